@@ -4,7 +4,7 @@
 // call it. Each response describes the responding member, although statistics derived from
 // replicated data are the same on all members.
 
-import { spanText } from "../base/duration-text.ts";
+import { shortDurationText } from "../base/duration-text.ts";
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { PrefixQuotas } from "../server/admission/prefix-quotas.ts";
@@ -207,7 +207,7 @@ function revisionAt(
   const { clock, usage, mvcc } = member;
   const nowUnixMs = Math.floor(clock.wallMs());
   if (unixMs > nowUnixMs) {
-    const message = `the time is ${spanText(unixMs - nowUnixMs)} in the future on the member's clock`;
+    const message = `the time is ${shortDurationText(unixMs - nowUnixMs)} in the future on the member's clock`;
     return new RpcError(Code.OutOfRange, `etcdserver: ${message}`);
   }
   // The member periodically samples its current revision. The samples carry monotonic times, so
@@ -222,7 +222,7 @@ function revisionAt(
       "the revision at that time is unknown: " +
       (first === undefined
         ? "the member has taken no sample since it started"
-        : `the member's oldest sample is ${spanText(clock.monotonicMs() - first.atMs)} old`);
+        : `the member's oldest sample is ${shortDurationText(clock.monotonicMs() - first.atMs)} old`);
     return new RpcError(Code.NotFound, `etcdserver: ${message}`);
   }
   return {

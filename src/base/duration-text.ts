@@ -26,12 +26,12 @@ export function formatDuration(ns: number): string {
 }
 
 /** Formats milliseconds like `formatDuration`, rounded to a nanosecond. */
-export function durationText(ms: number): string {
+export function formatDurationMs(ms: number): string {
   return formatDuration(ms * 1e6);
 }
 
 /** Formats a time span with at most two units, like kubectl: "23d", "4d 3h", "12m", "4s". */
-export function spanText(ms: number): string {
+export function shortDurationText(ms: number): string {
   const minutes = Math.floor(ms / 60_000);
   const hours = Math.floor(minutes / 60);
   const days = Math.floor(hours / 24);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { spanText } from "./duration-text.ts";
+import { shortDurationText } from "./duration-text.ts";
 import { humanSize } from "./human-size.ts";
 
 test("sizes are formatted as in etcd", () => {
@@ -23,7 +23,9 @@ test("sizes are formatted as in etcd", () => {
 test("time spans have one or two units", () => {
   const [min, h, day] = [60_000, 3_600_000, 86_400_000];
   assert.deepEqual(
-    [0, min - 1, min, h, h + 5 * min, day, 4 * day + 3 * h, 23 * day + h, 800 * day].map(spanText),
+    [0, min - 1, min, h, h + 5 * min, day, 4 * day + 3 * h, 23 * day + h, 800 * day].map(
+      shortDurationText,
+    ),
     ["0s", "59s", "1m", "1h", "1h 5m", "1d", "4d 3h", "23d", "800d"],
   );
 });

@@ -19,7 +19,7 @@ export function byteText(bytes: Uint8Array): string {
   if (!text.includes(REPLACEMENT_CHARACTER)) return text;
   let decoded = "";
   for (let at = 0; at < bytes.length; ) {
-    const length = sequenceLength(bytes, at);
+    const length = utf8SequenceLength(bytes, at);
     const end = at + Math.max(length, 1);
     decoded +=
       length === 0
@@ -62,7 +62,7 @@ export function recoverNonUtf8Arguments(): void {
 }
 
 /** Returns the length of the valid UTF-8 sequence at `at`, or 0. */
-export function sequenceLength(bytes: Uint8Array, at: number): number {
+export function utf8SequenceLength(bytes: Uint8Array, at: number): number {
   const first = bytes[at]!;
   if (first < 0x80) return 1;
   const length = first >= 0xf0 ? 4 : first >= 0xe0 ? 3 : 2;

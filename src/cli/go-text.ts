@@ -3,7 +3,7 @@
 // byte-compatible.
 
 import { codeOfEscapeLetter, namedEscape } from "../base/go-strings.ts";
-import { bytesOf, sequenceLength } from "./byte-text.ts";
+import { bytesOf, utf8SequenceLength } from "./byte-text.ts";
 
 /** Thrown by the parsers below. `message` matches the corresponding Go error. */
 export class ParseError extends Error {
@@ -46,7 +46,7 @@ export function quote(value: string | Uint8Array): string {
   const bytes = typeof value === "string" ? bytesOf(value) : value;
   let text = '"';
   for (let at = 0; at < bytes.length; ) {
-    const length = sequenceLength(bytes, at);
+    const length = utf8SequenceLength(bytes, at);
     if (length === 0) {
       text += `\\x${bytes[at]!.toString(16).padStart(2, "0")}`;
       at++;
@@ -74,7 +74,7 @@ export function unquote(text: string): Uint8Array | undefined {
   if (delimiter !== '"' || body.includes("\n")) return undefined;
   const out: number[] = [];
   let at = 0;
-  for (const match of body.matchAll(escapes)) {
+  for (const match of body.matchAll(TOKEN_PATTERN)) {
     if (match.index !== at) return undefined;
     at += match[0].length;
     if (!appendToken(out, match)) return undefined;
@@ -82,7 +82,7 @@ export function unquote(text: string): Uint8Array | undefined {
   return at === body.length ? Uint8Array.from(out) : undefined;
 }
 
-const escapes =
+const TOKEN_PATTERN =
   /\\x(?<hex>[0-9a-fA-F]{2})|\\(?<octal>[0-3][0-7]{2})|\\u(?<short>[0-9a-fA-F]{4})|\\U(?<long>[0-9a-fA-F]{8})|\\(?<simple>[abtnvfr"\\])|(?<plain>[^\\"]+)/g;
 
 /**

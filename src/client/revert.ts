@@ -15,7 +15,7 @@
 //
 // A revert is not atomic, because a transaction holds only about a hundred keys.
 
-import { durationText } from "../base/duration-text.ts";
+import { formatDurationMs } from "../base/duration-text.ts";
 import { countOf, numberText } from "../base/english.ts";
 
 /** A key at one revision. */
@@ -311,7 +311,7 @@ export function precisionText(samples: RevisionSamples): string {
   const { revision, sampleUnixMs, nextRevision, unixMs } = samples;
   if (nextRevision === revision)
     return "The revision is exact, because no write was made close to that time.";
-  const gap = durationText(Math.ceil((unixMs - sampleUnixMs) / 1000) * 1000);
+  const gap = formatDurationMs(Math.ceil((unixMs - sampleUnixMs) / 1000) * 1000);
   return (
     `The revision was sampled ${gap} before that time, so writes in that interval ` +
     `(at most ${countOf(nextRevision - revision, "revision")}) are also reverted.`

@@ -45,7 +45,7 @@ import {
   type HttpHandler,
   type HttpResponse,
   type RejectedConnection,
-  STATUS_GREETING,
+  STATUS_PING_PAYLOAD,
 } from "../wire/rpc.ts";
 import { FEATURE_GATES, type FeatureGate, gateEnabled } from "./config/feature-gates.ts";
 import type { EtcdConfig } from "./config/flags.ts";
@@ -87,7 +87,7 @@ const STATUS_DELAY_MS = 3000;
  * another member. api/guard.ts limits what the matching connections may do.
  */
 const STATUS_REQUEST_PATTERN = RegExp(
-  `^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`,
+  `^GET /console\\b|\r\nquorate-console:|${STATUS_PING_PAYLOAD}`,
   "i",
 );
 const NOT_JOINED: HttpResponse = {

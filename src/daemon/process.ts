@@ -18,7 +18,7 @@ export interface Host {
   /**
    * Called when the data is loaded and the member is waiting for a quorum. `stop` shuts it down.
    */
-  waiting(stop: Stop): void;
+  awaitingQuorum(stop: Stop): void;
   /** Called when the member starts serving clients. */
   ready(): void;
   /** Called when the cluster has removed the member and it has stopped. */
@@ -42,7 +42,7 @@ export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger
   return {
     disk,
     opening: () => notifier.opening(),
-    waiting(stop) {
+    awaitingQuorum(stop) {
       signals.onStop(() => {
         notifier.stopping();
         return stop();

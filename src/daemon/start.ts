@@ -89,7 +89,7 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
   const running = new RunningMember(loaded, ports, resources);
   if (loaded.autoJoin && !loaded.memberInitialized) await running.autoJoin(network);
   await running.open();
-  host.waiting(() => running.stop());
+  host.awaitingQuorum(() => running.stop());
   try {
     await running.start();
   } catch (error) {

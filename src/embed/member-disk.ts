@@ -95,55 +95,57 @@ class MemberFile implements File {
   }
 
   sizeBytes(): number {
-    return this.#openFile.sizeBytes();
+    return this.#unreleasedFile.sizeBytes();
   }
 
   read(target: Uint8Array, position: number): number {
-    return this.#openFile.read(target, position);
+    return this.#unreleasedFile.read(target, position);
   }
 
   readCached(target: Uint8Array, position: number): boolean {
-    return this.#openFile.readCached(target, position);
+    return this.#unreleasedFile.readCached(target, position);
   }
 
   prefetch(position: number, lengthBytes: number, done: () => void): void {
-    this.#trackIo(done, (end) => this.#file.prefetch(position, lengthBytes, () => end(null)));
+    this.#trackIo(done, (onComplete) =>
+      this.#file.prefetch(position, lengthBytes, () => onComplete(null)),
+    );
   }
 
   writeNow(bytes: Uint8Array, position: number): void {
-    this.#openFile.writeNow(bytes, position);
+    this.#unreleasedFile.writeNow(bytes, position);
   }
 
   write(bytes: Uint8Array, position: number, done: Done): void {
-    this.#trackIo(done, (end) => this.#file.write(bytes, position, end));
+    this.#trackIo(done, (onComplete) => this.#file.write(bytes, position, onComplete));
   }
 
   sync(done: Done): void {
-    this.#trackIo(done, (end) => this.#file.sync(end));
+    this.#trackIo(done, (onComplete) => this.#file.sync(onComplete));
   }
 
   syncNow(): void {
-    this.#openFile.syncNow();
+    this.#unreleasedFile.syncNow();
   }
 
   truncate(sizeBytes: number): void {
-    this.#openFile.truncate(sizeBytes);
+    this.#unreleasedFile.truncate(sizeBytes);
   }
 
   truncateGradually(sizeBytes: number, done: Done): void {
-    this.#trackIo(done, (end) => this.#file.truncateGradually(sizeBytes, end));
+    this.#trackIo(done, (onComplete) => this.#file.truncateGradually(sizeBytes, onComplete));
   }
 
   linkCount(): number {
-    return this.#openFile.linkCount();
+    return this.#unreleasedFile.linkCount();
   }
 
   isOpenElsewhere(): boolean {
-    return this.#openFile.isOpenElsewhere();
+    return this.#unreleasedFile.isOpenElsewhere();
   }
 
   tryLock(kind: LockKind): boolean {
-    return this.#openFile.tryLock(kind);
+    return this.#unreleasedFile.tryLock(kind);
   }
 
   close(): void {
@@ -153,12 +155,12 @@ class MemberFile implements File {
   }
 
   /** @throws Error after `release`, because the file descriptor may have been reused */
-  get #openFile(): File {
+  get #unreleasedFile(): File {
     if (this.#onIdle !== undefined) throw releasedError(this.path);
     return this.#file;
   }
 
-  #trackIo(done: Done, start: (end: Done) => void): void {
+  #trackIo(done: Done, start: (onComplete: Done) => void): void {
     if (this.#onIdle !== undefined) return;
     this.#inFlight++;
     start((error) => {

@@ -71,12 +71,12 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
   if (options.memory === true && options.dataDir !== undefined) {
     throw new TypeError("startEtcd: dataDir cannot be used together with memory");
   }
-  const isTemporary = options.dataDir === undefined && options.memory !== true;
+  const isOnTempDisk = options.dataDir === undefined && options.memory !== true;
   const tempDir =
     options.dataDir === undefined ? mkdtempSync(join(tmpdir(), "quorate-")) : undefined;
   // In-memory members need only a unique path, so remove the empty directory. They create it again
   // if they auto-generate certificates, the only files that they write to disk.
-  if (tempDir !== undefined && !isTemporary) rmdirSync(tempDir);
+  if (tempDir !== undefined && !isOnTempDisk) rmdirSync(tempDir);
   const dataDir = options.dataDir ?? tempDir!;
   const ports = new PortReservations();
   let cluster: StartedCluster | undefined;
@@ -101,7 +101,8 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
         `--initial-advertise-peer-urls=${peer}`,
         ...common,
       ];
-      const disk = options.memory === true ? new MemoryDisk() : new NodeDisk({ isTemporary });
+      const disk =
+        options.memory === true ? new MemoryDisk() : new NodeDisk({ isTemporary: isOnTempDisk });
       const { bind } = ports;
       return new StartedMember({ name, endpoint: client, flags, disk, bind, log: options.log });
     });
@@ -216,7 +217,7 @@ export class StartedMember implements EmbeddedMember {
       this.#filesClosed = disk.release();
     };
     const host = embeddedHost(disk, {
-      waiting: (stop) => {
+      awaitingQuorum: (stop) => {
         this.#stopWaiting = stop;
         if (!this.#shouldRun) void stop();
       },
@@ -268,10 +269,10 @@ function embeddedConfigDeps(
 }
 
 /**
- * Returns the `Host` of an embedded member. During startup, the member calls `hooks.waiting` with a
- * function that stops it before it is ready.
+ * Returns the `Host` of an embedded member. During startup, the member calls `hooks.awaitingQuorum`
+ * with a function that stops it before it is ready.
  */
-function embeddedHost(disk: Disk, hooks: Pick<Host, "bind" | "waiting" | "failed">): Host {
+function embeddedHost(disk: Disk, hooks: Pick<Host, "bind" | "awaitingQuorum" | "failed">): Host {
   return { disk, ...hooks, opening() {}, ready() {}, removed() {} };
 }
 

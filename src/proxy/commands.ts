@@ -35,7 +35,7 @@ interface ProxyDeps {
 }
 
 /** Defines the endpoint and discovery flags. Returns a function that resolves the endpoints. */
-function memberFlags(flags: FlagSet): () => Promise<readonly string[]> {
+function endpointFlags(flags: FlagSet): () => Promise<readonly string[]> {
   const endpoints = flags.strings(
     "endpoints",
     [DEFAULT_ENDPOINT],
@@ -58,7 +58,7 @@ function memberFlags(flags: FlagSet): () => Promise<readonly string[]> {
 const gatewayStart: CommandBody<ProxyDeps> = {
   long: "Forwards TCP connections to the members of a cluster without inspecting the traffic.",
   prepare(flags) {
-    const findMembers = memberFlags(flags);
+    const findMembers = endpointFlags(flags);
     const address = flags.string(
       "listen-addr",
       DEFAULT_LISTEN_ADDRESS,
@@ -91,7 +91,7 @@ const gatewayStart: CommandBody<ProxyDeps> = {
 };
 
 /** Defines the TLS flags for the proxy's connections to the members. */
-function clientTls(
+function clientTlsFlags(
   flags: FlagSet,
 ): (log: ProcessLogger, endpoints: readonly string[]) => ClientTls | undefined {
   const cert = flags.string("cert", "", "client certificate file for connections to the members");
@@ -133,7 +133,7 @@ function rejectCommonName(certFile: string): void {
 }
 
 /** Defines the listener's TLS flags. The returned function yields undefined if TLS is off. */
-function listenerTls(
+function listenerTlsFlags(
   flags: FlagSet,
 ): (log: ProcessLogger, address: string) => Promise<TlsOptions | undefined> {
   const certFile = flags.string("cert-file", "", "server certificate file");
@@ -260,8 +260,8 @@ function connectionFlags(flags: FlagSet) {
     4294967295n,
     "maximum concurrent streams per client connection",
   );
-  const times = {
-    min: flags.durationNs(
+  const keepalive = {
+    minInterval: flags.durationNs(
       "grpc-keepalive-min-time",
       5 * SECOND_NS,
       "minimum interval between client pings",
@@ -293,13 +293,13 @@ function connectionFlags(flags: FlagSet) {
   return () => ({
     maxRequestBytes: Number(maxSend.value),
     maxResponseBytes: Number(maxReceive.value),
-    keepaliveTimeMs: milliseconds(times.dial),
-    keepaliveTimeoutMs: milliseconds(times.dialTimeout),
+    keepaliveTimeMs: milliseconds(keepalive.dial),
+    keepaliveTimeoutMs: milliseconds(keepalive.dialTimeout),
     limits: {
       maxConcurrentStreams: Number(maxStreams.value),
-      keepaliveMinTimeMs: milliseconds(times.min),
-      keepaliveIntervalMs: milliseconds(times.interval),
-      keepaliveTimeoutMs: milliseconds(times.timeout),
+      keepaliveMinTimeMs: milliseconds(keepalive.minInterval),
+      keepaliveIntervalMs: milliseconds(keepalive.interval),
+      keepaliveTimeoutMs: milliseconds(keepalive.timeout),
     },
   });
 }
@@ -312,9 +312,9 @@ const grpcProxyStart: CommandBody<ProxyDeps> = {
   long: `Serves etcd's gRPC API and multiplexes all clients onto shared connections to the cluster.
 With --namespace, clients are transparently confined to the keys under a prefix.`,
   prepare(flags) {
-    const findMembers = memberFlags(flags);
-    const membersTls = clientTls(flags);
-    const serverTls = listenerTls(flags);
+    const findMembers = endpointFlags(flags);
+    const membersTls = clientTlsFlags(flags);
+    const serverTls = listenerTlsFlags(flags);
     const resolver = resolverFlags(flags);
     const service = serviceFlags(flags);
     const connections = connectionFlags(flags);
@@ -352,7 +352,11 @@ With --namespace, clients are transparently confined to the keys under a prefix.
   },
 };
 
-function group(name: string, short: string, start: CommandBody<ProxyDeps>): Command<ProxyDeps> {
+function commandGroup(
+  name: string,
+  short: string,
+  start: CommandBody<ProxyDeps>,
+): Command<ProxyDeps> {
   const load = (): Promise<CommandBody<ProxyDeps>> => Promise.resolve(start);
   return { name, short, commands: [{ name: "start", short: `Starts the ${name}`, load }] };
 }
@@ -361,19 +365,19 @@ export const proxyCommands: Command<ProxyDeps> = {
   name: "etcd",
   short: "Runs a proxy in front of a cluster.",
   commands: [
-    group("gateway", "Forwards TCP connections to a cluster", gatewayStart),
-    group("grpc-proxy", "Serves etcd's gRPC API for a cluster", grpcProxyStart),
+    commandGroup("gateway", "Forwards TCP connections to a cluster", gatewayStart),
+    commandGroup("grpc-proxy", "Serves etcd's gRPC API for a cluster", grpcProxyStart),
   ],
 };
 
 /** Starts a proxy. The returned exit code matters only if the proxy did not start. */
-export async function runProxy(words: readonly string[], deps: ProxyDeps): Promise<number> {
+export async function runProxy(args: readonly string[], deps: ProxyDeps): Promise<number> {
   const streams = {
     out: (text: string) => void process.stdout.write(text),
     err: (text: string) => void process.stderr.write(text),
   };
   try {
-    return await execute(proxyCommands, words, streams, () => deps);
+    return await execute(proxyCommands, args, streams, () => deps);
   } catch (error) {
     streams.err(`${(error as Error).message}\n`);
     return 1;

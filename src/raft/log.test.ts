@@ -3,7 +3,7 @@ import test from "node:test";
 import fc from "fast-check";
 import { InvariantError } from "../base/assert.ts";
 import { encodeEntry } from "../wire/generated/messages/raft.ts";
-import { RaftLog, sizeOfEntryBytes, UNKNOWN_TERM } from "./log.ts";
+import { encodedEntryBytes, RaftLog, UNKNOWN_TERM } from "./log.ts";
 import { type ConfState, type Entry, EntryType } from "./ready.ts";
 
 const confState: ConfState = {
@@ -85,7 +85,7 @@ test("a slice ends at the byte limit, but has at least one entry", () => {
     entry(1, 2, 100),
     entry(1, 3, 100),
   ]);
-  const size = sizeOfEntryBytes(entry(1, 1, 100));
+  const size = encodedEntryBytes(entry(1, 1, 100));
   const count = (maxBytes: number) => log.slice(1, 3, maxBytes).length;
   assert.deepEqual(
     [0, size, size * 2 - 1, size * 2, size * 3, Number.POSITIVE_INFINITY].map(count),
@@ -115,7 +115,7 @@ test("the computed entry size equals the encoded size", () => {
       const item: Entry = { term, index, type: type as EntryType, data: new Uint8Array(bytes) };
       const given = { term, index, type: type === 0 ? undefined : item.type };
       const data = bytes === 0 ? undefined : item.data;
-      assert.equal(sizeOfEntryBytes(item), encodeEntry({ ...given, data }).length);
+      assert.equal(encodedEntryBytes(item), encodeEntry({ ...given, data }).length);
     }),
   );
 });

@@ -119,7 +119,7 @@ export class RaftLog {
       from,
       this.last,
     );
-    const end = this.#lastWithin(from, to, maxBytes);
+    const end = this.#lastIndexThatFits(from, to, maxBytes);
     const entries = new Array<Entry>(end - from + 1);
     for (let index = from; index <= end; index++) {
       entries[index - from] = this.#ring[index & this.#mask]!;
@@ -127,11 +127,11 @@ export class RaftLog {
     return entries;
   }
 
-  #lastWithin(from: number, to: number, maxBytes: number): number {
+  #lastIndexThatFits(from: number, to: number, maxBytes: number): number {
     if (maxBytes === Number.POSITIVE_INFINITY) return to;
     let bytes = 0;
     for (let index = from; index <= to; index++) {
-      bytes += sizeOfEntryBytes(this.#ring[index & this.#mask]!);
+      bytes += encodedEntryBytes(this.#ring[index & this.#mask]!);
       if (bytes > maxBytes) return index > from ? index - 1 : from;
     }
     return to;
@@ -313,7 +313,7 @@ export function payloadBytes(entries: readonly Entry[]): number {
 }
 
 /** Returns the entry's encoded protobuf size, which is what the batch size limits count. */
-export function sizeOfEntryBytes(entry: Entry): number {
+export function encodedEntryBytes(entry: Entry): number {
   const length = entry.data.length;
   // Each field has a one-byte tag. The type and the data are omitted if zero or empty, and the
   // constant 2 in the sum is for the tags of the term and the index.

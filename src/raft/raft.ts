@@ -243,7 +243,7 @@ export class Raft {
    * The ID of another voter that has already persisted the entries that this leader is still
    * writing, or 0n.
    */
-  get fasterVoter(): bigint {
+  get voterAheadOfLeader(): bigint {
     const outstanding = this.#outstanding;
     const { role, tracker } = this.#core;
     if (role !== "leader" || outstanding === undefined) return 0n;
@@ -362,7 +362,7 @@ export class Raft {
   }
 
   /** Reports whether the given committed entry is durable in the log or already compacted. */
-  hasDurable(index: number, term: number): boolean {
+  isEntryDurable(index: number, term: number): boolean {
     const { log } = this.#core;
     if (log.pendingSnapshot !== undefined) return false;
     return index <= log.stable && (index < log.offset || log.matches(index, term));

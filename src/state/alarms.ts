@@ -39,24 +39,24 @@ export class Alarms {
   }
 
   /** Reports whether an alarm of this type is active for any member. */
-  isActive(alarm: number): boolean {
-    return this.#active.size > 0 && (this.#counts.get(alarm) ?? 0) > 0;
+  isActive(type: number): boolean {
+    return this.#active.size > 0 && (this.#counts.get(type) ?? 0) > 0;
   }
 
   /** Returns the alarms of one type, or all alarms for NONE. */
-  list(alarm: number): AlarmMember[] {
+  list(type: number): AlarmMember[] {
     const all = [...this.#active.values()];
-    return alarm === AlarmType.NONE ? all : all.filter((active) => active.alarm === alarm);
+    return type === AlarmType.NONE ? all : all.filter((active) => active.alarm === type);
   }
 
   /** Writes the alarm, unless it is active already. */
   activate(memberID: bigint, alarm: AlarmType): AlarmMember {
     const existing = this.#active.get(keyOf({ memberID, alarm }));
     if (existing !== undefined) return existing;
-    const member: AlarmMember = { memberID, alarm };
-    this.#add(member);
-    this.#records.put(Bucket.alarm, encodeAlarmMember(member), NO_VALUE);
-    return member;
+    const raised: AlarmMember = { memberID, alarm };
+    this.#add(raised);
+    this.#records.put(Bucket.alarm, encodeAlarmMember(raised), NO_VALUE);
+    return raised;
   }
 
   deactivate(memberID: bigint, alarm: AlarmType): AlarmMember | undefined {
@@ -68,9 +68,9 @@ export class Alarms {
     return existing;
   }
 
-  #add(member: AlarmMember): void {
-    this.#active.set(keyOf(member), member);
-    this.#counts.set(member.alarm, (this.#counts.get(member.alarm) ?? 0) + 1);
+  #add(raised: AlarmMember): void {
+    this.#active.set(keyOf(raised), raised);
+    this.#counts.set(raised.alarm, (this.#counts.get(raised.alarm) ?? 0) + 1);
   }
 }
 

@@ -16,7 +16,9 @@ export class BackendSnapshot {
    * is not part of the snapshot.
    */
   readonly sizeBytes: number;
-  /** The ID of the index checkpoint that matches this state, or 0. See `Backend.checkpointId`. */
+  /**
+   * The ID of the index checkpoint that matches this state, or 0. See `Backend.checkpointId`.
+   */
   readonly checkpointId: number;
   /** The ID of the transaction that committed this state. It increases with every commit. */
   readonly txid: number;

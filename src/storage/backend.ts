@@ -20,7 +20,7 @@
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { crc32c } from "../base/crc32c.ts";
-import { durationText } from "../base/duration-text.ts";
+import { formatDurationMs } from "../base/duration-text.ts";
 import { Job } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
@@ -64,7 +64,7 @@ function scanWaitPolicy(options: BackendOptions): (progress: number) => boolean 
     if (tookMs - loggedMs < PROGRESS_LOG_INTERVAL_MS || progress === 0) return true;
     loggedMs = tookMs;
     const leftSeconds = Math.ceil((tookMs * (1 / progress - 1)) / 1000);
-    log.info("scanning for free pages", { remaining: durationText(1000 * leftSeconds) });
+    log.info("scanning for free pages", { remaining: formatDurationMs(1000 * leftSeconds) });
     return true;
   };
 }
@@ -259,7 +259,7 @@ export class Backend {
 
   /** The newest revision ever committed. */
   get lastRevision(): number {
-    return this.#queue.lastMain;
+    return this.#queue.lastRevision;
   }
 
   get appliedIndex(): number {
@@ -522,7 +522,7 @@ const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
     MetaKey.storageVersion,
     MetaKey.quorateIndex,
     MetaKey.leaseEpoch,
-    MetaKey.savedIndex,
+    MetaKey.commitHint,
     MetaKey.checksums,
   ].map((key) => latin1(key)),
 );

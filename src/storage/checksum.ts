@@ -183,7 +183,7 @@ export class RunningChecksums {
   }
 
   /** Stores the sums in a transaction whose entries change them by `delta`. */
-  store(tx: Tx, delta: Checksums): void {
+  writeTo(tx: Tx, delta: Checksums): void {
     this.#pending = delta;
     if (!this.isKnown) return;
     const value = encodeChecksums(this.#withPending());
@@ -192,7 +192,7 @@ export class RunningChecksums {
     tx.sequence = tx.txid;
   }
 
-  /** Called when the transaction passed to `store` has become the last committed state. */
+  /** Called when the transaction passed to `writeTo` has become the last committed state. */
   committed(): void {
     ({ records: this.records, metadata: this.#metadata } = this.#withPending());
   }

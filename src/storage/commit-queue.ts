@@ -50,7 +50,7 @@ export class CommitQueue {
   #store: Store;
   /** The batch being committed, if any, followed by the open batch. */
   #batches: readonly Batch[] = [];
-  #open: Batch = new Batch(this.chunks);
+  #openBatch: Batch = new Batch(this.chunks);
   #timer: Timer | undefined;
   /** True while the commit of a small batch is being deferred. */
   #isDeferred = false;
@@ -75,7 +75,7 @@ export class CommitQueue {
   #appliedIndex = 0;
   #term = 0;
   #durableAppliedIndex = 0;
-  #lastMain = 0;
+  #lastRevision = 0;
   /** The ID of the index checkpoint, or 0. See `Backend.checkpointId`. */
   checkpointId = 0;
   checksums!: RunningChecksums;
@@ -104,11 +104,11 @@ export class CommitQueue {
     this.#missingBuckets = missingBuckets;
     this.#appliedIndex = this.#durableAppliedIndex = appliedIndex;
     this.#term = term;
-    this.#lastMain = lastMain;
+    this.#lastRevision = lastMain;
     this.checkpointId = checkpointId;
-    this.#open = this.#newBatch();
-    this.#open.mustCommit = missingBuckets.length > 0;
-    this.#batches = [this.#open];
+    this.#openBatch = this.#newBatch();
+    this.#openBatch.mustCommit = missingBuckets.length > 0;
+    this.#batches = [this.#openBatch];
     if (!store.db.freelist.isComplete) this.#scanFreelist(store);
   }
 
@@ -131,8 +131,8 @@ export class CommitQueue {
   }
 
   /** The highest main revision ever committed to the file, even if it was compacted since. */
-  get lastMain(): number {
-    return this.#lastMain;
+  get lastRevision(): number {
+    return this.#lastRevision;
   }
 
   /** True while a commit or truncation is in progress. */
@@ -153,7 +153,7 @@ export class CommitQueue {
   }
 
   get isOverloaded(): boolean {
-    return this.#open.isOverloaded(this.#options.batchLimit, this.#options.overloadBytes);
+    return this.#openBatch.isOverloaded(this.#options.batchLimit, this.#options.overloadBytes);
   }
 
   /** Calls `task` once the open batch is no longer too large. See `Backend.afterOverload`. */
@@ -171,18 +171,18 @@ export class CommitQueue {
    */
   writableBatch(): Batch {
     assert(this.#state === "open" || this.#state === "failed", "change of a closed backend");
-    if (this.#isDeferred && !this.#open.isSmall) this.#stopTimer();
+    if (this.#isDeferred && !this.#openBatch.isSmall) this.#stopTimer();
     if (this.#timer === undefined && !this.#isCutPending) {
       this.#timer = this.#clock.after(this.#options.batchIntervalMs, this.#cutOrDefer);
     }
-    return this.#open;
+    return this.#openBatch;
   }
 
   readonly #cutOrDefer = (): void => {
     const { batchIntervalMs, smallBatchIntervalMs = 0 } = this.#options;
     const mayDefer =
-      smallBatchIntervalMs > batchIntervalMs && this.#lastMain >= DEFERRAL_MIN_REVISION;
-    this.#isDeferred = !this.#isDeferred && this.#open.isSmall && mayDefer;
+      smallBatchIntervalMs > batchIntervalMs && this.#lastRevision >= DEFERRAL_MIN_REVISION;
+    this.#isDeferred = !this.#isDeferred && this.#openBatch.isSmall && mayDefer;
     if (this.#isDeferred) {
       this.#timer = this.#clock.after(smallBatchIntervalMs - batchIntervalMs, this.#cutOrDefer);
     } else this.#cut();
@@ -195,13 +195,13 @@ export class CommitQueue {
 
   /** Marks the end of a raft entry. See `Backend.setApplied`. */
   setApplied(index: number, term: number): void {
-    this.#appliedIndex = this.#open.appliedIndex = index;
-    this.#term = this.#open.term = term;
-    this.#open.hasApplied = true;
+    this.#appliedIndex = this.#openBatch.appliedIndex = index;
+    this.#term = this.#openBatch.term = term;
+    this.#openBatch.hasApplied = true;
     const isCutDue = this.#hasPartialEntry && this.#isCutPending;
     this.#hasPartialEntry = false;
-    // Recheck whether the batch is still small, because the last `writableBatch()` checked its
-    // size before the caller added the change.
+    // Recheck whether the batch is still small, because the last call to `writableBatch` checked
+    // its size before the caller added the change.
     if (this.#isDeferred) this.writableBatch();
     if (isCutDue || this.#isFull()) this.#cut();
   }
@@ -276,12 +276,12 @@ export class CommitQueue {
   }
 
   #isFull(): boolean {
-    return this.#open.isFull(this.#options.batchLimit);
+    return this.#openBatch.isFull(this.#options.batchLimit);
   }
 
   /** Reports whether the open batch has anything that is not in the file. */
   #isCommitNeeded(): boolean {
-    const { records, changeCount, mustCommit, appliedIndex } = this.#open;
+    const { records, changeCount, mustCommit, appliedIndex } = this.#openBatch;
     if (records.count > 0 || changeCount > 0 || mustCommit) return true;
     return appliedIndex !== this.#durableAppliedIndex || this.defragmentation.needsCommit;
   }
@@ -304,36 +304,36 @@ export class CommitQueue {
     this.#isCutPending = false;
     this.#stopTimer();
     runCallbacks(this.#atNextCut.splice(0));
-    const waiting = this.#openBatchCallbacks;
+    const callbacks = this.#openBatchCallbacks;
     this.#openBatchCallbacks = [];
     if (this.#isCommitNeeded()) {
-      this.#committingCallbacks = waiting;
+      this.#committingCallbacks = callbacks;
       this.#startCommit();
-    } else if (waiting.length > 0) {
+    } else if (callbacks.length > 0) {
       // Defer the callbacks, because callers do not expect them to run synchronously.
-      this.#clock.setImmediate(() => runCallbacks(waiting));
+      this.#clock.setImmediate(() => runCallbacks(callbacks));
     }
   }
 
   #startCommit(): void {
-    const batch = this.#open;
+    const batch = this.#openBatch;
     const { db } = this.#store;
     const hint = encodeCommitHint({
       checkpointId: this.checkpointId,
       txid: db.view.meta.txid + 1,
       freePageCount: db.freelist.hasCount ? db.freelist.unusedPageCount : 0,
     });
-    batch.change(Bucket.meta, MetaKey.savedIndex, hint);
+    batch.change(Bucket.meta, MetaKey.commitHint, hint);
     batch.seal();
-    this.#open = this.#newBatch();
-    this.#batches = [batch, this.#open];
-    const buckets = this.#missingBuckets;
+    this.#openBatch = this.#newBatch();
+    this.#batches = [batch, this.#openBatch];
+    const missingBuckets = this.#missingBuckets;
     const done = (error: Error | null) => this.#onCommitted(batch, error);
     const options = { store: this.#store, clock: this.#clock, metrics: this.metrics, done };
     this.#isCommitting = true;
     const { defragmentation } = this;
     const fill = (tx: Tx): Generator<number, void> =>
-      fillFromBatch(tx, batch, buckets, this.checksums);
+      fillFromBatch(tx, batch, missingBuckets, this.checksums);
     const fillAndMove = function* (tx: Tx): Generator<number, void> {
       yield* fill(tx);
       yield* defragmentation.relocatePages(tx);
@@ -357,12 +357,12 @@ export class CommitQueue {
     }
     this.checksums.committed();
     this.#missingBuckets = [];
-    this.#batches = [this.#open];
+    this.#batches = [this.#openBatch];
     this.#durableAppliedIndex = batch.appliedIndex;
-    this.#lastMain = Math.max(this.#lastMain, batch.records.lastMain);
-    const waiting = this.#committingCallbacks;
+    this.#lastRevision = Math.max(this.#lastRevision, batch.records.lastMain);
+    const callbacks = this.#committingCallbacks;
     this.#committingCallbacks = [];
-    runCallbacks(waiting);
+    runCallbacks(callbacks);
     if (this.#state === "closed") return;
     this.defragmentation.onCommitted(batch);
     this.#truncate();
@@ -407,19 +407,19 @@ export class CommitQueue {
     }
     this.#store.closeWhenUnused();
     this.#replacement = undefined;
-    this.#restart(from, done);
+    this.#switchStore(from, done);
   };
 
   /** Switches to a different database and drops all uncommitted changes. */
-  #restart(store: Store, done: () => void): void {
+  #switchStore(store: Store, done: () => void): void {
     this.#load(store);
     this.#isCutPending = false;
     this.#stopTimer();
     done();
     runCallbacks(this.#atNextCut.splice(0));
-    const waiting = this.#openBatchCallbacks;
+    const callbacks = this.#openBatchCallbacks;
     this.#openBatchCallbacks = [];
-    runCallbacks(waiting);
+    runCallbacks(callbacks);
     // A defragmentation may have been waiting for the old file's freelist scan.
     this.defragmentation.onFreelistLoaded();
     if (this.defragmentation.needsCommit) this.commit();
@@ -433,8 +433,8 @@ export class CommitQueue {
   }
 }
 
-function runCallbacks(waiting: readonly (() => void)[]): void {
-  for (const done of waiting) done();
+function runCallbacks(callbacks: readonly (() => void)[]): void {
+  for (const done of callbacks) done();
 }
 
 // Writes one batch to disk, in steps that each block the main thread for 1 to 3 ms:
@@ -512,14 +512,14 @@ export class CommitJob {
       try {
         step();
       } catch (error) {
-        this.#end(error as Error);
+        this.#complete(error as Error);
       }
     });
   }
 
   #fill(): void {
-    // `tx.work` is a running total of nodes, so subtract the work of the earlier steps.
-    let cost = -this.tx.work * COST_NODE;
+    // `tx.nodesTouched` is a running total of nodes, so subtract the work of the earlier steps.
+    let cost = -this.tx.nodesTouched * COST_NODE;
     const { prefetcher } = this.#options.store;
     do {
       const { value, done } = this.#fillSteps.next();
@@ -528,7 +528,7 @@ export class CommitJob {
         return;
       }
       cost += value;
-    } while (cost + this.tx.work * COST_NODE < STEP_COST && !prefetcher.hasMissed);
+    } while (cost + this.tx.nodesTouched * COST_NODE < STEP_COST && !prefetcher.hasMissed);
     this.#enqueue(this.tx.takeRuns());
     prefetcher.afterPrefetch(() => this.#scheduleStep(() => this.#fill()), /* isUrgent */ true);
   }
@@ -550,7 +550,7 @@ export class CommitJob {
     this.#options.metrics.spillSeconds.observe((this.#writingSinceMs - startMs) / 1000);
     this.#options.store.growTo(this.tx.output.pageCount);
     this.#enqueue(this.#commit.runs);
-    this.#afterWrites();
+    this.#writeMetaIfReady();
   }
 
   #enqueue(runs: readonly Run[]): void {
@@ -586,14 +586,14 @@ export class CommitJob {
     if (this.#isFinished) {
       this.#reportFailureIfIdle();
     } else if (error !== null) {
-      this.#end(error);
+      this.#complete(error);
     } else {
       this.#startWrites();
-      this.#afterWrites();
+      this.#writeMetaIfReady();
     }
   };
 
-  #afterWrites(): void {
+  #writeMetaIfReady(): void {
     if (this.#commit === undefined || this.#writesInFlight > 0) return;
     const remaining = this.#runs.length - this.#nextRun;
     assert(remaining === 0, "commit finished with unwritten runs", remaining);
@@ -603,28 +603,28 @@ export class CommitJob {
       this.#writesInFlight++;
       file.write(metaPage, metaPosition, (error) => {
         this.#writesInFlight--;
-        if (error !== null) this.#end(error);
-        else this.#sync(() => this.#finish());
+        if (error !== null) this.#complete(error);
+        else this.#sync(() => this.#publish());
       });
     });
   }
 
   #sync(next: () => void): void {
     this.#options.store.file.sync((error) => {
-      if (error !== null) this.#end(error);
+      if (error !== null) this.#complete(error);
       else next();
     });
   }
 
-  #finish(): void {
+  #publish(): void {
     const { store, metrics } = this.#options;
     store.db.committed(this.tx);
     metrics.writeSeconds.observe((this.#nowMs() - this.#writingSinceMs) / 1000);
     metrics.commitSeconds.observe((this.#nowMs() - this.#startedMs) / 1000);
-    this.#end(null);
+    this.#complete(null);
   }
 
-  #end(error: Error | null): void {
+  #complete(error: Error | null): void {
     if (this.#isFinished) return;
     this.#isFinished = true;
     this.#failure = error;
@@ -648,7 +648,7 @@ export class CommitJob {
 function* fillFromBatch(
   tx: Tx,
   batch: Batch,
-  buckets: readonly string[],
+  missingBuckets: readonly string[],
   checksums: RunningChecksums,
 ): Generator<number, void> {
   const delta: Checksums = { records: 0, metadata: 0 };
@@ -657,7 +657,8 @@ function* fillFromBatch(
     addEntry(delta, /* sign */ -1, bucket, old.bytes, old.at, old.keySize, old.valueSize);
     return old.valueSize * COST_BYTE;
   };
-  for (const name of buckets) tx.bucket(name, name === Bucket.key ? APPEND_FILL_FACTOR : undefined);
+  for (const name of missingBuckets)
+    tx.bucket(name, name === Bucket.key ? APPEND_FILL_FACTOR : undefined);
   for (const [name, changes] of batch.buckets) {
     const tree = tx.bucket(name);
     for (const { bytes, keySize, deleted } of sortedChanges(changes)) {
@@ -679,7 +680,7 @@ function* fillFromBatch(
     }
     yield* appendRecords(tree, batch.records, delta);
   }
-  checksums.store(tx, delta);
+  checksums.writeTo(tx, delta);
 }
 
 function* appendRecords(

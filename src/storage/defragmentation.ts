@@ -13,7 +13,7 @@
 // each commit is enough, because a commit never overwrites the previous state's pages.
 
 import { dirname } from "node:path/posix";
-import { durationText } from "../base/duration-text.ts";
+import { formatDurationMs } from "../base/duration-text.ts";
 import { humanSize } from "../base/human-size.ts";
 import type { Fields, Logger } from "../base/log.ts";
 import type { Clock, Disk, Timer } from "../io/io.ts";
@@ -151,7 +151,7 @@ export class Defragmentation {
     }
     if (this.#postponedSinceMs === undefined) {
       this.#postponedSinceMs = clock.monotonicMs();
-      const limit = durationText(MAX_POSTPONE_MS);
+      const limit = formatDurationMs(MAX_POSTPONE_MS);
       log.warn("defragmentation is postponed while another process has the database open", {
         path,
         limit,
@@ -245,7 +245,7 @@ export class Defragmentation {
     metrics.defragSeconds.observe(tookMs / 1000);
     if (error === null) {
       const change = sizeChangeFields(this.#initialSizes, store().db);
-      const took = durationText(tookMs);
+      const took = formatDurationMs(tookMs);
       log.info("finished defragmenting directory", { path, ...change, took });
     } else log.warn(error.message, { path });
     for (const done of requests) done(error);
@@ -295,7 +295,7 @@ export function* defragmentOffline(options: DefragmentOfflineOptions): Generator
   store.closeWhenUnused();
   const tookMs = clock.monotonicMs() - startMs;
   metrics.defragSeconds.observe(tookMs / 1000);
-  const took = durationText(tookMs);
+  const took = formatDurationMs(tookMs);
   const change = sizeChangeFields(before, copy.db);
   log.info("finished defragmenting directory", { path, ...change, took });
   return copy;

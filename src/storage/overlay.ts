@@ -67,8 +67,8 @@ export function scanRecords(
   visit: RecordVisitor,
   memory?: ScanMemory,
 ): void {
-  const isDeleted = (main: number, sub: number, from: number) => {
-    for (let i = from; i < batches.length; i++) {
+  const isDeleted = (main: number, sub: number, firstBatch: number) => {
+    for (let i = firstBatch; i < batches.length; i++) {
       const { deletedRecords } = batches[i]!;
       if (!deletedRecords.isEmpty && deletedRecords.has(main, sub)) return true;
     }
@@ -103,9 +103,9 @@ export function getValue(
   bucket: string,
   key: Uint8Array,
 ): Uint8Array | undefined {
-  const name = latin1(key);
+  const latin1Key = latin1(key);
   for (let i = batches.length - 1; i >= 0; i--) {
-    const change = batches[i]!.buckets.get(bucket)?.get(name);
+    const change = batches[i]!.buckets.get(bucket)?.get(latin1Key);
     if (change !== undefined) return valueIn(change);
   }
   return view.bucket(bucket)?.get(key);

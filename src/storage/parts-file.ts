@@ -39,17 +39,17 @@ export class PartsWriter {
 
   /** Appends a part. Wait for `done` before the next call. */
   write(part: Uint8Array, done: Done): void {
-    const bytes = this.#encode(part);
+    const bytes = this.#encodeAndAdvance(part);
     this.#file.write(bytes, this.#position - bytes.length, done);
   }
 
   /** Appends a part synchronously, for use at startup. @throws an I/O error */
   writeNow(part: Uint8Array): void {
-    const bytes = this.#encode(part);
+    const bytes = this.#encodeAndAdvance(part);
     this.#file.writeNow(bytes, this.#position - bytes.length);
   }
 
-  #encode(part: Uint8Array): Uint8Array {
+  #encodeAndAdvance(part: Uint8Array): Uint8Array {
     this.#crc = crc32(part, this.#crc);
     const bytes = new Uint8Array(HEADER_BYTES + part.length);
     const view = new DataView(bytes.buffer);
@@ -91,7 +91,7 @@ export class PartsWriter {
 export class PartsReader {
   readonly #file: File;
   readonly #sizeBytes: number;
-  #unused: Uint8Array = new Uint8Array(0);
+  #restOfBlock: Uint8Array = new Uint8Array(0);
   #position = 0;
   #crc = 0;
 
@@ -109,7 +109,7 @@ export class PartsReader {
     const length = view.getUint32(0, true);
     const start = this.#position + HEADER_BYTES;
     if (length > this.#sizeBytes - start) return undefined;
-    const part = this.#take(length);
+    const part = this.#allocate(length);
     if (this.#file.read(part, start) < length) return undefined;
     this.#crc = crc32(part, this.#crc);
     if (this.#crc !== view.getUint32(4, true)) return undefined;
@@ -117,14 +117,16 @@ export class PartsReader {
     return part;
   }
 
-  #take(length: number): Uint8Array {
-    if (length > this.#unused.length) {
+  #allocate(length: number): Uint8Array {
+    if (length > this.#restOfBlock.length) {
       const leftBytes = this.#sizeBytes - this.#position;
-      this.#unused = allocUninitialized(Math.max(length, Math.min(leftBytes, BLOCK_BYTES)));
-      preferHugePages(this.#unused);
+      this.#restOfBlock = allocUninitialized(Math.max(length, Math.min(leftBytes, BLOCK_BYTES)));
+      preferHugePages(this.#restOfBlock);
     }
-    const part = this.#unused.subarray(0, length);
-    this.#unused = this.#unused.subarray(Math.ceil(length / ALIGNMENT_BYTES) * ALIGNMENT_BYTES);
+    const part = this.#restOfBlock.subarray(0, length);
+    this.#restOfBlock = this.#restOfBlock.subarray(
+      Math.ceil(length / ALIGNMENT_BYTES) * ALIGNMENT_BYTES,
+    );
     return part;
   }
 

@@ -61,7 +61,7 @@ export const MetaKey: {
     | "quorateIndex"
     | "leaseEpoch"
     | "checksums"
-    | "savedIndex"]: Uint8Array;
+    | "commitHint"]: Uint8Array;
 } = {
   consistentIndex: latin1Bytes("consistent_index"),
   term: latin1Bytes("term"),
@@ -73,7 +73,7 @@ export const MetaKey: {
   quorateIndex: latin1Bytes("quorateIndex"),
   leaseEpoch: latin1Bytes("quorateLeaseEpoch"),
   checksums: latin1Bytes("quorateChecksums"),
-  savedIndex: latin1Bytes("quorateSavedIndex"),
+  commitHint: latin1Bytes("quorateSavedIndex"),
 };
 
 export const AuthKey: { readonly [name in "enabled" | "revision"]: Uint8Array } = {
@@ -95,11 +95,13 @@ export const MEMBER_REMOVED: Uint8Array = latin1Bytes("removed");
 export function wasLastAppliedByQuorate(records: {
   get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined;
 }): boolean {
-  const [theirs, ours] = [MetaKey.consistentIndex, MetaKey.quorateIndex].map((key) => {
-    const bytes = records.get(Bucket.meta, key);
-    return bytes === undefined ? 0 : readUint64(bytes);
-  });
-  return theirs === ours;
+  const [consistentIndex, quorateIndex] = [MetaKey.consistentIndex, MetaKey.quorateIndex].map(
+    (key) => {
+      const bytes = records.get(Bucket.meta, key);
+      return bytes === undefined ? 0 : readUint64(bytes);
+    },
+  );
+  return consistentIndex === quorateIndex;
 }
 
 export const REVISION_BYTES = 17;
@@ -108,7 +110,7 @@ export const TOMBSTONE_BYTES = 18;
 const SEPARATOR_AT = 8;
 const SEPARATOR = 0x5f;
 const TOMBSTONE_MARK = 0x74;
-const WORD = 2 ** 32;
+const TWO_POW_32 = 2 ** 32;
 
 interface Revision {
   readonly main: number;
@@ -163,12 +165,12 @@ export function uint64Bytes(value: number | bigint): Uint8Array {
 
 /** @throws CorruptionError for a number above 2^53, which no counter ever reaches */
 export function readUint64(bytes: Uint8Array, at = 0): number {
-  const value = readUint32(bytes, at) * WORD + readUint32(bytes, at + 4);
+  const value = readUint32(bytes, at) * TWO_POW_32 + readUint32(bytes, at + 4);
   if (!Number.isSafeInteger(value)) throw new CorruptionError(`number out of range: ${value}`);
   return value;
 }
 
 function writeUint64(target: Uint8Array, at: number, value: number): void {
-  writeUint32(target, at, Math.floor(value / WORD));
+  writeUint32(target, at, Math.floor(value / TWO_POW_32));
   writeUint32(target, at + 4, value);
 }

@@ -418,7 +418,7 @@ export function encodeCommitHint({ checkpointId, txid, freePageCount }: CommitHi
 
 /** Returns the hint of the last commit, or undefined if Quorate did not write that commit. */
 function readCommitHint({ view }: Db): CommitHint | undefined {
-  const bytes = view.bucket(Bucket.meta)?.get(MetaKey.savedIndex);
+  const bytes = view.bucket(Bucket.meta)?.get(MetaKey.commitHint);
   if (bytes?.length !== 3 * HINT_FIELD_BYTES) return undefined;
   const [checkpointId, txid, freePageCount] = [0, 1, 2].map((i) => {
     return readUint64(bytes, i * HINT_FIELD_BYTES);

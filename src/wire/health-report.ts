@@ -1,6 +1,6 @@
 // Helpers for `HealthReport` (proto/quorate.proto) that the server, etcdctl and the console share.
 
-import { spanText } from "../base/duration-text.ts";
+import { shortDurationText } from "../base/duration-text.ts";
 import { countOf, percentOf } from "../base/english.ts";
 import { humanSize } from "../base/human-size.ts";
 import type {
@@ -101,7 +101,7 @@ export function backupText({
   keyCount,
 }: Pick<BackupHealth, "ageMs" | "revision" | "keyCount">): string {
   if (ageMs < 0) return "none yet";
-  return `${spanText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}`;
+  return `${shortDurationText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}`;
 }
 
 /**
@@ -109,7 +109,7 @@ export function backupText({
  * backup.
  */
 export function archiveText({ ageMs, revision }: ArchiveHealth): string {
-  return ageMs < 0 ? "none since startup" : `${spanText(ageMs)} ago, revision ${revision}`;
+  return ageMs < 0 ? "none since startup" : `${shortDurationText(ageMs)} ago, revision ${revision}`;
 }
 
 /** Returns "backend quota", "memory (RSS)", "disk /var/lib/etcd" and so on. */

@@ -27,7 +27,7 @@ export class ClientInfo {
   /** The `user-agent` of the first request. */
   agent: string;
   /** The usage statistics (server/usage/) cache their entry for this client here. */
-  memo: object | null = null;
+  usageRow: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.
    */
@@ -201,4 +201,4 @@ export type HttpHandler = (
  * waiting for a quorum serves such connections, but makes other gRPC clients wait. Other servers
  * just echo the PING.
  */
-export const STATUS_GREETING = "q-status";
+export const STATUS_PING_PAYLOAD = "q-status";

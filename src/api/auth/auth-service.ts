@@ -127,11 +127,11 @@ function passthroughMethod(member: AuthBackend, path: string, field: number): [s
 }
 
 function propose(member: AuthBackend, call: UnaryCall, field: number, request: Uint8Array): void {
-  const response = new ProposalWaiter(call, ({ revision }) => {
+  const waiter = new ProposalWaiter(call, ({ revision }) => {
     // The response to every auth change has only a header, so one encoder serves them all.
     sendBytes(call, encodeAuthEnableResponse({ header: member.headers.at(revision) }));
   });
-  member.propose(field, request, 0, request.length, response, member.auth.authInfoOf(call));
+  member.propose(field, request, 0, request.length, waiter, member.auth.authInfoOf(call));
 }
 
 /** Hashes the password before proposing the user, so that plaintext never enters the Raft log. */

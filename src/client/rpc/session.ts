@@ -60,12 +60,12 @@ export class Session {
   #expiresAtMs: number;
   #closePromise: Promise<void> | undefined;
 
-  private constructor(engine: CallEngine, lease: bigint, ttlSeconds: number, sinceMs: number) {
+  private constructor(engine: CallEngine, lease: bigint, ttlSeconds: number, sentAtMs: number) {
     this.lease = lease;
     this.engine = engine;
     this.ttlSeconds = ttlSeconds;
     this.#service = new Lease(engine);
-    this.#expiresAtMs = sinceMs + ttlSeconds * 1000;
+    this.#expiresAtMs = sentAtMs + ttlSeconds * 1000;
     this.lost = this.#runKeepAliveLoop();
     engine.leases.add(this);
   }
@@ -75,17 +75,17 @@ export class Session {
     const { engine } = client;
     const { lease, ttlSeconds = SESSION_TTL_SECONDS, call } = options;
     const service = new Lease(engine);
-    let sinceMs = engine.clock.monotonicMs();
+    let sentAtMs = engine.clock.monotonicMs();
     const { id, ttl } = await (lease === undefined
       ? service.leaseGrant({ ttl: ttlSeconds }, call)
       : service.leaseKeepAliveOnce(lease, call));
     // If the call was slow, for example because of an outage, it is unknown when the lease's TTL
     // started, so renew the lease now.
-    if (engine.clock.monotonicMs() - sinceMs > (ttl * 1000) / RENEWALS_PER_TTL) {
-      sinceMs = engine.clock.monotonicMs();
+    if (engine.clock.monotonicMs() - sentAtMs > (ttl * 1000) / RENEWALS_PER_TTL) {
+      sentAtMs = engine.clock.monotonicMs();
       await service.leaseKeepAliveOnce(id, call);
     }
-    return new Session(engine, id, ttl, sinceMs);
+    return new Session(engine, id, ttl, sentAtMs);
   }
 
   /** The lease ID in hexadecimal, as it appears in the keys of locks and elections. */
@@ -149,9 +149,9 @@ export class Session {
     const { clock, closed } = this.engine;
     const wake = (): void => this.#wake();
     onAbort(closed, wake);
-    let exists = true;
+    let leaseExists = true;
     await this.#sleep(this.leftMs / RENEWALS_PER_TTL);
-    while (exists && !this.signal.aborted && !closed.aborted && this.leftMs > 0) {
+    while (leaseExists && !this.signal.aborted && !closed.aborted && this.leftMs > 0) {
       const sentAtMs = clock.monotonicMs();
       const timeoutMs = Math.min(
         this.#expiresAtMs - sentAtMs,
@@ -164,8 +164,8 @@ export class Session {
         await this.#sleep((ttl * 1000) / RENEWALS_PER_TTL);
       } catch (error) {
         if (!(error instanceof RpcError)) throw error;
-        exists = !isError(error, Errors.LeaseNotFound);
-        if (exists) await this.#sleep(Math.min(RETRY_MS, this.leftMs));
+        leaseExists = !isError(error, Errors.LeaseNotFound);
+        if (leaseExists) await this.#sleep(Math.min(RETRY_MS, this.leftMs));
       }
     }
     offAbort(closed, wake);

@@ -229,7 +229,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     } catch {
       // The check failed because of another outage or a newer compaction. Restart the watch, which
       // then reports the latest compact revision.
-      await this.#scope.pause(RETRY_MS);
+      await this.#scope.sleepWithJitter(RETRY_MS);
     }
     this.#watcher = this.#watchFrom(nextRevision);
     if (this.#isClosed) this.close();

@@ -295,7 +295,7 @@ export class Election<Value = string, Input = Value> {
           next = await scope.call("observe", name, "read", options, () => leaders.next());
         } catch (error) {
           if (!isTransient(error)) throw error;
-          await scope.pause(RETRY_MS);
+          await scope.sleepWithJitter(RETRY_MS);
           leaders = subscribe();
           continue;
         }
@@ -364,7 +364,7 @@ async function acquireOwnership(
         });
       } catch (error) {
         if (!isTransient(error) || signal?.aborted === true) throw error;
-        await scope.pause(RETRY_MS);
+        await scope.sleepWithJitter(RETRY_MS);
       }
     }
   } finally {

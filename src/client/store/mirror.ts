@@ -181,7 +181,7 @@ export class Mirror<Value = string>
         if (isEtcdError(error, "Compacted")) continue;
         if (String(error) !== lastReportedError) this.emit("error", error);
         lastReportedError = String(error);
-        await this.#scope.pause(RETRY_MS);
+        await this.#scope.sleepWithJitter(RETRY_MS);
       } finally {
         this.#staleSinceMs = engine.clock.monotonicMs() - this.staleMs;
         this.#watcher = undefined;

@@ -107,7 +107,7 @@ export class Registration<Input = string> {
       const deadlineMs = clock.monotonicMs() + (options?.timeoutMs ?? DEFAULT_TIMEOUT_MS);
       while (isEtcdError(error, "LeaseNotFound") && clock.monotonicMs() < deadlineMs) {
         if (this.#session !== session) return;
-        await this.#scope.pause(UPDATE_POLL_MS);
+        await this.#scope.sleepWithJitter(UPDATE_POLL_MS);
       }
       throw error;
     }
@@ -182,7 +182,7 @@ export class Registration<Input = string> {
         if (isPermanent(error) || isEtcdError(error, "LeaseNotFound") || session.signal.aborted) {
           return false;
         }
-        await this.#scope.pause(RETRY_MS);
+        await this.#scope.sleepWithJitter(RETRY_MS);
       }
     }
   }
@@ -196,7 +196,7 @@ export class Registration<Input = string> {
         return true;
       } catch (error) {
         if (isPermanent(error)) return false;
-        await this.#scope.pause(RETRY_MS);
+        await this.#scope.sleepWithJitter(RETRY_MS);
       }
     }
   }

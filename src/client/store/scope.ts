@@ -174,7 +174,7 @@ export class Scope<Value, Input> {
     try {
       return toBytes(this.options.codec.encode(value), "a value");
     } catch (cause) {
-      throw new EtcdError("InvalidValue", `invalid value for ${quote(key)}: ${text(cause)}`, {
+      throw new EtcdError("InvalidValue", `invalid value for ${quote(key)}: ${messageOf(cause)}`, {
         cause,
       });
     }
@@ -186,7 +186,7 @@ export class Scope<Value, Input> {
       return this.options.codec.decode(value);
     } catch (cause) {
       const name = this.decodeKey(key, revision);
-      const message = `failed to decode the value of ${quote(name)}: ${text(cause)}`;
+      const message = `failed to decode the value of ${quote(name)}: ${messageOf(cause)}`;
       throw new EtcdError("InvalidValue", message, errorDetails(cause, name, revision));
     }
   }
@@ -230,7 +230,7 @@ export class Scope<Value, Input> {
   }
 
   /** Sleeps for up to `maxMs`. The jitter keeps conflicting clients from retrying in lockstep. */
-  pause(maxMs: number): Promise<void> {
+  sleepWithJitter(maxMs: number): Promise<void> {
     const { clock, random } = this.options.engine;
     return new Promise((resolve) => void clock.after(random.below(maxMs) + 1, resolve));
   }
@@ -266,7 +266,7 @@ export class Scope<Value, Input> {
           if (!isLagging || attempt === MAX_LAG_ATTEMPTS) {
             throw toEtcdError(thrown, `${verb} ${quote(key)}`, effect);
           }
-          await this.pause(LAG_BACKOFF_MS);
+          await this.sleepWithJitter(LAG_BACKOFF_MS);
         }
       }
     } finally {
@@ -300,7 +300,7 @@ export class Deadline {
   }
 
   /** Returns the options for the next request. @throws EtcdError `DeadlineExceeded` */
-  remaining(): RequestOptions {
+  requestOptions(): RequestOptions {
     this.throwIfPassed();
     // A timeout of 0 would disable the timeout.
     return { timeoutMs: Math.max(1, this.leftMs), signal: this.#signal };
@@ -350,7 +350,7 @@ function errorDetails(cause: unknown, key: Key, revision: number | undefined): E
   return { cause, key, ...(revision === undefined ? {} : { revision }) };
 }
 
-function text(cause: unknown): string {
+function messageOf(cause: unknown): string {
   return cause instanceof Error ? cause.message : String(cause);
 }
 

@@ -182,14 +182,14 @@ export async function transaction<Value, Input, Result>(
     for (const fencedScope of current.fencedScopes.values()) {
       await new Writes(fencedScope).write("transaction in", prefix, [], [], {
         ...options,
-        ...deadline.remaining(),
+        ...deadline.requestOptions(),
       });
     }
     if (++attempts >= maxAttempts) {
       const message = `transaction: aborted after ${attempts} consecutive conflicts with other clients`;
       throw new EtcdError("Conflict", message);
     }
-    await scope.pause(Math.min(MAX_CONFLICT_BACKOFF_MS, CONFLICT_BACKOFF_MS * attempts));
+    await scope.sleepWithJitter(Math.min(MAX_CONFLICT_BACKOFF_MS, CONFLICT_BACKOFF_MS * attempts));
     // Queue up with this client's other writers of the key, so that they retry one at a time.
     leaveQueue = await enterKeyQueue(
       engine,

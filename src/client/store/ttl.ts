@@ -71,7 +71,7 @@ interface TtlWrite {
  * we do grant a new lease, we do not revoke the previous one, because that would delete any key
  * that another client has just attached to it.
  */
-export async function ttlLease(
+export async function obtainTtlLease(
   scope: Scope<unknown, never>,
   name: Key,
   deadline: Deadline,
@@ -86,7 +86,7 @@ export async function ttlLease(
   // Errors will say "lease for <key>". These calls are safe to retry, so they are declared as
   // "read".
   const call = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
-    scope.call("lease for", name, "read", deadline.remaining(), run);
+    scope.call("lease for", name, "read", deadline.requestOptions(), run);
   try {
     const current = await call((options) => currentLease(scope.kv, write, options));
     if (current >> 32n === tag) {

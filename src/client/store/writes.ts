@@ -25,7 +25,7 @@ import {
   type Scope,
   type WriteOptions,
 } from "./scope.ts";
-import { ttlLease, wholeSeconds } from "./ttl.ts";
+import { obtainTtlLease, wholeSeconds } from "./ttl.ts";
 
 /** Options for writes that store a value. */
 export interface PutOptions extends WriteOptions {
@@ -115,9 +115,9 @@ export class Writes<Value, Input> {
     revision: number,
     options: RequestOptions | undefined,
   ): Promise<boolean> {
-    const name = this.#scope.encodeKey(key);
-    const operations = [{ requestDeleteRange: { key: name } }];
-    const compare = [unchangedSince(name, revision)];
+    const fullKey = this.#scope.encodeKey(key);
+    const operations = [{ requestDeleteRange: { key: fullKey } }];
+    const compare = [unchangedSince(fullKey, revision)];
     return (await this.write("deleteIf", key, compare, operations, options)).succeeded;
   }
 
@@ -168,7 +168,7 @@ export class Writes<Value, Input> {
     const scope = this.#scope;
     const { engine, guard } = scope.options;
     const deadline = new Deadline(scope, `lease for ${quote(key)}`, options);
-    const { id, isNew } = await ttlLease(scope, key, deadline, {
+    const { id, isNew } = await obtainTtlLease(scope, key, deadline, {
       keys: puts.map((put) => put.key),
       compare: guard === undefined ? compare : [guard.compare, ...compare],
       ttl: wholeSeconds(ttlSeconds),
@@ -180,7 +180,7 @@ export class Writes<Value, Input> {
           .catch(() => {});
     };
     try {
-      const result = await write(id, { ...options, ...deadline.remaining() });
+      const result = await write(id, { ...options, ...deadline.requestOptions() });
       if (result === false) await revoke();
       return result;
     } catch (error) {
@@ -200,23 +200,23 @@ export class Writes<Value, Input> {
     read: (options: RequestOptions) => Promise<Entry<Value> | undefined>,
     options: UpdateOptions<Value> | undefined,
   ): Promise<Value> {
-    const name = this.#scope.encodeKey(key);
+    const fullKey = this.#scope.encodeKey(key);
     const { engine, defaults } = this.#scope.options;
     const deadline = new Deadline(this.#scope, `update ${quote(key)}`, options);
     const signal = options?.signal ?? defaults.signal;
-    const leaveQueue = await enterKeyQueue(engine, name, signal, deadline.leftMs);
+    const leaveQueue = await enterKeyQueue(engine, fullKey, signal, deadline.leftMs);
     try {
       for (;;) {
-        const current = await read(deadline.remaining());
+        const current = await read(deadline.requestOptions());
         const value = current === undefined ? options?.initial : current.value;
         if (value === undefined) {
           throw new EtcdError("NotFound", `update ${quote(key)}: no such key`);
         }
         const changed = await deadline.race(change(value));
-        const request = { key: name, value: this.#scope.encode(key, changed) };
-        const next = this.#scope.decode(name, request.value);
-        if (await this.#replace(key, request, current, deadline.remaining())) return next;
-        await this.#scope.pause(CONFLICT_BACKOFF_MS);
+        const request = { key: fullKey, value: this.#scope.encode(key, changed) };
+        const stored = this.#scope.decode(fullKey, request.value);
+        if (await this.#replace(key, request, current, deadline.requestOptions())) return stored;
+        await this.#scope.sleepWithJitter(CONFLICT_BACKOFF_MS);
       }
     } finally {
       leaveQueue();
@@ -272,8 +272,8 @@ export class Writes<Value, Input> {
       commitOnce(this.#scope.options.engine, request, call),
     );
     if (guard !== undefined && !response.succeeded) {
-      const created = response.responses[0]?.responseRange?.kvs[0]?.createRevision ?? 0;
-      if (created !== guard.token) {
+      const createRevision = response.responses[0]?.responseRange?.kvs[0]?.createRevision ?? 0;
+      if (createRevision !== guard.token) {
         throw new EtcdError("LockLost", `${verb} ${quote(key)}: the lock is no longer held`);
       }
     }

@@ -1,7 +1,7 @@
 // A progress bar with an ETA on standard error. It is drawn only on a terminal, so it never ends up
 // in logs or script output.
 
-import { durationText } from "../../base/duration-text.ts";
+import { formatDurationMs } from "../../base/duration-text.ts";
 import { CARRIAGE_RETURN, type Console } from "./console.ts";
 
 /** Minimum interval between redraws. */
@@ -46,7 +46,7 @@ export class ProgressLine {
     const elapsedMs = nowMs - atMs;
     if (elapsedMs < MIN_ETA_SAMPLE_MS || done <= before || done >= total) return "";
     const remainingMs = (elapsedMs * (total - done)) / (done - before);
-    return `, ${durationText(1000 * Math.ceil(remainingMs / 1000))} left`;
+    return `, ${formatDurationMs(1000 * Math.ceil(remainingMs / 1000))} left`;
   }
 
   /** Erases the line. */

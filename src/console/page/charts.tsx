@@ -22,7 +22,7 @@ export function useTimeSeries(health: HealthReport, window: TimeWindow): Query<M
 interface ChartSpec {
   readonly title: string;
   /** The name of a series in `TimeSeriesResponse`. */
-  readonly series: string;
+  readonly seriesName: string;
   readonly format: (value: number) => string;
   /** True if the samples are counts per interval, which are shown per second. */
   readonly isRate?: boolean;
@@ -35,27 +35,27 @@ interface ChartSpec {
 const RATE = { format: (rate: number) => `${formatRounded(rate)}/s`, isRate: true };
 
 export const MAIN_CHARTS: readonly ChartSpec[] = [
-  { title: "Request rate", series: "requests", ...RATE },
-  { title: "Failed requests", series: "failed_requests", ...RATE },
-  { title: "Write latency (p99)", series: "put_p99_us", format: formatLatency },
-  { title: "WAL fsync (p99)", series: "wal_fsync_p99_us", format: formatLatency },
+  { title: "Request rate", seriesName: "requests", ...RATE },
+  { title: "Failed requests", seriesName: "failed_requests", ...RATE },
+  { title: "Write latency (p99)", seriesName: "put_p99_us", format: formatLatency },
+  { title: "WAL fsync (p99)", seriesName: "wal_fsync_p99_us", format: formatLatency },
   {
     title: "Peer round-trip time (p99)",
-    series: "peer_rtt_p99_us",
+    seriesName: "peer_rtt_p99_us",
     format: formatLatency,
     isSparse: true,
   },
-  { title: "Database size", series: "db_size_bytes", format: humanSize },
+  { title: "Database size", seriesName: "db_size_bytes", format: humanSize },
 ];
 
 export const ALL_CHARTS: readonly ChartSpec[] = [
   ...MAIN_CHARTS,
-  { title: "Range execution time (p99)", series: "range_p99_us", format: formatLatency },
-  { title: "Watch events", series: "watch_events", ...RATE },
-  { title: "Database in use", series: "db_in_use_bytes", format: humanSize },
-  { title: "CPU", series: "cpu_percent", format: (percent) => `${formatRounded(percent)}%` },
-  { title: "Memory (RSS)", series: "rss_bytes", format: humanSize },
-  { title: "Client connections", series: "connections", format: formatRounded },
+  { title: "Range execution time (p99)", seriesName: "range_p99_us", format: formatLatency },
+  { title: "Watch events", seriesName: "watch_events", ...RATE },
+  { title: "Database in use", seriesName: "db_in_use_bytes", format: humanSize },
+  { title: "CPU", seriesName: "cpu_percent", format: (percent) => `${formatRounded(percent)}%` },
+  { title: "Memory (RSS)", seriesName: "rss_bytes", format: humanSize },
+  { title: "Client connections", seriesName: "connections", format: formatRounded },
 ];
 
 export function ChartGrid(props: {
@@ -139,7 +139,7 @@ function Chart({ spec, series }: { readonly spec: ChartSpec; readonly series: Me
 type PlotData = [unixSeconds: number[], ...lines: (number | null)[][]];
 
 function plotData(spec: ChartSpec, series: MemberSeries): PlotData {
-  const { unixMs, lines, stepMs } = alignSeries(series, spec.series);
+  const { unixMs, lines, stepMs } = alignSeries(series, spec.seriesName);
   const scale = spec.isRate ? 1000 / stepMs : 1;
   return [
     unixMs.map((ms) => ms / 1000),

@@ -1,6 +1,6 @@
 // The clients page: reads, writes and watchers per client, the active throttles, and leases.
 
-import { spanText } from "../../base/duration-text.ts";
+import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { type ClientTotals, clientId, mergeClients } from "../cluster-stats.ts";
@@ -156,7 +156,7 @@ const THROTTLE_COLUMNS: readonly Column<Throttle>[] = [
   {
     title: "Expires",
     render: ({ expires_in_ms: ms }) =>
-      toNumber(ms) < 0 ? "never" : `in ${spanText(toNumber(ms))}`,
+      toNumber(ms) < 0 ? "never" : `in ${shortDurationText(toNumber(ms))}`,
   },
   numberColumn("Rejected by this member", (row) => toNumber(row.rejected), { isOptional: true }),
 ];

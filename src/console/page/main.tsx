@@ -4,7 +4,7 @@
 import { signal } from "@preact/signals";
 import { type ComponentType, render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { spanText } from "../../base/duration-text.ts";
+import { shortDurationText } from "../../base/duration-text.ts";
 import { type HealthReport, hexId, memberName } from "../messages.ts";
 import { canWrite, connection, logIn, loginCount, loginPrompt, logOut, now, user } from "./api.ts";
 import { ClientsPage } from "./clients.tsx";
@@ -114,7 +114,7 @@ function Header(props: { readonly health: HealthReport | undefined; readonly rou
 
 function ConnectionStatus({ health }: { readonly health: HealthReport | undefined }) {
   const { lastResponseMs, isLost } = connection.value;
-  const age = spanText(now.value - lastResponseMs);
+  const age = shortDurationText(now.value - lastResponseMs);
   const member = health?.members?.find(({ id }) => id === health.reporter_id);
   return (
     <div class="connection">

@@ -1,7 +1,7 @@
 // The metrics page: all charts, and every resource and certificate that the health report checks.
 
 import { useState } from "preact/hooks";
-import { spanText } from "../../base/duration-text.ts";
+import { shortDurationText } from "../../base/duration-text.ts";
 import { resourceName, usageText } from "../../wire/health-report.ts";
 import { capitalize, formatDate } from "../format.ts";
 import {
@@ -108,7 +108,7 @@ const RESOURCE_COLUMNS: readonly Column<OnMember<Resource>>[] = [
     render: ({ exhausted_in_ms, severity }) => {
       const ms = toNumber(exhausted_in_ms);
       if (ms < 0) return "–";
-      return <Deadline text={ms === 0 ? "exhausted" : spanText(ms)} severity={severity} />;
+      return <Deadline text={ms === 0 ? "exhausted" : shortDurationText(ms)} severity={severity} />;
     },
   },
 ];
@@ -117,7 +117,7 @@ function expiryText(unixMs: number): string {
   const nowMs = now.peek();
   if (unixMs === 0) return "unreadable";
   if (unixMs <= nowMs) return "expired";
-  return `${formatDate(unixMs, nowMs)} (in ${spanText(unixMs - nowMs)})`;
+  return `${formatDate(unixMs, nowMs)} (in ${shortDurationText(unixMs - nowMs)})`;
 }
 
 const CERTIFICATE_COLUMNS: readonly Column<OnMember<Certificate>>[] = [

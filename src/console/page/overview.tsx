@@ -1,7 +1,7 @@
 // The overview page: health, summary tiles, members, warnings, the main charts and recent events.
 
 import type { ComponentChildren } from "preact";
-import { spanText } from "../../base/duration-text.ts";
+import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, percentOf } from "../../base/english.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { alignSeries, recentSamples } from "../cluster-stats.ts";
@@ -147,7 +147,7 @@ function ResourceTile(props: {
   return (
     <Tile label={props.label} value={percentOf(used, limit)} severity={severity}>
       {humanSize(used)} of {humanSize(limit)}
-      {exhaustedInMs > 0 && `, full in ${spanText(exhaustedInMs)}`}
+      {exhaustedInMs > 0 && `, full in ${shortDurationText(exhaustedInMs)}`}
       <Meter fraction={used / limit} severity={severity} />
     </Tile>
   );
@@ -204,7 +204,7 @@ function BackupTile({ health }: { readonly health: HealthReport }) {
     );
   }
   return (
-    <Tile label="Last backup" value={`${spanText(latest.ageMs)} ago`} severity={severity}>
+    <Tile label="Last backup" value={`${shortDurationText(latest.ageMs)} ago`} severity={severity}>
       Revision {toNumber(latest.revision)} on {latest.member}
     </Tile>
   );

@@ -1,7 +1,7 @@
 // The storage page: what fills the database, by prefix and by key, and how fast it is growing.
 
 import { useEffect } from "preact/hooks";
-import { spanText } from "../../base/duration-text.ts";
+import { shortDurationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { usageText } from "../../wire/health-report.ts";
 import { capitalize, formatCount } from "../format.ts";
@@ -165,7 +165,7 @@ function growthText(forecast: ForecastResponse): string {
   const growth = `Growing by ${humanSize(bytesPerHour)} per hour.`;
   const exhaustedInMs = toNumber(forecast.exhausted_in_ms);
   if (exhaustedInMs < 0) return growth;
-  return `${growth} Without compaction, the quota would be full in ${spanText(exhaustedInMs)}.`;
+  return `${growth} Without compaction, the quota would be full in ${shortDurationText(exhaustedInMs)}.`;
 }
 
 function Findings({ findings }: { readonly findings: readonly Finding[] }) {
@@ -253,7 +253,10 @@ function Prefixes(props: { readonly rows: readonly PrefixUsage[]; readonly uptim
     ...PREFIX_COUNTER_COLUMNS,
   ];
   return (
-    <Card title="Usage by prefix" aside={`Writes cover the last ${spanText(props.uptimeMs)}`}>
+    <Card
+      title="Usage by prefix"
+      aside={`Writes cover the last ${shortDurationText(props.uptimeMs)}`}
+    >
       <Breadcrumbs name={parentName} page="storage" />
       {rows.length === 0 ? (
         <Placeholder>No keys.</Placeholder>

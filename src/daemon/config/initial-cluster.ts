@@ -1,7 +1,7 @@
 // Validates `--initial-cluster` against this member's name and URLs. The URLs are hashed into
 // permanent member and cluster IDs, so mistakes must be caught before bootstrap.
 
-import { durationText } from "../../base/duration-text.ts";
+import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import { quote } from "../../cli/go-text.ts";
@@ -36,7 +36,7 @@ export function withRetries(
         return await resolve(host);
       } catch (error) {
         if (clock.monotonicMs() >= deadlineMs) throw error;
-        const fields = { host, "retry-interval": durationText(RESOLVE_RETRY_MS), error };
+        const fields = { host, "retry-interval": formatDurationMs(RESOLVE_RETRY_MS), error };
         log.warn("failed to resolve URL Host", fields);
         await new Promise<void>((resume) => clock.after(RESOLVE_RETRY_MS, resume));
       }

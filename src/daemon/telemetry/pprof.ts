@@ -38,7 +38,7 @@ export function pprofHandler(commandLine: readonly string[]): HttpHandler {
     const name = request.path.slice(ROOT.length);
     switch (name) {
       case "":
-        return plainText(200, index());
+        return plainText(200, indexPage());
       case "cmdline":
         return plainText(200, commandLine.join("\0"));
       case "symbol":
@@ -48,7 +48,7 @@ export function pprofHandler(commandLine: readonly string[]): HttpHandler {
       case "heap":
         return profiler
           .heap(Number(request.query.get("gc")) > 0)
-          .then((bytes) => file(name, bytes));
+          .then((bytes) => downloadResponse(name, bytes));
       default:
         return unsupported(name);
     }
@@ -57,7 +57,7 @@ export function pprofHandler(commandLine: readonly string[]): HttpHandler {
 
 function unsupported(name: string): HttpResponse {
   const reason = Object.hasOwn(UNSUPPORTED, name) ? UNSUPPORTED[name] : "Unknown profile";
-  return failure(404, `${name}: ${reason}`);
+  return errorResponse(404, `${name}: ${reason}`);
 }
 
 function requestedSeconds({ query }: HttpRequest): number {
@@ -67,13 +67,13 @@ function requestedSeconds({ query }: HttpRequest): number {
 
 async function cpuPage(profiler: Profiler, seconds: number): Promise<HttpResponse> {
   if (seconds > MAX_SECONDS)
-    return failure(400, `profile duration exceeds the limit of ${MAX_SECONDS} seconds`);
+    return errorResponse(400, `profile duration exceeds the limit of ${MAX_SECONDS} seconds`);
   const bytes = await profiler.cpu(seconds * 1000);
-  if (bytes !== undefined) return file("profile", bytes);
-  return failure(500, "Could not enable CPU profiling: cpu profiling already in use");
+  if (bytes !== undefined) return downloadResponse("profile", bytes);
+  return errorResponse(500, "Could not enable CPU profiling: cpu profiling already in use");
 }
 
-async function file(name: string, bytes: Uint8Array): Promise<HttpResponse> {
+async function downloadResponse(name: string, bytes: Uint8Array): Promise<HttpResponse> {
   const body = await promisify(nodeZlib().gzip)(bytes);
   return {
     status: 200,
@@ -87,12 +87,12 @@ async function file(name: string, bytes: Uint8Array): Promise<HttpResponse> {
 }
 
 /** Returns an error response. X-Go-Pprof makes `go tool pprof` show the message to the user. */
-function failure(status: number, message: string): HttpResponse {
+function errorResponse(status: number, message: string): HttpResponse {
   const response = plainText(status, `${message}\n`);
   return { ...response, headers: [...response.headers, ["X-Go-Pprof", "1"]] };
 }
 
-function index(): string {
+function indexPage(): string {
   const list = (pages: Readonly<Record<string, string>>): string =>
     Object.entries(pages)
       .map(([name, description]) => `  ${name.padEnd(14)}${description}\n`)
@@ -184,7 +184,7 @@ function cpuProfile(profile: V8Profiler.Profile, wallMs: number): Promise<Uint8A
     const { callFrame, children = [] } = byId.get(id)!;
     if (callFrame.functionName === IDLE) return;
     const isRoot = callFrame.functionName === "(root)";
-    const stack = isRoot ? callers : [builder.locate(callFrame), ...callers];
+    const stack = isRoot ? callers : [builder.locationId(callFrame), ...callers];
     const sum = totalsByNode.get(id);
     if (sum !== undefined && !isRoot) builder.add(stack, [sum.count, Math.max(0, sum.us) * 1000]);
     for (const child of children) visit(child, stack);
@@ -211,13 +211,13 @@ function heapProfile(
   const builder = new PprofBuilder();
   const visit = (node: HeapProfiler.SamplingHeapProfileNode, callers: readonly number[]): void => {
     const isRoot = node.callFrame.functionName === "(root)";
-    const stack = isRoot ? callers : [builder.locate(node.callFrame), ...callers];
+    const stack = isRoot ? callers : [builder.locationId(node.callFrame), ...callers];
     if (node.selfSize > 0 && !isRoot) builder.add(stack, [node.selfSize]);
     for (const child of node.children) visit(child, stack);
   };
   visit(head, []);
   const buffers = { functionName: "(off-heap buffers)", url: "", lineNumber: -1 };
-  builder.add([builder.locate(buffers)], [bufferBytes]);
+  builder.add([builder.locationId(buffers)], [bufferBytes]);
   return builder.build({
     kinds: [SPACE],
     periodKind: { type: "space", unit: "bytes" },
@@ -258,7 +258,7 @@ class PprofBuilder {
   readonly #samples: SampleInput[] = [];
 
   /** Returns the location id of a function, for `add`. */
-  locate({ functionName, url, lineNumber }: CallFrame): number {
+  locationId({ functionName, url, lineNumber }: CallFrame): number {
     const name = functionName || "(anonymous)";
     const key = `${name} ${url}:${lineNumber}`;
     let id = this.#functionIds.get(key);

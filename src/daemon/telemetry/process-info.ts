@@ -56,16 +56,16 @@ export function collectYoungGeneration(): void {
   garbageCollector()({ type: "minor" });
 }
 
-function garbageCollector(): Collect {
-  if (collect === undefined) {
+function garbageCollector(): GcFunction {
+  if (cachedGc === undefined) {
     setFlagsFromString("--expose-gc");
-    collect = runInNewContext("gc") as Collect;
+    cachedGc = runInNewContext("gc") as GcFunction;
   }
-  return collect;
+  return cachedGc;
 }
 
-type Collect = (options?: { readonly type: "minor" }) => void;
-let collect: Collect | undefined;
+type GcFunction = (options?: { readonly type: "minor" }) => void;
+let cachedGc: GcFunction | undefined;
 
 /**
  * Returns the size of the resident file-backed pages that the kernel can reclaim, which are mostly
@@ -87,7 +87,10 @@ export function processMetrics(): Metric[] {
       process_cpu_seconds_total: ["CPU time that the process has used.", cpuSeconds],
       process_network_receive_bytes_total: ["Bytes received by the host.", () => networkBytes(0)],
       process_network_transmit_bytes_total: ["Bytes sent by the host.", () => networkBytes(8)],
-      promhttp_metric_handler_requests_total: ["Total scrapes, by HTTP status code.", scrapes()],
+      promhttp_metric_handler_requests_total: [
+        "Total scrapes, by HTTP status code.",
+        scrapeCounter(),
+      ],
     }),
     ...gauges({
       process_start_time_seconds: [
@@ -110,7 +113,7 @@ export function processMetrics(): Metric[] {
 }
 
 /** Returns a collector that counts its own calls as scrapes, excluding the scrape in progress. */
-function scrapes(): () => Sample[] {
+function scrapeCounter(): () => Sample[] {
   let count = 0;
   return () => {
     count++;

@@ -3,7 +3,7 @@
 
 import { availableParallelism, cpus } from "node:os";
 import { join } from "node:path";
-import { durationText, formatDuration } from "../../base/duration-text.ts";
+import { formatDuration, formatDurationMs } from "../../base/duration-text.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
@@ -67,8 +67,8 @@ export function logStart(
     "wal-dir-dedicated": config.walDir,
     "member-dir": join(config.dataDir, "member"),
     "force-new-cluster": config.forceNewCluster,
-    "heartbeat-interval": durationText(config.tickMs),
-    "election-timeout": durationText(config.electionMs),
+    "heartbeat-interval": formatDurationMs(config.tickMs),
+    "election-timeout": formatDurationMs(config.electionMs),
     "initial-election-tick-advance": config.initialElectionTickAdvance,
     "snapshot-count": config.snapshotCount,
     "max-wals": config.maxWals,
@@ -92,13 +92,13 @@ export function logStart(
     "pre-vote": config.preVote,
     "feature-gates": formatGates(config.featureGates),
     "initial-corrupt-check": gateEnabled(config.featureGates, "InitialCorruptCheck"),
-    "corrupt-check-time-interval": durationText(config.corruptCheckMs),
-    "compact-check-time-interval": durationText(config.compactHashCheckMs),
+    "corrupt-check-time-interval": formatDurationMs(config.corruptCheckMs),
+    "compact-check-time-interval": formatDurationMs(config.compactHashCheckMs),
     "auto-compaction-mode": config.autoCompactionMode,
     "auto-compaction-retention": retention,
     "auto-compaction-interval": retention,
     ...discoveryFields(config),
-    "downgrade-check-interval": durationText(config.downgradeCheckMs),
+    "downgrade-check-interval": formatDurationMs(config.downgradeCheckMs),
     "max-learners": config.maxLearners,
     "v2-deprecation": "write-only",
   });
@@ -111,10 +111,10 @@ type Discovery = NonNullable<EtcdConfig["discovery"]>;
 const DISCOVERY_FIELDS: Readonly<Record<string, (discovery: Discovery) => string | boolean>> = {
   "discovery-token": ({ token }) => token,
   "discovery-endpoints": ({ endpoints }) => redactSecrets(endpoints).join(","),
-  "discovery-dial-timeout": ({ dialTimeoutMs }) => durationText(dialTimeoutMs),
-  "discovery-request-timeout": ({ requestTimeoutMs }) => durationText(requestTimeoutMs),
-  "discovery-keepalive-time": ({ keepaliveTimeMs }) => durationText(keepaliveTimeMs),
-  "discovery-keepalive-timeout": ({ keepaliveTimeoutMs }) => durationText(keepaliveTimeoutMs),
+  "discovery-dial-timeout": ({ dialTimeoutMs }) => formatDurationMs(dialTimeoutMs),
+  "discovery-request-timeout": ({ requestTimeoutMs }) => formatDurationMs(requestTimeoutMs),
+  "discovery-keepalive-time": ({ keepaliveTimeMs }) => formatDurationMs(keepaliveTimeMs),
+  "discovery-keepalive-timeout": ({ keepaliveTimeoutMs }) => formatDurationMs(keepaliveTimeoutMs),
   "discovery-insecure-transport": ({ insecureTransport }) => insecureTransport,
   "discovery-insecure-skip-tls-verify": ({ insecureSkipVerify }) => insecureSkipVerify,
   "discovery-cert": ({ certFile }) => certFile,

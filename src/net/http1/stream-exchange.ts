@@ -68,8 +68,8 @@ class StreamExchange implements HttpExchange, StreamSink {
     const headers: Record<string, string | undefined> = Object.create(null);
     for (let at = 0; at < head.fieldCount; at++) {
       const { name, value } = head.fields[at]!;
-      const before = headers[name];
-      headers[name] = before === undefined ? value : `${before}, ${value}`;
+      const previous = headers[name];
+      headers[name] = previous === undefined ? value : `${previous}, ${value}`;
     }
     if (head.authority !== null) headers["host"] = head.authority.value;
     this.headers = headers;
@@ -163,13 +163,13 @@ class StreamExchange implements HttpExchange, StreamSink {
     });
   }
 
-  #begin(status: number, headers: HeaderList, length: HeaderList): void {
+  #begin(status: number, headers: HeaderList, lengthHeader: HeaderList): void {
     if (this.#isClosed || this.hasBegun) return;
     this.hasBegun = true;
     const fields: [string, string][] = [[":status", String(status)]];
     for (const [name, value] of [
       ...mergeHeadersAndAddDate(this.#extraHeaders, headers),
-      ...length,
+      ...lengthHeader,
     ]) {
       fields.push([name.toLowerCase(), value]);
     }

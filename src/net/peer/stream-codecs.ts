@@ -104,7 +104,7 @@ export class MessageDecoder implements StreamDecoder {
   next(): Message | undefined {
     const { input } = this;
     if (input.available < LENGTH_BYTES) return undefined;
-    const size = input.length(input.at, this.#maxBytes);
+    const size = input.readLength(input.at, this.#maxBytes);
     if (input.available < LENGTH_BYTES + size) {
       input.wantedBytes = LENGTH_BYTES + size;
       return undefined;
@@ -253,13 +253,13 @@ export class MsgAppDecoder implements StreamDecoder {
     const start = input.at;
     if (this.#entriesLeft < 0) {
       if (input.available < KIND_BYTES + LENGTH_BYTES) return false;
-      this.#entriesLeft = input.length(start + KIND_BYTES, MAX_FRAME_BYTES);
+      this.#entriesLeft = input.readLength(start + KIND_BYTES, MAX_FRAME_BYTES);
       this.#scannedBytes = KIND_BYTES + LENGTH_BYTES;
     }
     let at = start + this.#scannedBytes;
     while (this.#entriesLeft > 0) {
       if (end - at < LENGTH_BYTES) break;
-      const next = at + LENGTH_BYTES + input.length(at, MAX_FRAME_BYTES);
+      const next = at + LENGTH_BYTES + input.readLength(at, MAX_FRAME_BYTES);
       if (next - start > MAX_FRAME_BYTES) throw new FrameError("rafthttp: error limit exceeded");
       if (next > end) {
         input.wantedBytes = next - start;
@@ -285,10 +285,10 @@ export class MsgAppDecoder implements StreamDecoder {
     let at = input.at + KIND_BYTES + LENGTH_BYTES;
     while (at < end) {
       const start = at + LENGTH_BYTES;
-      at = start + input.length(at, MAX_FRAME_BYTES);
+      at = start + input.readLength(at, MAX_FRAME_BYTES);
       message.entries.push(this.#readEntry(start, at));
     }
-    message.commit = input.length(end, Number.MAX_SAFE_INTEGER);
+    message.commit = input.readLength(end, Number.MAX_SAFE_INTEGER);
     this.#index += message.entries.length;
     this.#entriesLeft = -1;
     input.consume(end + LENGTH_BYTES);
@@ -304,7 +304,7 @@ export class MsgAppDecoder implements StreamDecoder {
     const input = this.#input;
     const headBytes = KIND_BYTES + LENGTH_BYTES;
     if (input.available < headBytes) return undefined;
-    const size = input.length(input.at + KIND_BYTES, MAX_FRAME_BYTES);
+    const size = input.readLength(input.at + KIND_BYTES, MAX_FRAME_BYTES);
     if (input.available < headBytes + size) {
       input.wantedBytes = headBytes + size;
       return undefined;
@@ -334,7 +334,7 @@ export class FrameError extends Error {}
 
 class FrameInput extends UnreadBytes {
   /** Reads a big-endian 8-byte length. @throws FrameError if it exceeds `max` */
-  length(at: number, max: number): number {
+  readLength(at: number, max: number): number {
     const bytes = this.bytes;
     const high = readUint32(bytes, at);
     const value = high * 0x1_0000_0000 + readUint32(bytes, at + 4);

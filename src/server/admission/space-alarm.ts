@@ -25,7 +25,7 @@ export class SpaceAlarm {
   readonly #deps: SpaceAlarmDeps;
   #isRaising = false;
   #isDisarming = false;
-  #waiting: (() => void)[] = [];
+  #afterRaisingTasks: (() => void)[] = [];
 
   constructor(deps: SpaceAlarmDeps) {
     this.#deps = deps;
@@ -42,7 +42,7 @@ export class SpaceAlarm {
     });
     const done = (): void => {
       this.#isRaising = false;
-      for (const then of this.#waiting.splice(0)) then();
+      for (const task of this.#afterRaisingTasks.splice(0)) task();
     };
     log.warn("alarm raised", { alarm: "NOSPACE", from: idText(memberId) });
     const waiter = { settle: done, fail: done };
@@ -88,11 +88,11 @@ export class SpaceAlarm {
   }
 
   /**
-   * Calls `then` once the proposed alarm has been applied or its proposal has failed, or
+   * Calls `task` once the proposed alarm has been applied or its proposal has failed, or
    * immediately if none is pending.
    */
-  afterRaising(then: () => void): void {
-    if (this.#isRaising) this.#waiting.push(then);
-    else then();
+  afterRaising(task: () => void): void {
+    if (this.#isRaising) this.#afterRaisingTasks.push(task);
+    else task();
   }
 }

@@ -18,7 +18,7 @@
 // completes later.
 
 import { createHash } from "node:crypto";
-import { spanText } from "../../base/duration-text.ts";
+import { shortDurationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
@@ -333,7 +333,7 @@ export class Backups {
   }
 
   #reportIfStuck(timeoutMs: number, what: string): void {
-    this.#setTimer(timeoutMs, () => this.#report(`${what} within ${spanText(timeoutMs)}`));
+    this.#setTimer(timeoutMs, () => this.#report(`${what} within ${shortDurationText(timeoutMs)}`));
   }
 
   #awaitDirectory(then: () => void): void {

@@ -18,7 +18,7 @@ import { dirname } from "node:path/posix";
 import { InvariantError } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
-import { durationText } from "../../base/duration-text.ts";
+import { formatDurationMs } from "../../base/duration-text.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
@@ -447,7 +447,7 @@ function* loadStateFrom(
       // large values, and the one based on bytes is too high after an import of small values.
       const byBytesMs = tookMs * (backend.sizeInUseBytes / Math.max(1, loader.readBytes) - 1);
       const seconds = Math.ceil(Math.max(0, Math.min(leftMs, byBytesMs)) / 1000);
-      const etaFields = { remaining: durationText(1000 * seconds) };
+      const etaFields = { remaining: formatDurationMs(1000 * seconds) };
       const fields = {
         records: loader.recordCount,
         ...(revision > firstRevision ? etaFields : {}),

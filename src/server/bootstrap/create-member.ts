@@ -534,7 +534,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     listener: {
       notLeader: () => leaseClock.demote(),
       leaderChanged: (lead) => {
-        if (lead === memberId) timeouts.elected();
+        if (lead === memberId) timeouts.onElected();
         events.leaderChanged(lead, raft.term);
         peers.leaderChanged();
         reads.leaderChanged();

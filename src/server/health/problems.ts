@@ -9,7 +9,7 @@
 // - Suggest a destructive command only after the evidence has ruled out a transient failure.
 // - CRITICAL means that clients are failing or soon will be. WARNING can wait for working hours.
 
-import { spanText } from "../../base/duration-text.ts";
+import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { printable } from "../../base/printable.ts";
@@ -201,8 +201,8 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
   const name = displayName(member);
   const contact =
     lastContactMs < 0
-      ? `no contact since ${reporter} started ${spanText(uptimeMs)} ago`
-      : `last contact ${spanText(lastContactMs)} ago`;
+      ? `no contact since ${reporter} started ${shortDurationText(uptimeMs)} ago`
+      : `last contact ${shortDurationText(lastContactMs)} ago`;
   if (probeError === PREVIOUS_INCARNATION) {
     return newProblem("member-previous-incarnation", {
       severity: "WARNING",
@@ -260,7 +260,7 @@ function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Pr
     `Error seen by ${reporter}: ${member.probeError}.`,
     ...expired.map(
       (certificate) =>
-        `According to ${name}'s last report, its ${certificateName(certificate)} in ${certificate.source} expired ${spanText(unixMs - certificate.expiresUnixMs)} ago.`,
+        `According to ${name}'s last report, its ${certificateName(certificate)} in ${certificate.source} expired ${shortDurationText(unixMs - certificate.expiresUnixMs)} ago.`,
     ),
   ];
   if (member.raftConnected) {
@@ -466,7 +466,8 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   const percent = percentOf(used, limit);
   const isFillable = kind === "disk" || kind.endsWith("-quota");
   let summary = `${subject} is ${isFillable ? `${percent} full` : `at ${percent} of its limit`}`;
-  if (exhaustedInMs > 0) summary += ` and is projected to run out in ${spanText(exhaustedInMs)}`;
+  if (exhaustedInMs > 0)
+    summary += ` and is projected to run out in ${shortDurationText(exhaustedInMs)}`;
   if (kind === "memory" && member !== undefined && exhaustedInMs === 0) {
     summary = `${displayName(member)} is low on memory and is rejecting new keys and leases`;
   }
@@ -526,7 +527,10 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
       });
     }
     const leftMs = expiresUnixMs - unixMs;
-    const when = leftMs > 0 ? `expires in ${spanText(leftMs)}` : `expired ${spanText(-leftMs)} ago`;
+    const when =
+      leftMs > 0
+        ? `expires in ${shortDurationText(leftMs)}`
+        : `expired ${shortDurationText(-leftMs)} ago`;
     return newProblem("certificate-expiry", {
       ...common,
       summary: `the ${certificateName(certificate)} ${when}`,
@@ -588,7 +592,8 @@ function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
     const client = selector === undefined ? "a client" : selectorText(selector);
     const effect = writesPerSecond === 0 ? "blocking" : "limiting";
     const rate = `The throttle limits matching clients to a total of ${countOf(writesPerSecond, "write")} per second on each member.`;
-    const expiry = expiresInMs < 0 ? "never expires" : `expires in ${spanText(expiresInMs)}`;
+    const expiry =
+      expiresInMs < 0 ? "never expires" : `expires in ${shortDurationText(expiresInMs)}`;
     return newProblem("throttle-active", {
       severity: "WARNING",
       summary: `a throttle is ${effect} writes from ${client}`,

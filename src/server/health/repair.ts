@@ -45,7 +45,7 @@ interface RepairDeps {
   readonly disk: Disk;
   readonly log: Logger;
   readonly network: Pick<Network, "request">;
-  readonly raft: Pick<Raft, "lead" | "hasDurable">;
+  readonly raft: Pick<Raft, "lead" | "isEntryDurable">;
   readonly members: Members;
   readonly memberId: bigint;
   readonly dataDir: DataDir;
@@ -166,7 +166,7 @@ export class Repair {
       this.#retry("the peer's snapshot is older than this member's log");
       return;
     }
-    if (!raft.hasDurable(index, term)) {
+    if (!raft.isEntryDurable(index, term)) {
       this.#after(POLL_MS, () => this.#install(snapshot));
       return;
     }

@@ -58,7 +58,7 @@ interface Measurement {
 const MAX_PROJECTION_MS: number = 365 * 24 * 3600_000;
 
 /** Returns the projected time until `used` reaches `limit`, or -1 if it is over a year or never. */
-function project(used: number, growthPerMs: number, limit: number): number {
+function projectExhaustionMs(used: number, growthPerMs: number, limit: number): number {
   const leftMs = timeToLimitMs(used, growthPerMs, limit);
   return leftMs > MAX_PROJECTION_MS ? -1 : leftMs;
 }
@@ -80,7 +80,7 @@ function severityOf({ kind, used, limit }: Measurement, exhaustedInMs: number): 
 /** Evaluates a measurement against the thresholds. */
 export function evaluateResource(
   measurement: Measurement,
-  exhaustedInMs: number = project(
+  exhaustedInMs: number = projectExhaustionMs(
     measurement.used,
     measurement.growthPerMs ?? 0,
     measurement.limit,
@@ -112,7 +112,7 @@ export function evaluateMemory(
   // The headroom is how much more the process can allocate before new keys are rejected. If it is
   // negative but `pressure` does not report a shortage, the excess is garbage that has not been
   // collected yet, so no exhaustion is projected (-1).
-  const exhaustedInMs = headroomBytes > 0 ? project(0, growthPerMs, headroomBytes) : -1;
+  const exhaustedInMs = headroomBytes > 0 ? projectExhaustionMs(0, growthPerMs, headroomBytes) : -1;
   const measurement = { kind: "memory", used: rssBytes, limit: limitBytes } as const;
   const resource = evaluateResource(measurement, pressure === "exhausted" ? 0 : exhaustedInMs);
   if (pressure === "exhausted") resource.severity = "CRITICAL";

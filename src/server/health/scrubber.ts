@@ -11,7 +11,7 @@
 // A pinned state keeps the file from shrinking, so a defragmentation cancels the pass, which starts
 // over afterwards.
 
-import { durationText } from "../../base/duration-text.ts";
+import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import type { Clock, Timer } from "../../io/io.ts";
@@ -124,7 +124,7 @@ export class Scrubber {
     mvcc.verifiesRanges = false;
     log.info("database scrub found no corruption", {
       "verified-bytes": pass.job.verifiedBytes,
-      took: durationText(tookMs),
+      took: formatDurationMs(tookMs),
     });
   }
 }

@@ -17,7 +17,7 @@
 //             compaction may enable a defragmentation, and that may allow disarming the alarm.
 //             If it fails, it is retried with exponential backoff.
 
-import { durationText } from "../../base/duration-text.ts";
+import { formatDurationMs } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
@@ -196,9 +196,9 @@ export class AutoMaintenance {
       const nowMs = clock.monotonicMs();
       if (error === null) {
         retention.markCompacted(revision, nowMs);
-        log.info(`completed ${what}`, { ...fields, took: durationText(nowMs - beganMs) });
+        log.info(`completed ${what}`, { ...fields, took: formatDurationMs(nowMs - beganMs) });
       } else {
-        const interval = durationText(retention.intervalMs);
+        const interval = formatDurationMs(retention.intervalMs);
         log.warn(`failed ${what}`, { ...fields, "retry-interval": interval, error: error.message });
       }
       this.#scheduleRetention(retention);

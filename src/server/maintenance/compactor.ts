@@ -7,7 +7,7 @@
 // the disk with the backend's next regular commit. In contrast, etcd commits after each batch,
 // which blocks the Raft log for two disk syncs every few milliseconds.
 
-import { durationText } from "../../base/duration-text.ts";
+import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Gauge, Histogram } from "../../base/metrics.ts";
 import type { Clock, Timer } from "../../io/io.ts";
@@ -212,7 +212,7 @@ export class Compactor {
     this.metrics.lastUnixSeconds.set(Math.floor(this.#clock.wallMs() / 1000));
     this.#log.info("finished scheduled compaction", {
       "compact-revision": job?.revision,
-      took: durationText(tookMs),
+      took: formatDurationMs(tookMs),
       "number-of-keys-compacted": deleted,
       hash: job?.hasher?.result().hash,
       ...sizeFields(this.#backend.sizeBytes, this.#backend.sizeInUseBytes),

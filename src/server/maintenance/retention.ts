@@ -13,7 +13,7 @@
 // A failed compaction is retried at the next interval, with the revision that is due then.
 // Followers take samples too, so that a new leader can continue the schedule immediately.
 
-import { durationText } from "../../base/duration-text.ts";
+import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Fields } from "../../base/log.ts";
 import type { AutoCompaction } from "../options.ts";
 
@@ -45,7 +45,7 @@ export class Retention {
       return;
     }
     const { periodMs } = setting;
-    this.logFields = { "compact-period": durationText(periodMs) };
+    this.logFields = { "compact-period": formatDurationMs(periodMs) };
     this.#cycleMs = Math.min(periodMs, HOUR_MS);
     this.intervalMs = Math.max(1, this.#cycleMs / SAMPLES_PER_CYCLE);
     this.#maxSamples = Math.floor(periodMs / this.intervalMs) + 1;

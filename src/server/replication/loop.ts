@@ -219,7 +219,7 @@ export class Loop {
     const nowMs = this.#clock.monotonicMs();
     const { writeStartMs } = this.#wal;
     if (nowMs - writeStartMs <= this.#electionMs) return;
-    const fasterVoter = this.#raft.fasterVoter;
+    const fasterVoter = this.#raft.voterAheadOfLeader;
     if (fasterVoter === 0n) return;
     if (this.#diskLagSinceMs < writeStartMs) this.#diskLagSinceMs = nowMs;
     else if (nowMs - this.#diskLagSinceMs > MAX_DISK_LAG_ELECTION_TIMEOUTS * this.#electionMs) {

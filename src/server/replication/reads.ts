@@ -9,7 +9,7 @@
 // In a single-member cluster, the leader needs no confirmation. Entries are applied as soon as they
 // commit, so nearly every read is served immediately and without allocation.
 
-import { durationText } from "../../base/duration-text.ts";
+import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -245,14 +245,14 @@ export class Reads implements ReadBarrier {
       this.#round = undefined;
       const message =
         "timed out waiting for read index response (local node might have slow network)";
-      this.#log.warn(message, { timeout: durationText(this.#timeoutMs) });
+      this.#log.warn(message, { timeout: formatDurationMs(this.#timeoutMs) });
       this.#metrics.slowReadIndexes.add();
       this.#failAll(round.waiters, Errors.Timeout);
       this.#startRound();
     } else if (nowMs - round.lastSentMs >= RETRY_MS) {
       this.#log.warn("waiting for ReadIndex response took too long, retrying", {
         "sent-request-id": this.#nextContext - 1n,
-        "retry-timeout": durationText(RETRY_MS),
+        "retry-timeout": formatDurationMs(RETRY_MS),
       });
       this.#requestReadIndex(round);
     }

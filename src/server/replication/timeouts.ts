@@ -26,7 +26,7 @@ export class Timeouts {
   }
 
   /** Called when this member has become leader. */
-  elected(): void {
+  onElected(): void {
     this.#electedAtMs = this.#deps.clock.monotonicMs();
   }
 
@@ -40,11 +40,13 @@ export class Timeouts {
     const { lead } = raft;
     if (lead === 0n) return Errors.Timeout;
     const isConnected =
-      lead === memberId ? this.#hasQuorum(sinceMs) : this.#isConnectedSince(lead, sinceMs);
+      lead === memberId
+        ? this.#isQuorumConnectedSince(sinceMs)
+        : this.#isConnectedSince(lead, sinceMs);
     return isConnected ? Errors.Timeout : Errors.TimeoutDueToConnectionLost;
   }
 
-  #hasQuorum(sinceMs: number): boolean {
+  #isQuorumConnectedSince(sinceMs: number): boolean {
     const { members, memberId } = this.#deps;
     const { voters } = members.confState();
     const count = voters.filter(
@@ -54,7 +56,7 @@ export class Timeouts {
   }
 
   #isConnectedSince(id: bigint, sinceMs: number): boolean {
-    const activeMs = this.#deps.network.activeSinceMs(id);
-    return activeMs !== undefined && activeMs < sinceMs;
+    const connectedAtMs = this.#deps.network.activeSinceMs(id);
+    return connectedAtMs !== undefined && connectedAtMs < sinceMs;
   }
 }

@@ -1,7 +1,7 @@
 // Counts writes and bytes per client, in bounded memory. A client is identified by user,
 // certificate, address and user agent, so one that opens a connection per request is still counted
 // as a single client. Each client's counters form one row. The connection's `ClientInfo` caches
-// that row in `memo`, so that a put costs only a few additions.
+// that row in `usageRow`, so that a put costs only a few additions.
 //
 // The number of rows is fixed, and eviction follows the Space-Saving algorithm (Metwally et al.,
 // 2005): a new client replaces the one with the fewest writes and inherits that count as its error
@@ -88,7 +88,7 @@ export class Writers {
   /** Counts the client's last write as rejected by a quota or a limit. */
   recordRejected(client: ClientInfo): void {
     this.rejectedCount++;
-    const row = client.memo as WriterRow | null;
+    const row = client.usageRow as WriterRow | null;
     if (row !== null) row.rejected++;
   }
 
@@ -109,11 +109,11 @@ export class Writers {
   }
 
   #cachedRow(client: ClientInfo, user: string): WriterRow {
-    const cached = client.memo as WriterRow | null;
+    const cached = client.usageRow as WriterRow | null;
     // Credentials belong to a request, so one connection can carry several users.
     if (cached !== null && !cached.isEvicted && cached.user === user) return cached;
     const row = this.#rowOf(client, user);
-    client.memo = row;
+    client.usageRow = row;
     return row;
   }
 
@@ -156,5 +156,5 @@ export function hostOf(remoteAddress: string): string {
 
 /** Returns the user of the latest write on a connection, or "" if there was none. */
 export function lastWriteUser(client: ClientInfo): string {
-  return (client.memo as WriterRow | null)?.user ?? "";
+  return (client.usageRow as WriterRow | null)?.user ?? "";
 }

@@ -257,22 +257,22 @@ class ReachabilityScan {
 
   /** Marks these pages as used and returns their children. */
   *visit(ids: readonly number[]): Generator<Span, number[]> {
-    const next: number[] = [];
+    const children: number[] = [];
     const maxCount = this.#bytes.length / this.#pageSize;
     for (let i = 0; i < ids.length; ) {
       const first = ids[i]!;
       let end = i + 1;
       let last = first;
       for (; end < ids.length; last = ids[end++]!) {
-        const step = ids[end]! - last;
-        if (step <= 0 || step > MAX_STRIDE_PAGES || ids[end]! >= first + maxCount) break;
+        const stride = ids[end]! - last;
+        if (stride <= 0 || stride > MAX_STRIDE_PAGES || ids[end]! >= first + maxCount) break;
       }
       const count = last - first + 1;
       yield { start: first, count };
       this.#read(first, count);
-      for (; i < end; i++) this.#visitPage(ids[i]!, ids[i]! - first, next);
+      for (; i < end; i++) this.#visitPage(ids[i]!, ids[i]! - first, children);
     }
-    return next;
+    return children;
   }
 
   /** Returns the unmarked pages in [from, to). */
@@ -299,7 +299,7 @@ class ReachabilityScan {
     if (length < target.length) throw this.#error(first, "unexpected end of file");
   }
 
-  #visitPage(id: number, index: number, next: number[]): void {
+  #visitPage(id: number, index: number, children: number[]): void {
     const at = index * this.#pageSize;
     const view = this.#view;
     const header = readHeader(view, at);
@@ -312,37 +312,37 @@ class ReachabilityScan {
       throw this.#error(id, `${header.count} elements do not fit`);
     }
     if (lengthBytes > this.#pageSize) {
-      this.#visitOverflowingElements(id, header.count, isLeaf, next);
+      this.#visitOverflowingElements(id, header.count, isLeaf, children);
       return;
     }
     let element = at + PAGE_HEADER_BYTES;
     for (let i = 0; i < header.count; i++, element += ELEMENT_BYTES) {
       if (!isLeaf) {
         // A branch element has its child's page ID at offset 8. A leaf element starts with flags.
-        next.push(readUint64(view, element + 8));
+        children.push(readUint64(view, element + 8));
       } else if ((view.getUint32(element, true) & BUCKET_ELEMENT) !== 0) {
-        this.#visitBucket(id, i, next);
+        this.#visitBucket(id, i, children);
       }
     }
   }
 
   /** Visits a page whose elements continue in overflow pages. */
-  #visitOverflowingElements(id: number, count: number, isLeaf: boolean, next: number[]): void {
+  #visitOverflowingElements(id: number, count: number, isLeaf: boolean, children: number[]): void {
     for (let i = 0; i < count; i++) {
       const view = viewOf(this.#readAt(id, PAGE_HEADER_BYTES + i * ELEMENT_BYTES, ELEMENT_BYTES));
-      if (!isLeaf) next.push(readUint64(view, 8));
-      else if ((view.getUint32(0, true) & BUCKET_ELEMENT) !== 0) this.#visitBucket(id, i, next);
+      if (!isLeaf) children.push(readUint64(view, 8));
+      else if ((view.getUint32(0, true) & BUCKET_ELEMENT) !== 0) this.#visitBucket(id, i, children);
     }
   }
 
-  #visitBucket(id: number, index: number, next: number[]): void {
+  #visitBucket(id: number, index: number, children: number[]): void {
     const element = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
     const view = viewOf(this.#readAt(id, element, ELEMENT_BYTES));
     // A leaf element has the key's relative position at offset 4 and the key's size at offset 8.
     const value = element + view.getUint32(4, true) + view.getUint32(8, true);
     const root = readUint64(viewOf(this.#readAt(id, value, BUCKET_HEADER_BYTES)), 0);
     // An inline bucket has root 0, because it has no pages of its own.
-    if (root !== 0) next.push(root);
+    if (root !== 0) children.push(root);
   }
 
   #readAt(id: number, offset: number, length: number): Uint8Array {

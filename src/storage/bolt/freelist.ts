@@ -106,7 +106,7 @@ export class Freelist {
   }
 
   /** Returns the first page of the lowest run of `count` free pages, or 0 if there is none. */
-  lowest(count: number): number {
+  lowestRun(count: number): number {
     return this.#free.lowest(count);
   }
 

@@ -106,7 +106,7 @@ export class PageOutput {
   /** Reports whether `count` contiguous pages can be allocated below `page`. */
   canAllocateBelow(page: number, count: number): boolean {
     if (count === 1 && this.#extentNext < this.#extentEnd) return this.#extentNext < page;
-    const start = this.#freelist.lowest(count);
+    const start = this.#freelist.lowestRun(count);
     return start !== 0 && start < page;
   }
 

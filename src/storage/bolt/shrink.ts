@@ -60,7 +60,7 @@ export class Shrinker {
 
   /**
    * Relocates about `maxWork` nodes. Must be the last change in the transaction. Yields to let the
-   * caller pause. It always yields 0, because the work done is counted in `tx.work`.
+   * caller pause. It always yields 0, because the work done is counted in `tx.nodesTouched`.
    */
   *step(tx: Tx, maxWork: number): Generator<number, void> {
     while (!tx.spillLeaves(STEP_WORK)) yield 0;
@@ -68,11 +68,11 @@ export class Shrinker {
       this.#sweep = this.#nextSweep(tx);
     }
     const sweep = this.#sweep;
-    const workEnd = tx.work + maxWork;
+    const workEnd = tx.nodesTouched + maxWork;
     while (
       sweep !== undefined &&
       sweep.bucketIndex < sweep.bucketNames.length &&
-      tx.work < workEnd
+      tx.nodesTouched < workEnd
     ) {
       const tree = tx.bucket(sweep.bucketNames[sweep.bucketIndex]!);
       sweep.key = tree.relocate(sweep, sweep.key, STEP_WORK);

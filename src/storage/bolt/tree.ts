@@ -163,7 +163,7 @@ export class Tree {
   spillLeaves(maxWork: number): boolean {
     this.#clearCursors();
     if (this.root === undefined || this.root.isLeaf) return true;
-    return this.#spillLeavesUnder(this.root, this.#store.work + maxWork);
+    return this.#spillLeavesUnder(this.root, this.#store.nodesTouched + maxWork);
   }
 
   /**
@@ -180,7 +180,7 @@ export class Tree {
       this.#levelsBelow(root),
       relocation,
       start,
-      this.#store.work + maxWork,
+      this.#store.nodesTouched + maxWork,
     );
   }
 
@@ -298,7 +298,7 @@ export class Tree {
       if (unbalanced) this.#merger.mergeChildren(node);
       node.unbalanced = unbalanced;
       node.inodes = this.#writer.spillChildren(node);
-      return this.#store.work < workEnd;
+      return this.#store.nodesTouched < workEnd;
     }
     for (const inode of node.inodes) {
       if (inode.child === undefined || hasNoModifiedChild(inode.child)) continue;
@@ -331,7 +331,8 @@ export class Tree {
             ? loadChild(store, node, i)
             : this.#branchToMove(node, i, levels - 1, relocation);
       };
-      if (store.work >= workEnd || !store.tryFromCache(read)) return bytes.slice(at, at + keySize);
+      if (store.nodesTouched >= workEnd || !store.tryFromCache(read))
+        return bytes.slice(at, at + keySize);
       if (levels === 1) {
         // Merging may have shifted the next leaf to this index.
         if (this.#relocateLeaf(node, i, relocation)) i--;
@@ -377,7 +378,7 @@ export class Tree {
     relocation: Relocation,
   ): Node | undefined {
     const page = this.#store.readPage(parent.inodes[index]!.page);
-    this.#store.work++;
+    this.#store.nodesTouched++;
     const isWithin = (id: number): boolean => id >= relocation.from && id < relocation.to;
     let isNeeded = levels > 1 || isWithin(page.id);
     for (let i = 0; i < page.count && !isNeeded; i++) isNeeded = isWithin(page.child(i));
@@ -583,7 +584,7 @@ class NodeWriter {
     const expected = Math.min(Math.max(remainingPages, 1), MAX_EXPECTED_PAGES);
     const slot = output.next(pageCount, expected);
     writeNode(node, from, to, slot, pageCount - 1);
-    this.#store.work += Math.ceil(size / BYTES_PER_WORK);
+    this.#store.nodesTouched += Math.ceil(size / BYTES_PER_WORK);
     const first = node.inodes[from];
     if (first === undefined) return branchInode(slot.bytes, 0, 0, slot.page);
     return branchInode(first.bytes, first.at, first.keySize, slot.page);
@@ -605,12 +606,12 @@ export interface TreeStore {
    * The work done so far, in nodes read or written, where a large node counts as several
    * (`BYTES_PER_WORK`). Used to limit how long one call blocks the event loop.
    */
-  work: number;
+  nodesTouched: number;
 }
 
 function readNode(store: TreeStore, page: number): Node {
   const node = nodeOf(store.readPage(page));
-  store.work += Math.ceil((node.pageCount * store.pageSize) / BYTES_PER_WORK);
+  store.nodesTouched += Math.ceil((node.pageCount * store.pageSize) / BYTES_PER_WORK);
   return node;
 }
 

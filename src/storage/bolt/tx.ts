@@ -48,7 +48,7 @@ export class Tx implements TreeStore {
    * The number of nodes read or written so far. Callers use it to limit how much they do before
    * yielding to the event loop.
    */
-  work = 0;
+  nodesTouched = 0;
   /** The root bucket's sequence number in the new state. */
   sequence: number;
   readonly #db: Db;
@@ -102,13 +102,13 @@ export class Tx implements TreeStore {
   }
 
   /**
-   * Serializes some of the modified leaves ahead of `spill`, until `work` has grown by about
-   * `maxWork`. Returns true when none remain.
+   * Serializes some of the modified leaves ahead of `spill`, until `nodesTouched` has grown by
+   * about `maxWork`. Returns true when none remain.
    */
   spillLeaves(maxWork: number): boolean {
-    const workEnd = this.work + maxWork;
+    const workEnd = this.nodesTouched + maxWork;
     for (const { tree } of this.#buckets.values()) {
-      if (!tree.spillLeaves(workEnd - this.work)) return false;
+      if (!tree.spillLeaves(workEnd - this.nodesTouched)) return false;
     }
     return true;
   }

@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
-import { STATUS_GREETING } from "../../../src/wire/rpc.ts";
+import { STATUS_PING_PAYLOAD } from "../../../src/wire/rpc.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
 import { Authority } from "../../support/net/authority.ts";
 import { programPath } from "../../support/programs.ts";
@@ -52,7 +52,7 @@ test("a member that starts without a quorum serves only its status, and other cl
   );
 
   const client = new Client({ endpoints });
-  const early = new Client({ endpoints, greeting: Buffer.from(STATUS_GREETING) });
+  const early = new Client({ endpoints, greeting: Buffer.from(STATUS_PING_PAYLOAD) });
   t.after(() => [client, early].map((each) => each.close()));
   const others = [fetch(`${url}/version`), client.maintenance.status({})];
   await assert.rejects(early.kv.put({ key: SECRET }), { message: /has not joined/ });

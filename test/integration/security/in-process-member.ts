@@ -33,7 +33,7 @@ export class InProcessMember {
     const running = await start(loaded, {
       disk,
       opening() {},
-      waiting() {},
+      awaitingQuorum() {},
       ready() {},
       removed() {},
       failed() {},
@@ -49,7 +49,14 @@ export class InProcessMember {
     const disk = new NodeDisk();
     const loaded = await load(args, disk, []);
     return new Promise((resolve, reject) => {
-      const host = { disk, opening() {}, waiting: resolve, ready() {}, removed() {}, failed() {} };
+      const host = {
+        disk,
+        opening() {},
+        awaitingQuorum: resolve,
+        ready() {},
+        removed() {},
+        failed() {},
+      };
       start(loaded, host).catch(reject);
     });
   }

@@ -146,9 +146,9 @@ async function checkHealth(session: CtlSession, endpoint: string): Promise<Endpo
 }
 
 function healthJson({ endpoint, took, error }: EndpointHealth): string {
-  const end = error === "" ? "" : `,"error":${goJson(error)}`;
-  const start = `{"endpoint":${goJson(endpoint)},"health":${error === ""}`;
-  return `${start},"took":${goJson(took)}${end}}`;
+  const errorField = error === "" ? "" : `,"error":${goJson(error)}`;
+  const head = `{"endpoint":${goJson(endpoint)},"health":${error === ""}`;
+  return `${head},"took":${goJson(took)}${errorField}}`;
 }
 
 function healthView(session: CtlSession, all: readonly EndpointHealth[]): View {

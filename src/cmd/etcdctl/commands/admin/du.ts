@@ -12,7 +12,7 @@ import {
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { queryFirst } from "./endpoints.ts";
+import { queryFirstWorking } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
 
 const HEADERS = [
@@ -37,10 +37,10 @@ function sortTree(rows: readonly PrefixUsage[]): PrefixUsage[] {
   const [root] = rows;
   if (root === undefined) return [];
   const children = new Map<PrefixUsage, PrefixUsage[]>();
-  const path: PrefixUsage[] = [];
+  const lastRowAtDepth: PrefixUsage[] = [];
   for (const row of rows) {
-    path[row.depth] = row;
-    const parent = path[row.depth - 1];
+    lastRowAtDepth[row.depth] = row;
+    const parent = lastRowAtDepth[row.depth - 1];
     if (row.depth === 0 || parent === undefined) continue;
     const siblings = children.get(parent) ?? [];
     siblings.push(row);
@@ -99,7 +99,7 @@ export function findingText({ pattern, subject, text, advice }: Finding): string
   return `\n${pattern}${what}: ${text}\n  → ${advice}\n`;
 }
 
-export function databaseText({ dbSize, dbSizeInUse, dbSizeQuota }: UsageResponse): string {
+export function dbSizeText({ dbSize, dbSizeInUse, dbSizeQuota }: UsageResponse): string {
   const quota = dbSizeQuota === 0 ? "no quota" : `quota ${humanSize(dbSizeQuota)}`;
   return `DB size ${humanSize(dbSize)}, ${humanSize(dbSizeInUse)} in use, ${quota}`;
 }
@@ -112,7 +112,7 @@ function usageView(response: UsageResponse, levels?: number): View {
     ...messageView(response, UsageResponse_DESCRIPTOR),
     ...tableView((table) => [
       table(HEADERS, rows.map(duCells)),
-      `\n${databaseText(response)}. Compacted at revision ${response.compactRevision}.\n`,
+      `\n${dbSizeText(response)}. Compacted at revision ${response.compactRevision}.\n`,
       ...response.findings.map(findingText),
     ]),
   };
@@ -136,7 +136,7 @@ member has detected, such as a key that is rewritten very often.`,
         prefix: bytesOf(args[0] ?? ""),
         depth: depth.changed ? Number(depth.value) : 0,
       };
-      const response = await queryFirst(session, (admin) =>
+      const response = await queryFirstWorking(session, (admin) =>
         admin.usage(request, session.callOptions),
       );
       session.show(usageView(response, depth.changed ? undefined : Number(DEFAULT_DEPTH)));

@@ -102,7 +102,7 @@ export async function queryAny<Response>(
 }
 
 /** Returns the response from the first working endpoint in --endpoints. Throws like `queryAny`. */
-export async function queryFirst<Response>(
+export async function queryFirstWorking<Response>(
   session: CtlSession,
   request: Request<Response>,
 ): Promise<Response> {

@@ -1,7 +1,7 @@
 // `etcdctl auto-maintenance` and `etcdctl forecast`, and helpers that the commands in this folder
 // share.
 
-import { spanText } from "../../../../base/duration-text.ts";
+import { shortDurationText } from "../../../../base/duration-text.ts";
 import { numberText } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { printable } from "../../../../base/printable.ts";
@@ -19,7 +19,7 @@ import { Code } from "../../../../wire/status.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { codeOf, EndpointClient, queryFirst } from "./endpoints.ts";
+import { codeOf, EndpointClient, queryFirstWorking } from "./endpoints.ts";
 
 /**
  * Warns about members that may not enforce quotas or throttles. Members that run etcd replicate
@@ -87,14 +87,16 @@ log. This command shows the log of the first endpoint that responds.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("auto-maintenance command accepts no arguments");
     session.show(
-      actionsView(await queryFirst(session, (admin) => admin.maintenanceLog(session.callOptions))),
+      actionsView(
+        await queryFirstWorking(session, (admin) => admin.maintenanceLog(session.callOptions)),
+      ),
     );
   },
 };
 
 function timeUntilFullText(ms: number): string {
   if (ms < 0) return "-";
-  return ms === 0 ? "now" : spanText(ms);
+  return ms === 0 ? "now" : shortDurationText(ms);
 }
 
 function perHour(bytes: number): string {
@@ -126,7 +128,7 @@ function forecastView(response: ForecastResponse): View {
     ...tableView((table) => [
       table(["data", "size", "growth", "time until full"], rows),
       `\nDB size ${humanSize(response.dbSize)}, ${quota}. `,
-      `${numberText(response.revisionsPerHour)} revisions/h, measured over ${spanText(response.windowMs)}.\n`,
+      `${numberText(response.revisionsPerHour)} revisions/h, measured over ${shortDurationText(response.windowMs)}.\n`,
       `This member runs with --auto-maintenance=${autoMaintenance}.${next}\n`,
     ]),
   };
@@ -141,7 +143,9 @@ live data reaches the quota, you must delete keys or raise the quota.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("forecast command accepts no arguments");
     session.show(
-      forecastView(await queryFirst(session, (admin) => admin.forecast(session.callOptions))),
+      forecastView(
+        await queryFirstWorking(session, (admin) => admin.forecast(session.callOptions)),
+      ),
     );
   },
 };

@@ -19,7 +19,7 @@ import { isError, RpcError } from "../../../../wire/status.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { endpointClients, queryAll, queryFirst } from "./endpoints.ts";
+import { endpointClients, queryAll, queryFirstWorking } from "./endpoints.ts";
 
 /** The keys under the prefix in the running cluster. */
 export interface Keyspace {
@@ -136,12 +136,12 @@ async function findRevisionAtTime(
  * members report none.
  */
 async function reportedArchives(session: CtlSession): Promise<ArchiveHealth[]> {
-  const health = await queryFirst(session, (admin) => admin.status(session.callOptions)).catch(
-    (error: unknown) => {
-      if (error instanceof Exit && error.code === ExitCode.BadFeature) return undefined;
-      throw error;
-    },
-  );
+  const health = await queryFirstWorking(session, (admin) =>
+    admin.status(session.callOptions),
+  ).catch((error: unknown) => {
+    if (error instanceof Exit && error.code === ExitCode.BadFeature) return undefined;
+    throw error;
+  });
   return (health?.members ?? [])
     .flatMap(({ report }) => report?.backup?.archive ?? [])
     .sort((a, b) => b.revision - a.revision);

@@ -1,7 +1,7 @@
 // Formats a health report for a terminal. The first line is a self-contained summary, because some
 // monitoring systems show only that line.
 
-import { spanText } from "../../../../base/duration-text.ts";
+import { shortDurationText } from "../../../../base/duration-text.ts";
 import { countOf, numberText, percentOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import type {
@@ -100,7 +100,7 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
     if (currentWorst === undefined || score(resource) > score(currentWorst))
       worst.set(resource.kind, resource);
   }
-  const fullIn = (ms: number): string => (ms < 0 ? "-" : ms === 0 ? "now" : spanText(ms));
+  const fullIn = (ms: number): string => (ms < 0 ? "-" : ms === 0 ? "now" : shortDurationText(ms));
   const rows = [...worst.values()].map((item) => [
     resourceName(item),
     item.member,

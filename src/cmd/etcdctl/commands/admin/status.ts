@@ -7,7 +7,7 @@ import {
   type HealthReport,
   HealthReport_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { STATUS_GREETING } from "../../../../wire/rpc.ts";
+import { STATUS_PING_PAYLOAD } from "../../../../wire/rpc.ts";
 import { Code } from "../../../../wire/status.ts";
 import { badArguments, Exit } from "../../../common/exit.ts";
 import { messageView } from "../../../common/printers.ts";
@@ -36,7 +36,7 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
     new EndpointClient(session, endpoint, {
       ...login,
       // A member that is waiting for a quorum serves only connections that send this PING payload.
-      greeting: Buffer.from(STATUS_GREETING),
+      greeting: Buffer.from(STATUS_PING_PAYLOAD),
     }).call((admin) => admin.status(session.callOptions));
   try {
     const report = await request({}).catch((error: unknown) => {

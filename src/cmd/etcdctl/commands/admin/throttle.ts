@@ -1,7 +1,7 @@
 // `etcdctl throttle add|list|remove`. A throttle limits the write rate of selected clients. The
 // server validates and stores throttles, so the web console and these commands behave the same.
 
-import { spanText } from "../../../../base/duration-text.ts";
+import { shortDurationText } from "../../../../base/duration-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import {
   DEFAULT_THROTTLE_MS,
@@ -44,7 +44,7 @@ function throttlesView(response: ThrottleResponse): View {
   const rows = response.throttles.map(({ selector, writesPerSecond, expiresInMs, rejected }) => [
     selectorText(selector!),
     writesPerSecond === 0 ? "blocked" : `${writesPerSecond}/s`,
-    expiresInMs < 0 ? "never" : spanText(expiresInMs),
+    expiresInMs < 0 ? "never" : shortDurationText(expiresInMs),
     String(rejected),
   ]);
   const headers = ["client", "write limit", "expires in", "rejected"];

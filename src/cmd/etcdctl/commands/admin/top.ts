@@ -14,7 +14,7 @@ import { ESCAPE } from "../../../common/console.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { databaseText, findingText } from "./du.ts";
+import { dbSizeText, findingText } from "./du.ts";
 import { type EndpointClient, endpointClients, queryAll, queryAny } from "./endpoints.ts";
 import { keyText, rateText } from "./maintenance.ts";
 import { CLIENT_HEADERS, clientCells, clientKey, sumWriters, totalWrites } from "./writers.ts";
@@ -170,7 +170,7 @@ function frameView(before: Sample, after: Sample): View {
   return {
     json: () => [`${JSON.stringify(json)}\n`],
     ...tableView((table) => [
-      `${rateText(revisions)} revisions/s. ${databaseText(usage)}.\n\n`,
+      `${rateText(revisions)} revisions/s. ${dbSizeText(usage)}.\n\n`,
       table(PREFIX_HEADERS, prefixRows),
       "\n",
       table(WRITER_HEADERS, writerRows),

@@ -1,7 +1,7 @@
 // `etcdctl writers`. Each member counts only the requests that it receives, so the counts of all
 // endpoints are added up.
 
-import { spanText } from "../../../../base/duration-text.ts";
+import { shortDurationText } from "../../../../base/duration-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { maxOf } from "../../../../base/lists.ts";
@@ -113,7 +113,7 @@ function writersView(response: WritersResponse): View {
     ...tableView((table) => [
       table([...COUNT_HEADERS, ...CLIENT_HEADERS], rows),
       ...(leases.length === 0 ? [] : ["\n", table(LEASE_HEADERS, leases.map(leaseCells))]),
-      `\n${countOf(writes, "write")} (${humanSize(bytes)}) in ${spanText(uptimeMs)}${others}. `,
+      `\n${countOf(writes, "write")} (${humanSize(bytes)}) in ${shortDurationText(uptimeMs)}${others}. `,
       `${countOf(leaseCount, "lease")}, ${emptyLeaseCount} without keys.\n`,
     ]),
   };
