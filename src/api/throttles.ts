@@ -76,6 +76,7 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
       'rejects all puts; free space first ("etcdctl reclaim")';
     call.fail(new RpcError(Code.FailedPrecondition, message));
   } else {
+    // A duration of -1 means that the throttle never expires, and 0 selects the default.
     const expiresUnixMs =
       durationMs < 0
         ? Number.POSITIVE_INFINITY

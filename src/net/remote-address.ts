@@ -30,8 +30,6 @@ export function networkOf(address = ""): string {
   return [...groups, ...new Array<string>(Math.max(0, missing)).fill("0")].slice(0, 4).join(":");
 }
 
-// Identifies a client by its certificate.
-
 /** Returns the common name of the client's verified certificate, or "". */
 export function clientNameOf(socket: Duplex): string {
   const { authorized, getPeerCertificate } = socket as Partial<TLSSocket>;

@@ -226,6 +226,8 @@ export class Leasing {
   async #write(request: Partial<RequestOp>, options: CallOptions): Promise<TxnResponse> {
     const written = writeRanges(request);
     this.#writes.add(written);
+    // For each range, the newest create revision of a leasing key that is known to be ours, or 0.
+    // The transaction fails if the range has a newer leasing key.
     let createRevisions = written.map((item) => this.#evict(item));
     try {
       for (;;) {
@@ -247,6 +249,7 @@ export class Leasing {
           ),
         );
         const others = found.flat().filter(({ lease }) => lease !== this.#session?.lease);
+        // If all the leasing keys are ours, retry with their create revisions.
         if (others.length === 0) continue;
         createRevisions.fill(0);
         for (const item of others) await this.#revoke(item, options);
@@ -272,6 +275,7 @@ export class Leasing {
     return 0;
   }
 
+  /** Returns a compare that holds if the range's leasing keys all predate `createRevision`. */
   #compare(written: WriteRange, createRevision: number): CompareInit {
     const { LESS } = CompareResult;
     const { CREATE } = CompareTarget;

@@ -2,9 +2,9 @@
 //
 // Apply is deterministic: an entry has the same effect on every member and on every replay,
 // whatever the clock, the configuration or the files on disk. The database size differs between
-// members, so it must not affect the state, only the response. As in etcd, a request that exceeds
-// the quota is applied anyway and returns ErrNoSpace. Requests are rejected only once the NOSPACE
-// alarm has been replicated.
+// members, so the size must never affect the state, only the response. As in etcd, a request that
+// exceeds the quota is applied anyway and returns ErrNoSpace. Requests are rejected only once the
+// NOSPACE alarm has been replicated.
 //
 // Each entry goes through these checks, in order: admin permission, CORRUPT alarm, NOSPACE alarm,
 // key permissions. Its handler then runs. A handler that would block the event loop returns a job
@@ -498,6 +498,7 @@ const BY_KIND: Record<Kind, Handler> = {
   AuthUserChangePassword: authChange("AuthUserChangePassword"),
   AuthUserGrantRole: authChange("AuthUserGrantRole"),
   AuthUserRevokeRole: authChange("AuthUserRevokeRole"),
+  // The two list requests change nothing, but etcd does not classify them as read-only either.
   AuthUserList: { isReadOnly: false, handle: noop },
   AuthRoleList: { isReadOnly: false, handle: noop },
   AuthRoleAdd: authChange("AuthRoleAdd"),

@@ -24,8 +24,8 @@ const MAX_BATCH_BYTES = 8 << 20;
 /** The size that the open batch may reach during a slow commit before backpressure starts. */
 export const OVERLOAD_BYTES: number = 64 << 20;
 /**
- * Backpressure also starts when the number of changes in the open batch exceeds `batchLimit` times
- * this factor.
+ * Backpressure also starts when the number of changes in the open batch exceeds the backend's
+ * `batchLimit` option times this factor.
  */
 const OVERLOAD_BATCHES = 10;
 /** The limits for a small batch, whose commit may be deferred. */

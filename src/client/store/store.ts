@@ -1,7 +1,7 @@
 // The high-level key-value API. A store is a view of the keys under one prefix, with one codec.
 // `namespace()`, `typed()` and a lock's `store` property all provide `Store`s. These differ only in
-// their `Scope`. It holds the prefix, the codec and the default options. For a lock's store, it
-// also holds the fencing condition that makes writes fail once the lock is lost.
+// their `Scope`, which holds the prefix, the codec and the default options. The scope of a lock's
+// store also holds the fencing condition that makes writes fail once the lock is lost.
 //
 // Gets, unconditional puts and deletes are sent before the method returns, so they reach the server
 // in call order.

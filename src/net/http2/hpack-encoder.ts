@@ -8,14 +8,22 @@
 
 import { MAX_TABLE_BYTES, STATIC_ENTRIES, writeInteger, writeString } from "./hpack-table.ts";
 
+// The first byte of each representation is a bit pattern followed by an integer (RFC 7541, 6):
+//
+//   pattern  integer mask  representation
+//   0x80     0x7f          indexed field
+//   0x40     0x3f          literal that is added to the dynamic table
+//   0x20     0x1f          dynamic table size update
+//   0x00     0x0f          literal that is not added to the table
+
 const STATUS_NAME_INDEX = 8;
 const STATUS_200 = 0x80 | STATUS_NAME_INDEX;
 const CONTENT_TYPE_INDEX = 31;
 const GRPC_CONTENT_TYPE = "application/grpc";
 const GRPC_STATUS = "grpc-status";
 /**
- * The table size that the two entries need, including HPACK's overhead. If the peer allows only a
- * smaller size, the encoder does not use the dynamic table.
+ * The table size that the two entries need, including HPACK's overhead of 32 bytes each. If the
+ * peer allows only a smaller size, the encoder does not use the dynamic table.
  */
 const TABLE_BYTES_NEEDED =
   "content-type".length + GRPC_CONTENT_TYPE.length + 32 + GRPC_STATUS.length + 1 + 32;

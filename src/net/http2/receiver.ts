@@ -214,7 +214,7 @@ export class Http2Receiver {
     let isSelfDependent = false;
     if ((flags & Flag.Priority) !== 0) {
       isSelfDependent = (readUint32(bytes, blockStart) & 0x7fff_ffff) === streamId;
-      blockStart += 5;
+      blockStart += 5; // Skip the stream dependency (4 bytes) and the weight (1 byte).
     }
     if (blockEnd < blockStart) throw protocolError("padding larger than the frame");
     if ((flags & Flag.EndHeaders) === 0) {

@@ -699,9 +699,9 @@ function onHost(command: string, member: MemberHealth): string {
 }
 
 /**
- * Returns the command that shows a member's process or log, or none if it is not known which
- * service manager (systemd or kubeadm) runs the member. A member that has never reported is assumed
- * to be deployed like the reporter.
+ * Returns a list with the one command that shows a member's process or log. The list is empty if it
+ * is not known whether systemd or kubeadm runs the member. A member that has never reported is
+ * assumed to be deployed like the reporter.
  */
 function serviceCommand(cluster: Cluster, member: MemberHealth, what: "status" | "logs"): string[] {
   const reporter = cluster.members.find(({ id }) => id === cluster.reporterId);

@@ -11,8 +11,9 @@
 // program has written to the database since. On any error, startup falls back to reading the
 // records.
 //
-// A compaction invalidates the checkpoint, so a new one is written before any records are deleted,
-// unless the compaction is urgent, which means that writes are waiting for the space that it frees.
+// Deleting compacted records invalidates a checkpoint that still refers to them, so a compaction
+// waits for a new checkpoint before it deletes any. An urgent compaction does not wait. "Urgent"
+// means that writes are waiting for the space that the compaction frees.
 
 import { dirname } from "node:path/posix";
 import { pushAll } from "../../base/lists.ts";
@@ -141,8 +142,8 @@ export class IndexCheckpointer {
   /**
    * Reports whether a compaction may continue its pass over the key index. That pass would
    * invalidate a checkpoint that is being written, so only an urgent compaction may continue during
-   * the write. If no checkpoint exists, this method starts one first, because a compaction can take
-   * a long time.
+   * the write. If no checkpoint exists, this method starts one first, so that a restart during a
+   * long compaction need not read every record.
    */
   mayChangeKeys({ revision }: CompactionJob, isUrgent: boolean): boolean {
     const { checkpointId, sizeInUseBytes } = this.#deps.backend;
@@ -180,7 +181,7 @@ export class IndexCheckpointer {
     this.#timer?.cancel();
   }
 
-  /** Writes the final checkpoint at shutdown, after the last write. `done` may close the files. */
+  /** Writes the final checkpoint at shutdown, after the last write. `done` can close the files. */
   saveFinal(done: () => void): void {
     this.#isFinal = true;
     this.#saveIfAboveThreshold(this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR, done);

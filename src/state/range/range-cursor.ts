@@ -53,8 +53,8 @@ function scanLimitOf(view: RangeView): number {
   return isAllNeeded ? Number.POSITIVE_INFINITY : view.limit + 1;
 }
 
-// An incremental, index-only scan of a range at one revision. It applies the limit and the filters
-// and counts the keys in the range. Subclasses handle each selected key.
+// `KeyScan` is an incremental, index-only scan of a range at one revision. It applies the limit and
+// the filters and counts the keys in the range. Subclasses handle each selected key.
 
 /**
  * Scratch space for slots (the numeric IDs of keys in the key index). It is used only within a
@@ -84,7 +84,7 @@ export abstract class KeyScan {
   readonly #isKeyOrder: boolean;
   #selectedCount = 0;
   #isPinned = false;
-  /** The estimated cost of loading the keys selected in this step. `take` adds to it. */
+  /** The estimated cost of loading the keys selected in this step. Subclasses add to it. */
   protected weight = 0;
 
   /**
@@ -169,10 +169,10 @@ export abstract class KeyScan {
   }
 }
 
-// Encodes the KeyValues of keys-only responses. They omit the value, so stored records cannot be
-// reused.
+// `KeysOnlyEncoder` encodes the KeyValues of keys-only responses. Such responses omit the values,
+// so they cannot reuse the stored records.
 
-/** The minimum allocation size. The first allocation is smaller, for short responses. */
+/** The minimum allocation size. As an exception, the first is smaller, for short responses. */
 const CHUNK_BYTES = 16 * 1024;
 const FIRST_CHUNK_BYTES = 512;
 /** An upper bound on the tags, lengths and numbers of a KeyValue without a value. */
@@ -219,8 +219,8 @@ export class KeysOnlyEncoder {
   }
 }
 
-// Loads a batch of records in revision order, for page locality, and returns them in the order in
-// which they were added. It can pause after any record, because values may be large.
+// `RecordLoader` loads a batch of records in revision order, for page locality, and returns them in
+// the order in which they were added. It can pause after any record, because values may be large.
 
 /** The number of value bytes that cost about as much to read as visiting one key. */
 const BYTES_PER_COST_UNIT = 1024;
@@ -313,8 +313,8 @@ export class RecordLoader {
   }
 }
 
-// Reads a range in key order, alternating between scanning the index and loading records. Between
-// steps, it pins its revision against compaction.
+// `RangeCursor` reads a range in key order, alternating between scanning the index and loading
+// records. Between steps, it pins its revision against compaction.
 
 export class RangeCursor extends KeyScan {
   readonly #loader: RecordLoader;

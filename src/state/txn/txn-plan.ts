@@ -33,6 +33,7 @@ interface Frame {
   readonly start: number;
   readonly end: number;
   at: number;
+  /** True if all compares evaluated so far hold. */
   holds: boolean;
   /**
    * Each transaction is read twice. This is 0 in the first pass, which evaluates the compares. In
@@ -149,8 +150,8 @@ function newFrame(start: number, end: number, opIndex: number, outer: Frame | nu
   return { start, end, at: start, holds: true, takenTag: 0, opIndex, outer };
 }
 
-// Walks an encoded TxnRequest in wire order, including both branches and all nested transactions.
-// Permission checks, prefix quotas and cost estimation are built on it.
+// `TxnWalker` walks an encoded TxnRequest in wire order, including both branches and all nested
+// transactions. Permission checks, prefix quotas and cost estimation are built on it.
 //
 //   TxnRequest   compare   success: put   success: txn{ compare   success: range }   failure: …
 //   visitor      compare   op                           compare   op                 op
@@ -278,6 +279,7 @@ class CompareView {
   rangeEndEnd = 0;
   /** The last `target_union` field that was set, or 0. The other union fields count as zero. */
   unionField = 0;
+  /** The operand, if it is a version or a revision. */
   number = 0;
   valueStart = 0;
   valueEnd = 0;
@@ -329,7 +331,7 @@ export function compareHasKey(bytes: Uint8Array, start: number, end: number): bo
   return scratchCompare.keyStart < scratchCompare.keyEnd;
 }
 
-/** Evaluates a compare that must hold for every key in a range. */
+/** Evaluates a compare incrementally. The compare must hold for every key in its range. */
 class CompareJob implements Job {
   /** The result, once `step` has returned true. */
   holds = true;

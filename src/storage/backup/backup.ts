@@ -54,8 +54,8 @@ export function copyBackup(
       digest.update(chunk);
       file.writeNow(chunk, at);
       at += chunk.length;
-      // Sync periodically, because otherwise one long sync would follow after the reported progress
-      // has reached 100%.
+      // Sync periodically. Otherwise the final sync would take a long time, while the progress
+      // already shows 100%.
       if (at % SYNC_EVERY_BYTES === 0) file.syncNow();
       options.onCopied?.(at, databaseBytes);
     }
@@ -75,7 +75,7 @@ export interface BackupStatus {
   /** CRC-32C over the whole content. */
   readonly hash: number;
   readonly revision: number;
-  /** The number of keys that exist at that revision. */
+  /** The number of keys that exist at that revision. The name is from etcd's JSON output. */
   readonly totalKey: number;
   /** The size of the database without unused space at its end. */
   readonly totalSizeBytes: number;

@@ -94,6 +94,7 @@ export class JsonScanner implements Token {
   #hasBegun = false;
   #isKey = false;
   #numberState = 0;
+  /** The literal being read: "true", "false" or "null". */
   #word = "";
   /** Characters of the literal, or hexadecimal digits, read so far. */
   #count = 0;
