@@ -401,7 +401,7 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
   const version = members.clusterVersion;
   const persist = version !== undefined && compareMinor(version, "3.6") >= 0;
   for (const { id, remainingTTL } of request.checkpoints) {
-    leases.checkpoint(id, remainingTTL, false, persist);
+    leases.checkpoint(id, remainingTTL, /* isPrivate */ false, persist);
   }
   // `quorateCheckpoints` are Quorate's own lease checkpoints, which etcd ignores. A deposed
   // leader's proposal may be forwarded to the next leader, which may have renewed the leases in the
@@ -411,7 +411,9 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
   // Only Quorate sets `quorateTerm`, so this entry declares that the current leader is Quorate.
   if (isCurrent) leases.epoch.markLeaderDeclared();
   for (const { id, remainingTTL } of request.quorateCheckpoints) {
-    if (isCurrent || remainingTTL === 0) leases.checkpoint(id, remainingTTL, true, true);
+    if (isCurrent || remainingTTL === 0) {
+      leases.checkpoint(id, remainingTTL, /* isPrivate */ true, /* persist */ true);
+    }
   }
 };
 
@@ -444,7 +446,7 @@ const clusterMemberAttrSet: Handler["handle"] = (state, bytes, start, end, outco
   if (!state.members.setAttributes(request.memberID, name, clientUrls)) {
     outcome.skip(`cannot set attributes of unknown member ${idText(request.memberID)}`);
   } else if (checkpoint.length > 0) {
-    leaseCheckpoint(state, checkpoint, 0, checkpoint.length, outcome, false);
+    leaseCheckpoint(state, checkpoint, 0, checkpoint.length, outcome, /* isAwaited */ false);
   }
 };
 

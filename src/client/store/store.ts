@@ -226,7 +226,8 @@ export class Store<Value = string, Input = Value> {
    */
   async ttl(key: Key, options?: RequestOptions): Promise<number | undefined> {
     checkOptions("ttl", options, REQUEST_OPTIONS);
-    return timeToLive(this.#scope, key, await this.#readKey(key, options), false, options);
+    const kv = await this.#readKey(key, options);
+    return timeToLive(this.#scope, key, kv, /* shouldRenew */ false, options);
   }
 
   /**
@@ -236,7 +237,8 @@ export class Store<Value = string, Input = Value> {
    */
   async touch(key: Key, options?: RequestOptions): Promise<number | undefined> {
     checkOptions("touch", options, REQUEST_OPTIONS);
-    return timeToLive(this.#scope, key, await this.#readKey(key, options), true, options);
+    const kv = await this.#readKey(key, options);
+    return timeToLive(this.#scope, key, kv, /* shouldRenew */ true, options);
   }
 
   /**

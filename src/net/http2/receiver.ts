@@ -197,7 +197,7 @@ export class Http2Receiver {
     if (this.#windowBytes * 2 > CONNECTION_WINDOW_BYTES) return;
     this.#sender.sendUint32Frame(
       FrameType.WindowUpdate,
-      0,
+      /* streamId */ 0,
       CONNECTION_WINDOW_BYTES - this.#windowBytes,
     );
     this.#windowBytes = CONNECTION_WINDOW_BYTES;
@@ -356,7 +356,7 @@ export class Http2Receiver {
     applySettings(sender, bytes, start, end);
     // Acknowledge first, so that the client applies the new window before data that needs it
     // arrives.
-    sender.sendFrame(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
+    sender.sendFrame(FrameType.Settings, Flag.Ack, /* streamId */ 0, new Uint8Array(0));
     if (sender.peerWindowBytes <= windowBytes) return;
     if (!this.#flood.onWindowsGrown()) throw floodError("too many window size changes");
     sender.onPeerWindowGrown();
@@ -477,7 +477,7 @@ export class FloodGuard {
    * Counts a stream that the peer reset or that had a stream error. Returns false above the limit.
    */
   onReset(responseCount: number): boolean {
-    this.#refillResets(responseCount, 0);
+    this.#refillResets(responseCount, /* extraTokens */ 0);
     return --this.#resetTokens >= 0;
   }
 

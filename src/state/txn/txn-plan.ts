@@ -68,7 +68,7 @@ export class TxnPlan implements Job {
     this.#mvcc = mvcc;
     this.#bytes = bytes;
     this.#revision = revision;
-    this.#frame = newFrame(start, end, -1, null);
+    this.#frame = newFrame(start, end, /* opIndex */ -1, /* outer */ null);
   }
 
   step(): boolean {

@@ -178,7 +178,8 @@ export class Tx implements TreeStore {
     if (inline !== undefined) {
       const at = key.length + BUCKET_HEADER_BYTES;
       const length = sizeOf(inline.inodes);
-      writeNode(inline, 0, inline.inodes.length, { bytes, view, at, page: 0, length }, 0);
+      const target = { bytes, view, at, page: 0, length };
+      writeNode(inline, 0, inline.inodes.length, target, /* overflow */ 0);
     }
     rootBucket.put(bytes, 0, key.length, valueSize, BUCKET_ELEMENT);
   }

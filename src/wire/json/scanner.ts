@@ -61,7 +61,9 @@ const State = {
 } as const;
 
 const Byte = {
+  Tab: 9,
   LineFeed: 10,
+  CarriageReturn: 13,
   Space: 32,
   Quote: 34,
   Comma: 44,
@@ -211,7 +213,7 @@ export class JsonScanner implements Token {
       if (byte === Byte.LineFeed) {
         this.line++;
         this.#columnShift = -at;
-      } else if (byte !== Byte.Space && byte !== 9 && byte !== 13) break;
+      } else if (byte !== Byte.Space && byte !== Byte.Tab && byte !== Byte.CarriageReturn) break;
       if (++at === end) return end;
     }
     const byte = bytes[at]!;
@@ -226,7 +228,7 @@ export class JsonScanner implements Token {
       case State.Key:
       case State.KeyOrEnd:
         if (byte === Byte.CloseObject && this.#state === State.KeyOrEnd) this.#close();
-        else if (byte === Byte.Quote) this.#beginToken(State.String, at, true);
+        else if (byte === Byte.Quote) this.#beginToken(State.String, at, /* isKey */ true);
         else throw unexpectedByte(byte, "looking for beginning of object key string");
         return at + 1;
       default:
@@ -250,14 +252,14 @@ export class JsonScanner implements Token {
     } else if (byte === Byte.CloseList && this.#state === State.ValueOrEnd) {
       this.#close();
     } else if (byte === Byte.Quote) {
-      this.#beginToken(State.String, at, false);
+      this.#beginToken(State.String, at, /* isKey */ false);
     } else if (byte === Byte.Minus || (byte >= Byte.Zero && byte <= Byte.Nine)) {
-      this.#beginToken(State.Number, at, false);
+      this.#beginToken(State.Number, at, /* isKey */ false);
       this.#numberState = numberStep(NumberState.Begin, byte);
     } else {
       this.#word = LITERALS.get(byte) ?? "";
       if (this.#word === "") throw unexpectedByte(byte, "looking for beginning of value");
-      this.#beginToken(State.Literal, at, false);
+      this.#beginToken(State.Literal, at, /* isKey */ false);
       this.#count = 1;
     }
     return at + 1;
@@ -316,7 +318,7 @@ export class JsonScanner implements Token {
 
   #onEscaped(byte: number): void {
     this.#count = 0;
-    if (byte === 0x75) {
+    if (byte === LETTER_U) {
       this.hasUnicodeEscape = true;
       this.#state = State.Hex;
     } else if (ESCAPED.has(byte)) this.#state = State.String;
