@@ -89,14 +89,14 @@ export function adminMethods(member: AdminBackend): [string, Method][] {
     unaryRpc(Paths.Admin.MaintenanceLog, (_call, _request, respond) => {
       const { mode, events } = member.autoMaintenance;
       const actions = events.map((event) => ({ ...event, durationMs: Math.round(event.tookMs) }));
-      respond({ header: member.headers.at(), autoMaintenance: mode, actions });
+      respond({ header: member.headers.encode(), autoMaintenance: mode, actions });
     }),
     unaryRpc(Paths.Admin.Quotas, (_call, _request, respond) => {
-      respond({ header: member.headers.at(), quotas: quotaUsage(member) });
+      respond({ header: member.headers.encode(), quotas: quotaUsage(member) });
     }),
     unaryRpc(Paths.Admin.Status, (call, _request, respond) => {
       member.health.report(callerAudience(member, call), (report) => {
-        respond({ ...report, header: member.headers.at() });
+        respond({ ...report, header: member.headers.encode() });
       });
     }),
   ];
@@ -120,7 +120,7 @@ function usageResponse(
   }
   const mostWritten = scan.mostWritten();
   return {
-    header: member.headers.at(),
+    header: member.headers.encode(),
     uptimeMs: Math.round(usage.uptimeMs),
     prefixes: rows.map(prefixUsage),
     largest: scan.largest().map(keyUsage),
@@ -179,7 +179,7 @@ function writersResponse(
   const nowMs = member.clock.monotonicMs();
   const rows = usage.writers.top(limit > 0 ? limit : DEFAULT_WRITER_LIMIT);
   return {
-    header: member.headers.at(),
+    header: member.headers.encode(),
     uptimeMs: Math.round(usage.uptimeMs),
     writers: rows.map((row): WriterInit => {
       const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
@@ -226,7 +226,7 @@ function revisionAt(
     return new RpcError(Code.NotFound, `etcdserver: ${message}`);
   }
   return {
-    header: member.headers.at(),
+    header: member.headers.encode(),
     unixMs,
     revision: sample.revision,
     sampleUnixMs: Math.round(sample.atMs + offsetMs),
@@ -249,7 +249,7 @@ function forecast(member: AdminBackend): ForecastResponseInit {
   const nextText = "reason" in next ? `${next.action}: ${next.reason}` : "";
   const perHour = (perMs: number): number => Math.round(perMs * HOUR_MS);
   return {
-    header: member.headers.at(),
+    header: member.headers.encode(),
     windowMs: Math.round(rates.windowMs),
     dbSize: sizes.fileBytes,
     dbSizeInUse: sizes.inUseBytes,

@@ -31,7 +31,11 @@ export function clusterMethods(member: ClusterAdmin): [string, Method][] {
     (result: readonly MemberRecord[] | RpcError): void => {
       if (result instanceof RpcError) call.fail(result);
       // Responses of this service carry no revision.
-      else respond({ header: member.headers.at(/* revision */ 0), members: result.map(toMessage) });
+      else
+        respond({
+          header: member.headers.encode(/* revision */ 0),
+          members: result.map(toMessage),
+        });
     };
   return [
     unaryRpc(Paths.Cluster.MemberAdd, (call, { peerURLs, isLearner }, respond) => {

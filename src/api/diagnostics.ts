@@ -23,7 +23,10 @@ export function diagnosticsMethods(
       // `response` has no header, so prepend a message that contains only the header. Concatenated
       // protobuf messages merge, and the header is field 1 of all three response types, so an
       // EventsResponse works for each of them.
-      sendBytes(call, Buffer.concat([encodeEventsResponse({ header: headers.at() }), response]));
+      sendBytes(
+        call,
+        Buffer.concat([encodeEventsResponse({ header: headers.encode() }), response]),
+      );
     });
   };
   return [

@@ -73,14 +73,14 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
     unaryRpc(Paths.Maintenance.Hash, (call, _request, respond) => {
       member.backend.startHash((job) => {
         runForCall(member, call, Paths.Maintenance.Hash, job, () => {
-          respond({ header: member.headers.at(), hash: job.value });
+          respond({ header: member.headers.encode(), hash: job.value });
         });
       });
     }),
     unaryRpc(Paths.Maintenance.HashKV, (call, { revision }, respond) => {
       const done = (result: KeyValueHash | RpcError): void => {
         if (result instanceof RpcError) call.fail(result);
-        else respond({ ...result, header: member.headers.at(), hashRevision: result.revision });
+        else respond({ ...result, header: member.headers.encode(), hashRevision: result.revision });
       };
       member.hashKv(revision, done, () => call.isCanceled);
     }),
@@ -127,7 +127,7 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
 function status(member: MaintenanceBackend): StatusResponseInit {
   const raft = member.status.raftStatus();
   return {
-    header: member.headers.at(),
+    header: member.headers.encode(),
     version: ETCD_VERSION,
     dbSize: member.backend.sizeBytes,
     leader: raft.lead,
@@ -154,7 +154,10 @@ function statusErrors(member: MaintenanceBackend, leader: bigint): string[] {
 
 function alarmWaiter(member: MaintenanceBackend, call: UnaryCall): ProposalWaiter {
   return new ProposalWaiter(call, (outcome) => {
-    sendBytes(call, encodeAlarmResponse({ header: member.headers.at(), alarms: outcome.alarms }));
+    sendBytes(
+      call,
+      encodeAlarmResponse({ header: member.headers.encode(), alarms: outcome.alarms }),
+    );
   });
 }
 
@@ -301,7 +304,7 @@ function runDowngrade(
     sendBytes(
       call,
       encodeDowngradeResponse({
-        header: member.headers.at(),
+        header: member.headers.encode(),
         version: majorMinor(clusterVersion ?? ""),
       }),
     );

@@ -115,7 +115,7 @@ function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {
   // member reloads them only after it has applied a whole batch of Raft entries, and the current
   // batch may still be in progress.
   throttles.refresh();
-  const header = member.headers.at();
+  const header = member.headers.encode();
   sendBytes(call, encodeThrottleResponse({ header, throttles: throttles.active }));
 }
 

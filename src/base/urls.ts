@@ -54,7 +54,7 @@ export function parseGoUrl(text: string): GoUrl {
   const afterScheme = written === "" ? withoutFragment : withoutFragment.slice(written.length + 1);
   const [, rest = "", query = ""] = /^([^?]*)(.*)$/s.exec(afterScheme)!;
   const hierarchical = parseHierarchicalPart(rest, scheme);
-  const end = fragment === "" ? "" : `#${printComponent(fragment, FRAGMENT)}`;
+  const end = fragment === "" ? "" : `#${printComponent(fragment, FRAGMENT_ESCAPES)}`;
   const start = scheme === "" ? "" : `${scheme}:`;
   return { ...hierarchical, scheme, text: start + hierarchical.text + query + end };
 }
@@ -67,7 +67,8 @@ function parseHierarchicalPart(rest: string, scheme: string): Omit<GoUrl, "schem
     }
     return { text: rest, host: "", path: rest };
   }
-  if (!rest.startsWith("//")) return { text: printComponent(rest, PATH), host: "", path: rest };
+  if (!rest.startsWith("//"))
+    return { text: printComponent(rest, PATH_ESCAPES), host: "", path: rest };
   const slash = rest.indexOf("/", 2);
   const authority = slash < 0 ? rest.slice(2) : rest.slice(2, slash);
   const path = slash < 0 ? "" : rest.slice(slash);
@@ -75,7 +76,7 @@ function parseHierarchicalPart(rest: string, scheme: string): Omit<GoUrl, "schem
   const host = authority.slice(at + 1);
   checkHost(host, scheme);
   const user = at < 0 ? "" : `${printUserinfo(authority.slice(0, at))}@`;
-  const text = `//${user}${encode(decode(host), HOST)}${printComponent(path, PATH)}`;
+  const text = `//${user}${encode(decode(host), HOST_ESCAPES)}${printComponent(path, PATH_ESCAPES)}`;
   return { text: text === "//" ? "" : text, host, path };
 }
 
@@ -122,24 +123,28 @@ function checkPort(colonPort: string): void {
 // Printing. Go decodes each component and re-encodes it with per-component rules.
 
 /** Each pattern matches the characters that Go escapes in that URL component. */
-const HOST = /[^A-Za-z0-9\-_.~!$&'()*+,;=:[\]<>"]/g;
-const USER = /[^A-Za-z0-9\-_.~$&+,;=]/g;
-const PATH = /[^A-Za-z0-9\-_.~$&+,;=:@/]/g;
-const FRAGMENT = /[^A-Za-z0-9\-_.~$&+,;=:@/!()*?]/g;
+const HOST_ESCAPES = /[^A-Za-z0-9\-_.~!$&'()*+,;=:[\]<>"]/g;
+const USER_ESCAPES = /[^A-Za-z0-9\-_.~$&+,;=]/g;
+const PATH_ESCAPES = /[^A-Za-z0-9\-_.~$&+,;=:@/]/g;
+const FRAGMENT_ESCAPES = /[^A-Za-z0-9\-_.~$&+,;=:@/!()*?]/g;
 /** A path or fragment that contains only these characters is printed as it was written. */
 const PRINTED_VERBATIM = /^[A-Za-z0-9\-_.~$&+,;=:@/!()*'[\]%]*$/;
 
 function printComponent(part: string, escapes: RegExp): string {
   const decoded = decode(part);
-  const isVerbatim = PRINTED_VERBATIM.test(escapes === FRAGMENT ? part.replaceAll("?", "") : part);
+  const isVerbatim = PRINTED_VERBATIM.test(
+    escapes === FRAGMENT_ESCAPES ? part.replaceAll("?", "") : part,
+  );
   return isVerbatim ? part : encode(decoded, escapes);
 }
 
 function printUserinfo(user: string): string {
   if (!/^[\w\-.:~!$&'()*+,;=%@]*$/.test(user)) throw new UrlError("net/url: invalid userinfo");
   const [, name = "", password] = /^([^:]*)(?::(.*))?$/s.exec(user)!;
-  const printedName = encode(decode(name), USER);
-  return password === undefined ? printedName : `${printedName}:${encode(decode(password), USER)}`;
+  const printedName = encode(decode(name), USER_ESCAPES);
+  return password === undefined
+    ? printedName
+    : `${printedName}:${encode(decode(password), USER_ESCAPES)}`;
 }
 
 /** Unescapes a part. Returns one character per byte. */

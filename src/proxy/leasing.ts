@@ -76,7 +76,7 @@ export class Leasing {
   readonly #cache = new Map<string, CacheEntry>();
   /** When each key's leasing key was last revoked. */
   readonly #revokedAtMs = new Map<string, number>();
-  readonly #writes = new Set<readonly WriteRange[]>();
+  readonly #inflightWrites = new Set<readonly WriteRange[]>();
   #onChange: () => void = () => {};
   #changed: Promise<void> = Promise.resolve();
 
@@ -162,7 +162,7 @@ export class Leasing {
     const session = this.#session;
     if (!isPlain || session === undefined || session.leftMs <= 0) return undefined;
     const name = latin1(key);
-    if ([...this.#writes].some((writes) => writes.some((item) => isInRange(name, item))))
+    if ([...this.#inflightWrites].some((writes) => writes.some((item) => isInRange(name, item))))
       return undefined;
     const cached = this.#cache.get(name);
     if (cached?.response !== undefined) return cached.response;
@@ -217,15 +217,15 @@ export class Leasing {
     );
     const response = { ...responses[0]!.responseRange!, header };
     if (succeeded) return { createRevision: header!.revision, response };
-    const owner = responses[1]!.responseRange!.kvs[0];
-    const isOurs = owner?.lease === lease && owner.value.length === 0;
-    return { createRevision: isOurs ? owner.createRevision : 0, response };
+    const existing = responses[1]!.responseRange!.kvs[0];
+    const isOurs = existing?.lease === lease && existing.value.length === 0;
+    return { createRevision: isOurs ? existing.createRevision : 0, response };
   }
 
   /** Executes the write once no other proxy owns a leasing key that it affects. */
   async #write(request: Partial<RequestOp>, options: CallOptions): Promise<TxnResponse> {
     const written = writeRanges(request);
-    this.#writes.add(written);
+    this.#inflightWrites.add(written);
     // For each range, the newest create revision of a leasing key that is known to be ours, or 0.
     // The transaction fails if the range has a newer leasing key.
     let createRevisions = written.map((item) => this.#evict(item));
@@ -234,7 +234,9 @@ export class Leasing {
         const changed = this.#changed;
         const response = await this.#kv.txn(
           {
-            compare: written.map((item, index) => this.#compare(item, createRevisions[index]! + 1)),
+            compare: written.map((item, index) =>
+              this.#noNewerLeasingKey(item, createRevisions[index]! + 1),
+            ),
             success: [request],
             failure: written.map((item) => ({ requestRange: this.#leasingKeysOf(item) })),
           },
@@ -256,7 +258,7 @@ export class Leasing {
         await Promise.race([changed, this.#pause(RECHECK_MS)]);
       }
     } finally {
-      this.#writes.delete(written);
+      this.#inflightWrites.delete(written);
       // Reads that overlapped with the write may have cached the old values.
       for (const item of written) this.#evict(item);
     }
@@ -276,7 +278,7 @@ export class Leasing {
   }
 
   /** Returns a compare that holds if the range's leasing keys all predate `createRevision`. */
-  #compare(written: WriteRange, createRevision: number): CompareInit {
+  #noNewerLeasingKey(written: WriteRange, createRevision: number): CompareInit {
     const { LESS } = CompareResult;
     const { CREATE } = CompareTarget;
     return { result: LESS, target: CREATE, createRevision, ...this.#leasingKeysOf(written) };

@@ -95,7 +95,7 @@ export interface TestOptions {
    * The number of keys that a large request processes before it yields to other work. Default: as
    * many as take about 0.5 ms.
    */
-  readonly sliceKeys?: number | undefined;
+  readonly keysPerStep?: number | undefined;
   /**
    * The maximum size of the changes that continuous backup queues for upload. Default: derived from
    * `memoryBytes`.

@@ -345,7 +345,7 @@ export interface MemberRecord {
 interface MemberChange extends MemberRecord {
   readonly isPromote: boolean;
 }
-const decoder = new TextDecoder("utf-8", { fatal: true });
+const strictDecoder = new TextDecoder("utf-8", { fatal: true });
 
 /** Matches an "id" key followed by an unquoted number. */
 const ID_NUMBER = /"(id)"(\s*:\s*)(\d+)/gi;
@@ -365,7 +365,7 @@ export function decodeMember(bytes: Uint8Array): MemberChange {
 
 /** Parses JSON, returning each "id" as a string. @throws SyntaxError if the bytes are not JSON */
 export function parseWithIds(bytes: Uint8Array): unknown {
-  return JSON.parse(decoder.decode(bytes).replace(ID_NUMBER, '"$1"$2"$3"'));
+  return JSON.parse(strictDecoder.decode(bytes).replace(ID_NUMBER, '"$1"$2"$3"'));
 }
 
 /** Decodes a result of `parseWithIds`. @throws SyntaxError if it is not a member */

@@ -66,7 +66,7 @@ export interface StateOptions {
    * A large request runs in several steps. This is the number of keys that one step reads. Tests
    * set it low.
    */
-  readonly sliceKeys?: number | undefined;
+  readonly keysPerStep?: number | undefined;
   /** Makes startup slower in exchange for lower peak memory. See the `KeyIndex` constructor. */
   readonly savesMemory?: boolean;
 }
@@ -262,7 +262,7 @@ function newMvcc(options: StateOptions, records: RecordStore, leases: Leases): M
     onChanges: options.onChanges,
     onCorruption: options.onCorruption,
     pinnedPrefixes: options.pinnedPrefixes ?? [],
-    ...(options.sliceKeys === undefined ? {} : { sliceKeys: options.sliceKeys }),
+    ...(options.keysPerStep === undefined ? {} : { keysPerStep: options.keysPerStep }),
   });
 }
 

@@ -78,8 +78,8 @@ export class Batch {
   }
 
   /** Reports whether the batch should be committed now. */
-  isFull(limit: number): boolean {
-    return this.records.count + this.changeCount >= limit || this.sizeBytes >= MAX_BATCH_BYTES;
+  isFull(batchLimit: number): boolean {
+    return this.records.count + this.changeCount >= batchLimit || this.sizeBytes >= MAX_BATCH_BYTES;
   }
 
   /** Reports whether the batch has only a few small changes. */
@@ -90,10 +90,10 @@ export class Batch {
   }
 
   /** Reports whether this batch has grown enough during a slow commit to require backpressure. */
-  isOverloaded(limit: number, maxBytes: number = OVERLOAD_BYTES): boolean {
-    if (!this.isFull(limit)) return false;
+  isOverloaded(batchLimit: number, maxBytes: number = OVERLOAD_BYTES): boolean {
+    if (!this.isFull(batchLimit)) return false;
     const count = this.records.count + this.changeCount;
-    return count > OVERLOAD_BATCHES * limit || this.sizeBytes > maxBytes;
+    return count > OVERLOAD_BATCHES * batchLimit || this.sizeBytes > maxBytes;
   }
 
   change(bucket: string, key: Uint8Array, value: Uint8Array | undefined): void {
@@ -187,7 +187,7 @@ interface Block {
   readonly mainRevisions: Float64Array;
   readonly subRevisions: Uint32Array;
   /** The index in `RecordBatch.#buffers` of the chunk that contains the record. */
-  readonly buffer: Uint32Array;
+  readonly bufferIndexes: Uint32Array;
   readonly starts: Uint32Array;
   readonly ends: Uint32Array;
   /** 0 marks a deleted record. */
@@ -245,7 +245,7 @@ export class RecordBatch {
     const at = index & BLOCK_MASK;
     block.mainRevisions[at] = main;
     block.subRevisions[at] = sub;
-    block.buffer[at] = this.#buffers.length - 1;
+    block.bufferIndexes[at] = this.#buffers.length - 1;
     block.starts[at] = start;
     block.ends[at] = start + keySize + valueBytes;
     block.keySizes[at] = keySize;
@@ -307,8 +307,8 @@ export class RecordBatch {
   }
 
   bytesAt(index: number): Uint8Array {
-    const { buffer } = this.#blocks[index >>> BLOCK_BITS]!;
-    return this.#buffers[buffer[index & BLOCK_MASK]!]!;
+    const { bufferIndexes } = this.#blocks[index >>> BLOCK_BITS]!;
+    return this.#buffers[bufferIndexes[index & BLOCK_MASK]!]!;
   }
 
   /** Returns the offset of the key; the value follows it. */
@@ -340,7 +340,7 @@ export class RecordBatch {
     const block = newBlock(this.#capacity);
     block.mainRevisions.set(old.mainRevisions);
     block.subRevisions.set(old.subRevisions);
-    block.buffer.set(old.buffer);
+    block.bufferIndexes.set(old.bufferIndexes);
     block.starts.set(old.starts);
     block.ends.set(old.ends);
     block.keySizes.set(old.keySizes);
@@ -353,7 +353,7 @@ function newBlock(capacity: number): Block {
   return {
     mainRevisions: new Float64Array(capacity),
     subRevisions: new Uint32Array(capacity),
-    buffer: new Uint32Array(capacity),
+    bufferIndexes: new Uint32Array(capacity),
     starts: new Uint32Array(capacity),
     ends: new Uint32Array(capacity),
     keySizes: new Uint8Array(capacity),

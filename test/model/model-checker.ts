@@ -100,17 +100,18 @@ export class ModelChecker {
   readonly #storage: TestStorage;
   readonly #log: { index: number; data: Uint8Array }[] = [];
   readonly #compactions: { revision: number; previous: number }[] = [];
-  readonly #sliceKeys: number | undefined;
+  readonly #keysPerStep: number | undefined;
   readonly #crashesAtSlice: number;
   #slices = 0;
 
   /**
-   * With `sliceKeys`, the driver reads the state between the slices of each request and checks that
-   * it is unchanged. With `crashesAtSlice`, it crashes the member once, after that many slices.
+   * With `keysPerStep`, the driver reads the state between the slices of each request and checks
+   * that it is unchanged. With `crashesAtSlice`, it crashes the member once, after that many
+   * slices.
    */
-  constructor(storage: TestStorage, sliceKeys?: number, crashesAtSlice = 0) {
+  constructor(storage: TestStorage, keysPerStep?: number, crashesAtSlice = 0) {
     this.#storage = storage;
-    this.#sliceKeys = sliceKeys;
+    this.#keysPerStep = keysPerStep;
     this.#crashesAtSlice = crashesAtSlice;
     this.state = this.#open();
   }
@@ -162,7 +163,7 @@ export class ModelChecker {
 
   #open(): State {
     const { store } = this.#storage;
-    return State.open({ ...stateOptions(store), sliceKeys: this.#sliceKeys });
+    return State.open({ ...stateOptions(store), keysPerStep: this.#keysPerStep });
   }
 
   #restart(): void {

@@ -76,14 +76,14 @@ export function authMethods(member: AuthBackend): [string, Method][] {
       afterReadBarrier(member, call, () => {
         member.auth.logIn(call, name, password, (result) => {
           if (result instanceof RpcError) call.fail(result);
-          else respond({ header: member.headers.at(result.revision), token: result.token });
+          else respond({ header: member.headers.encode(result.revision), token: result.token });
         });
       });
     }),
     unaryRpc(Paths.Auth.AuthStatus, (call, _request, respond) => {
       afterReadBarrier(member, call, () => {
         const { isEnabled: enabled, revision: authRevision } = authStore;
-        respond({ header: member.headers.at(), enabled, authRevision });
+        respond({ header: member.headers.encode(), enabled, authRevision });
       });
     }),
     listMethod(member, Paths.Auth.UserList, () => authStore.userNames),
@@ -129,7 +129,7 @@ function passthroughMethod(member: AuthBackend, path: string, field: number): [s
 function propose(member: AuthBackend, call: UnaryCall, field: number, request: Uint8Array): void {
   const waiter = new ProposalWaiter(call, ({ revision }) => {
     // The response to every auth change has only a header, so one encoder serves them all.
-    sendBytes(call, encodeAuthEnableResponse({ header: member.headers.at(revision) }));
+    sendBytes(call, encodeAuthEnableResponse({ header: member.headers.encode(revision) }));
   });
   member.propose(field, request, 0, request.length, waiter, member.auth.authInfoOf(call));
 }
@@ -237,13 +237,13 @@ function sendSorted(listCall: ListCall, names: readonly string[]): void {
  * number, so one encoder serves all three.
  */
 function sendNames(listCall: ListCall, names: readonly string[]): void {
-  const header = encodeAuthRoleListResponse({ header: listCall.member.headers.at() });
+  const header = encodeAuthRoleListResponse({ header: listCall.member.headers.encode() });
   sendList(listCall, header, names, (roles) => encodeAuthRoleListResponse({ roles }));
 }
 
 /** Sends encoded permissions. */
 function sendPermissions(listCall: ListCall, permissions: readonly Uint8Array[]): void {
-  const header = encodeAuthRoleGetResponse({ header: listCall.member.headers.at() });
+  const header = encodeAuthRoleGetResponse({ header: listCall.member.headers.encode() });
   sendList(listCall, header, permissions, (perm) => encodeAuthRoleGetResponse({ perm }));
 }
 

@@ -38,7 +38,7 @@ export class ResponseHeaders {
   }
 
   /** Returns the encoded header with the given revision, by default the current one. */
-  at(revision: number = this.#current.revision): Uint8Array {
+  encode(revision: number = this.#current.revision): Uint8Array {
     return this.template.encode(revision, this.term);
   }
 }

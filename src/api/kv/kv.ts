@@ -182,7 +182,7 @@ export class KvService {
   ): void => {
     const member = this.#member;
     const finish = (revision: number): void =>
-      send(call, compactionEncoder, { header: member.headers.at(revision) });
+      send(call, compactionEncoder, { header: member.headers.encode(revision) });
     const { physical } = decodeCompactionRequest(bytes, start, end);
     member.compact(bytes, start, end, {
       settle: ({ error, revision, compaction: job }) => {
@@ -276,7 +276,7 @@ function sendDeleted(
   call: UnaryCall,
   { revision, deleted, previous }: ApplyOutcome,
 ): void {
-  const header = member.headers.at(revision);
+  const header = member.headers.encode(revision);
   const encoded = previous?.encoded ?? null;
   if (previous === null || encoded === null) {
     send(call, deleteRangeEncoder, { header, deleted, prevKvs: previous?.views() });

@@ -323,7 +323,7 @@ class RangeStream {
         // The duration of a stream depends on how fast the client reads it.
         durationMs: 0,
       });
-      const header = this.#member.headers.at(this.#headerRevision);
+      const header = this.#member.headers.encode(this.#headerRevision);
       const rangeResponse = { header, kvs: chunk, more, count: total };
       sendStreamMessage(this.#call, encoder, { rangeResponse });
     } else if (chunk.length > 0) {

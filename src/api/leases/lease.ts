@@ -65,7 +65,7 @@ export function leaseMethods(member: Lessor): [string, Method][] {
         // Validate first, because every member must be able to decode the log entry.
         decodeLeaseRevokeRequest(bytes, start, end);
         const waiter = new ProposalWaiter(call, ({ revision }) => {
-          send(call, revokeResponse, { header: member.headers.at(revision) });
+          send(call, revokeResponse, { header: member.headers.encode(revision) });
         });
         member.admission.write(
           call,
@@ -93,7 +93,7 @@ class GrantWaiter extends ProposalWaiter {
   constructor(member: Lessor, call: UnaryCall, grant: AdmittedGrant) {
     super(call, ({ revision, leaseId, leaseTtl }) => {
       send(call, grantResponse, {
-        header: member.headers.at(revision),
+        header: member.headers.encode(revision),
         id: leaseId,
         ttl: leaseTtl,
       });
@@ -179,7 +179,7 @@ function sendTimeToLive(
     forwardTimeToLive(member, call, { id, keys: wantsKeys });
     return;
   }
-  const header = member.headers.at();
+  const header = member.headers.encode();
   const lease = member.leases.find(id);
   if (lease === undefined) {
     send(call, timeToLiveResponse, { header, id, ttl: NO_LEASE_TTL });
@@ -207,7 +207,7 @@ function forwardTimeToLive(
   member.leaseForwarding.timeToLive(id, keys, call.remoteAddress, {
     handleLocally: () => serveTimeToLive(member, call, { id, keys }),
     received: (response) => {
-      const header = member.headers.at();
+      const header = member.headers.encode();
       if (response === undefined) send(call, timeToLiveResponse, { header, id, ttl: NO_LEASE_TTL });
       else sendHeadAndRest(call, encodeLeaseTimeToLiveResponse({ header }), response);
     },
@@ -228,7 +228,11 @@ function listLeases(member: Lessor, call: UnaryCall): void {
   const method = Paths.Lease.LeaseLeases;
   checkReadable(member, call, method, member.leases.all(), () => {
     runForCall(member, call, method, list, () => {
-      sendHeadAndRest(call, encodeLeaseLeasesResponse({ header: member.headers.at() }), list.bytes);
+      sendHeadAndRest(
+        call,
+        encodeLeaseLeasesResponse({ header: member.headers.encode() }),
+        list.bytes,
+      );
     });
   });
 }

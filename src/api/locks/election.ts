@@ -41,7 +41,7 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
     unaryRpc(Paths.Election.Campaign, (call, request, respond) => {
       queue.enter(call, request, ({ key, lease, createRevision: rev, enteredRevision }) => {
         const leader = { name: request.name, key: latin1Bytes(key), rev, lease };
-        respond({ header: member.headers.at(enteredRevision), leader });
+        respond({ header: member.headers.encode(enteredRevision), leader });
       });
     }),
     unaryRpc(Paths.Election.Proclaim, (call, { leader, value }, respond) => {
@@ -52,7 +52,7 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
       queue.withLease(leader.lease, call, (lease) => {
         const change = updateValueTxn(leader.key, leader.rev, lease, value);
         queue.propose(change, call, ({ txn, revision }) => {
-          if (txn!.succeeded) respond({ header: member.headers.at(revision) });
+          if (txn!.succeeded) respond({ header: member.headers.encode(revision) });
           else call.fail(NOT_LEADER);
         });
       });
@@ -64,13 +64,13 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
         return;
       }
       queue.propose(leaveQueueTxn(leader.key, leader.rev), call, ({ revision }) => {
-        respond({ header: member.headers.at(revision) });
+        respond({ header: member.headers.encode(revision) });
       });
     }),
     unaryRpc(Paths.Election.Leader, (call, { name }, respond) => {
       const prefix = queuePrefix(name);
       whenReadable(member, call, prefix, () => {
-        const header = member.headers.at();
+        const header = member.headers.encode();
         searchQueue(member, call, { prefix }, (leader) => {
           if (leader === undefined) call.fail(NO_LEADER);
           else respond({ header, kv: leader.kv });
@@ -146,7 +146,7 @@ class ObserveCall extends QueueCall {
       call.whenDrained(MAX_QUEUED_BYTES / 2, () => awaitLeader(this, undefined, this.#send));
       return;
     }
-    const header = this.queue.member.headers.at(leader.revision);
+    const header = this.queue.member.headers.encode(leader.revision);
     sendStreamMessage(call, encoder, { header, kv: leader.kv!.kv });
     awaitLeader(this, leader, this.#send);
   };

@@ -418,7 +418,7 @@ function createRevisionOf(mvcc: Mvcc, key: string): number {
   const { index } = mvcc;
   const slot = index.findText(key);
   return slot >= 0 && index.history.find(slot, mvcc.currentRevision)
-    ? index.history.foundCreated
+    ? index.history.foundCreateRevision
     : 0;
 }
 
@@ -486,14 +486,14 @@ export function lockMethods(member: LockBackend, queue: LockQueue): [string, Met
   return [
     unaryRpc(Paths.Lock.Lock, (call, request, respond) => {
       queue.enter(call, request, ({ key, revision }) => {
-        respond({ header: member.headers.at(revision), key: latin1Bytes(key) });
+        respond({ header: member.headers.encode(revision), key: latin1Bytes(key) });
       });
     }),
     unaryRpc(Paths.Lock.Unlock, (call, { key }, respond) => {
       if (key.length === 0) return call.fail(withUnknownCode(Errors.EmptyKey));
       const body = encodeDeleteRangeRequest({ key });
       queue.proposeEncoded(RequestField.DeleteRange, body, call, ({ revision }) => {
-        respond({ header: member.headers.at(revision) });
+        respond({ header: member.headers.encode(revision) });
       });
     }),
   ];

@@ -115,7 +115,12 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     member.activity.watchCalls.add(this);
     this.stream = member.watch.openStream(call, (id, compactRevision) => {
       // As in etcd, the header has no revision.
-      this.#send({ header: member.headers.at(0), watchId: id, canceled: true, compactRevision });
+      this.#send({
+        header: member.headers.encode(0),
+        watchId: id,
+        canceled: true,
+        compactRevision,
+      });
     });
     this.stream.onError = (error) => {
       const fields = { method: Paths.Watch.Watch, "remote-addr": call.remoteAddress };
@@ -249,7 +254,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
       startRevision: request.startRevision,
       id: request.watchId,
     });
-    this.#send({ header: this.#member.headers.at(), watchId: watcher.id, created: true });
+    this.#send({ header: this.#member.headers.encode(), watchId: watcher.id, created: true });
     if (request.progressNotify && this.#timer === undefined) this.#scheduleProgress();
   }
 
@@ -332,11 +337,11 @@ class WatchCall implements StreamHandler, AuthorizedCall {
 
   #reportProgress(watchId: number): void {
     const { watch } = this.#member;
-    this.#send({ header: this.#member.headers.at(watch.sentRevision), watchId });
+    this.#send({ header: this.#member.headers.encode(watch.sentRevision), watchId });
   }
 
   #respond(watchId: number, rest: WatchResponseInit): void {
-    this.#send({ header: this.#member.headers.at(), watchId, ...rest });
+    this.#send({ header: this.#member.headers.encode(), watchId, ...rest });
   }
 
   #send(response: WatchResponseInit): void {

@@ -192,7 +192,7 @@ export class Store<Value = string, Input = Value> {
     return await this.#writes.update(
       key,
       change,
-      (remaining) => this.entry(key, remaining),
+      (readOptions) => this.entry(key, readOptions),
       options,
     );
   }
@@ -367,12 +367,12 @@ export class Store<Value = string, Input = Value> {
     runOrOptions?: ((lock: Lock<Value, Input>) => Promise<Result> | Result) | LeaseOptions,
     options?: LeaseOptions,
   ): Promise<Result | Lock<Value, Input>> {
-    const make = (scope: Scope<Value, Input>) => new Store(scope);
-    const isScoped = typeof runOrOptions === "function";
-    const leaseOptions = isScoped ? options : (runOrOptions ?? options);
+    const makeStore = (scope: Scope<Value, Input>) => new Store(scope);
+    const hasCallback = typeof runOrOptions === "function";
+    const leaseOptions = hasCallback ? options : (runOrOptions ?? options);
     checkOptions("lock", leaseOptions, LEASE_OPTIONS);
-    const lock = await Lock.acquire(this.#scope, name, make, leaseOptions);
-    return isScoped ? lock.use(runOrOptions) : lock;
+    const lock = await Lock.acquire(this.#scope, name, makeStore, leaseOptions);
+    return hasCallback ? lock.use(runOrOptions) : lock;
   }
 
   /**

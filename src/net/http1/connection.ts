@@ -22,8 +22,8 @@ import {
   type HeaderList,
   type HttpExchange,
   ignoreBody,
+  lengthAndTypeHeaders,
   mergeHeadersAndAddDate,
-  withLength,
 } from "./exchange.ts";
 import {
   type BodyFraming,
@@ -454,7 +454,12 @@ export class Http1Exchange implements HttpExchange {
   respond(status: number, headers: HeaderList, body: string | Uint8Array): void {
     if (this.hasBegun || this.#isClosed) return;
     const bytes = typeof body === "string" ? Buffer.from(body) : body;
-    const head = this.#head(status, headers, withLength(status, headers, bytes.length), []);
+    const head = this.#head(
+      status,
+      headers,
+      lengthAndTypeHeaders(status, headers, bytes.length),
+      [],
+    );
     this.#end(this.method === "HEAD" ? [head] : [head, bytes]);
   }
 

@@ -78,13 +78,17 @@ export function mergeHeadersAndAddDate(
 }
 
 /** Returns the headers that follow the Date header in a response of known length. */
-export function withLength(status: number, headers: HeaderList, sizeBytes: number): HeaderList {
+export function lengthAndTypeHeaders(
+  status: number,
+  headers: HeaderList,
+  sizeBytes: number,
+): HeaderList {
   if (status === 204 || status === 304) return [];
   const length: HeaderList = [["Content-Length", String(sizeBytes)]];
   // If no Content-Type is set, Go's server infers one from the body and writes it after
   // Content-Length.
-  const isTyped = sizeBytes === 0 || headers.some(([name]) => name === "Content-Type");
-  return isTyped ? length : [...length, ["Content-Type", "text/plain; charset=utf-8"]];
+  const skipContentType = sizeBytes === 0 || headers.some(([name]) => name === "Content-Type");
+  return skipContentType ? length : [...length, ["Content-Type", "text/plain; charset=utf-8"]];
 }
 
 /** Runs callbacks when the number of bytes queued in a writable stream falls to a threshold. */

@@ -11,8 +11,8 @@ import {
   type HeaderList,
   type HttpExchange,
   ignoreBody,
+  lengthAndTypeHeaders,
   mergeHeadersAndAddDate,
-  withLength,
 } from "./exchange.ts";
 import type { HttpHeaders } from "./http-reader.ts";
 
@@ -102,7 +102,7 @@ class StreamExchange implements HttpExchange, StreamSink {
 
   respond(status: number, headers: HeaderList, body: string | Uint8Array): void {
     const bytes = typeof body === "string" ? Buffer.from(body) : body;
-    this.#begin(status, headers, withLength(status, headers, bytes.length));
+    this.#begin(status, headers, lengthAndTypeHeaders(status, headers, bytes.length));
     this.write([bytes]);
     this.end();
   }
@@ -120,7 +120,7 @@ class StreamExchange implements HttpExchange, StreamSink {
   }
 
   end(): void {
-    if (!this.hasBegun) this.#begin(200, [], withLength(200, [], 0));
+    if (!this.hasBegun) this.#begin(200, [], lengthAndTypeHeaders(200, [], 0));
     if (!this.#isClosed) this.#stream.sender.end(this.#stream, emptyData);
   }
 

@@ -41,7 +41,7 @@ import {
 } from "./frames.ts";
 import { OpenStreams, type StreamsConnection } from "./open-streams.ts";
 import { OutputBuffer } from "./output-buffer.ts";
-import { type Http2Context, Http2Receiver, type ReceiverOwner } from "./receiver.ts";
+import { type Http2Context, Http2Receiver, type PingListener } from "./receiver.ts";
 import { Http2Sender, type SenderOwner } from "./sender.ts";
 import type { Http2Stream } from "./stream.ts";
 
@@ -57,7 +57,7 @@ const MAX_UNCHARGED_BYTES = 1024 * 1024;
 const DRAIN_PING = new Uint8Array([0x64, 0x72, 0x61, 0x69, 0x6e, 0x69, 0x6e, 0x67]);
 const KEEPALIVE_PING = new Uint8Array(8);
 
-export class Http2Connection implements SenderOwner, StreamsConnection, ReceiverOwner, Evictable {
+export class Http2Connection implements SenderOwner, StreamsConnection, PingListener, Evictable {
   readonly remoteAddress: string;
   readonly origin: ClientInfo;
   readonly isSecure: boolean;

@@ -49,7 +49,7 @@ import type { ResponseScheduler } from "./response-scheduler.ts";
 import type { Http2Sender } from "./sender.ts";
 import type { Http2Stream, StreamSink } from "./stream.ts";
 
-export interface ReceiverOwner {
+export interface PingListener {
   onPing(hasStreams: boolean): void;
   onPingAck(bytes: Uint8Array, start: number): void;
 }
@@ -62,7 +62,7 @@ export class Http2Receiver {
   lastStreamId = 0;
   readonly maxStreams: number;
   readonly #context: Http2Context;
-  readonly #owner: ReceiverOwner;
+  readonly #pingListener: PingListener;
   readonly #sender: Http2Sender;
   readonly #streams: OpenStreams;
   readonly #decoder = new HpackDecoder(MAX_HEADER_LIST_BYTES);
@@ -73,12 +73,12 @@ export class Http2Receiver {
 
   constructor(
     context: Http2Context,
-    owner: ReceiverOwner,
+    pingListener: PingListener,
     sender: Http2Sender,
     streams: OpenStreams,
   ) {
     this.#context = context;
-    this.#owner = owner;
+    this.#pingListener = pingListener;
     this.#sender = sender;
     this.#streams = streams;
     this.maxStreams = Math.min(context.limits.maxConcurrentStreams, MAX_CONNECTION_STREAMS);
@@ -148,7 +148,7 @@ export class Http2Receiver {
   #onData(flags: number, streamId: number, bytes: Uint8Array, start: number, end: number): void {
     const length = end - start;
     const stream = this.#streams.find(streamId);
-    this.#consumeWindow(length);
+    this.#consumeConnectionWindow(length);
     if (stream === undefined) {
       this.#onDataWithoutStream(streamId);
       return;
@@ -192,7 +192,7 @@ export class Http2Receiver {
    * window therefore does not limit how much data is buffered; RequestMemory does. A frame is
    * smaller than half the window, so the client cannot overrun the window.
    */
-  #consumeWindow(length: number): void {
+  #consumeConnectionWindow(length: number): void {
     this.#windowBytes -= length;
     if (this.#windowBytes * 2 > CONNECTION_WINDOW_BYTES) return;
     this.#sender.sendUint32Frame(
@@ -278,16 +278,16 @@ export class Http2Receiver {
       this.#failStream(streamId, ErrorCode.ProtocolError);
       return;
     }
-    let announcedBytes = -1;
+    let contentLength = -1;
     if (head.contentLength !== null) {
-      announcedBytes = parseDecimal(head.contentLength.value);
-      if (announcedBytes < 0 || (head.isEnd && announcedBytes > 0)) {
+      contentLength = parseDecimal(head.contentLength.value);
+      if (contentLength < 0 || (head.isEnd && contentLength > 0)) {
         this.#failStream(streamId, ErrorCode.ProtocolError);
         return;
       }
     }
     const stream = this.#streams.open(streamId, head.memoryBytes);
-    stream.remainingBodyBytes = announcedBytes;
+    stream.remainingBodyBytes = contentLength;
     if (head.isEnd) this.#streams.endRemote(stream);
     const sink = this.#context.open(stream, head);
     stream.sink = sink;
@@ -352,12 +352,12 @@ export class Http2Receiver {
     this.#countControlFrame();
     this.hasPeerSettings = true;
     const sender = this.#sender;
-    const windowBytes = sender.peerWindowBytes;
+    const windowBytes = sender.peerInitialWindowBytes;
     applySettings(sender, bytes, start, end);
     // Acknowledge first, so that the client applies the new window before data that needs it
     // arrives.
     sender.sendFrame(FrameType.Settings, Flag.Ack, /* streamId */ 0, new Uint8Array(0));
-    if (sender.peerWindowBytes <= windowBytes) return;
+    if (sender.peerInitialWindowBytes <= windowBytes) return;
     if (!this.#flood.onWindowsGrown()) throw floodError("too many window size changes");
     sender.onPeerWindowGrown();
   }
@@ -367,11 +367,11 @@ export class Http2Receiver {
     if (end - start !== 8) throw sizeError("PING");
     this.#countControlFrame();
     if ((flags & Flag.Ack) !== 0) {
-      this.#owner.onPingAck(bytes, start);
+      this.#pingListener.onPingAck(bytes, start);
       return;
     }
     this.#sender.sendPingAck(bytes.subarray(start, end), this.#streams.nowMs());
-    this.#owner.onPing(this.#streams.size > 0);
+    this.#pingListener.onPing(this.#streams.size > 0);
   }
 
   #onRstStream(streamId: number, length: number): void {
@@ -518,15 +518,18 @@ function applySettings(sender: Http2Sender, bytes: Uint8Array, start: number, en
       if (value > MAX_WINDOW_BYTES) {
         throw new ConnectionError(ErrorCode.FlowControlError, "window too large");
       }
-      sender.peerWindowBytes = value;
-    } else if (id === Setting.EnablePush) check(value <= 1, "ENABLE_PUSH");
+      sender.peerInitialWindowBytes = value;
+    } else if (id === Setting.EnablePush) checkSetting(value <= 1, "ENABLE_PUSH");
     else if (id === Setting.MaxFrameSize) {
       // Keep sending 16 KiB frames regardless, so that streams interleave fairly.
-      check(value >= DEFAULT_MAX_FRAME_BYTES && value <= MAX_FRAME_PAYLOAD_BYTES, "MAX_FRAME_SIZE");
+      checkSetting(
+        value >= DEFAULT_MAX_FRAME_BYTES && value <= MAX_FRAME_PAYLOAD_BYTES,
+        "MAX_FRAME_SIZE",
+      );
     }
   }
 }
 
-function check(isLegal: boolean, name: string): void {
+function checkSetting(isLegal: boolean, name: string): void {
   if (!isLegal) throw new ConnectionError(ErrorCode.ProtocolError, `invalid value for ${name}`);
 }

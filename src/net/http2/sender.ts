@@ -34,7 +34,7 @@ export interface SenderOwner {
 
 export class Http2Sender {
   /** The peer's SETTINGS_INITIAL_WINDOW_SIZE. */
-  peerWindowBytes: number = DEFAULT_WINDOW_BYTES;
+  peerInitialWindowBytes: number = DEFAULT_WINDOW_BYTES;
   /** The buffer that contains the space returned by the latest `reserve` call. */
   buffer: Uint8Array;
   readonly #owner: SenderOwner;
@@ -231,7 +231,7 @@ export class Http2Sender {
     return true;
   }
 
-  /** Resumes all blocked streams after `peerWindowBytes` has grown. */
+  /** Resumes all blocked streams after `peerInitialWindowBytes` has grown. */
   onPeerWindowGrown(): void {
     this.#queue.unblockAll();
   }

@@ -105,7 +105,7 @@ export class Http2Stream implements TableEntry {
 
   /** Computed rather than stored, because one SETTINGS frame shifts the windows of all streams. */
   get sendWindowBytes(): number {
-    return this.sender.peerWindowBytes + this.sendWindowDelta;
+    return this.sender.peerInitialWindowBytes + this.sendWindowDelta;
   }
 
   /** Reports whether the stream has data blocked by flow control or by the socket. */

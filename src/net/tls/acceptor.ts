@@ -95,7 +95,7 @@ export class TlsAcceptor {
     this.#options = options;
     this.#requiresCertificate = requiresClientCertificate(tls);
     this.#context = new WatchedContext(tls, this.#requiresCertificate, clock, log);
-    this.#revocationList = watchedRevocations(tls.crlFile ?? "", log);
+    this.#revocationList = watchRevocationList(tls.crlFile ?? "", log);
   }
 
   /** Starts the handshake. `received` contains the bytes that were already read from the socket. */
@@ -107,19 +107,19 @@ export class TlsAcceptor {
       socket.destroy();
     };
     const hello = new ClientHelloReader(socket);
-    const end = (): void => {
+    const releaseHandshake = (): void => {
       this.#pending.delete(socket);
       handshakes.done(handshake);
     };
     const begin = (): void => {
       if (socket.destroyed) return;
       hello.putBack();
-      this.#runHandshake(socket, attempt, end);
+      this.#runHandshake(socket, attempt, releaseHandshake);
     };
     const { handshakes } = this.#options;
     const handshake = handshakes.add(socket, { begin, reject });
     this.#pending.add(socket);
-    socket.on("close", end);
+    socket.on("close", releaseHandshake);
     hello.read(received, (error) => {
       if (error === null) handshakes.ready(handshake);
       else {
@@ -164,13 +164,13 @@ export class TlsAcceptor {
       requestCert: this.#requiresCertificate,
       rejectUnauthorized: this.#requiresCertificate,
     }) as ServerSocket;
-    const end = (error: Error & { readonly code?: string }): void => {
+    const onFailure = (error: Error & { readonly code?: string }): void => {
       if (attempt.isDone) return;
       attempt.isDone = true;
       this.#reject(socket, attempt, tlsErrorText(error) ?? socketErrorText(error));
     };
-    socket.on("error", end);
-    socket.on("close", () => end(CLOSED));
+    socket.on("error", onFailure);
+    socket.on("close", () => onFailure(CLOSED));
     socket.once("secure", () => {
       attempt.isDone = true;
       onHandshakeDone();
@@ -317,7 +317,7 @@ class ClientHelloReader {
   }
 }
 
-function watchedRevocations(
+function watchRevocationList(
   crlFile: string,
   log: Logger,
 ): WatchedFiles<RevocationList | undefined> {

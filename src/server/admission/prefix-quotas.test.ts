@@ -124,7 +124,7 @@ test("a prefix without its own accounting node is measured by a scan", () => {
   for (let i = 0; i < 20; i++) fixture.put(`/tenant/a/k${i}`, "v");
   for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v".repeat(5000));
   const { space } = fixture.applied.state.mvcc;
-  assert.equal(space.tree.at("/tenant/a/"), undefined, "it was folded");
+  assert.equal(space.tree.findExact("/tenant/a/"), undefined, "it was folded");
   fixture.limit("/tenant/a/", "1M");
   const [state] = fixture.quotas.states;
   assert.equal(state?.tracker.keys(), 20);
@@ -171,8 +171,8 @@ test("a prefix with a quota keeps its node, however many others there are", () =
   for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v".repeat(50));
   fixture.put("/tenant/a/k", "v".repeat(150));
   const { tree } = fixture.applied.state.mvcc.space;
-  assert.ok(tree.isClosed(tree.at("/tenant/")!));
-  assert.notEqual(tree.at("/tenant/a/"), undefined);
+  assert.ok(tree.hasFoldedChildren(tree.findExact("/tenant/")!));
+  assert.notEqual(tree.findExact("/tenant/a/"), undefined);
   assert.notEqual(fixture.rejection("/tenant/a/l", 10), undefined);
   assert.equal(fixture.rejection("/tenant/b/l", 10), undefined);
 });

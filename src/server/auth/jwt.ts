@@ -182,15 +182,15 @@ function keysOf({ publicKey, privateKey }: JwtOptions): {
   readonly publicKey: KeyObject;
   readonly privateKey: KeyObject | undefined;
 } {
-  const secret = privateKey && createPrivateKey(Buffer.from(privateKey));
+  const parsedPrivate = privateKey && createPrivateKey(Buffer.from(privateKey));
   const parsedPublic = publicKey && createPublicKey(Buffer.from(publicKey));
-  if (secret === undefined) {
+  if (parsedPrivate === undefined) {
     if (parsedPublic === undefined) throw new Error("auth: missing key data");
     return { publicKey: parsedPublic, privateKey: undefined };
   }
-  const derived = createPublicKey(secret);
+  const derived = createPublicKey(parsedPrivate);
   if (parsedPublic !== undefined && !parsedPublic.equals(derived)) {
     throw new Error("auth: public and private keys don't match");
   }
-  return { publicKey: derived, privateKey: secret };
+  return { publicKey: derived, privateKey: parsedPrivate };
 }

@@ -177,7 +177,7 @@ export type BootOptions = Pick<
   | "unsafeNoFsync"
   | "maxLearners"
   | "discardsV2Data"
-  | "sliceKeys"
+  | "keysPerStep"
   | "catchupBytes"
   | "maxRequestBytes"
 >;
@@ -378,7 +378,7 @@ function stateOptionsOf(
     hashKey: randomHashKey(io.random),
     savesMemory: memory !== undefined && isMemoryTight(memory, backend),
     isAwaited: (high, low) => hooks.isAwaited(high, low),
-    sliceKeys: options.sliceKeys,
+    keysPerStep: options.keysPerStep,
     onChanges: (changes) => hooks.onChanges(changes),
     onCorruption: (error) => hooks.onCorruption(error),
   };

@@ -171,18 +171,18 @@ function quorumProblems(cluster: Cluster): Problem[] {
       }),
     ];
   }
-  const others = missing.length >= quorum ? `; ${namesOf(missing)} may still be serving` : "";
-  const isTls = missing.some(hasTlsError);
+  const othersNote = missing.length >= quorum ? `; ${namesOf(missing)} may still be serving` : "";
+  const isTlsFailure = missing.some(hasTlsError);
   return [
     newProblem("no-quorum", {
       severity: "CRITICAL",
       memberId,
-      summary: `${reporter} cannot reach a quorum${isTls ? " because TLS handshakes are failing" : ""}${others}`,
+      summary: `${reporter} cannot reach a quorum${isTlsFailure ? " because TLS handshakes are failing" : ""}${othersNote}`,
       details: [observed, `${reporter} cannot serve writes or linearizable reads.`],
       checks,
       // The runbook for quorum loss ends in a forced recovery, which a certificate problem never
       // warrants.
-      runbook: isTls ? "certificates" : "quorum-loss",
+      runbook: isTlsFailure ? "certificates" : "quorum-loss",
     }),
   ];
 }
@@ -236,7 +236,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
       ? `${name} is probably not running. A firewall could also be rejecting the connection.`
       : `The cause is not known. ${name} may be down, overloaded or cut off by the network.`,
   );
-  problem.checks = serviceCommand(cluster, member, "status");
+  problem.checks = serviceChecks(cluster, member, "status");
   if (hasQuorum && (lastContactMs < 0 ? uptimeMs : lastContactMs) >= REPLACE_AFTER_MS) {
     const urls = shellWord(peerUrls.join(","), "<url>");
     const learner = role === "learner" ? " --learner" : "";
@@ -286,7 +286,7 @@ function notStartedProblem(cluster: Cluster, member: MemberHealth): Problem {
       `Error seen by ${cluster.reporter}: ${member.probeError || "no response"}.`,
       'Start the member with the settings that "etcdctl member add" printed.',
     ],
-    checks: serviceCommand(cluster, member, "status"),
+    checks: serviceChecks(cluster, member, "status"),
     runbook: "member-down",
   });
 }
@@ -311,7 +311,7 @@ function replicationProblems(cluster: Cluster): Problem[] {
       details: [
         `${name} responds to ${cluster.reporter} but is not receiving heartbeats. It may be starting, or unable to connect to the leader.`,
       ],
-      checks: serviceCommand(cluster, member, "logs"),
+      checks: serviceChecks(cluster, member, "logs"),
       runbook: "no-leader",
     });
   });
@@ -355,7 +355,7 @@ function quarantineProblems(cluster: Cluster): Problem[] {
           ? `Automatic repair is failing: ${printable(repairError)}.`
           : "It is fetching a snapshot from a peer and will return to service by itself.",
       ],
-      checks: serviceCommand(cluster, member, "logs"),
+      checks: serviceChecks(cluster, member, "logs"),
       runbook: "corrupted-member",
     });
   });
@@ -558,7 +558,7 @@ function backupProblems(cluster: Cluster): Problem[] {
         ...(lastError === "" ? [] : [`Error: ${printable(lastError)}.`]),
         ageMs < 0 ? `${name} has no verified backup.` : `Last good backup: ${backupText(backup)}.`,
       ],
-      checks: serviceCommand(cluster, member, "logs"),
+      checks: serviceChecks(cluster, member, "logs"),
       runbook: "backup-failed",
     });
   });
@@ -576,7 +576,7 @@ function archiveProblems(cluster: Cluster): Problem[] {
         `Error: ${printable(archive.lastError)}.`,
         `Recovery point: ${archiveText(archive)}.`,
       ],
-      checks: serviceCommand(cluster, member, "logs"),
+      checks: serviceChecks(cluster, member, "logs"),
       runbook: "backup-failed",
     });
   });
@@ -585,9 +585,9 @@ function archiveProblems(cluster: Cluster): Problem[] {
 // Performance.
 
 function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
-  const reporter = reporting.filter(({ id }) => id === reporterId);
+  const ownEntries = reporting.filter(({ id }) => id === reporterId);
   const others = reporting.filter(({ id }) => id !== reporterId);
-  const throttles = sumRejections([...reporter, ...others].map(({ report }) => report.throttles));
+  const throttles = sumRejections([...ownEntries, ...others].map(({ report }) => report.throttles));
   return throttles.map(({ selector, writesPerSecond, expiresInMs, rejected }) => {
     const client = selector === undefined ? "a client" : selectorText(selector);
     const effect = writesPerSecond === 0 ? "blocking" : "limiting";
@@ -659,7 +659,7 @@ function latencyProblems(cluster: Cluster): Problem[] {
             "All requests wait during a stall.",
             'To find the cause, search the log for "event loop stalled".',
           ],
-          checks: [...serviceCommand(cluster, member, "logs"), "etcdctl writers"],
+          checks: [...serviceChecks(cluster, member, "logs"), "etcdctl writers"],
           runbook: "runaway-client",
         }),
       );
@@ -703,7 +703,7 @@ function onHost(command: string, member: MemberHealth): string {
  * is not known whether systemd or kubeadm runs the member. A member that has never reported is
  * assumed to be deployed like the reporter.
  */
-function serviceCommand(cluster: Cluster, member: MemberHealth, what: "status" | "logs"): string[] {
+function serviceChecks(cluster: Cluster, member: MemberHealth, what: "status" | "logs"): string[] {
   const reporter = cluster.members.find(({ id }) => id === cluster.reporterId);
   const supervisor = (member.report ?? reporter?.report)?.supervisor ?? "";
   if (supervisor === "kubeadm") {

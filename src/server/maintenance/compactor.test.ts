@@ -33,7 +33,7 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
   const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: shares.used * quotaBytes };
   const backend = { ...sizes, writtenBytes: 0, commit: now, afterPrefetch: now } as Backend;
   const checkpointer = {
-    mayChangeKeys: () => true,
+    mayCompactIndex: () => true,
     mayDelete: () => true,
   } as unknown as IndexCheckpointer;
   const deps = { clock, state, backend, checkpointer, log: silentLogger };

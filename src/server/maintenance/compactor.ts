@@ -118,7 +118,7 @@ export class Compactor {
     if (job !== undefined) {
       const isUrgent = this.#hasWaitingWrites();
       // `fromKey` is defined until the job has finished its pass over the key index.
-      if (job.fromKey !== undefined && !this.#checkpointer.mayChangeKeys(job, isUrgent)) {
+      if (job.fromKey !== undefined && !this.#checkpointer.mayCompactIndex(job, isUrgent)) {
         this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
         return;
       }

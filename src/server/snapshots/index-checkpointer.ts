@@ -82,24 +82,24 @@ export class IndexCheckpointer {
   #endedAtMs = -Infinity;
   #tookMs = 0;
   /** The value of `backend.writtenBytes` when writing of the latest completed checkpoint began. */
-  #savedBytes: number;
+  #writtenBytesAtCheckpoint: number;
   #isSaving = false;
   /** The compaction progress that the checkpoint reflects. */
   #compactionProgress: CompactionProgress;
   /** The revision of the last compaction that waited for a checkpoint. */
   #triedRevision = 0;
-  /** The revision of the last compaction that called `mayChangeKeys`. */
+  /** The revision of the last compaction that called `mayCompactIndex`. */
   #begunRevision = 0;
   /** Set at shutdown, when the checkpoint may use the whole thread. */
-  #isFinal = false;
+  #isShuttingDown = false;
   /** Callbacks waiting for the running checkpoint. */
   readonly #waiting: (() => void)[] = [];
 
   constructor(deps: IndexCheckpointerDeps) {
     this.#deps = deps;
     this.#random = deps.random.fork("saved index");
-    this.#savedBytes = deps.backend.writtenBytes - deps.readBytes;
-    this.#compactionProgress = deps.state.compaction.counted;
+    this.#writtenBytesAtCheckpoint = deps.backend.writtenBytes - deps.readBytes;
+    this.#compactionProgress = deps.state.compaction.scanProgress;
   }
 
   start(): void {
@@ -110,8 +110,8 @@ export class IndexCheckpointer {
   /** Called when the leader's database, possibly with a checkpoint, has replaced this member's. */
   onSnapshotInstalled(): void {
     const { backend, state } = this.#deps;
-    this.#savedBytes = backend.writtenBytes;
-    this.#compactionProgress = state.compaction.counted;
+    this.#writtenBytesAtCheckpoint = backend.writtenBytes;
+    this.#compactionProgress = state.compaction.scanProgress;
     this.#buildHashTable();
   }
 
@@ -145,7 +145,7 @@ export class IndexCheckpointer {
    * the write. If no checkpoint exists, this method starts one first, so that a restart during a
    * long compaction need not read every record.
    */
-  mayChangeKeys({ revision }: CompactionJob, isUrgent: boolean): boolean {
+  mayCompactIndex({ revision }: CompactionJob, isUrgent: boolean): boolean {
     const { checkpointId, sizeInUseBytes } = this.#deps.backend;
     const isUseful = checkpointId === 0 && sizeInUseBytes >= this.#thresholdBytes && !isUrgent;
     if (isUseful && !this.#isSaving && this.#begunRevision !== revision) this.#save();
@@ -183,7 +183,7 @@ export class IndexCheckpointer {
 
   /** Writes the final checkpoint at shutdown, after the last write. `done` can close the files. */
   saveFinal(done: () => void): void {
-    this.#isFinal = true;
+    this.#isShuttingDown = true;
     this.#saveIfAboveThreshold(this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR, done);
   }
 
@@ -219,7 +219,7 @@ export class IndexCheckpointer {
   /** The size of the records that startup would have to read now. */
   get #uncheckpointedBytes(): number {
     const { checkpointId, sizeInUseBytes, writtenBytes } = this.#deps.backend;
-    return checkpointId === 0 ? sizeInUseBytes : writtenBytes - this.#savedBytes;
+    return checkpointId === 0 ? sizeInUseBytes : writtenBytes - this.#writtenBytesAtCheckpoint;
   }
 
   get #thresholdBytes(): number {
@@ -240,7 +240,7 @@ export class IndexCheckpointer {
       this.#tookMs = this.#endedAtMs - beganMs;
       if (error !== null) log.warn("failed to write the index checkpoint", { error });
       if (error === null && checkpoint.isValid)
-        this.#adoptCheckpoint(id, writtenBytes, checkpoint.counted);
+        this.#adoptCheckpoint(id, writtenBytes, checkpoint.compactionProgress);
       else removeQuietly(disk, checkpointPath(dataDir, id));
       for (const done of this.#waiting.splice(0)) done();
     };
@@ -279,19 +279,19 @@ export class IndexCheckpointer {
     } else if (checkpoint.isDone) writer.finish(end);
     else {
       do pushAll(sections, checkpoint.step());
-      while (this.#isFinal && sections.length === 0);
+      while (this.#isShuttingDown && sections.length === 0);
       this.#deps.clock.jobs.internal.enqueue(next);
     }
   }
 
   #adoptCheckpoint(id: number, writtenBytes: number, progress: CompactionProgress): void {
     const { backend, disk, dataDir } = this.#deps;
-    const before = backend.checkpointId;
+    const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
-    this.#savedBytes = writtenBytes;
+    this.#writtenBytesAtCheckpoint = writtenBytes;
     this.#compactionProgress = progress;
-    if (before === 0) return;
-    backend.commit(() => removeQuietly(disk, checkpointPath(dataDir, before)));
+    if (previousId === 0) return;
+    backend.commit(() => removeQuietly(disk, checkpointPath(dataDir, previousId)));
   }
 }
 
@@ -332,10 +332,10 @@ export function* writePartialCheckpoint(
     const { writeNow } = writer;
     yield* loader.writeCheckpoint(writeNow.bind(writer));
     writer.finishNow();
-    const before = backend.checkpointId;
+    const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
     backend.commit(() => {
-      if (before !== 0) removeQuietly(disk, checkpointPath(dataDir, before));
+      if (previousId !== 0) removeQuietly(disk, checkpointPath(dataDir, previousId));
     });
   } catch (error) {
     log.warn("failed to write a partial index checkpoint", { error });

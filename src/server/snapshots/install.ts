@@ -233,7 +233,7 @@ export class SnapshotInstaller {
         if (store === undefined) return false;
         incoming ??= this.#incomingIndexOf(store);
         incoming.store = store;
-        return incoming.keys.step(options.sliceKeys ?? RECORDS_PER_STEP);
+        return incoming.keys.step(options.keysPerStep ?? RECORDS_PER_STEP);
       } catch (error) {
         if (incoming !== undefined && incoming.checkpointId !== 0 && !this.#isStopped) {
           log.warn("failed to load the leader's index checkpoint", { error });

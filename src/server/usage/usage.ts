@@ -34,7 +34,7 @@ export function prefixRows(
   maxDepth: number,
   scan: TopKeysScan | undefined,
 ): PrefixRow[] | undefined {
-  const node = prefix === "" ? ROOT : space.tree.at(prefix);
+  const node = prefix === "" ? ROOT : space.tree.findExact(prefix);
   if (node === undefined) return undefined;
   const rows: PrefixRow[] = [];
   const visit = (row: PrefixRow): void => {
@@ -66,7 +66,7 @@ function newRow(
     sums: tree.counters.slice(node * COLUMNS, (node + 1) * COLUMNS),
     largestBytes: scan?.largestBytes[node] ?? 0,
     largestKey: scan?.largestKeyOf(node) ?? "",
-    isTruncated: tree.isClosed(node),
+    isTruncated: tree.hasFoldedChildren(node),
   };
 }
 
@@ -173,13 +173,13 @@ export class TopKeysScan {
       const { slot } = candidate;
       // The key may have been deleted after the scan passed it.
       if (space.sizeOf(slot) === 0 || !index.history.findNewest(slot)) continue;
-      const { foundVersion, foundCreated, foundMain } = index.history;
+      const { foundVersion, foundCreateRevision, foundMainRevision } = index.history;
       result.push({
         key: index.keyOf(slot),
         bytes: space.sizeOf(slot),
         version: foundVersion,
-        createRevision: foundCreated,
-        modRevision: foundMain,
+        createRevision: foundCreateRevision,
+        modRevision: foundMainRevision,
       });
     }
     return result;

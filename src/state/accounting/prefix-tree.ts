@@ -172,14 +172,14 @@ export class PrefixTree {
   }
 
   /** Returns the node of exactly this prefix, or undefined. */
-  at(prefix: string): number | undefined {
+  findExact(prefix: string): number | undefined {
     const node = this.find(prefix);
     return this.pathOf(node) === prefix ? node : undefined;
   }
 
   /** Sums `columns` over the subtree of `prefix`. Returns undefined if the prefix has no node. */
   sumUnder(prefix: string, columns: readonly number[]): number | undefined {
-    const node = this.at(prefix);
+    const node = this.findExact(prefix);
     return node === undefined ? undefined : this.#sum(node, columns);
   }
 
@@ -205,7 +205,7 @@ export class PrefixTree {
   }
 
   /** Reports whether some subdirectories have been folded into this node. */
-  isClosed(node: number): boolean {
+  hasFoldedChildren(node: number): boolean {
     return this.#closed[node] === 1;
   }
 

@@ -355,7 +355,7 @@ export class DeleteLeaseKeysJob implements Job {
 
   step(): boolean {
     const slots = this.#slots;
-    const count = this.#mvcc.sliceKeys;
+    const count = this.#mvcc.keysPerStep;
     if (this.#collected < slots.length) {
       const end = Math.min(slots.length, this.#collected + count);
       while (this.#collected < end) slots[this.#collected++] = this.#attached.next().value!;

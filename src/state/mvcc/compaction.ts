@@ -187,7 +187,7 @@ export class Compaction {
    * has not finished its pass over the index counts as not started, because repeating that pass is
    * harmless.
    */
-  get counted(): CompactionProgress {
+  get scanProgress(): CompactionProgress {
     const job = this.#jobs[0];
     if (job === undefined) return fullyScanned(this.#mvcc.compactRevision);
     const { revision, scannedMain: main, scannedSub: sub } = job;

@@ -270,11 +270,12 @@ export class KeepSet {
     if (cached !== undefined) return cached.main === main && cached.sub === sub;
     const history = this.#index.history;
     const hasKeptRevision = this.findKeptRevision(slot);
-    const isKept = hasKeptRevision && history.foundMain === main && history.foundSub === sub;
+    const isKept =
+      hasKeptRevision && history.foundMainRevision === main && history.foundSubRevision === sub;
     if (history.visitedNodeCount > LONG_WALK_NODES) {
       this.#cachedKeptRevisions.set(slot, {
-        main: hasKeptRevision ? history.foundMain : 0,
-        sub: history.foundSub,
+        main: hasKeptRevision ? history.foundMainRevision : 0,
+        sub: history.foundSubRevision,
       });
     }
     return isKept;
@@ -287,6 +288,6 @@ export class KeepSet {
   findKeptRevision(slot: number): boolean {
     const history = this.#index.history;
     history.findKeptByCompaction(slot, this.#atMain);
-    return history.foundMain !== 0 && (this.#withTombstones || history.foundVersion > 0);
+    return history.foundMainRevision !== 0 && (this.#withTombstones || history.foundVersion > 0);
   }
 }

@@ -62,7 +62,7 @@ interface Head {
 }
 
 interface CompactionStatus {
-  readonly counted: CompactionProgress;
+  readonly scanProgress: CompactionProgress;
   readonly deletedTotal: number;
 }
 
@@ -142,7 +142,7 @@ export class IndexCheckpointWriter {
     this.#compactCount = index.compactCount;
     this.#compaction = compaction;
     this.#deletedTotal = compaction.deletedTotal;
-    const { counted } = compaction;
+    const counted = compaction.scanProgress;
     const { keyCount } = index;
     this.#head = { format: FORMAT, keyCount, revision, counted, isComplete };
     this.#totals = space.recordTotals();
@@ -150,7 +150,7 @@ export class IndexCheckpointWriter {
     this.#sections.push(jsonSection(Kind.Head, this.#head));
   }
 
-  get counted(): CompactionProgress {
+  get compactionProgress(): CompactionProgress {
     return this.#head.counted;
   }
 
@@ -349,7 +349,7 @@ export class IndexCheckpointLoader {
     return this.#head!.revision;
   }
 
-  get counted(): CompactionProgress {
+  get compactionProgress(): CompactionProgress {
     return this.#head!.counted;
   }
 

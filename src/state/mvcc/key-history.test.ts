@@ -101,8 +101,9 @@ test("KeyHistory matches the reference model under puts, deletes and compactions
           compacted = Math.max(compacted, main - back);
           const expected = naive.compact(compacted);
           assert.equal(history.compact(1, compacted), expected.isRemoved);
-          assert.equal(history.foundMain, expected.kept?.main ?? 0);
-          if (expected.kept !== undefined) assert.equal(history.foundSub, expected.kept.sub);
+          assert.equal(history.foundMainRevision, expected.kept?.main ?? 0);
+          if (expected.kept !== undefined)
+            assert.equal(history.foundSubRevision, expected.kept.sub);
           if (!expected.isRemoved) continue;
           naive.generations = [];
           history.clear(1);
@@ -132,16 +133,21 @@ function check(history: KeyHistory, naive: NaiveHistory, compacted: number, main
     const isFound = history.find(1, at);
     assert.equal(isFound, expected !== undefined, `found at ${at}`);
     if (expected !== undefined) {
-      const { foundMain, foundSub, foundCreated, foundVersion } = history;
+      const { foundMainRevision, foundSubRevision, foundCreateRevision, foundVersion } = history;
       assert.deepEqual(
-        { main: foundMain, sub: foundSub, created: foundCreated, version: foundVersion },
+        {
+          main: foundMainRevision,
+          sub: foundSubRevision,
+          created: foundCreateRevision,
+          version: foundVersion,
+        },
         expected,
       );
     }
     if (naive.generations.length === 0) continue;
     const kept = naive.search(at);
     history.findKeptByCompaction(1, at);
-    assert.equal(history.foundMain !== 0, kept.position >= 0, `kept at ${at}`);
+    assert.equal(history.foundMainRevision !== 0, kept.position >= 0, `kept at ${at}`);
     if (kept.position >= 0) assert.equal(history.foundVersion < 0, kept.isTombstone);
   }
   const expected = naive.generations.flatMap(({ revisions }) => revisions).reverse();
@@ -157,10 +163,13 @@ test("a restored key continues from its record's create revision and version", (
   history.restore(0, 40, 3, 10, 7);
   assert.equal(history.find(0, 39), false);
   assert.equal(history.find(0, 40), true);
-  assert.deepEqual([history.foundSub, history.foundCreated, history.foundVersion], [3, 10, 7]);
+  assert.deepEqual(
+    [history.foundSubRevision, history.foundCreateRevision, history.foundVersion],
+    [3, 10, 7],
+  );
   history.put(0, 41, 0);
   assert.equal(history.find(0, 41), true);
-  assert.deepEqual([history.foundCreated, history.foundVersion], [10, 8]);
+  assert.deepEqual([history.foundCreateRevision, history.foundVersion], [10, 8]);
 });
 
 test("a restored tombstone means that the key does not exist", () => {
@@ -173,7 +182,7 @@ test("a restored tombstone means that the key does not exist", () => {
   assert.equal(history.tombstone(0, 41, 0), false);
   history.put(0, 42, 0);
   assert.equal(history.find(0, 42), true);
-  assert.deepEqual([history.foundCreated, history.foundVersion], [42, 1]);
+  assert.deepEqual([history.foundCreateRevision, history.foundVersion], [42, 1]);
   assert.equal(history.find(0, 41), false);
 });
 
@@ -183,7 +192,7 @@ test("a record with version 0, as `snapshot restore --bump-revision` writes it, 
   history.restore(0, 1000, 0, 0, 0);
   assert.equal(history.isLive(0), true);
   assert.equal(history.findNewest(0), true);
-  assert.deepEqual([history.foundCreated, history.foundVersion], [0, 0]);
+  assert.deepEqual([history.foundCreateRevision, history.foundVersion], [0, 0]);
 });
 
 test("a put throws unless its revision is newer than the key's last revision", () => {

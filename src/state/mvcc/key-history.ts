@@ -76,9 +76,9 @@ function segmentOf(saved: Float64Array, words: number): Segment {
 
 export class KeyHistory {
   /** The result of the last successful `find*` or `compact` call. */
-  foundMain = 0;
-  foundSub = 0;
-  foundCreated = 0;
+  foundMainRevision = 0;
+  foundSubRevision = 0;
+  foundCreateRevision = 0;
   foundVersion = 0;
   /** The number of list nodes that the last lookup visited. */
   visitedNodeCount = 0;
@@ -128,10 +128,10 @@ export class KeyHistory {
     const row = (slot & ROW_MASK) * ROW_WORDS;
     const version = doubles[row + VERSION]!;
     if (version <= 0) return false;
-    this.foundMain = doubles[row + MAIN]!;
-    this.foundCreated = doubles[row + CREATED]!;
+    this.foundMainRevision = doubles[row + MAIN]!;
+    this.foundCreateRevision = doubles[row + CREATED]!;
     this.foundVersion = version - 1;
-    this.foundSub = words[2 * row + SUB]!;
+    this.foundSubRevision = words[2 * row + SUB]!;
     return true;
   }
 
@@ -161,9 +161,9 @@ export class KeyHistory {
       }
       version--;
       if (main <= atMain) {
-        this.foundMain = main;
-        this.foundSub = sub;
-        this.foundCreated = created;
+        this.foundMainRevision = main;
+        this.foundSubRevision = sub;
+        this.foundCreateRevision = created;
         this.foundVersion = version;
         return true;
       }
@@ -233,7 +233,7 @@ export class KeyHistory {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
     if (doubles[row + VERSION]! < 0 && doubles[row + MAIN]! < atMain) {
-      this.foundMain = 0;
+      this.foundMainRevision = 0;
       return true;
     }
     if (words[2 * row + LIST] === 0) {
@@ -254,9 +254,9 @@ export class KeyHistory {
   }
 
   /**
-   * Finds the one revision at or below `atMain` that a compaction at `atMain` keeps. `foundMain` is
-   * 0 if there is none, and `foundVersion` is negative for a tombstone. Returns the last list node
-   * to retain, or 0.
+   * Finds the one revision at or below `atMain` that a compaction at `atMain` keeps.
+   * `foundMainRevision` is 0 if there is none, and `foundVersion` is negative for a tombstone.
+   * Returns the last list node to retain, or 0.
    *
    * As in etcd, it picks the oldest generation that is still open or was closed at or after
    * `atMain`, and within that generation the newest revision at or below `atMain`.
@@ -265,15 +265,15 @@ export class KeyHistory {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
     const closed = doubles[row + VERSION]! < 0;
-    this.foundMain = 0;
+    this.foundMainRevision = 0;
     this.foundVersion = 1;
     this.visitedNodeCount = 0;
     if (doubles[row + MAIN]! <= atMain) {
       if (closed && doubles[row + MAIN]! < atMain) return 0;
-      this.foundMain = doubles[row + MAIN]!;
-      this.foundSub = words[2 * row + SUB]!;
+      this.foundMainRevision = doubles[row + MAIN]!;
+      this.foundSubRevision = words[2 * row + SUB]!;
       this.foundVersion = closed ? -1 : 1;
-      if (this.foundMain < atMain) return 0;
+      if (this.foundMainRevision < atMain) return 0;
     }
     return this.#searchList(words[2 * row + LIST]!, atMain);
   }
@@ -290,22 +290,22 @@ export class KeyHistory {
       if (sub >= CLOSES) {
         if (main < atMain) return lastRetained;
         // This older generation was closed at or after `atMain`, so it takes precedence.
-        this.foundMain = 0;
+        this.foundMainRevision = 0;
         this.foundVersion = 1;
         lastRetained = this.#nextOf(this.#nextOf(node));
         if (main === atMain) {
-          this.foundMain = main;
-          this.foundSub = sub - CLOSES;
+          this.foundMainRevision = main;
+          this.foundSubRevision = sub - CLOSES;
           this.foundVersion = -1;
         }
         node = this.#nextOf(lastRetained);
         continue;
       }
-      if (this.foundMain === 0) {
+      if (this.foundMainRevision === 0) {
         lastRetained = node;
         if (main <= atMain) {
-          this.foundMain = main;
-          this.foundSub = sub;
+          this.foundMainRevision = main;
+          this.foundSubRevision = sub;
           if (main < atMain) return lastRetained;
         }
       }

@@ -25,16 +25,16 @@ class CheckedIndex {
   }
 
   /** Compacts everything in slices: dead keys are removed, live ones keep a revision. */
-  compact(sliceKeys: number): void {
-    const slots = new Uint32Array(sliceKeys);
+  compact(keysPerStep: number): void {
+    const slots = new Uint32Array(keysPerStep);
     const live = [...this.keys.values()].filter((isLive) => isLive).length;
     let kept = 0;
     let from = "";
     for (;;) {
-      const count = this.index.collect(from, undefined, slots, sliceKeys);
+      const count = this.index.collect(from, undefined, slots, keysPerStep);
       if (count > 0) from = `${this.index.keyOf(slots[count - 1]!)}\0`;
       kept += this.index.compact(slots, count, this.#main);
-      if (count < sliceKeys) break;
+      if (count < keysPerStep) break;
     }
     assert.equal(kept, live);
     for (const [key, isLive] of this.keys) if (!isLive) this.keys.delete(key);

@@ -159,7 +159,7 @@ export class KeyIndex {
     for (let i = 0; i < count; i++) {
       const slot = slots[i]!;
       const isEmpty = this.history.compact(slot, atMain);
-      if (this.history.foundMain !== 0) kept++;
+      if (this.history.foundMainRevision !== 0) kept++;
       if (isEmpty) this.#removeSlot(slot);
     }
     return kept;

@@ -49,7 +49,7 @@ export class KeyValueList implements KeyValueColumns {
   }
 
   /** Moves all entries of `source` to the end of this list. */
-  takeFrom(source: KeyValueList): void {
+  moveAllFrom(source: KeyValueList): void {
     if (this.count === 0) {
       [this.buffers, source.buffers] = [source.buffers, this.buffers];
       [this.starts, source.starts] = [source.starts, this.starts];

@@ -83,9 +83,9 @@ export class Mvcc {
    */
   readonly pins: RevisionPins = new RevisionPins();
   /** The number of keys that one step of a large request reads. */
-  readonly sliceKeys: number;
+  readonly keysPerStep: number;
   /**
-   * The number of keys that one step of a large request writes. It is lower than `sliceKeys`,
+   * The number of keys that one step of a large request writes. It is lower than `keysPerStep`,
    * because each write costs several CPU cache misses.
    */
   readonly writeSliceKeys: number;
@@ -106,7 +106,7 @@ export class Mvcc {
     onCorruption?: ((error: CorruptionError) => void) | undefined;
     /** Key prefixes whose space usage is always tracked separately. Unrelated to `pins`. */
     pinnedPrefixes?: readonly string[];
-    sliceKeys?: number;
+    keysPerStep?: number;
   }) {
     this.records = deps.records;
     this.index = deps.index;
@@ -115,10 +115,10 @@ export class Mvcc {
     this.#onCorruption = deps.onCorruption;
     this.#pinnedPrefixes = deps.pinnedPrefixes ?? [];
     this.space = new SpaceUsage(this.#pinnedPrefixes);
-    this.sliceKeys = deps.sliceKeys ?? SLICE_KEYS;
-    this.writeSliceKeys = Math.max(1, this.sliceKeys >>> 3);
+    this.keysPerStep = deps.keysPerStep ?? SLICE_KEYS;
+    this.writeSliceKeys = Math.max(1, this.keysPerStep >>> 3);
     // Limits the changes that are passed to watchers in one step.
-    this.#changes = new TxnChanges(2 * this.sliceKeys);
+    this.#changes = new TxnChanges(2 * this.keysPerStep);
   }
 
   /** The off-heap memory used for keys and their revisions. */
@@ -202,10 +202,10 @@ export class Mvcc {
     const history = index.history;
     let slot = index.find(keyBytes, keyStart, keyEnd);
     const existed = slot >= 0 && history.findNewest(slot);
-    const createRevision = existed ? history.foundCreated : main;
+    const createRevision = existed ? history.foundCreateRevision : main;
     const version = existed ? history.foundVersion + 1 : 1;
-    const previousMain = existed ? history.foundMain : 0;
-    const previousSub = existed ? history.foundSub : 0;
+    const previousMain = existed ? history.foundMainRevision : 0;
+    const previousSub = existed ? history.foundSubRevision : 0;
     if (slot >= 0) index.putSlot(slot, main, sub);
     else {
       slot = index.put(keyBytes, keyStart, keyEnd, main, sub);
@@ -242,8 +242,8 @@ export class Mvcc {
     const changes = this.#changes;
     const history = this.index.history;
     if (!history.findNewest(slot)) return false;
-    const previousMain = history.foundMain;
-    const previousSub = history.foundSub;
+    const previousMain = history.foundMainRevision;
+    const previousSub = history.foundSubRevision;
     const main = changes.revision;
     const sub = changes.count;
     this.index.tombstone(slot, main, sub);
@@ -270,7 +270,7 @@ export class Mvcc {
   findRecordOf(slot: number, revision: number, use?: RecordUse): boolean {
     const history = this.index.history;
     if (slot < 0 || !history.find(slot, revision)) return false;
-    this.loadVerified(slot, history.foundMain, history.foundSub, use);
+    this.loadVerified(slot, history.foundMainRevision, history.foundSubRevision, use);
     return true;
   }
 

@@ -118,7 +118,7 @@ export class Restore {
   *writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
     const mvcc = this.#mvcc;
     const { index } = mvcc;
-    const compaction = { counted: this.#compactionProgress, deletedTotal: 0 };
+    const compaction = { scanProgress: this.#compactionProgress, deletedTotal: 0 };
     try {
       const sort = index.finishRestore();
       while (!sort.step()) yield;
@@ -139,7 +139,7 @@ export class Restore {
    * whose records have not been deleted from the database yet.
    */
   get #compactionProgress(): CompactionProgress {
-    return this.#loader?.counted ?? fullyScanned(this.#compactRevisions[0]!);
+    return this.#loader?.compactionProgress ?? fullyScanned(this.#compactRevisions[0]!);
   }
 
   /** The database's finished and scheduled compact revisions, each -1 if absent. */
@@ -184,7 +184,10 @@ export class Restore {
     this.#fromMain = loader.revision + 1;
     const { index } = this.#mvcc;
     const [finished, scheduled] = this.#compactRevisions;
-    if (loader.counted.revision < finished! || loader.counted.revision > scheduled!) {
+    if (
+      loader.compactionProgress.revision < finished! ||
+      loader.compactionProgress.revision > scheduled!
+    ) {
       throw new IndexCheckpointError(
         "the checkpoint's compact revision does not match the database",
       );
@@ -198,13 +201,13 @@ export class Restore {
     const { records, index } = this.#mvcc;
     const { history } = index;
     if (!history.findNewest(slot)) return;
-    if (records.findRecord(history.foundMain, history.foundSub)) {
+    if (records.findRecord(history.foundMainRevision, history.foundSubRevision)) {
       const { foundBytes, foundStart, foundEnd } = records;
       viewKeyValue(foundBytes, foundStart, foundEnd, this.#view);
       if (index.find(foundBytes, this.#view.keyStart, this.#view.keyEnd) === slot) return;
     }
     throw new IndexCheckpointError(
-      `the key at revision ${history.foundMain} differs in the database`,
+      `the key at revision ${history.foundMainRevision} differs in the database`,
     );
   }
 

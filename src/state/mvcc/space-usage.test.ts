@@ -179,10 +179,10 @@ test("after repeated pruning, sums are exact and large prefixes keep their nodes
   assertEqual(applied);
   const { space } = applied.state.mvcc;
   assert.ok(space.tree.count <= 4096);
-  const heavy = space.tree.at("/registry/heavy/");
+  const heavy = space.tree.findExact("/registry/heavy/");
   assert.ok(heavy !== undefined);
   assert.equal(rowOf(space.tree, heavy).keys, 10);
-  assert.ok(space.tree.isClosed(space.tree.at("/locks/")!));
+  assert.ok(space.tree.hasFoldedChildren(space.tree.findExact("/locks/")!));
   assertEqual(applied.restarted());
   applied.delete("/locks/", "/locks0");
   applied.put("/registry/last", "");
@@ -190,7 +190,10 @@ test("after repeated pruning, sums are exact and large prefixes keep their nodes
   applied.finishCompaction();
   applied.put("/locks/again/holder", "");
   assertEqual(applied);
-  assert.ok(space.tree.at("/locks/again/") !== undefined, "an empty closed node must reopen");
+  assert.ok(
+    space.tree.findExact("/locks/again/") !== undefined,
+    "an empty closed node must reopen",
+  );
 });
 
 test("creations, updates, deletions and locks are counted separately", () => {
@@ -202,7 +205,7 @@ test("creations, updates, deletions and locks are counted separately", () => {
   applied.put("lock/other", "", { lease: 0x6f1an });
   applied.put("lock/other", "2", { lease: 0x6f1an });
   const { tree } = applied.state.mvcc.space;
-  const at = tree.at("lock/")! * COLUMNS;
+  const at = tree.findExact("lock/")! * COLUMNS;
   const row = (column: number): number => tree.counters[at + column]!;
   assert.equal(row(Column.Creates), 3);
   assert.equal(row(Column.Updates), 1);
@@ -221,5 +224,5 @@ test("long names, deep paths and empty path parts are counted", () => {
     tree.pathOf(tree.findOrAdd("1/2/3/4/5/6/7/8/9/10/11/12/13/14")),
     "1/2/3/4/5/6/7/8/9/10/11/12/",
   );
-  assert.equal(tree.at("nowhere/"), undefined);
+  assert.equal(tree.findExact("nowhere/"), undefined);
 });

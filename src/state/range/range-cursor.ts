@@ -85,7 +85,7 @@ export abstract class KeyScan {
   #selectedCount = 0;
   #isPinned = false;
   /** The estimated cost of loading the keys selected in this step. Subclasses add to it. */
-  protected weight = 0;
+  protected loadCost = 0;
 
   /**
    * The caller must have checked the revision with `Mvcc.revisionError`. `newestRevision` is the
@@ -120,7 +120,7 @@ export abstract class KeyScan {
   }
 
   /** Handles a selected key, whose revision is in the `found*` fields of `history`. */
-  protected abstract take(slot: number, history: KeyHistory): void;
+  protected abstract onKeySelected(slot: number, history: KeyHistory): void;
 
   /** Visits up to `budget` keys. Returns the budget used. */
   protected scan(budget: number): number {
@@ -134,19 +134,19 @@ export abstract class KeyScan {
     const count = index.collect(this.from!, this.#to, slotScratch, limit);
     let walked = 0;
     let at = 0;
-    this.weight = 0;
-    for (; at < count && this.weight < budget && walked < NODES_PER_KEY_COST * budget; at++) {
+    this.loadCost = 0;
+    for (; at < count && this.loadCost < budget && walked < NODES_PER_KEY_COST * budget; at++) {
       const slot = slotScratch[at]!;
       const exists = history.find(slot, this.revision);
       walked += history.visitedNodeCount;
       if (!exists) continue;
       if (!this.#isTotalKnown) result.total++;
       if (view.countOnly || this.#selectedCount >= this.#scanLimit) continue;
-      if (!passesFilters(view, history.foundMain, history.foundCreated)) continue;
+      if (!passesFilters(view, history.foundMainRevision, history.foundCreateRevision)) continue;
       this.#selectedCount++;
       if (this.#isKeyOrder && view.limit > 0 && this.#selectedCount > view.limit)
         result.more = true;
-      else this.take(slot, history);
+      else this.onKeySelected(slot, history);
     }
     const isEnough = this.#isTotalKnown && this.#selectedCount >= this.#scanLimit;
     if (isEnough || (at === count && count < limit)) this.from = undefined;
@@ -172,7 +172,7 @@ export abstract class KeyScan {
 // `KeysOnlyEncoder` encodes the KeyValues of keys-only responses. Such responses omit the values,
 // so they cannot reuse the stored records.
 
-/** The minimum allocation size. As an exception, the first is smaller, for short responses. */
+/** The minimum size of every chunk but the first, which is smaller to suit short responses. */
 const CHUNK_BYTES = 16 * 1024;
 const FIRST_CHUNK_BYTES = 512;
 /** An upper bound on the tags, lengths and numbers of a KeyValue without a value. */
@@ -239,7 +239,7 @@ export class RecordLoader {
    * Positions in the arrays above, sorted by revision. If undefined, records are loaded in the
    * order in which they were added.
    */
-  #sequence: number[] | undefined;
+  #loadOrder: number[] | undefined;
   #next = 0;
 
   constructor(mvcc: Mvcc) {
@@ -259,7 +259,7 @@ export class RecordLoader {
 
   clear(): void {
     this.#count = this.#next = 0;
-    this.#sequence = undefined;
+    this.#loadOrder = undefined;
     this.kvs.clear();
   }
 
@@ -279,12 +279,12 @@ export class RecordLoader {
 
   #load(budget: number): number {
     const count = this.#count;
-    if (this.#next === 0 && count >= MIN_SORTED_BATCH) this.#sequence = this.#byRevision();
+    if (this.#next === 0 && count >= MIN_SORTED_BATCH) this.#loadOrder = this.#byRevision();
     const { records } = this.#mvcc;
     let remainingBudget = budget;
     while (this.#next < count) {
       if (remainingBudget <= 0) return 0;
-      const at = this.#sequence?.[this.#next] ?? this.#next;
+      const at = this.#loadOrder?.[this.#next] ?? this.#next;
       const main = this.#mainRevisions[at]!;
       const sub = this.#subRevisions[at]!;
       if (this.#mvcc.verifiesRanges) this.#mvcc.loadVerified(this.#slots[at]!, main, sub);
@@ -361,24 +361,30 @@ export class RangeCursor extends KeyScan {
     return this.#loader.isEmpty ? this.from! : this.#firstLoadingKey;
   }
 
-  protected override take(slot: number, history: KeyHistory): void {
-    const { foundMain, foundSub, foundCreated, foundVersion } = history;
+  protected override onKeySelected(slot: number, history: KeyHistory): void {
+    const { foundMainRevision, foundSubRevision, foundCreateRevision, foundVersion } = history;
     if (this.#keysOnlyEncoder === null) {
-      this.#loader.add(slot, foundMain, foundSub);
+      this.#loader.add(slot, foundMainRevision, foundSubRevision);
       const { space } = this.mvcc;
       // Sizes are known only for each key's newest record, so older records add no weight.
-      if (history.modRevision(slot) === foundMain)
-        this.weight += space.sizeOf(slot) / BYTES_PER_COST_UNIT;
+      if (history.modRevision(slot) === foundMainRevision)
+        this.loadCost += space.sizeOf(slot) / BYTES_PER_COST_UNIT;
       return;
     }
     const key = this.mvcc.index.keyOf(slot);
-    this.#keysOnlyEncoder.push(this.result.kvs, key, foundCreated, foundMain, foundVersion);
+    this.#keysOnlyEncoder.push(
+      this.result.kvs,
+      key,
+      foundCreateRevision,
+      foundMainRevision,
+      foundVersion,
+    );
   }
 
   #load(budget: number): number {
     const remainingBudget = this.#loader.step(budget);
     if (remainingBudget === 0) return 0;
-    this.result.kvs.takeFrom(this.#loader.kvs);
+    this.result.kvs.moveAllFrom(this.#loader.kvs);
     this.#loader.clear();
     return remainingBudget;
   }

@@ -62,8 +62,12 @@ export function rangeOne(
   const exists =
     slot >= 0 && history.find(slot, view.revision > 0 ? view.revision : newestRevision);
   if (exists) result.total = 1;
-  if (exists && !view.countOnly && passesFilters(view, history.foundMain, history.foundCreated)) {
-    mvcc.loadVerified(slot, history.foundMain, history.foundSub);
+  if (
+    exists &&
+    !view.countOnly &&
+    passesFilters(view, history.foundMainRevision, history.foundCreateRevision)
+  ) {
+    mvcc.loadVerified(slot, history.foundMainRevision, history.foundSubRevision);
     const records = mvcc.records;
     result.kvs.push(records.foundBytes, records.foundStart, records.foundEnd);
   }

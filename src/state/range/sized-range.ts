@@ -224,13 +224,16 @@ export class SizedRange {
   #find(slot: number): boolean {
     const { history } = this.#mvcc.index;
     if (!history.find(slot, this.#revision)) return false;
-    return passesFilters(this.#view, history.foundMain, history.foundCreated);
+    return passesFilters(this.#view, history.foundMainRevision, history.foundCreateRevision);
   }
 
   #measureOne(slot: number): void {
     const { history } = this.#mvcc.index;
     if (!history.find(slot, this.#revision)) return;
-    if (!this.more && passesFilters(this.#view, history.foundMain, history.foundCreated)) {
+    if (
+      !this.more &&
+      passesFilters(this.#view, history.foundMainRevision, history.foundCreateRevision)
+    ) {
       this.more = this.#view.limit > 0 && this.keyCount === this.#view.limit;
       if (!this.more) {
         // Compute the size before counting the key, because a cache miss aborts
@@ -248,26 +251,27 @@ export class SizedRange {
   #sizeOf(slot: number): number {
     const { index, space, records } = this.#mvcc;
     const { history } = index;
-    const { foundCreated, foundMain, foundSub, foundVersion } = history;
+    const { foundCreateRevision, foundMainRevision, foundSubRevision, foundVersion } = history;
     if (this.#view.keysOnly) {
       const keyLength = index.keyOf(slot).length;
-      return sizeKeyValueOf(keyLength, foundCreated, foundMain, foundVersion, 0, 0n);
+      return sizeKeyValueOf(keyLength, foundCreateRevision, foundMainRevision, foundVersion, 0, 0n);
     }
-    if (history.modRevision(slot) === foundMain) return space.sizeOf(slot) - REVISION_BYTES;
-    this.#mvcc.loadRecord(foundMain, foundSub, "borrow");
+    if (history.modRevision(slot) === foundMainRevision) return space.sizeOf(slot) - REVISION_BYTES;
+    this.#mvcc.loadRecord(foundMainRevision, foundSubRevision, "borrow");
     return records.foundEnd - records.foundStart;
   }
 
   /** Writes the tag and length of a KeyValue at `at`, and encodes or queues its content. */
   #addKeyValue(slot: number, size: number, at: number): void {
     const { index } = this.#mvcc;
-    const { foundCreated, foundMain, foundSub, foundVersion } = index.history;
+    const { foundCreateRevision, foundMainRevision, foundSubRevision, foundVersion } =
+      index.history;
     const { bytes } = copies;
     bytes[at] = KVS_TAG;
     const start = writeUint32(bytes, at + 1, size);
     if (!this.#view.keysOnly) {
       copiedSlots[copies.count] = slot;
-      copies.add(foundMain, foundSub, size, start);
+      copies.add(foundMainRevision, foundSubRevision, size, start);
       return;
     }
     const key = index.keyOf(slot);
@@ -275,7 +279,7 @@ export class SizedRange {
     writeLatin1(key, keyBytes, 0);
     // biome-ignore format: twelve arguments are easier to read on two lines
     writeKeyValueOf(
-      bytes, start, keyBytes, 0, key.length, foundCreated, foundMain, foundVersion,
+      bytes, start, keyBytes, 0, key.length, foundCreateRevision, foundMainRevision, foundVersion,
       keyBytes, 0, 0, 0n,
     );
   }

@@ -69,13 +69,13 @@ export class SortedCursor extends KeyScan {
     return false;
   }
 
-  protected override take(slot: number, history: KeyHistory): void {
-    const { foundMain, foundSub, foundCreated, foundVersion } = history;
+  protected override onKeySelected(slot: number, history: KeyHistory): void {
+    const { foundMainRevision, foundSubRevision, foundCreateRevision, foundVersion } = history;
     const { sortTarget } = this.view;
-    let rank = foundMain;
+    let rank = foundMainRevision;
     if (sortTarget === SortTarget.VERSION) rank = foundVersion;
-    else if (sortTarget === SortTarget.CREATE) rank = foundCreated;
-    this.#selection.push(slot, foundMain, foundSub, rank);
+    else if (sortTarget === SortTarget.CREATE) rank = foundCreateRevision;
+    this.#selection.push(slot, foundMainRevision, foundSubRevision, rank);
   }
 
   #prepare(remainingBudget: number): number {
@@ -167,7 +167,7 @@ export class SortedCursor extends KeyScan {
     }
     const remainingBudget = this.#loader.step(budget);
     if (remainingBudget === 0) return 0;
-    this.result.kvs.takeFrom(this.#loader.kvs);
+    this.result.kvs.moveAllFrom(this.#loader.kvs);
     this.#loader.clear();
     return remainingBudget;
   }
@@ -177,12 +177,12 @@ export class SortedCursor extends KeyScan {
     const { index } = this.mvcc;
     const { history } = index;
     history.find(slot, this.revision);
-    const { foundCreated, foundMain, foundVersion } = history;
+    const { foundCreateRevision, foundMainRevision, foundVersion } = history;
     this.#keysOnlyEncoder.push(
       this.result.kvs,
       index.keyOf(slot),
-      foundCreated,
-      foundMain,
+      foundCreateRevision,
+      foundMainRevision,
       foundVersion,
     );
     return 1;

@@ -61,7 +61,7 @@ export class TxnPlan implements Job {
   readonly #bytes: Uint8Array;
   readonly #revision: number;
   #frame: Frame | null;
-  #compare: CompareJob | null = null;
+  #compareJob: CompareJob | null = null;
 
   /** Plans the TxnRequest `bytes[start … end)`, with compares evaluated at `revision`. */
   constructor(mvcc: Mvcc, bytes: Uint8Array, start: number, end: number, revision: number) {
@@ -72,13 +72,13 @@ export class TxnPlan implements Job {
   }
 
   step(): boolean {
-    for (let remaining = this.#mvcc.sliceKeys; remaining > 0; remaining--) {
+    for (let remaining = this.#mvcc.keysPerStep; remaining > 0; remaining--) {
       const frame = this.#frame;
       if (frame === null) return true;
-      if (this.#compare !== null) {
-        if (!this.#compare.step()) return false;
-        frame.holds &&= this.#compare.holds;
-        this.#compare = null;
+      if (this.#compareJob !== null) {
+        if (!this.#compareJob.step()) return false;
+        frame.holds &&= this.#compareJob.holds;
+        this.#compareJob = null;
       } else if (frame.at < frame.end) {
         this.#readElement(frame);
       } else if (frame.takenTag === 0) {
@@ -99,7 +99,7 @@ export class TxnPlan implements Job {
       const length = r.length();
       frame.at = r.at + length;
       const result = evaluateCompare(this.#mvcc, this.#bytes, r.at, frame.at, this.#revision);
-      if (typeof result !== "boolean") this.#compare = result;
+      if (typeof result !== "boolean") this.#compareJob = result;
       else if (!result) frame.holds = false;
     } else if (tag === frame.takenTag) {
       const outer = r.enter();
@@ -354,7 +354,7 @@ class CompareJob implements Job {
     const { rangeEndStart, rangeEndEnd } = compare;
     const isOneKey = rangeEndStart === rangeEndEnd;
     this.#to = isOneKey ? `${this.#from}\0` : rangeEndText(bytes, rangeEndStart, rangeEndEnd);
-    this.#slots = new Uint32Array(mvcc.sliceKeys);
+    this.#slots = new Uint32Array(mvcc.keysPerStep);
   }
 
   step(): boolean {
@@ -400,7 +400,7 @@ function holdsForMissing(compare: CompareView): boolean {
   if (compare.target === CompareTarget.VALUE) return false;
   if (compare.target === CompareTarget.LEASE)
     return matchesOperator(compare, compareNumbers(0n, operandLease(compare)));
-  return matchesOperator(compare, compareTarget(compare, 0, 0, 0));
+  return matchesOperator(compare, compareIndexedField(compare, 0, 0, 0));
 }
 
 /**
@@ -417,11 +417,15 @@ function needsRecord({ target }: CompareView): boolean {
  */
 function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint8Array): boolean {
   const { target } = compare;
-  const { foundMain, foundSub, foundCreated, foundVersion } = mvcc.index.history;
+  const { foundMainRevision, foundSubRevision, foundCreateRevision, foundVersion } =
+    mvcc.index.history;
   if (!needsRecord(compare)) {
-    return matchesOperator(compare, compareTarget(compare, foundVersion, foundCreated, foundMain));
+    return matchesOperator(
+      compare,
+      compareIndexedField(compare, foundVersion, foundCreateRevision, foundMainRevision),
+    );
   }
-  mvcc.loadVerified(slot, foundMain, foundSub);
+  mvcc.loadVerified(slot, foundMainRevision, foundSubRevision);
   const { foundBytes, foundStart, foundEnd } = mvcc.records;
   viewKeyValue(foundBytes, foundStart, foundEnd, keyValue);
   if (target === CompareTarget.LEASE) {
@@ -432,7 +436,7 @@ function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint
 }
 
 /** Three-way comparison of the key's target field with the compare's operand. */
-function compareTarget(
+function compareIndexedField(
   compare: CompareView,
   version: number,
   createRevision: number,

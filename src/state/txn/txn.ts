@@ -131,7 +131,7 @@ export class TxnJob implements Job {
    */
   #check(): RpcError | null | undefined {
     const { fields } = this.#plan;
-    const end = Math.min(fields.length, this.#opIndex + this.#mvcc.sliceKeys);
+    const end = Math.min(fields.length, this.#opIndex + this.#mvcc.keysPerStep);
     for (; this.#opIndex < end; this.#opIndex++) {
       const error = this.#checkOp(this.#opIndex);
       if (error !== null) return error;
@@ -279,7 +279,11 @@ export class TxnJob implements Job {
         return true;
     }
     const reader = openRange(mvcc, this.#bytes, rangeView, op.range, newestRevision);
-    this.#rangeJob = new RangeJob(reader, op.range, Math.min(RANGE_KEYS_PER_STEP, mvcc.sliceKeys));
+    this.#rangeJob = new RangeJob(
+      reader,
+      op.range,
+      Math.min(RANGE_KEYS_PER_STEP, mvcc.keysPerStep),
+    );
     return this.#continueOp();
   }
 }

@@ -16,8 +16,8 @@ import { Store } from "../store.ts";
 
 const HASH_BYTES = 32;
 const HASH_GRANULE_BYTES = 512;
-const COPY_BYTES = 1024 * 1024;
-const SYNC_EVERY_BYTES = 64 * COPY_BYTES;
+const COPY_CHUNK_BYTES = 1024 * 1024;
+const SYNC_EVERY_BYTES = 64 * COPY_CHUNK_BYTES;
 
 /** Thrown for an unusable backup. The messages match etcd's. */
 export class BackupError extends Error {
@@ -47,9 +47,9 @@ export function copyBackup(
   const digest = createHash("sha256");
   const file = disk.open(target, { mode: "create" });
   try {
-    const buffer = new Uint8Array(COPY_BYTES);
+    const buffer = new Uint8Array(COPY_CHUNK_BYTES);
     for (let at = 0; at < databaseBytes; ) {
-      const wanted = Math.min(COPY_BYTES, databaseBytes - at);
+      const wanted = Math.min(COPY_CHUNK_BYTES, databaseBytes - at);
       const chunk = buffer.subarray(0, source.read(buffer.subarray(0, wanted), at));
       digest.update(chunk);
       file.writeNow(chunk, at);

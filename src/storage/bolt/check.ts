@@ -222,7 +222,7 @@ class StateChecker {
     if (header.overflow > 0 && id * pageSize + lengthBytes > this.#source.sizeBytes()) {
       throw new BoltError(BEYOND_FILE);
     }
-    const bytes = (this.#buffers[depth] ??= new ReusedMemory()).take(lengthBytes);
+    const bytes = (this.#buffers[depth] ??= new ReusedMemory()).allocate(lengthBytes);
     bytes.set(this.#firstPage);
     if (header.overflow > 0) this.#source.read(bytes.subarray(pageSize), (id + 1) * pageSize);
     return parsePage(bytes, viewOf(bytes), 0, lengthBytes, id);

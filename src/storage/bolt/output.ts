@@ -40,8 +40,8 @@ export class PageOutput {
   /** The high-water mark after this transaction. */
   pageCount: number;
   /**
-   * The result of the latest `next()` call: the place in memory in which to build the page. The
-   * object is reused for every page, to avoid allocations.
+   * The result of the latest `allocatePages()` call: the place in memory in which to build the
+   * page. The object is reused for every page, to avoid allocations.
    */
   readonly slot: PageSlot;
   #used = 0;
@@ -70,11 +70,11 @@ export class PageOutput {
 
   /**
    * Allocates `count` pages and returns the place in memory in which to build them.
-   * @param expected the estimated number of upcoming pages, including this page. Those pages are
-   * kept contiguous if possible.
+   * @param expectedPages the estimated number of upcoming pages, including this page. Those pages
+   * are kept contiguous if possible.
    */
-  next(count: number, expected: number): PageSlot {
-    const page = this.#allocate(count, expected);
+  allocatePages(count: number, expectedPages: number): PageSlot {
+    const page = this.#reserveInFile(count, expectedPages);
     this.#freelist.recordAllocation(this.#txid, page);
     this.fresh.add(page);
     const length = count * this.pageSize;
@@ -124,14 +124,14 @@ export class PageOutput {
     this.pageCount = this.#freelist.trimEnd(this.pageCount);
   }
 
-  #allocate(count: number, expected: number): number {
+  #reserveInFile(count: number, expectedPages: number): number {
     if (count > 1 || this.#isFinished) return this.#freelist.allocate(count) || this.#grow(count);
-    if (this.#extentNext === this.#extentEnd) this.#newExtent(expected);
+    if (this.#extentNext === this.#extentEnd) this.#newExtent(expectedPages);
     return this.#extentNext++;
   }
 
-  #newExtent(expected: number): void {
-    const maxCount = Math.max(expected, MIN_EXTENT_PAGES);
+  #newExtent(expectedPages: number): void {
+    const maxCount = Math.max(expectedPages, MIN_EXTENT_PAGES);
     const span = this.#freelist.allocateUpTo(maxCount);
     this.#extentNext = span === null ? this.#grow(maxCount) : span.start;
     this.#extentEnd = this.#extentNext + (span === null ? maxCount : span.count);
@@ -180,7 +180,7 @@ export class TxMemory implements ScanMemory {
     return block;
   }
 
-  take(length: number): Uint8Array {
+  allocate(length: number): Uint8Array {
     const at = this.#reserve(length);
     return this.#bytes.subarray(at, at + length);
   }
@@ -202,8 +202,8 @@ export class TxMemory implements ScanMemory {
       }
       at = this.#read(source, pageSize, id, pageCount);
     }
-    const elements = elementsProblem(this.#view, at, pageCount * pageSize, header);
-    if (elements !== null) throw pageError(id, pageSize, elements);
+    const elementProblem = elementsProblem(this.#view, at, pageCount * pageSize, header);
+    if (elementProblem !== null) throw pageError(id, pageSize, elementProblem);
     return new Page(this.#bytes, this.#view, at, header);
   }
 

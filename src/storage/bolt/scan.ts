@@ -25,14 +25,14 @@ const MAX_STRIDE_PAGES = 8;
 /** Provides the memory that a scan reads into. */
 export interface ScanMemory {
   /** Returns `length` bytes of memory. */
-  take(length: number): Uint8Array;
+  allocate(length: number): Uint8Array;
 }
 
 /** For visitors that retain nothing. The memory is overwritten after each visit. */
 export class ReusedMemory implements ScanMemory {
   #bytes: Uint8Array = new Uint8Array(0);
 
-  take(length: number): Uint8Array {
+  allocate(length: number): Uint8Array {
     if (length > MAX_EXTENT_BYTES) return new Uint8Array(length);
     if (length > this.#bytes.length) this.#bytes = new Uint8Array(length);
     return this.#bytes.subarray(0, length);
@@ -40,7 +40,7 @@ export class ReusedMemory implements ScanMemory {
 }
 
 /** For visitors that retain views of the data. The memory is never reused. */
-const freshMemory: ScanMemory = { take: (length) => allocUninitialized(length) };
+const freshMemory: ScanMemory = { allocate: (length) => allocUninitialized(length) };
 
 /**
  * Visits the entries with keys ≥ `from` (null for all) until the visitor returns false. Returns
@@ -135,7 +135,7 @@ class ExtentReader {
   #readExtent(id: number, pageCount: number): void {
     this.#firstPageId = id;
     this.#pageCount = pageCount;
-    this.#bytes = this.#memory.take(pageCount * this.#pageSize);
+    this.#bytes = this.#memory.allocate(pageCount * this.#pageSize);
     this.#view = viewOf(this.#bytes);
     const read = this.#cache.source.read(this.#bytes, id * this.#pageSize);
     if (read < this.#bytes.length) throw pageError(id, this.#pageSize, "unexpected end of file");

@@ -582,7 +582,7 @@ class NodeWriter {
       ((node.inodes.length - from) * (size / (to - from || 1))) / pageSize,
     );
     const expected = Math.min(Math.max(remainingPages, 1), MAX_EXPECTED_PAGES);
-    const slot = output.next(pageCount, expected);
+    const slot = output.allocatePages(pageCount, expected);
     writeNode(node, from, to, slot, pageCount - 1);
     this.#store.nodesTouched += Math.ceil(size / BYTES_PER_WORK);
     const first = node.inodes[from];

@@ -1,7 +1,7 @@
 // Streaming (SAX-style) JSON scanner. It validates the syntax and reports tokens to `JsonEvents`.
 // Each byte is read once, however the input is split into packets (the chunks passed to `push`), so
-// a malicious body costs no more than a normal body. The scanner does not recurse: `#open` is an
-// explicit bracket stack.
+// a malicious body costs no more than a normal body. The scanner does not recurse:
+// `#expectedBrackets` is an explicit bracket stack.
 //
 // The states between tokens (see `State`), and what each expects next:
 //
@@ -81,7 +81,7 @@ const Byte = {
 /** Limits the nesting, as in Go. */
 const MAX_DEPTH = 10_000;
 const HEX_DIGITS = 4;
-const ESCAPED = new Set(Buffer.from('bfnrt\\/"'));
+const ESCAPE_CHARACTERS = new Set(Buffer.from('bfnrt\\/"'));
 const LITERALS: ReadonlyMap<number, string> = new Map(
   ["true", "false", "null"].map((word) => [word.charCodeAt(0), word]),
 );
@@ -91,13 +91,13 @@ export class JsonScanner implements Token {
   readonly #events: JsonEvents;
   #state: number = State.Value;
   /** The closing brackets still expected, innermost last. */
-  readonly #open: number[] = [];
+  readonly #expectedBrackets: number[] = [];
   /** False while only whitespace has been read since the last `reset`. */
   #hasBegun = false;
   #isKey = false;
   #numberState = 0;
   /** The literal being read: "true", "false" or "null". */
-  #word = "";
+  #literal = "";
   /** Characters of the literal, or hexadecimal digits, read so far. */
   #count = 0;
 
@@ -197,7 +197,11 @@ export class JsonScanner implements Token {
   finish(): boolean {
     if (!this.#hasBegun) return false;
     // A number at the top level is complete only when the input ends.
-    if (this.#state === State.Number && this.#open.length === 0 && mayEnd(this.#numberState)) {
+    if (
+      this.#state === State.Number &&
+      this.#expectedBrackets.length === 0 &&
+      isCompleteNumber(this.#numberState)
+    ) {
       this.start = 0;
       this.#finishToken(EMPTY, 0);
     }
@@ -244,7 +248,7 @@ export class JsonScanner implements Token {
     }
     if (byte === Byte.OpenObject || byte === Byte.OpenList) {
       const isObject = byte === Byte.OpenObject;
-      if (this.#open.push(isObject ? Byte.CloseObject : Byte.CloseList) > MAX_DEPTH) {
+      if (this.#expectedBrackets.push(isObject ? Byte.CloseObject : Byte.CloseList) > MAX_DEPTH) {
         throw new JsonError("exceeded max depth");
       }
       this.#state = isObject ? State.KeyOrEnd : State.ValueOrEnd;
@@ -257,8 +261,8 @@ export class JsonScanner implements Token {
       this.#beginToken(State.Number, at, /* isKey */ false);
       this.#numberState = numberStep(NumberState.Begin, byte);
     } else {
-      this.#word = LITERALS.get(byte) ?? "";
-      if (this.#word === "") throw unexpectedByte(byte, "looking for beginning of value");
+      this.#literal = LITERALS.get(byte) ?? "";
+      if (this.#literal === "") throw unexpectedByte(byte, "looking for beginning of value");
       this.#beginToken(State.Literal, at, /* isKey */ false);
       this.#count = 1;
     }
@@ -266,7 +270,7 @@ export class JsonScanner implements Token {
   }
 
   #onAfter(byte: number): void {
-    const closing = this.#open.at(-1);
+    const closing = this.#expectedBrackets.at(-1);
     const isObject = closing === Byte.CloseObject;
     if (byte === closing) this.#close();
     else if (byte === Byte.Comma) this.#state = isObject ? State.Key : State.Value;
@@ -276,8 +280,8 @@ export class JsonScanner implements Token {
   }
 
   #close(): void {
-    this.#open.pop();
-    this.#state = this.#open.length === 0 ? State.Done : State.After;
+    this.#expectedBrackets.pop();
+    this.#state = this.#expectedBrackets.length === 0 ? State.Done : State.After;
     this.#events.onClose();
   }
 
@@ -321,7 +325,7 @@ export class JsonScanner implements Token {
     if (byte === LETTER_U) {
       this.hasUnicodeEscape = true;
       this.#state = State.Hex;
-    } else if (ESCAPED.has(byte)) this.#state = State.String;
+    } else if (ESCAPE_CHARACTERS.has(byte)) this.#state = State.String;
     else throw unexpectedByte(byte, "in string escape code");
   }
 
@@ -347,7 +351,7 @@ export class JsonScanner implements Token {
   }
 
   #inLiteral(bytes: Uint8Array, at: number): number {
-    const word = this.#word;
+    const word = this.#literal;
     const expected = word.charCodeAt(this.#count);
     if (bytes[at] !== expected) {
       const where = `in literal ${word} (expecting '${word[this.#count]}')`;
@@ -373,7 +377,7 @@ export class JsonScanner implements Token {
       this.#state = State.Colon;
       this.#events.onKey(this);
     } else {
-      this.#state = this.#open.length === 0 ? State.Done : State.After;
+      this.#state = this.#expectedBrackets.length === 0 ? State.Done : State.After;
       this.#events.onScalar(this);
     }
     this.bytes = bytes;
@@ -423,7 +427,7 @@ const NumberState = {
   End: 9,
 } as const;
 
-function mayEnd(state: number): boolean {
+function isCompleteNumber(state: number): boolean {
   return state >= NumberState.Zero;
 }
 
@@ -593,7 +597,7 @@ export class JsonError extends Error {
 /** The input ends inside a value. */
 const UNEXPECTED_EOF: JsonError = new JsonError("unexpected EOF");
 
-const QUOTE = 39;
+const APOSTROPHE = 39;
 
 /**
  * Returns the error for an unexpected byte. `where` completes the sentence, such as "after object
@@ -607,7 +611,7 @@ function unexpectedByte(byte: number, where: string): JsonError {
  * Quotes a byte like Go's scanner, which shows the first byte of a non-ASCII character as Latin-1.
  */
 function quoteByte(byte: number): string {
-  if (byte === QUOTE || byte === BACKSLASH) return `'\\${String.fromCharCode(byte)}'`;
+  if (byte === APOSTROPHE || byte === BACKSLASH) return `'\\${String.fromCharCode(byte)}'`;
   const named = namedEscape(byte);
   if (named !== undefined) return `'${named}'`;
   const hex = byte.toString(16).padStart(2, "0");

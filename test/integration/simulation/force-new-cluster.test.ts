@@ -90,7 +90,7 @@ function join(cluster: SmallCluster, isLearner: boolean): void {
 test("a member that was killed while installing its first snapshot can force a new cluster", async () => {
   let interruptedCount = 0;
   for (let seed = 1; seed <= 12; seed++) {
-    const shortLog = { snapshotCount: 50, snapshotCatchupEntries: 10, sliceKeys: 1 };
+    const shortLog = { snapshotCount: 50, snapshotCatchupEntries: 10, keysPerStep: 1 };
     const cluster = new SmallCluster(seed, 1, shortLog);
     const first = cluster.start(1);
     assert.ok(cluster.awaitReady());

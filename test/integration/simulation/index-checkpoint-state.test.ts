@@ -47,10 +47,10 @@ function contentOf({ state }: AppliedState): Record<string, unknown> {
     const history: unknown[] = [];
     index.history.forEach(slot, (main, sub, tombstone) => history.push([main, sub, tombstone]));
     const isLive = index.history.findNewest(slot);
-    const { foundCreated, foundVersion } = index.history;
+    const { foundCreateRevision, foundVersion } = index.history;
     const key = index.keyOf(slot);
     assert.equal(index.findText(key), slot);
-    return [key, isLive ? [foundCreated, foundVersion] : [], history, space.sizeOf(slot)];
+    return [key, isLive ? [foundCreateRevision, foundVersion] : [], history, space.sizeOf(slot)];
   });
   const rows: Record<string, number[]> = {};
   const visit = (node: number): void => {
@@ -148,7 +148,7 @@ class Workload {
     this.#writer ??= this.applied.state.startIndexCheckpoint();
     if (this.#writer === undefined) return;
     this.#sections.push(...this.#writer.step());
-    const { isDone, isValid, counted } = this.#writer;
+    const { isDone, isValid, compactionProgress: counted } = this.#writer;
     if (isDone && isValid) this.saved = { sections: this.#sections, counted };
     if (!isDone && isValid) return;
     this.#writer = undefined;

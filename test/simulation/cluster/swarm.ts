@@ -168,7 +168,7 @@ export function drawPlan(seed: number, changes: PlanOverrides = {}): Plan {
       // Runs with only the edge-case workload add learners that never start. The strict check would
       // reject the changes under test.
       strictReconfigCheck: operations.includes("members") || !operations.includes("edgeCases"),
-      sliceKeys: root.fork("slices").pick([1, 2, 512]),
+      keysPerStep: root.fork("slices").pick([1, 2, 512]),
       ...(quotaBytes > 0 ? { autoMaintenance: "on", quotaBackendBytes: quotaBytes } : {}),
       consistencyCheckMs: root.fork("agreement").pick([50, 1000, 10_000]),
       scrubIntervalMs: root.fork("scrub").pick([100, 2000, 3_600_000]),

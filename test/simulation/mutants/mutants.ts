@@ -58,8 +58,8 @@ const keepsNoTombstone = (): (() => void) =>
   replace(KeyHistory.prototype, "findKeptByCompaction", (search) => {
     return function (this: KeyHistory, slot, atMain) {
       const last = search.call(this, slot, atMain);
-      if (this.foundMain === atMain && this.foundVersion < 0) {
-        this.foundMain = 0;
+      if (this.foundMainRevision === atMain && this.foundVersion < 0) {
+        this.foundMainRevision = 0;
         this.foundVersion = 1;
       }
       return last;

@@ -17,7 +17,7 @@ export interface Command {
 }
 
 const OPTIONS =
-  /^(via|expect|keep|from|revision|snapshot\w+|backend\w+|compaction\w+|strict\w+|\w+Ms|\w+Wals|preVote|sliceKeys)=/;
+  /^(via|expect|keep|from|revision|snapshot\w+|backend\w+|compaction\w+|strict\w+|\w+Ms|\w+Wals|preVote|keysPerStep)=/;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 /**

@@ -366,6 +366,6 @@ function optionsFor(random: SimRandom): MemberOptions {
     compactionBatchLimit: 1 + random.below(20),
     compactionSleepMs: 1,
     watchProgressNotifyMs: random.pick([20, 150, 600_000]),
-    sliceKeys: random.fork("slices").pick([1, 2, 512]),
+    keysPerStep: random.fork("slices").pick([1, 2, 512]),
   });
 }

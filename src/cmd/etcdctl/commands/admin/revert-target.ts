@@ -48,7 +48,7 @@ export interface RevertTarget {
   /** Tells the user where the old keys come from, such as "the cluster". */
   readonly source: string;
   /** Explains how well the revision matches the requested time, if it may not be exact. */
-  readonly precision?: string;
+  readonly precisionNote?: string;
   /** Yields the keys under the prefix in ascending order. May be called repeatedly. */
   read(): AsyncIterable<KeyValue> | Iterable<KeyValue>;
 }
@@ -110,7 +110,7 @@ async function liveTarget(
   const target = { revision, source: "the cluster", read: () => keyspace.read(revision) };
   if (samples === undefined) return target;
   const precision = `The requested time is ${isoTime(samples.unixMs)}. ${precisionText(samples)}`;
-  return { ...target, precision };
+  return { ...target, precisionNote: precision };
 }
 
 /**

@@ -91,7 +91,7 @@ async function planAndApply(
     `Reverting ${scope} under ${quote(prefix)} from revision ${baseRevision} to ` +
       `revision ${target.revision}, read from ${target.source}.`,
   );
-  if (target.precision !== undefined) print(target.precision);
+  if (target.precisionNote !== undefined) print(target.precisionNote);
   const plan = await revert.plan().catch((error: unknown) => {
     throw new Exit(ExitCode.Error, `cannot plan the revert: ${errorText(error)}`);
   });
