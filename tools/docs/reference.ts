@@ -158,8 +158,8 @@ method says otherwise, it describes the responding member and needs no quorum. S
 The JSON gateway serves every method:`,
     fenced("curl -s http://127.0.0.1:2379/v3/admin/status -d '{}'"),
     "## Methods",
-    `With authentication enabled, the permission \`user\` requires any authenticated user, and \`admin\`
-requires the root role.`,
+    `With authentication enabled, any authenticated user can call a method whose permission is \`user\`.
+Only administrators (users with the root role) can call a method whose permission is \`admin\`.`,
     ...methods.flatMap(({ comment, parts: [name, request, response] }) => {
       const path = `/quoratepb.Admin/${name}`;
       const route = code(`POST ${routes.get(path)}`);

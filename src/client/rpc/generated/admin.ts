@@ -18,7 +18,8 @@ export class Admin {
 
   /**
    * Returns storage usage under a prefix, and any write patterns that are making the database grow.
-   * Fails with NotFound if the prefix is not tracked separately from its parent.
+   * A member tracks a limited number of prefixes, and counts the others as part of their parent
+   * prefix. Fails with NotFound if the requested prefix is not tracked.
    */
   usage(request: UsageRequestInit, options?: CallOptions): Promise<UsageResponse> {
     const method = unaryMethod("/quoratepb.Admin/Usage", "read", UsageRequest_DESCRIPTOR, UsageResponse_DESCRIPTOR);
@@ -42,7 +43,8 @@ export class Admin {
   }
 
   /**
-   * Returns the recent auto-maintenance actions. In observe mode, they were logged but not run.
+   * Returns the recent auto-maintenance actions. With --auto-maintenance=observe, actions are
+   * logged but not run.
    */
   maintenanceLog(options?: CallOptions): Promise<MaintenanceLogResponse> {
     const method = unaryMethod("/quoratepb.Admin/MaintenanceLog", "read", MaintenanceLogRequest_DESCRIPTOR, MaintenanceLogResponse_DESCRIPTOR);
@@ -67,8 +69,8 @@ export class Admin {
   }
 
   /**
-   * Returns a member's key metrics over the last hour or day. TimeSeries, Events and Activity
-   * fail with Unavailable if `member_id` names another member that cannot be queried.
+   * Returns a member's main metrics over the last hour or day. TimeSeries, Events and Activity fail
+   * with Unavailable if `member_id` names another member that cannot be queried.
    */
   timeSeries(request: TimeSeriesRequestInit, options?: CallOptions): Promise<TimeSeriesResponse> {
     const method = unaryMethod("/quoratepb.Admin/TimeSeries", "read", TimeSeriesRequest_DESCRIPTOR, TimeSeriesResponse_DESCRIPTOR);
@@ -103,9 +105,9 @@ export class Admin {
   }
 
   /**
-   * Limits the write rate of a client on all members, or replaces the throttle that has the same
-   * selector. A throttle is stored as a key, so this method needs a quorum, and fails while the
-   * NOSPACE alarm is active.
+   * Adds a throttle, which limits the write rate of the clients that match its selector. The
+   * throttle applies on all members, and replaces any throttle with the same selector. A throttle
+   * is stored as a key, so this method needs a quorum, and fails while the NOSPACE alarm is active.
    */
   throttleAdd(request: ThrottleAddRequestInit, options?: CallOptions): Promise<ThrottleResponse> {
     const method = unaryMethod("/quoratepb.Admin/ThrottleAdd", "write", ThrottleAddRequest_DESCRIPTOR, ThrottleResponse_DESCRIPTOR);
