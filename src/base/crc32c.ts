@@ -10,7 +10,10 @@ const POLYNOMIAL = 0x82f63b78;
  */
 const SLICE_16_MIN_BYTES = 512;
 
-/** 16 consecutive tables of 256 words. The words are signed so that V8 does not box them. */
+/**
+ * 16 consecutive tables of 256 words, so table t begins at offset 256 * t. The words are signed so
+ * that V8 does not box them.
+ */
 const tables = makeTables();
 
 /**

@@ -20,8 +20,8 @@ interface Line {
 }
 
 /**
- * Encodes a log line. If `time` is given, it is written instead of the default timestamp. The
- * default has the server's time format, whereas etcdctl and etcdutl each have their own.
+ * Encodes a log line. By default, the timestamp has the server's format. etcdctl and etcdutl have
+ * their own formats, so they pass the formatted timestamp as `time`.
  */
 export type Encode = (line: Line, time?: string) => string;
 
@@ -76,6 +76,7 @@ function encodeValue(value: unknown, spacing: Spacing): string {
   return `{${encodeFields(value as Fields, spacing)}}`;
 }
 
+// `timestamp` caches the parts that stay the same for a whole second.
 let lastSecond = -1;
 let lastPrefix = "";
 let lastZone = "";

@@ -58,6 +58,7 @@ export function loadAddon(name: string, content: Uint8Array, fallbackDir?: strin
       lastError = error;
       continue;
     }
+    // Delete the file now and load it through its descriptor, so that no file is left behind.
     const descriptor = openSync(path, "r");
     unlinkSync(path);
     try {

@@ -196,5 +196,6 @@ function compareAt(page: Page, index: number, high: number, low: number, sub: nu
   if (keyHigh !== high) return keyHigh - high;
   const keyLow = view.getUint32(key + 4);
   if (keyLow !== low) return keyLow - low;
+  // Byte 8 of the key is the separator "_", and the sub revision follows it.
   return view.getUint32(key + 9) * WORD + view.getUint32(key + 13) - sub;
 }

@@ -9,7 +9,7 @@ import { ProtoError, Reader } from "./protobuf/reader.ts";
 /**
  * The fields whose elements are counted, by field number. For a field that holds a message, the
  * value lists the fields to count inside that message. For a packed repeated field, it is
- * "numbers".
+ * "numbers", and each byte counts as an element.
  */
 interface Fields {
   readonly [field: number]: Fields | "numbers";

@@ -22,6 +22,7 @@ const VERSION_TAG = 4 << 3;
 const VALUE_TAG = (5 << 3) | 2;
 const LEASE_TAG = 6 << 3;
 
+/** Returns the encoded size of a KeyValue with these fields. */
 export function sizeKeyValueOf(
   keyLength: number,
   createRevision: number,
@@ -157,6 +158,7 @@ export function viewKeyValue(
 
 /** Target chunk size. The last KeyValue may overshoot it. Copying 1 MiB takes about 0.1 ms. */
 const CHUNK_BYTES = 1 << 20;
+/** A list with this many KeyValues gets its own chunk, even if it is below `CHUNK_BYTES`. */
 const MIN_CHUNK_KEYS = 2000;
 /** Bounds the time per chunk for small KeyValues, where the per-item cost dominates. */
 const MAX_CHUNK_KEYS = 4000;

@@ -232,6 +232,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
       await this.#scope.sleepWithJitter(RETRY_MS);
     }
     this.#watcher = this.#watchFrom(nextRevision);
+    // If the stream was closed during the reads above, close the new watcher too.
     if (this.#isClosed) this.close();
     return true;
   }

@@ -109,7 +109,7 @@ export class Etcd extends Store<string, string | Uint8Array> {
   async ready(): Promise<void> {
     const { signal, connectTimeoutMs = CONNECT_TIMEOUT_MS } = this.#options;
     try {
-      // Any response from the KV service, even an error, proves that the server is etcd.
+      // A response from the KV service proves that the server is etcd, even PermissionDenied.
       const request = { key: Uint8Array.of(0), serializable: true, countOnly: true };
       const deadline = anySignal(signal, AbortSignal.timeout(2 * connectTimeoutMs));
       await new Kv(this.#engine).range(request, { connectTimeoutMs, signal: deadline });
@@ -160,8 +160,9 @@ export class Etcd extends Store<string, string | Uint8Array> {
   }
 
   /**
-   * Closes the client gracefully, in at most two seconds: stops all watches and mirrors, waits for
-   * in-flight calls, releases locks and registrations, and closes the connections.
+   * Closes the client gracefully, in at most two seconds: stops all watches and mirrors (local
+   * copies of a prefix), waits for in-flight calls, releases locks and registrations, and closes
+   * the connections.
    *
    * A callback passed to `lock` or `lead` sees its `signal` abort, and keeps the lock until it
    * returns.

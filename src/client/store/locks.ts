@@ -90,9 +90,9 @@ export class Ownership<Value = string, Input = Value> {
    * @throws EtcdError `LockLost` if ownership was lost while `run` was running
    */
   async use<Result>(run: (ownership: this) => Promise<Result> | Result): Promise<Result> {
-    // The lock must not pass to another client while `run` is running. A client that is closed
-    // calls `close` on everything in `leases`, which would revoke the session's lease. So replace
-    // the session there with an entry whose `close` only waits for `run` and the release.
+    // The lock must not pass to another client while `run` is running. When the client is closed,
+    // it calls `close` on everything in `leases`, which would revoke the session's lease. So
+    // replace the session there with an entry whose `close` only waits for `run` and the release.
     this.#session.detach();
     const { leases } = this.#session.engine;
     const work = this.#runAndRelease(run);

@@ -75,6 +75,7 @@ export class GrpcService {
       const text = "received header list size exceeds limit";
       return respondWithError(stream, 431, new RpcError(Code.ResourceExhausted, text));
     }
+    // If the header is absent, -1 means that there is no deadline.
     const timeoutMs = head.grpcTimeout === null ? -1 : cachedTimeoutMs(head.grpcTimeout);
     if (head.grpcTimeout !== null && timeoutMs === MALFORMED) {
       return respondWithError(stream, 400, malformedTimeout(head.grpcTimeout.value));

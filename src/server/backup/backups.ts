@@ -166,11 +166,11 @@ export class Backups {
   }
 
   /**
-   * The first backup of a new cluster is empty or nearly so, and a day is too long to wait for the
-   * next. So another backup is taken whenever the key count has doubled, until the oldest backup
-   * that has keys is one interval old. Doubling bounds the extra work. Without the time limit, a
-   * client that creates keys uncontrollably could trigger so many backups that an established
-   * cluster's older backups would be deleted.
+   * The first backup of a new cluster is empty or nearly so, and the backup interval (a day by
+   * default) is too long to wait for the next. So another backup is taken whenever the key count
+   * has doubled, until the oldest backup that has keys is one interval old. Doubling bounds the
+   * extra work. Without the time limit, a runaway client that creates keys could trigger so many
+   * backups that an established cluster's older backups would be deleted.
    */
   #planEarlyBackup(files: readonly BackupFile[]): void {
     const { clock, options } = this.#deps;
@@ -219,6 +219,10 @@ export class Backups {
     checkDiskSpace(disk, directory, what, 2 * source.sizeBytes, WAL_RESERVE_BYTES);
   }
 
+  /**
+   * Runs steps 3 to 6. With continuous backup, `timeline` identifies the cluster history that the
+   * backup belongs to (a restore starts a new one).
+   */
   #save(snapshot: BackendSnapshot, expected: ContentSummary, timeline?: string): void {
     const { clock, disk, log, options, source, testRestore } = this.#deps;
     const startedMs = clock.monotonicMs();

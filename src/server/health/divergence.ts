@@ -2,8 +2,8 @@
 //
 // Acting on a false positive takes a healthy member, or the whole cluster, out of service. So a
 // finding counts only when two consecutive comparisons produce it, and the response is the smallest
-// one that is safe. To quarantine itself, a member takes itself out of service until its database
-// has been replaced (quarantine.ts).
+// one that is safe. A quarantined member stays out of service until its database has been replaced
+// (quarantine.ts).
 //
 //   finding                                    response
 //   a majority agrees, but not this member     this member quarantines itself

@@ -74,7 +74,12 @@ interface LeaseClockDeps extends CheckpointDeps {
   readonly log: Logger;
   readonly leases: Leases;
   readonly electionMs: number;
+  /** Delay before a rejected revoke is retried. */
   readonly retryMs: number;
+  /**
+   * Confirms leadership with a ReadIndex request. Returns true if the caller can proceed
+   * immediately, and otherwise notifies `waiter` later.
+   */
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   /**
    * Reports whether Raft considers this member the leader. When leadership is lost, this returns
@@ -134,6 +139,7 @@ export class LeaseClock implements LeaseListener {
       this.#add(timer),
     );
     this.#starter = start;
+    // The job ends early if a demotion or another promotion has replaced the starter.
     const job = { step: () => this.#starter !== start || start.step() };
     this.#clock.jobs.internal.run(job, { operation: "lease timer startup", peer: null }, () => {
       if (this.#starter !== start) return;
@@ -549,9 +555,9 @@ class LeaseCheckpoints {
       timer.checkpointCount++;
       checkpoints.push({ id: timer.lease.id, remainingTTL });
     }
-    // A failure of the write below is ignored, because the next leader then merely gives these
-    // leases more time than necessary.
     if (checkpoints.length === 0) return;
+    // A failure of this write is ignored, because the next leader then merely gives these leases
+    // more time than necessary.
     const { sharesCheckpoints } = this.#deps;
     this.#write(
       sharesCheckpoints ? { checkpoints } : { quorateCheckpoints: checkpoints },

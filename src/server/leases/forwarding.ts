@@ -2,9 +2,9 @@
 // If the leader changes, the request is retried on the new one until it times out.
 //
 // If the leader runs Quorate, renewals that arrive in the same event-loop iteration are batched. A
-// leader that runs etcd needs one request, and therefore one connection, per renewal in flight.
-// Requests in flight are limited and clients are served round-robin, so a client with thousands of
-// renewals delays only itself.
+// leader that runs etcd needs one HTTP request, and therefore one connection, per renewal in
+// flight. The number of HTTP requests in flight is limited and clients are served round-robin, so a
+// client with thousands of renewals delays only itself.
 //
 //   renew       POST <leader>/quorate/leases    see renewal-batch.ts
 //               POST <leader>/leases            a LeaseKeepAliveRequest
@@ -81,6 +81,7 @@ interface ForwardedRenewal extends ForwardedRequest {
 
 interface ForwardedTimeToLive extends ForwardedRequest {
   readonly kind: "timeToLive";
+  /** Whether the response must list the lease's keys. */
   readonly keys: boolean;
   readonly caller: RemoteTimeToLive;
 }

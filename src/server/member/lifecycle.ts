@@ -87,7 +87,7 @@ export class Lifecycle {
 
   /**
    * Starts the member; `onReady` is called later. A member that was just restored from a backup
-   * first compares its data with its peers'. Until then it responds to them but does not vote.
+   * first compares its data with its peers'. Until that is done, it responds but does not vote.
    */
   start(): void {
     const { peers, initialPeers, bootCorruption, consistency } = this.#deps;
@@ -97,6 +97,7 @@ export class Lifecycle {
     if (corruption !== undefined) this.handleCorruption(corruption);
     consistency.compareRestored((reason) => {
       if (this.#isStopping) return;
+      // A mismatch is not a bug, so its error has no stack trace.
       if (reason === null) this.#joinConsensus();
       else this.fatal(Object.assign(new Error(reason), { stack: undefined }));
     });

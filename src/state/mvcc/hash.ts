@@ -151,6 +151,10 @@ export class KeyValueHashJob {
     this.#hasher = new KeyValueHasher(this.#compactRevision, this.#revision, isKeepEmpty);
   }
 
+  /**
+   * Searches the index for any kept revision, and creates the hasher once it knows whether the keep
+   * set is empty. Always returns false ("not done"), because the records must still be hashed.
+   */
   #probeKeepSet(budget: number): false {
     const index = this.#mvcc.index;
     const slots = this.#slots;

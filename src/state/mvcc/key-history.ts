@@ -18,10 +18,10 @@
 //                last KeyValue.version plus 2 (the tombstone counts as one more version)
 //   version = 0: the slot is unused
 //
-// In the list, each earlier generation starts with its tombstone, flagged with CLOSES in `sub`. The
-// next two nodes hold that generation's `created` and `version` instead of revisions:
+// In the list, each earlier generation starts with its tombstone, which has TOMBSTONE_FLAG set in
+// `sub`. The next two nodes hold that generation's `created` and `version` instead of revisions:
 //
-//   [tombstone | CLOSES] → [created] → [version] → older revisions → [tombstone | CLOSES] → …
+//   [tombstone] → [created] → [version] → older revisions → [tombstone] → …
 //
 // As in etcd, lookups walk from newest to oldest, because most reads are for recent revisions.
 // Results are returned in the `found*` fields to avoid allocating.
@@ -40,6 +40,8 @@ const VERSION = 2;
 const SUB = 6;
 const LIST = 7;
 
+// A node takes two 64-bit words. `main` is the first. Counted in 32-bit words, `sub` is at offset 2
+// and `next` is at offset 3.
 const NODE_BITS = 14;
 const NODES = 1 << NODE_BITS;
 const NODE_MASK = NODES - 1;

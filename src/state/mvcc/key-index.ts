@@ -93,6 +93,7 @@ export class KeyIndex {
     return this.#find(this.#table.hash(bytes, start, end), bytes, start, end);
   }
 
+  /** Like `find`, for a key given as a latin1 string. */
   findText(key: string): number {
     const slot = this.#table.findText(key);
     return slot < 0 && this.#hashedEnd < this.#loadedEnd ? this.#order.find(key) : slot;
@@ -150,8 +151,8 @@ export class KeyIndex {
   }
 
   /**
-   * Compacts the histories of the first `count` slots and removes the keys that have no revision
-   * left. Returns the number of keys that keep a revision at or below `atMain`.
+   * Compacts the histories of the first `count` entries of `slots`, and removes the keys that have
+   * no revision left. Returns the number of keys that keep a revision at or below `atMain`.
    */
   compact(slots: Uint32Array, count: number, atMain: number): number {
     let kept = 0;
@@ -327,7 +328,7 @@ export class KeyTable {
   readonly #arena: Pick<KeyArena, "equals">;
   readonly #hashKey: HashKey;
   readonly #shards: Int32Array[] = [];
-  /** The size of all shards. */
+  /** The total size of the shards. */
   memoryBytes = 0;
   readonly #counts = new Uint32Array(SHARDS);
   #scratch = new Uint8Array(256);
@@ -339,7 +340,7 @@ export class KeyTable {
     for (let i = 0; i < SHARDS; i++) this.#allocateShard(i, INITIAL_CELLS);
   }
 
-  /** Presizes an empty table for `keyCount` keys. */
+  /** Presizes an empty table for `keyCount` keys, plus 10% because the shards fill unevenly. */
   reserve(keyCount: number): void {
     let cells = INITIAL_CELLS;
     while (MAX_LOAD_FACTOR * cells < (1.1 * keyCount) / SHARDS) cells *= 2;

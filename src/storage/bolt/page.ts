@@ -8,8 +8,8 @@
 //
 // All numbers are little-endian. `pos` is the offset of the key from the start of its element, and
 // the value immediately follows the key. A page with `overflow` n continues in the next n pages,
-// which have no header. A `Page` is an offset into a shared buffer, because allocating two views
-// for every 4 KiB page would cost more than reading the page.
+// which have no header. A `Page` is an offset into a shared buffer, because allocating a Uint8Array
+// and a DataView for every 4 KiB page would cost more than reading the page.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 
@@ -61,8 +61,8 @@ export interface PageSource {
   read(target: Uint8Array, position: number): number;
   sizeBytes(): number;
   /**
-   * Runs the callback without waiting for the disk. If the callback needs a page that is not
-   * cached, it is aborted and this method returns false (see `Prefetcher`).
+   * Runs `read` without waiting for the disk. If `read` needs a page that is not cached, this
+   * method aborts `read` and returns false (see `Prefetcher`).
    */
   tryFromCache?(read: () => void): boolean;
 }

@@ -94,7 +94,10 @@ export class RecordEncoder {
     this.#reserve(size);
   }
 
-  /** Matches etcd's encoding: term and index are always written, and type 0 is omitted. */
+  /**
+   * Adds a raftpb.Entry, whose field tags are 0x08 (type), 0x10 (term), 0x18 (index) and 0x22
+   * (data). As in etcd, term and index are always written, and type 0 is omitted.
+   */
   addEntry(entry: WalEntry): void {
     const { type, term, index, data } = entry;
     const length = data.length;
@@ -120,6 +123,7 @@ export class RecordEncoder {
     this.#finish(dataAt, at);
   }
 
+  /** Adds a raftpb.HardState, whose field tags are 0x08 (term), 0x10 (vote) and 0x18 (commit). */
   addState(state: HardState): void {
     this.#reserve(0);
     const { term, vote, commit } = state;
@@ -179,7 +183,7 @@ export class RecordEncoder {
 
   /**
    * Writes the CRC and completes the record. If the CRC needs fewer than the five bytes that
-   * `#begin` left for it, the rest of the record is moved up to close the gap.
+   * `#begin` left for it, the rest of the record is shifted to close the gap.
    */
   #finish(dataAt: number, end: number): void {
     const bytes = this.#bytes;

@@ -52,6 +52,7 @@ const FIXED_LIST_BYTES = [
 
 interface Block {
   readonly metadata: Metadata | undefined;
+  /** The encoder's insertion count when the block was cached. A later insertion invalidates it. */
   readonly insertedCount: number;
   readonly bytes: Uint8Array;
 }
@@ -116,7 +117,7 @@ export class RequestEncoder {
       }
     }
     if (timeout === undefined) return offset;
-    target[offset] = 0x00;
+    target[offset] = 0x00; // An unindexed literal with a new name (RFC 7541, 6.2.2).
     return writeString(target, writeString(target, offset + 1, TIMEOUT_NAME), timeout);
   }
 
@@ -143,11 +144,13 @@ export class RequestEncoder {
     const key = `${name}\0${value}`;
     const number = this.#insertionNumbers.get(key);
     if (number !== undefined) {
+      // An indexed field (RFC 7541, 6.1). The newest dynamic entry follows the static table.
       const index = STATIC_ENTRIES + 1 + this.#insertedCount - number;
       return writeInteger(target, at, 0x7f, 0x80, index);
     }
     const isAdded = entryBytes(key) <= Math.min(MAX_ENTRY_BYTES, this.#limitBytes);
     if (isAdded) this.#add(key);
+    // A literal that enters the table (RFC 7541, 6.2.1), or an unindexed literal (6.2.2).
     const [mask, pattern] = isAdded ? [0x3f, 0x40] : [0x0f, 0x00];
     const index = NAMES[name] ?? 0;
     const offset = writeInteger(target, at, mask!, pattern!, index);
@@ -168,6 +171,7 @@ export class RequestEncoder {
   #writeNewLimit(target: Uint8Array, at: number): number {
     if (!this.#hasNewLimit) return at;
     this.#hasNewLimit = false;
+    // Two table size updates: the first, to 0, clears the server's copy of the table.
     target[at] = 0x20;
     return writeInteger(target, at + 1, 0x1f, 0x20, this.#limitBytes);
   }

@@ -87,6 +87,7 @@ export async function queryAny<Response>(
     const failed = attempt.then(undefined, (error) => void errors.set(client, error));
     const succeeded = Promise.any(attempts).catch(() => undefined);
     const hedge = client === clients.at(-1) ? [] : [session.deps.sleep(HEDGE_AFTER_MS)];
+    // Only a success resolves to a value. After a failure or the hedge delay, try the next one.
     if ((await Promise.race([failed, succeeded, ...hedge])) !== undefined) break;
   }
   const result = await Promise.any(attempts).catch(() => {
