@@ -451,7 +451,7 @@ export function testRestoreInProcess(disk: Disk, path: string): ContentSummary |
     try {
       const [problem] = store.problems();
       if (problem !== undefined) return new Error(problem);
-      return summarize(loadFile(store, { low: 0, high: 0 }).mvcc);
+      return summarize(loadFile(store, /* hashKey */ { low: 0, high: 0 }).mvcc);
     } finally {
       store.closeWhenUnused();
     }

@@ -276,7 +276,7 @@ export class LeaseClock implements LeaseListener {
     if (this.isPrimary) this.#checkpoints.run(nowMs);
     const expired: LeaseTimer[] = [];
     while (expired.length < MAX_REVOKES_PER_BATCH && this.#mayRevoke) {
-      const [timer] = this.#timers.takeExpired(nowMs, 1);
+      const [timer] = this.#timers.takeExpired(nowMs, /* limit */ 1);
       if (timer === undefined) break;
       expired.push(timer);
       this.#outstanding.set(timer, timer.lease.slots.size);

@@ -116,7 +116,7 @@ export class KeyValueHashJob {
   /** Undefined until we know whether the keep set is empty. */
   #hasher: KeyValueHasher | undefined;
   #fromKey = "";
-  readonly #records = new RecordScan(1);
+  readonly #records = new RecordScan(/* fromMain */ 1);
   #isOpen = true;
 
   /** The caller must have checked the revision with `hashError`. */
@@ -124,9 +124,9 @@ export class KeyValueHashJob {
     this.#mvcc = mvcc;
     this.#compactRevision = mvcc.compactRevision;
     this.#revision = revision === 0 ? mvcc.currentRevision : revision;
-    this.#keepSet = new KeepSet(mvcc.index, this.#revision, false);
+    this.#keepSet = new KeepSet(mvcc.index, this.#revision, /* withTombstones */ false);
     // Without a compaction the keep set has no effect.
-    if (this.#compactRevision <= 0) this.#begin(true);
+    if (this.#compactRevision <= 0) this.#begin(/* isKeepSetEmpty */ true);
     mvcc.pins.add(ALL_REVISIONS);
   }
 
@@ -162,11 +162,11 @@ export class KeyValueHashJob {
       const count = index.collect(this.#fromKey, undefined, slots, slots.length);
       for (let i = 0; i < count; i++) {
         if (!this.#keepSet.findKeptRevision(slots[i]!)) continue;
-        this.#begin(false);
+        this.#begin(/* isKeepSetEmpty */ false);
         return false;
       }
       if (count < slots.length) {
-        this.#begin(true);
+        this.#begin(/* isKeepSetEmpty */ true);
         return false;
       }
       this.#fromKey = `${index.keyOf(slots[count - 1]!)}\0`;

@@ -112,7 +112,7 @@ export class KeyIndex {
     if (slot < 0) {
       const added = this.#addSlot(bytes, start, end, hash);
       this.history.put(added, main, sub);
-      this.#order.insert(added, latin1(bytes, start, end), true);
+      this.#order.insert(added, latin1(bytes, start, end), /* isLive */ true);
       return added;
     }
     this.putSlot(slot, main, sub);
@@ -137,12 +137,12 @@ export class KeyIndex {
    * deleted keys. An undefined `to` means no upper bound. Returns the number of slots.
    */
   collect(from: string, to: string | undefined, target: Uint32Array, limit: number): number {
-    return this.#order.collect(from, to, target, limit, false);
+    return this.#order.collect(from, to, target, limit, /* liveOnly */ false);
   }
 
   /** Like `collect`, but only for live keys. Skipping even a million deleted keys is cheap. */
   collectLive(from: string, to: string | undefined, target: Uint32Array, limit: number): number {
-    return this.#order.collect(from, to, target, limit, true);
+    return this.#order.collect(from, to, target, limit, /* liveOnly */ true);
   }
 
   /** Counts the keys in [from, to) that exist now. */
