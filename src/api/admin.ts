@@ -188,7 +188,7 @@ function writersResponse(
     }),
     writes: usage.writers.writes,
     bytes: usage.writers.bytes,
-    leases: leases.map(({ id, ttl, slots, writes, writtenBytes }) => ({
+    leases: leases.map(({ id, ttl, keySlots: slots, writes, writtenBytes }) => ({
       lease: id,
       ttl,
       keys: slots.size,

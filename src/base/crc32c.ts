@@ -31,7 +31,7 @@ export function crc32c(
   let at = start;
   if (end - start >= SLICE_16_MIN_BYTES) {
     at = end - ((end - start) % 16);
-    crc = addWords(new DataView(bytes.buffer, bytes.byteOffset + start, at - start), crc);
+    crc = updateSlice16(new DataView(bytes.buffer, bytes.byteOffset + start, at - start), crc);
   }
   for (const wordsEnd = end - 7; at < wordsEnd; at += 8) {
     crc ^= bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24);
@@ -50,7 +50,7 @@ export function crc32c(
 }
 
 /** Updates the CRC with the bytes of `view`, whose length must be a multiple of 16. */
-function addWords(view: DataView, before: number): number {
+function updateSlice16(view: DataView, before: number): number {
   const { byteLength } = view;
   let crc = before;
   for (let at = 0; at < byteLength; at += 16) {

@@ -20,11 +20,11 @@ test("evict removes the oldest item of the owner with the most items", () => {
   assert.deepEqual([queues.evict(), queues.evict()], [4, undefined]);
 });
 
-test("nextOldest serves each owner in FIFO order, and evictNewest drops from the tail", () => {
+test("popOldest serves each owner in FIFO order, and evictNewest drops from the tail", () => {
   const queues = new FairQueue<number>();
   for (const item of [1, 2, 3]) queues.add("greedy", item);
   for (const item of [4, 5]) queues.add("modest", item);
   assert.deepEqual([queues.evictNewest("modest"), queues.evictNewest("modest")], [3, 5]);
-  assert.deepEqual([queues.nextOldest(), queues.nextOldest(), queues.nextOldest()], [1, 4, 2]);
-  assert.deepEqual([queues.nextOldest(), queues.evictNewest("modest")], [undefined, undefined]);
+  assert.deepEqual([queues.popOldest(), queues.popOldest(), queues.popOldest()], [1, 4, 2]);
+  assert.deepEqual([queues.popOldest(), queues.evictNewest("modest")], [undefined, undefined]);
 });

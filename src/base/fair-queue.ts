@@ -46,7 +46,7 @@ export class FairQueue<Item> {
   }
 
   /** Like `next`, but FIFO within an owner. Use it for work that does not time out. */
-  nextOldest(): Item | undefined {
+  popOldest(): Item | undefined {
     return this.#next((queue) => queue.values().next().value!);
   }
 

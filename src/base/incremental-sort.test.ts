@@ -6,7 +6,7 @@ import { Job } from "./job.ts";
 
 function sorted(values: readonly number[]): number[] {
   const sort = new IncrementalSort(values.length, (a, b) => values[a]! - values[b]!);
-  Job.finish(sort);
+  Job.runSync(sort);
   return [...sort.order];
 }
 

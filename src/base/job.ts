@@ -17,7 +17,7 @@ export abstract class Job {
    * Chains phases into one job. Each step calls the current phase once. If the phase returns false,
    * the next step calls it again. Otherwise the job moves on to the next phase.
    */
-  static of(phases: readonly (() => boolean | undefined)[]): Job {
+  static fromPhases(phases: readonly (() => boolean | undefined)[]): Job {
     let at = 0;
     const step = (): boolean => {
       if (at < phases.length && phases[at]!() !== false) at++;
@@ -29,9 +29,9 @@ export abstract class Job {
   /**
    * Runs a job to completion synchronously. For tools and tests, which can block the event loop.
    */
-  static finish(job: Job): void;
-  static finish<Result>(job: Generator<unknown, Result>): Result;
-  static finish(job: Job | Generator<unknown, unknown>): unknown {
+  static runSync(job: Job): void;
+  static runSync<Result>(job: Generator<unknown, Result>): Result;
+  static runSync(job: Job | Generator<unknown, unknown>): unknown {
     for (;;) {
       const { done, value } = "step" in job ? { done: job.step(), value: undefined } : job.next();
       if (done === true) return value;

@@ -91,14 +91,14 @@ export function timestamp(wallMs: number): string {
     const date = new Date(second * 1000);
     const offset = -date.getTimezoneOffset();
     lastPrefix = new Date(second * 1000 + offset * 60_000).toISOString().slice(0, 20);
-    lastZone = offset === 0 ? "Z" : zone(offset);
+    lastZone = offset === 0 ? "Z" : zoneText(offset);
     lastSecond = second;
   }
   const micros = Math.floor((wallMs - second * 1000) * 1000);
   return lastPrefix + String(micros).padStart(6, "0") + lastZone;
 }
 
-function zone(offsetMinutes: number): string {
+function zoneText(offsetMinutes: number): string {
   const minutes = Math.abs(offsetMinutes);
   const digits = Math.floor(minutes / 60) * 100 + (minutes % 60);
   return (offsetMinutes < 0 ? "-" : "+") + String(digits).padStart(4, "0");
@@ -116,6 +116,6 @@ export function lineLogger(
     info: (message, fields) => write("info", name, message, fields),
     warn: (message, fields) => write("warn", name, message, fields),
     error: (message, fields) => write("error", name, message, fields),
-    named: (next) => lineLogger(write, next),
+    named: (childName) => lineLogger(write, childName),
   };
 }

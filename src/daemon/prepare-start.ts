@@ -19,7 +19,7 @@ import type { EtcdConfig } from "./config/flags.ts";
 import {
   type ClusterUrls,
   checkNewCluster,
-  sameUrls,
+  compareUrls,
   withRetries,
 } from "./config/initial-cluster.ts";
 import { formatClusterUrls, parseClusterUrls, urlTexts } from "./config/urls.ts";
@@ -68,7 +68,7 @@ export async function prepareStart(
     const joined = await joinCluster({
       ...query,
       options: config,
-      sameUrls: (a, b) => sameUrls(a, b, resolve),
+      compareUrls: (a, b) => compareUrls(a, b, resolve),
     });
     return { initialCluster: loaded.initialCluster, joined };
   }

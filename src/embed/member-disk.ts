@@ -112,8 +112,8 @@ class MemberFile implements File {
     );
   }
 
-  writeNow(bytes: Uint8Array, position: number): void {
-    this.#unreleasedFile.writeNow(bytes, position);
+  writeBlocking(bytes: Uint8Array, position: number): void {
+    this.#unreleasedFile.writeBlocking(bytes, position);
   }
 
   write(bytes: Uint8Array, position: number, done: Done): void {
@@ -124,8 +124,8 @@ class MemberFile implements File {
     this.#trackIo(done, (onComplete) => this.#file.sync(onComplete));
   }
 
-  syncNow(): void {
-    this.#unreleasedFile.syncNow();
+  syncBlocking(): void {
+    this.#unreleasedFile.syncBlocking();
   }
 
   truncate(sizeBytes: number): void {

@@ -45,12 +45,12 @@ export function loadAddon(name: string, content: Uint8Array, fallbackDir?: strin
     // Fall back to a temporary file.
   }
   let lastError: unknown;
-  for (const folder of [
+  for (const directory of [
     tmpdir(),
     "/dev/shm",
     ...(fallbackDir === undefined ? [] : [fallbackDir]),
   ]) {
-    const path = join(folder, `quorate-${process.pid}.node`);
+    const path = join(directory, `quorate-${process.pid}.node`);
     try {
       // "wx" fails instead of following a symlink planted by another user.
       writeFileSync(path, content, { flag: "wx", mode: 0o600 });

@@ -103,7 +103,7 @@ export interface File {
    * Writes synchronously to the page cache. Use it only for small writes. The data is visible
    * immediately and durable after a sync.
    */
-  writeNow(bytes: Uint8Array, position: number): void;
+  writeBlocking(bytes: Uint8Array, position: number): void;
   /**
    * Writes in the thread pool. `bytes` must not change until `done`. If the file was opened as
    * `durable`, the data is durable when `done` is called.
@@ -112,7 +112,7 @@ export interface File {
   /** Runs fdatasync in the thread pool. It does not cover writes that are still in flight. */
   sync(done: Done): void;
   /** Runs fdatasync synchronously. Only for startup, shutdown and offline tools. */
-  syncNow(): void;
+  syncBlocking(): void;
   truncate(sizeBytes: number): void;
   /**
    * Truncates the file in small steps in the thread pool, because freeing 1 GB in one call blocks
@@ -281,8 +281,8 @@ const MAX_SMALL_FILE_BYTES = 4096;
 export function writeSmallFile(disk: Disk, path: string, text: string): void {
   const file = disk.open(path, { mode: "create" });
   try {
-    file.writeNow(Buffer.from(text), 0);
-    file.syncNow();
+    file.writeBlocking(Buffer.from(text), 0);
+    file.syncBlocking();
   } finally {
     file.close();
   }

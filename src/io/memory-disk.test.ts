@@ -9,7 +9,7 @@ test("a file keeps written bytes and reads zeros in gaps", () => {
   const disk = new MemoryDisk();
   disk.makeDirectory("/a/b");
   const file = disk.open("/a/b/f", { mode: "create" });
-  file.writeNow(bytes(1, 2), 3);
+  file.writeBlocking(bytes(1, 2), 3);
   file.truncate(8);
   const all = new Uint8Array(10).fill(9);
   assert.equal(file.read(all, 0), 8);
@@ -23,7 +23,7 @@ test("a file keeps written bytes and reads zeros in gaps", () => {
 test("files can be listed, renamed and removed", () => {
   const disk = new MemoryDisk();
   disk.makeDirectory("/a/b");
-  disk.open("/a/b/f", { mode: "create" }).writeNow(bytes(7), 0);
+  disk.open("/a/b/f", { mode: "create" }).writeBlocking(bytes(7), 0);
   disk.open("/a/g", { mode: "create" }).close();
   disk.rename("/a/b", "/a/c");
   assert.deepEqual(disk.list("/a"), ["c", "g"]);
@@ -38,21 +38,21 @@ test("an overlay behaves like a copy and leaves the base disk unchanged", () => 
   const original = new MemoryDisk();
   original.makeDirectory("/a/b");
   const content = Uint8Array.from({ length: 20_000 }, (_, at) => at % 251);
-  original.open("/a/b/f", { mode: "create" }).writeNow(content, 0);
+  original.open("/a/b/f", { mode: "create" }).writeBlocking(content, 0);
   const random = new SimRandom(1);
   for (let round = 0; round < 50; round++) {
     const draft = new MemoryDisk();
     draft.overlay(original, "/a");
     const copy = new MemoryDisk();
     const plain = copy.open("/f", { mode: "create" });
-    plain.writeNow(content, 0);
+    plain.writeBlocking(content, 0);
     const drafted = draft.open("/a/b/f", { mode: "write" });
     for (let change = 0; change < 10; change++) {
       const position = random.below(25_000);
       const data = new Uint8Array(random.below(9000)).fill(round + change);
       for (const file of [drafted, plain]) {
         if (change % 3 === 2) file.truncate(position);
-        else file.writeNow(data, position);
+        else file.writeBlocking(data, position);
       }
       const [left, right] = [new Uint8Array(40_000), new Uint8Array(40_000)];
       assert.equal(drafted.read(left, position % 999), plain.read(right, position % 999));

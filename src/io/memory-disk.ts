@@ -11,9 +11,9 @@ class FileContents {
   data: Uint8Array = new Uint8Array(0);
   sizeBytes = 0;
   /** The handles that hold a shared lock. */
-  readonly shared = new Set<MemoryFile>();
+  readonly sharedLockHolders = new Set<MemoryFile>();
   /** The handle that holds the exclusive lock. */
-  exclusive: MemoryFile | undefined;
+  exclusiveLockHolder: MemoryFile | undefined;
 
   truncate(sizeBytes: number): void {
     if (sizeBytes === 0) this.data = new Uint8Array(0);
@@ -62,7 +62,7 @@ class OverlayContents extends FileContents {
   override truncate(sizeBytes: number): void {
     if (sizeBytes < this.sizeBytes) {
       const last = Math.floor(sizeBytes / PAGE_BYTES);
-      this.#page(last).fill(0, sizeBytes % PAGE_BYTES);
+      this.#writablePage(last).fill(0, sizeBytes % PAGE_BYTES);
       for (const page of [...this.#pages.keys()]) if (page > last) this.#pages.delete(page);
       this.#baseBytes = Math.min(this.#baseBytes, sizeBytes);
     }
@@ -71,7 +71,7 @@ class OverlayContents extends FileContents {
 
   override write(bytes: Uint8Array, position: number): void {
     this.#eachPage(bytes.length, position, (page, from, at, length) => {
-      this.#page(page).set(bytes.subarray(at, at + length), from);
+      this.#writablePage(page).set(bytes.subarray(at, at + length), from);
     });
     this.sizeBytes = Math.max(this.sizeBytes, position + bytes.length);
   }
@@ -91,7 +91,7 @@ class OverlayContents extends FileContents {
     return length;
   }
 
-  #page(number: number): Uint8Array {
+  #writablePage(number: number): Uint8Array {
     let page = this.#pages.get(number);
     if (page === undefined) {
       page = new Uint8Array(PAGE_BYTES);
@@ -145,7 +145,7 @@ class MemoryFile implements File {
     setImmediate(done);
   }
 
-  writeNow(bytes: Uint8Array, position: number): void {
+  writeBlocking(bytes: Uint8Array, position: number): void {
     this.#contents.write(bytes, position);
   }
 
@@ -158,7 +158,7 @@ class MemoryFile implements File {
     setImmediate(done, null);
   }
 
-  syncNow(): void {}
+  syncBlocking(): void {}
 
   truncate(sizeBytes: number): void {
     this.#contents.truncate(sizeBytes);
@@ -178,11 +178,11 @@ class MemoryFile implements File {
   }
 
   tryLock(kind: "exclusive" | "shared"): boolean {
-    const { shared, exclusive } = this.#contents;
+    const { sharedLockHolders: shared, exclusiveLockHolder: exclusive } = this.#contents;
     if (exclusive !== undefined && exclusive !== this) return false;
     if (kind === "exclusive" && [...shared].some((holder) => holder !== this)) return false;
     this.#unlock();
-    if (kind === "exclusive") this.#contents.exclusive = this;
+    if (kind === "exclusive") this.#contents.exclusiveLockHolder = this;
     else shared.add(this);
     return true;
   }
@@ -192,8 +192,8 @@ class MemoryFile implements File {
   }
 
   #unlock(): void {
-    this.#contents.shared.delete(this);
-    if (this.#contents.exclusive === this) this.#contents.exclusive = undefined;
+    this.#contents.sharedLockHolders.delete(this);
+    if (this.#contents.exclusiveLockHolder === this) this.#contents.exclusiveLockHolder = undefined;
   }
 }
 

@@ -21,7 +21,7 @@ async function countSyncs(t: TestContext, disk: NodeDisk): Promise<number> {
   const file = disk.open(join(folder, "a"), { mode: "create", durable: true });
   await done((end) => file.write(Buffer.from("text"), 0, end));
   await done((end) => file.sync(end));
-  file.syncNow();
+  file.syncBlocking();
   disk.syncDirectory(folder);
   await done((end) => disk.syncDirectory(folder, end));
   file.close();

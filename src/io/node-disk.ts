@@ -372,7 +372,7 @@ class NodeFile implements File {
     });
   }
 
-  writeNow(bytes: Uint8Array, position: number): void {
+  writeBlocking(bytes: Uint8Array, position: number): void {
     let written = 0;
     try {
       while (written < bytes.length) {
@@ -399,7 +399,7 @@ class NodeFile implements File {
     });
   }
 
-  syncNow(): void {
+  syncBlocking(): void {
     withFileError("sync", this.path, () => fs.fdatasyncSync(this.#descriptor));
   }
 
@@ -453,5 +453,5 @@ class TemporaryFile extends NodeFile {
     setImmediate(done, null);
   }
 
-  override syncNow(): void {}
+  override syncBlocking(): void {}
 }

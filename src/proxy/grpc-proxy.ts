@@ -36,7 +36,7 @@ import { MemberListResponse_DESCRIPTOR } from "../wire/generated/descriptors/rpc
 import { RangeRequest_DESCRIPTOR } from "../wire/generated/descriptors/rpc-kv.ts";
 import { METHODS, Paths, type ServiceMethod } from "../wire/generated/services.ts";
 import { toJson } from "../wire/json/to-json.ts";
-import { RangeView, readRange } from "../wire/kv-requests.ts";
+import { RangeView, viewRange } from "../wire/kv-requests.ts";
 import { encodeMessage } from "../wire/protobuf/message-codec.ts";
 import {
   type Caller,
@@ -296,7 +296,7 @@ export class GrpcProxy {
    * auth token, so that users never share entries.
    */
   #cacheKey(call: Caller, request: Uint8Array): string {
-    readRange(request, 0, request.length, range);
+    viewRange(request, 0, request.length, range);
     if (!range.serializable || this.#options.isOrdered) return "";
     return `${call.metadata("token") ?? ""} ${latin1(request)}`;
   }

@@ -37,7 +37,7 @@ test("an entry that no member can parse is skipped", () => {
   const s = new AppliedState();
   assert.throws(() => s.applyEntry(2, 1, new Uint8Array(0)), InvariantError);
   const outcome = s.applyEntry(1, 1, bytes("\x22\x7f"));
-  assert.match(`${outcome.skipped}`, /malformed request/);
+  assert.match(`${outcome.skipReason}`, /malformed request/);
   assert.equal(s.state.appliedIndex, 1);
   s.put("a", "1");
   for (const field of Object.values(RequestField)) {
@@ -58,7 +58,7 @@ function assertUnchanged(s: AppliedState, apply: () => ApplyOutcome): void {
   const { appliedIndex } = s.state;
   const outcome = apply();
   if (outcome.field === RequestField.Txn || outcome.field === RequestField.Put) {
-    assert.notEqual(outcome.skipped, null);
+    assert.notEqual(outcome.skipReason, null);
   }
   assert.equal(s.state.mvcc.currentRevision, revision);
   assert.equal(s.value("a"), "1");
@@ -90,7 +90,7 @@ test("requests that etcd 3.5 wrote for its v2 store are ignored", () => {
   ];
   for (const [at, entry] of known.entries()) {
     const outcome = s.applyEntry(at + 1, 1, entry);
-    assert.deepEqual([outcome.error, outcome.skipped], [null, null]);
+    assert.deepEqual([outcome.error, outcome.skipReason], [null, null]);
   }
   const unknown = legacyRequest("PATCH", "/1/my/key");
   assert.throws(() => s.applyEntry(known.length + 1, 1, unknown), { name: "UnsupportedEntry" });
@@ -215,7 +215,7 @@ test("a committed transaction is applied even if it exceeds the API's operation 
   const nested = { requestTxn: { success: Array.from({ length: 300 }, () => get) } };
   const success = [put, ...Array.from({ length: 100 }, () => nested)];
   const outcome = s.txn({ success });
-  assert.deepEqual([outcome.error, outcome.skipped], [null, null]);
+  assert.deepEqual([outcome.error, outcome.skipReason], [null, null]);
   assert.equal(outcome.txn!.ops.length, 1 + 100 * 301);
   s.alarm(noSpace);
   assert.equal(s.txn({ success }).error, Errors.NoSpace);

@@ -36,9 +36,9 @@ import {
   DeleteView,
   PutView,
   RangeView,
-  readDelete,
-  readPut,
-  readRange,
+  viewDelete,
+  viewPut,
+  viewRange,
 } from "../wire/kv-requests.ts";
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { INVALID_UTF8_MESSAGE, MALFORMED_MESSAGE, ProtoError } from "../wire/protobuf/reader.ts";
@@ -295,7 +295,7 @@ function retry(handle: Handler["handle"], ...request: Parameters<Handler["handle
 
 const put: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) => {
   const { mvcc, leases } = state;
-  readPut(bytes, start, end, putView);
+  viewPut(bytes, start, end, putView);
   outcome.error = checkPut(mvcc, leases.exists, bytes, putView);
   if (outcome.error !== null) return undefined;
   if (isPreviousUncached(mvcc, bytes, putView, isAwaited))
@@ -308,7 +308,7 @@ const put: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) =>
 };
 
 const readKeys: Handler["handle"] = (state, bytes, start, end, outcome) => {
-  readRange(bytes, start, end, rangeView);
+  viewRange(bytes, start, end, rangeView);
   const result = new RangeResult();
   outcome.error = range(state.mvcc, bytes, rangeView, result);
   if (outcome.error === null) outcome.range = result;
@@ -317,7 +317,7 @@ const readKeys: Handler["handle"] = (state, bytes, start, end, outcome) => {
 
 const deleteRange: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) => {
   const { mvcc } = state;
-  readDelete(bytes, start, end, deleteView);
+  viewDelete(bytes, start, end, deleteView);
   const isOneKey = deleteView.rangeEndStart === deleteView.rangeEndEnd;
   if (isOneKey && isPreviousUncached(mvcc, bytes, deleteView, isAwaited)) {
     return retry(deleteRange, state, bytes, start, end, outcome, isAwaited);

@@ -27,7 +27,7 @@ export class ApplyOutcome {
    * The reason why a committed entry was skipped as invalid, or null. All members skip the same
    * entries and cannot diverge, so a warning is sufficient.
    */
-  skipped: string | null = null;
+  skipReason: string | null = null;
   /** True if the entry had already been applied before a restart. No other result is set then. */
   isReplay = false;
   /**
@@ -61,7 +61,7 @@ export class ApplyOutcome {
   }
 
   skip(reason: string): void {
-    this.skipped = reason;
+    this.skipReason = reason;
     this.error = new RpcError(Code.Unknown, `etcdserver: ${reason}`);
   }
 }

@@ -239,7 +239,7 @@ export class State {
 
   /** Returns the keys of a lease in byte order, as latin1 strings. */
   keysOf(lease: Lease): string[] {
-    return Array.from(lease.slots.keys(), (slot) => this.mvcc.index.keyOf(slot)).sort();
+    return Array.from(lease.keySlots.keys(), (slot) => this.mvcc.index.keyOf(slot)).sort();
   }
 
   /**
@@ -397,7 +397,7 @@ export class KeySpaceLoader {
   #beforeRecords(): Job {
     const leases = this.leases.startRestore(this.mvcc.records);
     const authStore = this.authStore.startRestore(this.mvcc.records);
-    return Job.of([
+    return Job.fromPhases([
       () => leases.step(),
       () => authStore.step(),
       () => this.#restore.loadSection(),

@@ -123,7 +123,7 @@ class Harness {
     let hash = 0;
     this.until((done) =>
       this.backend.startHash((job) => {
-        Job.finish(job);
+        Job.runSync(job);
         hash = job.value;
         done();
       }),
@@ -535,7 +535,7 @@ test("a snapshot is a complete database and is unaffected by later writes", () =
   const copy = h.disk.open("/data/copy", { mode: "create" });
   for (let at = 0; at < snapshot.sizeBytes; at += 1000) {
     const part = new Uint8Array(1000);
-    copy.writeNow(part.subarray(0, snapshot.read(at, part)), at);
+    copy.writeBlocking(part.subarray(0, snapshot.read(at, part)), at);
   }
   const metaPages = new Uint8Array(2 * 4096);
   snapshot.read(0, metaPages);
@@ -708,7 +708,7 @@ test("a snapshot stays complete when the file is truncated below its size", () =
   assert.equal(snapshot.read(0, bytes), bytes.length);
   snapshot.close();
   h.until((done) => h.backend.close(done));
-  h.disk.open("/data/copy", { mode: "create" }).writeNow(bytes, 0);
+  h.disk.open("/data/copy", { mode: "create" }).writeBlocking(bytes, 0);
   h.backend = Backend.open({ ...h.options, path: "/data/copy" });
   assert.deepEqual(h.records(), expected);
   assert.equal(expected.length, 100);

@@ -81,7 +81,7 @@ export class Backend {
    * @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error
    */
   static open(options: BackendOptions): Backend {
-    return Job.finish(Backend.openSteps(options));
+    return Job.runSync(Backend.openSteps(options));
   }
 
   /** The incremental form of `open`. It may scan the whole file if etcd was the last writer. */

@@ -40,11 +40,11 @@ describe("DataDir", () => {
     }
     for (const operation of ["list", "remove"] as const) {
       disk.failAt(operation, 1, "EIO");
-      Job.finish(directory.purgeSnapshots(1));
+      Job.runSync(directory.purgeSnapshots(1));
       disk.failAt(operation, 1, "EIO");
       directory.removeDatabasesBefore(2);
     }
-    Job.finish(directory.purgeSnapshots(1));
+    Job.runSync(directory.purgeSnapshots(1));
     assert.deepEqual(disk.list(directory.snapDirectory), ["0000000000000002.snap.db"]);
   });
 
@@ -165,7 +165,7 @@ test("only offline defragmentation needs free disk space", () => {
     onFatal: (error) => assert.fail(error),
   });
   world.machine(1n).disk.availableBytes = 100;
-  assert.throws(() => Job.finish(backend.defragmentOffline()), DiskSpaceError);
+  assert.throws(() => Job.runSync(backend.defragmentOffline()), DiskSpaceError);
   assert.deepEqual(disk.list("/data"), ["db"]);
   let result: Error | null | undefined;
   backend.defragment((error) => {

@@ -307,7 +307,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
     const tx = copy.db.begin();
     const write = (runs: readonly Run[]): void => {
       copy.growTo(tx.output.pageCount);
-      for (const { page, bytes } of runs) copy.file.writeNow(bytes, page * copy.db.pageSize);
+      for (const { page, bytes } of runs) copy.file.writeBlocking(bytes, page * copy.db.pageSize);
     };
     for (const _ of copier.fill(tx, COPY_TX_BYTES)) write(tx.takeRuns());
     // The copy has the same entries, including the stored checksums, which therefore remain valid.
@@ -319,15 +319,15 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
     copy.db.committed(tx);
     yield;
   }
-  copy.file.syncNow();
+  copy.file.syncBlocking();
   writeMetas(copy);
 }
 
 /** Writes both meta pages, because they still describe the empty database. */
 function writeMetas({ file, db }: Store): void {
   for (const meta of [db.view.meta, fallbackMeta(db.view)]) {
-    file.writeNow(encodeMetaPage(meta), (meta.txid % 2) * meta.pageSize);
-    file.syncNow();
+    file.writeBlocking(encodeMetaPage(meta), (meta.txid % 2) * meta.pageSize);
+    file.syncBlocking();
   }
 }
 

@@ -44,9 +44,9 @@ export class PartsWriter {
   }
 
   /** Appends a part synchronously, for use at startup. @throws an I/O error */
-  writeNow(part: Uint8Array): void {
+  writeBlocking(part: Uint8Array): void {
     const bytes = this.#encodeAndAdvance(part);
-    this.#file.writeNow(bytes, this.#position - bytes.length);
+    this.#file.writeBlocking(bytes, this.#position - bytes.length);
   }
 
   #encodeAndAdvance(part: Uint8Array): Uint8Array {
@@ -78,7 +78,7 @@ export class PartsWriter {
 
   /** Syncs the file and its directory synchronously. @throws an I/O error */
   finishNow(): void {
-    this.#file.syncNow();
+    this.#file.syncBlocking();
     this.#disk.syncDirectory(dirname(this.#file.path));
   }
 

@@ -185,7 +185,7 @@ export class Store {
     freelist.forEachUnused((start, count) => free.push({ start, count }));
     const freeSpans = freelist.isComplete ? free : undefined;
     if (!hasChecksums(view)) return checkState(this.file, view.meta, freeSpans);
-    return Job.finish(verifySteps(this.file, view, { free: freeSpans })).problems;
+    return Job.runSync(verifySteps(this.file, view, { free: freeSpans })).problems;
   }
 }
 
@@ -218,7 +218,7 @@ function lock(file: File, path: string): void {
  * @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error
  */
 export function openStore(options: StoreOptions): Store {
-  return Job.finish(openStoreSteps(options));
+  return Job.runSync(openStoreSteps(options));
 }
 
 /** Like `openStore`, but as a generator that yields between steps, so that other work can run. */
@@ -250,7 +250,7 @@ export function openWithoutFreelist({ disk, path }: StoreOptions): Store {
     if (isUninitialized(file)) writeEmpty(file);
     // Sync existing files too. A killed process may have left its last commit only in the OS page
     // cache, and it must be durable before we rely on it.
-    file.syncNow();
+    file.syncBlocking();
     disk.syncDirectory(dirname(path));
     return new Store(file, /* loadsFreelist */ false);
   } catch (error) {
@@ -281,7 +281,7 @@ export function createStore(options: StoreOptions): Store {
   const file = options.disk.open(options.path, { mode: "create" });
   try {
     lock(file, options.path);
-    file.writeNow(emptyFile(), 0);
+    file.writeBlocking(emptyFile(), 0);
     return new Store(file);
   } catch (error) {
     file.close();
@@ -312,8 +312,8 @@ function writeEmpty(file: File): void {
     [0, 1],
   ] as const) {
     const position = first * DEFAULT_PAGE_SIZE;
-    file.writeNow(bytes.subarray(position, end * DEFAULT_PAGE_SIZE), position);
-    file.syncNow();
+    file.writeBlocking(bytes.subarray(position, end * DEFAULT_PAGE_SIZE), position);
+    file.syncBlocking();
   }
 }
 

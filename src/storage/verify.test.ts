@@ -77,7 +77,7 @@ class Database {
   verify(meanwhile: () => void = () => {}): Error | null {
     const { job, finish } = this.backend.verify();
     meanwhile();
-    Job.finish(job);
+    Job.runSync(job);
     return finish();
   }
 
@@ -118,7 +118,7 @@ test("every flipped bit that changes the content is detected", () => {
     const mask = 1 << ((at * 5) % 8);
     bytes[at]! ^= mask;
     const corrupted = new Db(source, false).view;
-    if (Job.finish(verifySteps(source, corrupted)).problems.length > 0) detected++;
+    if (Job.runSync(verifySteps(source, corrupted)).problems.length > 0) detected++;
     else assert.ok(entriesOf(corrupted) === content, `byte ${at} changed the content unnoticed`);
     bytes[at]! ^= mask;
   }
@@ -148,7 +148,7 @@ test("copying the database for a defragmentation does not hide corruption", () =
   database.wait((done) => database.backend.close(done));
   flipBitIn(database.machine.disk, "<record 50>", 20, PATH);
   database.backend = database.open();
-  Job.finish(database.backend.defragmentOffline());
+  Job.runSync(database.backend.defragmentOffline());
   assert.match(database.backend.problems().join(), /checksum mismatch in keys and values/);
 });
 

@@ -28,7 +28,7 @@ import {
   writeProposal,
 } from "./internal-raft-request.ts";
 import { KeyValueView, sizeKeyValueOf, viewKeyValue, writeKeyValueOf } from "./key-value.ts";
-import { DeleteView, PutView, RangeView, readDelete, readPut, readRange } from "./kv-requests.ts";
+import { DeleteView, PutView, RangeView, viewDelete, viewPut, viewRange } from "./kv-requests.ts";
 import {
   HeaderTemplate,
   sizePutResponse,
@@ -58,7 +58,7 @@ function embed(body: Uint8Array, pad: number): Uint8Array {
   return padded;
 }
 
-test("readPut agrees with decodePutRequest", () => {
+test("viewPut agrees with decodePutRequest", () => {
   const out = new PutView();
   const request = fc.record({
     key: fc.uint8Array({ maxLength: 200 }),
@@ -71,7 +71,7 @@ test("readPut agrees with decodePutRequest", () => {
   fc.assert(
     fc.property(request, fc.nat(5), (init, pad) => {
       const bytes = embed(encodePutRequest(init), pad);
-      readPut(bytes, pad, bytes.length - pad, out);
+      viewPut(bytes, pad, bytes.length - pad, out);
       assert.deepEqual(bytes.slice(out.keyStart, out.keyEnd), init.key);
       assert.deepEqual(bytes.slice(out.valueStart, out.valueEnd), init.value);
       const { lease, prevKv, ignoreValue, ignoreLease } = out;
@@ -81,7 +81,7 @@ test("readPut agrees with decodePutRequest", () => {
   );
 });
 
-test("readRange agrees with decodeRangeRequest", () => {
+test("viewRange agrees with decodeRangeRequest", () => {
   const out = new RangeView();
   const request = fc.record({
     key: fc.uint8Array({ maxLength: 20 }),
@@ -101,7 +101,7 @@ test("readRange agrees with decodeRangeRequest", () => {
   fc.assert(
     fc.property(request, fc.nat(5), (init, pad) => {
       const bytes = embed(encodeRangeRequest(init), pad);
-      readRange(bytes, pad, bytes.length - pad, out);
+      viewRange(bytes, pad, bytes.length - pad, out);
       const { keyStart, keyEnd, rangeEndStart, rangeEndEnd, ...rest } = out;
       const key = bytes.slice(keyStart, keyEnd);
       const rangeEnd = bytes.slice(rangeEndStart, rangeEndEnd);
@@ -110,7 +110,7 @@ test("readRange agrees with decodeRangeRequest", () => {
   );
 });
 
-test("readDelete agrees with decodeDeleteRangeRequest", () => {
+test("viewDelete agrees with decodeDeleteRangeRequest", () => {
   const out = new DeleteView();
   const request = fc.record({
     key: fc.uint8Array({ maxLength: 20 }),
@@ -120,7 +120,7 @@ test("readDelete agrees with decodeDeleteRangeRequest", () => {
   fc.assert(
     fc.property(request, fc.nat(5), (init, pad) => {
       const bytes = embed(encodeDeleteRangeRequest(init), pad);
-      readDelete(bytes, pad, bytes.length - pad, out);
+      viewDelete(bytes, pad, bytes.length - pad, out);
       const key = bytes.slice(out.keyStart, out.keyEnd);
       const rangeEnd = bytes.slice(out.rangeEndStart, out.rangeEndEnd);
       assert.deepEqual({ key, rangeEnd, prevKv: out.prevKv }, { ...init });
@@ -144,15 +144,15 @@ test("the hand-written readers accept and reject the same input as the generated
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 16 }), (bytes) => {
       assert.equal(
-        fails(() => readPut(bytes, 0, bytes.length, put)),
+        fails(() => viewPut(bytes, 0, bytes.length, put)),
         fails(() => decodePutRequest(bytes)),
       );
       assert.equal(
-        fails(() => readRange(bytes, 0, bytes.length, range)),
+        fails(() => viewRange(bytes, 0, bytes.length, range)),
         fails(() => decodeRangeRequest(bytes)),
       );
       assert.equal(
-        fails(() => readDelete(bytes, 0, bytes.length, deletion)),
+        fails(() => viewDelete(bytes, 0, bytes.length, deletion)),
         fails(() => decodeDeleteRangeRequest(bytes)),
       );
       fails(() => readProposal(bytes, new Proposal()));
@@ -165,13 +165,13 @@ test("the hand-written readers accept and reject the same input as the generated
 test("a reused view keeps nothing of the previous message", () => {
   const put = new PutView();
   const full = encodePutRequest({ key: Uint8Array.of(1), value: Uint8Array.of(2), lease: 5n });
-  readPut(full, 0, full.length, put);
-  readPut(full, 0, 0, put);
+  viewPut(full, 0, full.length, put);
+  viewPut(full, 0, 0, put);
   assert.deepEqual(put, new PutView());
   const range = new RangeView();
   const other = encodeRangeRequest({ key: Uint8Array.of(1), limit: 3, maxModRevision: 9 });
-  readRange(other, 0, other.length, range);
-  readRange(other, 0, 0, range);
+  viewRange(other, 0, other.length, range);
+  viewRange(other, 0, 0, range);
   assert.deepEqual(range, new RangeView());
 });
 

@@ -45,7 +45,7 @@ export class DeleteView {
 const reader = new Reader(new Uint8Array(0), 0, 0);
 
 /** Reads a PutRequest. A missing key or value gets equal start and end offsets. */
-export function readPut(bytes: Uint8Array, start: number, end: number, out: PutView): void {
+export function viewPut(bytes: Uint8Array, start: number, end: number, out: PutView): void {
   const r = reader;
   r.reset(bytes, start, end);
   out.keyStart = out.keyEnd = start;
@@ -88,7 +88,7 @@ export function readPut(bytes: Uint8Array, start: number, end: number, out: PutV
 }
 
 /** Reads a RangeRequest. A missing key or range end gets equal start and end offsets. */
-export function readRange(bytes: Uint8Array, start: number, end: number, out: RangeView): void {
+export function viewRange(bytes: Uint8Array, start: number, end: number, out: RangeView): void {
   const r = reader;
   r.reset(bytes, start, end);
   clearRange(out, start);
@@ -170,7 +170,7 @@ function clearRange(out: RangeView, start: number): void {
 }
 
 /** Reads a DeleteRangeRequest. A missing key or range end gets equal start and end offsets. */
-export function readDelete(bytes: Uint8Array, start: number, end: number, out: DeleteView): void {
+export function viewDelete(bytes: Uint8Array, start: number, end: number, out: DeleteView): void {
   const r = reader;
   r.reset(bytes, start, end);
   out.keyStart = out.keyEnd = start;

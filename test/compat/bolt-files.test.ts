@@ -218,7 +218,7 @@ class Session {
   hash(): Promise<number> {
     return new Promise((resolve) => {
       this.backend.startHash((job) => {
-        Job.finish(job);
+        Job.runSync(job);
         resolve(job.value);
       });
     });

@@ -191,8 +191,8 @@ describe("our WAL", () => {
     const { tail } = readLog(disk, etcd.walDirectory, NO_SNAPSHOT);
     const file = disk.open(`${etcd.walDirectory}/${tail.segment.name}`, { mode: "write" });
     // The last entry spans several sectors; simulate that its last sector was never written.
-    file.writeNow(new Uint8Array(512), tail.offset - (tail.offset % 512) - 512);
-    file.writeNow(new Uint8Array(512), tail.offset - (tail.offset % 512));
+    file.writeBlocking(new Uint8Array(512), tail.offset - (tail.offset % 512) - 512);
+    file.writeBlocking(new Uint8Array(512), tail.offset - (tail.offset % 512));
     file.close();
     const torn = readLog(disk, etcd.walDirectory, NO_SNAPSHOT);
     assert.equal(torn.tail.torn, true);

@@ -29,9 +29,9 @@ import {
   DeleteView,
   PutView,
   RangeView,
-  readDelete,
-  readPut,
-  readRange,
+  viewDelete,
+  viewPut,
+  viewRange,
 } from "../../src/wire/kv-requests.ts";
 import type { MessageDescriptor } from "../../src/wire/protobuf/descriptor.ts";
 import { decodeMessage, encodeMessage } from "../../src/wire/protobuf/message-codec.ts";
@@ -86,9 +86,9 @@ export const protobuf: FuzzTarget = {
   ],
   run(buffer) {
     const input = new Uint8Array(buffer);
-    checkView(input, new PutView(), readPut, decodePutRequest);
-    checkView(input, new RangeView(), readRange, decodeRangeRequest);
-    checkView(input, new DeleteView(), readDelete, decodeDeleteRangeRequest);
+    checkView(input, new PutView(), viewPut, decodePutRequest);
+    checkView(input, new RangeView(), viewRange, decodeRangeRequest);
+    checkView(input, new DeleteView(), viewDelete, decodeDeleteRangeRequest);
     tryParse(ProtoError, () => hasTooManyTxnElements(input, 0, input.length, 4));
     tryParse(ProtoError, () => parseWatchRequest(input));
     tryParse(ProtoError, () => readProposal(input, new Proposal()));

@@ -56,7 +56,7 @@ export const wal: FuzzTarget = {
     const disk = new MemoryDisk();
     disk.makeDirectory("/wal");
     const file = disk.open(`/wal/${segmentName(0, 0)}`, { mode: "create" });
-    file.writeNow(input[0] ? frameRecords(input.subarray(1)) : input.subarray(1), 0);
+    file.writeBlocking(input[0] ? frameRecords(input.subarray(1)) : input.subarray(1), 0);
     file.close();
     const snapshots = tryParse(WalError, () => validSnapshots(disk, "/wal")) ?? [];
     for (const from of [NO_SNAPSHOT, ...snapshots.slice(-1)]) {

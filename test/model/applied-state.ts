@@ -32,7 +32,7 @@ import {
   sizeOfProposal,
   writeProposal,
 } from "../../src/wire/internal-raft-request.ts";
-import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import type { RpcError } from "../../src/wire/status.ts";
 import { MemoryStore } from "./memory-store.ts";
 import { stateOptions } from "./model-checker.ts";
@@ -123,7 +123,7 @@ export class AppliedState {
   range(request: RangeRequestInit): RangeResult | RpcError {
     const encoded = encodeRangeRequest(request);
     const view = new RangeView();
-    readRange(encoded, 0, encoded.length, view);
+    viewRange(encoded, 0, encoded.length, view);
     const result = new RangeResult();
     return range(this.state.mvcc, encoded, view, result) ?? result;
   }

@@ -49,7 +49,7 @@ import {
   sizeOfProposal,
   writeProposal,
 } from "../../src/wire/internal-raft-request.ts";
-import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { RpcError } from "../../src/wire/status.ts";
 import type { Step } from "./arbitraries.ts";
 import { MemoryStore } from "./memory-store.ts";
@@ -239,7 +239,7 @@ export class ModelChecker {
   range(request: RangeRequestInit): void {
     const bytes = encodeRangeRequest(request);
     const view = new RangeView();
-    readRange(bytes, 0, bytes.length, view);
+    viewRange(bytes, 0, bytes.length, view);
     const expected = this.model.range(decodeRangeRequest(bytes));
     const result = new RangeResult();
     const error = range(this.state.mvcc, bytes, view, result);
@@ -344,7 +344,7 @@ export class ModelChecker {
     while (!encoder.measureStep());
     const body = new Uint8Array(encoder.sizeBytes);
     assert.equal(writeTxnBody(outcome.txn!, body, 0), body.length);
-    Job.finish(encoder);
+    Job.runSync(encoder);
     assert.deepEqual(new Uint8Array(Buffer.concat(encoder.chunks)), body);
     assert.deepEqual(plain(decodeTxnResponse(body)), plain(expected.response));
     assert.equal(outcome.revision, expected.revision);

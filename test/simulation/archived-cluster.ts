@@ -20,7 +20,7 @@ import type { State } from "../../src/state/state.ts";
 import { decodeKeyValue, type KeyValue } from "../../src/wire/generated/messages/kv.ts";
 import { encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { decodeWatchResponse } from "../../src/wire/generated/messages/rpc-watch.ts";
-import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { SimRandom } from "./sim-random.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
@@ -195,7 +195,7 @@ export class ArchivedCluster extends SmallCluster {
 export function keysOf({ mvcc }: State): Map<string, string> {
   const request = encodeRangeRequest({ key: Uint8Array.of(0), rangeEnd: Uint8Array.of(0) });
   const [view, result] = [new RangeView(), new RangeResult()];
-  readRange(request, 0, request.length, view);
+  viewRange(request, 0, request.length, view);
   assert.equal(range(mvcc, request, view, result), null);
   const kvs = result.kvs.views().map((bytes) => decodeKeyValue(bytes));
   return new Map(kvs.map((kv) => [text(kv.key), describe(kv)]));

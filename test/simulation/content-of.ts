@@ -13,7 +13,7 @@ export function contentOf(disk: Disk, path: string): Uint8Array {
 export function replaceFile(disk: Disk, path: string, bytes: Uint8Array): void {
   disk.remove(path);
   const file = disk.open(path, { mode: "create" });
-  file.writeNow(bytes, 0);
-  file.syncNow();
+  file.writeBlocking(bytes, 0);
+  file.syncBlocking();
   file.close();
 }

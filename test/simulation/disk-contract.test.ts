@@ -46,10 +46,10 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
         const path = `${root}/a`;
         const file = disk.open(path, { mode: "create" });
         assert.equal(file.path, path);
-        file.writeNow(text("hello"), 0);
+        file.writeBlocking(text("hello"), 0);
         await written(file, text("world"), 7);
         await synced(file);
-        file.syncNow();
+        file.syncBlocking();
         assert.equal(content(file), "hello\0\0world");
         file.truncate(3);
         assert.equal(content(file), "hel");
@@ -68,7 +68,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
       "readCached reads from the page cache, and fails past the end of the file",
       withDisk((disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create" });
-        file.writeNow(text("hello"), 0);
+        file.writeBlocking(text("hello"), 0);
         const target = text(".....");
         assert.ok(file.readCached(target.subarray(1, 4), 2));
         assert.deepEqual(target, text(".llo."));
@@ -135,9 +135,9 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
       "replaces a file on rename, while open handles still refer to the old file",
       withDisk((disk, root) => {
         const old = disk.open(`${root}/old`, { mode: "create" });
-        old.writeNow(text("old"), 0);
+        old.writeBlocking(text("old"), 0);
         const fresh = disk.open(`${root}/new`, { mode: "create" });
-        fresh.writeNow(text("fresh"), 0);
+        fresh.writeBlocking(text("fresh"), 0);
         disk.rename(`${root}/new`, `${root}/old`);
         assert.equal(content(old), "old");
         const reread = disk.open(`${root}/old`, { mode: "write" });
@@ -227,7 +227,7 @@ describe("NodeDisk on the host file system", () => {
       disk.open(`${root}/a`, { mode: "create" }).close();
       const file = disk.open(`${root}/a`, { mode: "read" });
       const text = { message: `write ${root}/a: bad file descriptor` };
-      assert.throws(() => file.writeNow(new Uint8Array(1), 0), text);
+      assert.throws(() => file.writeBlocking(new Uint8Array(1), 0), text);
       await assert.rejects(written(file, new Uint8Array(1), 0), text);
       file.close();
       const beneathFile = `${root}/a/b`;

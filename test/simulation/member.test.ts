@@ -14,7 +14,7 @@ import { decodeKeyValue } from "../../src/wire/generated/messages/kv.ts";
 import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { scaled } from "../support/scale.ts";
 import { memberOptions } from "./member-options.ts";
 import { SimWorld } from "./world.ts";
@@ -133,7 +133,7 @@ class Run {
     assert.deepEqual(problems, []);
     const request = encodeRangeRequest({ key: Buffer.of(0), rangeEnd: Buffer.of(0) });
     const view = new RangeView();
-    readRange(request, 0, request.length, view);
+    viewRange(request, 0, request.length, view);
     const result = new RangeResult();
     assert.equal(range(member.mvcc, request, view, result), null);
     const found = new Map(

@@ -60,7 +60,7 @@ export function restoreMember(
   const { disk, clock } = machine.start();
   const path = `/${fileName}`;
   const file = disk.open(path, { mode: "create" });
-  file.writeNow(bytes, 0);
+  file.writeBlocking(bytes, 0);
   file.close();
   const members = initialMembers(options).sort((a, b) => (a.id < b.id ? -1 : 1));
   let outcome: Error | null | undefined;

@@ -37,8 +37,8 @@ function outcomes(act: (file: File, setUp: Fixture) => void, count = 200): Set<s
   for (let seed = 0; seed < count; seed++) {
     const fixture = setUp(seed);
     const file = durableFile(fixture.disk, "/d/a");
-    file.writeNow(fill(1024, 0), 0);
-    file.syncNow();
+    file.writeBlocking(fill(1024, 0), 0);
+    file.syncBlocking();
     act(file, fixture);
     fixture.disk.crash();
     const bytes = contentOf(fixture.disk, "/d/a");
@@ -52,7 +52,7 @@ function outcomes(act: (file: File, setUp: Fixture) => void, count = 200): Set<s
 
 describe("SimDisk on power loss", () => {
   it("keeps, loses, tears or garbles an unsynced write", () => {
-    const seen = outcomes((file) => file.writeNow(fill(1024, 1), 0));
+    const seen = outcomes((file) => file.writeBlocking(fill(1024, 1), 0));
     for (const expected of ["11", "00", "10", "01", "1?", "?1", "??"]) {
       assert.ok(seen.has(expected), `${expected} never happened: ${[...seen]}`);
     }
@@ -60,21 +60,21 @@ describe("SimDisk on power loss", () => {
 
   it("keeps synced writes", () => {
     const seen = outcomes((file) => {
-      file.writeNow(fill(1024, 1), 0);
-      file.syncNow();
+      file.writeBlocking(fill(1024, 1), 0);
+      file.syncBlocking();
     });
     assert.deepEqual([...seen], ["11"]);
   });
 
   it("may lose a write until the sync that covers it has finished", () => {
     const seen = outcomes((file, { world }) => {
-      file.writeNow(fill(1024, 1), 0);
+      file.writeBlocking(fill(1024, 1), 0);
       file.sync(() => assert.fail("the sync must not have completed yet"));
       world.runFor(0.01);
     });
     assert.ok(seen.has("00") && seen.has("11"));
     const finished = outcomes((file, { world }) => {
-      file.writeNow(fill(1024, 1), 0);
+      file.writeBlocking(fill(1024, 1), 0);
       let done = false;
       file.sync(() => (done = true));
       assert.ok(world.runUntil(() => done));
@@ -116,8 +116,8 @@ describe("SimDisk on power loss", () => {
 
   it("keeps or loses each write independently", () => {
     const seen = outcomes((file) => {
-      file.writeNow(fill(512, 1), 0);
-      file.writeNow(fill(512, 1), 512);
+      file.writeBlocking(fill(512, 1), 0);
+      file.writeBlocking(fill(512, 1), 512);
     });
     for (const expected of ["11", "00", "10", "01"]) assert.ok(seen.has(expected));
   });
@@ -181,14 +181,14 @@ describe("SimDisk on power loss", () => {
     file.write(fill(8, 1), 0, () => assert.fail("called after a crash"));
     disk.crash();
     world.runFor(100);
-    assert.throws(() => file.writeNow(fill(8, 1), 0), /before the crash/);
+    assert.throws(() => file.writeBlocking(fill(8, 1), 0), /before the crash/);
     assert.ok(disk.open("/d/a", { mode: "write" }).tryLock("exclusive"));
   });
 
   it("crashedCopy returns a post-crash image without affecting the disk", () => {
     const { world, disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
-    file.writeNow(fill(512, 1), 0);
+    file.writeBlocking(fill(512, 1), 0);
     const sizes = new Set<number>();
     const { clock } = world.machine(2n).start();
     for (let seed = 0; seed < 50; seed++) {
@@ -196,7 +196,7 @@ describe("SimDisk on power loss", () => {
       sizes.add(contentOf(copy, "/d/a").length);
     }
     assert.deepEqual([...sizes].sort(), [0, 512]);
-    file.writeNow(fill(512, 1), 512);
+    file.writeBlocking(fill(512, 1), 512);
     assert.equal(contentOf(disk, "/d/a").length, 1024);
   });
 });
@@ -207,7 +207,7 @@ describe("SimDisk when the process is killed", () => {
     for (let seed = 0; seed < 50; seed++) {
       const { disk } = setUp(seed);
       const file = disk.open("/d/a", { mode: "create" });
-      file.writeNow(fill(512, 1), 0);
+      file.writeBlocking(fill(512, 1), 0);
       file.write(fill(512, 1), 512, () => assert.fail("called after a crash"));
       disk.kill();
       sizes.add(contentOf(disk, "/d/a").length);
@@ -221,9 +221,9 @@ describe("SimDisk with injected faults", () => {
     const { disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
     disk.failAt("write", 2, "ENOSPC");
-    file.writeNow(fill(8, 1), 0);
-    assert.throws(() => file.writeNow(fill(8, 1), 0), { code: "ENOSPC" });
-    file.writeNow(fill(8, 1), 0);
+    file.writeBlocking(fill(8, 1), 0);
+    assert.throws(() => file.writeBlocking(fill(8, 1), 0), { code: "ENOSPC" });
+    file.writeBlocking(fill(8, 1), 0);
     disk.failAt("any", 1, "EIO");
     assert.throws(() => file.read(new Uint8Array(1), 0), { code: "EIO" });
     assert.equal(file.read(new Uint8Array(1), 0), 1);
@@ -234,9 +234,9 @@ describe("SimDisk with injected faults", () => {
     for (let seed = 0; seed < 50; seed++) {
       const { disk } = setUp(seed);
       const file = durableFile(disk, "/d/a");
-      file.writeNow(fill(100, 1), 0);
+      file.writeBlocking(fill(100, 1), 0);
       disk.failAt("write", 1, "ENOSPC");
-      assert.throws(() => file.writeNow(fill(1000, 1), 100), { code: "ENOSPC" });
+      assert.throws(() => file.writeBlocking(fill(1000, 1), 100), { code: "ENOSPC" });
       ends.add(file.sizeBytes());
     }
     const ascending = [...ends].sort((a, b) => a - b);
@@ -258,10 +258,10 @@ describe("SimDisk with injected faults", () => {
 
   it("may lose data after a failed sync, even if a later sync succeeds", () => {
     const seen = outcomes((file, { disk }) => {
-      file.writeNow(fill(1024, 1), 0);
+      file.writeBlocking(fill(1024, 1), 0);
       disk.failAt("sync", 1, "EIO");
-      assert.throws(() => file.syncNow(), { code: "EIO" });
-      file.syncNow();
+      assert.throws(() => file.syncBlocking(), { code: "EIO" });
+      file.syncBlocking();
     });
     assert.ok(seen.has("00"));
   });
@@ -271,7 +271,7 @@ describe("SimDisk with injected faults", () => {
     const file = durableFile(disk, "/d/a");
     disk.dieAt(2);
     file.write(fill(8, 1), 0, () => assert.fail("called after a power loss"));
-    assert.throws(() => file.writeNow(fill(8, 1), 0), PowerLoss);
+    assert.throws(() => file.writeBlocking(fill(8, 1), 0), PowerLoss);
     assert.throws(() => disk.list("/d"), PowerLoss);
     world.runFor(10);
     disk.crash();
@@ -291,8 +291,8 @@ describe("SimDisk with injected faults", () => {
   it("can flip a bit", () => {
     const { disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
-    file.writeNow(fill(2, 0), 0);
-    file.syncNow();
+    file.writeBlocking(fill(2, 0), 0);
+    file.syncBlocking();
     disk.flipBit("/d/a", 9);
     assert.deepEqual([...contentOf(disk, "/d/a")], [0, 2]);
     disk.crash();

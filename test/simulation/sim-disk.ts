@@ -354,7 +354,7 @@ class SimFile implements File {
     );
   }
 
-  writeNow(bytes: Uint8Array, position: number): void {
+  writeBlocking(bytes: Uint8Array, position: number): void {
     const node = this.#writable();
     const error = this.#disk.countAndGetError("write", this.path);
     const change = newChange(position, error === null ? bytes : this.#partOf(bytes, position));
@@ -396,7 +396,7 @@ class SimFile implements File {
     });
   }
 
-  syncNow(): void {
+  syncBlocking(): void {
     const node = this.#file("fdatasync");
     const error = this.#disk.countAndGetError("sync", this.path);
     node.settle(node.unsynced(), error);

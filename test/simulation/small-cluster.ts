@@ -20,7 +20,7 @@ import {
 import { encodeLeaseGrantRequest } from "../../src/wire/generated/messages/rpc-lease.ts";
 import { decodeWatchResponse } from "../../src/wire/generated/messages/rpc-watch.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { memberOptions } from "./member-options.ts";
 import { urlOf } from "./sim-network.ts";
 import { SimWorld } from "./world.ts";
@@ -242,7 +242,7 @@ export class SmallCluster {
   read(member: Member, key: string): string | undefined {
     const request = encodeRangeRequest({ key: Buffer.from(key) });
     const view = new RangeView();
-    readRange(request, 0, request.length, view);
+    viewRange(request, 0, request.length, view);
     const result = new RangeResult();
     assert.equal(range(member.mvcc, request, view, result), null);
     const [kv] = result.kvs.views().map((bytes) => decodeKeyValue(bytes));

@@ -208,7 +208,7 @@ class MetricsPage {
       scrapers.shift()?.resolve(page!);
       return scrapers.length === 0;
     };
-    const { step } = Job.of([render, send]);
+    const { step } = Job.fromPhases([render, send]);
     const safeStep = (): boolean => {
       try {
         return step();

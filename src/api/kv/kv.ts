@@ -26,7 +26,7 @@ import {
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { PutView, RangeView, readPut, readRange } from "../../wire/kv-requests.ts";
+import { PutView, RangeView, viewPut, viewRange } from "../../wire/kv-requests.ts";
 import { sizePutResponse, writePutResponse } from "../../wire/kv-responses.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
@@ -66,7 +66,7 @@ export class KvService {
 
   readonly #handlePut = (call: UnaryCall, bytes: Uint8Array, start: number, end: number): void => {
     const put = this.#put;
-    readPut(bytes, start, end, put);
+    viewPut(bytes, start, end, put);
     const error = checkPut({
       keyLength: put.keyEnd - put.keyStart,
       valueLength: put.valueEnd - put.valueStart,
@@ -94,7 +94,7 @@ export class KvService {
     end: number,
   ): void => {
     const view = this.#range;
-    readRange(bytes, start, end, view);
+    viewRange(bytes, start, end, view);
     const error = checkRangeView(view) ?? this.#checkLearner(view.serializable);
     if (error !== null) call.fail(error);
     else if (view.serializable || this.#member.reads.isReady) {
@@ -110,7 +110,7 @@ export class KvService {
    * private copy of the request.
    */
   serveWaitingRange(call: UnaryCall, bytes: Uint8Array): void {
-    readRange(bytes, 0, bytes.length, this.#range);
+    viewRange(bytes, 0, bytes.length, this.#range);
     this.#serveRange(call, bytes, 0, bytes.length, this.#range);
   }
 

@@ -16,7 +16,7 @@ import {
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { RangeView, readRange } from "../../wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../wire/kv-requests.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
 import type { Method, StreamCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -55,7 +55,7 @@ export function rangeStreamMethod(member: KvBackend): Method {
     handle: (call, bytes, start, end) => {
       const request = bytes.slice(start, end);
       const view = new RangeView();
-      readRange(request, 0, request.length, view);
+      viewRange(request, 0, request.length, view);
       const error = checkRangeView(view) ?? checkSupported(view);
       if (error !== null) {
         call.fail(error);

@@ -24,7 +24,7 @@ import {
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { PutView, RangeView, readPut, readRange } from "../../wire/kv-requests.ts";
+import { PutView, RangeView, viewPut, viewRange } from "../../wire/kv-requests.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
 import type { UnaryCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -354,10 +354,10 @@ function isFastPathOp(r: Reader, branch: Branch): boolean {
   if (end !== r.end) return false;
   branch.ops++;
   if (tag === RANGE_TAG) {
-    readRange(r.bytes, start, end, range);
+    viewRange(r.bytes, start, end, range);
     return range.revision === 0 && checkRangeView(range) === null;
   }
-  readPut(r.bytes, start, end, put);
+  viewPut(r.bytes, start, end, put);
   const keyLength = put.keyEnd - put.keyStart;
   const valueLength = put.valueEnd - put.valueStart;
   const { lease, ignoreValue, ignoreLease } = put;

@@ -62,7 +62,9 @@ export class EmptyLeaseLimit {
     const userOrHost = auth.authInfoOf(call).username || hostOf(call.remoteAddress);
     let grants = this.#grants.get(userOrHost) ?? [];
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) {
-      grants = grants.filter((grant) => grant.isPending || leases.find(grant.id)?.slots.size === 0);
+      grants = grants.filter(
+        (grant) => grant.isPending || leases.find(grant.id)?.keySlots.size === 0,
+      );
     }
     this.#grants.set(userOrHost, grants);
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) return undefined;

@@ -19,7 +19,7 @@
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Renewal } from "../../server/leases/clock.ts";
-import type { RemoteRenewal } from "../../server/leases/forwarding.ts";
+import type { RenewalCaller } from "../../server/leases/forwarding.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { LeaseCheckJob } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -229,7 +229,7 @@ export class KeepAliveCall implements StreamHandler {
 }
 
 /** One renewal, from the start of its round trip to its result. */
-class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
+class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
   readonly id: bigint;
   /** The TTL in seconds or an error; undefined while the renewal is in flight. */
   result: number | RpcError | undefined;

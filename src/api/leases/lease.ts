@@ -278,7 +278,7 @@ function* attachedKeys(
   keyOf: (slot: number) => string,
 ): Generator<string | null, void, undefined> {
   for (const lease of leases) {
-    for (const slot of lease.slots.keys()) yield keyOf(slot);
+    for (const slot of lease.keySlots.keys()) yield keyOf(slot);
     yield null;
   }
 }

@@ -34,7 +34,7 @@ import { encodeTxnRequest, type TxnRequestInit } from "../../wire/generated/mess
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
-import { RangeView, readRange } from "../../wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../wire/kv-requests.ts";
 import {
   awaitLock,
   joinQueueTxn,
@@ -461,7 +461,7 @@ export function searchQueue(
   const { mvcc } = member;
   const bytes = encodeRangeRequest(queueRangeRequest(latin1Bytes(prefix), before));
   const view = new RangeView();
-  readRange(bytes, 0, bytes.length, view);
+  viewRange(bytes, 0, bytes.length, view);
   const result = new RangeResult();
   const reader = openRange(mvcc, bytes, view, result, mvcc.currentRevision);
   const job = { step: () => reader.step(KEYS_PER_STEP), close: () => reader.close() };

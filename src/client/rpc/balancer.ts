@@ -23,9 +23,9 @@ export class Balancer {
   readonly #clock: Clock;
   readonly #waiters = new Set<() => void>();
   readonly #healthChecker: HealthChecker | undefined;
-  #timer: Timer | undefined;
+  #healthCheckTimer: Timer | undefined;
   #nextIndex = 0;
-  #isOpen = false;
+  #hasDialed = false;
   /** If true, calls fail instead of waiting for a connection. */
   #rejectsWaiters = false;
   #isClosed = false;
@@ -47,7 +47,7 @@ export class Balancer {
       this.#routes.push(existing ?? new Route(connection));
       if (existing !== undefined) continue;
       connection.onChange(() => this.#wakeWaiters());
-      if (this.#isOpen) connection.connect();
+      if (this.#hasDialed) connection.connect();
     }
     for (const { connection } of previousRoutes) {
       if (connections.includes(connection)) continue;
@@ -78,16 +78,16 @@ export class Balancer {
    * @throws RpcError if `timeoutMs` elapses, the signal aborts or the balancer is closed
    */
   async pick(timeoutMs: number, signal: AbortSignal | undefined): Promise<Route> {
-    if (!this.#isOpen) {
-      this.#isOpen = true;
+    if (!this.#hasDialed) {
+      this.#hasDialed = true;
       for (const { connection } of this.#routes) connection.connect();
     }
-    const ready = this.#next();
+    const ready = this.#nextReadyRoute();
     if (ready !== undefined) return ready;
     let tryPick = (): void => {};
     const found = new Promise<Route>((resolve, reject) => {
       tryPick = () => {
-        const route = this.#next();
+        const route = this.#nextReadyRoute();
         if (route !== undefined) resolve(route);
         else if (this.#rejectsWaiters) reject(CLIENT_IS_CLOSING);
       };
@@ -118,34 +118,34 @@ export class Balancer {
     this.rejectWaiters();
   }
 
-  #next(): Route | undefined {
+  #nextReadyRoute(): Route | undefined {
     const count = this.#routes.length;
     let fallback: number | undefined;
     for (let i = 0; i < count; i++) {
       const index = (this.#nextIndex + i) % count;
       const route = this.#routes[index]!;
       if (!route.isReady) continue;
-      if (route.healthError === undefined) return this.#take(index);
+      if (route.healthError === undefined) return this.#select(index);
       fallback ??= index;
     }
-    return fallback === undefined ? undefined : this.#take(fallback);
+    return fallback === undefined ? undefined : this.#select(fallback);
   }
 
-  #take(index: number): Route {
+  #select(index: number): Route {
     this.#nextIndex = (index + 1) % this.#routes.length;
-    if (this.#timer === undefined && this.#healthChecker !== undefined)
+    if (this.#healthCheckTimer === undefined && this.#healthChecker !== undefined)
       this.#checkLater(FIRST_CHECK_DELAY_MS);
     return this.#routes[index]!;
   }
 
   #checkLater(delayMs: number): void {
-    this.#timer = this.#clock.after(delayMs, () => this.#checkMembers());
+    this.#healthCheckTimer = this.#clock.after(delayMs, () => this.#checkMembers());
     // Open calls keep the process alive. Health checks must not.
-    this.#timer.unref?.();
+    this.#healthCheckTimer.unref?.();
   }
 
   #checkMembers(): void {
-    this.#timer = undefined;
+    this.#healthCheckTimer = undefined;
     const delayMs = this.#isClosed ? undefined : this.#healthChecker?.run();
     if (delayMs !== undefined) this.#checkLater(delayMs);
   }

@@ -49,7 +49,7 @@ const CLEANUP_TIMEOUT_MS = 1_000;
 interface WaitOptions extends CallOptions {
   /**
    * Makes the call fail if the key that it would wait for has no lease. See the function
-   * `rejectUnleased`.
+   * `throwIfUnleased`.
    */
   readonly rejectUnleased?: boolean | undefined;
 }
@@ -214,7 +214,7 @@ export class Candidate {
  * lock's prefix.
  * @throws RpcError
  */
-export function rejectUnleased({ key, lease }: KeyValue): void {
+export function throwIfUnleased({ key, lease }: KeyValue): void {
   if (lease !== 0n) return;
   const what = JSON.stringify(text(key));
   const why = "has no lease, so it belongs to no lock or election. Choose another name";
@@ -296,7 +296,7 @@ class RemoteReader implements QueueReader<QueueObservation> {
 
   search(before: number | undefined, then: (observation: QueueObservation) => void): void {
     this.read(queueRangeRequest(this.#prefix, before), (observation) => {
-      if (observation.kv && this.#options.rejectUnleased) rejectUnleased(observation.kv);
+      if (observation.kv && this.#options.rejectUnleased) throwIfUnleased(observation.kv);
       then(observation);
     });
   }

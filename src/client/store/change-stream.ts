@@ -81,7 +81,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
   #watcher: Watcher;
   readonly #signal: AbortSignal | undefined;
   readonly #options: WatchOptions;
-  #next: Promise<WatchResponse | undefined>;
+  #nextResponse: Promise<WatchResponse | undefined>;
   /** The key count when the watch started, and the net change since. See the module comment. */
   readonly #initialKeyCount: Promise<number | undefined>;
   #keyCountDelta = 0;
@@ -108,9 +108,9 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     if (engine.closed.aborted)
       throw new EtcdError("Closed", `watch ${label}: the client is closed`);
     this.#watcher = this.#watchFrom(options.from ?? 0);
-    this.#next = this.#prefetch();
+    this.#nextResponse = this.#prefetch();
     const { created } = this.#watcher;
-    this.started = Promise.race([created, this.#next]).then(() => {});
+    this.started = Promise.race([created, this.#nextResponse]).then(() => {});
     this.started.catch(() => {});
     this.#initialKeyCount = created
       .then(async ({ header }) => {
@@ -149,7 +149,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
    */
   [Symbol.asyncIterator](): ChangeIterator<Value> {
     return {
-      next: () => this.#take(),
+      next: () => this.#nextChange(),
       return: () => {
         this.#events = [];
         this.close();
@@ -161,13 +161,13 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     };
   }
 
-  #take(): Promise<IteratorResult<Change<Value>, void>> {
+  #nextChange(): Promise<IteratorResult<Change<Value>, void>> {
     for (;;) {
       const event = this.#events[this.#deliveredCount];
       if (event === undefined) return this.#receive();
       this.#deliveredCount++;
       try {
-        return Promise.resolve({ done: false, value: this.#change(event) });
+        return Promise.resolve({ done: false, value: this.#decodeChange(event) });
       } catch (thrown) {
         try {
           this.#scope.handleInvalid(thrown, event.kv!, this.#options);
@@ -184,20 +184,20 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     const before = this.#receiving ?? Promise.resolve();
     const received = before.then(() => this.#refill());
     this.#receiving = received.catch(() => {});
-    return received.then((isOpen) => (isOpen ? this.#take() : END));
+    return received.then((isOpen) => (isOpen ? this.#nextChange() : END));
   }
 
   /** Refills `#events` once it is drained. Returns false when the watch has ended. */
   async #refill(): Promise<boolean> {
     while (this.#deliveredCount === this.#events.length) {
-      const response = await this.#next;
+      const response = await this.#nextResponse;
       if (response === undefined) return false;
       if (response.canceled && !(await this.#resumeAfterCompaction(response))) {
         this.close();
         this.#signal?.throwIfAborted();
         throw watchCancelError(response, `watch ${this.#label}`);
       }
-      this.#next = this.#prefetch();
+      this.#nextResponse = this.#prefetch();
       for (const { type, kv } of response.events) {
         if (type === EventType.DELETE) this.#keyCountDelta--;
         else if (kv!.version === 1) this.#keyCountDelta++;
@@ -213,12 +213,12 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
   async #resumeAfterCompaction({ compactRevision }: WatchResponse): Promise<boolean> {
     if (compactRevision === 0) return false;
     let { nextRevision } = this.#watcher;
-    const before = await this.#initialKeyCount;
-    if (before === undefined) return false;
+    const initialKeyCount = await this.#initialKeyCount;
+    if (initialKeyCount === undefined) return false;
     try {
       const changed = { minModRevision: nextRevision, keysOnly: true, limit: 1 };
       const { kvs, count } = await this.#read({ ...changed, revision: compactRevision });
-      if (kvs.length > 0 || count !== before + this.#keyCountDelta) return false;
+      if (kvs.length > 0 || count !== initialKeyCount + this.#keyCountDelta) return false;
       if (this.#lastChange !== undefined) {
         const { key, version, modRevision } = this.#lastChange;
         const { kvs } = await this.#read({ key, rangeEnd: undefined, revision: compactRevision });
@@ -252,10 +252,10 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     this.close();
   }
 
-  #change({ type, kv, prevKv }: Event): Change<Value> {
+  #decodeChange({ type, kv, prevKv }: Event): Change<Value> {
     const { key, value, modRevision: revision } = kv!;
     const name = this.#scope.decodeKey(key, revision);
-    const previous = this.#previous(prevKv);
+    const previous = this.#decodePrevious(prevKv);
     const isDelete = type === EventType.DELETE;
     return {
       type: isDelete ? "delete" : "put",
@@ -270,7 +270,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
    * Decodes the previous value. A decoding error is ignored, because it was already reported for
    * the change that wrote the value.
    */
-  #previous(prevKv: KeyValue | undefined): Value | undefined {
+  #decodePrevious(prevKv: KeyValue | undefined): Value | undefined {
     try {
       return prevKv && this.#scope.decode(prevKv.key, prevKv.value);
     } catch {

@@ -15,7 +15,7 @@ import {
   firstInQueue,
   observeElection,
   type QueueHead,
-  rejectUnleased,
+  throwIfUnleased,
 } from "../rpc/candidate.ts";
 import { Lease } from "../rpc/lease.ts";
 import { Session } from "../rpc/session.ts";
@@ -181,9 +181,11 @@ export class Lock<Value = string, Input = Value> extends Ownership<Value, Input>
       // Read first, to avoid granting a lease when the lock is already held.
       const first = await firstInQueue({ engine }, prefix + name, call);
       if (first === undefined)
-        return enter(scope, name, options, call, (candidate) => candidate.tryEnter(call));
+        return withNewCandidate(scope, name, options, call, (candidate) =>
+          candidate.tryEnter(call),
+        );
       // Throws if the key that holds the lock has no lease, because it would never expire.
-      rejectUnleased(first);
+      throwIfUnleased(first);
       return undefined;
     });
     return acquisition && new Lock(scope, makeStore, acquisition, name);
@@ -356,10 +358,16 @@ async function acquireOwnership(
       try {
         return await scope.call(verb, name, "write", { signal, timeoutMs: 0 }, async (defaults) => {
           const call = { ...defaults, ...WAIT_FOREVER, idempotent: true, rejectUnleased: true };
-          const acquisition = await enter(scope, name, options, call, async (candidate) => {
-            await candidate.enter(value, call);
-            return true;
-          });
+          const acquisition = await withNewCandidate(
+            scope,
+            name,
+            options,
+            call,
+            async (candidate) => {
+              await candidate.enter(value, call);
+              return true;
+            },
+          );
           return acquisition!;
         });
       } catch (error) {
@@ -382,7 +390,7 @@ function isTransient(error: unknown): boolean {
 }
 
 /** Opens a session for a new candidate, and closes the session unless `acquire` returns true. */
-async function enter(
+async function withNewCandidate(
   scope: Scope<unknown, never>,
   name: string,
   options: LeaseOptions,

@@ -8,10 +8,10 @@ import { RangeResponse_DESCRIPTOR } from "../../wire/generated/messages/rpc-kv.t
 import { StatusResponse_DESCRIPTOR } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { Exit } from "./exit.ts";
 import {
+  boxTable,
   displayWidth,
-  drawTable,
   headerFields,
-  leaseId,
+  leaseIdText,
   messageJson,
   parseFormat,
   quotedField,
@@ -25,7 +25,7 @@ const hexadecimal: Style = { format: "fields", hex: true };
 
 test("a table has centered headers and right-aligned cells", () => {
   assert.equal(
-    drawTable(
+    boxTable(
       ["endpoint", "health", "error"],
       [
         ["127.0.0.1:2379", "true", ""],
@@ -44,7 +44,7 @@ test("a table has centered headers and right-aligned cells", () => {
 
 test("a table without rows has no middle rule", () => {
   assert.equal(
-    drawTable(["endpoint", "hash"], []),
+    boxTable(["endpoint", "hash"], []),
     `┌──────────┬──────┐
 │ ENDPOINT │ HASH │
 └──────────┴──────┘
@@ -56,7 +56,7 @@ test("all lines of a table have the same width", () => {
   const cell = fc.string({ unit: fc.constantFrom("a", "ż", "漢", "e\u0301", " ") });
   fc.assert(
     fc.property(fc.array(fc.tuple(cell, cell)), (rows) => {
-      const lines = drawTable(["left", "right"], rows).trimEnd().split("\n");
+      const lines = boxTable(["left", "right"], rows).trimEnd().split("\n");
       for (const line of lines) assert.equal(displayWidth(line), displayWidth(lines[0]!));
       assert.equal(lines.length, rows.length === 0 ? 3 : rows.length + 4);
     }),
@@ -134,8 +134,8 @@ test("fields: ids are decimal or hexadecimal, and a zero revision is omitted", (
     '"ClusterID" : 0\n"MemberID" : 0\n"RaftTerm" : 0\n',
   );
   assert.equal(quotedField("Key", 'a"b'), '"Key" : "a\\"b"\n');
-  assert.equal(leaseId(0x1234abcdn), "000000001234abcd");
-  assert.equal(leaseId(-1n), "ffffffffffffffff");
+  assert.equal(leaseIdText(0x1234abcdn), "000000001234abcd");
+  assert.equal(leaseIdText(-1n), "ffffffffffffffff");
 });
 
 test("with --hex, bytes are printed as hexadecimal escapes", () => {

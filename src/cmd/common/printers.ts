@@ -79,7 +79,7 @@ export function keyValueLines(kv: KeyValue, style: Style): OutputChunk[] {
 
 // The "fields" format: one `"Name" : value` per line, with strings quoted as in Go.
 
-export function leaseId(id: bigint): string {
+export function leaseIdText(id: bigint): string {
   return BigInt.asUintN(64, id).toString(16).padStart(16, "0");
 }
 
@@ -96,7 +96,7 @@ export function idField(name: string, id: bigint, style: Style): string {
 }
 
 export function leaseField(name: string, id: bigint, style: Style): string {
-  return field(name, style.hex ? leaseId(id) : id);
+  return field(name, style.hex ? leaseIdText(id) : id);
 }
 
 export function headerFields(header: ResponseHeader | undefined, style: Style): string {
@@ -201,10 +201,7 @@ function center(text: string, width: number): string {
   return " ".repeat(left) + text + " ".repeat(space - left);
 }
 
-export function drawTable(
-  headers: readonly string[],
-  rows: readonly (readonly string[])[],
-): string {
+export function boxTable(headers: readonly string[], rows: readonly (readonly string[])[]): string {
   const titles = headers.map((header) => header.toUpperCase());
   const cells = rows.map((row) => row.map((cell) => cell.trim()));
   const widths = titles.map((title, i) =>
@@ -240,9 +237,9 @@ export function alignedTable(
 
 /** Returns a view for tabular output: aligned columns by default, or boxes with `-w table`. */
 export function tableView(
-  output: (table: typeof drawTable) => readonly OutputChunk[],
+  output: (table: typeof boxTable) => readonly OutputChunk[],
 ): Required<Pick<View, "simple" | "table">> {
-  return { simple: () => output(alignedTable), table: () => output(drawTable) };
+  return { simple: () => output(alignedTable), table: () => output(boxTable) };
 }
 
 /**

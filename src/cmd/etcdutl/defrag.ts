@@ -15,7 +15,7 @@ async function defragment(session: UtlSession, dataDir: string): Promise<void> {
   session.checkExists(path, describe);
   const backend = await session.openToWrite(path);
   try {
-    Job.finish(backend.defragmentOffline());
+    Job.runSync(backend.defragmentOffline());
   } catch (error) {
     throw new Exit(1, describe((error as Error).message));
   } finally {

@@ -176,7 +176,7 @@ function startupError(disk: SimDisk): string | undefined {
   };
   const world = { clock: new NodeClock(), disk: draft, random: new SimRandom(1) };
   try {
-    Job.finish(boot({ io: world, log: silentLogger, options: memberOptions(), onFatal }));
+    Job.runSync(boot({ io: world, log: silentLogger, options: memberOptions(), onFatal }));
     return undefined;
   } catch (error) {
     return (error as Error).message;

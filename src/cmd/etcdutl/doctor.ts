@@ -175,7 +175,7 @@ function dryRunStartup(
     },
   };
   try {
-    Job.finish(boot(bootDeps));
+    Job.runSync(boot(bootDeps));
     report.ok("dry-run start");
   } catch (error) {
     if (error instanceof V2DataError) report.error(dataDir, error.problem, error.advice);

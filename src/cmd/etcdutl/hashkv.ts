@@ -16,7 +16,7 @@ import { DatabaseCorruptedError, type Store } from "../../storage/store.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { Exit } from "../common/exit.ts";
-import { drawTable, field, type View } from "../common/printers.ts";
+import { boxTable, field, type View } from "../common/printers.ts";
 import { PANIC_EXIT_CODE, type UtlSession } from "./utl-session.ts";
 
 const HASH_BATCH = 10_000;
@@ -42,7 +42,7 @@ function hashView({ hash, revision, compactRevision }: KeyValueHash): View {
     json: () => [
       `{"hash":${hash},"hashRevision":${revision},"compactRevision":${compactRevision}}\n`,
     ],
-    table: () => [drawTable(["hash", "hash revision", "compact revision"], [cells])],
+    table: () => [boxTable(["hash", "hash revision", "compact revision"], [cells])],
     fields: () => [
       field("Hash", hash),
       field("Hash revision", revision),

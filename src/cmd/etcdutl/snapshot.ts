@@ -16,7 +16,7 @@ import { encodeMember } from "../../state/members.ts";
 import { type BackupStatus, backupStatus } from "../../storage/backup/backup.ts";
 import { createRestoredDataDir, type RestoredMember } from "../../storage/backup/restore.ts";
 import { badArguments, Exit, onlyArgument } from "../common/exit.ts";
-import { drawTable, field, type View } from "../common/printers.ts";
+import { boxTable, field, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
 import type { UtlSession } from "./utl-session.ts";
 
@@ -174,7 +174,7 @@ function statusView(status: BackupStatus): View {
       `{"hash":${hash},"revision":${revision},"totalKey":${totalKey},` +
         `"totalSize":${totalSizeBytes},"version":${JSON.stringify(version)}}\n`,
     ],
-    table: () => [drawTable(HEADERS, [cells])],
+    table: () => [boxTable(HEADERS, [cells])],
     fields: () => [
       field("Hash", hash),
       field("Revision", revision),

@@ -79,7 +79,7 @@ function withMember<T>(items: readonly T[] | undefined, member: string): OnMembe
   return (items ?? []).map((item) => ({ ...item, member }));
 }
 
-function Deadline(props: { readonly text: string; readonly severity: string | undefined }) {
+function SeverityText(props: { readonly text: string; readonly severity: string | undefined }) {
   if (props.severity === undefined) return <>{props.text}</>;
   return <Badge severity={severityOf(props.severity)}>{props.text}</Badge>;
 }
@@ -108,7 +108,9 @@ const RESOURCE_COLUMNS: readonly Column<OnMember<Resource>>[] = [
     render: ({ exhausted_in_ms, severity }) => {
       const ms = toNumber(exhausted_in_ms);
       if (ms < 0) return "–";
-      return <Deadline text={ms === 0 ? "exhausted" : shortDurationText(ms)} severity={severity} />;
+      return (
+        <SeverityText text={ms === 0 ? "exhausted" : shortDurationText(ms)} severity={severity} />
+      );
     },
   },
 ];
@@ -128,7 +130,7 @@ const CERTIFICATE_COLUMNS: readonly Column<OnMember<Certificate>>[] = [
   {
     title: "Expires",
     render: ({ expires_unix_ms, severity }) => (
-      <Deadline text={expiryText(toNumber(expires_unix_ms))} severity={severity} />
+      <SeverityText text={expiryText(toNumber(expires_unix_ms))} severity={severity} />
     ),
   },
 ];

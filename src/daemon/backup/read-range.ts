@@ -6,7 +6,7 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { openRange, RangeResult } from "../../state/range/range.ts";
 import { decodeKeyValue, type KeyValue } from "../../wire/generated/messages/kv.ts";
 import { encodeRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
-import { RangeView, readRange } from "../../wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../wire/kv-requests.ts";
 import { type ArchiveOptions, withArchive } from "./open-archive.ts";
 
 export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> {
@@ -57,7 +57,7 @@ export function withArchivedRange<Result>(
 
 function* readKeys(mvcc: Mvcc, request: Uint8Array): Generator<KeyValue> {
   const [view, result] = [new RangeView(), new RangeResult()];
-  readRange(request, 0, request.length, view);
+  viewRange(request, 0, request.length, view);
   const reader = openRange(mvcc, request, view, result);
   let isDone = false;
   try {

@@ -2,12 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { RecordingLog } from "../../../test/support/net/peers.ts";
 import { lookupHost } from "../../net/resolver.ts";
-import { sameUrls, withRetries } from "./initial-cluster.ts";
+import { compareUrls, withRetries } from "./initial-cluster.ts";
 
 test("URLs match across IPv6 spellings and through any address of a name", async () => {
   const resolve = async (host: string) =>
     host === "both.test" ? ["fd00::1", "10.0.0.1"] : lookupHost(host);
-  const same = (a: string, b: string) => sameUrls(a.split(","), b.split(","), resolve);
+  const same = (a: string, b: string) => compareUrls(a.split(","), b.split(","), resolve);
   assert.equal(await same("http://[fd00::1]:1", "http://[FD00:0:0:0:0:0:0:1]:1"), true);
   assert.equal(await same("http://10.0.0.1:1", "http://both.test:1"), true);
   assert.equal(await same("http://both.test:1", "http://[fd00::1]:1"), true);

@@ -48,7 +48,7 @@ export function withRetries(
  * Returns true if both lists of URLs point to the same hosts, and otherwise describes the
  * difference.
  */
-export async function sameUrls(
+export async function compareUrls(
   a: readonly string[],
   b: readonly string[],
   resolve: Resolve,

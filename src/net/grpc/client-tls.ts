@@ -59,9 +59,9 @@ export class TlsDialer {
       this.#last = { context: secureContext, session: undefined, notAfter: "" };
     }
     const last = this.#last;
-    const expired = (): string | null => expiryError(last.notAfter, Date.now());
+    const expiryReason = (): string | null => expiryError(last.notAfter, Date.now());
     // OpenSSL would resume the session even though the certificate has expired.
-    if (expired() !== null) last.session = undefined;
+    if (expiryReason() !== null) last.session = undefined;
     const socket = nodeTls().connect({
       ...("host" in target ? tcpOptions(target.host, target.port) : target),
       ALPNProtocols: ["h2"],
@@ -89,7 +89,7 @@ export class TlsDialer {
     // The resumed TLS session may have caused the error, so the next attempt does not use it.
     socket.on("error", (error: NodeJS.ErrnoException) => {
       last.session = undefined;
-      const reason = error.code === "CERT_HAS_EXPIRED" ? expired() : null;
+      const reason = error.code === "CERT_HAS_EXPIRED" ? expiryReason() : null;
       if (reason !== null) error.message = verificationError(reason);
     });
     return socket;

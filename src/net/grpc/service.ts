@@ -4,7 +4,7 @@
 import type { MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { HeaderKind } from "../http2/header-kind.ts";
-import { type HeaderField, MEMO_UNSET } from "../http2/headers.ts";
+import { type HeaderField, NOT_PARSED } from "../http2/headers.ts";
 import type { RequestHead } from "../http2/request-head.ts";
 import { discardSink, type Http2Stream, type StreamSink } from "../http2/stream.ts";
 import { MAX_USER_AGENT_BYTES } from "../limits.ts";
@@ -48,10 +48,10 @@ export class GrpcService {
   isGrpc(head: RequestHead): boolean {
     const contentType = head.contentType;
     if (head.isTooLarge || contentType === null) return head.isTooLarge;
-    if (contentType.memo === MEMO_UNSET) {
-      contentType.memo = isGrpcContentType(contentType.value) ? 1 : 0;
+    if (contentType.parsed === NOT_PARSED) {
+      contentType.parsed = isGrpcContentType(contentType.value) ? 1 : 0;
     }
-    return contentType.memo === 1;
+    return contentType.parsed === 1;
   }
 
   /** Reports whether the request was probably meant to be gRPC, by its path or content type. */
@@ -107,8 +107,8 @@ export class GrpcService {
   }
 
   #routeOf(path: HeaderField): number {
-    if (path.memo === MEMO_UNSET) path.memo = this.#routeByPath.get(path.value) ?? NO_ROUTE;
-    return path.memo;
+    if (path.parsed === NOT_PARSED) path.parsed = this.#routeByPath.get(path.value) ?? NO_ROUTE;
+    return path.parsed;
   }
 }
 
@@ -138,17 +138,17 @@ function truncatedUserAgent({ value }: HeaderField): string {
 }
 
 function cachedTimeoutMs(field: HeaderField): number {
-  if (field.memo === MEMO_UNSET) field.memo = parseTimeout(field.value);
-  return field.memo;
+  if (field.parsed === NOT_PARSED) field.parsed = parseTimeout(field.value);
+  return field.parsed;
 }
 
 function cachedEncoding(field: HeaderField): number {
-  if (field.memo === MEMO_UNSET) {
+  if (field.parsed === NOT_PARSED) {
     const { value } = field;
-    if (value === "" || value === "identity") field.memo = Encoding.Identity;
-    else field.memo = value === "gzip" ? Encoding.Gzip : Encoding.Unknown;
+    if (value === "" || value === "identity") field.parsed = Encoding.Identity;
+    else field.parsed = value === "gzip" ? Encoding.Gzip : Encoding.Unknown;
   }
-  return field.memo;
+  return field.parsed;
 }
 
 function metadataOf(head: RequestHead): HeaderField[] {

@@ -86,7 +86,7 @@ export class WebRequests {
 
   #serve(untilMs: number): void {
     this.#isScheduled = false;
-    do this.#waiting.nextOldest()?.();
+    do this.#waiting.popOldest()?.();
     while (this.#waiting.size > 0 && this.#options.clock.monotonicMs() < untilMs);
     this.#schedule();
   }

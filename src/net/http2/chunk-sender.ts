@@ -20,7 +20,7 @@ export interface UnsentResponse {
 export class ChunkSender implements ResponseFeeder {
   readonly #frames: FrameWriter;
   readonly #queue: SendQueue;
-  readonly #responses: ResponseScheduler;
+  readonly #scheduler: ResponseScheduler;
   readonly #onComplete: (stream: Http2Stream) => void;
   /** Streams that wait for the socket's backlog to shrink. */
   readonly #blocked: Http2Stream[] = [];
@@ -31,12 +31,12 @@ export class ChunkSender implements ResponseFeeder {
   constructor(
     frames: FrameWriter,
     queue: SendQueue,
-    responses: ResponseScheduler,
+    scheduler: ResponseScheduler,
     onComplete: (stream: Http2Stream) => void,
   ) {
     this.#frames = frames;
     this.#queue = queue;
-    this.#responses = responses;
+    this.#scheduler = scheduler;
     this.#onComplete = onComplete;
   }
 
@@ -46,7 +46,7 @@ export class ChunkSender implements ResponseFeeder {
 
   begin(stream: Http2Stream, source: ResponseSource, sizeBytes: number): void {
     stream.unsentResponse = { source, remainingBytes: sizeBytes };
-    this.#responses.begin(stream);
+    this.#scheduler.begin(stream);
     if (this.#responseCount++ === 0) this.#frames.output.onWritten = this.#onWritten;
   }
 
@@ -55,11 +55,11 @@ export class ChunkSender implements ResponseFeeder {
    * data.
    */
   schedule(stream: Http2Stream): void {
-    if (!this.#blockIfBacklogged(stream)) this.#responses.schedule(this, stream);
+    if (!this.#blockIfBacklogged(stream)) this.#scheduler.schedule(this, stream);
   }
 
   /** Sends the next chunk of the stream's response. Returns its size, or -1 if none was sent. */
-  feed(stream: Http2Stream, maxBytes: number): number {
+  sendChunk(stream: Http2Stream, maxBytes: number): number {
     const response = stream.unsentResponse;
     if (response === null || this.#blockIfBacklogged(stream)) return -1;
     if (stream.sendWindowBytes <= 0) {
@@ -68,7 +68,7 @@ export class ChunkSender implements ResponseFeeder {
     }
     const frames = this.#frames;
     if (frames.windowBytes <= 0) {
-      this.#queue.enqueue(stream);
+      this.#queue.markReady(stream);
       return -1;
     }
     const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
@@ -77,7 +77,7 @@ export class ChunkSender implements ResponseFeeder {
     // `next` may have failed and reset the stream, which clears `unsentResponse`.
     if (stream.unsentResponse === null) return -1;
     if (chunk.length === 0 && response.source.whenReady !== undefined) {
-      response.source.whenReady(() => this.#responses.schedule(this, stream));
+      response.source.whenReady(() => this.#scheduler.schedule(this, stream));
       return 0;
     }
     response.remainingBytes -= chunk.length;
@@ -90,7 +90,7 @@ export class ChunkSender implements ResponseFeeder {
     const sent = frames.writeLargeData(stream, chunk);
     if (remainingBytes === 0) this.end(stream);
     if (sent < chunk.length) this.#queue.add(stream, chunk.slice(sent));
-    else if (remainingBytes > 0) this.#queue.enqueue(stream);
+    else if (remainingBytes > 0) this.#queue.markReady(stream);
     else this.#onComplete(stream);
     frames.flush();
     this.#queue.pump();
@@ -103,7 +103,7 @@ export class ChunkSender implements ResponseFeeder {
     if (response === null) return;
     response.source.close();
     stream.unsentResponse = null;
-    this.#responses.end(stream);
+    this.#scheduler.end(stream);
     if (--this.#responseCount === 0) this.#frames.output.onWritten = undefined;
   }
 
@@ -113,7 +113,7 @@ export class ChunkSender implements ResponseFeeder {
   }
 
   get #isBacklogged(): boolean {
-    return this.#frames.output.pendingBytes > this.#responses.maxBacklogBytes;
+    return this.#frames.output.pendingBytes > this.#scheduler.maxBacklogBytes;
   }
 
   /** Returns true if the stream must wait for the socket. `#onWritten` then queues it again. */
@@ -125,7 +125,7 @@ export class ChunkSender implements ResponseFeeder {
 
   readonly #onWritten = (): void => {
     if (this.#isClosed || this.#blocked.length === 0 || this.#isBacklogged) return;
-    for (const stream of this.#blocked.splice(0)) this.#queue.enqueue(stream);
+    for (const stream of this.#blocked.splice(0)) this.#queue.markReady(stream);
     this.#queue.pump();
   };
 }

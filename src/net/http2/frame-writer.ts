@@ -277,7 +277,7 @@ class PingAcks implements HeldAcks {
     const mayHold = isBdpProbe && isLastPingRecent && isSmall && !hasBlockedData;
     if (mayHold && this.#heldAcks.length < MAX_HELD_ACKS) {
       this.#heldAcks.push(payload.slice());
-      if (this.#heldAcks.length === 1) this.#outbox.hold(this);
+      if (this.#heldAcks.length === 1) this.#outbox.holdAcks(this);
     } else {
       this.release();
       this.#put(payload);

@@ -6,7 +6,7 @@ import type { HeaderKind } from "./header-kind.ts";
 
 /** The size that HPACK adds to each entry of a table (RFC 7541, 4.1). */
 export const ENTRY_OVERHEAD_BYTES = 32;
-export const MEMO_UNSET = -2;
+export const NOT_PARSED = -2;
 
 export class HeaderField {
   readonly name: string;
@@ -17,9 +17,9 @@ export class HeaderField {
   kind: HeaderKind | -1 = -1;
   /**
    * The gRPC layer caches its parsed form of the value here, such as a route index or a timeout. It
-   * is `MEMO_UNSET` until then.
+   * is `NOT_PARSED` until then.
    */
-  memo: number = MEMO_UNSET;
+  parsed: number = NOT_PARSED;
 
   constructor(name: string, value: string) {
     this.name = name;

@@ -79,18 +79,18 @@ export class Outbox {
   addDelayed(connection: Flushable): void {
     if (connection.isDelayed) return;
     connection.isDelayed = true;
-    this.#batch(this.#delayed, connection, ACK_FLUSH_DELAY_MS, endDelay);
+    this.#addToTimedBatch(this.#delayed, connection, ACK_FLUSH_DELAY_MS, flushDelayed);
   }
 
-  hold(item: HeldAcks): void {
-    this.#batch(this.#heldAcks, item, ACK_HOLD_MS, endHold);
+  holdAcks(item: HeldAcks): void {
+    this.#addToTimedBatch(this.#heldAcks, item, ACK_HOLD_MS, endHold);
   }
 
   /**
    * Batches items under one timer. `delayMs` after the first item was added, the timer calls `end`
    * for every item.
    */
-  #batch<T>(waiting: T[], item: T, delayMs: number, end: (item: T) => void): void {
+  #addToTimedBatch<T>(waiting: T[], item: T, delayMs: number, end: (item: T) => void): void {
     waiting.push(item);
     if (waiting.length > 1) return;
     this.clock.after(delayMs, () => {
@@ -134,7 +134,7 @@ export class Outbox {
   }
 }
 
-function endDelay(connection: Flushable): void {
+function flushDelayed(connection: Flushable): void {
   connection.isDelayed = false;
   connection.flush();
 }

@@ -4,7 +4,7 @@
 // stream is queued when its flow-control window is open and its socket is writable. One batch of
 // queued streams is served per event-loop iteration:
 //
-//   window open, socket writable ─► queue ──(once per iteration)──► sender.feed ──┐
+//   window open, socket writable ─► queue ──(once per iteration)──► sendChunk ────┐
 //        ▲                                                                        │
 //        └──────── window update, or socket drained ◄─────────────────────────────┘
 //
@@ -31,7 +31,7 @@ import type { Http2Stream } from "./stream.ts";
 /** The part of a connection's sender that the scheduler drives. */
 export interface ResponseFeeder {
   /** Sends the next chunk of the stream's response. Returns its size, or -1 if none was sent. */
-  feed(stream: Http2Stream, maxBytes: number): number;
+  sendChunk(stream: Http2Stream, maxBytes: number): number;
 }
 
 interface ReadyStream {
@@ -102,7 +102,7 @@ export class ResponseScheduler {
     while (remainingBytes > 0 && this.#queue.length > 0) {
       const chunkBytes = LARGE_RESPONSE_CHUNK_BYTES / (this.#readsAhead ? 1 : 4);
       const { feeder, stream } = this.#queue.shift();
-      const bytes = feeder.feed(stream, chunkBytes);
+      const bytes = feeder.sendChunk(stream, chunkBytes);
       if (bytes < 0) continue;
       const nowMs = this.#clock.monotonicMs();
       if (this.#lastChunkMs.has(stream)) this.#lastChunkMs.set(stream, nowMs);

@@ -53,11 +53,11 @@ export class SendQueue {
     else backlog.last.next = data;
     backlog.last = data;
     backlog.sizeBytes += bytes.length;
-    this.enqueue(stream);
+    this.markReady(stream);
   }
 
   /** Appends a stream to the ready queue. */
-  enqueue(stream: Http2Stream): void {
+  markReady(stream: Http2Stream): void {
     const backlog = ensureBacklog(stream);
     if (backlog.isLinked) {
       if (!backlog.isBlocked) return;
@@ -157,7 +157,7 @@ export class SendQueue {
       if (data.next === null) backlog.last = null;
     }
     this.#frames.scheduleFlush();
-    if (backlog.first !== null) this.enqueue(stream);
+    if (backlog.first !== null) this.markReady(stream);
     else this.#onEmpty(stream);
     this.#checkDrained(backlog);
   }

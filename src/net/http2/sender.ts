@@ -239,7 +239,7 @@ export class Http2Sender {
   addStreamWindow(stream: Http2Stream, bytes: number): boolean {
     if (!this.#frames.addStreamWindow(stream, bytes)) return false;
     if (stream.hasQueuedData || stream.unsentResponse !== null) {
-      this.#queue.enqueue(stream);
+      this.#queue.markReady(stream);
       this.#queue.pump();
     }
     return true;

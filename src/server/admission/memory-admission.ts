@@ -27,7 +27,7 @@ import { Column } from "../../state/accounting/prefix-tree.ts";
 import { type Mvcc, rangeEndText } from "../../state/mvcc/mvcc.ts";
 import { OpField, TxnWalker } from "../../state/txn/txn-plan.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { DeleteView, PutView, readDelete, readPut } from "../../wire/kv-requests.ts";
+import { DeleteView, PutView, viewDelete, viewPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 const WARNING_WATERMARK = 0.8;
@@ -320,7 +320,7 @@ export class MemoryAdmission {
   #deletionBytes(bytes: Uint8Array, start: number, end: number): number {
     const { index } = this.#deps.mvcc;
     const deletion = this.#deleteView;
-    readDelete(bytes, start, end, deletion);
+    viewDelete(bytes, start, end, deletion);
     const { keyStart, keyEnd, rangeEndStart, rangeEndEnd } = deletion;
     if (rangeEndStart === rangeEndEnd) return 0;
     const from = latin1(bytes, keyStart, keyEnd);
@@ -335,7 +335,7 @@ export class MemoryAdmission {
 
   #checkPut(bytes: Uint8Array, start: number, end: number): RpcError | null {
     const put = this.#putView;
-    readPut(bytes, start, end, put);
+    viewPut(bytes, start, end, put);
     if (this.#deps.mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0) return memoryExhausted;
     return this.#historyRecords >= this.#rejectAtRecords ? historyTooLong : null;
   }

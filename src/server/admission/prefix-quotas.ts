@@ -21,7 +21,7 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { OpField, TxnWalker } from "../../state/txn/txn-plan.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { PutView, readPut } from "../../wire/kv-requests.ts";
+import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { MAX_QUOTAS, type PrefixQuota, parseQuota, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
@@ -178,7 +178,7 @@ export class QuotaReservation implements Waiter {
 
   /** Reserves quota for one put. Returns false if it would exceed a quota. */
   #reservePut(bytes: Uint8Array, start: number, end: number): boolean {
-    readPut(bytes, start, end, put);
+    viewPut(bytes, start, end, put);
     const key = latin1(bytes, put.keyStart, put.keyEnd);
     if (key.startsWith(QUOTA_KEY_PREFIX)) return true;
     for (const { quota, tracker } of this.#states) {

@@ -156,7 +156,7 @@ export class Backups {
     const isEarlyDue =
       nowMs < this.#earlyBackup.untilMs && source.keyCount >= this.#earlyBackup.keyCount;
     const isNeeded = this.lastFailure === null && (isEarlyDue || archiver?.needsFullBackup);
-    if (nowMs >= this.#dueAtMs || isNeeded) this.#begin();
+    if (nowMs >= this.#dueAtMs || isNeeded) this.#beginAttempt();
     else this.#schedule();
   }
 
@@ -182,7 +182,7 @@ export class Backups {
     };
   }
 
-  #begin(): void {
+  #beginAttempt(): void {
     const { source, archiver } = this.#deps;
     const takeSnapshot = (timeline?: string): void => {
       this.#reportIfStuck(COPY_TIMEOUT_MS, "the backup has not finished");
@@ -241,7 +241,11 @@ export class Backups {
       removeQuietly(disk, partialPath);
       this.#fail(error);
     };
-    const publish = (restored: ContentSummary | Error, sizeBytes: number, peers: number): void => {
+    const publish = (
+      restored: ContentSummary | Error,
+      sizeBytes: number,
+      peerCount: number,
+    ): void => {
       const mismatch = checkRestored(restored, expected);
       if (mismatch !== null) {
         discard(mismatch);
@@ -250,11 +254,11 @@ export class Backups {
       this.#reportIfStuck(COPY_TIMEOUT_MS, "the upload has not finished");
       this.#store.putFile(file.name, partialPath, (error) => {
         removeQuietly(disk, partialPath);
-        if (error === null) published(sizeBytes, peers);
+        if (error === null) onPublished(sizeBytes, peerCount);
         else this.#fail(error);
       });
     };
-    const published = (sizeBytes: number, peers: number): void => {
+    const onPublished = (sizeBytes: number, peerCount: number): void => {
       const text = `Saved a backup of revision ${file.revision} with ${file.keyCount} keys`;
       this.#deps.events?.record("backup", text);
       log.info("saved a backup and verified it", {
@@ -262,22 +266,22 @@ export class Backups {
         revision: file.revision,
         keys: file.keyCount,
         size: humanSize(sizeBytes),
-        "compared-peers": peers,
+        "compared-peers": peerCount,
         took: `${Math.round(clock.monotonicMs() - startedMs)}ms`,
       });
       this.#succeed(file, sizeBytes, startedMs);
     };
-    source.compareWithCluster((peers) => {
-      if (peers instanceof Error) {
+    source.compareWithCluster((peerCount) => {
+      if (peerCount instanceof Error) {
         snapshot.close();
-        this.#fail(peers);
+        this.#fail(peerCount);
         return;
       }
-      writeSnapshot(disk, snapshot, partialPath, (written) => {
-        if (written instanceof Error) discard(written);
+      writeSnapshot(disk, snapshot, partialPath, (sizeOrError) => {
+        if (sizeOrError instanceof Error) discard(sizeOrError);
         else if (!this.#isStopped) {
           testRestore(partialPath, (restored) => {
-            this.#awaitDirectory(() => publish(restored, written, peers));
+            this.#awaitDirectory(() => publish(restored, sizeOrError, peerCount));
           });
         }
       });
@@ -322,13 +326,13 @@ export class Backups {
 
   #fail(error: Error): void {
     const { clock, options } = this.#deps;
-    this.#report(error.message);
+    this.#recordFailure(error.message);
     this.#dueAtMs = clock.monotonicMs() + Math.min(this.#retryMs, options.intervalMs);
     this.#retryMs = Math.min(2 * this.#retryMs, MAX_RETRY_MS);
     this.#schedule();
   }
 
-  #report(failure: string): void {
+  #recordFailure(failure: string): void {
     const { log, options } = this.#deps;
     this.results.with("failed").add();
     this.lastFailure = failure;
@@ -337,7 +341,9 @@ export class Backups {
   }
 
   #reportIfStuck(timeoutMs: number, what: string): void {
-    this.#setTimer(timeoutMs, () => this.#report(`${what} within ${shortDurationText(timeoutMs)}`));
+    this.#setTimer(timeoutMs, () =>
+      this.#recordFailure(`${what} within ${shortDurationText(timeoutMs)}`),
+    );
   }
 
   #awaitDirectory(then: () => void): void {

@@ -182,7 +182,7 @@ async function download(deps: ReplayDeps, { name }: FullBackup, path: string): P
   try {
     let sizeBytes = 0;
     for await (const chunk of source.read(name)) {
-      file.writeNow(chunk, sizeBytes);
+      file.writeBlocking(chunk, sizeBytes);
       sizeBytes += chunk.length;
       onProgress?.(sizeBytes, 0, `downloading the full backup: ${humanSize(sizeBytes)}`);
     }

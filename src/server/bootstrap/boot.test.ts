@@ -8,7 +8,7 @@ import { Backend } from "../../storage/backend.ts";
 import { boot, defragmentAtStart } from "./boot.ts";
 
 const defragmentSync = (...args: Parameters<typeof defragmentAtStart>): void =>
-  Job.finish(defragmentAtStart(...args));
+  Job.runSync(defragmentAtStart(...args));
 
 const RECORDS = 2000;
 
@@ -153,7 +153,7 @@ test("a full disk: the error is logged and the database is unchanged", () => {
 
 test("bootstrap commits the schema before any entry is applied", () => {
   const world = new SimWorld(3);
-  const { backend } = Job.finish(
+  const { backend } = Job.runSync(
     boot({
       io: world.machine(1n).start(),
       log: silentLogger,

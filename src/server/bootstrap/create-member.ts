@@ -39,7 +39,7 @@ import { LeaseClock } from "../leases/clock.ts";
 import { LeaseForwarding } from "../leases/forwarding.ts";
 import { Compactor } from "../maintenance/compactor.ts";
 import { MaintenanceScheduler } from "../maintenance/scheduler.ts";
-import { Lifecycle, type MemberOwner, type Service } from "../member/lifecycle.ts";
+import { Lifecycle, type MemberCallbacks, type Service } from "../member/lifecycle.ts";
 import { LoopCallbacks } from "../member/loop-callbacks.ts";
 import type { Member } from "../member/member.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
@@ -69,7 +69,7 @@ import { type Booted, boot } from "./boot.ts";
 /** The default interval between two comparisons of this member's checksums with its peers'. */
 const CONSISTENCY_CHECK_MS = 10_000;
 
-export interface MemberDeps extends MemberOwner, BackupHost {
+export interface MemberDeps extends MemberCallbacks, BackupHost {
   /** Without a network, the member cannot have peers. */
   readonly io: Pick<Io, "clock" | "disk" | "random"> & Partial<Pick<Io, "network">>;
   readonly log: Logger;
@@ -90,7 +90,7 @@ export interface MemberDeps extends MemberOwner, BackupHost {
  *
  * @throws Error that names the file and the remedy if the directory cannot be used
  */
-export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(deps))): Member {
+export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot(deps))): Member {
   const { log, options } = deps;
   const { clock, disk, random } = deps.io;
   const { memberId, clusterId, dataDir, wal, backend, state, raft } = booted;
@@ -104,7 +104,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
 
   const isLeader = (): boolean => raft.isLeader;
   const wake = (): void => loop.wake();
-  const fatal = (error: Error): void => lifecycle.fatal(error);
+  const fatal = (error: Error): void => lifecycle.reportFatal(error);
   const restart = (): void => lifecycle.restart();
   const confirmRead = (waiter: ReadWaiter): boolean => reads.confirm(waiter);
 

@@ -77,7 +77,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
         '"etcdctl runbook corrupted-member"',
     );
   }
-  const backend = Job.finish(openBackendSteps({ ...deps, path: dataDir.databasePath, onFatal }));
+  const backend = Job.runSync(openBackendSteps({ ...deps, path: dataDir.databasePath, onFatal }));
   try {
     const snapshot = snapshotRecords.at(-1);
     if (snapshot === undefined) return;

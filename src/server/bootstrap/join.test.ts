@@ -35,7 +35,7 @@ interface Scenario {
   configured?: readonly MemberRecord[];
   maxLearners?: number;
   log?: Logger;
-  sameUrls?: () => Promise<boolean>;
+  compareUrls?: () => Promise<boolean>;
 }
 
 function network({ existing = EXISTING, clusterVersion = "3.7.0", ...scenario }: Scenario) {
@@ -66,8 +66,8 @@ function join(scenario: Scenario) {
     name: "m3",
     members: scenario.configured ?? CONFIGURED,
     options: { electionMs: 1000, maxLearners: scenario.maxLearners ?? 1 },
-    sameUrls:
-      scenario.sameUrls ??
+    compareUrls:
+      scenario.compareUrls ??
       (async (a, b) => a.join() === b.join() || `${a.join()} is not ${b.join()}`),
   });
 }
@@ -132,6 +132,6 @@ test("a member of a new cluster that has run before does not start with an empty
 });
 
 test("members with identical URLs are matched without waiting for DNS", async () => {
-  const joined = await join({ sameUrls: () => assert.fail("a name was resolved") });
+  const joined = await join({ compareUrls: () => assert.fail("a name was resolved") });
   assert.equal(joined.memberId, 3n);
 });

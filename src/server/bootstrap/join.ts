@@ -31,7 +31,7 @@ interface JoinDeps {
    * Resolves to true if two lists of URLs point to the same addresses. A string result describes
    * the difference or the DNS error.
    */
-  readonly sameUrls: (a: readonly string[], b: readonly string[]) => Promise<boolean | string>;
+  readonly compareUrls: (a: readonly string[], b: readonly string[]) => Promise<boolean | string>;
 }
 
 /** Timeout for fetching the membership, enough for two elections and a connection. */
@@ -136,7 +136,7 @@ function readCluster({ headers, body }: PeerResponse): RemoteCluster {
  * for each configured name.
  */
 async function matchMembers(
-  { members, sameUrls }: JoinDeps,
+  { members, compareUrls }: JoinDeps,
   existing: readonly MemberRecord[],
 ): Promise<Map<string, bigint>> {
   const memberDescriptions = existing.map(
@@ -155,7 +155,7 @@ async function matchMembers(
     let reason = "";
     let found = members.find((member) => keyOf(member.peerUrls) === keyOf(peerUrls));
     for (const member of found === undefined ? unpaired : []) {
-      const comparison = await sameUrls(peerUrls, member.peerUrls);
+      const comparison = await compareUrls(peerUrls, member.peerUrls);
       if (comparison === true) {
         found = member;
         break;

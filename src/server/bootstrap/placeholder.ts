@@ -13,7 +13,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
 import { readLogSteps, type WalSnapshot } from "../../storage/wal/read-log.ts";
-import { dumpedMembers, loggedMembers } from "../snapshots/logged-members.ts";
+import { loggedMembers, snapFileMembers } from "../snapshots/logged-members.ts";
 
 /**
  * Returns the path of the placeholder. The next startup removes the file, because its name begins
@@ -34,21 +34,21 @@ export function fillPlaceholder(
   dataDir: DataDir,
   snapshot: WalSnapshot,
 ): void {
-  const dumped = dumpedMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
-  if (dumped === undefined) {
+  const membership = snapFileMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
+  if (membership === undefined) {
     throw new UnusableDataError(
       `the database was corrupted and has been moved to ${dataDir.corruptedPath}, and the log ` +
         "does not contain the membership",
     );
   }
-  for (const member of dumped.members) {
+  for (const member of membership.members) {
     backend.put(Bucket.members, latin1Bytes(idText(member.id)), encodeMember(member));
   }
-  for (const id of dumped.removed) {
+  for (const id of membership.removed) {
     backend.put(Bucket.membersRemoved, latin1Bytes(idText(id)), MEMBER_REMOVED);
   }
-  if (dumped.version !== undefined) {
-    backend.put(Bucket.cluster, ClusterKey.clusterVersion, latin1Bytes(dumped.version));
+  if (membership.version !== undefined) {
+    backend.put(Bucket.cluster, ClusterKey.clusterVersion, latin1Bytes(membership.version));
   }
   backend.setApplied(snapshot.index, snapshot.term);
 }
@@ -64,7 +64,7 @@ export function hasPeers(
   snapshot: WalSnapshot,
   maxLearners: number,
 ): boolean {
-  const { entries, hardState } = Job.finish(readLogSteps(disk, walDirectory, snapshot)).contents;
+  const { entries, hardState } = Job.runSync(readLogSteps(disk, walDirectory, snapshot)).contents;
   // Term 1 belongs to the bootstrap or restore. The first election begins term 2.
   if (hardState === undefined || hardState.term < 2) return false;
   const logged = { disk, snapDirectory, snapshot, entries, maxLearners };

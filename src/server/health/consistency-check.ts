@@ -14,7 +14,7 @@
 // its cost.
 //
 // A member that was just restored from a backup compares itself with its peers before it joins Raft
-// (`compareRestored`). Every member remembers the state it was restored to, so that members that
+// (`compareIfRestored`). Every member remembers the state it was restored to, so that members that
 // start later can still be compared with it.
 
 import type { Logger } from "../../base/log.ts";
@@ -133,7 +133,7 @@ export class ConsistencyCheck {
   /** True while the latest comparison suggests that this member may have diverged. */
   get isSuspect(): boolean {
     const { memberId } = this.#deps;
-    return this.#checksumDetector.suspects(memberId) || this.#hashKvDetector.suspects(memberId);
+    return this.#checksumDetector.isSuspect(memberId) || this.#hashKvDetector.isSuspect(memberId);
   }
 
   /**
@@ -208,7 +208,7 @@ export class ConsistencyCheck {
    * with null once a majority has the same data, or with the reason why this member must not start.
    * Any two majorities overlap, so all members that join have the same data.
    */
-  compareRestored(done: (reason: string | null) => void): void {
+  compareIfRestored(done: (reason: string | null) => void): void {
     const { restored, lastIndex, memberId, corruption, clock, log } = this.#deps;
     // Skip the comparison if the log has grown since the restore. The new entries came from a
     // leader, or from --force-new-cluster, which needs no peers.
@@ -227,7 +227,7 @@ export class ConsistencyCheck {
         if (!this.#hasLoggedWait)
           log.info("waiting to compare the restored data with other members");
         this.#hasLoggedWait = true;
-        this.#timer = clock.after(FIRST_CONTACT_RETRY_MS, () => this.compareRestored(done));
+        this.#timer = clock.after(FIRST_CONTACT_RETRY_MS, () => this.compareIfRestored(done));
         return;
       }
       const unsupported = unsupportedPeers(results);

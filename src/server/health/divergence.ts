@@ -41,14 +41,14 @@ interface DivergenceDeps {
  */
 export class DivergenceDetector {
   readonly #deps: DivergenceDeps;
-  readonly #method: string;
+  readonly #digestName: string;
   #finding: Finding | undefined;
   #isConfirmed = false;
 
-  /** `method` is the name that log messages use for this kind of digest. */
-  constructor(deps: DivergenceDeps, method: string) {
+  /** `digestName` is the name that log messages use for this kind of digest. */
+  constructor(deps: DivergenceDeps, digestName: string) {
     this.#deps = deps;
-    this.#method = method;
+    this.#digestName = digestName;
   }
 
   /** True if the last comparison found a mismatch that the next one has to confirm. */
@@ -57,13 +57,13 @@ export class DivergenceDetector {
   }
 
   /** Reports whether the latest comparison suggests that a member may have diverged. */
-  suspects(id: bigint): boolean {
+  isSuspect(id: bigint): boolean {
     return this.#finding?.suspects.includes(id) ?? false;
   }
 
-  /** Like `suspects`, but true only once two consecutive comparisons had the same finding. */
+  /** Like `isSuspect`, but true only once two consecutive comparisons had the same finding. */
   hasDiverged(id: bigint): boolean {
-    return this.#isConfirmed && this.suspects(id);
+    return this.#isConfirmed && this.isSuspect(id);
   }
 
   /** Evaluates one comparison. The `quarantined` members cannot be part of a majority. */
@@ -80,13 +80,13 @@ export class DivergenceDetector {
         "local-member-id": idText(memberId),
         finding: finding.kind,
         suspects: finding.suspects.map(idText),
-        [this.#method]: [...digests].map(([id, digest]) => `${idText(id)}: ${digest}`),
+        [this.#digestName]: [...digests].map(([id, digest]) => `${idText(id)}: ${digest}`),
         runbook: "etcdctl runbook corrupted-member",
       });
     }
     if (finding.kind === "no-majority") raiseAlarm();
-    else if (finding.kind === "minority" && this.suspects(memberId)) {
-      quarantine(new CorruptionError(`its ${this.#method} differs from the majority's`));
+    else if (finding.kind === "minority" && this.isSuspect(memberId)) {
+      quarantine(new CorruptionError(`its ${this.#digestName} differs from the majority's`));
     }
   }
 }

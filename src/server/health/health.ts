@@ -143,7 +143,7 @@ export class Health {
     this.#cache.clear();
     consistency.probePeers(PROBE_TIMEOUT_MS, () => {
       this.#fetchGoEtcdVersions(() => {
-        const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
+        const job = Job.fromPhases(this.#waiting.splice(0).map((task) => () => void task()));
         clock.jobs.internal.run(job, { operation: "health reports", peer: null }, () => {});
       });
     });

@@ -33,7 +33,7 @@ interface ScrubberDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly backend: Backend;
-  readonly mvcc: Pick<Mvcc, "verifiesRanges">;
+  readonly mvcc: Pick<Mvcc, "verifiesRangeReads">;
   /** Time between two passes; 0 disables scrubbing. */
   readonly intervalMs: number;
 }
@@ -121,7 +121,7 @@ export class Scrubber {
       return;
     }
     this.lastCompletedMs = clock.wallMs();
-    mvcc.verifiesRanges = false;
+    mvcc.verifiesRangeReads = false;
     log.info("database scrub found no corruption", {
       "verified-bytes": pass.job.verifiedBytes,
       took: formatDurationMs(tookMs),

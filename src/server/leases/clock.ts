@@ -107,8 +107,8 @@ export class LeaseClock implements LeaseListener {
   readonly #outstanding = new Map<LeaseTimer, number>();
   /** The total number of keys that the revokes in flight delete. */
   #outstandingKeys = 0;
-  #timer: Timer | undefined;
-  #timerAtMs = Number.POSITIVE_INFINITY;
+  #wakeup: Timer | undefined;
+  #wakeupAtMs = Number.POSITIVE_INFINITY;
   #lastBatchMs = Number.NEGATIVE_INFINITY;
   #isStopped = false;
 
@@ -134,27 +134,27 @@ export class LeaseClock implements LeaseListener {
     this.demote();
     this.#isPrimary = true;
     if (this.#leases.count > 0) this.#checkpoints.announceResetSupport();
-    const firstMs = this.#clock.monotonicMs() + this.#deps.electionMs;
-    const start = new LeaseTimerStarter(this.#leases, this.#timers, firstMs, (timer) =>
+    const earliestExpiryMs = this.#clock.monotonicMs() + this.#deps.electionMs;
+    const starter = new LeaseTimerStarter(this.#leases, this.#timers, earliestExpiryMs, (timer) =>
       this.#add(timer),
     );
-    this.#starter = start;
+    this.#starter = starter;
     // The job ends early if a demotion or another promotion has replaced the starter.
-    const job = { step: () => this.#starter !== start || start.step() };
+    const job = { step: () => this.#starter !== starter || starter.step() };
     this.#clock.jobs.internal.run(job, { operation: "lease timer startup", peer: null }, () => {
-      if (this.#starter !== start) return;
+      if (this.#starter !== starter) return;
       this.#starter = undefined;
-      this.#arm();
+      this.#armWakeup();
     });
-    this.#arm();
+    this.#armWakeup();
   }
 
   /** Called when this member has lost leadership. */
   demote(): void {
     if (!this.#isPrimary) return;
     this.#isPrimary = false;
-    this.#timer?.cancel();
-    this.#timerAtMs = Number.POSITIVE_INFINITY;
+    this.#wakeup?.cancel();
+    this.#wakeupAtMs = Number.POSITIVE_INFINITY;
     this.#starter = undefined;
     const waiting = Array.from(this.#expired, (timer) => timer.waiting.splice(0)).flat();
     this.#expired.clear();
@@ -165,7 +165,7 @@ export class LeaseClock implements LeaseListener {
 
   stop(): void {
     this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#wakeup?.cancel();
   }
 
   /** Resets the lease to its full TTL. The caller must have confirmed leadership with a quorum. */
@@ -174,7 +174,7 @@ export class LeaseClock implements LeaseListener {
       renewal.notPrimary();
       return;
     }
-    const timer = this.#find(id);
+    const timer = this.#findOrStartTimer(id);
     if (timer === undefined) {
       renewal.renewed(0);
     } else if (timer.expiryMs <= this.#clock.monotonicMs()) {
@@ -196,7 +196,7 @@ export class LeaseClock implements LeaseListener {
 
   /** Returns the seconds until the lease expires, at least 0. */
   remainingSeconds(lease: Lease): number {
-    const timer = this.#find(lease.id);
+    const timer = this.#findOrStartTimer(lease.id);
     if (timer === undefined) return this.#leases.remainingSeconds(lease);
     return Math.max(0, (timer.expiryMs - this.#clock.monotonicMs()) / 1000);
   }
@@ -213,7 +213,7 @@ export class LeaseClock implements LeaseListener {
     this.metrics.ttlSeconds.observe(lease.ttl);
     if (!this.#isPrimary) return;
     this.#add(new LeaseTimer(lease, this.#clock.monotonicMs() + lease.ttl * 1000));
-    this.#arm();
+    this.#armWakeup();
   }
 
   revoked(lease: Lease): void {
@@ -231,7 +231,7 @@ export class LeaseClock implements LeaseListener {
   }
 
   /** Returns a lease's timer, starting it first if necessary. */
-  #find(id: bigint): LeaseTimer | undefined {
+  #findOrStartTimer(id: bigint): LeaseTimer | undefined {
     const timer = this.#timers.find(id);
     if (timer !== undefined || this.#starter === undefined) return timer;
     const lease = this.#leases.find(id);
@@ -251,45 +251,47 @@ export class LeaseClock implements LeaseListener {
       renewal.renewed(0);
     } else {
       timer.expiryMs = nowMs + timer.lease.ttl * 1000;
-      timer.checkpointGapMs = Number.POSITIVE_INFINITY;
+      timer.maxCheckpointDelayMs = Number.POSITIVE_INFINITY;
       this.#checkpoints.schedule(timer, nowMs);
       this.metrics.renewed.add();
       renewal.renewed(timer.lease.ttl);
     }
   }
 
-  #arm(): void {
+  #armWakeup(): void {
     if (!this.#isPrimary || this.#isStopped) return;
-    const dueAtMs = Math.min(this.#timers.nextMs, this.#checkpoints.nextMs);
+    const dueAtMs = Math.min(this.#timers.nextDueAtMs, this.#checkpoints.nextDueAtMs);
     const atMs = Math.max(dueAtMs, this.#lastBatchMs + REVOKE_BATCH_INTERVAL_MS);
-    if (atMs >= this.#timerAtMs) return;
-    this.#timer?.cancel();
-    this.#timerAtMs = atMs;
+    if (atMs >= this.#wakeupAtMs) return;
+    this.#wakeup?.cancel();
+    this.#wakeupAtMs = atMs;
     const delayMs = Math.min(Math.max(0, atMs - this.#clock.monotonicMs()), MAX_TIMER_MS);
-    this.#timer = this.#clock.after(delayMs, this.#run);
+    this.#wakeup = this.#clock.after(delayMs, this.#onWakeup);
   }
 
-  readonly #run = (): void => {
-    this.#timerAtMs = Number.POSITIVE_INFINITY;
+  readonly #onWakeup = (): void => {
+    this.#wakeupAtMs = Number.POSITIVE_INFINITY;
     const nowMs = this.#clock.monotonicMs();
     this.#lastBatchMs = nowMs;
     if (this.isPrimary) this.#checkpoints.run(nowMs);
     const expired: LeaseTimer[] = [];
-    while (expired.length < MAX_REVOKES_PER_BATCH && this.#mayRevoke) {
+    while (expired.length < MAX_REVOKES_PER_BATCH && this.#hasRevokeCapacity) {
       const [timer] = this.#timers.takeExpired(nowMs, /* limit */ 1);
       if (timer === undefined) break;
       expired.push(timer);
-      this.#outstanding.set(timer, timer.lease.slots.size);
-      this.#outstandingKeys += timer.lease.slots.size;
+      this.#outstanding.set(timer, timer.lease.keySlots.size);
+      this.#outstandingKeys += timer.lease.keySlots.size;
     }
     if (expired.length > 0) this.#confirmAndRevoke(expired);
     // If no more revokes may be in flight, the next completed revoke arms the timer instead.
-    if (this.#mayRevoke) this.#arm();
+    if (this.#hasRevokeCapacity) this.#armWakeup();
   };
 
-  get #mayRevoke(): boolean {
-    const isSmall = this.#outstandingKeys < MAX_OUTSTANDING_REVOKED_KEYS;
-    return this.#outstanding.size < (isSmall ? MAX_OUTSTANDING_REVOKES : MIN_OUTSTANDING_REVOKES);
+  get #hasRevokeCapacity(): boolean {
+    const deletesFewKeys = this.#outstandingKeys < MAX_OUTSTANDING_REVOKED_KEYS;
+    return (
+      this.#outstanding.size < (deletesFewKeys ? MAX_OUTSTANDING_REVOKES : MIN_OUTSTANDING_REVOKES)
+    );
   }
 
   /**
@@ -322,7 +324,7 @@ export class LeaseClock implements LeaseListener {
         this.#onRevokeDone(timer);
       },
       fail: (error: RpcError) => {
-        const fields = { "lease-id": leaseText(id), error: error.message };
+        const fields = { "lease-id": leaseIdText(id), error: error.message };
         log.warn("failed to revoke lease", fields);
         if (mayStillApply(error)) this.#removeOutstandingRevoke(timer);
         else this.#onRevokeDone(timer);
@@ -343,7 +345,7 @@ export class LeaseClock implements LeaseListener {
   #removeOutstandingRevoke(timer: LeaseTimer): void {
     this.#outstandingKeys -= this.#outstanding.get(timer) ?? 0;
     this.#outstanding.delete(timer);
-    this.#arm();
+    this.#armWakeup();
   }
 }
 
@@ -354,7 +356,7 @@ export class LeaseClock implements LeaseListener {
 const MAX_TIMER_MS = 24 * 3600 * 1000;
 
 /** Formats a lease ID as etcd logs it. */
-function leaseText(id: bigint): string {
+function leaseIdText(id: bigint): string {
   return BigInt.asUintN(64, id).toString(16).padStart(16, "0");
 }
 
@@ -386,7 +388,7 @@ export class LeaseTimerStarter implements Job {
   /** The expiry time of a lease with no remaining TTL. */
   readonly #earliestExpiryMs: number;
   /** How many leases expire in each second. */
-  readonly #counts = new Map<number, number>();
+  readonly #expiriesBySecond = new Map<number, number>();
   /**
    * Maps each second that has reached `EXPIRIES_PER_SECOND` to a later second that may have
    * capacity.
@@ -396,13 +398,13 @@ export class LeaseTimerStarter implements Job {
   constructor(
     leases: Leases,
     timers: LeaseTimers,
-    firstMs: number,
+    earliestExpiryMs: number,
     add: (timer: LeaseTimer) => void,
   ) {
     this.#leases = leases;
     this.#timers = timers;
     this.#remaining = leases.all()[Symbol.iterator]();
-    this.#earliestExpiryMs = firstMs;
+    this.#earliestExpiryMs = earliestExpiryMs;
     this.#add = add;
   }
 
@@ -421,7 +423,7 @@ export class LeaseTimerStarter implements Job {
   start(lease: Lease): LeaseTimer {
     const expiryMs = this.#earliestExpiryMs + this.#leases.remainingSeconds(lease) * 1000;
     const timer = new LeaseTimer(lease, this.#staggerExpiry(expiryMs));
-    timer.checkpointGapMs = Math.max(
+    timer.maxCheckpointDelayMs = Math.max(
       FIRST_CHECKPOINT_DELAY_MS,
       CHECKPOINT_DELAY_MS_PER_LEASE * this.#leases.count,
     );
@@ -440,8 +442,8 @@ export class LeaseTimerStarter implements Job {
     ) {
       second = next;
     }
-    const count = (this.#counts.get(second) ?? 0) + 1;
-    this.#counts.set(second, count);
+    const count = (this.#expiriesBySecond.get(second) ?? 0) + 1;
+    this.#expiriesBySecond.set(second, count);
     if (count === EXPIRIES_PER_SECOND) this.#nextFreeSecond.set(second, second + 1);
     // Path compression: the next lease with the same expiry skips the seconds that are at capacity.
     if (second > requested) this.#nextFreeSecond.set(requested, second);
@@ -508,7 +510,7 @@ class LeaseCheckpoints {
     this.#deps = deps;
   }
 
-  get nextMs(): number {
+  get nextDueAtMs(): number {
     const due = this.#heap.peek();
     if (due === undefined) return Number.POSITIVE_INFINITY;
     return Math.max(due.atMs, this.#lastRunMs + CHECKPOINT_BATCH_INTERVAL_MS);
@@ -521,20 +523,20 @@ class LeaseCheckpoints {
 
   /** Schedules the next checkpoint of a lease that was just granted, renewed or checkpointed. */
   schedule(timer: LeaseTimer, nowMs: number): void {
-    const isScheduled = timer.checkpointMs > 0;
+    const isScheduled = timer.checkpointDueAtMs > 0;
     const leftMs = timer.expiryMs - nowMs;
     const longestMs = this.#deps.sharesCheckpoints
       ? MAX_SHARED_CHECKPOINT_INTERVAL_MS
       : Number.POSITIVE_INFINITY;
     const gapMs = Math.max(leftMs / 2, MIN_CHECKPOINT_INTERVAL_MS);
-    const atMs = nowMs + Math.min(gapMs, timer.checkpointGapMs, longestMs);
-    timer.checkpointMs = atMs < timer.expiryMs ? atMs : 0;
+    const atMs = nowMs + Math.min(gapMs, timer.maxCheckpointDelayMs, longestMs);
+    timer.checkpointDueAtMs = atMs < timer.expiryMs ? atMs : 0;
     // An existing heap item is usually due earlier, and is moved to the new time when it is popped.
-    if (timer.checkpointMs > 0 && !isScheduled) this.#heap.push({ atMs, timer });
+    if (timer.checkpointDueAtMs > 0 && !isScheduled) this.#heap.push({ atMs, timer });
   }
 
   run(nowMs: number): void {
-    if (this.nextMs > nowMs) return;
+    if (this.nextDueAtMs > nowMs) return;
     this.#lastRunMs = nowMs;
     const checkpoints: { id: bigint; remainingTTL: number }[] = [];
     while (
@@ -542,13 +544,13 @@ class LeaseCheckpoints {
       (this.#heap.peek()?.atMs ?? Infinity) <= nowMs
     ) {
       const { timer } = this.#heap.pop()!;
-      if (timer.isRemoved || timer.checkpointMs === 0) continue;
-      if (timer.checkpointMs > nowMs) {
-        this.#heap.push({ atMs: timer.checkpointMs, timer });
+      if (timer.isRemoved || timer.checkpointDueAtMs === 0) continue;
+      if (timer.checkpointDueAtMs > nowMs) {
+        this.#heap.push({ atMs: timer.checkpointDueAtMs, timer });
         continue;
       }
-      timer.checkpointMs = 0;
-      timer.checkpointGapMs *= 2;
+      timer.checkpointDueAtMs = 0;
+      timer.maxCheckpointDelayMs *= 2;
       this.schedule(timer, nowMs);
       const remainingTTL = Math.ceil((timer.expiryMs - nowMs) / 1000);
       if (remainingTTL <= 0 || remainingTTL >= timer.lease.ttl) continue;
@@ -623,9 +625,9 @@ export class LeaseTimer {
   /** The timer's key in the heap. It is never after `expiryMs`, unless a revoke has failed. */
   dueAtMs: number;
   /** When the lease's next checkpoint is due; 0 if it needs none. */
-  checkpointMs = 0;
+  checkpointDueAtMs = 0;
   /** The maximum delay until the next checkpoint. */
-  checkpointGapMs: number = Number.POSITIVE_INFINITY;
+  maxCheckpointDelayMs: number = Number.POSITIVE_INFINITY;
   /**
    * The number of this lease's checkpoints that this leader has proposed or inherited from earlier
    * leaders.
@@ -662,7 +664,7 @@ export class LeaseTimers {
   #removedCount = 0;
 
   /** When the next lease must be checked. */
-  get nextMs(): number {
+  get nextDueAtMs(): number {
     return this.#heap.peek()?.dueAtMs ?? Number.POSITIVE_INFINITY;
   }
 
@@ -690,7 +692,7 @@ export class LeaseTimers {
   /** Pops and returns up to `limit` expired timers. Timers that were renewed are reinserted. */
   takeExpired(nowMs: number, limit: number): LeaseTimer[] {
     const expired: LeaseTimer[] = [];
-    while (expired.length < limit && this.nextMs <= nowMs) {
+    while (expired.length < limit && this.nextDueAtMs <= nowMs) {
       const timer = this.#heap.pop()!;
       if (timer.isRemoved) {
         this.#removedCount--;

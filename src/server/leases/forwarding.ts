@@ -76,14 +76,14 @@ interface ForwardedRequest {
 
 interface ForwardedRenewal extends ForwardedRequest {
   readonly kind: "renew";
-  readonly caller: RemoteRenewal;
+  readonly caller: RenewalCaller;
 }
 
 interface ForwardedTimeToLive extends ForwardedRequest {
   readonly kind: "timeToLive";
   /** Whether the response must list the lease's keys. */
   readonly keys: boolean;
-  readonly caller: RemoteTimeToLive;
+  readonly caller: TimeToLiveCaller;
 }
 
 type LeaseRequest = ForwardedRenewal | ForwardedTimeToLive;
@@ -107,14 +107,14 @@ const HEADER_TAG = (1 << 3) | 2;
  * Receives the result of a forwarded renewal. Exactly one method is called, once. `handleLocally`
  * means that this member has become the leader, so the caller must handle the request itself.
  */
-export interface RemoteRenewal {
+export interface RenewalCaller {
   handleLocally(): void;
   /** The lease was renewed for this many seconds; 0 if it does not exist. */
   renewed(ttlSeconds: number): void;
   fail(error: RpcError): void;
 }
 
-interface RemoteTimeToLive {
+interface TimeToLiveCaller {
   handleLocally(): void;
   /**
    * Receives the leader's encoded LeaseTimeToLiveResponse without its header, or undefined if the
@@ -127,7 +127,7 @@ interface RemoteTimeToLive {
 export class LeaseForwarding {
   readonly #deps: LeaseForwardingDeps;
   /** Queued requests, by client. */
-  readonly #waiting = new FairQueue<LeaseRequest>();
+  readonly #queue = new FairQueue<LeaseRequest>();
   #inFlight = 0;
   #isScheduled = false;
   /** The last term whose leader turned out not to support batches. */
@@ -139,11 +139,11 @@ export class LeaseForwarding {
   }
 
   /** `client` is the address of the client's connection. */
-  renew(id: bigint, client: string, caller: RemoteRenewal): void {
+  renew(id: bigint, client: string, caller: RenewalCaller): void {
     this.#enqueue({ kind: "renew", id, client, caller, deadlineMs: this.#newDeadlineMs() });
   }
 
-  timeToLive(id: bigint, keys: boolean, client: string, caller: RemoteTimeToLive): void {
+  timeToLive(id: bigint, keys: boolean, client: string, caller: TimeToLiveCaller): void {
     const deadlineMs = this.#newDeadlineMs();
     this.#enqueue({ kind: "timeToLive", id, keys, client, caller, deadlineMs });
   }
@@ -157,15 +157,15 @@ export class LeaseForwarding {
   }
 
   #enqueue(request: LeaseRequest): void {
-    this.#waiting.add(request.client, request);
-    if (this.#waiting.size > MAX_QUEUED) {
-      this.#waiting.evict()!.caller.fail(Errors.RequestTooManyRequests);
+    this.#queue.add(request.client, request);
+    if (this.#queue.size > MAX_QUEUED) {
+      this.#queue.evict()!.caller.fail(Errors.RequestTooManyRequests);
     }
     this.#schedule();
   }
 
   get #canSend(): boolean {
-    return this.#inFlight < MAX_IN_FLIGHT && this.#waiting.size > 0;
+    return this.#inFlight < MAX_IN_FLIGHT && this.#queue.size > 0;
   }
 
   #schedule(): void {
@@ -184,7 +184,7 @@ export class LeaseForwarding {
     let requestCount = 0;
     for (let count = 0; count < RENEWALS_PER_ITERATION; count++) {
       if (!this.#canSend || requestCount === REQUESTS_PER_ITERATION) break;
-      const request = this.#waiting.nextOldest()!;
+      const request = this.#queue.popOldest()!;
       if (request.kind === "timeToLive") {
         this.#send([request], () => timeToLiveExchange(request));
         requestCount++;
@@ -225,7 +225,7 @@ export class LeaseForwarding {
     this.#inFlight++;
     const leftMs = live.reduce((ms, { deadlineMs }) => Math.max(ms, deadlineMs - startMs), 0);
     if (leader === undefined) {
-      this.#finish(live, Math.min(options.electionMs, leftMs));
+      this.#endAttempt(live, Math.min(options.electionMs, leftMs));
     } else if (leader.id !== memberId) {
       const { path, body, read } = exchangeFor(live);
       const headers = { "content-type": "application/protobuf" };
@@ -237,15 +237,15 @@ export class LeaseForwarding {
           // Discard a response that is handled after the timeout, which happens if this process was
           // paused. The lease may have expired since the leader responded.
           const isLate = clock.monotonicMs() - startMs >= timeoutMs;
-          this.#finish(isLate || deliver instanceof Error ? live : deliver());
+          this.#endAttempt(isLate || deliver instanceof Error ? live : deliver());
         },
       );
     } else if (isPrimary()) {
-      this.#finish([]);
+      this.#endAttempt([]);
       for (const { caller } of live) caller.handleLocally();
     } else {
       // This member was elected, but has not applied all entries of earlier terms yet.
-      this.#finish(live);
+      this.#endAttempt(live);
     }
   }
 
@@ -253,7 +253,7 @@ export class LeaseForwarding {
    * Ends an attempt. If there are `retries`, the attempt counts as in flight until they are
    * requeued.
    */
-  #finish(retries: readonly LeaseRequest[], delayMs = RETRY_MS): void {
+  #endAttempt(retries: readonly LeaseRequest[], delayMs = RETRY_MS): void {
     const release = (): void => {
       this.#inFlight--;
       for (const request of retries) this.#enqueue(request);

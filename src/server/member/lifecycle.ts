@@ -36,7 +36,7 @@ export interface Service {
 }
 
 /** How a member notifies the code that owns it. */
-export interface MemberOwner {
+export interface MemberCallbacks {
   /** Called once, when the member can serve requests. */
   readonly onReady: () => void;
   /** Called after an error that makes the data unreliable. The process must exit. */
@@ -53,7 +53,7 @@ export interface MemberOwner {
 interface LifecycleDeps {
   readonly clock: Clock;
   readonly log: Logger;
-  readonly owner: MemberOwner;
+  readonly owner: MemberCallbacks;
   /** Started in this order and stopped in reverse. */
   readonly services: readonly Service[];
   readonly tickMs: number;
@@ -95,11 +95,11 @@ export class Lifecycle {
     peers.start(initialPeers);
     const corruption = bootCorruption();
     if (corruption !== undefined) this.handleCorruption(corruption);
-    consistency.compareRestored((reason) => {
+    consistency.compareIfRestored((reason) => {
       if (this.#isStopping) return;
       // A mismatch is not a bug, so its error has no stack trace.
       if (reason === null) this.#joinConsensus();
-      else this.fatal(Object.assign(new Error(reason), { stack: undefined }));
+      else this.reportFatal(Object.assign(new Error(reason), { stack: undefined }));
     });
   }
 
@@ -183,7 +183,7 @@ export class Lifecycle {
     for (const service of this.#deps.services.toReversed()) service.stop();
   }
 
-  fatal(error: Error): void {
+  reportFatal(error: Error): void {
     this.#isStopped = true;
     this.#deps.owner.onFatal(error);
   }
@@ -191,7 +191,7 @@ export class Lifecycle {
   handleCorruption(error: CorruptionError): void {
     // If a shutdown is already in progress, it would wait forever for its final database commit, so
     // report a fatal error instead of entering quarantine.
-    if (this.#isStopped && !this.#isQuarantined) this.fatal(error);
+    if (this.#isStopped && !this.#isQuarantined) this.reportFatal(error);
     else this.#deps.quarantine.enter(error);
   }
 
@@ -199,7 +199,7 @@ export class Lifecycle {
     if (this.#isStopping) return;
     const { onRestart } = this.#deps.owner;
     if (onRestart !== undefined) onRestart();
-    else this.fatal(new Error("the member must be restarted to enter or leave quarantine"));
+    else this.reportFatal(new Error("the member must be restarted to enter or leave quarantine"));
   }
 
   /**

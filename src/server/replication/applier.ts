@@ -178,11 +178,11 @@ export class Applier {
   #observe(outcome: ApplyOutcome, entry: Entry, tookMs: number): void {
     const { metrics, log, warningApplyMs } = this.#deps;
     const isOk = outcome.error === null;
-    if (outcome.skipped !== null) {
+    if (outcome.skipReason !== null) {
       log.warn("skipped an entry that no member can apply", {
         index: entry.index,
         kind: requestTypeName(outcome.field),
-        error: outcome.skipped,
+        error: outcome.skipReason,
       });
     }
     metrics.applySeconds.observe(outcome.field, isOk, tookMs / 1000);

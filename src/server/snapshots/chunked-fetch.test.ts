@@ -60,7 +60,7 @@ test("a transfer can be resumed only from the same database transaction", () => 
     };
     disk.remove("/data/part");
     const file = disk.open("/data/part", { mode: "create" });
-    file.writeNow(whole.subarray(0, positionBytes), 0);
+    file.writeBlocking(whole.subarray(0, positionBytes), 0);
     let isComplete: boolean | undefined;
     const deps = { clock, disk, network, dataDir, memberId: 2n };
     resumeDatabase(

@@ -329,8 +329,8 @@ export function* writePartialCheckpoint(
   try {
     if (!hasDiskSpace(disk, dataDir, loader.state)) throw new Error("not enough disk space");
     writer = new PartsWriter(disk, path);
-    const { writeNow } = writer;
-    yield* loader.writeCheckpoint(writeNow.bind(writer));
+    const { writeBlocking } = writer;
+    yield* loader.writeCheckpoint(writeBlocking.bind(writer));
     writer.finishNow();
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);

@@ -142,7 +142,7 @@ test("doctor reports the stale membership of etcd 3.5.17, and startup corrects i
       /member [0-9a-f]+ is out of date in the database: according to the WAL, it is a voter/,
     );
     const options = memberOptions({ dataDir });
-    const booted = Job.finish(
+    const booted = Job.runSync(
       boot({ io: world, log: silentLogger, options, onFatal: assert.fail }),
     );
     const members = booted.state.members.all();

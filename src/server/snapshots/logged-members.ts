@@ -71,7 +71,7 @@ export function correctMembers({
  */
 export function loggedMembers(deps: LoggedMembersDeps): Members | undefined {
   const { entries, appliedIndex, maxLearners } = deps;
-  const dumped = dumpedMembers(deps);
+  const dumped = snapFileMembers(deps);
   if (dumped === undefined) return undefined;
   const encoder = new TextEncoder();
   const records = {
@@ -104,7 +104,7 @@ export function loggedMembers(deps: LoggedMembersDeps): Members | undefined {
  * Returns the membership stored in the v2 store of the snapshot's `.snap` file, or undefined if
  * that file does not contain one.
  */
-export function dumpedMembers({
+export function snapFileMembers({
   disk,
   snapDirectory,
   snapshot,

@@ -122,7 +122,7 @@ export class UsageMonitor {
     clock.jobs.internal.run(job, { operation: "key usage scan", peer: null }, () => {
       if (this.#isStopped) return;
       this.#cachedScan = { result: scan, atMs: clock.monotonicMs() };
-      const responses = Job.of(
+      const responses = Job.fromPhases(
         this.#scanWaiters.splice(0).map((waiter) => () => void waiter(scan)),
       );
       clock.jobs.internal.run(

@@ -2,7 +2,7 @@
 // and the reclaimable space differ between members, so when an entry is applied, these two values
 // may affect the response but must never affect the replicated state.
 
-import { PutView, readPut } from "../../wire/kv-requests.ts";
+import { PutView, viewPut } from "../../wire/kv-requests.ts";
 
 const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
 
@@ -53,7 +53,7 @@ export class Quota {
 const put = new PutView();
 
 export function putCostBytes(bytes: Uint8Array, start: number, end: number): number {
-  readPut(bytes, start, end, put);
+  viewPut(bytes, start, end, put);
   return putCostForLengths(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
 }
 

@@ -82,7 +82,7 @@ test("each change is logged with etcd's message and without passwords", () => {
   authStore.changePassword({ name: "root", password: "", hashedPassword: "AAAA" });
   authStore.disable();
   authStore.revokeRole("root", "root");
-  Job.finish(authStore.deleteRole("r") as Job);
+  Job.runSync(authStore.deleteRole("r") as Job);
   authStore.deleteUser("root");
   assert.deepEqual(lines, [
     'added a user {"user-name":"root"}',

@@ -116,7 +116,7 @@ export class AuthStore {
       if (revision !== undefined) this.revision = readUint64(revision);
       return true;
     };
-    return Job.of([() => users.step(), () => roles.step(), loadSettings]);
+    return Job.fromPhases([() => users.step(), () => roles.step(), loadSettings]);
   }
 
   finishRestore(): void {
@@ -300,7 +300,7 @@ export class AuthStore {
       this.#log.info("deleted a role", { "role-name": name });
       return true;
     };
-    return Job.of([removeFromUsers, remove]);
+    return Job.fromPhases([removeFromUsers, remove]);
   }
 
   /**

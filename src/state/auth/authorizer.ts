@@ -13,9 +13,9 @@ import {
   DeleteView,
   PutView,
   RangeView,
-  readDelete,
-  readPut,
-  readRange,
+  viewDelete,
+  viewPut,
+  viewRange,
 } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { Leases } from "../lease/leases.ts";
@@ -80,7 +80,7 @@ export class Authorizer {
   }
 
   checkPut(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    readPut(bytes, start, end, put);
+    viewPut(bytes, start, end, put);
     const { keyStart, keyEnd, lease, prevKv } = put;
     // A put has no `range_end`, so the offsets of that field are passed as 0, 0.
     return (
@@ -96,12 +96,12 @@ export class Authorizer {
   }
 
   checkRange(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    readRange(bytes, start, end, range);
+    viewRange(bytes, start, end, range);
     return this.#checkSpan(user, "read", bytes, range);
   }
 
   checkDelete(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    readDelete(bytes, start, end, deletion);
+    viewDelete(bytes, start, end, deletion);
     const error = this.#checkSpan(user, "write", bytes, deletion);
     if (error !== null || !deletion.prevKv) return error;
     return this.#checkSpan(user, "read", bytes, deletion);

@@ -213,7 +213,7 @@ class LeasePermissions {
       if (error === Errors.PermissionDenied) cached.deniedSlot = slot;
       return error;
     };
-    const { slots, attachedCount, lastAttached } = lease;
+    const { keySlots: slots, attachedCount, lastAttached } = lease;
     if (slots.has(cached.deniedSlot)) {
       const error = check(cached.deniedSlot);
       if (error !== null) return error;

@@ -34,7 +34,7 @@ export class LeaseKeysEncoder implements Job {
   /** Reserves `headBytes` before the keys for the caller to fill. */
   constructor(index: KeyIndex, lease: Lease, headBytes: number) {
     this.#index = index;
-    this.#attached = lease.slots.keys();
+    this.#attached = lease.keySlots.keys();
     this.#size = this.#headBytes = headBytes;
   }
 

@@ -51,7 +51,7 @@ export interface Lease {
    * `LeaseEpoch`). 0 for a shared checkpoint, which etcd members also apply.
    */
   checkpointEpoch: number;
-  readonly slots: ShardedMap<number, true>;
+  readonly keySlots: ShardedMap<number, true>;
   /**
    * The number of times that a key was attached, and the slots of the most recently attached keys.
    * Both are used for incremental permission checks.
@@ -143,7 +143,7 @@ export class Leases implements LeaseAttachments {
 
   /** Removes a lease. Its keys must already have been deleted. */
   remove(lease: Lease): void {
-    assert(lease.slots.size === 0, "lease removed before its keys", lease.slots.size);
+    assert(lease.keySlots.size === 0, "lease removed before its keys", lease.keySlots.size);
     this.#leases.delete(lease.id);
     this.#records.delete(Bucket.lease, uint64Bytes(lease.id));
     this.listener?.revoked(lease);
@@ -194,8 +194,8 @@ export class Leases implements LeaseAttachments {
     // ignore_lease refers to that lease again.
     if (lease === undefined) return;
     countWrite(lease, writtenBytes);
-    if (lease.slots.size === 0) this.#nonEmptyCount++;
-    lease.slots.set(slot, true);
+    if (lease.keySlots.size === 0) this.#nonEmptyCount++;
+    lease.keySlots.set(slot, true);
     trackAttachment(lease, slot);
     this.#leaseOf.set(slot, lease);
   }
@@ -203,8 +203,8 @@ export class Leases implements LeaseAttachments {
   detach(slot: number): void {
     const lease = this.#leaseOf.get(slot);
     if (lease === undefined) return;
-    lease.slots.delete(slot);
-    if (lease.slots.size === 0) this.#nonEmptyCount--;
+    lease.keySlots.delete(slot);
+    if (lease.keySlots.size === 0) this.#nonEmptyCount--;
     this.#leaseOf.delete(slot);
   }
 
@@ -225,7 +225,7 @@ export function hasSharedCheckpoint(lease: Lease): boolean {
 
 /** Remembers an attached slot for later permission checks. */
 function trackAttachment(lease: Lease, slot: number): void {
-  const { slots, lastAttached } = lease;
+  const { keySlots: slots, lastAttached } = lease;
   lease.attachedCount++;
   if (slots.size <= SMALL_LEASE_KEYS) lastAttached.length = 0;
   else if (
@@ -247,7 +247,7 @@ function newLease(id: bigint, ttl: number): Lease {
     ttl,
     remainingTtl: 0,
     checkpointEpoch: 0,
-    slots: new ShardedMap(),
+    keySlots: new ShardedMap(),
     attachedCount: 0,
     lastAttached: [],
     writes: 0,
@@ -343,11 +343,11 @@ export class DeleteLeaseKeysJob implements Job {
   #deleted = 0;
 
   constructor(mvcc: Mvcc, lease: Lease) {
-    const slots = new Uint32Array(lease.slots.size);
+    const slots = new Uint32Array(lease.keySlots.size);
     const { index } = mvcc;
     this.#mvcc = mvcc;
     this.#slots = slots;
-    this.#attached = lease.slots.keys();
+    this.#attached = lease.keySlots.keys();
     this.#sort = new IncrementalSort(slots.length, (a, b) =>
       index.keyOf(slots[a]!) < index.keyOf(slots[b]!) ? -1 : 1,
     );

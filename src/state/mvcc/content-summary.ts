@@ -50,6 +50,6 @@ export function loadFile(
   const mvcc = new Mvcc({ records, leases: NO_LEASES, index, onChanges() {} });
   const restore = new Restore(mvcc, silentLogger);
   while (!restore.step(RECORDS_PER_STEP));
-  Job.finish(restore.finish(NO_LEASES, /* leaseExists */ () => true));
+  Job.runSync(restore.finish(NO_LEASES, /* leaseExists */ () => true));
   return { mvcc, unfinishedCompactions: restore.unfinishedCompactions };
 }

@@ -45,19 +45,19 @@ export interface KeyValueHash {
 export class KeyValueHasher {
   readonly #compactRevision: number;
   readonly #revision: number;
-  readonly #isKeepEmpty: boolean;
+  readonly #isKeepSetEmpty: boolean;
   readonly #key = new Uint8Array(TOMBSTONE_BYTES);
   #crc: number = crc32c(BUCKET_NAME);
 
-  constructor(compactRevision: number, revision: number, isKeepEmpty: boolean) {
+  constructor(compactRevision: number, revision: number, isKeepSetEmpty: boolean) {
     this.#compactRevision = compactRevision;
     this.#revision = revision;
-    this.#isKeepEmpty = isKeepEmpty;
+    this.#isKeepSetEmpty = isKeepSetEmpty;
   }
 
   /** Reports whether `add` uses its `isKept` argument for records with this main revision. */
   usesKeepSet(main: number): boolean {
-    return main <= this.#compactRevision && !this.#isKeepEmpty;
+    return main <= this.#compactRevision && !this.#isKeepSetEmpty;
   }
 
   add(
@@ -126,7 +126,7 @@ export class KeyValueHashJob {
     this.#revision = revision === 0 ? mvcc.currentRevision : revision;
     this.#keepSet = new KeepSet(mvcc.index, this.#revision, /* withTombstones */ false);
     // Without a compaction the keep set has no effect.
-    if (this.#compactRevision <= 0) this.#begin(/* isKeepSetEmpty */ true);
+    if (this.#compactRevision <= 0) this.#createHasher(/* isKeepSetEmpty */ true);
     mvcc.pins.add(ALL_REVISIONS);
   }
 
@@ -147,8 +147,8 @@ export class KeyValueHashJob {
     this.#isOpen = false;
   }
 
-  #begin(isKeepEmpty: boolean): void {
-    this.#hasher = new KeyValueHasher(this.#compactRevision, this.#revision, isKeepEmpty);
+  #createHasher(isKeepSetEmpty: boolean): void {
+    this.#hasher = new KeyValueHasher(this.#compactRevision, this.#revision, isKeepSetEmpty);
   }
 
   /**
@@ -162,11 +162,11 @@ export class KeyValueHashJob {
       const count = index.collect(this.#fromKey, undefined, slots, slots.length);
       for (let i = 0; i < count; i++) {
         if (!this.#keepSet.findKeptRevision(slots[i]!)) continue;
-        this.#begin(/* isKeepSetEmpty */ false);
+        this.#createHasher(/* isKeepSetEmpty */ false);
         return false;
       }
       if (count < slots.length) {
-        this.#begin(/* isKeepSetEmpty */ true);
+        this.#createHasher(/* isKeepSetEmpty */ true);
         return false;
       }
       this.#fromKey = `${index.keyOf(slots[count - 1]!)}\0`;

@@ -88,8 +88,8 @@ test("KeyHistory matches the reference model under puts, deletes and compactions
   fc.assert(
     fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
       const history = new KeyHistory();
-      history.ensure(0);
-      history.ensure(1);
+      history.ensureRow(0);
+      history.ensureRow(1);
       const naive = new NaiveHistory();
       let main = 2;
       let sub = 0;
@@ -159,7 +159,7 @@ function check(history: KeyHistory, naive: NaiveHistory, compacted: number, main
 
 test("a restored key continues from its record's create revision and version", () => {
   const history = new KeyHistory();
-  history.ensure(0);
+  history.ensureRow(0);
   history.restore(0, 40, 3, 10, 7);
   assert.equal(history.find(0, 39), false);
   assert.equal(history.find(0, 40), true);
@@ -174,7 +174,7 @@ test("a restored key continues from its record's create revision and version", (
 
 test("a restored tombstone means that the key does not exist", () => {
   const history = new KeyHistory();
-  history.ensure(0);
+  history.ensureRow(0);
   history.restoreTombstone(0, 40, 0);
   assert.equal(history.isLive(0), false);
   assert.equal(history.find(0, 50), false);
@@ -188,7 +188,7 @@ test("a restored tombstone means that the key does not exist", () => {
 
 test("a record with version 0, as `snapshot restore --bump-revision` writes it, is live", () => {
   const history = new KeyHistory();
-  history.ensure(0);
+  history.ensureRow(0);
   history.restore(0, 1000, 0, 0, 0);
   assert.equal(history.isLive(0), true);
   assert.equal(history.findNewest(0), true);
@@ -197,7 +197,7 @@ test("a record with version 0, as `snapshot restore --bump-revision` writes it, 
 
 test("a put throws unless its revision is newer than the key's last revision", () => {
   const history = new KeyHistory();
-  history.ensure(0);
+  history.ensureRow(0);
   history.put(0, 5, 1);
   assert.throws(() => history.put(0, 5, 1), /not newer/);
   assert.throws(() => history.put(0, 4, 9), /not newer/);
@@ -205,7 +205,7 @@ test("a put throws unless its revision is newer than the key's last revision", (
 
 test("nodes that a compaction frees are reused", () => {
   const history = new KeyHistory();
-  history.ensure(0);
+  history.ensureRow(0);
   const main = { value: 1 };
   const updateAndCompact = (): void => {
     for (let i = 0; i < 20_000; i++) history.put(0, ++main.value, 0);

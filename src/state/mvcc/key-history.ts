@@ -29,8 +29,8 @@
 import { assert } from "../../base/assert.ts";
 
 const ROW_BITS = 13;
-const ROWS = 1 << ROW_BITS;
-const ROW_MASK = ROWS - 1;
+const SEGMENT_ROWS = 1 << ROW_BITS;
+const ROW_MASK = SEGMENT_ROWS - 1;
 /** Size of a row in 64-bit words; `sub` and `list` share the fourth. */
 const ROW_WORDS = 4;
 const MAIN = 0;
@@ -43,10 +43,10 @@ const LIST = 7;
 // A node takes two 64-bit words. `main` is the first. Counted in 32-bit words, `sub` is at offset 2
 // and `next` is at offset 3.
 const NODE_BITS = 14;
-const NODES = 1 << NODE_BITS;
-const NODE_MASK = NODES - 1;
+const SEGMENT_NODES = 1 << NODE_BITS;
+const NODE_MASK = SEGMENT_NODES - 1;
 /** Set in a node's `sub` if the node is a tombstone that ends an older generation. */
-const CLOSES = 0x8000_0000;
+const TOMBSTONE_FLAG = 0x8000_0000;
 
 /** A fixed-size block of rows or of list nodes. Both arrays are views of the same memory. */
 interface Segment {
@@ -54,8 +54,8 @@ interface Segment {
   readonly words: Uint32Array;
 }
 
-function newSegment(words: number): Segment {
-  const doubles = new Float64Array(words);
+function newSegment(doubleCount: number): Segment {
+  const doubles = new Float64Array(doubleCount);
   return { doubles, words: new Uint32Array(doubles.buffer) };
 }
 
@@ -66,12 +66,12 @@ const NO_SEGMENT = newSegment(0);
  * full array is used without copying. A shorter one is copied, so that the segment has space to
  * grow.
  */
-function segmentOf(saved: Float64Array, words: number): Segment {
-  if (saved.length === words) {
+function segmentOf(saved: Float64Array, doubleCount: number): Segment {
+  if (saved.length === doubleCount) {
     const { buffer, byteOffset } = saved;
-    return { doubles: saved, words: new Uint32Array(buffer, byteOffset, 2 * words) };
+    return { doubles: saved, words: new Uint32Array(buffer, byteOffset, 2 * doubleCount) };
   }
-  const segment = newSegment(words);
+  const segment = newSegment(doubleCount);
   segment.doubles.set(saved);
   return segment;
 }
@@ -99,12 +99,15 @@ export class KeyHistory {
   }
 
   get memoryBytes(): number {
-    return 8 * (this.#rows.length * ROWS * ROW_WORDS + this.#nodes.length * NODES * 2);
+    return (
+      8 * (this.#rows.length * SEGMENT_ROWS * ROW_WORDS + this.#nodes.length * SEGMENT_NODES * 2)
+    );
   }
 
   /** Ensures that `slot` has a row. New slots must be added in ascending order. */
-  ensure(slot: number): void {
-    if (slot >>> ROW_BITS === this.#rows.length) this.#rows.push(newSegment(ROWS * ROW_WORDS));
+  ensureRow(slot: number): void {
+    if (slot >>> ROW_BITS === this.#rows.length)
+      this.#rows.push(newSegment(SEGMENT_ROWS * ROW_WORDS));
   }
 
   isLive(slot: number): boolean {
@@ -153,7 +156,7 @@ export class KeyHistory {
       const sub = segment.words[2 * at + 2]!;
       node = segment.words[2 * at + 3]!;
       this.visitedNodeCount++;
-      if (sub >= CLOSES) {
+      if (sub >= TOMBSTONE_FLAG) {
         if (main <= atMain) return false;
         created = this.#mainOf(node);
         node = this.#nextOf(node);
@@ -289,7 +292,7 @@ export class KeyHistory {
       const main = segment.doubles[at]!;
       const sub = segment.words[2 * at + 2]!;
       this.visitedNodeCount++;
-      if (sub >= CLOSES) {
+      if (sub >= TOMBSTONE_FLAG) {
         if (main < atMain) return lastRetained;
         // This older generation was closed at or after `atMain`, so it takes precedence.
         this.foundMainRevision = 0;
@@ -297,7 +300,7 @@ export class KeyHistory {
         lastRetained = this.#nextOf(this.#nextOf(node));
         if (main === atMain) {
           this.foundMainRevision = main;
-          this.foundSubRevision = sub - CLOSES;
+          this.foundSubRevision = sub - TOMBSTONE_FLAG;
           this.foundVersion = -1;
         }
         node = this.#nextOf(lastRetained);
@@ -326,8 +329,8 @@ export class KeyHistory {
     let node = words[2 * row + LIST]!;
     while (node !== 0) {
       const sub = this.#subOf(node);
-      const closes = sub >= CLOSES;
-      visit(this.#mainOf(node), closes ? sub - CLOSES : sub, closes);
+      const closes = sub >= TOMBSTONE_FLAG;
+      visit(this.#mainOf(node), closes ? sub - TOMBSTONE_FLAG : sub, closes);
       if (closes) node = this.#nextOf(this.#nextOf(node));
       node = this.#nextOf(node);
     }
@@ -340,7 +343,7 @@ export class KeyHistory {
   copyRow(slot: number, target: KeyHistory, to: number, maxNodes: number): number {
     const { doubles } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
-    target.ensure(to);
+    target.ensureRow(to);
     const copy = target.#rows[to >>> ROW_BITS]!;
     const at = (to & ROW_MASK) * ROW_WORDS;
     for (let word = 0; word < ROW_WORDS; word++) copy.doubles[at + word] = doubles[row + word]!;
@@ -378,7 +381,10 @@ export class KeyHistory {
     const taken: Float64Array[] = [];
     const end = isComplete ? this.#nodes.length : this.#nodeCount >>> NODE_BITS;
     for (; this.#takenSegmentCount < end; this.#takenSegmentCount++) {
-      const usedNodes = Math.min(NODES, this.#nodeCount - this.#takenSegmentCount * NODES);
+      const usedNodes = Math.min(
+        SEGMENT_NODES,
+        this.#nodeCount - this.#takenSegmentCount * SEGMENT_NODES,
+      );
       taken.push(this.#nodes[this.#takenSegmentCount]!.doubles.subarray(0, 2 * usedNodes));
       this.#nodes[this.#takenSegmentCount] = NO_SEGMENT;
     }
@@ -395,13 +401,13 @@ export class KeyHistory {
    * segment but the last must be full.
    */
   loadRows(saved: Float64Array): boolean {
-    this.#rows.push(segmentOf(saved, ROWS * ROW_WORDS));
+    this.#rows.push(segmentOf(saved, SEGMENT_ROWS * ROW_WORDS));
     for (let at = VERSION; at < saved.length; at += ROW_WORDS) if (saved[at]! <= 0) return false;
     return true;
   }
 
   loadNodes(saved: Float64Array): void {
-    this.#nodes.push(segmentOf(saved, 2 * NODES));
+    this.#nodes.push(segmentOf(saved, 2 * SEGMENT_NODES));
   }
 
   /** Finishes loading a checkpoint. Returns false if nodes are missing. */
@@ -434,7 +440,7 @@ export class KeyHistory {
     if (version < 0) {
       list = this.#newNode(-version - 1, 0, list);
       list = this.#newNode(doubles[row + CREATED]!, 0, list);
-      list = this.#newNode(oldMain, oldSub + CLOSES, list);
+      list = this.#newNode(oldMain, oldSub + TOMBSTONE_FLAG, list);
     } else {
       list = this.#newNode(oldMain, oldSub, list);
     }
@@ -456,7 +462,7 @@ export class KeyHistory {
   }
 
   #writeNode(node: number, main: number, sub: number, next: number): void {
-    if (node >>> NODE_BITS === this.#nodes.length) this.#nodes.push(newSegment(2 * NODES));
+    if (node >>> NODE_BITS === this.#nodes.length) this.#nodes.push(newSegment(2 * SEGMENT_NODES));
     const { doubles, words } = this.#nodes[node >>> NODE_BITS]!;
     const at = (node & NODE_MASK) * 2;
     doubles[at] = main;

@@ -150,7 +150,7 @@ function checkRestored(savesMemory: boolean): void {
     const record = { main: n + 2, sub: 0, tombstone: n % 3 === 0, created: n + 2, version: 1 };
     index.restore(bytes, 0, bytes.length, record);
   }
-  Job.finish(index.finishRestore());
+  Job.runSync(index.finishRestore());
   const slots = new Uint32Array(names.length + 1);
   assert.equal(index.collect("", undefined, slots, slots.length), names.length);
   const keys = Array.from(slots.subarray(0, names.length), (slot) => index.keyOf(slot));

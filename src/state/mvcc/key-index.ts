@@ -44,7 +44,7 @@ export class KeyIndex {
   #hashedEnd = 0;
   #loadedEnd = 0;
   /** True if a restore keeps `#order` up to date. Otherwise it sorts all keys at the end. */
-  #isInOrder: boolean;
+  #keepsOrder: boolean;
   readonly #savesMemory: boolean;
   readonly #table: KeyTable;
   #order: KeyOrder;
@@ -54,7 +54,7 @@ export class KeyIndex {
    * all keys at the end. That needs no memory beyond the index itself, but takes longer.
    */
   constructor(hashKey: HashKey, savesMemory = false) {
-    this.#savesMemory = this.#isInOrder = savesMemory;
+    this.#savesMemory = this.#keepsOrder = savesMemory;
     this.#table = new KeyTable(this.#arena, hashKey);
     this.#order = this.#newOrder();
   }
@@ -177,7 +177,7 @@ export class KeyIndex {
     let slot = this.#find(hash, bytes, start, end);
     if (slot >= 0) {
       // Like etcd, ignore a tombstone for a key that is already deleted.
-      if (this.#isInOrder) {
+      if (this.#keepsOrder) {
         if (record.tombstone) this.tombstone(slot, record.main, record.sub);
         else this.putSlot(slot, record.main, record.sub);
       } else if (record.tombstone) this.history.tombstone(slot, record.main, record.sub);
@@ -187,14 +187,14 @@ export class KeyIndex {
     slot = this.#addSlot(bytes, start, end, hash);
     if (record.tombstone) this.history.restoreTombstone(slot, record.main, record.sub);
     else this.history.restore(slot, record.main, record.sub, record.created, record.version);
-    if (this.#isInOrder) this.#order.insert(slot, latin1(bytes, start, end), !record.tombstone);
+    if (this.#keepsOrder) this.#order.insert(slot, latin1(bytes, start, end), !record.tombstone);
     return slot;
   }
 
   /** Continues a restore after `finishRestore`. */
   continueRestore(): void {
     // The next `finishRestore` sorts all keys again, old and new.
-    if (!this.#isInOrder) this.#order = this.#newOrder();
+    if (!this.#keepsOrder) this.#order = this.#newOrder();
   }
 
   #newOrder(): KeyOrder {
@@ -207,7 +207,7 @@ export class KeyIndex {
    * the end is faster than keeping the B+ tree up to date.
    */
   reserve(keyCount: number, isComplete: boolean): void {
-    this.#isInOrder = isComplete || this.#savesMemory;
+    this.#keepsOrder = isComplete || this.#savesMemory;
     this.#table.reserve(keyCount);
   }
 
@@ -220,7 +220,7 @@ export class KeyIndex {
     this.#slotCount += count;
     this.keyCount += count;
     this.#loadedEnd = this.#slotCount;
-    if (!this.#isInOrder) {
+    if (!this.#keepsOrder) {
       while (!this.fillHashTableStep());
       return;
     }
@@ -255,11 +255,11 @@ export class KeyIndex {
    * the job is done.
    */
   finishRestore(): Job {
-    if (this.#isInOrder) return Job.of([]);
+    if (this.#keepsOrder) return Job.fromPhases([]);
     const sort = sortSlots(this.#arena, this.#slotCount);
     let order: Uint32Array;
     let appended = 0;
-    return Job.of([
+    return Job.fromPhases([
       () => {
         const { done, value } = sort.next();
         if (done === true) order = value;
@@ -278,7 +278,7 @@ export class KeyIndex {
     let slot = this.#freeSlots.pop();
     if (slot === undefined) {
       slot = this.#slotCount++;
-      this.history.ensure(slot);
+      this.history.ensureRow(slot);
     }
     this.#arena.set(slot, bytes, start, end);
     this.#table.insert(hash, slot);
@@ -316,7 +316,7 @@ const SHARD_SHIFT = 32 - SHARD_BITS;
 
 /** A cell consists of two 32-bit words. This is log2 of that number. */
 const CELL_SHIFT = 1;
-const CELL = 1 << CELL_SHIFT;
+const CELL_WORDS = 1 << CELL_SHIFT;
 const INITIAL_CELLS = 8;
 /**
  * A shard doubles above this load factor. That keeps probe sequences short. The table then has 1.3
@@ -361,11 +361,11 @@ export class KeyTable {
   find(hash: number, bytes: Uint8Array, start: number, end: number): number {
     const cells = this.#shards[hash >>> SHARD_SHIFT]!;
     const mask = cells.length - 1;
-    for (let at = (hash << CELL_SHIFT) & mask; ; at = (at + CELL) & mask) {
-      const cell = cells[at]!;
-      if (cell === 0) return -1;
+    for (let at = (hash << CELL_SHIFT) & mask; ; at = (at + CELL_WORDS) & mask) {
+      const slotPlusOne = cells[at]!;
+      if (slotPlusOne === 0) return -1;
       if (cells[at + 1] !== hash) continue;
-      if (this.#arena.equals(cell - 1, bytes, start, end)) return cell - 1;
+      if (this.#arena.equals(slotPlusOne - 1, bytes, start, end)) return slotPlusOne - 1;
     }
   }
 
@@ -380,7 +380,7 @@ export class KeyTable {
     const cells = this.#shards[shard]!;
     const count = ++this.#counts[shard]!;
     insertCell(cells, hash, slot + 1);
-    if (count * CELL > MAX_LOAD_FACTOR * cells.length) this.#grow(shard);
+    if (count * CELL_WORDS > MAX_LOAD_FACTOR * cells.length) this.#grow(shard);
   }
 
   remove(hash: number, slot: number): void {
@@ -390,10 +390,10 @@ export class KeyTable {
     let hole = (hash << CELL_SHIFT) & mask;
     while (cells[hole] !== slot + 1) {
       assert(cells[hole] !== 0, "removed key is not in the table");
-      hole = (hole + CELL) & mask;
+      hole = (hole + CELL_WORDS) & mask;
     }
     this.#counts[shard]!--;
-    for (let at = (hole + CELL) & mask; cells[at] !== 0; at = (at + CELL) & mask) {
+    for (let at = (hole + CELL_WORDS) & mask; cells[at] !== 0; at = (at + CELL_WORDS) & mask) {
       const home = (cells[at + 1]! << CELL_SHIFT) & mask;
       // Move the cell into the hole only if its home position (the first cell to probe for its
       // hash) is at or before the hole.
@@ -407,25 +407,25 @@ export class KeyTable {
 
   #grow(shard: number): void {
     const old = this.#shards[shard]!;
-    const cells = this.#allocateShard(shard, 2 * (old.length / CELL));
-    for (let at = 0; at < old.length; at += CELL) {
+    const cells = this.#allocateShard(shard, 2 * (old.length / CELL_WORDS));
+    for (let at = 0; at < old.length; at += CELL_WORDS) {
       if (old[at] !== 0) insertCell(cells, old[at + 1]!, old[at]!);
     }
   }
 
   /** Replaces the shard with `cellCount` empty cells. */
   #allocateShard(shard: number, cellCount: number): Int32Array {
-    const cells = new Int32Array(CELL * cellCount);
+    const cells = new Int32Array(CELL_WORDS * cellCount);
     this.memoryBytes += cells.byteLength - (this.#shards[shard]?.byteLength ?? 0);
     this.#shards[shard] = cells;
     return cells;
   }
 }
 
-function insertCell(cells: Int32Array, hash: number, cell: number): void {
+function insertCell(cells: Int32Array, hash: number, slotPlusOne: number): void {
   const mask = cells.length - 1;
   let at = (hash << CELL_SHIFT) & mask;
-  while (cells[at] !== 0) at = (at + CELL) & mask;
-  cells[at] = cell;
+  while (cells[at] !== 0) at = (at + CELL_WORDS) & mask;
+  cells[at] = slotPlusOne;
   cells[at + 1] = hash;
 }

@@ -13,7 +13,7 @@ function arenaOf(keys: readonly string[]): KeyArena {
 }
 
 function sorted(keys: readonly string[]): string[] {
-  return Array.from(Job.finish(sortSlots(arenaOf(keys), keys.length)), (slot) => keys[slot]!);
+  return Array.from(Job.runSync(sortSlots(arenaOf(keys), keys.length)), (slot) => keys[slot]!);
 }
 
 test("sortSlots orders slots by their keys, however the arena stores the keys", () => {

@@ -71,7 +71,7 @@ export class Mvcc {
    * about 33% more expensive, so it is turned off once the scrubber (the background check of all
    * records) has completed its first pass. Single-key reads always verify.
    */
-  verifiesRanges = true;
+  verifiesRangeReads = true;
   index: KeyIndex;
   /** The last revision that all readers see. */
   currentRevision = 1;

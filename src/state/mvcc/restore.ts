@@ -157,7 +157,7 @@ export class Restore {
     const mvcc = this.#mvcc;
     const sort = mvcc.index.finishRestore();
     const slots = this.#leases.slots();
-    return Job.of([
+    return Job.fromPhases([
       () => sort.step(),
       () => {
         this.#setRevisions();

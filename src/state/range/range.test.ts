@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { AppliedState, bytes } from "../../../test/model/applied-state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeRangeRequest, SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
-import { RangeView, readRange } from "../../wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../wire/kv-requests.ts";
 import { openRange, RangeResult } from "./range.ts";
 import { SizedRange } from "./sized-range.ts";
 
@@ -52,7 +52,7 @@ test("measuring a page visits only the page's keys, not the rest of the range", 
   for (let at = 0; at < 1000; at++) s.put(`key-${1000 + at}`, "");
   const request = encodeRangeRequest({ key: bytes("key-"), rangeEnd: bytes("key."), limit: 5 });
   const view = new RangeView();
-  readRange(request, 0, request.length, view);
+  viewRange(request, 0, request.length, view);
   const { mvcc } = s.state;
   const sized = new SizedRange(mvcc, request, view, () => {});
   assert.equal(sized.measure(6), true);
@@ -119,7 +119,7 @@ test("an incremental range keeps its revision and blocks compaction", () => {
   const s = five();
   const request = encodeRangeRequest(ALL);
   const view = new RangeView();
-  readRange(request, 0, request.length, view);
+  viewRange(request, 0, request.length, view);
   const result = new RangeResult();
   const cursor = openRange(s.state.mvcc, request, view, result);
   assert.equal(cursor.step(2), false);
@@ -138,7 +138,7 @@ test("a range that is closed early no longer delays compaction", () => {
   const s = five();
   const request = encodeRangeRequest(ALL);
   const view = new RangeView();
-  readRange(request, 0, request.length, view);
+  viewRange(request, 0, request.length, view);
   const cursor = openRange(s.state.mvcc, request, view, new RangeResult());
   cursor.step(1);
   assert.equal(s.state.mvcc.pins.count, 1);

@@ -151,7 +151,7 @@ export class SizedRange {
       used = this.#planCopies(maxBytes);
     });
     if (isPlanned && records.copyRecords(copies)) {
-      if (this.#mvcc.verifiesRanges) this.#verifyCopies();
+      if (this.#mvcc.verifiesRangeReads) this.#verifyCopies();
       return copies.bytes.subarray(0, used);
     }
     // A cache miss: rewind, so that the next call retries the same keys.

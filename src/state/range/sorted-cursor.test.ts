@@ -7,7 +7,7 @@ import {
   SortOrder,
   SortTarget,
 } from "../../wire/generated/messages/rpc-kv.ts";
-import { RangeView, readRange } from "../../wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../wire/kv-requests.ts";
 import { openRange, RangeResult, range } from "./range.ts";
 
 const ALL = { key: bytes("k"), rangeEnd: bytes("l") };
@@ -31,7 +31,7 @@ function inSteps(s: AppliedState, request: RangeRequestInit) {
   const { mvcc } = s.state;
   const encoded = encodeRangeRequest(request);
   const view = new RangeView();
-  readRange(encoded, 0, encoded.length, view);
+  viewRange(encoded, 0, encoded.length, view);
   const result = new RangeResult();
   const reader = openRange(mvcc, encoded, view, result);
   let loads = 0;

@@ -17,9 +17,9 @@ import {
   DeleteView,
   PutView,
   RangeView,
-  readDelete,
-  readPut,
-  readRange,
+  viewDelete,
+  viewPut,
+  viewRange,
 } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
@@ -144,7 +144,7 @@ export class TxnJob implements Job {
     const mvcc = this.#mvcc;
     switch (fields[at]) {
       case OpField.Range: {
-        readRange(this.#bytes, starts[at]!, ends[at]!, rangeView);
+        viewRange(this.#bytes, starts[at]!, ends[at]!, rangeView);
         const { revision } = rangeView;
         if (revision === 0) return null;
         if (revision > this.revision) return Errors.FutureRev;
@@ -152,11 +152,11 @@ export class TxnJob implements Job {
         return revision < mvcc.compactRevision ? Errors.Compacted : null;
       }
       case OpField.Put:
-        readPut(this.#bytes, starts[at]!, ends[at]!, putView);
+        viewPut(this.#bytes, starts[at]!, ends[at]!, putView);
         return checkPut(mvcc, this.#leaseExists, this.#bytes, putView);
       case OpField.DeleteRange:
         // Parse it now, so that malformed bytes throw before anything is changed.
-        readDelete(this.#bytes, starts[at]!, ends[at]!, deleteView);
+        viewDelete(this.#bytes, starts[at]!, ends[at]!, deleteView);
         return null;
       default:
         return null;
@@ -223,14 +223,14 @@ export class TxnJob implements Job {
         if ((this.result as TxnResult).isTooLarge) return true;
         return !isAwaited || this.#executeRange(op, starts[at]!, ends[at]!);
       case OpField.Put:
-        readPut(bytes, starts[at]!, ends[at]!, putView);
+        viewPut(bytes, starts[at]!, ends[at]!, putView);
         if (putView.prevKv && isAwaited) op.previous = new KeyValueList();
         if (isPreviousUncached(mvcc, bytes, putView, isAwaited)) return this.#retryInNextStep();
         executePut(mvcc, bytes, putView, op.previous);
         op.revision = mvcc.readRevision;
         return true;
       case OpField.DeleteRange:
-        readDelete(bytes, starts[at]!, ends[at]!, deleteView);
+        viewDelete(bytes, starts[at]!, ends[at]!, deleteView);
         if (deleteView.prevKv && isAwaited) op.previous = new KeyValueList();
         if (deleteView.rangeEndStart !== deleteView.rangeEndEnd) {
           this.#deleteJob = new DeleteJob(mvcc, bytes, deleteView, op.previous);
@@ -264,7 +264,7 @@ export class TxnJob implements Job {
 
   #executeRange(op: OpResult, start: number, end: number): boolean {
     const mvcc = this.#mvcc;
-    readRange(this.#bytes, start, end, rangeView);
+    viewRange(this.#bytes, start, end, rangeView);
     const newestRevision = this.#options.isReadOnly ? this.revision : mvcc.readRevision;
     op.range = new RangeResult();
     op.revision = newestRevision;

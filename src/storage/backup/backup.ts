@@ -52,14 +52,14 @@ export function copyBackup(
       const wanted = Math.min(COPY_CHUNK_BYTES, databaseBytes - at);
       const chunk = buffer.subarray(0, source.read(buffer.subarray(0, wanted), at));
       digest.update(chunk);
-      file.writeNow(chunk, at);
+      file.writeBlocking(chunk, at);
       at += chunk.length;
       // Sync periodically. Otherwise the final sync would take a long time, while the progress
       // already shows 100%.
-      if (at % SYNC_EVERY_BYTES === 0) file.syncNow();
+      if (at % SYNC_EVERY_BYTES === 0) file.syncBlocking();
       options.onCopied?.(at, databaseBytes);
     }
-    file.syncNow();
+    file.syncBlocking();
   } finally {
     file.close();
   }

@@ -79,8 +79,8 @@ class Fixture {
     if (options.hash === false) return;
     const content = new Uint8Array(sizeBytes);
     file.read(content, 0);
-    file.writeNow(createHash("sha256").update(content).digest(), content.length);
-    file.syncNow();
+    file.writeBlocking(createHash("sha256").update(content).digest(), content.length);
+    file.syncBlocking();
     file.close();
     this.disk.syncDirectory("/b");
   }
@@ -138,9 +138,9 @@ describe("backupStatus", () => {
     const { disk } = new Fixture();
     const file = disk.open("/b/x", { mode: "create" });
     assert.throws(() => openDatabase(file), /^BackupError: write \/b\/x: bad file descriptor$/);
-    file.writeNow(new Uint8Array(7000).fill(7), 0);
+    file.writeBlocking(new Uint8Array(7000).fill(7), 0);
     assert.throws(() => openDatabase(file), /^BackupError: file size too small 7000$/);
-    file.writeNow(new Uint8Array(9000).fill(7), 0);
+    file.writeBlocking(new Uint8Array(9000).fill(7), 0);
     assert.throws(() => openDatabase(file), /is corrupted/);
   });
 });

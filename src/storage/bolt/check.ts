@@ -50,7 +50,7 @@ export interface CheckOptions {
 
 /** Runs `checkStateSteps` to completion. */
 export function checkState(source: PageSource, meta: Meta, free?: readonly Span[]): string[] {
-  return Job.finish(checkStateSteps(source, meta, { free }));
+  return Job.runSync(checkStateSteps(source, meta, { free }));
 }
 
 /**

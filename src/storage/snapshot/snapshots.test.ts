@@ -252,7 +252,7 @@ describe(".snap files", () => {
     const purge = purgeSnapshots(fixture.disk, fixture.log, "/s", 3);
     purge.step();
     assert.equal(fixture.disk.list("/s").length, 7, "one step removes one file");
-    Job.finish(purge);
+    Job.runSync(purge);
     removeDatabasesBefore(fixture.disk, fixture.log, "/s", 4);
     assert.deepEqual(fixture.disk.list("/s"), [
       "0000000000000002-0000000000000002.snap",

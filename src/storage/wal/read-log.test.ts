@@ -18,7 +18,7 @@ function read(...segments: readonly Segment[]): void {
     encoder.reset();
     encode(encoder);
     const file = disk.open(`/wal/${segmentName(sequence, sequence)}`, { mode: "create" });
-    file.writeNow(encoder.view(), 0);
+    file.writeBlocking(encoder.view(), 0);
   }
   readLog(disk, "/wal", NO_SNAPSHOT);
 }

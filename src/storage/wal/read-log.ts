@@ -12,7 +12,7 @@ import type { ConfState, HardState } from "../../wire/generated/messages/raft.ts
 import { decodeSnapshot } from "../../wire/generated/messages/record.ts";
 import { ProtoError, Reader } from "../../wire/protobuf/reader.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
-import { FRAME_BYTES, RecordType, type WalEntry } from "./record.ts";
+import { LENGTH_WORD_BYTES, RecordType, type WalEntry } from "./record.ts";
 import {
   listSegments,
   SEGMENT_BYTES,
@@ -101,7 +101,7 @@ export function readLog(
   from: WalSnapshot,
   readOptions: WalReadOptions = READ_ALL,
 ): ReadLogResult {
-  return Job.finish(readLogSteps(disk, directory, from, readOptions));
+  return Job.runSync(readLogSteps(disk, directory, from, readOptions));
 }
 
 interface ReadLogResult {
@@ -170,7 +170,7 @@ function fileSizeBytes(disk: Disk, path: string): number {
  * leader.
  */
 export function validSnapshots(disk: Disk, directory: string): WalSnapshot[] {
-  return Job.finish(validSnapshotsSteps(disk, directory));
+  return Job.runSync(validSnapshotsSteps(disk, directory));
 }
 
 /** The incremental form of `validSnapshots`. */
@@ -678,13 +678,13 @@ export class SegmentReader {
     const start = this.offset;
     this.recordOffset = start;
     if (start === this.#sizeBytes) return "end";
-    if (this.#sizeBytes - start < FRAME_BYTES) return this.#torn("truncated record");
-    const word = this.#load(start, FRAME_BYTES);
+    if (this.#sizeBytes - start < LENGTH_WORD_BYTES) return this.#torn("truncated record");
+    const word = this.#load(start, LENGTH_WORD_BYTES);
     const length = this.#lengthAt(word);
     if (length === 0) return this.#checkZeroLength(start);
-    const end = start + FRAME_BYTES + length;
+    const end = start + LENGTH_WORD_BYTES + length;
     if (length < 0 || end > this.#sizeBytes) return this.#classifyInvalid(start, length);
-    const at = this.#load(start + FRAME_BYTES, length);
+    const at = this.#load(start + LENGTH_WORD_BYTES, length);
     if (!this.#parse(at, at + length) || !this.#verifyChecksum())
       return this.#classifyInvalid(start, length);
     // The end of the file may cut off the padding.
@@ -762,7 +762,7 @@ export class SegmentReader {
 
   /** Classifies an invalid record: returns "torn", or throws if it is corrupted. */
   #classifyInvalid(start: number, length: number): "torn" {
-    const bodyAt = start + FRAME_BYTES;
+    const bodyAt = start + LENGTH_WORD_BYTES;
     const end = bodyAt + Math.max(0, length);
     // Only zeros follow the length word, so treating it as a torn write cannot discard a record.
     if (this.#isZero(bodyAt, this.#sizeBytes))

@@ -16,7 +16,7 @@ const bytesOf = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text, 
 function readBack(bytes: Uint8Array): { type: number; data: string }[] {
   const disk = new SimDisk({ clock: new NodeClock(), random: new SimRandom(1) });
   const file = disk.open("/a", { mode: "create" });
-  file.writeNow(bytes, 0);
+  file.writeBlocking(bytes, 0);
   const reader = new SegmentReader({ file, isLast: true, crc: 0, verifyEntries: true });
   const records: { type: number; data: string }[] = [];
   while (reader.next() === "record") {

@@ -43,7 +43,7 @@ export interface WalEntry {
 }
 
 /** The size of the length word that precedes each record. */
-export const FRAME_BYTES = 8;
+export const LENGTH_WORD_BYTES = 8;
 const PADDED = 0x80;
 const MAX_CRC_BYTES = 5;
 /**
@@ -156,7 +156,7 @@ export class RecordEncoder {
   /** Adds the first record of a file: the running checksum without data. */
   addCrc(): void {
     this.#reserve(0);
-    const at = this.#length + FRAME_BYTES;
+    const at = this.#length + LENGTH_WORD_BYTES;
     this.#bytes[at] = 0x08;
     this.#bytes[at + 1] = RecordType.Crc;
     this.#bytes[at + 2] = 0x10;
@@ -172,7 +172,7 @@ export class RecordEncoder {
   /** Writes the record header, leaving five bytes for the CRC. Returns the offset of the data. */
   #begin(type: RecordType, dataLength: number): number {
     const bytes = this.#bytes;
-    let at = this.#length + FRAME_BYTES;
+    let at = this.#length + LENGTH_WORD_BYTES;
     bytes[at] = 0x08;
     bytes[at + 1] = type;
     bytes[at + 2] = 0x10;
@@ -189,7 +189,7 @@ export class RecordEncoder {
     const bytes = this.#bytes;
     const crc = crc32c(bytes, dataAt, end, this.crc);
     this.crc = crc;
-    const crcAt = this.#length + FRAME_BYTES + 3;
+    const crcAt = this.#length + LENGTH_WORD_BYTES + 3;
     const crcEnd = writeUint32(bytes, crcAt, crc);
     if (crc >= MIN_FIVE_BYTE_CRC) {
       this.#seal(end);
@@ -203,7 +203,7 @@ export class RecordEncoder {
   #seal(end: number): void {
     const bytes = this.#bytes;
     const start = this.#length;
-    const length = end - start - FRAME_BYTES;
+    const length = end - start - LENGTH_WORD_BYTES;
     const pad = -length & 7;
     for (let at = end; at < end + pad; at++) bytes[at] = 0;
     bytes[start] = length;

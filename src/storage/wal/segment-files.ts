@@ -125,10 +125,10 @@ export class SegmentFiles {
   }
 
   /** Writes synchronously. Used during shutdown. */
-  writeNow(bytes: Uint8Array): void {
-    this.#file.writeNow(bytes, this.#offset);
+  writeBlocking(bytes: Uint8Array): void {
+    this.#file.writeBlocking(bytes, this.#offset);
     this.#offset += bytes.length;
-    if (this.#durable) this.#file.syncNow();
+    if (this.#durable) this.#file.syncBlocking();
   }
 
   /**
@@ -215,7 +215,7 @@ export class SegmentFiles {
     const file = this.#disk.open(path, { mode: "write", durable: this.#durable });
     file.truncate(tail.offset);
     file.truncate(Math.max(tail.offset, this.#segmentBytes));
-    file.syncNow();
+    file.syncBlocking();
     return file;
   }
 

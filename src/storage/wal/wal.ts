@@ -87,8 +87,8 @@ export class Wal {
     try {
       // Leave the file sparse. Zeroing 64 MB would delay startup, and a small WAL does not benefit.
       file.truncate(options.segmentBytes ?? SEGMENT_BYTES);
-      file.writeNow(encoder.view(), 0);
-      file.syncNow();
+      file.writeBlocking(encoder.view(), 0);
+      file.syncBlocking();
     } finally {
       file.close();
     }
@@ -109,7 +109,7 @@ export class Wal {
     from: WalSnapshot,
     readOptions?: WalReadOptions,
   ): { wal: Wal; contents: WalContents } {
-    return Job.finish(Wal.openSteps(options, from, readOptions));
+    return Job.runSync(Wal.openSteps(options, from, readOptions));
   }
 
   /** Like `open`, but as a generator that yields between steps, so that other work can run. */
@@ -283,7 +283,7 @@ export class Wal {
     this.#encoder.addState(this.#hardState!);
     this.#isHardStateBuffered = false;
     try {
-      this.#files.writeNow(this.#encoder.view());
+      this.#files.writeBlocking(this.#encoder.view());
     } catch (error) {
       this.#log.warn("failed to save the commit index at shutdown", { error });
     }
@@ -430,7 +430,7 @@ function repairTail(disk: Disk, log: Logger, directory: string, tail: WalTail): 
     copyFile(disk, file, copyPath);
     disk.syncDirectory(directory);
     file.truncate(tail.offset);
-    file.syncNow();
+    file.syncBlocking();
   } finally {
     file.close();
   }
@@ -452,11 +452,11 @@ function copyFile(disk: Disk, source: File, path: string): void {
       if (length === 0) break;
       const chunk = buffer.subarray(0, length);
       // Most of the segment is zeros, which can stay sparse.
-      if (chunk.some((byte) => byte !== 0)) copy.writeNow(chunk, at);
+      if (chunk.some((byte) => byte !== 0)) copy.writeBlocking(chunk, at);
       at += length;
     }
     copy.truncate(at);
-    copy.syncNow();
+    copy.syncBlocking();
   } finally {
     copy.close();
   }

@@ -120,7 +120,7 @@ export const advisories: readonly Advisory[] = [
       for (const op of [put("a", { lease: 7n }), nested(put("a", { lease: 7n }))]) {
         assert.equal(txn(fixture, "ann", op), DENIED);
       }
-      assert.equal(state.leases.find(7n)!.slots.size, 1);
+      assert.equal(state.leases.find(7n)!.keySlots.size, 1);
       // A user with only write permission must not see the old value.
       fixture.permit("ann", PermissionType.WRITE, ["a", "b"]);
       fixture.logIn("ann", "ann-password");

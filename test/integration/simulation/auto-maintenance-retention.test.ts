@@ -10,7 +10,7 @@ import { test } from "node:test";
 import type { Member } from "../../../src/server/member/member.ts";
 import { RangeResult, range } from "../../../src/state/range/range.ts";
 import { encodeRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
-import { RangeView, readRange } from "../../../src/wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
@@ -42,7 +42,7 @@ function fillTo(cluster: SmallCluster, usage: number): void {
 function errorOfPage(member: Member, revision: number): string | undefined {
   const request = encodeRangeRequest({ key: Buffer.from("/jobs/k1"), revision });
   const view = new RangeView();
-  readRange(request, 0, request.length, view);
+  viewRange(request, 0, request.length, view);
   return range(member.mvcc, request, view, new RangeResult())?.message;
 }
 

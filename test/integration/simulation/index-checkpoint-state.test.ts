@@ -210,7 +210,7 @@ function interrupted(
     if (opening.step(7)) return sections;
   }
   const saved: Uint8Array[] = [];
-  Job.finish(opening.writeCheckpoint((part) => saved.push(part)));
+  Job.runSync(opening.writeCheckpoint((part) => saved.push(part)));
   return saved;
 }
 

@@ -355,7 +355,7 @@ test("an offline defragmentation does not break the checkpoint", () => {
     batchIntervalMs: 100,
     batchLimit: 1000,
   });
-  Job.finish(backend.defragmentOffline());
+  Job.runSync(backend.defragmentOffline());
   let isClosed = false;
   backend.close(() => {
     isClosed = true;

@@ -22,7 +22,7 @@ import {
   encodeTxnRequest,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { RangeView, readRange } from "../../../src/wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
 import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
 import { served } from "../../simulation/watch/served-member.ts";
@@ -112,7 +112,7 @@ function rangeOf(
 function expected(member: Fixture, request: RangeRequestInit) {
   const bytes = encodeRangeRequest(request);
   const view = new RangeView();
-  readRange(bytes, 0, bytes.length, view);
+  viewRange(bytes, 0, bytes.length, view);
   const result = new RangeResult();
   assert.equal(range(member.member.mvcc, bytes, view, result), null);
   const { more, total, revision } = result;

@@ -56,7 +56,7 @@ function makeLog(tailBytes: number = SEGMENT_BYTES): {
   ] as const) {
     const file = disk.open(path, { mode: "create" });
     file.truncate(size);
-    file.writeNow(bytes, 0);
+    file.writeBlocking(bytes, 0);
     file.close();
   }
   return { disk, lengths: { [FIRST]: first.length, [SECOND]: second.length } };
@@ -134,7 +134,7 @@ describe("a corrupted WAL", () => {
   it("is not repaired if a non-final segment has a zeroed sector", () => {
     const { disk } = makeLog();
     const file = disk.open(FIRST, { mode: "write" });
-    file.writeNow(new Uint8Array(512), 512);
+    file.writeBlocking(new Uint8Array(512), 512);
     file.close();
     assert.throws(() => read(disk), /is not the last|zero record length|does not match its length/);
   });
@@ -144,7 +144,7 @@ describe("a corrupted WAL", () => {
     const end = lengths[SECOND]!;
     const file = disk.open(SECOND, { mode: "write" });
     // The last sector with data, which also holds part of the previous record.
-    file.writeNow(new Uint8Array(1024), end - (end % 512));
+    file.writeBlocking(new Uint8Array(1024), end - (end % 512));
     file.close();
     const { contents, tail } = read(disk);
     assert.equal(tail.torn, true);
@@ -169,7 +169,7 @@ describe("a corrupted WAL", () => {
     encoder.addMetadata(Uint8Array.from([8, 9, 16, 2]));
     disk.remove(SECOND);
     const file = disk.open(SECOND, { mode: "create" });
-    file.writeNow(encoder.view(), 0);
+    file.writeBlocking(encoder.view(), 0);
     assert.throws(() => read(disk), /checksum|metadata differs/);
   });
 });

@@ -55,7 +55,7 @@ const openProperly: Opener = (options) => {
     Wal.create(options, METADATA).close();
   }
   const from =
-    Job.finish(newestSnapshotsSteps(options.disk, options.directory)).at(-1) ?? NO_SNAPSHOT;
+    Job.runSync(newestSnapshotsSteps(options.disk, options.directory)).at(-1) ?? NO_SNAPSHOT;
   const all = validSnapshots(options.disk, options.directory);
   assert.deepEqual(from, all.at(-1) ?? NO_SNAPSHOT, "the newest snapshot is found from the end");
   return { ...Wal.open(options, from), from };

@@ -16,7 +16,7 @@ import {
   encodeRangeRequest,
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
-import { RangeView, readRange } from "../../../src/wire/kv-requests.ts";
+import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import { RaftSafety } from "../cluster/raft-safety.ts";
 import { Violation } from "../cluster/violation.ts";
 import { memberOptions } from "../member-options.ts";
@@ -248,7 +248,7 @@ export class JoinCluster {
 function hasKey({ mvcc }: Member, key: string): boolean {
   const request = encodeRangeRequest({ key: Buffer.from(key) });
   const view = new RangeView();
-  readRange(request, 0, request.length, view);
+  viewRange(request, 0, request.length, view);
   const result = new RangeResult();
   return range(mvcc, request, view, result) === null && result.kvs.views().length === 1;
 }

@@ -68,7 +68,7 @@ export class AuthModel {
   apply(field: number, request: Uint8Array, index: number): RpcError | null {
     const result = changes.get(field)?.(this.authStore, request, 0, request.length, index) ?? null;
     if (result === null || result instanceof RpcError) return result;
-    Job.finish(result);
+    Job.runSync(result);
     return null;
   }
 
@@ -79,7 +79,7 @@ export class AuthModel {
     const slots = new ShardedMap<number, true>();
     for (const slot of this.#leaseKeys.keys()) slots.set(slot, true);
     // Returning a new object each time defeats the permission cache, so every key is checked.
-    const attached = { slots, attachedCount: 0, lastAttached: [] };
+    const attached = { keySlots: slots, attachedCount: 0, lastAttached: [] };
     return {
       id,
       ttl,

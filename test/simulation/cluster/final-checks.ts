@@ -339,7 +339,7 @@ function checkDatabase(cluster: SimCluster, node: SimNode): void {
 
 /** Recovery uses the last snapshot record in the WAL, so the records must be in index order. */
 function checkLog({ number, machine }: SimNode): void {
-  const { snapshots } = Job.finish(snapshotRecordsSteps(machine.disk, "/data/member/wal"));
+  const { snapshots } = Job.runSync(snapshotRecordsSteps(machine.disk, "/data/member/wal"));
   const indexes = snapshots.map(({ index }) => index);
   const isAscending = indexes.every((index, at) => at === 0 || indexes[at - 1]! <= index);
   require(isAscending, "WAL snapshot records are in index order", () => {

@@ -94,9 +94,9 @@ export const checkPerfCommand: CommandBody<CtlSession> = {
   long: `Writes at the workload's target rate for one minute and reports whether the cluster keeps up.`,
   prepare(flags) {
     const loadFlags = defineLoadFlags(flags, "check-perf");
-    const { prefix, choose } = loadFlags;
+    const { prefix, selectWorkload } = loadFlags;
     return async (session) => {
-      const load = choose(workloads);
+      const load = selectWorkload(workloads);
       const { endpoints } = await session.config();
       const connections = await openClients(session, load.clients, endpoints);
       const remedy = `'etcdctl del --prefix ${prefix.value}'`;
@@ -168,9 +168,9 @@ export const checkDatascaleCommand: CommandBody<CtlSession> = {
 member's memory usage grew.`,
   prepare(flags) {
     const loadFlags = defineLoadFlags(flags, "check-datascale");
-    const { prefix, choose } = loadFlags;
+    const { prefix, selectWorkload } = loadFlags;
     return async (session) => {
-      const load = choose(scaleWorkloads);
+      const load = selectWorkload(scaleWorkloads);
       const endpoint = (await session.config()).endpoints[0] ?? "";
       const connections = await openClients(session, load.clients, [endpoint]);
       const remedy = `etcdctl del --prefix ${prefix.value}`;
@@ -216,7 +216,7 @@ interface LoadFlags {
   readonly compact: Flag<boolean>;
   readonly defrag: Flag<boolean>;
   /** Returns the workload selected by `--load`. @throws Exit */
-  choose<Load>(loads: Readonly<Record<string, Load>>): Load;
+  selectWorkload<Load>(loads: Readonly<Record<string, Load>>): Load;
 }
 
 /** Defines the flags that both checks share. */
@@ -227,7 +227,7 @@ function defineLoadFlags(flags: FlagSet, check: string): LoadFlags {
     prefix: flags.string("prefix", `/etcdctl-${check}/`, usage),
     compact: flags.boolean("auto-compact", false, "compact the history after the check"),
     defrag: flags.boolean("auto-defrag", false, "defragment the members after the check"),
-    choose: (loads) => {
+    selectWorkload: (loads) => {
       const load = loads[WORKLOAD_ALIASES[name.value] ?? name.value];
       if (load !== undefined) return load;
       throw new Exit(ExitCode.BadFeature, `unknown load option ${name.value}`);

@@ -21,7 +21,7 @@ import {
 import { isError, RpcError } from "../../../wire/status.ts";
 import { Exit, ExitCode } from "../../common/exit.ts";
 import {
-  drawTable,
+  boxTable,
   field,
   headerFields,
   messageJson,
@@ -71,7 +71,7 @@ function hashView(all: readonly EndpointHash[]): View {
   return {
     simple: () => all.map((item) => `${hashRow(item).join(", ")}\n`),
     json: () => [all.length === 0 ? "null\n" : `[${all.map(hashJson).join(",")}]\n`],
-    table: () => [drawTable(["endpoint", "hash", "hash revision"], all.map(hashRow))],
+    table: () => [boxTable(["endpoint", "hash", "hash revision"], all.map(hashRow))],
     fields: (style) =>
       all.map(
         ({ endpoint, hash }) =>
@@ -163,7 +163,7 @@ function healthView(session: CtlSession, all: readonly EndpointHealth[]): View {
       }),
     json: () => [`[${all.map(healthJson).join(",")}]\n`],
     table: () => [
-      drawTable(
+      boxTable(
         ["endpoint", "health", "took", "error"],
         all.map(({ endpoint, took, error }) => [endpoint, String(error === ""), took, error]),
       ),
@@ -269,7 +269,7 @@ function statusView(all: readonly EndpointStatus[]): View {
   return {
     simple: () => all.map((item) => `${statusRow(item).join(", ")}\n`),
     json: () => [all.length === 0 ? "null\n" : `[${all.map(statusJson).join(",")}]\n`],
-    table: () => [drawTable(STATUS_HEADERS, all.map(statusRow))],
+    table: () => [boxTable(STATUS_HEADERS, all.map(statusRow))],
     fields: (style) => all.map((item) => statusFields(item, style)),
   };
 }

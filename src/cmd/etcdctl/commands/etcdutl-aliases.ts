@@ -23,11 +23,11 @@ export async function runAsEtcdutl(
 
 /**
  * Returns an etcdctl command that accepts the same flags as the etcdutl command `body`, and runs
- * that command. `Other` is etcdutl's session type.
+ * that command. `UtlSession` is etcdutl's session type.
  */
-export function etcdutlAlias<Other>(
+export function etcdutlAlias<UtlSession>(
   command: readonly string[],
-  body: CommandBody<Other>,
+  body: CommandBody<UtlSession>,
 ): CommandBody<CtlSession> {
   return {
     prepare(flags) {

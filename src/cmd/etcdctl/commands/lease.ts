@@ -23,7 +23,7 @@ import {
   field,
   headerFields,
   leaseField,
-  leaseId,
+  leaseIdText,
   quotedField,
   type View,
 } from "../../common/printers.ts";
@@ -89,7 +89,7 @@ function headerProtobuf(header: ResponseHeader | undefined): Required<Pick<View,
 function grantView({ header, id, ttl, error }: LeaseGrantResponse): View {
   return {
     ...headerProtobuf(header),
-    simple: () => [`lease ${leaseId(id)} granted with TTL(${ttl}s)\n`],
+    simple: () => [`lease ${leaseIdText(id)} granted with TTL(${ttl}s)\n`],
     json: () => [`{${headerJson(header)}"ID":${id},"TTL":${ttl},"Error":${goJson(error)}}\n`],
     fields: (style) => [
       headerFields(header, style),
@@ -115,7 +115,7 @@ export const leaseGrant: CommandBody<CtlSession> = {
 function keepAliveView({ header, id, ttl }: LeaseKeepAliveResponse): View {
   return {
     ...headerProtobuf(header),
-    simple: () => [`lease ${leaseId(id)} keepalived with TTL(${ttl})\n`],
+    simple: () => [`lease ${leaseIdText(id)} keepalived with TTL(${ttl})\n`],
     json: () => [`{${headerJson(header)}"ID":${id},"TTL":${ttl}}\n`],
     fields: (style) => [
       headerFields(header, style),
@@ -169,7 +169,7 @@ export const leaseKeepAlive: CommandBody<CtlSession> = {
         return;
       }
       await keepAlive(session, engine, id).catch(badConnection);
-      session.print(`lease ${leaseId(id)} expired or revoked.\n`);
+      session.print(`lease ${leaseIdText(id)} expired or revoked.\n`);
     };
   },
 };
@@ -179,7 +179,7 @@ function listView({ header, leases }: LeaseLeasesResponse): View {
     ...headerProtobuf(header),
     simple: () => [
       `found ${leases.length} leases\n`,
-      ...leases.map(({ id }) => `${leaseId(id)}\n`),
+      ...leases.map(({ id }) => `${leaseIdText(id)}\n`),
     ],
     json: () => {
       const ids = leases.map(({ id }) => `{"id":${id}}`).join(",");
@@ -217,7 +217,7 @@ export const leaseRevoke: CommandBody<CtlSession> = {
     const pendingRevoke = lease.leaseRevoke({ id }, session.callOptions);
     const response = await pendingRevoke.catch(failedTo("revoke lease"));
     session.show({
-      ...changeView(response, LeaseRevokeResponse_DESCRIPTOR, `lease ${leaseId(id)} revoked`),
+      ...changeView(response, LeaseRevokeResponse_DESCRIPTOR, `lease ${leaseIdText(id)} revoked`),
       protobuf: () => {
         throw protobufUnsupportedError(response);
       },
@@ -228,10 +228,10 @@ export const leaseRevoke: CommandBody<CtlSession> = {
 function simpleText(response: LeaseTimeToLiveResponse, withKeys: boolean): string {
   const { id, ttl, grantedTTL, keys } = response;
   // The server does not distinguish a lease that never existed from an expired one.
-  if (grantedTTL === 0 && ttl === -1) return `lease ${leaseId(id)} already expired\n`;
+  if (grantedTTL === 0 && ttl === -1) return `lease ${leaseIdText(id)} already expired\n`;
   const names = keys.map((key) => Buffer.from(key).toString()).join(" ");
   const attached = withKeys ? `, attached keys([${names}])` : "";
-  return `lease ${leaseId(id)} granted with TTL(${grantedTTL}s), remaining(${ttl}s)${attached}\n`;
+  return `lease ${leaseIdText(id)} granted with TTL(${grantedTTL}s), remaining(${ttl}s)${attached}\n`;
 }
 
 function timeToLiveView(response: LeaseTimeToLiveResponse, withKeys: boolean): View {

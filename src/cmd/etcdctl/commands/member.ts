@@ -19,7 +19,7 @@ import type { MessageDescriptor } from "../../../wire/protobuf/descriptor.ts";
 import { Code, RpcError } from "../../../wire/status.ts";
 import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import {
-  drawTable,
+  boxTable,
   field,
   type HexFields,
   headerFields,
@@ -206,7 +206,7 @@ function listView(response: MemberListResponse): View {
   const lines = members.map((peer) => `${row(peer).join(", ")}\n`).join("");
   return {
     ...membersView(response, MemberListResponse_DESCRIPTOR, lines),
-    table: () => [drawTable(HEADERS, members.map(row))],
+    table: () => [boxTable(HEADERS, members.map(row))],
     fields: (style) => [
       headerFields(response.header, style),
       ...members.map((peer) => memberFields(peer, style)),

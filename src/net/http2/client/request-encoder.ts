@@ -28,7 +28,7 @@ export interface CommonFields {
 const METHOD_POST = 0x83;
 const SCHEME: Readonly<Record<CommonFields["scheme"], number>> = { http: 0x86, https: 0x87 };
 /** Indices of header names in HPACK's static table. */
-const NAMES: Readonly<Record<string, number>> = {
+const STATIC_NAME_INDEX: Readonly<Record<string, number>> = {
   ":authority": 1,
   ":path": 4,
   "content-type": 31,
@@ -50,7 +50,7 @@ const FIXED_LIST_BYTES = [
   `${TIMEOUT_NAME} `,
 ].reduce((sum, field) => sum + entryBytes(field), 0);
 
-interface Block {
+interface CachedBlock {
   readonly metadata: Metadata | undefined;
   /** The encoder's insertion count when the block was cached. A later insertion invalidates it. */
   readonly insertedCount: number;
@@ -66,7 +66,7 @@ export class RequestEncoder {
   #limitBytes = MAX_TABLE_BYTES;
   #hasNewLimit = false;
   /** The most recent header block of each method, without the timeout field. */
-  readonly #blocks = new Map<string, Block>();
+  readonly #blocks = new Map<string, CachedBlock>();
 
   constructor(common: CommonFields) {
     this.#common = common;
@@ -149,15 +149,15 @@ export class RequestEncoder {
       return writeInteger(target, at, 0x7f, 0x80, index);
     }
     const isAdded = entryBytes(key) <= Math.min(MAX_ENTRY_BYTES, this.#limitBytes);
-    if (isAdded) this.#add(key);
+    if (isAdded) this.#insertEntry(key);
     // A literal that enters the table (RFC 7541, 6.2.1), or an unindexed literal (6.2.2).
     const [mask, pattern] = isAdded ? [0x3f, 0x40] : [0x0f, 0x00];
-    const index = NAMES[name] ?? 0;
+    const index = STATIC_NAME_INDEX[name] ?? 0;
     const offset = writeInteger(target, at, mask!, pattern!, index);
     return writeString(target, index > 0 ? offset : writeString(target, offset, name), value);
   }
 
-  #add(key: string): void {
+  #insertEntry(key: string): void {
     this.#sizeBytes += entryBytes(key);
     for (const oldest of this.#insertionNumbers.keys()) {
       if (this.#sizeBytes <= this.#limitBytes) break;

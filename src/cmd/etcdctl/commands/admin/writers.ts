@@ -14,7 +14,7 @@ import {
   WritersResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { badArguments } from "../../../common/exit.ts";
-import { leaseId, messageView, tableView, type View } from "../../../common/printers.ts";
+import { leaseIdText, messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { endpointClients, queryAll } from "./endpoints.ts";
 import { rateText } from "./maintenance.ts";
@@ -100,7 +100,7 @@ function writerCells(writer: Writer, uptimeMs: number): string[] {
 }
 
 function leaseCells({ lease, ttl, keys, writes, bytes }: LeaseUsage): string[] {
-  return [leaseId(lease), `${ttl}s`, String(keys), String(writes), humanSize(bytes)];
+  return [leaseIdText(lease), `${ttl}s`, String(keys), String(writes), humanSize(bytes)];
 }
 
 function writersView(response: WritersResponse): View {
