@@ -59,7 +59,7 @@ function integrityMetrics(member: Member): Metric[] {
         () => scrubber.progress,
       ],
       quorate_scrub_last_success_timestamp_seconds: [
-        "Unix time at which a scrub last verified the whole database; 0 if none has since startup.",
+        "Unix time at which a scrub (background scan) last verified the whole database; 0 if none has since startup.",
         () => scrubber.lastCompletedMs / 1000,
       ],
     }),
@@ -485,7 +485,7 @@ export function usageMetrics(member: Member): Metric[] {
       ],
       quorate_throttled_requests_total: ["Writes rejected by a throttle.", throttles.rejected],
       quorate_auto_maintenance_actions_total: [
-        "Total auto-maintenance actions, by action and result.",
+        "Total auto-maintenance actions, such as compactions, by action and result.",
         maintenance.auto.actions,
       ],
       quorate_auto_maintenance_reclaimed_bytes_total: [
@@ -551,13 +551,13 @@ function jobMetrics({ clock }: Member): Metric[] {
   return [
     ...gauges({
       quorate_jobs_queued: [
-        "Number of time-sliced jobs waiting to run.",
+        "Number of jobs waiting to run. A job is long-running work that is split into time slices.",
         perQueue((queue) => queue.waitingCount),
       ],
     }),
     ...counters({
       quorate_jobs_busy_seconds_total: [
-        "Total time spent running queued jobs.",
+        "Total time spent running jobs (long-running work that is split into time slices).",
         perQueue((queue) => queue.busyMs / 1000),
       ],
     }),
@@ -594,18 +594,18 @@ function archiveMetrics(archiver: Archiver): Metric[] {
   return [
     ...gauges({
       quorate_backup_continuous_failing: [
-        "1 if the recovery point of continuous backup is more than 30 seconds old.",
+        "1 if the latest point that continuous backup can restore is more than 30 seconds old.",
         () => Number(archiver.health().failing),
       ],
       quorate_backup_continuous_age_seconds: [
-        "Age of the recovery point of continuous backup; NaN if there is none since startup.",
+        "Age of the latest point that continuous backup can restore; NaN if there is none since startup.",
         () => {
           const { ageMs } = archiver.health();
           return ageMs < 0 ? Number.NaN : ageMs / 1000;
         },
       ],
       quorate_backup_continuous_queue_bytes: [
-        "Size of the segments that are waiting to be uploaded.",
+        "Size of the continuous backup files (segments) that are waiting to be uploaded.",
         () => archiver.queuedBytes,
       ],
     }),

@@ -76,7 +76,7 @@ export function clientBufferMetrics(budget: SharedBudget): Metric[] {
         () => budget.usedBytes,
       ],
       quorate_client_buffer_limit_bytes: [
-        "Limit for quorate_client_buffer_bytes. Above it, the largest consumers are evicted.",
+        "Limit for quorate_client_buffer_bytes. Above it, the member evicts the clients that have held the most memory for the longest.",
         () => budget.limitBytes,
       ],
     }),
