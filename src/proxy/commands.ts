@@ -156,7 +156,7 @@ function listenerTlsFlags(
   const cipherSuites = flags.strings(
     "listen-cipher-suites",
     [],
-    "allowed cipher suites (Go names)",
+    "allowed cipher suites, named as in Go's crypto/tls",
   );
   return async (log, address) => {
     const rules = {
@@ -205,7 +205,7 @@ function listenerTlsFlags(
 
 /** Defines the flags that make the proxy register its own address under a key prefix in etcd. */
 function resolverFlags(flags: FlagSet) {
-  const prefix = flags.string("resolver-prefix", "", "key prefix under which proxies register");
+  const prefix = flags.string("resolver-prefix", "", "key prefix for registering proxy addresses");
   const ttl = flags.integer("resolver-ttl", 0n, "TTL of the proxy's registration in seconds");
   return (address: string) => {
     if (prefix.value !== "" && ttl.value < 1) throw new Error(`invalid resolver-ttl ${ttl.value}`);
