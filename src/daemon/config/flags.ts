@@ -267,7 +267,7 @@ const MEMBER_FLAGS = {
     "grpc-keepalive-timeout",
     duration,
     20 * SECOND_NS,
-    "Disconnect a client that does not acknowledge a ping within this time; 0 disables it.",
+    "Disconnect a client that does not acknowledge a ping within this time; 0 disables the timeout.",
   ),
   socketReusePort: flag(
     "socket-reuse-port",
@@ -476,7 +476,7 @@ const CLUSTER_FLAGS = {
     "auto-join",
     bool,
     false,
-    "If this member has no data, bootstrap a cluster or join the existing one under a new member ID.",
+    "If this member has no data, generate a new member ID, then bootstrap a cluster or join the existing one.",
   ),
   autoJoinSecretFile: flag(
     "auto-join-secret-file",
@@ -839,9 +839,9 @@ const SECURITY_FLAGS = {
     "console",
     choice("off", "read", "write"),
     "read",
-    "Web console at /console: 'off', 'read' or 'write'. With authentication enabled, users have " +
-      "their usual permissions with 'read' and 'write'. Without authentication, 'read' is " +
-      "read-only and 'write' allows changes from localhost.",
+    "Web console at /console: 'off', 'read' or 'write'. With authentication enabled, 'read' " +
+      "and 'write' are equivalent: users have their usual permissions. Without authentication, " +
+      "'read' is read-only and 'write' allows changes from localhost.",
   ),
 };
 
@@ -854,7 +854,8 @@ const MAINTENANCE_FLAGS = {
     "auto-maintenance",
     choice("on", "observe", "off"),
     "on",
-    "Compact and defragment before the quota is reached; 'observe' only logs what would be done.",
+    "'on' compacts and defragments before the quota is reached, 'observe' only logs what 'on' " +
+      "would do, and 'off' disables auto-maintenance.",
   ),
   scrubIntervalMs: flag(
     "scrub-interval",
@@ -887,7 +888,7 @@ const MAINTENANCE_FLAGS = {
       "backup-age-recipients",
       list,
       [],
-      "Comma-separated age public keys to encrypt backups to. Default: no encryption.",
+      "Comma-separated public keys of the age tool, used to encrypt backups. Default: no encryption.",
     ),
   },
 };
