@@ -10,8 +10,8 @@
 // 3. The young generation grows only while the member is busy. It can exceed 32 MB and retains dead
 //    buffers until it fills up, so a large young generation only pays off under load.
 // 4. Freed memory is returned to the kernel only under low load, since a busy member would soon
-//    need it again. V8 ignores up to 64 MB of dead buffers, so a member that becomes idle also
-//    requests a collection.
+//    need it again. Up to 64 MB of dead buffers can accumulate before V8 collects on its own, so a
+//    member that becomes idle also requests a collection.
 // 5. Requests with large values allocate many buffers but few objects. Minor collections then
 //    become rare, so dead buffers pile up and trigger several full collections per second. While
 //    that happens, we request a minor collection for every 8 MiB of new buffers.

@@ -43,7 +43,7 @@ const SHORT_SLICE_MS = 0.5;
  * The maximum number of steps (about 0.5 ms each) per slice. A time limit alone is not enough,
  * because the simulated clock does not advance during a slice.
  */
-export const SLICE_STEPS = 8;
+export const MAX_STEPS_PER_SLICE = 8;
 
 /** Identifies a job, and the client or peer that it runs for, in `stallMeter` reports. */
 export interface JobLabel {
@@ -154,7 +154,7 @@ export class JobQueue {
 
   #runSlice(job: Job, label: JobLabel, done: () => void, untilMs: number): void {
     stallMeter.label(label.operation, label.peer);
-    for (let remaining = SLICE_STEPS; remaining > 0; remaining--) {
+    for (let remaining = MAX_STEPS_PER_SLICE; remaining > 0; remaining--) {
       if (job.step()) {
         done();
         return;

@@ -76,7 +76,7 @@ const proposal = new Proposal();
 
 /**
  * Applies an entry, or the first slice of a large entry. If `outcome.continuation` is set, the
- * caller must call `applySlice` until it returns true before it applies the next entry.
+ * caller must call `applyNextPart` until it returns true before it applies the next entry.
  *
  * @throws UnsupportedEntry if the entry requires a newer version
  */
@@ -109,12 +109,12 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
   return outcome;
 }
 
-/** Applies the next slice of an entry. Returns true when the entry is applied. */
-export function applySlice(state: State, outcome: ApplyOutcome): boolean {
+/** Applies the next part of a large entry. Returns true when the entry is completely applied. */
+export function applyNextPart(state: State, outcome: ApplyOutcome): boolean {
   const { mvcc } = state;
   assert(
     outcome.continuation !== null,
-    "applySlice called for a finished entry: index",
+    "applyNextPart called for a finished entry: index",
     outcome.index,
   );
   mvcc.resume();

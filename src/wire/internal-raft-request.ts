@@ -83,6 +83,7 @@ export function sizeOfProposal(
   authRevision = 0,
 ): number {
   const header = sizeHeader(idHigh, idLow48, username, authRevision);
+  // The 2 is the size of the header's tag.
   return sizeUint32(field << 3) + sizeDelimited(bodyLength) + 2 + sizeDelimited(header);
 }
 

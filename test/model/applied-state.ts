@@ -1,7 +1,7 @@
 // Test fixture: an in-memory State with helpers that apply requests to it.
 
 import assert from "node:assert/strict";
-import { apply, applySlice } from "../../src/state/apply.ts";
+import { apply, applyNextPart } from "../../src/state/apply.ts";
 import { type AuthInfo, NO_USER } from "../../src/state/auth/permissions.ts";
 import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
@@ -79,7 +79,7 @@ export class AppliedState {
     const outcome = apply(this.state, index, term, data);
     this.onStep();
     while (outcome.continuation !== null) {
-      applySlice(this.state, outcome);
+      applyNextPart(this.state, outcome);
       this.onStep();
     }
     return outcome;

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { crc32c } from "../../src/base/crc32c.ts";
 import { Job } from "../../src/base/job.ts";
 import { silentLogger } from "../../src/base/log.ts";
-import { apply, applySlice } from "../../src/state/apply.ts";
+import { apply, applyNextPart } from "../../src/state/apply.ts";
 import { KeyValueHashJob } from "../../src/state/mvcc/hash.ts";
 import type { KeyValueList } from "../../src/state/mvcc/key-value-list.ts";
 import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
@@ -172,7 +172,7 @@ export class ModelChecker {
     const appliedIndex = this.state.appliedIndex;
     for (const { index, data } of this.#log) {
       const outcome = apply(this.state, index, 1, data);
-      while (outcome.continuation !== null) applySlice(this.state, outcome);
+      while (outcome.continuation !== null) applyNextPart(this.state, outcome);
       assert.equal(outcome.isReplay, index <= appliedIndex);
     }
   }
@@ -383,7 +383,7 @@ export class ModelChecker {
       if (++this.#slices === this.#crashesAtSlice) {
         this.#restart();
         outcome = apply(this.state, index, 1, data);
-      } else applySlice(this.state, outcome);
+      } else applyNextPart(this.state, outcome);
     }
     return outcome;
   }

@@ -219,7 +219,7 @@ class RangeStream {
     this.#isPinned = true;
     pins.add(this.#revision);
     // Let the store release the pin before a snapshot replaces the database.
-    pins.revocable.add(this.#unpin);
+    pins.abortCallbacks.add(this.#unpin);
   }
 
   readonly #unpin = (): void => {
@@ -227,7 +227,7 @@ class RangeStream {
     this.#isPinned = false;
     const { pins } = this.#member.mvcc;
     pins.remove(this.#revision);
-    pins.revocable.delete(this.#unpin);
+    pins.abortCallbacks.delete(this.#unpin);
   };
 
   /** Runs one step of reading and sorting the whole range. Returns true when it is complete. */

@@ -65,7 +65,7 @@ export interface QueueHead {
  * same session and name share one position. Calls on one instance must not overlap.
  */
 export class Candidate {
-  /** The session's key in the queue. */
+  /** The session's key in the queue: `<queue name>/<lease ID in hex>`. */
   readonly key: Uint8Array;
   readonly #session: Session;
   readonly #kv: Kv;
@@ -309,6 +309,7 @@ class RemoteReader implements QueueReader<QueueObservation> {
     const keys = kv ? { key: kv.key } : { key: prefix, rangeEnd: queueRangeEnd(prefix) };
     const puts = this.openWatch ?? this.#watch({ ...keys, startRevision: header.revision + 1 });
     const next = async (): Promise<void> => {
+      // `value` is undefined if the watch has ended because of a deletion or a compaction.
       const { value } = await puts.next();
       // Keep the watch for the next call only if it is still open and watches a single key.
       this.openWatch = value && kv && puts;

@@ -246,7 +246,7 @@ export function tableView(
  * Returns the `View` for a command that changes something. The simple format prints `sentence`, and
  * the other formats print the response.
  */
-export function changeView<M extends { header: ResponseHeader | undefined }>(
+export function confirmationView<M extends { header: ResponseHeader | undefined }>(
   message: M,
   descriptor: MessageDescriptor<M>,
   sentence: string,

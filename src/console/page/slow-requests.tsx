@@ -60,7 +60,7 @@ export function SlowRequestsPage({ health }: { readonly health: HealthReport }) 
           const rows = results.flatMap(({ member, data }) =>
             (data?.costly_requests ?? []).map((request) => ({ ...request, member })),
           );
-          const limits = results.find(({ data }) => data !== undefined)?.data;
+          const thresholds = results.find(({ data }) => data !== undefined)?.data;
           return (
             <>
               <div class="card">
@@ -72,6 +72,7 @@ export function SlowRequestsPage({ health }: { readonly health: HealthReport }) 
                     label="Slow and expensive requests"
                     columns={COLUMNS}
                     rows={rows}
+                    // Members group requests by range end, to combine the pages of one list.
                     rowKey={({ member, client, method, key, range_end }) =>
                       `${member} ${clientId(client)} ${method} ${range_end ?? key}`
                     }
@@ -80,9 +81,10 @@ export function SlowRequestsPage({ health }: { readonly health: HealthReport }) 
                 )}
               </div>
               <p class="note">
-                Lists requests that took longer than {toNumber(limits?.slow_threshold_ms)} ms, and
-                reads that returned more than {formatCount(toNumber(limits?.expensive_keys))} keys
-                or {humanSize(toNumber(limits?.expensive_bytes))}. Repeated requests are grouped,
+                Lists requests that took longer than {toNumber(thresholds?.slow_threshold_ms)} ms,
+                and reads that returned more than{" "}
+                {formatCount(toNumber(thresholds?.expensive_keys))} keys or{" "}
+                {humanSize(toNumber(thresholds?.expensive_bytes))}. Repeated requests are grouped,
                 and each member keeps its 100 most recent groups.
               </p>
             </>

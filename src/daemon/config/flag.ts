@@ -163,7 +163,7 @@ export const sortedText: FlagType<readonly string[]> = { ...sortedList, goType: 
 export const gates: FlagType<GateSettings> = flagType("string", parseGates, formatGates);
 
 /** A string validated by `check`, which throws a ParseError if it is invalid. */
-export function checkedText(check: (value: string) => unknown): FlagType<string> {
+export function validatedText(check: (value: string) => unknown): FlagType<string> {
   return flagType<string>(
     "string",
     (value) => {

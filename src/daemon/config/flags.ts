@@ -19,7 +19,6 @@ import type { CallerLimits, MemberOptions, TestOptions } from "../../server/opti
 import type { GateSettings } from "./feature-gates.ts";
 import {
   bool,
-  checkedText,
   choice,
   choices,
   duration,
@@ -38,6 +37,7 @@ import {
   uint32,
   uint64,
   urls,
+  validatedText,
 } from "./flag.ts";
 import { parseUniqueUrls } from "./urls.ts";
 
@@ -445,8 +445,6 @@ export const IGNORED_FLAGS: readonly string[] = [
   "vv",
 ];
 
-// Options of the cluster: membership, discovery and consensus.
-
 const CLUSTER_FLAGS = {
   advertisePeerUrls: flag(
     "initial-advertise-peer-urls",
@@ -669,8 +667,6 @@ const AUTH_FLAGS = {
   authTokenTtlSeconds: flag("auth-token-ttl", uint, 300, "Lifetime of a simple token in seconds."),
 };
 
-// Options for TLS, on client and peer connections, and for requests from browsers.
-
 const SECURITY_FLAGS = {
   tls: {
     certFile: flag("cert-file", text, "", "Server certificate for client connections (PEM)."),
@@ -817,14 +813,14 @@ const SECURITY_FLAGS = {
   ),
   connectionLimits: flag(
     "connection-limits",
-    checkedText(parseCallerLimits),
+    validatedText(parseCallerLimits),
     "",
     "Per-connection limits: requests=N (concurrent requests), bytes=N (bytes in flight), rate=N (requests per second).",
     parseCallerLimits,
   ),
   userLimits: flag(
     "user-limits",
-    checkedText(parseCallerLimits),
+    validatedText(parseCallerLimits),
     "",
     "Per-user limits, in the same format as --connection-limits.",
     parseCallerLimits,
@@ -844,8 +840,6 @@ const SECURITY_FLAGS = {
       "'read' is read-only and 'write' allows changes from localhost.",
   ),
 };
-
-// Quorate extensions: auto-maintenance, scrubbing and backups.
 
 const DAY_NS = 24 * 3600e9;
 
@@ -893,8 +887,6 @@ const MAINTENANCE_FLAGS = {
   },
 };
 
-// All flags in help order, and the values that they have in this process.
-
 const GENERAL_FLAGS = {
   configFile: flag(
     "config-file",
@@ -905,6 +897,7 @@ const GENERAL_FLAGS = {
   showsVersion: flag("version", bool, false, "Print the version and exit."),
 };
 
+/** All flags, by section, in the order of the help text. */
 const SECTIONS = {
   General: GENERAL_FLAGS,
   Member: MEMBER_FLAGS,

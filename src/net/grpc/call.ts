@@ -131,7 +131,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     if (this.#isDone) return sender.reserveScratch(sizeBytes);
     const at = sender.reserve(this.#stream, sizeBytes + MESSAGE_PREFIX_BYTES);
     const bytes = sender.buffer;
-    bytes[at] = 0;
+    bytes[at] = 0; // The compressed flag of the message prefix.
     this.#reservedBytes = sizeBytes;
     return writeUint32(bytes, at + 1, sizeBytes);
   }
@@ -152,6 +152,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   }
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
+    // gRPC clients report REFUSED_STREAM as Unavailable.
     const abandon = (): void => this.#stream.reset(ErrorCode.RefusedStream);
     if (this.#isDone) {
       source.close();

@@ -41,7 +41,10 @@ export interface ChannelOptions extends CallLimits {
   /** Interval between keepalive pings while calls are open. 0 disables them. */
   readonly keepaliveTimeMs?: number | undefined;
   readonly keepaliveTimeoutMs?: number | undefined;
-  /** The 8-byte payload of a PING to send with each connection's preface. */
+  /**
+   * The 8-byte payload of a PING to send with each connection's preface. `etcdctl status` uses it
+   * to identify itself to a member that is still starting.
+   */
   readonly greeting?: Uint8Array | undefined;
   /** Receives a debug message for each connection event. */
   readonly trace?: ((event: string) => void) | undefined;

@@ -81,6 +81,7 @@ export class Reauthorizer {
     const { authStore, permissions } = this.#deps.state;
     const authInfo: AuthInfo = { username, authRevision: username === "" ? 0 : authStore.revision };
     for (const { from, to } of ranges.values()) {
+      // As in etcd's API, a range end of "\0" means no upper bound, and "" means a single key.
       const rangeEnd = to === undefined ? "\0" : to === from ? "" : to;
       if (permissions.checkKeys(authInfo, "read", from, rangeEnd) !== null) return false;
     }

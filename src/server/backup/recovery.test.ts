@@ -6,7 +6,7 @@ import {
   keysOf,
 } from "../../../test/simulation/archived-cluster.ts";
 import { backupOf, force, restoreMember } from "../../../test/simulation/restoring.ts";
-import { SLICE_STEPS } from "../../io/job-queue.ts";
+import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { readCatalog, recoverableRanges, type Segment } from "./archive-catalog.ts";
@@ -238,7 +238,7 @@ test("resuming after an outage and a restart encodes the backlog in short steps"
     return total >= 12;
   });
   assert.ok(isEncoded);
-  assert.ok(mostPerEvent <= SLICE_STEPS, `${mostPerEvent} large entries in one iteration`);
+  assert.ok(mostPerEvent <= MAX_STEPS_PER_SLICE, `${mostPerEvent} large entries in one iteration`);
   cluster.awaitArchived();
 });
 

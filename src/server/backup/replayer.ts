@@ -9,7 +9,7 @@ import { silentLogger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
 import { randomHashKey } from "../../io/node-random.ts";
 import { EntryType } from "../../raft/ready.ts";
-import { apply, applySlice } from "../../state/apply.ts";
+import { apply, applyNextPart } from "../../state/apply.ts";
 import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
 import { State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
@@ -113,7 +113,7 @@ export class Replayer {
     const { index, term, checksum } = entry;
     if (entry.type === EntryType.Normal) {
       const outcome = apply(state, index, term, entry.data);
-      while (outcome.continuation !== null && !applySlice(state, outcome)) await this.#prefetch();
+      while (outcome.continuation !== null && !applyNextPart(state, outcome)) await this.#prefetch();
     } else {
       state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
     }

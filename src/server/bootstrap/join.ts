@@ -62,8 +62,8 @@ export async function joinCluster(deps: JoinDeps): Promise<JoinedCluster> {
   const local = cluster.members.find(({ id }) => id === memberId);
   if (local !== undefined && local.clientUrls.length > 0) {
     // Client URLs are published at startup, so this member has run before. Only warn, because
-    // operators commonly wipe a corrupted data directory and rejoin. That works in etcd if the
-    // leader has changed in the meantime.
+    // operators commonly wipe a corrupted data directory and rejoin. In etcd, such a rejoin works
+    // if the leader has changed in the meantime.
     log.warn("this member has run before and is rejoining without its data", {
       "local-member-id": idText(memberId),
       advice:
@@ -184,6 +184,7 @@ async function isCompatible(
   memberId: bigint,
 ): Promise<boolean> {
   const timeoutMs = requestTimeoutMs(options);
+  // This member has not joined yet, so it knows no cluster version.
   const clusterVersion = undefined;
   const query = { network, log, members, memberId, clusterVersion, timeoutMs };
   const versions = await new Promise<readonly MemberVersions[]>((resolve) =>

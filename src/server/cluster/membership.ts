@@ -8,8 +8,8 @@
 //   promote ─► learner-promotion.ts, because only the leader can check readiness
 //
 // Raft silently drops a change while another is pending or no leader is known. If no leader is
-// known, the change is proposed again on each tick. If it is dropped because another is pending,
-// the request times out.
+// known, the change is proposed again on each tick. If another change is pending, the request for
+// the dropped change times out.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -50,10 +50,10 @@ interface MembershipDeps {
 
 interface PendingChange {
   readonly change: ConfChange;
-  readonly proposedAtMs: number;
+  readonly startedAtMs: number;
   readonly done: MembersDone;
   /** True once Raft has accepted the change. */
-  isProposed: boolean;
+  isAccepted: boolean;
 }
 
 /** The names of the change types in log lines, from the protobuf enum. */
@@ -81,8 +81,8 @@ export class Membership {
   }
 
   /**
-   * Adds a member, whose ID is derived from its URLs and the time. If `done` reports no error,
-   * `added` is the member as the cluster now has it.
+   * Adds a member, whose ID is derived from its URLs and the time. `done` also receives the new
+   * member's record, which is meaningful only if `result` is not an error.
    */
   add(
     peerUrls: readonly string[],
@@ -165,8 +165,8 @@ export class Membership {
   tick(): void {
     const cutoffMs = this.#deps.clock.monotonicMs() - this.#timeoutMs;
     for (const [idLow, pending] of this.#pending) {
-      if (pending.proposedAtMs <= cutoffMs) this.#fail(idLow, this.#timeoutError(pending));
-      else if (!pending.isProposed) this.#proposeToRaft(idLow, pending);
+      if (pending.startedAtMs <= cutoffMs) this.#fail(idLow, this.#timeoutError(pending));
+      else if (!pending.isAccepted) this.#proposeToRaft(idLow, pending);
     }
   }
 
@@ -188,8 +188,8 @@ export class Membership {
     }
     const idLow = this.#ids.nextLow();
     const change = { type: ConfChangeType[type], nodeId, context, id: this.#ids.toBigInt(idLow) };
-    const proposedAtMs = this.#deps.clock.monotonicMs();
-    const pending: PendingChange = { change, proposedAtMs, done, isProposed: false };
+    const startedAtMs = this.#deps.clock.monotonicMs();
+    const pending: PendingChange = { change, startedAtMs, done, isAccepted: false };
     this.#pending.set(idLow, pending);
     this.#proposeToRaft(idLow, pending);
   }
@@ -197,13 +197,13 @@ export class Membership {
   #proposeToRaft(idLow: number, pending: PendingChange): void {
     const result = this.#deps.raft.proposeConfChange(pending.change);
     if (result === "unavailable") return;
-    pending.isProposed = true;
+    pending.isAccepted = true;
     if (result === "ok") this.#deps.wake();
     else this.#fail(idLow, proposalDropped);
   }
 
-  #timeoutError({ proposedAtMs }: PendingChange): RpcError {
-    return this.#deps.timeoutError(proposedAtMs);
+  #timeoutError({ startedAtMs }: PendingChange): RpcError {
+    return this.#deps.timeoutError(startedAtMs);
   }
 
   #fail(idLow: number, error: RpcError): void {

@@ -11,7 +11,7 @@ import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Gauge, Histogram } from "../../base/metrics.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { SLICE_MS, SLICE_STEPS } from "../../io/job-queue.ts";
+import { MAX_STEPS_PER_SLICE, SLICE_MS } from "../../io/job-queue.ts";
 import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -129,7 +129,7 @@ export class Compactor {
     // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
     // While writes are waiting for space, run further steps until the time slice is used up.
     for (
-      let remaining = SLICE_STEPS - 1;
+      let remaining = MAX_STEPS_PER_SLICE - 1;
       remaining > 0 && result === "records" && this.#hasWaitingWrites();
       remaining--
     ) {

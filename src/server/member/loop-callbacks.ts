@@ -97,7 +97,7 @@ export class LoopCallbacks implements LoopHooks {
   #applyStep(entry: Entry | undefined): boolean {
     try {
       const isDone =
-        entry === undefined ? this.#deps.applier.applySlice() : this.#deps.applier.apply(entry);
+        entry === undefined ? this.#deps.applier.applyNextPart() : this.#deps.applier.apply(entry);
       if (isDone) this.#deps.listener.entryApplied();
       return isDone;
     } catch (error) {
@@ -129,7 +129,7 @@ export class LoopCallbacks implements LoopHooks {
     backend.afterPrefetch(() => backend.afterOverload(task), /* isUrgent */ true);
   }
 
-  applySlice(): boolean {
+  applyNextPart(): boolean {
     return this.#deps.quarantine.phase !== undefined || this.#applyStep(undefined);
   }
 

@@ -13,7 +13,7 @@ import type { Clock } from "../../io/io.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type Entry, EntryType } from "../../raft/ready.ts";
-import { apply, applySlice, UnsupportedEntry } from "../../state/apply.ts";
+import { apply, applyNextPart, UnsupportedEntry } from "../../state/apply.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import type { ConfChangeOutcome, State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -75,7 +75,7 @@ export class Applier {
 
   /**
    * Applies an entry. A large entry is applied in several short steps, called slices. Returns false
-   * if only the first slice is done. The caller must then call `applySlice` until it returns true.
+   * if only the first slice is done. The caller must then call `applyNextPart` until it returns true.
    */
   apply(entry: Entry): boolean {
     if (entry.type === EntryType.Normal) return this.#applyNormal(entry);
@@ -97,14 +97,14 @@ export class Applier {
     else if (entry.index > state.appliedIndex) state.records.setApplied(entry.index, entry.term);
   }
 
-  /** Applies the next slice. Returns true when the entry is completely applied. */
-  applySlice(): boolean {
+  /** Applies the next part of a large entry. Returns true when the entry is completely applied. */
+  applyNextPart(): boolean {
     const partial = this.#partial;
     assert(partial !== undefined, "the apply queue continues an entry, but none is partly applied");
     const { entry, outcome, beganMs } = partial;
     stallMeter.label(`apply ${requestTypeName(outcome.field)}`);
     try {
-      if (!applySlice(this.#deps.state, outcome)) return false;
+      if (!applyNextPart(this.#deps.state, outcome)) return false;
     } catch (error) {
       this.#failIfUnsupported(error);
       return true;

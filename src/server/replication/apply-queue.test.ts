@@ -48,9 +48,9 @@ class Fixture {
       apply: (entry: Entry) => {
         this.#index = entry.index;
         this.#slicesLeft = entry.data[0]!;
-        return hooks.applySlice();
+        return hooks.applyNextPart();
       },
-      applySlice: () => {
+      applyNextPart: () => {
         this.clock.nowMs += 1;
         if (--this.#slicesLeft > 0) return false;
         this.applied.push(this.#index);

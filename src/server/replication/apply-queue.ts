@@ -13,7 +13,7 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
-import { SLICE_MS, SLICE_STEPS } from "../../io/job-queue.ts";
+import { MAX_STEPS_PER_SLICE, SLICE_MS } from "../../io/job-queue.ts";
 import type { Entry } from "../../raft/ready.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 
@@ -29,14 +29,14 @@ const TRIM_BATCH_SIZE = 1000;
 export interface ApplyHooks {
   /**
    * Applies an entry. Returns false if the entry is too large to apply in one step. The queue then
-   * calls `applySlice` until the entry is complete.
+   * calls `applyNextPart` until the entry is complete.
    */
   apply(entry: Entry): boolean;
   /**
    * Applies the next part of a partly applied entry. Returns true when the entry is completely
    * applied.
    */
-  applySlice(): boolean;
+  applyNextPart(): boolean;
   /**
    * Called after a batch of entries, or a part of a large entry, was applied: sends responses and
    * resumes waiting reads.
@@ -61,6 +61,7 @@ export class ApplyQueue {
   readonly #onDrained: () => void;
   readonly #maxQueuedBytes: number;
   #queued: Entry[] = [];
+  /** The position in `#queued` of the next entry to apply. */
   #next = 0;
   #queuedBytes = 0;
   /** True while the last entry is only partly applied. */
@@ -69,7 +70,7 @@ export class ApplyQueue {
   /** The number of entries that `add` has started to apply since the last `flush`. */
   #addedCount = 0;
   /** When the slice in which `add` applies those entries ends. */
-  #untilMs = 0;
+  #sliceEndMs = 0;
   /** The callback passed to `stop`, or undefined if `stop` has not been called. */
   #onStopped: (() => void) | undefined;
 
@@ -107,14 +108,15 @@ export class ApplyQueue {
       this.#queuedBytes += entry.data.length;
       return;
     }
-    if (this.#addedCount++ === 0) this.#untilMs = this.#clock.monotonicMs() + SLICE_MS;
+    if (this.#addedCount++ === 0) this.#sliceEndMs = this.#clock.monotonicMs() + SLICE_MS;
     this.#isPartial = !this.#hooks.apply(entry);
     // Most entries that need more than one step still fit into this slice.
-    for (let remaining = SLICE_STEPS; this.#isPartial && remaining > 0; remaining--) {
-      if (this.#clock.monotonicMs() >= this.#untilMs) break;
-      this.#isPartial = !this.#hooks.applySlice();
+    for (let remaining = MAX_STEPS_PER_SLICE; this.#isPartial && remaining > 0; remaining--) {
+      if (this.#clock.monotonicMs() >= this.#sliceEndMs) break;
+      this.#isPartial = !this.#hooks.applyNextPart();
     }
-    if (!this.#isPartial && this.#hooks.nowMs < this.#untilMs && !this.#hooks.isOverloaded) return;
+    if (!this.#isPartial && this.#hooks.nowMs < this.#sliceEndMs && !this.#hooks.isOverloaded)
+      return;
     this.#isBehind = true;
     this.#continueLater();
   }
@@ -143,10 +145,10 @@ export class ApplyQueue {
   readonly #runSlice = (): void => {
     if (this.#onStopped !== undefined && !this.#isPartial) return;
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
-    let stepsLeft = SLICE_STEPS;
+    let stepsLeft = MAX_STEPS_PER_SLICE;
     while (this.#isPartial || this.#next < this.#queued.length) {
       if (this.#isPartial) {
-        this.#isPartial = !this.#hooks.applySlice();
+        this.#isPartial = !this.#hooks.applyNextPart();
         if (--stepsLeft === 0) break;
       } else if (this.#onStopped === undefined && !this.#hooks.isOverloaded) {
         this.#isPartial = !this.#hooks.apply(this.#takeNext());

@@ -4,11 +4,11 @@ import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { RecordingLog } from "../../../test/support/net/peers.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
-import { SLICE_STEPS } from "../../io/job-queue.ts";
+import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import { Reads } from "./reads.ts";
 import { RESPONSES_PER_STEP } from "./response-queue.ts";
 
-const PER_SLICE = SLICE_STEPS * RESPONSES_PER_STEP;
+const PER_SLICE = MAX_STEPS_PER_SLICE * RESPONSES_PER_STEP;
 
 test("reads in a later slice wait for a partially applied entry to finish", () => {
   const clock = new ManualClock();

@@ -199,7 +199,7 @@ export class SnapshotInstaller {
       }
       const { store } = prepared;
       watch.flush();
-      state.mvcc.pins.revoke();
+      state.mvcc.pins.abortReaders();
       backend.replaceBy(store, hasNoPins, () => {
         this.#replaceState(index, prepared);
         metrics.snapshotApplyInProgress.set(0);

@@ -84,6 +84,7 @@ function addTo(row: PrefixRow, childRow: PrefixRow): void {
  */
 export function largestPrefixesText(space: SpaceUsage): string {
   const { tree } = space;
+  // Count only the keys directly in each node, because a row's sums would favor the top prefixes.
   const liveBytesOf = ({ node }: PrefixRow): number =>
     tree.counters[node * COLUMNS + Column.LiveBytes]!;
   const rows = prefixRows(space, "", Number.POSITIVE_INFINITY, undefined)!;
@@ -220,7 +221,10 @@ interface Finding {
 
 /** Minimum number of writes to report a rewritten key. */
 const MIN_REWRITES = 1000;
-/** A key is reported only if its last write is among the newest 5% of all revisions. */
+/**
+ * A key is reported only if its last write is among the newest 5% of all revisions, or among the
+ * newest 100.
+ */
 const RECENT_REVISIONS_RATIO = 0.05;
 const MAX_REWRITTEN_KEYS = 5;
 const MIN_LOCK_ROUNDS = 100;

@@ -1,6 +1,6 @@
 // The backend quota, and etcd's estimates of how much a request adds to the database. The file size
-// and the reclaimable space differ between members, so when an entry is applied, these two values
-// may affect the response but must never affect the replicated state.
+// and the reclaimable space differ between members. When an entry is applied, these two values are
+// therefore allowed to affect the response, but never the replicated state.
 
 import { PutView, viewPut } from "../../wire/kv-requests.ts";
 

@@ -10,7 +10,7 @@ export class RevisionPins {
   readonly #counts = new Map<number, number>();
   count = 0;
   /** Callbacks that abort long-running readers when the store is about to be replaced. */
-  readonly revocable: Set<() => void> = new Set<() => void>();
+  readonly abortCallbacks: Set<() => void> = new Set<() => void>();
 
   add(revision: number): void {
     this.#counts.set(revision, (this.#counts.get(revision) ?? 0) + 1);
@@ -25,11 +25,11 @@ export class RevisionPins {
   }
 
   /**
-   * Aborts the readers in `revocable`, which a slow client could stall. All other readers finish on
-   * their own.
+   * Aborts the readers in `abortCallbacks`, which a slow client could stall. All other readers
+   * finish on their own.
    */
-  revoke(): void {
-    for (const abort of [...this.revocable]) abort();
+  abortReaders(): void {
+    for (const abort of [...this.abortCallbacks]) abort();
   }
 
   /** Reports whether a reader needs a revision below `revision`. */

@@ -83,7 +83,7 @@ export class SizedRange {
     if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#startKey, this.#endKey);
     this.#onRevoked = onRevoked;
     mvcc.pins.add(this.#revision);
-    mvcc.pins.revocable.add(onRevoked);
+    mvcc.pins.abortCallbacks.add(onRevoked);
   }
 
   /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */
@@ -214,7 +214,7 @@ export class SizedRange {
     if (!this.#isOpen) return;
     this.#isOpen = false;
     this.#mvcc.pins.remove(this.#revision);
-    this.#mvcc.pins.revocable.delete(this.#onRevoked);
+    this.#mvcc.pins.abortCallbacks.delete(this.#onRevoked);
   }
 
   /**

@@ -345,7 +345,7 @@ class LargeRevision {
     // Protect this revision from compaction, and also the one before it, because events may include
     // the previous KeyValue.
     mvcc.pins.add(revision - 1);
-    mvcc.pins.revocable.add(this.close);
+    mvcc.pins.abortCallbacks.add(this.close);
   }
 
   /** True when all events are encoded and can be sent. */
@@ -425,7 +425,7 @@ class LargeRevision {
     this.#isOpen = false;
     const { pins } = this.#mvcc;
     pins.remove(this.revision - 1);
-    pins.revocable.delete(this.close);
+    pins.abortCallbacks.delete(this.close);
     // The watchers before `#next` were already removed from the index, and may have joined another
     // group since.
     for (; this.#next < this.watchers.length; this.#next++) {

@@ -114,7 +114,8 @@ export function checkSnapshots(
     try {
       readSnapshot(disk, path);
     } catch (error) {
-      // A file that is older than the first record in `recorded` also counts as recorded.
+      // A file that is older than the first record in `recorded` also counts as recorded, because
+      // its record may have been in a WAL segment that has since been purged.
       const isRecorded =
         index < (recorded[0]?.index ?? 0) ||
         recorded.some((candidate) => candidate.index === index && candidate.term === term);

@@ -49,7 +49,10 @@ export class SegmentFiles {
   readonly #segments: SegmentName[];
   #file: File;
   #offset: number;
-  /** True if the active segment was not preallocated, in which case the WAL rotates early. */
+  /**
+   * True if the active segment is not preallocated, in which case the WAL rotates early. The
+   * segment that is active at startup is always sparse, because `#openTail` truncates it.
+   */
   #isSparse = true;
   /** The next segment is prepared when the offset reaches this value. */
   #prepareAtOffset: number;
@@ -58,7 +61,7 @@ export class SegmentFiles {
   #releasedIndex = 0;
   /** The number of segments that `purge` retains. */
   #maxSegments = Number.POSITIVE_INFINITY;
-  /** True until the removal or recycling of a segment is durable. */
+  /** True from the removal or recycling of a segment until that change is durable. */
   #isPurging = false;
   /** True if a segment has been recycled since the last `purge`. */
   #hasRecycled = false;
@@ -91,7 +94,7 @@ export class SegmentFiles {
     if (this.#next === undefined && this.#offset >= this.#prepareAtOffset) {
       if (this.#canPurgeOldest) this.#recycleOldest();
       else {
-        this.#next = this.#newSegment();
+        this.#next = this.#newPreallocator();
         this.#next.prepare();
       }
     }
@@ -105,7 +108,7 @@ export class SegmentFiles {
 
   /** Recycles the oldest segment as the next segment. */
   #recycleOldest(): void {
-    const next = this.#newSegment(RECYCLED_NAME);
+    const next = this.#newPreallocator(RECYCLED_NAME);
     this.#next = next;
     try {
       this.#disk.rename(`${this.#directory}/${this.#segments[0]!.name}`, next.path);
@@ -136,7 +139,7 @@ export class SegmentFiles {
    * so only the header and the rename need syncing.
    */
   rotate(firstIndex: number, header: () => Uint8Array, done: Done): void {
-    const next = this.#next ?? this.#newSegment();
+    const next = this.#next ?? this.#newPreallocator();
     this.#next = next;
     next.take((error, file, isFilled) => {
       if (file === undefined) {
@@ -219,7 +222,8 @@ export class SegmentFiles {
     return file;
   }
 
-  #newSegment(name = `${this.#segments.length % 2}.tmp`): SegmentPreallocator {
+  /** By default, the temporary file is named 0.tmp or 1.tmp, as in etcd. */
+  #newPreallocator(name = `${this.#segments.length % 2}.tmp`): SegmentPreallocator {
     return new SegmentPreallocator({
       disk: this.#disk,
       clock: this.#clock,
@@ -314,6 +318,7 @@ class SegmentPreallocator {
     this.#durable = options.durable;
   }
 
+  /** True once the whole file has been filled with zeros. */
   get isFilled(): boolean {
     return this.#file !== undefined && this.#filledBytes === this.#sizeBytes;
   }

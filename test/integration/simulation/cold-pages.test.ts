@@ -236,7 +236,7 @@ test("a range fails if a snapshot install revokes its revision while it is being
   fixture.restart(true);
   const request = kv.encodeRangeRequest({ ...all, revision: 41, serializable: true });
   const call = fixture.served.call(Paths.KV.Range, request, new PullCall());
-  for (const revoke of fixture.served.member.mvcc.pins.revocable) revoke();
+  for (const revoke of fixture.served.member.mvcc.pins.abortCallbacks) revoke();
   fixture.until(() => call.isDone);
   assert.ok(call.error !== undefined);
 });

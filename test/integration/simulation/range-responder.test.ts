@@ -307,7 +307,7 @@ test("a snapshot install aborts a slow reader's response instead of waiting for 
   startRange(member, all, call);
   member.world.runUntil(() => call.source !== undefined, 60_000);
   assert.ok(call.take(1000) && call.take(1000));
-  member.member.mvcc.pins.revoke();
+  member.member.mvcc.pins.abortReaders();
   assert.ok(call.isAborted);
   assert.equal(member.member.mvcc.pins.count, 0);
 });

@@ -147,7 +147,7 @@ export class SimNode {
 
   #observe(member: Member): void {
     const { callbacks } = member;
-    const { apply, applySlice } = callbacks;
+    const { apply, applyNextPart } = callbacks;
     let applying: Entry;
     const reportApplied = (isDone: boolean): boolean => {
       if (isDone && !member.status.isQuarantined) this.observer.applied(this, applying);
@@ -158,7 +158,7 @@ export class SimNode {
       this.observer.applying(this, entry);
       return reportApplied(apply.call(callbacks, entry));
     };
-    callbacks.applySlice = () => reportApplied(applySlice.call(callbacks));
+    callbacks.applyNextPart = () => reportApplied(applyNextPart.call(callbacks));
   }
 
   #logger(): Logger {

@@ -70,7 +70,7 @@ function reportThresholds(session: CtlSession, result: Statistics, load: Workloa
     ok &&= passes;
     session.print(`${passes ? `PASS: ${pass}` : fail}\n`);
   };
-  // etcdctl rounds the reported throughput in this way.
+  // etcd's etcdctl also adds 1 to the truncated rate.
   const throughput = Math.floor(perSecond) + 1;
   line(
     perSecond / load.writesPerSecond > MIN_THROUGHPUT_RATIO,

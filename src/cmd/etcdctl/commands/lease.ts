@@ -19,7 +19,7 @@ import { Code, RpcError } from "../../../wire/status.ts";
 import { badArguments, Exit, ExitCode, onlyArgument, parseOrExit } from "../../common/exit.ts";
 import {
   base64,
-  changeView,
+  confirmationView,
   field,
   headerFields,
   leaseField,
@@ -217,7 +217,11 @@ export const leaseRevoke: CommandBody<CtlSession> = {
     const pendingRevoke = lease.leaseRevoke({ id }, session.callOptions);
     const response = await pendingRevoke.catch(failedTo("revoke lease"));
     session.show({
-      ...changeView(response, LeaseRevokeResponse_DESCRIPTOR, `lease ${leaseIdText(id)} revoked`),
+      ...confirmationView(
+        response,
+        LeaseRevokeResponse_DESCRIPTOR,
+        `lease ${leaseIdText(id)} revoked`,
+      ),
       protobuf: () => {
         throw protobufUnsupportedError(response);
       },

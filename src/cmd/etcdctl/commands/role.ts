@@ -19,7 +19,7 @@ import {
 } from "../../../wire/generated/messages/rpc-auth.ts";
 import { badArguments, onlyArgument } from "../../common/exit.ts";
 import {
-  changeView,
+  confirmationView,
   headerFields,
   messageView,
   type PermissionRange,
@@ -59,7 +59,9 @@ export const roleAdd: CommandBody<CtlSession> = {
     const auth = new Auth(await session.client());
     const request = { name };
     const response = await auth.roleAdd(request, session.callOptions);
-    session.show(changeView(response, AuthRoleAddResponse_DESCRIPTOR, `Role ${name} created`));
+    session.show(
+      confirmationView(response, AuthRoleAddResponse_DESCRIPTOR, `Role ${name} created`),
+    );
   },
 };
 
@@ -69,7 +71,9 @@ export const roleDelete: CommandBody<CtlSession> = {
     const auth = new Auth(await session.client());
     const request = { role };
     const response = await auth.roleDelete(request, session.callOptions);
-    session.show(changeView(response, AuthRoleDeleteResponse_DESCRIPTOR, `Role ${role} deleted`));
+    session.show(
+      confirmationView(response, AuthRoleDeleteResponse_DESCRIPTOR, `Role ${role} deleted`),
+    );
   },
 };
 
@@ -99,7 +103,11 @@ export const roleGrantPermission: CommandBody<CtlSession> = {
       const auth = new Auth(await session.client());
       const response = await auth.roleGrantPermission({ name, perm }, session.callOptions);
       session.show(
-        changeView(response, AuthRoleGrantPermissionResponse_DESCRIPTOR, `Role ${name} updated`),
+        confirmationView(
+          response,
+          AuthRoleGrantPermissionResponse_DESCRIPTOR,
+          `Role ${name} updated`,
+        ),
       );
     };
   },

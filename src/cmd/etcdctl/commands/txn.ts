@@ -140,7 +140,7 @@ function invalid(text: string): Exit {
 
 /**
  * Some invalid comparisons pass validation in etcd's etcdctl and then make it panic. This
- * reproduces the panic's output and exit code.
+ * reproduces the panic's output and Go's exit code for a panic, 2.
  */
 function panic(deps: CtlDeps, text: string): Exit {
   deps.console.err(`panic: ${text}\n\ngoroutine 1 [running]:\n`);

@@ -15,7 +15,7 @@ import {
   AuthUserRevokeRoleResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-auth.ts";
 import { badArguments, onlyArgument } from "../../common/exit.ts";
-import { changeView, messageView, roleView, type View } from "../../common/printers.ts";
+import { confirmationView, messageView, roleView, type View } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
 import { readNewPassword } from "../session/passwords.ts";
 
@@ -56,7 +56,7 @@ export const userAdd: CommandBody<CtlSession> = {
       const auth = new Auth(await session.client());
       const response = await auth.userAdd(user, session.callOptions);
       session.show(
-        changeView(response, AuthUserAddResponse_DESCRIPTOR, `User ${user.name} created`),
+        confirmationView(response, AuthUserAddResponse_DESCRIPTOR, `User ${user.name} created`),
       );
     };
   },
@@ -68,7 +68,9 @@ export const userDelete: CommandBody<CtlSession> = {
     const auth = new Auth(await session.client());
     const request = { name };
     const response = await auth.userDelete(request, session.callOptions);
-    session.show(changeView(response, AuthUserDeleteResponse_DESCRIPTOR, `User ${name} deleted`));
+    session.show(
+      confirmationView(response, AuthUserDeleteResponse_DESCRIPTOR, `User ${name} deleted`),
+    );
   },
 };
 
@@ -109,7 +111,7 @@ export const userGrantRole: CommandBody<CtlSession> = {
     const request = { user, role };
     const response = await auth.userGrantRole(request, session.callOptions);
     session.show(
-      changeView(
+      confirmationView(
         response,
         AuthUserGrantRoleResponse_DESCRIPTOR,
         `Role ${role} is granted to user ${user}`,
@@ -140,7 +142,7 @@ export const userPasswd: CommandBody<CtlSession> = {
       const auth = new Auth(await session.client());
       const response = await auth.userChangePassword({ name, password }, session.callOptions);
       session.show(
-        changeView(response, AuthUserChangePasswordResponse_DESCRIPTOR, "Password updated"),
+        confirmationView(response, AuthUserChangePasswordResponse_DESCRIPTOR, "Password updated"),
       );
     };
   },
@@ -156,7 +158,7 @@ export const userRevokeRole: CommandBody<CtlSession> = {
     const request = { name, role };
     const response = await auth.userRevokeRole(request, session.callOptions);
     session.show(
-      changeView(
+      confirmationView(
         response,
         AuthUserRevokeRoleResponse_DESCRIPTOR,
         `Role ${role} is revoked from user ${name}`,

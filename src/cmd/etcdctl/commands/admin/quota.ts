@@ -25,7 +25,7 @@ import {
 } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { Code } from "../../../../wire/status.ts";
 import { badArguments, Exit, ExitCode, onlyArgument } from "../../../common/exit.ts";
-import { changeView, messageView, tableView, type View } from "../../../common/printers.ts";
+import { confirmationView, messageView, tableView, type View } from "../../../common/printers.ts";
 import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf, queryFirstWorking } from "./endpoints.ts";
@@ -72,7 +72,7 @@ export const quotaRemove: CommandBody<CtlSession> = {
     const key = bytesOf(QUOTA_KEY_PREFIX + prefix);
     const response = await kv.deleteRange({ key }, session.callOptions);
     if (response.deleted === 0) throw new Exit(ExitCode.Error, `${prefix} has no quota`);
-    session.show(changeView(response, DeleteRangeResponse_DESCRIPTOR, "OK"));
+    session.show(confirmationView(response, DeleteRangeResponse_DESCRIPTOR, "OK"));
   },
 };
 
@@ -130,7 +130,7 @@ is included in backups and mirrors like any other key.`,
       if (!yes.value) await confirmIfExceeded(session, quota);
       const kv = new Kv(await session.client());
       const response = await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
-      session.show(changeView(response, PutResponse_DESCRIPTOR, "OK"));
+      session.show(confirmationView(response, PutResponse_DESCRIPTOR, "OK"));
       await warnIfNotEnforced(session, "quotas");
     };
   },
