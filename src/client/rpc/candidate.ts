@@ -151,7 +151,7 @@ export class Candidate {
       if (response.succeeded) this.#revision = response.header?.revision ?? 0;
       return response.succeeded;
     } catch (error) {
-      await this.#abandon(0);
+      await this.#abandon(/* createRevision */ 0);
       throw error;
     }
   }

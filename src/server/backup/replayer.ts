@@ -113,7 +113,8 @@ export class Replayer {
     const { index, term, checksum } = entry;
     if (entry.type === EntryType.Normal) {
       const outcome = apply(state, index, term, entry.data);
-      while (outcome.continuation !== null && !applyNextPart(state, outcome)) await this.#prefetch();
+      while (outcome.continuation !== null && !applyNextPart(state, outcome))
+        await this.#prefetch();
     } else {
       state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
     }

@@ -251,7 +251,9 @@ async function openClients(
 ): Promise<CallEngine[]> {
   const config = { ...(await session.config()), endpoints };
   const count = Math.min(clients, MAX_CONNECTIONS);
-  const opening = Array.from({ length: count }, () => session.openClient(config, "client"));
+  const opening = Array.from({ length: count }, () =>
+    session.openClient(config, /* logger name */ "client"),
+  );
   return Promise.all(opening);
 }
 
