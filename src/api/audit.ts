@@ -5,7 +5,7 @@
 //    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"code":"OK"}
 //
 // Lines have a bounded size. A request that may have run is logged completely, so that a client
-// cannot hide an operation by padding its request. If necessary, it is split into several lines,
+// cannot hide an operation by padding its request. A long request is split into several lines,
 // which are numbered by the fields "part" and "parts". A rejected request gets one short line, so
 // that clients without permissions cannot fill the disk or push other lines out of the queue of
 // lines waiting to be written. That line has the field "truncated" if it omits part of the request.
@@ -309,6 +309,7 @@ class AuditedWatch implements StreamObserver {
     const result = { error: change.error, isUnanswered: false };
     const watcher = `${this.#streamField},"watch_id":${change.watchId}`;
     if (change.isCreated) {
+      // If both flags are set, the server rejected the create request, so there is no watch ID.
       const extra = change.isEnded ? this.#streamField : `${watcher},"phase":"begin"`;
       this.#audit.write(this.#pendingCreates.shift() ?? this.#capture(this.#call), result, extra);
     } else if (change.isEnded) {

@@ -227,8 +227,8 @@ export class StartedMember implements EmbeddedMember {
     try {
       const running = await start(await loadConfig(embeddedConfigDeps(flags, disk, log)), host);
       if (running.isStopping) {
-        // Wait for shutdown to close the ports before the files are released. Closing the ports is
-        // the last step of shutdown, which would never be reached if the files were closed first.
+        // Let shutdown finish before `release` closes the files. Otherwise shutdown would never
+        // reach its last step, which closes the ports.
         await running.stop();
         throw new MemberFailure(`${name} was stopped during startup`);
       }

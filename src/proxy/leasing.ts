@@ -73,11 +73,13 @@ export class Leasing {
   readonly #namespace: string;
   readonly #prefix: string;
   #session: Session | undefined;
+  /** Indexed by `name`, which in this file always means a key as a Latin-1 string. */
   readonly #cache = new Map<string, CacheEntry>();
   /** When each key's leasing key was last revoked. */
   readonly #revokedAtMs = new Map<string, number>();
   readonly #inflightWrites = new Set<readonly WriteRange[]>();
   #onChange: () => void = () => {};
+  /** Resolves when the watch next reports a change to any leasing key. */
   #changed: Promise<void> = Promise.resolve();
 
   constructor(upstream: CallEngine, namespace: string, prefix: string, log: Logger) {
@@ -253,6 +255,7 @@ export class Leasing {
         const others = found.flat().filter(({ lease }) => lease !== this.#session?.lease);
         // If all the leasing keys are ours, retry with their create revisions.
         if (others.length === 0) continue;
+        // Some of these revisions belong to other proxies, so the retry must not accept them.
         createRevisions.fill(0);
         for (const item of others) await this.#revoke(item, options);
         await Promise.race([changed, this.#pause(RECHECK_MS)]);

@@ -1,7 +1,7 @@
 // Schedules event delivery to watchers. Synced watchers get their events after each batch of
 // entries is applied, before the writers get their responses. A delivery to many watchers is split
-// into time slices (short steps between which other work runs). It is followed by a short pause,
-// during which changes accumulate for the next delivery.
+// into time slices (short steps between which other work runs). After such a delivery comes a short
+// pause, during which changes accumulate for the next delivery.
 //
 // Unsynced watchers catch up in time slices. On an idle member, the slices run back to back. While
 // entries are being applied, each slice is followed by a pause, so that a watcher that is 500,000
@@ -149,6 +149,7 @@ export class WatchScheduler {
     const store = this.#store;
     if (store.isDelivering && !this.#isDeliveryScheduled) {
       this.#isDeliveryScheduled = true;
+      // If the last step needed database pages that are not in memory, wait until they are read.
       this.#backend.afterPrefetch(
         () => this.#clock.setImmediate(this.#continueDelivery),
         /* isUrgent */ true,

@@ -138,8 +138,9 @@ export class HealthChecker {
   }
 
   /**
-   * Fails over the calls on a connection that is draining, for example after GOAWAY. Probes are no
-   * longer sent on that connection, and an open watch would delay the member's shutdown.
+   * Fails over the calls on a connection that is draining, for example after GOAWAY. Its state is
+   * then "failed", but it still has open calls. Probes are no longer sent on that connection, and
+   * an open watch would delay the member's shutdown.
    */
   #failOverDraining({ connection, calls }: Route): void {
     if (connection.state !== "failed" || calls.size === 0) return;
@@ -210,7 +211,8 @@ export class HealthChecker {
       if (route.healthError === UNRESPONSIVE) route.connection.closeReplaced?.();
     } else if (route.healthError === undefined) {
       state.unhealthySinceMs = nowMs;
-      // The connection may be half-open, in which case reconnecting helps immediately.
+      // The connection may be half-open, in which case reconnecting helps immediately. A backoff of
+      // half a tick postpones the reconnect only until about the next tick.
       const mayBeHalfOpen =
         healthError === UNRESPONSIVE && nowMs - state.lastReconnectMs > OVERLOAD_WINDOW_MS;
       state.backoffMs = mayBeHalfOpen ? TICK_MS / 2 : RECONNECT_BACKOFF_MS;
@@ -246,7 +248,9 @@ export class HealthChecker {
       );
     }
     for (const call of [...calls]) if (call.isRetryable) call.abort(healthError!);
-    // The address may be a load balancer, so a new connection may reach a healthy member.
+    // Reconnect if the socket may be dead, if there is no other member to use, or if non-retryable
+    // calls remain (they fail after the grace period). The address may be a load balancer, so a new
+    // connection may reach a healthy member.
     if (
       (healthError === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
       nowMs - lastReconnectMs >= RECONNECT_BACKOFF_MS

@@ -246,11 +246,9 @@ The member must be stopped. No files are modified. Exits with 1 if any errors ar
 // Database checks. Sizes are computed by a simple scan of all records. The scan does not use the
 // code with which a running member tracks sizes, so that the two results can be cross-checked.
 
-/**
- * Doctor prints a note if free pages exceed the first fraction of the file, or if old revisions
- * (history) exceed the second fraction of the data.
- */
+/** Doctor prints a note if free pages exceed this fraction of the file. */
 const FREE_RATIO_THRESHOLD = 0.4;
+/** Doctor prints a note if old revisions (history) exceed this fraction of the data. */
 const HISTORY_RATIO_THRESHOLD = 0.5;
 const PREFIX_LEVELS = 3;
 

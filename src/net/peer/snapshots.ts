@@ -59,6 +59,7 @@ export class SnapshotUpload {
   readonly #beganMs: number;
   #request: ClientRequest | null = null;
   #positionBytes = 0;
+  /** The file offset up to which the database has been prefetched. */
   #fetchedBytes = 0;
   /** Reused for every chunk. */
   readonly #chunk = Buffer.allocUnsafeSlow(SEND_CHUNK_BYTES);

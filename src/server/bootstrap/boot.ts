@@ -6,9 +6,9 @@
 //   existing WAL          read the entries after the newest valid snapshot record, and resume from
 //                         the backend's applied index
 //
-// The database may be ahead of the WAL's commit index, because a change of only that index is not
-// synced to disk. The database is never behind the WAL's snapshot record, because it is committed
-// before that record is written.
+// The database may be ahead of the WAL's commit index, because the WAL is not synced when only the
+// commit index has changed. The database is never behind the WAL's snapshot record, because the
+// database is committed before that record is written.
 //
 // If the database is corrupted and there are peers to repair it from, or if it was already set
 // aside as corrupted (quarantined) earlier, the member starts on an empty placeholder database
@@ -114,6 +114,7 @@ const PROGRESS_LOG_INTERVAL_MS = 1000;
  * far, and must finish before the process is killed.
  */
 const FIRST_CHECKPOINT_MS = 5000;
+/** The next partial checkpoint is due when the time spent loading has grown by this factor. */
 const CHECKPOINT_BACKOFF_FACTOR = 3;
 
 export interface Booted {
@@ -191,6 +192,7 @@ interface BootDeps {
 }
 
 interface StoreListeners {
+  /** Reports whether a client of this member is waiting for the request with this ID. */
   isAwaited: (idHigh: number, idLow48: number) => boolean;
   onChanges: ChangesHook;
   onFatal: (error: Error) => void;
@@ -277,7 +279,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
     ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
     : bootstrap(deps, walOptions, { backend, dataDir, founders });
   // Record that a WAL now exists. Do so even without --auto-join if an earlier startup left an
-  // unused identity file, because that file would later make this directory look empty.
+  // unused identity file. If the WAL were lost later, that file would make this member look new.
   if (options.autoJoin || identityFile.readUnused()) identityFile.markUsed();
   return {
     ...booted,

@@ -1,9 +1,9 @@
 // Lets a client fetch one member's time series, event log and client activity through any member.
 //
-// A browser can usually reach only the member that served the console, because of its content
-// security policy and the other members' certificates. That member therefore fetches the data over
-// the peer connection. Each request names one member, so that a member that is down delays only its
-// own response.
+// A browser can usually reach only the member that served the console, because the console's
+// content security policy and the other members' certificates block the rest. That member therefore
+// fetches the data over the peer connection. Each request names one member, so that a member that
+// is down delays only its own response.
 //
 //   GET /quorate/diagnostics/<report>?member=<ID in decimal>  ─►  the Admin API's response message
 //

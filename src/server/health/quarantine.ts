@@ -34,6 +34,7 @@ const FORWARDING_TICKS = 2;
 interface QuarantineDeps {
   readonly clock: Clock;
   readonly log: Logger;
+  /** After `resign`, the member steps down if it leads, and never becomes the leader again. */
   readonly raft: Pick<Raft, "isLeader" | "resign">;
   readonly backend: Pick<Backend, "freeze">;
   readonly dataDir: DataDir;

@@ -130,6 +130,7 @@ export class RangeJob implements Job {
   readonly #result: RangeResult;
   readonly #stepKeys: number;
   #isReaderDone = false;
+  /** False while `flushIfLarge` needs more steps to encode the KeyValues read so far. */
   #isEncoded = true;
 
   constructor(reader: RangeReader, result: RangeResult, stepKeys: number) {
