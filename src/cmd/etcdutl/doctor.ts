@@ -309,7 +309,7 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
   }
   new FileRecords(store).forEach(Bucket.alarm, (key) => {
     const { memberID, alarm } = decodeAlarmMember(key);
-    const name = alarm === 1 ? "NOSPACE" : "CORRUPT";
+    const name = alarm === /* NOSPACE */ 1 ? "NOSPACE" : "CORRUPT";
     const advice = alarm === 1 ? "etcdctl reclaim" : "etcdctl runbook corrupted-member";
     report.note(path, `member ${memberID.toString(16)} has an active ${name} alarm`, advice);
   });

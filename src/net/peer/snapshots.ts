@@ -301,7 +301,7 @@ export class SnapshotDownload {
   #begin(message: Message): void {
     const context = this.#context;
     const { input } = this.#decoder;
-    const messageBytes = input.at - 8;
+    const messageBytes = input.at - /* length prefix */ 8;
     const index = message.snapshot?.metadata?.index ?? 0;
     this.#from = hexId(message.from);
     this.#logFields = {

@@ -59,7 +59,7 @@ export class SpaceAlarm {
     const { alarms, members } = state;
     if (alarms.count === 0 || this.#isDisarming) return;
     const orphaned = alarms
-      .list(AlarmType.NONE)
+      .list(/* all types */ AlarmType.NONE)
       .find(({ memberID }) => members.isRemoved(memberID));
     if (orphaned === undefined) return;
     this.#isDisarming = true;
