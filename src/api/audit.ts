@@ -198,8 +198,8 @@ export function withAudit(methods: MethodTable, audit: Audit, auth: Authenticati
         // The transport reuses the memory of `view` after this function returns. Messages on a
         // bidirectional stream are formatted now instead of copied, because a client can queue many
         // large messages, and their JSON is small.
-        const isStream = method.kind === "bidi-stream";
-        const request = isStream
+        const isBidiStream = method.kind === "bidi-stream";
+        const request = isBidiStream
           ? formatRequest(path, view, SUCCESS_LIMITS)!
           : new Uint8Array(view);
         return new AuditedRequest(auth, path, call, request);
@@ -243,8 +243,8 @@ function auditMethod(method: Method, audit: Audit, capture: Capture, path: strin
       return {
         kind: "bidi-stream",
         open(call) {
-          const Audited = path === Paths.Watch.Watch ? AuditedWatch : AuditedRequestStream;
-          return observeStream(method.open, call, new Audited(call, audit, capture));
+          const Observer = path === Paths.Watch.Watch ? AuditedWatch : AuditedRequestStream;
+          return observeStream(method.open, call, new Observer(call, audit, capture));
         },
       };
   }

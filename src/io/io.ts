@@ -140,9 +140,9 @@ export interface File {
 //
 // Below, `~~►` crosses the network from the sender (left) to the receiver (right):
 //
-//   raft ─ Ready messages ─────► send ~~~~~~~~~~~~~~► PeerHandlers.message ─► raft.step
-//        ─ MsgSnap + database ─► sendSnapshot ~~~~~~► PeerHandlers.snapshot ─► SnapshotSink
-//        ─ anything else ──────► request ~~~~~~~~~~~► PeerHandlers.request   (GET /members, …)
+//   raft ─ Ready messages ─────► send ~~~~~~~~~~~~~~► PeerHandlers.onMessage ─► raft.step
+//        ─ MsgSnap + database ─► sendSnapshot ~~~~~~► PeerHandlers.onSnapshot ─► SnapshotSink
+//        ─ anything else ──────► request ~~~~~~~~~~~► PeerHandlers.onRequest (GET /members, …)
 
 export interface Network {
   /** Sets the handlers. Must be called exactly once, before any method other than `request`. */
@@ -172,7 +172,7 @@ export interface Network {
 /** The transport as used by a member that has no ID yet. */
 export interface RequestNetwork extends Pick<Network, "request"> {
   /** Passes requests to `handle` and rejects raft traffic, until `Network.listen` is called. */
-  serveRequests(handle: PeerHandlers["request"]): void;
+  serveRequests(handle: PeerHandlers["onRequest"]): void;
 }
 
 /**
@@ -189,25 +189,25 @@ export interface PeerHandlers {
   peerUrls(): readonly string[];
   isRemoved(id: bigint): boolean;
   /** Receives a message for this member. The receiver owns its bytes. */
-  message(message: Message): void;
+  onMessage(message: Message): void;
   /**
    * Called when a snapshot begins to arrive. The transport writes the database, which follows the
    * MsgSnap, to the returned sink.
    */
-  snapshot(message: Message): SnapshotSink;
+  onSnapshot(message: Message): SnapshotSink;
   /** Called when a message to this peer was dropped or its connection broke. */
-  unreachable(id: bigint): void;
+  onUnreachable(id: bigint): void;
   /**
    * Called when connecting fails with ECONNREFUSED on all of the peer's URLs, which means that its
    * host is up but its process has exited.
    */
-  refused(id: bigint): void;
+  onRefused(id: bigint): void;
   /**
    * Called when a peer reports that this member was removed. The member must shut down permanently.
    */
-  removed(): void;
+  onRemoved(): void;
   /** Handles a request other than raft traffic. `respond` must be called once. */
-  request(request: PeerRequest, respond: (response: PeerResponse) => void): void;
+  onRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void;
 }
 
 /** A point-in-time view of the database, for one transfer. Implemented by `BackendSnapshot`. */

@@ -78,7 +78,7 @@ export class Leasing {
   /** When each key's leasing key was last revoked. */
   readonly #revokedAtMs = new Map<string, number>();
   readonly #inflightWrites = new Set<readonly WriteRange[]>();
-  #onChange: () => void = () => {};
+  #resolveChanged: () => void = () => {};
   /** Resolves when the watch next reports a change to any leasing key. */
   #changed: Promise<void> = Promise.resolve();
 
@@ -317,9 +317,9 @@ export class Leasing {
         this.#revokedAtMs.set(name, this.#upstream.clock.monotonicMs());
         await this.#release(kv!);
       }
-      const onChange = this.#onChange;
+      const resolveChanged = this.#resolveChanged;
       this.#resetChangePromise();
-      onChange();
+      resolveChanged();
     }
   }
 
@@ -340,7 +340,7 @@ export class Leasing {
 
   #resetChangePromise(): void {
     this.#changed = new Promise((resolve) => {
-      this.#onChange = resolve;
+      this.#resolveChanged = resolve;
     });
   }
 

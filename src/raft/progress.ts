@@ -125,7 +125,7 @@ export class Progress {
   }
 
   /** Records that a client of this member is waiting for `index` to commit. */
-  awaitCommit(index: number): void {
+  recordAwaitedCommit(index: number): void {
     if (index > this.awaitedCommit) this.awaitedCommit = index;
   }
 

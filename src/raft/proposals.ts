@@ -41,12 +41,12 @@ export function handleProposal(core: Core, message: Message): ProposeResult {
   if (!leaderAcceptsProposals(core)) return "unavailable";
   if (!fitsUncommittedLimit(core, bytes)) return "dropped";
   for (const entry of message.entries) appendProposal(core, entry.type, entry.data);
-  core.tracker.get(message.from)?.awaitCommit(core.log.last);
+  core.tracker.get(message.from)?.recordAwaitedCommit(core.log.last);
   return "ok";
 }
 
 function forwardProposal(core: Core, entries: Entry[]): ProposeResult {
-  if (!hasLeader(core)) return "unavailable";
+  if (!canForward(core)) return "unavailable";
   const bytes = payloadBytes(entries);
   const batch = core.forwardBatch;
   const limit = core.options.maxSizePerMessageBytes;
@@ -67,7 +67,7 @@ function forwardProposal(core: Core, entries: Entry[]): ProposeResult {
 /** Reports whether this member can append or forward a proposal now. */
 export function canPropose(core: Core): boolean {
   if (core.role === "leader") return leaderAcceptsProposals(core);
-  return hasLeader(core);
+  return canForward(core);
 }
 
 /**
@@ -76,7 +76,7 @@ export function canPropose(core: Core): boolean {
  * sooner than `core.lead` does, because clearing that field can take two election timeouts.
  */
 export function hasActiveLeader(core: Core): boolean {
-  if (core.role !== "leader") return hasLeader(core);
+  if (core.role !== "leader") return canForward(core);
   return core.tracker.isQuorumActiveWithin(core.options.electionTicks);
 }
 
@@ -85,7 +85,7 @@ export function hasActiveLeader(core: Core): boolean {
  * after an election timeout without leader contact, because the proposals would probably be lost
  * silently.
  */
-function hasLeader({ role, lead, electionElapsed, options }: Core): boolean {
+function canForward({ role, lead, electionElapsed, options }: Core): boolean {
   return role === "follower" && lead !== 0n && electionElapsed < options.electionTicks;
 }
 

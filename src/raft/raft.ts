@@ -235,7 +235,7 @@ export class Raft {
   /** Sends the deferred commit index updates. Call it when the expected entries did not arrive. */
   flushDeferredCommits(): void {
     const core = this.#core;
-    for (const member of core.tracker.members) member.awaitCommit(core.log.commit);
+    for (const member of core.tracker.members) member.recordAwaitedCommit(core.log.commit);
     core.appendsPending ||= core.role === "leader";
   }
 

@@ -108,7 +108,7 @@ function respond(core: Core, request: ReadRequest): void {
   // delay.
   const requester = core.tracker.get(from);
   if (requester !== undefined && index > requester.sentCommit) {
-    requester.awaitCommit(index);
+    requester.recordAwaitedCommit(index);
     core.appendsPending = true;
   }
   const message = messageTo(from, MessageType.MsgReadIndexResp);

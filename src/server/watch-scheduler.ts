@@ -155,7 +155,7 @@ export class WatchScheduler {
         /* isUrgent */ true,
       );
     }
-    if (store.hasWork && !this.#isCatchUpScheduled) {
+    if (store.hasCatchUpWork && !this.#isCatchUpScheduled) {
       this.#isCatchUpScheduled = true;
       this.#clock.setImmediate(this.#catchUpStep);
     }
@@ -194,11 +194,11 @@ export class WatchScheduler {
   readonly #catchUpStep = (): void => {
     this.#isCatchUpScheduled = false;
     const store = this.#store;
-    if (this.#isStopped || !store.hasWork) return;
+    if (this.#isStopped || !store.hasCatchUpWork) return;
     stallMeter.label("history for watchers");
     const beganMs = this.#clock.monotonicMs();
     this.#runStep("step", beganMs);
-    if (!store.hasWork) return;
+    if (!store.hasCatchUpWork) return;
     const tookMs = this.#clock.monotonicMs() - beganMs;
     this.#isCatchUpScheduled = true;
     this.#backend.afterPrefetch(() => this.#scheduleCatchUp(tookMs));

@@ -15,10 +15,10 @@ import type { Logger } from "../base/log.ts";
 import type { Disk, Done } from "../io/io.ts";
 import {
   checkSnapshots,
-  databaseName,
   type LogSnapshot,
   purgeSnapshots,
   removeDatabasesBefore,
+  snapshotDbFileName,
   writeSnapshot,
 } from "./snapshot/snapshots.ts";
 import type { V2Membership } from "./snapshot/v2-store.ts";
@@ -127,7 +127,7 @@ export class DataDir {
 
   /** Returns the path for the database that accompanies the leader's snapshot at `index`. */
   receivedDatabasePath(index: number): string {
-    return `${this.snapDirectory}/${databaseName(index)}`;
+    return `${this.snapDirectory}/${snapshotDbFileName(index)}`;
   }
 
   /**

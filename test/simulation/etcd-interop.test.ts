@@ -60,9 +60,9 @@ test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(follower));
   const handlers = cluster.world.network.port(machine)!.handlers!;
-  const receive = handlers.snapshot.bind(handlers);
+  const receive = handlers.onSnapshot.bind(handlers);
   const received: Message[] = [];
-  handlers.snapshot = (message) => {
+  handlers.onSnapshot = (message) => {
     received.push(message);
     return receive(message);
   };

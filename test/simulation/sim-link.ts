@@ -83,12 +83,12 @@ export class SimLink {
     clock.after(isRefused ? 1 : fabric.random.between(low, high), () => {
       this.#isChecking = false;
       if (this.#isRemovedByPeer) {
-        this.port.handlers?.removed();
+        this.port.handlers?.onRemoved();
         return;
       }
       if (this.#isReachable) this.activeSinceMs ??= clock.monotonicMs();
       else if (isUp) this.#broken();
-      if (this.#isRefusing) this.port.handlers?.refused(this.memberId);
+      if (this.#isRefusing) this.port.handlers?.onRefused(this.memberId);
       this.refresh();
     });
   }
@@ -99,7 +99,7 @@ export class SimLink {
   }
 
   unreachable(): void {
-    this.port.later(() => this.port.handlers?.unreachable(this.memberId));
+    this.port.later(() => this.port.handlers?.onUnreachable(this.memberId));
   }
 
   send(bytes: Uint8Array, mayDuplicate: boolean): void {

@@ -188,7 +188,7 @@ export class SimNetwork implements Network, RequestNetwork {
   readonly #transfers = new Set<SnapshotTransfer>();
   handlers: PeerHandlers | undefined;
   /** Handles requests, from `serveRequests` or `listen` until the port closes. */
-  #handleRequest: PeerHandlers["request"] | undefined;
+  #handleRequest: PeerHandlers["onRequest"] | undefined;
 
   constructor(fabric: SimNetworkFabric, machine: bigint, clock: SimClock) {
     this.fabric = fabric;
@@ -198,11 +198,11 @@ export class SimNetwork implements Network, RequestNetwork {
 
   listen(handlers: PeerHandlers): void {
     this.handlers = handlers;
-    this.serveRequests((request, respond) => handlers.request(request, respond));
+    this.serveRequests((request, respond) => handlers.onRequest(request, respond));
     this.fabric.listening();
   }
 
-  serveRequests(handle: PeerHandlers["request"]): void {
+  serveRequests(handle: PeerHandlers["onRequest"]): void {
     this.#handleRequest = handle;
   }
 
@@ -320,7 +320,7 @@ export class SimNetwork implements Network, RequestNetwork {
     if (!this.admits(sender)) return;
     const message = decodeMessage(bytes);
     this.fabric.onDelivered?.(this.machine, message);
-    handlers.message(message);
+    handlers.onMessage(message);
   }
 
   /**
@@ -344,7 +344,7 @@ export class SimNetwork implements Network, RequestNetwork {
     const { fabric, machine } = this;
     fabric.schedule.after(fabric.delayMs(machine, sender.machine), () => {
       if (!fabric.passes(machine, sender.machine)) return;
-      sender.clock.whenAwake(() => sender.handlers?.removed());
+      sender.clock.whenAwake(() => sender.handlers?.onRemoved());
     });
   }
 }

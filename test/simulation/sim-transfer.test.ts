@@ -69,12 +69,12 @@ class Transfer {
       minClusterVersion: "3.0.0",
       peerUrls: () => [urlOf(id)],
       isRemoved: () => false,
-      message: () => {},
-      snapshot: () => sink,
-      unreachable: () => {},
-      refused: () => {},
-      removed: () => {},
-      request: () => {},
+      onMessage: () => {},
+      onSnapshot: () => sink,
+      onUnreachable: () => {},
+      onRefused: () => {},
+      onRemoved: () => {},
+      onRequest: () => {},
     };
   }
 }

@@ -52,7 +52,7 @@ export class SnapshotTransfer {
         this.abort("refused");
         return;
       }
-      this.#sink = receiver.handlers.snapshot(decodeMessage(this.#message));
+      this.#sink = receiver.handlers.onSnapshot(decodeMessage(this.#message));
       this.#sendChunk();
     });
   }
@@ -71,7 +71,7 @@ export class SnapshotTransfer {
     this.#notifyReceiver(reason);
     const { port, memberId } = this.#link;
     port.later(() => {
-      port.handlers?.unreachable(memberId);
+      port.handlers?.onUnreachable(memberId);
       this.#done(false);
     });
   }

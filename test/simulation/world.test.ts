@@ -19,12 +19,12 @@ function handlersFor(id: bigint, overrides: Partial<PeerHandlers>): PeerHandlers
     minClusterVersion: "3.0.0",
     peerUrls: () => [urlOf(id)],
     isRemoved: () => false,
-    message: () => {},
-    snapshot: () => assert.fail("no snapshot was sent"),
-    unreachable: () => {},
-    refused: () => {},
-    removed: () => assert.fail("a member was reported as removed"),
-    request: (_, respond) => respond({ status: 404, headers: {}, body: new Uint8Array() }),
+    onMessage: () => {},
+    onSnapshot: () => assert.fail("no snapshot was sent"),
+    onUnreachable: () => {},
+    onRefused: () => {},
+    onRemoved: () => assert.fail("a member was reported as removed"),
+    onRequest: (_, respond) => respond({ status: 404, headers: {}, body: new Uint8Array() }),
     ...overrides,
   };
 }
@@ -48,7 +48,7 @@ function pingPong(seed: number): { hash: number; log: string[] } {
     const random = world.random.fork(`member ${id}`);
     const { clock } = world.machine(id);
     const port = connect(world, id, {
-      message: ({ from, index }) => {
+      onMessage: ({ from, index }) => {
         log.push(`${id}<${from}:${index}@${world.nowMs.toFixed(3)}`);
         clock.after(random.below(5), () => port.send([messageOf(id, from, index + 1)]));
       },
@@ -134,8 +134,8 @@ describe("SimWorld", () => {
       (name: string) =>
       ({ index }: Message) =>
         seen.push(`${name}:${index}`);
-    const one = connect(world, 1n, { message: message("1") });
-    const two = connect(world, 2n, { message: message("2") });
+    const one = connect(world, 1n, { onMessage: message("1") });
+    const two = connect(world, 2n, { onMessage: message("2") });
     const round = (value: number): void => {
       world.runFor(200);
       one.send([messageOf(1n, 2n, value)]);
@@ -155,7 +155,7 @@ describe("SimWorld", () => {
   it("reports a peer as unreachable after a crash or partition, and as active after a restart", () => {
     const world = new SimWorld(1);
     const gone: bigint[] = [];
-    const one = connect(world, 1n, { unreachable: (id) => gone.push(id) });
+    const one = connect(world, 1n, { onUnreachable: (id) => gone.push(id) });
     assert.equal(one.activeSinceMs(2n), undefined);
     connect(world, 2n, {});
     world.runFor(200);
@@ -181,7 +181,7 @@ describe("SimWorld", () => {
     const world = new SimWorld(1);
     const one = connect(world, 1n, {});
     connect(world, 2n, {
-      request: ({ path }, respond) =>
+      onRequest: ({ path }, respond) =>
         respond({ status: 200, headers: {}, body: Buffer.from(path) }),
     });
     const responses: string[] = [];

@@ -16,7 +16,7 @@ import type { CommandBody } from "../../cli/command.ts";
 import type { Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
-import { adviceFor } from "../../server/bootstrap/advice.ts";
+import { recoveryAdvice } from "../../server/bootstrap/advice.ts";
 import { type BootOptions, boot } from "../../server/bootstrap/boot.ts";
 import { V2DataError } from "../../server/bootstrap/v2-data.ts";
 import { loggedMembers } from "../../server/snapshots/logged-members.ts";
@@ -34,10 +34,10 @@ import {
   wasLastAppliedByQuorate,
 } from "../../storage/schema.ts";
 import {
-  databaseName,
   listSnapshots,
   readSnapshot,
   SnapError,
+  snapshotDbFileName,
 } from "../../storage/snapshot/snapshots.ts";
 import type { Store } from "../../storage/store.ts";
 import { readLog, validSnapshots, type WalSnapshot } from "../../storage/wal/read-log.ts";
@@ -198,29 +198,29 @@ async function runChecks(
     return { path, report, database: await checkDatabaseFile(session, path, report) };
   }
   const options = { dataDir: path, walDir };
-  const report = new Report(adviceFor(disk, options));
+  const report = new Report(recoveryAdvice(disk, options));
   const { database: databasePath, member, snap } = memberPaths(options);
   if (!disk.exists(member)) {
     report.error(path, "not a data directory: member/ is missing", "pass the member's --data-dir");
     return { path, report, database: undefined };
   }
-  const log = checkWal(disk, options, report);
+  const wal = checkWal(disk, options, report);
   const database = await checkDatabaseFile(session, databasePath, report);
-  if (log !== undefined && database !== undefined) {
-    const receivedSnapshotPath = `${snap}/${databaseName(log.firstIndex - 1)}`;
-    if (database.appliedIndex < log.firstIndex - 1 && disk.exists(receivedSnapshotPath)) {
+  if (wal !== undefined && database !== undefined) {
+    const receivedSnapshotPath = `${snap}/${snapshotDbFileName(wal.firstIndex - 1)}`;
+    if (database.appliedIndex < wal.firstIndex - 1 && disk.exists(receivedSnapshotPath)) {
       const text = "the member stopped while it was installing this snapshot from the leader";
       report.note(
         receivedSnapshotPath,
         text,
         "no action needed; the installation completes at the next startup",
       );
-    } else checkAppliedIndex(log, { ...database, path: databasePath }, report);
+    } else checkAppliedIndex(wal, { ...database, path: databasePath }, report);
     const store = await session.openReadOnly(databasePath);
-    checkMembers(disk, path, log, store, report);
+    checkMembers(disk, path, wal, store, report);
     store.closeWhenUnused();
   }
-  if (log !== undefined && !report.hasErrors) dryRunStartup(session, options, report);
+  if (wal !== undefined && !report.hasErrors) dryRunStartup(session, options, report);
   return { path, report, database };
 }
 
@@ -495,7 +495,7 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
       report.corrupted(wal, "the WAL has no valid snapshot record, not even the initial one");
       return undefined;
     }
-    const readOptions = { appliedIndex: Infinity, includeSmall: true };
+    const readOptions = { appliedIndex: Infinity, includeSmallApplied: true };
     const { contents, tail } = readLog(disk, wal, from, readOptions);
     const { lastIndex } = contents;
     const commit = contents.hardState?.commit ?? 0;
@@ -513,7 +513,7 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
       report.corrupted(wal, text);
     }
     report.ok(`WAL: entries ${from.index + 1} to ${lastIndex}, term ${term}, commit ${commit}`);
-    const entries = [...contents.omitted, ...contents.entries];
+    const entries = [...contents.smallApplied, ...contents.entries];
     return { firstIndex: from.index + 1, lastIndex, commit, term, isTorn: tail.torn, entries };
   } catch (error) {
     if (!(error instanceof WalError)) throw error;
@@ -524,19 +524,19 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
 
 /** Checks that the database's applied index lies within the WAL. */
 function checkAppliedIndex(
-  log: WalSummary,
+  wal: WalSummary,
   database: { readonly appliedIndex: number; readonly path: string },
   report: Report,
 ): void {
   const { appliedIndex, path } = database;
-  if (appliedIndex > log.lastIndex) {
-    const text = `the applied index is ${appliedIndex}, but the WAL ends at ${log.lastIndex}`;
+  if (appliedIndex > wal.lastIndex) {
+    const text = `the applied index is ${appliedIndex}, but the WAL ends at ${wal.lastIndex}`;
     report.corrupted(path, `${text}: the WAL is older than the database`, MISMATCH_ADVICE);
-  } else if (appliedIndex < log.firstIndex - 1) {
-    const text = `the applied index is ${appliedIndex}, but the WAL starts at ${log.firstIndex}`;
+  } else if (appliedIndex < wal.firstIndex - 1) {
+    const text = `the applied index is ${appliedIndex}, but the WAL starts at ${wal.firstIndex}`;
     report.corrupted(path, `${text}: the database is older than the WAL`, MISMATCH_ADVICE);
   } else {
-    const unappliedCount = log.lastIndex - appliedIndex;
+    const unappliedCount = wal.lastIndex - appliedIndex;
     report.ok(`applied index: ${appliedIndex}, ${unappliedCount} entries behind the WAL`);
   }
 }

@@ -262,7 +262,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       const message = this.#queue.shift();
       if (message !== undefined) {
         if (this.#stream.isPaused && this.#queue.length < MAX_QUEUED_MESSAGES) {
-          this.#session.pause(this.#stream, /* isPaused */ false);
+          this.#session.setPaused(this.#stream, false);
         }
         return message;
       }
@@ -308,8 +308,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       if (this.#queue.length > 1) this.abort(TOO_MANY_RESPONSES);
       return;
     }
-    if (this.#queue.length >= MAX_QUEUED_MESSAGES)
-      this.#session.pause(this.#stream, /* isPaused */ true);
+    if (this.#queue.length >= MAX_QUEUED_MESSAGES) this.#session.setPaused(this.#stream, true);
     if (this.#queue.length > 0) this.#wake();
   }
 
@@ -318,11 +317,12 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
       this.#settle(this.#status === OK ? undefined : this.#status);
       return;
     }
-    const isLate = monotonicMs() >= this.#deadlineMs - DEADLINE_MARGIN_MS;
+    const isAtDeadline = monotonicMs() >= this.#deadlineMs - DEADLINE_MARGIN_MS;
     if (resetCode === undefined) {
       const text = `error reading from server: ${this.#lostReason()}`;
       this.#settle(new RpcError(Code.Unavailable, text));
-    } else if (resetCode === ErrorCode.Cancel && isLate) this.#settle(CONTEXT_DEADLINE_EXCEEDED);
+    } else if (resetCode === ErrorCode.Cancel && isAtDeadline)
+      this.#settle(CONTEXT_DEADLINE_EXCEEDED);
     else if (resetCode === ErrorCode.RefusedStream && !this.#hasResponseHeaders) {
       this.#settle(new Unprocessed(resetError(resetCode)));
     } else this.#settle(resetError(resetCode));

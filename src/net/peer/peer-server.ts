@@ -5,7 +5,7 @@
 //   POST /raft                                one message
 //   POST /raft/snapshot                       a message and a database
 //   GET  /raft/probing                        health and current time
-//   any path outside /raft                    PeerHandlers.request
+//   any path outside /raft                    PeerHandlers.onRequest
 //
 // Once a stream request is accepted, its socket is taken over from the HTTP server, and messages
 // are written directly to the socket.
@@ -62,7 +62,7 @@ const STREAM_PREFIX = "/raft/stream/";
 export class PeerServer {
   /** Set by `serveMember`. Raft traffic is rejected until then. */
   #context!: PeerContext;
-  #handleRequest: PeerHandlers["request"] | undefined;
+  #handleRequest: PeerHandlers["onRequest"] | undefined;
   readonly #directory: PeerDirectory;
   readonly #bodies: RequestBodies;
   readonly #server: Http1Server;
@@ -82,7 +82,7 @@ export class PeerServer {
   /**
    * Sets the handler for non-Raft requests. Raft traffic is rejected until `serveMember` is called.
    */
-  serveRequests(handle: PeerHandlers["request"]): void {
+  serveRequests(handle: PeerHandlers["onRequest"]): void {
     this.#handleRequest = handle;
   }
 
@@ -90,7 +90,7 @@ export class PeerServer {
   serveMember(context: PeerContext): void {
     this.#context = context;
     this.#clusterId = hexId(context.self.clusterId);
-    this.serveRequests((request, respond) => context.self.request(request, respond));
+    this.serveRequests((request, respond) => context.self.onRequest(request, respond));
   }
 
   accept(socket: Socket): void {
@@ -225,7 +225,7 @@ export class PeerServer {
       metrics.receivedBytes.with(hexId(message.from)).add(body.length);
       // Deliver the message even if it is rejected below, because the member's message handler also
       // checks the message and logs it.
-      self.message(message);
+      self.onMessage(message);
       const rejection = messageRejection(self, message);
       sendResponse(exchange, rejection ?? { status: 204, headers: {}, body: new Uint8Array(0) });
     });

@@ -175,5 +175,5 @@ function reportDropped(
     "remote-peer-active": status.isActive,
   });
   context.metrics.sentFailures.with(id).add();
-  context.self.unreachable(message.to);
+  context.self.onUnreachable(message.to);
 }

@@ -94,7 +94,7 @@ export class Pipeline {
       picker.markUnreachable(url);
       status.deactivate("pipeline", "write", error);
       metrics.sentFailures.with(this.#id).add();
-      self.unreachable(peerId);
+      self.onUnreachable(peerId);
     }
   }
 

@@ -60,7 +60,7 @@ export class SnapshotUpload {
   #request: ClientRequest | null = null;
   #positionBytes = 0;
   /** The file offset up to which the database has been prefetched. */
-  #fetchedBytes = 0;
+  #prefetchedBytes = 0;
   /** Reused for every chunk. */
   readonly #chunk = Buffer.allocUnsafeSlow(SEND_CHUNK_BYTES);
   #lastLogMs: number;
@@ -137,8 +137,8 @@ export class SnapshotUpload {
       this.#request!.end();
       return;
     }
-    if (this.#positionBytes >= this.#fetchedBytes) {
-      this.#fetchedBytes = this.#positionBytes + PREFETCH_BYTES;
+    if (this.#positionBytes >= this.#prefetchedBytes) {
+      this.#prefetchedBytes = this.#positionBytes + PREFETCH_BYTES;
       this.#database.prefetch(this.#positionBytes, PREFETCH_BYTES, () => this.#writeChunk());
       return;
     }
@@ -200,7 +200,7 @@ export class SnapshotUpload {
       this.#deps.status.deactivate("sendMsgSnap", "post", error);
       metrics.sentFailures.with(this.#peerHexId).add();
       metrics.snapshotSendFailures.with(this.#peerHexId).add();
-      self.unreachable(peerId);
+      self.onUnreachable(peerId);
     }
     onDone(error === null);
   }
@@ -235,8 +235,8 @@ export class SnapshotDownload {
   #receivedBytes = 0;
   #databaseBytes = 0;
   #timer: Timer | null = null;
-  #chunk: Buffer = NO_BYTES;
-  #chunkBytes = 0;
+  #writeBuffer: Buffer = NO_BYTES;
+  #bufferedBytes = 0;
   /** True while a sink operation is in flight. */
   #isSinkBusy = false;
   #hasEnded = false;
@@ -317,7 +317,7 @@ export class SnapshotDownload {
     const rejection = messageRejection(context.self, message);
     if (rejection !== null) {
       // Deliver the rejected message anyway, because the member's handler also checks and logs it.
-      context.self.message(message);
+      context.self.onMessage(message);
       this.#isDone = true;
       // Discard the rest of the body before responding, so that the sender reads the response.
       const { body } = this.#exchange;
@@ -330,27 +330,27 @@ export class SnapshotDownload {
       "incoming-snapshot-message-size-bytes": messageBytes,
       "incoming-snapshot-message-size": humanSize(messageBytes),
     });
-    this.#sink = context.self.snapshot(message);
+    this.#sink = context.self.onSnapshot(message);
     if (input.available > 0) this.#append(input.bytes.subarray(input.at, input.end));
   }
 
   #append(chunk: Uint8Array): void {
-    if (this.#chunkBytes + chunk.length > this.#chunk.length) {
+    if (this.#bufferedBytes + chunk.length > this.#writeBuffer.length) {
       this.#flush();
-      this.#chunk = Buffer.allocUnsafeSlow(Math.max(WRITE_CHUNK_BYTES, chunk.length));
+      this.#writeBuffer = Buffer.allocUnsafeSlow(Math.max(WRITE_CHUNK_BYTES, chunk.length));
     }
-    this.#chunk.set(chunk, this.#chunkBytes);
-    this.#chunkBytes += chunk.length;
+    this.#writeBuffer.set(chunk, this.#bufferedBytes);
+    this.#bufferedBytes += chunk.length;
     this.#databaseBytes += chunk.length;
     this.#logProgress();
   }
 
   /** Writes the gathered bytes, if any. */
   #flush(): void {
-    if (this.#chunkBytes === 0) return;
-    const buffer = this.#chunk.subarray(0, this.#chunkBytes);
-    this.#chunk = NO_BYTES;
-    this.#chunkBytes = 0;
+    if (this.#bufferedBytes === 0) return;
+    const buffer = this.#writeBuffer.subarray(0, this.#bufferedBytes);
+    this.#writeBuffer = NO_BYTES;
+    this.#bufferedBytes = 0;
     this.#isSinkBusy = true;
     this.#exchange.pause();
     this.#sink!.write(buffer, (error) => {

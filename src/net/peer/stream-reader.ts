@@ -112,7 +112,7 @@ export class StreamReader {
     if (!failure.isGraceful) status.deactivate(streamNames[kind], wasUp ? "read" : "dial", error);
     picker.recordAttempt(failure.url, failure.isRefused);
     // ECONNREFUSED on all of the peer's URLs means that its process has exited. Tell this member.
-    if (failure.isRefused && picker.isRefusedEverywhere) context.self.refused(peerId);
+    if (failure.isRefused && picker.isRefusedEverywhere) context.self.onRefused(peerId);
     this.#redialLater();
   }
 
@@ -252,7 +252,7 @@ class Attempt {
       const message = this.#decoder.next();
       if (message === undefined || this.#isClosed) return;
       // Deliver the received message to this member.
-      if (!isLinkHeartbeat(message)) this.#deps.context.self.message(message);
+      if (!isLinkHeartbeat(message)) this.#deps.context.self.onMessage(message);
     }
   }
 

@@ -121,7 +121,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     this.#ensureServer().serveMember(context);
   }
 
-  serveRequests(handle: PeerHandlers["request"]): void {
+  serveRequests(handle: PeerHandlers["onRequest"]): void {
     this.#ensureServer().serveRequests(handle);
   }
 
@@ -320,7 +320,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   #onRemoved(): void {
     if (this.#wasRemoved || this.#isClosed) return;
     this.#wasRemoved = true;
-    this.#context!.self.removed();
+    this.#context!.self.onRemoved();
   }
 }
 

@@ -30,11 +30,11 @@ interface Options extends DataDirOptions {
 
 /** Replaces the generic advice in an UnusableDataError with advice for this member. */
 export function addRecoveryAdvice(error: unknown, disk: Disk, options: Options): void {
-  if (error instanceof UnusableDataError) error.advise(adviceFor(disk, options));
+  if (error instanceof UnusableDataError) error.advise(recoveryAdvice(disk, options));
 }
 
 /** Returns the advice. `members` defaults to what can be read from the data directory. */
-export function adviceFor(
+export function recoveryAdvice(
   disk: Disk,
   options: Options,
   members: readonly PartialMember[] = attempt(() => membersInDatabase(disk, options)) ??

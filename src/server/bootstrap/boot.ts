@@ -150,7 +150,7 @@ export interface Booted {
    * The checksum of the state that this member was restored to from a backup, or undefined if it
    * was not restored.
    */
-  readonly restored: ChecksumSample | undefined;
+  readonly restoredChecksum: ChecksumSample | undefined;
   /** True if the member is quarantined: `backend` and `state` are placeholders. */
   readonly isRepairing: boolean;
   /** True if this member chose its own ID with --auto-join. */
@@ -327,7 +327,12 @@ function* loadDatabase(
     }
     checkVersion(backend, dataDir.databasePath);
     yield* defragmentAtStart(backend, options, log);
-    const restoreDeps = { ...deps, backend, dataDir, state: stateOptionsOf(deps, backend, hooks) };
+    const restoreDeps = {
+      ...deps,
+      backend,
+      dataDir,
+      stateOptions: stateOptionsOf(deps, backend, hooks),
+    };
     const { state, readBytes } = yield* loadState(restoreDeps);
     // Base the estimate of the size in use on the records just loaded. An overestimate would make
     // auto-maintenance compact recent history and reject puts.
@@ -398,7 +403,7 @@ function isMemoryTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): bool
 interface LoadStateDeps extends Pick<BootDeps, "io" | "log" | "memory"> {
   readonly backend: Backend;
   readonly dataDir: DataDir;
-  readonly state: StateOptions;
+  readonly stateOptions: StateOptions;
 }
 
 type LoadedState = Pick<Booted, "state" | "readBytes">;
@@ -428,9 +433,9 @@ function* loadStateFrom(
   deps: LoadStateDeps,
   checkpoint: CheckpointSource | undefined,
 ): Generator<undefined, LoadedState> {
-  const { io, log, backend, state, memory } = deps;
+  const { io, log, backend, stateOptions, memory } = deps;
   const { clock, disk, random } = io;
-  const loader = State.startLoading(state, checkpoint);
+  const loader = State.startLoading(stateOptions, checkpoint);
   const forecast = memory && new MemoryForecast(memory, log);
   const beganMs = clock.monotonicMs();
   let loggedAtMs = beganMs;
@@ -488,7 +493,14 @@ function checkVersion(backend: Backend, path: string): void {
 
 type BootedRaft = Pick<
   Booted,
-  "memberId" | "clusterId" | "wal" | "raft" | "snapshotIndex" | "remotes" | "founders" | "restored"
+  | "memberId"
+  | "clusterId"
+  | "wal"
+  | "raft"
+  | "snapshotIndex"
+  | "remotes"
+  | "founders"
+  | "restoredChecksum"
 >;
 
 /**
@@ -537,7 +549,15 @@ function bootstrap(
     joined === undefined
       ? { founders: members, remotes: [] }
       : { founders: [], remotes: joined.members };
-  return { memberId, clusterId, wal, raft, snapshotIndex: 0, restored: undefined, ...memberLists };
+  return {
+    memberId,
+    clusterId,
+    wal,
+    raft,
+    snapshotIndex: 0,
+    restoredChecksum: undefined,
+    ...memberLists,
+  };
 }
 
 /**
@@ -576,14 +596,14 @@ function* restart(
   const readOptions = {
     appliedIndex,
     retainBytes: needsApplied ? options.catchupBytes : 0,
-    includeSmall: !wasLastAppliedByQuorate(backend),
+    includeSmallApplied: !wasLastAppliedByQuorate(backend),
   };
   const { wal, contents } = yield* Wal.openSteps(walOptions, snapshot, readOptions);
   const { nodeID, clusterID } = decodeMetadata(contents.metadata);
   checkWalMatches(contents, appliedIndex, state, dataDir);
   if (!wasLastAppliedByQuorate(backend)) {
     const { maxLearners } = options;
-    const entries = [...contents.omitted, ...contents.entries];
+    const entries = [...contents.smallApplied, ...contents.entries];
     const v2Keys = findV2Keys(readV2Dump(io.disk, dataDir.snapDirectory, snapshot.index), entries);
     if (v2Keys.length > 0) {
       if (!options.discardsV2Data) throw new V2DataError(v2Keys);
@@ -617,7 +637,7 @@ function* restart(
     snapshotIndex: snapshot.index,
     remotes: [],
     founders: [],
-    restored: loadOrSaveRestoredChecksum(
+    restoredChecksum: loadOrSaveRestoredChecksum(
       io.disk,
       dataDir,
       !isRepairing && isJustRestored(snapshot, contents, state) ? state : undefined,

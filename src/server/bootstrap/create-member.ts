@@ -63,7 +63,7 @@ import { isForRepair, SnapshotSender } from "../snapshots/sender.ts";
 import { EventLog } from "../usage/event-log.ts";
 import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
-import { adviceFor } from "./advice.ts";
+import { recoveryAdvice } from "./advice.ts";
 import { type Booted, boot } from "./boot.ts";
 
 /** The default interval between two comparisons of this member's checksums with its peers'. */
@@ -119,7 +119,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     dataDir,
     members,
     network: unguardedNetwork,
-    isJustRestored: booted.restored?.index === raft.lastIndex,
+    isJustRestored: booted.restoredChecksum?.index === raft.lastIndex,
   });
   const timeouts = new Timeouts({ ...env, network, raft, members });
   const quotaAdmission = new QuotaAdmission({ options, state, backend });
@@ -394,12 +394,12 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     state,
     quarantine,
     corruption,
-    restored: booted.restored,
+    restored: booted.restoredChecksum,
     intervalMs: options.consistencyCheckMs ?? CONSISTENCY_CHECK_MS,
     lastIndex: () => raft.lastIndex,
     healthReport: () => health.encodedLocalReport(),
   });
-  const advice = (): string => adviceFor(disk, options, members.all());
+  const advice = (): string => recoveryAdvice(disk, options, members.all());
   const repair = booted.isRepairing
     ? new Repair({
         ...env,

@@ -136,16 +136,16 @@ class IncarnationGuard implements Network {
       minClusterVersion: handlers.minClusterVersion,
       peerUrls: () => handlers.peerUrls(),
       isRemoved: (id) => handlers.isRemoved(id),
-      unreachable: (id) => handlers.unreachable(id),
-      refused: (id) => handlers.refused(id),
-      removed: () => handlers.removed(),
-      request: (request, respond) => handlers.request(request, respond),
-      message: (message) => {
-        if (this.#checkSender(message.from)) handlers.message(message);
+      onUnreachable: (id) => handlers.onUnreachable(id),
+      onRefused: (id) => handlers.onRefused(id),
+      onRemoved: () => handlers.onRemoved(),
+      onRequest: (request, respond) => handlers.onRequest(request, respond),
+      onMessage: (message) => {
+        if (this.#checkSender(message.from)) handlers.onMessage(message);
       },
-      snapshot: (message) =>
+      onSnapshot: (message) =>
         this.#checkSender(message.from)
-          ? handlers.snapshot(message)
+          ? handlers.onSnapshot(message)
           : new RejectingSink(new Error(PREVIOUS_INCARNATION)),
     });
   }

@@ -143,8 +143,8 @@ export class Diagnostics {
     const { clock, usage, options } = this.#deps;
     const { activity } = usage;
     const watchers = new Map<string, ClientWatches>();
-    const purpose = { operation: "count of watchers per client", peer: null };
-    clock.jobs.clients.run(activity.countWatchers(watchers), purpose, () => {
+    const label = { operation: "count of watchers per client", peer: null };
+    clock.jobs.clients.run(activity.countWatchers(watchers), label, () => {
       const writers = usage.writers.top(MAX_CLIENTS).map((row) => {
         const { user, certificateName, address, agent, writes, bytes } = row;
         const client = { user, certificateName, address, agent };

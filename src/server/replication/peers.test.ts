@@ -89,10 +89,10 @@ describe("Peers", () => {
     const fixture = new Fixture();
     fixture.removed.add(9n);
     const valid = messageOf(MessageType.MsgApp, { from: 2n, to: LOCAL });
-    fixture.peers.message(valid);
-    fixture.peers.message(messageOf(MessageType.MsgApp, { from: 9n, to: LOCAL }));
-    fixture.peers.message(messageOf(MessageType.MsgProp, { from: 9n, to: LOCAL }));
-    fixture.peers.message(messageOf(MessageType.MsgApp, { from: 2n, to: 5n }));
+    fixture.peers.onMessage(valid);
+    fixture.peers.onMessage(messageOf(MessageType.MsgApp, { from: 9n, to: LOCAL }));
+    fixture.peers.onMessage(messageOf(MessageType.MsgProp, { from: 9n, to: LOCAL }));
+    fixture.peers.onMessage(messageOf(MessageType.MsgApp, { from: 2n, to: 5n }));
     assert.deepEqual(fixture.stepped, [valid]);
     assert.deepEqual(fixture.warnings, [
       "rejected Raft message from removed member",
@@ -103,12 +103,12 @@ describe("Peers", () => {
 
   it("ignores a snapshot message without its database", () => {
     const fixture = new Fixture();
-    fixture.peers.message(messageOf(MessageType.MsgSnap, { from: 2n, to: LOCAL }));
+    fixture.peers.onMessage(messageOf(MessageType.MsgSnap, { from: 2n, to: LOCAL }));
     assert.deepEqual(fixture.stepped, []);
     let rejection: Error | null = null;
     fixture.removed.add(9n);
     const fromRemoved = messageOf(MessageType.MsgSnap, { from: 9n, to: LOCAL });
-    fixture.peers.snapshot(fromRemoved).write(new Uint8Array(1), (error) => {
+    fixture.peers.onSnapshot(fromRemoved).write(new Uint8Array(1), (error) => {
       rejection = error;
     });
     assert.match(String(rejection), /not for this member/);

@@ -288,10 +288,10 @@ export class Peers implements PeerHandlers {
   }
 
   /** Handles an incoming Raft message. */
-  message(message: Message): void {
+  onMessage(message: Message): void {
     if (!this.isParticipating || this.#isStopped || !this.#isForUs(message)) return;
     // A snapshot message is only valid together with its database, so it must arrive through
-    // `snapshot` below.
+    // `onSnapshot` below.
     if (message.type === MessageType.MsgSnap) return;
     if (message.type === MessageType.MsgProp) {
       this.#heldProposals.offer(message, this.#deps.clock.monotonicMs());
@@ -300,7 +300,7 @@ export class Peers implements PeerHandlers {
   }
 
   /** Handles an incoming MsgSnap. Returns the sink to which the transport writes the database. */
-  snapshot(message: Message): SnapshotSink {
+  onSnapshot(message: Message): SnapshotSink {
     if (!this.isParticipating || this.#isStopped || !this.#isForUs(message)) {
       return new RejectingSink(new Error("the snapshot is not for this member"));
     }
@@ -310,23 +310,23 @@ export class Peers implements PeerHandlers {
     return this.#deps.receiver.receive(message, this.#peerUrls.get(message.from) ?? []);
   }
 
-  unreachable(id: bigint): void {
+  onUnreachable(id: bigint): void {
     if (this.#isStopped) return;
     this.#raft.reportUnreachable(id);
     this.#deps.wake();
   }
 
   /** Called when connections to all of a peer's URLs are rejected, so its process has exited. */
-  refused(id: bigint): void {
+  onRefused(id: bigint): void {
     if (!this.#isStopped) this.#raft.reportGone(id);
   }
 
   /** Called when a peer reports that this member was removed from the cluster. */
-  removed(): void {
+  onRemoved(): void {
     this.#deps.onRemoved();
   }
 
-  request(request: PeerRequest, respond: (response: PeerResponse) => void): void {
+  onRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void {
     const { sender, handleRequest } = this.#deps;
     if (!sender.handleFetch(request, respond)) handleRequest(request, respond);
   }

@@ -5,11 +5,11 @@
 import type { Histogram } from "../../base/metrics.ts";
 
 /**
- * How the stored value is derived from a reading. "level" stores a gauge unchanged. "added" stores
- * a counter's increase since the previous sample. "percent" stores the increase of a counter of
- * milliseconds as a percentage of the elapsed time.
+ * How the stored value is derived from a reading. "gauge" stores the reading unchanged. "increase"
+ * stores a counter's increase since the previous sample. "percent" stores the increase of a counter
+ * of milliseconds as a percentage of the elapsed time.
  */
-type SeriesKind = "level" | "added" | "percent";
+type SeriesKind = "gauge" | "increase" | "percent";
 
 type Percentile = "put_p99_us" | "wal_fsync_p99_us" | "range_p99_us" | "peer_rtt_p99_us";
 
@@ -21,28 +21,28 @@ type SeriesName =
   | ("requests" | "failed_requests" | "range_p99_us" | "peer_rtt_p99_us");
 
 const SERIES: readonly (readonly [name: SeriesName, unit: string, kind: SeriesKind])[] = [
-  ["puts", "count", "added"],
-  ["reads", "count", "added"],
-  ["watch_events", "count", "added"],
-  ["rejected", "count", "added"],
-  ["revision", "count", "level"],
-  ["put_p99_us", "us", "level"],
-  ["db_size_bytes", "bytes", "level"],
-  ["db_in_use_bytes", "bytes", "level"],
-  ["live_bytes", "bytes", "level"],
-  ["history_bytes", "bytes", "level"],
-  ["index_bytes", "bytes", "level"],
-  ["rss_bytes", "bytes", "level"],
+  ["puts", "count", "increase"],
+  ["reads", "count", "increase"],
+  ["watch_events", "count", "increase"],
+  ["rejected", "count", "increase"],
+  ["revision", "count", "gauge"],
+  ["put_p99_us", "us", "gauge"],
+  ["db_size_bytes", "bytes", "gauge"],
+  ["db_in_use_bytes", "bytes", "gauge"],
+  ["live_bytes", "bytes", "gauge"],
+  ["history_bytes", "bytes", "gauge"],
+  ["index_bytes", "bytes", "gauge"],
+  ["rss_bytes", "bytes", "gauge"],
   ["cpu_percent", "percent", "percent"],
-  ["connections", "count", "level"],
-  ["disk_used_bytes", "bytes", "level"],
-  ["wal_fsync_p99_us", "us", "level"],
-  ["longest_stall_us", "us", "level"],
-  ["leader_changes", "count", "added"],
-  ["requests", "count", "added"],
-  ["failed_requests", "count", "added"],
-  ["range_p99_us", "us", "level"],
-  ["peer_rtt_p99_us", "us", "level"],
+  ["connections", "count", "gauge"],
+  ["disk_used_bytes", "bytes", "gauge"],
+  ["wal_fsync_p99_us", "us", "gauge"],
+  ["longest_stall_us", "us", "gauge"],
+  ["leader_changes", "count", "increase"],
+  ["requests", "count", "increase"],
+  ["failed_requests", "count", "increase"],
+  ["range_p99_us", "us", "gauge"],
+  ["peer_rtt_p99_us", "us", "gauge"],
 ];
 
 /**
@@ -118,9 +118,9 @@ export class SampleRing {
       const reading = readings[name];
       const added = reading - this.#previousReadings[at]!;
       this.#previousReadings[at] = reading;
-      if (kind === "level") values[at] = reading;
+      if (kind === "gauge") values[at] = reading;
       else if (isFirst || missed > 0) values[at] = UNKNOWN;
-      else values[at] = kind === "added" ? added : (100 * added) / elapsedMs;
+      else values[at] = kind === "increase" ? added : (100 * added) / elapsedMs;
     });
   }
 
@@ -259,28 +259,29 @@ export class TimeSeries {
   rates(now: SizeSample): GrowthRates {
     const { hour } = this;
     const stride = GROWTH_STEP_MS / hour.stepMs;
-    const levels = (name: SeriesName, last: number): number[] => {
+    const gaugeValues = (name: SeriesName, last: number): number[] => {
       const values = hour.values(name).filter((value, at) => at % stride === 0 && value >= 0);
       return [...values, last];
     };
     const count = hour.values("revision").length;
     const windowMs = count === 0 ? 0 : (count - 1) * hour.stepMs + now.atMs - hour.lastMs;
     const perMs = (amount: number): number => (windowMs === 0 ? 0 : amount / windowMs);
-    const live = levels("live_bytes", now.liveBytes);
-    const revisions = levels("revision", now.revision);
+    const live = gaugeValues("live_bytes", now.liveBytes);
+    const revisions = gaugeValues("revision", now.revision);
     return {
       windowMs,
-      inUseBytesPerMs: perMs(sumOfIncreases(levels("db_in_use_bytes", now.inUseBytes))),
+      inUseBytesPerMs: perMs(sumOfIncreases(gaugeValues("db_in_use_bytes", now.inUseBytes))),
       // Live data can shrink and grow again, so use the net change over the window.
       liveBytesPerMs: perMs(now.liveBytes - live[0]!),
-      historyBytesPerMs: perMs(sumOfIncreases(levels("history_bytes", now.historyBytes))),
+      historyBytesPerMs: perMs(sumOfIncreases(gaugeValues("history_bytes", now.historyBytes))),
       revisionsPerMs: perMs(now.revision - revisions[0]!),
     };
   }
 }
 
-function sumOfIncreases(levels: readonly number[]): number {
+function sumOfIncreases(gaugeValues: readonly number[]): number {
   let sum = 0;
-  for (let i = 1; i < levels.length; i++) sum += Math.max(0, levels[i]! - levels[i - 1]!);
+  for (let i = 1; i < gaugeValues.length; i++)
+    sum += Math.max(0, gaugeValues[i]! - gaugeValues[i - 1]!);
   return sum;
 }

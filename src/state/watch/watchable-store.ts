@@ -129,7 +129,7 @@ export class WatchableStore {
   }
 
   /** True if `step` has work to do. */
-  get hasWork(): boolean {
+  get hasCatchUpWork(): boolean {
     return this.#catchUp.hasWork || this.#closedStreams.size > 0;
   }
 

@@ -131,7 +131,7 @@ function markBroken(disk: Disk, log: Logger, path: string, error: SnapError): vo
   log.warn("renamed to a broken snap file", { path: `${path}.broken` });
 }
 
-export function databaseName(index: number): string {
+export function snapshotDbFileName(index: number): string {
   return `${hex16(index)}.snap.db`;
 }
 

@@ -37,10 +37,10 @@ export interface WalContents {
   /** The contiguous entries after `base`. Their data is copied out of the read buffer. */
   readonly entries: WalEntry[];
   /**
-   * The small entries that precede `entries` and were left out of it. Empty unless `includeSmall`
-   * was set.
+   * The small entries that precede `entries` and were left out of it. Empty unless
+   * `includeSmallApplied` was set.
    */
-  readonly omitted: readonly WalEntry[];
+  readonly smallApplied: readonly WalEntry[];
   /** The index of the last entry, or of the snapshot if none follow it. */
   readonly lastIndex: number;
   /** The size of all entries after the snapshot, including overwritten and omitted entries. */
@@ -64,13 +64,15 @@ export interface WalReadOptions {
   readonly appliedIndex: number;
   /** How many bytes of the newest applied entries to return anyway, for lagging followers. */
   readonly retainBytes?: number | undefined;
-  /** If true, small applied entries that are left out of `entries` are returned in `omitted`. */
-  readonly includeSmall?: boolean;
+  /**
+   * If true, small applied entries that are left out of `entries` are returned in `smallApplied`.
+   */
+  readonly includeSmallApplied?: boolean;
 }
 
 /**
- * The largest entry that counts as small for `includeSmall`. The limit is high enough to include
- * conf changes and member attribute updates.
+ * The largest entry that counts as small for `includeSmallApplied`. The limit is high enough to
+ * include conf changes and member attribute updates.
  */
 const MAX_SMALL_ENTRY_BYTES = 4096;
 
@@ -137,11 +139,11 @@ function skippableSegments(
   disk: Disk,
   directory: string,
   segments: readonly SegmentName[],
-  { appliedIndex, retainBytes = DEFAULT_RETAIN_BYTES, includeSmall = false }: WalReadOptions,
+  { appliedIndex, retainBytes = DEFAULT_RETAIN_BYTES, includeSmallApplied = false }: WalReadOptions,
 ): { readonly count: number; readonly sizeBytes: number } {
   let count = 0;
   let sizeBytes = 0;
-  if (includeSmall) return { count, sizeBytes };
+  if (includeSmallApplied) return { count, sizeBytes };
   const sizes = segments.map(({ name }) => fileSizeBytes(disk, `${directory}/${name}`));
   const last = segments.findLastIndex(({ firstIndex }) => firstIndex <= appliedIndex);
   let remainingBytes = 0;
@@ -391,8 +393,8 @@ class ReplayCollector {
   readonly #retainBytes: number;
   /** True if applied entries can be skipped without copying them. */
   readonly #skipsApplied: boolean;
-  readonly #includeSmall: boolean;
-  readonly #omitted: WalEntry[] = [];
+  readonly #includeSmallApplied: boolean;
+  readonly #smallApplied: WalEntry[] = [];
   #base: { readonly index: number; readonly term: number };
   #entries: WalEntry[] = [];
   /** The size of the data in `#entries`. `#sizeBytes` also counts the entries that were dropped. */
@@ -408,12 +410,16 @@ class ReplayCollector {
 
   /** `skippedBytes` is the size of the skipped segments, if any were skipped. */
   constructor(from: WalSnapshot, readOptions: WalReadOptions, skippedBytes?: number) {
-    const { appliedIndex, retainBytes = DEFAULT_RETAIN_BYTES, includeSmall = false } = readOptions;
-    this.#includeSmall = includeSmall;
+    const {
+      appliedIndex,
+      retainBytes = DEFAULT_RETAIN_BYTES,
+      includeSmallApplied = false,
+    } = readOptions;
+    this.#includeSmallApplied = includeSmallApplied;
     this.#from = this.#base = from;
     this.#appliedIndex = appliedIndex;
     this.#retainBytes = retainBytes;
-    this.#skipsApplied = retainBytes === 0 && !includeSmall;
+    this.#skipsApplied = retainBytes === 0 && !includeSmallApplied;
     if (skippedBytes === undefined) return;
     // The log's start was skipped, so the base is unknown. With an index of Infinity, `#addEntry`
     // finds that the first entry is before the base, and makes that entry the new base.
@@ -469,7 +475,7 @@ class ReplayCollector {
       base: { index, term },
       entries: this.#entries,
       lastIndex,
-      omitted: this.#omitted,
+      smallApplied: this.#smallApplied,
       sizeBytes: this.#sizeBytes,
       snapshots: this.#snapshots,
     };
@@ -487,7 +493,7 @@ class ReplayCollector {
       // replay keeps those overwritten entries, so an etcd member can vote as if its log were older
       // than the log that it has acknowledged.)
       this.#truncate(0);
-      while ((this.#omitted.at(-1)?.index ?? 0) >= index) this.#omitted.pop();
+      while ((this.#smallApplied.at(-1)?.index ?? 0) >= index) this.#smallApplied.pop();
       this.#base = this.#from;
       if (index > this.#from.index) {
         this.#omit({ type: entry.type, term, index, data: this.#copyData(reader.bytes) });
@@ -540,7 +546,8 @@ class ReplayCollector {
 
   #omit(entry: WalEntry): void {
     this.#base = entry;
-    if (this.#includeSmall && entry.data.length <= MAX_SMALL_ENTRY_BYTES) this.#omitted.push(entry);
+    if (this.#includeSmallApplied && entry.data.length <= MAX_SMALL_ENTRY_BYTES)
+      this.#smallApplied.push(entry);
   }
 
   /** Copies the current entry's data out of the read buffer. Small entries share a chunk. */

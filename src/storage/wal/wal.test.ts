@@ -409,12 +409,12 @@ describe("Wal", () => {
       const all = fixture.contents();
       assert.deepEqual(all.base, { index: 0, term: 0 });
       const appliedIndex = random.below(last + 1);
-      const readOptions = { appliedIndex, retainBytes: 3000, includeSmall: true };
+      const readOptions = { appliedIndex, retainBytes: 3000, includeSmallApplied: true };
       const { contents } = readLog(fixture.disk, "/m/wal", NO_SNAPSHOT, readOptions);
       const { base, entries, lastIndex } = contents;
       assert.ok(base.index <= appliedIndex, `seed ${seed}: all unapplied entries are returned`);
       assert.deepEqual(entries, all.entries.slice(base.index));
-      assert.deepEqual(contents.omitted, all.entries.slice(0, base.index));
+      assert.deepEqual(contents.smallApplied, all.entries.slice(0, base.index));
       assert.equal(base.term, all.entries[base.index - 1]?.term ?? 0);
       assert.equal(lastIndex, last);
       const stored = entries.filter(({ index }) => index <= appliedIndex);

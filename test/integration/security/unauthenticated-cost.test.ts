@@ -241,7 +241,7 @@ function peerPort(): FakeListener {
   });
   after(() => transport.close());
   const handlers = new RecordingHandlers(1n, 1n);
-  handlers.request = () => {};
+  handlers.onRequest = () => {};
   transport.listen(handlers);
   return port;
 }

@@ -71,8 +71,8 @@ function openKeepAlive(member: Member) {
 function interceptLeaseRequests(cluster: SmallCluster, member: Member, isEtcd: boolean): string[] {
   const paths: string[] = [];
   const handlers = cluster.world.network.port(BigInt(cluster.numberOf(member)))!.handlers!;
-  const handle = handlers.request.bind(handlers);
-  handlers.request = (request, respond) => {
+  const handle = handlers.onRequest.bind(handlers);
+  handlers.onRequest = (request, respond) => {
     if (request.path.endsWith("/leases")) paths.push(request.path);
     if (isEtcd && request.path.startsWith("/quorate/"))
       respond(textResponse(404, "404 page not found"));

@@ -246,8 +246,8 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
     return file;
   };
   const handlers = network.port(machine)!.handlers!;
-  const receive = handlers.snapshot.bind(handlers);
-  handlers.snapshot = (message) => {
+  const receive = handlers.onSnapshot.bind(handlers);
+  handlers.onSnapshot = (message) => {
     const sink = receive(message);
     const end = (done: Done): void => {
       member.clock.after(500, () => {
@@ -276,8 +276,8 @@ test("an interrupted snapshot transfer resumes instead of restarting", () => {
   faults.snapshotChunkBytes = 1000;
   let sentCount = 0;
   const handlers = cluster.world.network.port(machine)!.handlers!;
-  const receive = handlers.snapshot.bind(handlers);
-  handlers.snapshot = (message) => {
+  const receive = handlers.onSnapshot.bind(handlers);
+  handlers.onSnapshot = (message) => {
     sentCount++;
     return receive(message);
   };
@@ -299,9 +299,9 @@ test("the end of a snapshot transfer from an earlier term does not end the curre
   assert.ok(cluster.awaitResponses());
   network.faults.snapshotChunkBytes = 1000;
   const handlers = network.port(machine)!.handlers!;
-  const receive = handlers.snapshot.bind(handlers);
+  const receive = handlers.onSnapshot.bind(handlers);
   let sentCount = 0;
-  handlers.snapshot = (message) => {
+  handlers.onSnapshot = (message) => {
     if (message.from === leader.id) sentCount++;
     const sink = receive(message);
     const { clock } = network.port(machine)!;
@@ -331,10 +331,10 @@ test("a duplicate snapshot that arrives during the install is ignored", () => {
   cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
   const handlers = network.port(BigInt(node))!.handlers!;
-  const receive = handlers.snapshot.bind(handlers);
+  const receive = handlers.onSnapshot.bind(handlers);
   const chunks: Uint8Array[] = [];
   let again: (() => SnapshotSink) | undefined;
-  handlers.snapshot = (message) => {
+  handlers.onSnapshot = (message) => {
     const sink = receive(message);
     again = () => receive({ ...message });
     const write = (bytes: Uint8Array, done: Done): void => {
@@ -380,9 +380,9 @@ test("a follower that misses more than the catch-up entries gets a snapshot", ()
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   const handlers = cluster.world.network.port(machine)!.handlers!;
-  const receive = handlers.snapshot.bind(handlers);
+  const receive = handlers.onSnapshot.bind(handlers);
   let receivedCount = 0;
-  handlers.snapshot = (message) => {
+  handlers.onSnapshot = (message) => {
     receivedCount++;
     return receive(message);
   };

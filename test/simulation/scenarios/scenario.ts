@@ -318,7 +318,7 @@ export class Scenario {
     const { term } = node.member!.status;
     const chosen = { type: MessageType.MsgTimeoutNow, from: id, to: id, term };
     const port = this.cluster.world.network.port(node.machine.id);
-    port!.handlers!.message({ ...newMessage(), ...chosen });
+    port!.handlers!.onMessage({ ...newMessage(), ...chosen });
   }
 
   #watch({ args, options }: Command): void {

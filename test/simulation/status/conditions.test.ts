@@ -114,8 +114,8 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) => {
       cluster.goMembers.add(3);
       const { handlers } = cluster.world.network.port(3n)!;
-      const handle = handlers!.request.bind(handlers);
-      handlers!.request = (request, respond) => {
+      const handle = handlers!.onRequest.bind(handlers);
+      handlers!.onRequest = (request, respond) => {
         if (!request.path.startsWith("/quorate/")) handle(request, respond);
         else respond({ status: 404, headers: {}, body: new Uint8Array(0) });
       };

@@ -152,12 +152,12 @@ export class RecordingHandlers implements PeerHandlers {
     return this.removedIds.has(id);
   }
 
-  message(message: Message): void {
+  onMessage(message: Message): void {
     if (message.to === this.memberId && !this.isRemoved(message.from)) this.messages.push(message);
     this.#look();
   }
 
-  snapshot(message: Message): SnapshotSink {
+  onSnapshot(message: Message): SnapshotSink {
     this.sink.message = message;
     this.sink.look = () => this.#look();
     this.#look();
@@ -170,22 +170,22 @@ export class RecordingHandlers implements PeerHandlers {
     this.#look();
   };
 
-  unreachable(id: bigint): void {
+  onUnreachable(id: bigint): void {
     this.unreachableIds.push(id);
     this.#look();
   }
 
-  refused(id: bigint): void {
+  onRefused(id: bigint): void {
     this.refusedIds.push(id);
     this.#look();
   }
 
-  removed(): void {
+  onRemoved(): void {
     this.removedCount++;
     this.#look();
   }
 
-  request(request: PeerRequest, answer: (response: PeerResponse) => void): void {
+  onRequest(request: PeerRequest, answer: (response: PeerResponse) => void): void {
     this.requests.push(request);
     answer(this.response);
   }

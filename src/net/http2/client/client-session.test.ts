@@ -155,14 +155,14 @@ test("a stream whose reader stops does not delay other streams", async () => {
   // Node 24 counts the response that waits against this limit, which is 10 MB by default.
   const session = await join(send, { maxSessionMemory: 100 });
   const slow = call(session, "/big", new Uint8Array(1));
-  session.pause(slow.stream, true);
+  session.setPaused(slow.stream, true);
   for (let i = 0; i < 3; i++) {
     const quick = call(session, "/big", new Uint8Array(1)).response;
     assert.equal(await quick.closed, 0);
     assert.equal(quick.bytes, big.length);
   }
   assert.ok(slow.response.bytes < big.length, `${slow.response.bytes} bytes despite the pause`);
-  session.pause(slow.stream, false);
+  session.setPaused(slow.stream, false);
   assert.equal(await slow.response.closed, 0);
   assert.equal(slow.response.bytes, big.length);
 });

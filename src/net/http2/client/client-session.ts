@@ -227,7 +227,7 @@ export class ClientSession {
   }
 
   /** Pauses or resumes the stream by withholding window updates. */
-  pause(stream: RequestStream, isPaused: boolean): void {
+  setPaused(stream: RequestStream, isPaused: boolean): void {
     stream.isPaused = isPaused;
     if (!isPaused) this.#replenishStreamWindow(stream);
   }
