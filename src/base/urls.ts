@@ -95,6 +95,8 @@ function checkHost(host: string, scheme: string): void {
   // %25 begins the zone of a link-local address. The zone may contain percent escapes.
   const [, name = "", zone = ""] = /^(.*?)((?:%25.*)?)$/s.exec(host.slice(1, end))!;
   checkName(name);
+  // Unlike a host name, a zone may also escape a space or any ASCII character that is valid in a
+  // host. Remove those escapes before the check.
   checkName(zone.replace(/%(?:20|2[1246-9A-E]|3[0-9A-E]|[46][1-9A-F]|[57][0-9A]|5[BDF]|7E)/gi, ""));
   if (!URL.canParse(`http://[${name}]`) || zone === "%25") {
     throw new UrlError("invalid host: ParseAddr(%q): unable to parse IP", name);

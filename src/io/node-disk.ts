@@ -187,6 +187,7 @@ const unlinkedDescriptors: number[] = [];
 const MAX_UNLINKED_FILES = 32;
 
 function isLarge(stats: fs.Stats): boolean {
+  // stat(2) counts blocks of 512 bytes.
   return stats.isFile() && stats.blocks * 512 > TRUNCATE_STEP_BYTES;
 }
 

@@ -45,8 +45,8 @@ export function isOnlyVoterAndLeader(core: Core): boolean {
   if (core.role !== "leader" || !core.tracker.isSingleton || !hasCommittedInTerm(core)) {
     return false;
   }
-  // The only voter may be another member, if this leader was removed from the cluster. It must then
-  // confirm reads with that voter, which may already be the new leader.
+  // The only voter (`incoming[0]`) may be another member, if this leader was removed from the
+  // cluster. This leader must then confirm reads with that voter, which may already lead.
   return core.tracker.incoming[0] === core.tracker.self;
 }
 

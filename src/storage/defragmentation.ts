@@ -190,6 +190,8 @@ export class Defragmentation {
     }
     this.#commitStartedMs = this.#deps.options.clock.monotonicMs();
     const shrinker = this.#shrinker!;
+    // Read `isDone` before the step. After the commit that moves the last page, the older meta page
+    // still refers to the tail, so one more commit is needed.
     this.#isTailUnreferenced = shrinker.isDone;
     if (!shrinker.isDone)
       yield* shrinker.step(tx, this.#isThrottled ? BUSY_NODES_PER_COMMIT : IDLE_NODES_PER_COMMIT);

@@ -106,6 +106,7 @@ class RangeStream {
   #revision = 0;
   #headerRevision = 0;
   #isPinned = false;
+  /** True once the whole range has been read. Some of it may still have to be sent. */
   #isComplete = false;
   #isClosed = false;
   /** The number of KeyValues sent from the current slice. */
@@ -191,6 +192,7 @@ class RangeStream {
     } else this.#pumpLater();
   }
 
+  /** Schedules the next step, after any records that this step missed have been read from disk. */
   #pumpLater(): void {
     const { clock, mvcc } = this.#member;
     mvcc.records.afterPrefetch(() => clock.jobs.clients.enqueue(this.#pump));

@@ -103,8 +103,9 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   #queued: Fifo<QueuedRequest> | undefined;
   #queuedBytes = 0;
   #isCatchingUp = false;
+  /** The number of catch-ups started so far, which is also the latest one's sequence number. */
   #catchUpCount = 0;
-  /** The value of `#catchUpCount` for the last catch-up that succeeded. */
+  /** The sequence number of the last catch-up that succeeded. */
   #caughtUpCount = 0;
 
   constructor(member: WatchBackend, call: StreamCall, reauthorizer: Reauthorizer) {
@@ -146,6 +147,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     return this.#call.origin;
   }
 
+  /** The watched ranges, which `Reauthorizer` checks again when a permission is revoked. */
   get ranges(): WatchStream["watchers"] {
     return this.stream.watchers;
   }

@@ -114,6 +114,7 @@ async function readChunk(): Promise<Uint8Array> {
   const { read } = await import("node:fs");
   const target = new Uint8Array(READ_BYTES);
   for (;;) {
+    // -1 means that no input is available yet, and 0 means EOF.
     const count = await new Promise<number>((resolve, reject) => {
       read(0, target, 0, READ_BYTES, null, (error, bytesRead) => {
         if (error === null) resolve(bytesRead);

@@ -150,6 +150,7 @@ export class WebSocketOutput implements GatewayOutput {
       if (pendingInput.length > 2) return;
       webSocket.pause();
       const label = { operation: "WebSocket", peer };
+      // `stallMeter` times this callback, in order to report event-loop stalls.
       stallMeter.run(() => queue.run({ step }, label, done));
     });
     webSocket.on("error", () => sink.onClose());

@@ -48,6 +48,7 @@ export function percentEncode(message: string): string {
     message.length > MAX_STATUS_MESSAGE_CHARS
       ? message.slice(0, MAX_STATUS_MESSAGE_CHARS)
       : message;
+  // Fast path: only printable ASCII, without "%".
   if (/^[ -$&-~]*$/.test(text)) return text;
   let result = "";
   for (const byte of Buffer.from(text, "utf8")) {

@@ -2,7 +2,8 @@
 // members in --initial-cluster, and the coordinator is the first founder by name. A member's
 // identity is a file with its random member ID. To "prepare" a new cluster, a founder adds the IDs
 // of all founders to that file. To "bootstrap" is to start the prepared cluster. Members of a
-// running cluster "announce" themselves to empty members, which then probe them too.
+// running cluster "announce" themselves to empty members. An empty member's peers are the other
+// founders and the members that have announced themselves.
 //
 // The member probes its peers in rounds. The findings on the left lead to the actions on the right:
 //
@@ -206,6 +207,7 @@ export class Joiner {
     } as const;
     this.#channel.send(peerUrls, request, (result) => {
       if (result instanceof Error) {
+        // If the cluster has removed this member's ID, retry with a new one.
         if (result instanceof JoinRejection && result.status === STATUS_REMOVED) {
           this.#identity = this.#identityFile.create(this.#deps.io.random);
         }
@@ -271,6 +273,7 @@ export class Joiner {
     io.clock.after(RETRY_MS, () => this.#probe());
   }
 
+  /** Ends the rounds. If `joined` is undefined, this member bootstraps the prepared cluster. */
   #decide(joined: JoinedCluster | undefined): void {
     const { log, onDecided } = this.#deps;
     this.#isDecided = true;

@@ -268,6 +268,7 @@ export class CorruptionCheck {
     hashKv(this.#deps, this.#deps.state.mvcc.currentRevision, done, () => this.#isStopped);
   }
 
+  /** Fetches the hashes of the members in `subset`, or of all peers if it is undefined. */
   #fetchHashes(
     revision: number,
     subset: readonly MemberRecord[] | undefined,
@@ -348,7 +349,7 @@ export class CorruptionCheck {
 
   /**
    * Reports whether a follower is corrupted: it is ahead of its leader, or has a different hash at
-   * the same compact revision.
+   * the same compact revision. `first` is the leader's hash at the revision that was requested.
    */
   #isCorrupted(
     id: bigint,

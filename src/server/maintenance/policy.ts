@@ -37,12 +37,15 @@ export const CRITICAL_WATERMARK = 0.95;
 const URGENT_RECLAIM_RATIO = 0.2;
 /**
  * Until a compaction has been measured, its duration is estimated as this base plus the costs per
- * record and per byte below. The base covers the 100 ms between decisions, the query to the peers,
- * and the scan of the key index.
+ * record and per byte below. The base covers the 100 ms between decisions, asking the peers which
+ * history their clients need, and the scan of the key index.
  */
 const COMPACTION_BASE_MS = 500;
 const COMPACTION_MS_PER_RECORD = 0.01;
-/** A compaction hashes all values at about 100 MB/s, given its 11% share of the main thread. */
+/**
+ * A compaction hashes all values at about 100 MB/s, because it is throttled to 11% of the main
+ * thread's time (compactor.ts).
+ */
 const COMPACTION_MS_PER_BYTE = 1e-5;
 /**
  * The safety factor for the space that is reserved for writes during a compaction. The next

@@ -248,6 +248,7 @@ export class Mvcc {
     const sub = changes.count;
     this.index.tombstone(slot, main, sub);
     const key = this.index.keyOf(slot);
+    // A tombstone's record is a KeyValue with only the key field: tag, length and key.
     const size = key.length === 0 ? 0 : 1 + sizeUint32(key.length) + key.length;
     const start = this.records.reserveRecord(main, sub, /* tombstone */ true, size);
     const target = this.records.recordBuffer;

@@ -40,7 +40,7 @@ const RANGE_KEYS_PER_STEP = 256;
 /**
  * The maximum total size of the results of a transaction's range operations. A transaction that
  * exceeds it skips its remaining range operations, and its response is not sent. Without a limit, a
- * transaction could read the whole store 128 times, or more with nesting.
+ * transaction could read the whole store once per operation (128 by default, more with nesting).
  */
 export const MAX_TXN_READ_BYTES: number = 256 * 1024 * 1024;
 
@@ -331,9 +331,9 @@ export function executePut(
     const existed = mvcc.findRecordOf(slot, mvcc.readRevision);
     const { foundBytes, foundStart, foundEnd } = mvcc.records;
     if (existed && previous !== null) previous.push(foundBytes, foundStart, foundEnd);
-    // The key existed at check time, but an earlier operation in the transaction may have deleted
-    // it, leaving no value or lease to keep. Members reject a transaction that both deletes and
-    // puts a key before they propose it.
+    // The key existed at check time. If an earlier operation in the transaction has deleted it,
+    // there is no value or lease to keep. That should not happen, because members reject a
+    // transaction that both deletes and puts a key instead of proposing it.
     if (existed && (view.ignoreValue || view.ignoreLease)) {
       viewKeyValue(foundBytes, foundStart, foundEnd, oldKeyValue);
       if (view.ignoreValue) {
@@ -363,13 +363,12 @@ export function deleteKey(
   return mvcc.deleteSlot(slot) ? 1 : 0;
 }
 
-// Incrementally deletes a range of keys within the open transaction.
-
 /** The tag of the field `prev_kvs` of DeleteRangeResponse. */
 const PREV_KVS_TAG = (3 << 3) | 2;
 /** Limits the bytes of old KeyValues that are read in one step. */
 const STEP_BYTES = 1 << 20;
 
+/** Incrementally deletes a range of keys within the open transaction. */
 export class DeleteJob implements Job {
   /** Keys deleted so far. */
   deleted = 0;
@@ -394,6 +393,7 @@ export class DeleteJob implements Job {
     const { index, space } = mvcc;
     const slots = this.#slots;
     const previous = this.#previous;
+    // A long list of old KeyValues is encoded before it grows further, which can take many steps.
     if (previous !== null && !previous.flushIfLarge(PREV_KVS_TAG)) return false;
     const count = index.collectLive(this.#from, this.#to, slots, slots.length);
     let at = 0;

@@ -28,6 +28,7 @@ const MAX_QUEUED_EVENTS = 10_000;
 
 /** A queued event and the listeners to call for it. */
 interface Notification {
+  /** The current subscribers of the key or range. */
   readonly set: ReadonlySet<KeyListener>;
   readonly event: KeyEvent | null;
   /**
@@ -35,6 +36,7 @@ interface Notification {
    * unsubscribe during the calls.
    */
   listeners: readonly KeyListener[] | undefined;
+  /** The index in `listeners` of the next one to call. */
   next: number;
 }
 

@@ -235,6 +235,7 @@ class SlabQueue {
     this.#totalBytes -= slab.bytes.length;
     for (const id of slab.pages) {
       const page = pages.get(id);
+      // Keep the entry if the page was invalidated and has since been loaded into a newer slab.
       if (page === undefined || page.bytes === slab.bytes) pages.delete(id);
     }
     if (this.#oldestIndex > this.#slabs.length / 2) {

@@ -124,6 +124,7 @@ export class Tx implements TreeStore {
     for (const [name, bucket] of this.#buckets) this.#spillBucket(rootBucket, name, bucket);
     rootBucket.rebalance();
     const root = rootBucket.spill();
+    // We do not store the freelist, so free the pages of one that the previous state has stored.
     if (this.#meta.freelist !== FREELIST_ABSENT) {
       const page = this.#db.freelistPages();
       this.free(page.start, page.count);

@@ -27,7 +27,7 @@ export interface Token {
   readonly end: number;
   /** The string contains a backslash. */
   readonly hasEscape: boolean;
-  /** The string contains an escape like "\\u00e9". */
+  /** The string contains an escape like `\u00e9`. */
   readonly hasUnicodeEscape: boolean;
   /** The string contains a non-ASCII byte, so it may be invalid UTF-8. */
   readonly hasHighByte: boolean;
@@ -183,6 +183,7 @@ export class JsonScanner implements Token {
       }
     }
     this.#columnShift += at;
+    // The states from String to Literal mean that the packet ended inside a token.
     if (this.#state >= State.String && this.#state < State.Done) this.#bufferPartial(bytes, at);
     this.bytes = EMPTY;
     this.#packet = EMPTY;
@@ -330,6 +331,7 @@ export class JsonScanner implements Token {
   }
 
   #onHexDigit(byte: number): void {
+    // Setting bit 0x20 converts a letter to lower case. 0x61 to 0x66 are "a" to "f".
     const letter = byte | 0x20;
     const isDigit = (byte >= Byte.Zero && byte <= Byte.Nine) || (letter >= 0x61 && letter <= 0x66);
     if (!isDigit) throw unexpectedByte(byte, "in \\u hexadecimal character escape");
@@ -432,7 +434,8 @@ function isCompleteNumber(state: number): boolean {
 }
 
 /**
- * Returns the state after `byte`, or `End` if the byte is not part of the number.
+ * Returns the state after `byte`, or `End` if the byte is not part of the number. The character
+ * codes are 0x2b "+", 0x2d "-", 0x2e ".", 0x30 to 0x39 "0" to "9", and 0x65 "e".
  *
  * @throws JsonError if the number is malformed
  */
@@ -472,10 +475,11 @@ export interface StringError {
 }
 const BACKSLASH = 92;
 const LETTER_U = 0x75;
-/** Length of an escape like "\\ud83d". */
+/** Length of an escape like `\ud83d`. */
 const ESCAPE_LENGTH = 6;
 /** Maps the character after a backslash to the byte that it denotes. */
 const UNESCAPED: Uint8Array = Uint8Array.from({ length: 128 }, (_, code) => code);
+// Each string is a pair of characters: the letter, then the control character that it denotes.
 for (const [letter, char] of ["b\b", "f\f", "n\n", "r\r", "t\t"]) {
   UNESCAPED[letter!.charCodeAt(0)] = char!.charCodeAt(0);
 }

@@ -132,6 +132,8 @@ member has detected, such as a key that is rewritten very often.`,
     const depth = flags.unsigned("depth", DEFAULT_DEPTH, "number of levels to show; 0 shows all");
     return async (session, args) => {
       if (args.length > 1) throw badArguments("du command accepts at most one argument, a prefix");
+      // With --depth, the member limits the depth. Otherwise we request all levels, because the
+      // default depth counts levels only after `foldTree` has merged rows.
       const request = {
         prefix: bytesOf(args[0] ?? ""),
         depth: depth.changed ? Number(depth.value) : 0,
