@@ -220,7 +220,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
       } else {
         const { request, sizeBytes, catchUpCount } = this.#queued.shift();
         this.#charge(-sizeBytes);
-        this.#handle(request, catchUpCount < this.#caughtUpCount);
+        this.#handle(request, /* isCaughtUp */ catchUpCount < this.#caughtUpCount);
       }
     }
   }

@@ -79,7 +79,7 @@ export class CorruptionCheck {
       memberId: deps.memberId,
       timeoutMs: requestTimeoutMs(deps.options),
       hashes: () => deps.state.hashes.all(),
-      fetchHashes: (revision, done) => this.#fetchHashes(revision, undefined, done),
+      fetchHashes: (revision, done) => this.#fetchHashes(revision, /* subset */ undefined, done),
       raiseAlarm: (id) => this.raiseAlarm(id),
     });
   }
@@ -163,7 +163,7 @@ export class CorruptionCheck {
         failed(first);
         return;
       }
-      this.#fetchHashes(first.revision, undefined, (peers) => {
+      this.#fetchHashes(first.revision, /* subset */ undefined, (peers) => {
         const ready = (): void => compare(first, peers);
         if (confirmRead({ ready, fail: failed })) ready();
       });

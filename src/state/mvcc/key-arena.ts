@@ -176,7 +176,7 @@ export class KeyArena {
 
   /** Releases the block that contains `slot`, after it has been checkpointed. */
   dropBlock(slot: number): void {
-    this.#blocks[slot >>> BLOCK_BITS] = newBlock(0);
+    this.#blocks[slot >>> BLOCK_BITS] = newBlock(/* slots */ 0);
   }
 
   /** Appends a checkpointed block. Every block but the last must be full. */

@@ -303,7 +303,8 @@ export class Mvcc {
     end: number,
   ): void {
     if (this.index.history.hasChangeSince(slot, main, sub + 1)) return;
-    if (recordChecksum(main, sub, false, bytes, start, end) === this.checksums.at(slot)) return;
+    const checksum = recordChecksum(main, sub, /* tombstone */ false, bytes, start, end);
+    if (checksum === this.checksums.at(slot)) return;
     throw this.#corruption(`checksum mismatch in revision ${main}.${sub}`);
   }
 
