@@ -344,7 +344,7 @@ export class CorruptionCheck {
       if (this.#isCorrupted(id, response, first, leader)) corruptedId ??= id;
     }
     if (corruptedId !== undefined) this.raiseAlarm(corruptedId);
-    log.info("finished peer corruption check", { checkedCount: checkedCount });
+    log.info("finished peer corruption check", { "number-of-peers-checked": checkedCount });
   }
 
   /**
@@ -446,7 +446,7 @@ class CompactHashCheck {
   #checkNext(hashes: readonly KeyValueHash[], at: number, done: () => void): void {
     const { log, fetchHashes } = this.#deps;
     const finish = (count: number): void => {
-      log.info("finished compaction hash check", { checkedCount: count });
+      log.info("finished compaction hash check", { "number-of-hashes-checked": count });
       done();
     };
     const local = hashes[at];
@@ -504,12 +504,12 @@ class CompactHashCheck {
     const revisions = { revision: local.revision, compactRevision: local.compactRevision };
     if (checkedCount < peerCount) {
       const text = "skipped revision in compaction hash check; was not able to check all peers";
-      const counts = { checkedCount: checkedCount, "number-of-peers": peerCount };
+      const counts = { "number-of-peers-checked": checkedCount, "number-of-peers": peerCount };
       log.warn(text, { ...counts, ...revisions });
       return false;
     }
     const text = "successfully checked hash on whole cluster";
-    log.info(text, { checkedCount: checkedCount, ...revisions });
+    log.info(text, { "number-of-peers-checked": checkedCount, ...revisions });
     this.#lastCheckedRevision = Math.max(this.#lastCheckedRevision, local.revision);
     return true;
   }
