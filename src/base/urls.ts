@@ -49,9 +49,10 @@ export function parseGoUrl(text: string): GoUrl {
     throw new UrlError("net/url: invalid control character in URL");
   }
   if (withoutFragment.startsWith(":")) throw new UrlError("missing protocol scheme");
-  const written = /^([A-Za-z][A-Za-z0-9+.-]*):/.exec(withoutFragment)?.[1] ?? "";
-  const scheme = written.toLowerCase();
-  const afterScheme = written === "" ? withoutFragment : withoutFragment.slice(written.length + 1);
+  const rawScheme = /^([A-Za-z][A-Za-z0-9+.-]*):/.exec(withoutFragment)?.[1] ?? "";
+  const scheme = rawScheme.toLowerCase();
+  const afterScheme =
+    rawScheme === "" ? withoutFragment : withoutFragment.slice(rawScheme.length + 1);
   const [, rest = "", query = ""] = /^([^?]*)(.*)$/s.exec(afterScheme)!;
   const hierarchical = parseHierarchicalPart(rest, scheme);
   const end = fragment === "" ? "" : `#${printComponent(fragment, FRAGMENT_ESCAPES)}`;

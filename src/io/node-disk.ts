@@ -133,12 +133,12 @@ export class NodeDisk implements Disk {
   }
 
   remove(path: string): void {
-    // Holding the file open defers freeing its blocks to `close`, which does so in the background.
+    // Holding the file open lets `closeDescriptor` free its blocks in the background.
     const descriptor = openIfLarge(path);
     try {
       withFileError("remove", path, () => fs.rmSync(path, { recursive: true, force: true }));
     } finally {
-      if (descriptor !== undefined) close(descriptor);
+      if (descriptor !== undefined) closeDescriptor(descriptor);
     }
   }
 
@@ -214,7 +214,7 @@ function isLargeAndUnlinked(descriptor: number): boolean {
  * Closes a descriptor. A large unlinked file is first truncated gradually, unless the queue is full
  * or the file might still be open elsewhere.
  */
-function close(descriptor: number): void {
+function closeDescriptor(descriptor: number): void {
   if (!isLargeAndUnlinked(descriptor)) fs.closeSync(descriptor);
   else if (
     unlinkedDescriptors.length === MAX_UNLINKED_FILES ||
@@ -433,7 +433,7 @@ class NodeFile implements File {
     assert(this.#inFlight === 0, "file closed while writes or syncs are in flight", this.path);
     if (!this.#isOpen) return;
     this.#isOpen = false;
-    close(this.#descriptor);
+    closeDescriptor(this.#descriptor);
   }
 
   #writeFrom(bytes: Uint8Array, from: number, position: number, done: Done): void {

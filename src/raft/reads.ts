@@ -32,7 +32,7 @@ const POSITION_BYTES = 8;
 export function requestRead(core: Core, from: bigint, context: Uint8Array): void {
   const request: ReadRequest = { from, context, index: core.log.commit };
   if (hasCommittedInTerm(core)) {
-    confirm(core, request);
+    confirmOrEnqueue(core, request);
   } else if (core.pendingReads.length < MAX_WAITING_READS) {
     // Until it commits an entry in its own term, a leader's commit index may be stale. That
     // includes a single voter after a restart, because the commit index is not synced to disk.
@@ -50,7 +50,7 @@ export function isOnlyVoterAndLeader(core: Core): boolean {
   return core.tracker.incoming[0] === core.tracker.self;
 }
 
-function confirm(core: Core, request: ReadRequest): void {
+function confirmOrEnqueue(core: Core, request: ReadRequest): void {
   // No heartbeat is needed if the leader and the requester form a quorum (see the top of the file).
   // A single voter is a quorum by itself.
   if (core.tracker.isQuorum(core.id, request.from)) respond(core, request);
@@ -64,7 +64,7 @@ export function releasePendingReads(core: Core): void {
   core.pendingReads = [];
   for (const request of requests) {
     request.index = core.log.commit;
-    confirm(core, request);
+    confirmOrEnqueue(core, request);
   }
 }
 

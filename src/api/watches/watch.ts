@@ -94,7 +94,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   readonly #call: StreamCall;
   readonly #reauthorizer: Reauthorizer;
   #timer: Timer | undefined;
-  #isReportDue = false;
+  #isProgressScheduled = false;
   /** True if the current round of periodic notifications has found a watcher that wants them. */
   #isProgressWanted = false;
   /**
@@ -106,7 +106,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   /** The number of catch-ups started so far, which is also the latest one's sequence number. */
   #catchUpCount = 0;
   /** The sequence number of the last catch-up that succeeded. */
-  #caughtUpCount = 0;
+  #lastSuccessfulCatchUp = 0;
 
   constructor(member: WatchBackend, call: StreamCall, reauthorizer: Reauthorizer) {
     this.#member = member;
@@ -204,7 +204,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
       this.#handleQueuedRequests();
     };
     const ready = (): void => {
-      this.#caughtUpCount = this.#catchUpCount;
+      this.#lastSuccessfulCatchUp = this.#catchUpCount;
       resume();
     };
     this.#member.reads.wait({ ready, fail: resume });
@@ -220,7 +220,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
       } else {
         const { request, sizeBytes, catchUpCount } = this.#queued.shift();
         this.#charge(-sizeBytes);
-        this.#handle(request, /* isCaughtUp */ catchUpCount < this.#caughtUpCount);
+        this.#handle(request, /* isCaughtUp */ catchUpCount < this.#lastSuccessfulCatchUp);
       }
     }
   }
@@ -283,10 +283,10 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   #handleProgressRequest(): void {
     if (this.stream.watchers.size <= PROGRESS_COALESCING_THRESHOLD) {
       this.#reportStreamProgress();
-    } else if (!this.#isReportDue) {
-      this.#isReportDue = true;
+    } else if (!this.#isProgressScheduled) {
+      this.#isProgressScheduled = true;
       this.#member.clock.setImmediate(() => {
-        this.#isReportDue = false;
+        this.#isProgressScheduled = false;
         this.#reportStreamProgress();
       });
     }

@@ -51,7 +51,7 @@ const READ_BYTES = 64 << 10;
 /** The exit code for a broken pipe: 128 + SIGPIPE. */
 const BROKEN_PIPE_EXIT_CODE = 141;
 
-function pause(): void {
+function sleepBeforeRetry(): void {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, RETRY_MS);
 }
 
@@ -63,7 +63,7 @@ function writeAll(descriptor: number, bytes: Uint8Array): void {
       const { code } = error as NodeJS.ErrnoException;
       if (code === "EPIPE") process.exit(BROKEN_PIPE_EXIT_CODE);
       if (code !== "EAGAIN") throw error;
-      pause();
+      sleepBeforeRetry();
     }
   }
 }

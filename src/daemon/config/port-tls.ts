@@ -69,8 +69,8 @@ async function makeOptions(
     clock,
     log,
   });
-  const rules = port === "client" ? tls : withoutRestrictions(tls, log);
-  return { ...rules, ...files, isSelfSigned: true };
+  const effectiveTls = port === "client" ? tls : withoutRestrictions(tls, log);
+  return { ...effectiveTls, ...files, isSelfSigned: true };
 }
 
 /** Reports whether any client, HTTP or metrics listener uses TLS. */

@@ -34,7 +34,7 @@ const full: Omit<PolicyInputs, keyof TrackedInputs> = {
   writtenBytesPerMs: 0,
   lastMinuteBytes: 0,
   watchedRevision: Number.POSITIVE_INFINITY,
-  readRevision: Number.POSITIVE_INFINITY,
+  oldestReadRevision: Number.POSITIVE_INFINITY,
   largestPrefixes: () => "",
   isLeader: true,
   isNoSpace: false,

@@ -20,7 +20,7 @@ const idle: PolicyInputs = {
   compactRevision: -1,
   windowRevision: 9_000,
   watchedRevision: Number.POSITIVE_INFINITY,
-  readRevision: Number.POSITIVE_INFINITY,
+  oldestReadRevision: Number.POSITIVE_INFINITY,
   largestPrefixes: () => "/a/ (9 MB)",
   retainedRevision: Number.POSITIVE_INFINITY,
   isLeader: true,
@@ -82,7 +82,7 @@ const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>
   ["low watermark: respects a watcher", { ...at55, watchedRevision: 8_000 }, { revision: 8_000 }],
   [
     "low watermark: respects a recent reader",
-    { ...at55, readRevision: 7_000 },
+    { ...at55, oldestReadRevision: 7_000 },
     { revision: 7_000 },
   ],
   [
@@ -119,7 +119,7 @@ const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>
   ["high watermark: compacts only up to the window", at80, { action: "compact", revision: 9_000 }],
   [
     "high watermark: respects a recent reader",
-    { ...at80, readRevision: 8_990 },
+    { ...at80, oldestReadRevision: 8_990 },
     { revision: 8_990 },
   ],
   [
@@ -157,7 +157,7 @@ const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>
   ],
   [
     "critical watermark: overrides recent readers",
-    { ...at96, windowRevision: 0, readRevision: 5 },
+    { ...at96, windowRevision: 0, oldestReadRevision: 5 },
     { revision: 2_500 },
   ],
   [
@@ -295,7 +295,7 @@ const inputs: fc.Arbitrary<PolicyInputs> = fc.record({
   compactRevision: fc.oneof(fc.constant(-1), revision),
   windowRevision: revision,
   watchedRevision: fc.oneof(fc.constant(Number.POSITIVE_INFINITY), revision),
-  readRevision: fc.oneof(fc.constant(Number.POSITIVE_INFINITY), revision),
+  oldestReadRevision: fc.oneof(fc.constant(Number.POSITIVE_INFINITY), revision),
   largestPrefixes: fc.constant(() => ""),
   retainedRevision: fc.constantFrom(0, 300, 5000, Number.POSITIVE_INFINITY),
   isLeader: fc.boolean(),
@@ -322,7 +322,7 @@ test("for any input, protected history is kept and every action reclaims space",
         const latest = given.writtenBytesPerMs === 0 ? CRITICAL_WATERMARK : 0.5;
         const isShort = given.isNoSpace || given.historyRecords > given.maxHistoryRecords;
         const isNearlyFull = given.inUseBytes >= latest * quota || isShort;
-        const protectedRevision = Math.min(given.windowRevision, given.readRevision);
+        const protectedRevision = Math.min(given.windowRevision, given.oldestReadRevision);
         assert.ok(decision.revision <= protectedRevision || (isUrgent && isNearlyFull));
         assert.ok(decision.revision > given.compactRevision);
         assert.ok(decision.revision <= given.currentRevision);

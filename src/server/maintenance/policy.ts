@@ -114,7 +114,7 @@ export interface PolicyInputs {
   /** The oldest revision that a watcher has not received yet; Infinity if there is none. */
   readonly watchedRevision: number;
   /** The oldest revision that a client has read within the window; Infinity if there is none. */
-  readonly readRevision: number;
+  readonly oldestReadRevision: number;
   /** Lists the prefixes with the most live data, for a warning. */
   readonly largestPrefixes: () => string;
   /** The oldest revision that --auto-compaction-retention keeps; Infinity without the flag. */
@@ -233,7 +233,7 @@ function decideForQuota(inputs: PolicyInputs): Decision {
   const minGainBytes = MIN_COMPACTION_GAIN * quota;
   const oldestRecentRevision = Math.min(
     inputs.windowRevision,
-    inputs.readRevision,
+    inputs.oldestReadRevision,
     retainedRevision,
   );
   const reserve = reserveRatioOf(inputs);

@@ -174,7 +174,7 @@ export class MaintenanceScheduler {
       compactRevision: mvcc.compactRevision,
       windowRevision: this.#historyWindow.revision(sizes.atMs) ?? 0,
       watchedRevision: watch.oldestUnsentRevision(),
-      readRevision: this.#oldestReadRevision(sizes.atMs),
+      oldestReadRevision: this.#oldestReadRevision(sizes.atMs),
       largestPrefixes: () => largestPrefixesText(mvcc.space),
       isLeader: raft.isLeader,
       isNoSpace: noSpace.length > 0,

@@ -366,7 +366,7 @@ export class DeleteLeaseKeysJob implements Job {
       if (!this.#isSorted) return false;
     }
     const { order } = this.#sort;
-    const end = Math.min(slots.length, this.#deleted + this.#mvcc.writeSliceKeys);
+    const end = Math.min(slots.length, this.#deleted + this.#mvcc.writeKeysPerStep);
     while (this.#deleted < end) this.#mvcc.deleteSlot(slots[order[this.#deleted++]!]!);
     return end === slots.length;
   }

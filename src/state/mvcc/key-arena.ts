@@ -131,10 +131,10 @@ export class KeyArena {
       this.#setLong(slot, latin1(bytes, start, end));
       return;
     }
-    const baseKey = block.bytes;
-    const maxShared = Math.min(baseKey[0]!, end - start);
+    const blockBytes = block.bytes;
+    const maxShared = Math.min(blockBytes[0]!, end - start);
     let shared = 0;
-    while (shared < maxShared && baseKey[1 + shared] === bytes[start + shared]) shared++;
+    while (shared < maxShared && blockBytes[1 + shared] === bytes[start + shared]) shared++;
     const length = end - start - shared;
     if (block.usedBytes + length > block.bytes.length) growBlock(block, length);
     block.starts[at] = (block.usedBytes << SHARED_BITS) | shared;
@@ -154,8 +154,8 @@ export class KeyArena {
   copy(slot: number, from: KeyArena, fromSlot: number): void {
     const length = from.#join(fromSlot);
     if (length === LONG_KEY_MARKER) {
-      const text = latin1Bytes(from.#long.get(fromSlot)!);
-      this.set(slot, text, 0, text.length);
+      const longKey = latin1Bytes(from.#long.get(fromSlot)!);
+      this.set(slot, longKey, 0, longKey.length);
     } else this.set(slot, joined, 0, length);
   }
 

@@ -37,7 +37,7 @@ import { SpaceUsage } from "./space-usage.ts";
 
 const KEY_TAG = (1 << 3) | 2;
 /** The default number of keys that one step of a large request reads: about 0.5 ms of work. */
-const SLICE_KEYS = 512;
+const DEFAULT_KEYS_PER_STEP = 512;
 
 /** The keys attached to leases; implemented by `lease/leases.ts`. */
 export interface LeaseAttachments {
@@ -88,7 +88,7 @@ export class Mvcc {
    * The number of keys that one step of a large request writes. It is lower than `keysPerStep`,
    * because each write costs several CPU cache misses.
    */
-  readonly writeSliceKeys: number;
+  readonly writeKeysPerStep: number;
 
   readonly #leases: LeaseAttachments;
   readonly #onChanges: ChangesHook;
@@ -115,8 +115,8 @@ export class Mvcc {
     this.#onCorruption = deps.onCorruption;
     this.#pinnedPrefixes = deps.pinnedPrefixes ?? [];
     this.space = new SpaceUsage(this.#pinnedPrefixes);
-    this.keysPerStep = deps.keysPerStep ?? SLICE_KEYS;
-    this.writeSliceKeys = Math.max(1, this.keysPerStep >>> 3);
+    this.keysPerStep = deps.keysPerStep ?? DEFAULT_KEYS_PER_STEP;
+    this.writeKeysPerStep = Math.max(1, this.keysPerStep >>> 3);
     // Limits the changes that are passed to watchers in one step.
     this.#changes = new TxnChanges(2 * this.keysPerStep);
   }

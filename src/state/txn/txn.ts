@@ -175,7 +175,7 @@ export class TxnJob implements Job {
     const { fields } = this.#plan;
     const result = this.result as TxnResult;
     if (!this.#continueOp()) return false;
-    const end = Math.min(fields.length, this.#opIndex + mvcc.writeSliceKeys);
+    const end = Math.min(fields.length, this.#opIndex + mvcc.writeKeysPerStep);
     while (this.#opIndex < end) {
       const op = new OpResult(fields[this.#opIndex]!);
       result.ops.push(op);
@@ -193,11 +193,11 @@ export class TxnJob implements Job {
   #continueOp(): boolean {
     const op = (this.result as TxnResult).ops.at(-1);
     if (this.#rangeJob !== null) {
-      const isRead = this.#rangeJob.step();
+      const isRangeDone = this.#rangeJob.step();
       if (this.heldBytes > MAX_TXN_READ_BYTES) {
         (this.result as TxnResult).isTooLarge = true;
-        if (!isRead) this.#rangeJob.close();
-      } else if (!isRead) return false;
+        if (!isRangeDone) this.#rangeJob.close();
+      } else if (!isRangeDone) return false;
       this.#readBytes = this.heldBytes;
       this.#rangeJob = null;
     } else if (this.#deleteJob !== null) {
@@ -297,8 +297,8 @@ export function isPreviousUncached(
   view: PutView | DeleteView,
   isAwaited: boolean,
 ): boolean {
-  const needsPrevious = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
-  if (!needsPrevious && !(view.prevKv && isAwaited)) return false;
+  const reusesPrevious = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
+  if (!reusesPrevious && !(view.prevKv && isAwaited)) return false;
   const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
   return !mvcc.records.tryFromCache(() => mvcc.findRecordOf(slot, mvcc.readRevision));
 }
@@ -384,7 +384,7 @@ export class DeleteJob implements Job {
     this.#previous = previous;
     this.#from = latin1(bytes, view.keyStart, view.keyEnd);
     this.#to = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
-    this.#slots = new Uint32Array(mvcc.writeSliceKeys);
+    this.#slots = new Uint32Array(mvcc.writeKeysPerStep);
     mvcc.metrics.deletes.value++;
   }
 

@@ -54,7 +54,7 @@ export class PageOutput {
   #extentEnd = 0;
   #isFinished = false;
   /** The first page of every allocation that this transaction has made. */
-  readonly fresh: PageSet = new PageSet();
+  readonly allocated: PageSet = new PageSet();
   /** All written pages, for cache invalidation. */
   readonly written: Span[] = [];
 
@@ -76,7 +76,7 @@ export class PageOutput {
   allocatePages(count: number, expectedPages: number): PageSlot {
     const page = this.#reserveInFile(count, expectedPages);
     this.#freelist.recordAllocation(this.#txid, page);
-    this.fresh.add(page);
+    this.allocated.add(page);
     const length = count * this.pageSize;
     const { slot } = this;
     const continues = page === this.#runPage + (this.#used - this.#runAt) / this.pageSize;

@@ -94,7 +94,7 @@ export class Tx implements TreeStore {
   }
 
   wasWritten(page: number): boolean {
-    return this.output.fresh.has(page);
+    return this.output.allocated.has(page);
   }
 
   free(page: number, count: number): void {
@@ -126,8 +126,8 @@ export class Tx implements TreeStore {
     const root = rootBucket.spill();
     // We do not store the freelist, so free the pages of one that the previous state has stored.
     if (this.#meta.freelist !== FREELIST_ABSENT) {
-      const page = this.#db.freelistPages();
-      this.free(page.start, page.count);
+      const run = this.#db.freelistPages();
+      this.free(run.start, run.count);
     }
     this.output.finish();
     const { txid, pageSize } = this;

@@ -179,7 +179,7 @@ export class JsonScanner implements Token {
           at = this.#inLiteral(bytes, at);
           break;
         default:
-          at = this.#between(bytes, at, end);
+          at = this.#betweenTokens(bytes, at, end);
       }
     }
     this.#columnShift += at;
@@ -211,7 +211,7 @@ export class JsonScanner implements Token {
   }
 
   /** Reads white space, brackets, commas and colons, and the first byte of every other token. */
-  #between(bytes: Uint8Array, from: number, end: number): number {
+  #betweenTokens(bytes: Uint8Array, from: number, end: number): number {
     let at = from;
     while (bytes[at]! <= Byte.Space) {
       const byte = bytes[at]!;
@@ -228,7 +228,7 @@ export class JsonScanner implements Token {
         this.#state = State.Value;
         return at + 1;
       case State.After:
-        this.#onAfter(byte);
+        this.#onCommaOrClose(byte);
         return at + 1;
       case State.Key:
       case State.KeyOrEnd:
@@ -270,7 +270,7 @@ export class JsonScanner implements Token {
     return at + 1;
   }
 
-  #onAfter(byte: number): void {
+  #onCommaOrClose(byte: number): void {
     const closing = this.#expectedBrackets.at(-1);
     const isObject = closing === Byte.CloseObject;
     if (byte === closing) this.#close();
@@ -299,14 +299,14 @@ export class JsonScanner implements Token {
   }
 
   #inString(bytes: Uint8Array, from: number, end: number): number {
-    let seen = 0;
+    let bitsSeen = 0;
     let at = from;
     for (; at < end; at++) {
       const byte = bytes[at]!;
       if (byte === Byte.Quote || byte === Byte.Backslash || byte < Byte.Space) break;
-      seen |= byte;
+      bitsSeen |= byte;
     }
-    if (seen > 127) {
+    if (bitsSeen > 127) {
       this.hasHighByte = true;
       this.#columnShift -= continuationBytes(bytes, from, at);
     }
@@ -492,11 +492,11 @@ export function rawText({ bytes, start, end, hasHighByte }: Token): string {
 /** Returns the decoded string, or its error. */
 export function decodeString(token: Token): string | StringError {
   const { bytes, start, end, hasEscape, hasHighByte, hasUnicodeEscape } = token;
-  const plain = hasEscape ? Buffer.allocUnsafe(end - start) : EMPTY;
-  const length = readString(token, plain);
+  const unescaped = hasEscape ? Buffer.allocUnsafe(end - start) : EMPTY;
+  const length = readString(token, unescaped);
   if (typeof length !== "number") return length;
   if (!hasEscape) return textOf(bytes, start + 1, end - 1, hasHighByte);
-  return textOf(plain, 0, length, hasHighByte || hasUnicodeEscape);
+  return textOf(unescaped, 0, length, hasHighByte || hasUnicodeEscape);
 }
 
 /** Validates a string without decoding it. Returns its error, if any. */
@@ -507,15 +507,15 @@ export function validateString(token: Token): StringError | undefined {
 }
 
 /**
- * Validates a string and, unless `plain` is empty, unescapes it into `plain`. Returns the number of
- * bytes written to `plain`, or the error.
+ * Validates a string and, unless `unescaped` is empty, unescapes it into `unescaped`. Returns the
+ * number of bytes written to `unescaped`, or the error.
  */
-function readString(token: Token, plain: Buffer): number | StringError {
+function readString(token: Token, unescaped: Buffer): number | StringError {
   const { bytes, start, end, hasHighByte } = token;
   if (hasHighByte && !isUtf8(bytes.subarray(start, end))) {
     return { text: "invalid UTF-8 in string", hasPosition: true };
   }
-  const length = plain.length === 0 ? 0 : resolveEscapes(bytes, start + 1, end - 1, plain);
+  const length = unescaped.length === 0 ? 0 : resolveEscapes(bytes, start + 1, end - 1, unescaped);
   if (length >= 0) return length;
   const rest = Buffer.concat([bytes.subarray(~length, end), token.following(ESCAPE_LENGTH)]);
   if (rest.length < ESCAPE_LENGTH) return { text: "unexpected EOF", hasPosition: false };
