@@ -46,6 +46,8 @@ export class Registration {
         log.warn("session expired; possible network partition or server restart");
       } catch (error) {
         log.warn("failed to create a session", { error });
+        // If only the put failed, the session would otherwise renew its lease forever.
+        await this.close();
       }
       await new Promise<void>((resolve) => void this.#upstream.clock.after(RETRY_MS, resolve));
     }
