@@ -43,7 +43,10 @@ export class Progress {
   paused = false;
   /** The highest commit index sent to the member; lowered when that message may have been lost. */
   sentCommit = 0;
-  /** The highest log index whose commit a client of this follower is waiting for; 0 means none. */
+  /**
+   * A client of this follower is waiting for this log index to be committed. If several clients are
+   * waiting, this is the highest index. 0 if none is.
+   */
   awaitedCommit = 0;
   isLearner: boolean;
 

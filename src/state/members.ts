@@ -117,8 +117,9 @@ export class Members {
   }
 
   /**
-   * Returns the error for an invalid change, or null. It must not throw, because all members have
-   * to reach the same result even for a change that should never have been proposed.
+   * Returns the error for an invalid change, or null if there is none. It must not throw, because
+   * all members have to reach the same result even for a change that should never have been
+   * proposed.
    */
   validate(change: ConfChange): RpcError | null {
     const { nodeId } = change;

@@ -25,8 +25,8 @@ export interface BackendOptions {
    */
   readonly overloadBytes?: number | undefined;
   /**
-   * The file size from which a missing freelist is rebuilt in the background. See `StoreOptions` in
-   * store.ts.
+   * If the file is at least this large, a missing freelist is rebuilt in the background. See
+   * `StoreOptions` in store.ts.
    */
   readonly backgroundScanMinBytes?: number | undefined;
   /**

@@ -141,7 +141,8 @@ export class Store {
   truncateStep(isAllowed: () => boolean, done: () => void): boolean {
     const lengthBytes = fileLengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
-    // Tolerate as much excess as the file grows by in one step, or it would soon grow again.
+    // Keep up to one growth increment of unused space. Otherwise the file would have to grow again
+    // soon after the truncation.
     if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES)) || !isAllowed()) return false;
     this.#fileSizeBytes -= Math.min(excessBytes, TRUNCATE_STEP_BYTES);
     // Ignore errors, because they only leave the file longer than necessary.

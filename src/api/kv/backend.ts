@@ -18,8 +18,9 @@ export interface KvBackend extends ServiceContext {
   readonly reads: ReadBarrier;
   readonly admission: WriteAdmission;
   /**
-   * Returns why the caller may not run the read-only request `bytes[start, end)`, or null. `field`
-   * is the request's type, as a `RequestField` (its field number in InternalRaftRequest).
+   * Returns the reason why the caller may not run the read-only request `bytes[start, end)`, or
+   * null if there is none. `field` is the request's type, as a `RequestField` (its field number in
+   * InternalRaftRequest).
    */
   authorizeRead(
     call: Caller,

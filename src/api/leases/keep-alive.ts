@@ -307,7 +307,10 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
     else this.#confirm();
   }
 
-  /** Returns why the renewal must not proceed, or null. Records the header's revision. */
+  /**
+   * Returns the reason why the renewal must not proceed, or null if there is none. Records the
+   * header's revision.
+   */
   #authorize(): RpcError | null {
     const { member, call, isClosed } = this.#stream;
     this.revision = member.mvcc.currentRevision;

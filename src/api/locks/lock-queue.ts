@@ -390,7 +390,10 @@ class Contender extends QueueCall {
   }
 }
 
-/** Returns why the caller may not read the queue under `prefix`, or null. */
+/**
+ * Returns the reason why the caller may not read the queue under `prefix`, or null if there is
+ * none.
+ */
 export function authorizeQueueRead(
   { auth }: LockBackend,
   call: Caller,

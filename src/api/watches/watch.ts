@@ -230,7 +230,10 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     this.#call.charge?.(bytes);
   }
 
-  /** Returns why the stream's user may not read the range of a new watcher, or null. */
+  /**
+   * Returns the reason why the stream's user may not read the range of a new watcher, or null if
+   * there is none.
+   */
   #authorize({ key, rangeEnd }: WatchCreateRequest): RpcError | null {
     const { auth, permissions } = this.#member;
     if (!auth.isEnabled) return null;

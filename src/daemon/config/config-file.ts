@@ -77,8 +77,8 @@ const GROUP_TYPES: Readonly<Record<string, string>> = {
 };
 
 /**
- * Flag names that are unknown keys at the top level of the file, either because only the command
- * line accepts them or because the file nests them in a group.
+ * Flags that are not accepted at the top level of the file, because they exist only on the command
+ * line or belong in a group. They are treated as unknown keys.
  */
 const INVALID_TOP_LEVEL_KEYS = new Set([
   "config-file",

@@ -80,7 +80,7 @@ export const REMOVED_TEXT = "from removed member";
 export const TO_MISMATCH = "to field mismatch";
 
 /**
- * Returns the error response for a message that this member must reject, or null.
+ * Returns the error response for a message that this member must reject, or null if there is none.
  *
  * An etcd member takes every 403 to mean that it was removed from the cluster, and shuts down
  * permanently. We therefore respond with 412 to a message that is addressed to another member, as

@@ -135,8 +135,8 @@ export class TlsAcceptor {
   }
 
   /**
-   * Returns why this client certificate is rejected, or null. Its chain has already been verified,
-   * possibly in an earlier connection whose session is being resumed.
+   * Returns the reason why this client certificate is rejected, or null if there is none. Its chain
+   * has already been verified, possibly in an earlier connection whose session is being resumed.
    */
   certificateError(certificate: X509Certificate): string | null {
     const expired = expiryError(certificate.validTo, this.#options.clock.wallMs());
@@ -210,7 +210,7 @@ export class TlsAcceptor {
     else this.#options.onSecure(socket);
   }
 
-  /** Returns OpenSSL's verification error for the client certificate, or null. */
+  /** Returns OpenSSL's verification error for the client certificate, or null if there is none. */
   #chainError({ _handle }: ServerSocket, certificate: X509Certificate): string | null {
     const code = _handle === null ? "" : _handle.verifyError()?.code;
     if (code === undefined) return null;

@@ -155,8 +155,8 @@ export class Admission {
   }
 
   /**
-   * Stage 3. Returns an error if an entry of size `entryBytes` must not be proposed, or null.
-   * `mustWait` is true if the proposal would have to wait for space.
+   * Stage 3. Returns an error if an entry of size `entryBytes` must not be proposed, and null
+   * otherwise. `mustWait` is true if the proposal would have to wait for space.
    */
   checkProposal(
     field: number,

@@ -277,8 +277,8 @@ export class MemoryAdmission {
   }
 
   /**
-   * Returns the error to reject a request with, or null. `field` is the request's field number in
-   * InternalRaftRequest, which identifies its type.
+   * Returns the error to reject a request with, or null if there is none. `field` is the request's
+   * field number in InternalRaftRequest, which identifies its type.
    */
   checkProposal(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
     // A huge deletion would OOM-kill every member that applies it, and would do so again on each

@@ -305,7 +305,8 @@ export class PrefixUsageTracker {
   }
 
   /**
-   * Reserves quota for a put until `release`. Returns a description of the exceeded limit, or null.
+   * Reserves quota for a put until `release`. Returns a description of the exceeded limit, or null
+   * if there is none.
    */
   reserve({ maxBytes, maxKeys }: PrefixQuota, key: string, valueBytes: number): string | null {
     const sizeBytes = this.#sizeOf(key);

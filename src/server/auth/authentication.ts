@@ -134,8 +134,8 @@ export class Authentication implements AuthStoreListener {
   }
 
   /**
-   * Returns an error if the caller is not allowed to access a range of keys, or null. If `rangeEnd`
-   * is "", only `key` is checked.
+   * Returns an error if the caller is not allowed to access a range of keys, and null otherwise. If
+   * `rangeEnd` is "", only `key` is checked.
    */
   checkKeys(call: CallCredentials, access: Access, key: string, rangeEnd: string): RpcError | null {
     if (!this.isEnabled) return null;
@@ -144,7 +144,7 @@ export class Authentication implements AuthStoreListener {
     return this.#deps.state.permissions.checkKeys(authInfo, access, key, rangeEnd);
   }
 
-  /** Returns an error if `authInfo` is not a valid user, or null. */
+  /** Returns an error if `authInfo` is not a valid user, and null otherwise. */
   checkUser(authInfo: AuthInfo): RpcError | null {
     const { authStore } = this.#deps.state;
     if (!authStore.isEnabled) return null;
@@ -154,7 +154,7 @@ export class Authentication implements AuthStoreListener {
     return authInfo.authRevision === authStore.revision ? null : Errors.AuthOldRevision;
   }
 
-  /** Returns an error if `authInfo` is not an administrator, or null. */
+  /** Returns an error if `authInfo` is not an administrator, and null otherwise. */
   checkAdmin(authInfo: AuthInfo): RpcError | null {
     return this.#deps.state.permissions.checkAdmin(authInfo) ?? this.checkUser(authInfo);
   }
@@ -167,8 +167,8 @@ export class Authentication implements AuthStoreListener {
   }
 
   /**
-   * Returns an error if the caller is not allowed to renew a lease, or null. The user needs
-   * permission for all keys of the lease.
+   * Returns an error if the caller is not allowed to renew a lease, and null otherwise. The user
+   * needs permission for all keys of the lease.
    */
   checkRenewal(call: CallCredentials, lease: bigint): RpcError | null {
     if (!this.isEnabled) return null;

@@ -76,7 +76,7 @@ export function directoryStore(disk: Disk, root: string): FullBackupStore {
   };
 }
 
-/** Returns what `task` throws, or null. */
+/** Returns what `task` throws, or null if it succeeds. */
 export function catchError(task: () => void): Error | null {
   try {
     task();

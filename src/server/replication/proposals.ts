@@ -124,7 +124,7 @@ export interface ProposalLoad {
 
 /** The admission control that every proposal passes; see admission/admission.ts. */
 interface ProposalAdmission {
-  /** Returns why the request must not be proposed, or null. */
+  /** Returns the reason why the request must not be proposed, or null if there is none. */
   check(
     field: number,
     bytes: Uint8Array,

@@ -150,8 +150,8 @@ export class Mvcc {
   }
 
   /**
-   * Returns the error for a read at `revision`, or null. A revision <= 0 means the current
-   * revision.
+   * Returns the error for a read at `revision`, or null if there is none. A revision <= 0 means the
+   * current revision.
    */
   revisionError(revision: number): RpcError | null {
     if (revision > this.readRevision) return Errors.FutureRev;

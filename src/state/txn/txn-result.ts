@@ -235,7 +235,7 @@ export class TxnResponseEncoder implements Job {
   sizeBytes = 0;
   readonly chunks: Uint8Array[] = [];
   readonly #txn: TxnResult;
-  /** The operations from this index on have been sized. */
+  /** The sizes of the operations at this index and later have been computed. */
   #sizedFrom: number;
   /** The chunk being filled, and its write offset. */
   #chunk = EMPTY;

@@ -171,7 +171,9 @@ export function writeHeader(view: DataView, at: number, header: PageHeader): voi
   view.setUint32(at + 12, header.overflow, true);
 }
 
-/** Validates the header of branch or leaf page `id`. Returns the problem, or null. */
+/**
+ * Validates the header of branch or leaf page `id`. Returns the problem, or null if there is none.
+ */
 export function headerProblem(header: PageHeader, id: number): string | null {
   if (header.id !== id) return `header has page ID ${header.id}`;
   if (header.flags !== PageFlag.branch && header.flags !== PageFlag.leaf) {
@@ -181,7 +183,9 @@ export function headerProblem(header: PageHeader, id: number): string | null {
   return null;
 }
 
-/** Validates the element bounds of the page at `at`. Returns the problem, or null. */
+/**
+ * Validates the element bounds of the page at `at`. Returns the problem, or null if there is none.
+ */
 export function elementsProblem(
   view: DataView,
   at: number,
