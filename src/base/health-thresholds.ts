@@ -1,7 +1,6 @@
 // The thresholds at which a cluster is reported as DEGRADED or CRITICAL. This is their only
 // definition: the server evaluates them, `etcdctl status` and the console display the result, and
-// the numbers in deploy/alerts.yml are generated from them
-// (test/integration/operate/alerts.test.ts).
+// test/integration/operate/alerts.test.ts generates the numbers in deploy/alerts.yml from them.
 //
 // Memory pressure has no threshold here. Admission control decides when a member is under memory
 // pressure, using its own limits (server/admission/memory-admission.ts). Health reports and alerts

@@ -22,9 +22,9 @@ export const Code = {
 export type Code = (typeof Code)[keyof typeof Code];
 
 /**
- * A gRPC error status. etcd's well-known errors are constants in errors.ts and are compared by
- * identity. It does not extend Error, because capturing a stack trace is too slow for an expected
- * result on the hot path.
+ * A gRPC error status. This class does not extend Error, because capturing a stack trace is too
+ * slow for an expected result on the hot path. etcd's well-known errors are constants in errors.ts
+ * and are compared by identity.
  */
 export class RpcError {
   readonly code: Code;

@@ -59,6 +59,7 @@ export function runForCall(
       return true;
     }
   };
+  // The job queue calls this between time slices, and queues the next slice when `task` is called.
   const whenReady = (task: () => void): void => {
     if (needsAdmission) {
       memory.wait(task);

@@ -77,6 +77,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
   readonly started: Promise<void>;
   readonly #scope: Scope<Value, never>;
   readonly #range: KeyRange;
+  /** The quoted key or prefix, for error messages. */
   readonly #label: string;
   #watcher: Watcher;
   readonly #signal: AbortSignal | undefined;
@@ -170,6 +171,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
         return Promise.resolve({ done: false, value: this.#decodeChange(event) });
       } catch (thrown) {
         try {
+          // Rethrows, unless the `onInvalid` option says to skip changes that cannot be decoded.
           this.#scope.handleInvalid(thrown, event.kv!, this.#options);
         } catch (error) {
           this.close();
@@ -209,7 +211,10 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     return true;
   }
 
-  /** Restarts the watch after a compaction. Returns false if a change was missed. */
+  /**
+   * Restarts a watch that the server canceled because of a compaction. Returns false if the server
+   * had another reason, or if a change may have been missed.
+   */
   async #resumeAfterCompaction({ compactRevision }: WatchResponse): Promise<boolean> {
     if (compactRevision === 0) return false;
     let { nextRevision } = this.#watcher;

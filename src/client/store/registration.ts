@@ -233,7 +233,7 @@ export class Registration<Input = string> {
 
 /**
  * Reports whether a retry is pointless. An error that is not an EtcdError comes from an aborted
- * signal.
+ * signal. `LockLost` occurs if the key was registered through a lock's fenced store (locks.ts).
  */
 function isPermanent(error: unknown): boolean {
   return !isEtcdError(error) || error.code === "Closed" || error.code === "LockLost";

@@ -42,6 +42,7 @@ async function run(signals: StopSignals): Promise<void> {
   const { log } = loadedConfig;
   signals.logTo(log);
   process.on("uncaughtException", (error) => {
+    // The member has already quarantined itself because of this error, so the process can continue.
     if (error instanceof CorruptionError && error.isContained) return;
     log.fatal("stopping after an unrecoverable error", {
       error: error.message,

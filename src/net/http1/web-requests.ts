@@ -62,6 +62,7 @@ export class WebRequests {
     }
     const respond = (): void => {
       const request = plainRequest(exchange, access);
+      // If this request stalls the event loop, attribute the stall to its path and client.
       stallMeter.label(request.path, request);
       this.#respond(request, exchange);
     };
@@ -86,6 +87,7 @@ export class WebRequests {
 
   #serve(untilMs: number): void {
     this.#isScheduled = false;
+    // The networks take turns, and `popOldest` returns the oldest request of the next network.
     do this.#waiting.popOldest()?.();
     while (this.#waiting.size > 0 && this.#options.clock.monotonicMs() < untilMs);
     this.#schedule();

@@ -76,6 +76,7 @@ export class BackupSource {
   ): void {
     const { backend, state } = this.#deps;
     let expected: ContentSummary;
+    // A cut closes the backend's open batch for a commit, and the snapshot reflects that commit.
     backend.atNextCut(() => {
       expected = summarize(state.mvcc);
     });
@@ -93,6 +94,7 @@ export class BackupSource {
     const consistency = this.#deps.consistency;
     const probedAtMs = clock.monotonicMs();
     consistency.probePeers(PEER_TIMEOUT_MS, () => {
+      // A response's `marks` are the peer's checksum samples.
       const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
       for (const [id, { atMs, response }] of consistency.lastResponses) {
         if (atMs >= probedAtMs && response !== "unsupported")

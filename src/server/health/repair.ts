@@ -160,6 +160,7 @@ export class Repair {
   #install(snapshot: SnapshotMetadata): void {
     const { disk, log, raft, dataDir, snapshots, restart, fatal } = this.#deps;
     const { index, term } = snapshot;
+    // Startup would reject a database that is older than the WAL's last snapshot record.
     if (index < snapshots.lastIndex) {
       this.#received = undefined;
       removeQuietly(disk, dataDir.receivedDatabasePath(index));

@@ -101,8 +101,11 @@ export interface Member {
   /** Uploads committed Raft entries between full backups. Undefined if continuous backup is off. */
   readonly archiver: Archiver | undefined;
   readonly health: Health;
+  /** Quorate's periodic comparison of the members' checksums. */
   readonly consistency: ConsistencyCheck;
+  /** etcd's HashKV comparisons. */
   readonly corruption: CorruptionCheck;
+  /** Scans this member's database file for corruption in the background. */
   readonly scrubber: Scrubber;
   /**
    * Set only while the member is quarantined (out of service because its database is corrupted) and

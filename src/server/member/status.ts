@@ -60,6 +60,7 @@ export class MemberStatus {
   }
 
   get alarms(): AlarmMember[] {
+    // As in etcd, NONE selects all alarm types.
     return this.#state.alarms.list(AlarmType.NONE);
   }
 

@@ -2,8 +2,8 @@
 // ("/registry/", "pods/", …) with one row of counters per node.
 //
 //   key "/registry/pods/default/web-1"
-//        └┬┘└───┬───┘└┬──┘└──┬───┘└─┬─┘
-//        root  nodes, one per "/"   the key itself is counted in its directory
+//
+//   root ─► "/" ─► "registry/" ─► "pods/" ─► "default/"      the last node counts the key
 //
 // A node counts only the keys directly in it, and callers sum over subtrees. When the tree is full,
 // the smallest leaves are folded into their parents, which become *closed*: a closed node creates
@@ -99,6 +99,7 @@ export class PrefixTree {
     this.#count = names.length - free.length;
     const unused = new Set(free);
     for (let id = 0; id < names.length; id++) {
+      // Extend the array to this ID, without overwriting children that were already added.
       this.#children[id] ??= undefined;
       if (id === ROOT || unused.has(id)) continue;
       (this.#children[parents[id]!] ??= new Map()).set(names[id]!, id);

@@ -12,6 +12,7 @@ import type { Lease } from "./leases.ts";
 const KEYS_PER_STEP = 1000;
 const BLOCK_BITS = 12;
 const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
+/** The protobuf tag of `keys`: field 5, length-delimited. */
 const KEYS_TAG = (5 << 3) | 2;
 
 export class LeaseKeysEncoder implements Job {

@@ -69,7 +69,8 @@ export class FanOut {
 
   /**
    * Adds the event to the pending events of each group that wants it, and returns true if any group
-   * does. `previousCache` speeds up prev_kv lookups.
+   * does. `bytes[start, end)` is the event's MVCC record. `previousCache` speeds up prev_kv
+   * lookups.
    */
   offer(
     revision: number,

@@ -38,7 +38,7 @@ export interface Meta {
   readonly sequence: number;
   /** Page of the freelist, or `FREELIST_ABSENT`. */
   readonly freelist: number;
-  /** High-water mark: the first page that was never allocated. */
+  /** The high-water mark. All pages that are in use or on the freelist have lower IDs. */
   readonly pageCount: number;
   readonly txid: number;
 }
@@ -76,6 +76,7 @@ function fieldsProblem(meta: Meta, freelistAbsent: boolean): string | null {
   if (!freelistAbsent && (meta.freelist < 2 || meta.freelist >= pageCount)) {
     return `freelist page ${meta.freelist} of ${pageCount}`;
   }
+  // `readUint64` returns -1 for a value that is too large.
   return txid < 0 || sequence < 0 ? "txid or sequence exceeds 2^53" : null;
 }
 

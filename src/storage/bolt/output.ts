@@ -44,6 +44,7 @@ export class PageOutput {
    * page. The object is reused for every page, to avoid allocations.
    */
   readonly slot: PageSlot;
+  /** How many bytes of the current block, `slot.bytes`, have been allocated. */
   #used = 0;
   /** Where the current run starts: its offset in `slot.bytes`, and its page number in the file. */
   #runAt = 0;
@@ -70,8 +71,8 @@ export class PageOutput {
 
   /**
    * Allocates `count` pages and returns the place in memory in which to build them.
-   * @param expectedPages the estimated number of upcoming pages, including this page. Those pages
-   * are kept contiguous if possible.
+   * @param expectedPages how many pages the caller expects to allocate from now on, including
+   * these. They are kept contiguous if possible.
    */
   allocatePages(count: number, expectedPages: number): PageSlot {
     const page = this.#reserveInFile(count, expectedPages);
@@ -112,7 +113,8 @@ export class PageOutput {
 
   /**
    * Frees the unused part of the extent, and lowers the high-water mark past any trailing free
-   * pages. That is safe because neither the previous state nor any reader refers to free pages.
+   * pages. That is safe because neither the last committed tree nor any reader refers to free
+   * pages.
    */
   finish(): void {
     this.#isFinished = true;

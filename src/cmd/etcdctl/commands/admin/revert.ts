@@ -143,6 +143,7 @@ async function planAndApply(
  * client and member.
  */
 async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Promise<Keyspace> {
+  // etcd rejects an empty key, so an empty prefix starts at the smallest key, "\0".
   const range = { key: prefix.length > 0 ? prefix : EVERYTHING_AFTER, rangeEnd: prefixEnd(prefix) };
   const probe = (revision: number) => kv.range({ key: range.key, revision }, session.callOptions);
   return {
