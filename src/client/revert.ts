@@ -280,7 +280,7 @@ export function planSections(plan: RevertReport): ReportSection[] {
 }
 
 /** Returns the sections for skipped keys that the plan did not predict. */
-export function unplannedSections(plan: RevertReport, result: RevertReport): ReportSection[] {
+export function unplannedSkipSections(plan: RevertReport, result: RevertReport): ReportSection[] {
   return planSections(result).filter(
     ({ outcome }) => !isAction(outcome) && result[outcome].count > plan[outcome].count,
   );

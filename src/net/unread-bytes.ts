@@ -47,10 +47,10 @@ export class UnreadBytes {
     if (this.at === this.end) this.append(EMPTY);
   }
 
-  #grow(bytes: number): void {
+  #grow(extraBytes: number): void {
     const rest = this.end - this.at;
     const wanted = this.wantedBytes > 0 ? this.wantedBytes + EXTRA_CAPACITY_BYTES : 0;
-    const grown = Buffer.allocUnsafeSlow(Math.max(2 * (rest + bytes), wanted));
+    const grown = Buffer.allocUnsafeSlow(Math.max(2 * (rest + extraBytes), wanted));
     grown.set(this.bytes.subarray(this.at, this.end));
     this.bytes = grown;
     this.at = 0;

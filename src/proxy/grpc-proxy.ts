@@ -96,6 +96,7 @@ const MAX_CACHE_ENTRIES = 2048;
 const MAX_CACHE_ENTRY_BYTES: number = 64 << 10;
 const HEALTH_TIMEOUT_MS = 1000;
 const CLOSE_TIMEOUT_MS = 5000;
+const MEMBER_LIST_TIMEOUT_MS = 5000;
 /** How long a shutdown waits for the revocation of the proxy's leases. */
 const REVOKE_TIMEOUT_MS = 2000;
 /** How often to scan for requests that their clients have canceled. */
@@ -110,7 +111,7 @@ const NO_UP_TO_DATE_MEMBER = new RpcError(
   "etcdclient: no cluster members have a revision higher than the previously received revision",
 );
 
-const range = new RangeView();
+const rangeView = new RangeView();
 const identity = (bytes: Uint8Array): Uint8Array => bytes;
 /** Copies a response, because the original is a view into the connection's read buffer. */
 const copy = (bytes: Uint8Array): Uint8Array => bytes.slice();
@@ -254,8 +255,8 @@ export class GrpcProxy {
     }
     const rejection = namespaceError(path, this.#options.namespace);
     if (rejection !== undefined) throw rejection;
-    const { request, response } = translationOf(path, this.#options.namespace);
-    const translated = request(bytes);
+    const translate = translationOf(path, this.#options.namespace);
+    const translated = translate.request(bytes);
     const key = path === Paths.KV.Range ? this.#cacheKey(call, translated) : "";
     const cached = key === "" ? undefined : this.#cache.get(key);
     if (cached !== undefined && this.#clock.monotonicMs() - cached.atMs < CACHE_TTL_MS) {
@@ -270,7 +271,8 @@ export class GrpcProxy {
       (await this.#leasing?.handle(path, translated, options)) ??
       (await this.#upstream.unary(method, translated, options));
     const isOrdered = this.#options.isOrdered && path === Paths.KV.Range;
-    const result = response(await (isOrdered ? this.#readMonotonically(forward) : forward()));
+    const response = await (isOrdered ? this.#readMonotonically(forward) : forward());
+    const result = translate.response(response);
     if (key !== "") this.#addToCache(key, result);
     return result;
   }
@@ -296,8 +298,8 @@ export class GrpcProxy {
    * auth token, so that users never share entries.
    */
   #cacheKey(call: Caller, request: Uint8Array): string {
-    viewRange(request, 0, request.length, range);
-    if (!range.serializable || this.#options.isOrdered) return "";
+    viewRange(request, 0, request.length, rangeView);
+    if (!rangeView.serializable || this.#options.isOrdered) return "";
     return `${call.metadata("token") ?? ""} ${latin1(request)}`;
   }
 
@@ -345,7 +347,7 @@ export class GrpcProxy {
     path: string,
     call: StreamCall,
     callOptions: CallOptions,
-    { request, response }: Translation,
+    translate: Translation,
   ): StreamHandler {
     const controller = new AbortController();
     const options = { ...callOptions, signal: controller.signal };
@@ -358,7 +360,7 @@ export class GrpcProxy {
       const upstream = await stream;
       for (let item = await upstream.next(); item !== undefined; item = await upstream.next()) {
         if (controller.signal.aborted) return;
-        const message = response(item);
+        const message = translate.response(item);
         const offset = call.reserve(message.length);
         call.buffer.set(message, offset);
         call.sendMessage();
@@ -375,7 +377,7 @@ export class GrpcProxy {
     };
     return {
       onMessage: (bytes, start, end) => {
-        const message = request(bytes.slice(start, end));
+        const message = translate.request(bytes.slice(start, end));
         withUpstream((upstream) => upstream.send(message));
       },
       onEnd: () => withUpstream((upstream) => upstream.end()),
@@ -410,7 +412,7 @@ export class GrpcProxy {
     try {
       const { members } = await new Cluster(this.#upstream).memberList(
         {},
-        { timeoutMs: CLOSE_TIMEOUT_MS },
+        { timeoutMs: MEMBER_LIST_TIMEOUT_MS },
       );
       const started = members.filter(({ name, isLearner }) => name !== "" && !isLearner);
       const { upstreamTls, endpoints: configured } = this.#options;

@@ -41,20 +41,20 @@ export function compareCreateRevision(
 
 /**
  * Returns a transaction that appends the session's key to the queue. If the key already exists, it
- * keeps its position, and its value is updated if `value` is given. The operations in `then` run
- * either way.
+ * keeps its position, and its value is updated if `value` is given. The operations in `extraOps`
+ * run either way.
  */
 export function joinQueueTxn(
   { key, lease, value }: { key: Uint8Array; lease: bigint; value?: Uint8Array | undefined },
-  then: readonly RequestOpInit[] = [],
+  extraOps: readonly RequestOpInit[] = [],
 ): TxnRequestInit {
   const put = { requestPut: { key, lease, value: value ?? new Uint8Array(0) } };
   const isSame = { key, target: CompareTarget.VALUE, result: CompareResult.EQUAL, value };
   const replace = { requestTxn: { compare: [isSame], failure: [put] } };
   return {
     compare: [compareCreateRevision(key, 0)],
-    success: [put, ...then],
-    failure: value === undefined ? then : [replace, ...then],
+    success: [put, ...extraOps],
+    failure: value === undefined ? extraOps : [replace, ...extraOps],
   };
 }
 

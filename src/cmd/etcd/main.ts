@@ -26,18 +26,18 @@ export async function main(): Promise<void> {
 
 /** @throws StartupAborted */
 async function run(signals: StopSignals): Promise<void> {
-  const words = process.argv.slice(2);
-  if (words[0] === "gateway" || words[0] === "grpc-proxy") {
+  const args = process.argv.slice(2);
+  if (args[0] === "gateway" || args[0] === "grpc-proxy") {
     const { runProxy } = await import("../../proxy/commands.ts");
     const log = (level: string) => createLogger({ level, format: "json", outputs: ["stderr"] });
-    const code = await runProxy(words, {
+    const code = await runProxy(args, {
       log,
       ready: (proxyLog, stop) => onProxyReady(signals, proxyLog, stop),
     });
     if (code !== 0) throw new StartupAborted(code);
     return;
   }
-  const configDeps = processConfigDeps(words);
+  const configDeps = processConfigDeps(args);
   const loadedConfig = await loadConfig(configDeps);
   const { log } = loadedConfig;
   signals.logTo(log);

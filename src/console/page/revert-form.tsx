@@ -12,7 +12,7 @@ import {
   type RevertAction,
   type RevertReport,
   resultText,
-  unplannedSections,
+  unplannedSkipSections,
   writeCount,
 } from "../../client/revert.ts";
 import { formatCount } from "../format.ts";
@@ -201,7 +201,7 @@ export function RevertForm(props: {
           <Sections
             sections={
               isApplied
-                ? unplannedSections(preview.plan, preview.revert.result)
+                ? unplannedSkipSections(preview.plan, preview.revert.result)
                 : planSections(preview.plan)
             }
           />

@@ -134,11 +134,11 @@ function send({ status, headers, body }: HttpResponse, exchange: HttpExchange): 
 
 function plainRequest(exchange: HttpExchange, rules: AccessRules): HttpRequest {
   const { method, url, headers, origin } = exchange;
-  const question = url.indexOf("?");
+  const queryAt = url.indexOf("?");
   return {
     method,
-    path: question < 0 ? url : url.slice(0, question),
-    query: new URLSearchParams(question < 0 ? "" : url.slice(question + 1)),
+    path: queryAt < 0 ? url : url.slice(0, queryAt),
+    query: new URLSearchParams(queryAt < 0 ? "" : url.slice(queryAt + 1)),
     header: (name) => headers[name.toLowerCase()],
     remoteAddress: origin.remoteAddress,
     mayBeDnsRebinding: mayBeRebindingRead(rules, exchange),

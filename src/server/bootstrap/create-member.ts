@@ -656,7 +656,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     backend,
     watch,
     watchScheduler,
-    callbacks,
+    loopHooks: callbacks,
     proposals,
     reads,
     auth,

@@ -103,10 +103,10 @@ export class Repair {
     peers.sort((a, b) => Number(b.id === raft.lead) - Number(a.id === raft.lead));
     const first = this.#attempts % Math.max(1, peers.length);
     snapshots.isSuspended = true;
-    this.#request([...peers.slice(first), ...peers.slice(0, first)], []);
+    this.#tryPeers([...peers.slice(first), ...peers.slice(0, first)], []);
   }
 
-  #request([peer, ...rest]: readonly MemberRecord[], failures: readonly string[]): void {
+  #tryPeers([peer, ...rest]: readonly MemberRecord[], failures: readonly string[]): void {
     const { log, advice } = this.#deps;
     if (peer === undefined) {
       const reasons = failures.length === 0 ? "there are no other members" : failures.join("; ");
@@ -115,7 +115,7 @@ export class Repair {
     }
     this.#send("POST", peer, (error) => {
       if (error !== null) {
-        this.#request(rest, [...failures, `${peer.name || idText(peer.id)}: ${error.message}`]);
+        this.#tryPeers(rest, [...failures, `${peer.name || idText(peer.id)}: ${error.message}`]);
         return;
       }
       log.info("requested a snapshot to repair this member", { "remote-peer-id": idText(peer.id) });

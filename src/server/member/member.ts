@@ -71,7 +71,7 @@ export interface Member {
   readonly watchScheduler: WatchScheduler;
 
   /** Exposed so that the simulator can observe applied entries. */
-  readonly callbacks: LoopHooks;
+  readonly loopHooks: LoopHooks;
   readonly proposals: Proposals;
   readonly reads: Reads;
   readonly auth: Authentication;

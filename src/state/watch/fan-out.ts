@@ -186,12 +186,12 @@ export class FanOut {
     headerRevision: number,
     budget: number,
   ): number {
-    const { members, pending, pendingCount, wantsPrevious } = group;
+    const { watchers, pending, pendingCount, wantsPrevious } = group;
     const batch = this.#batch;
     const { revisions } = batch;
     const encodedEvents = wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
     let remaining = budget;
-    while (this.#from < pendingCount && members.length > 0) {
+    while (this.#from < pendingCount && watchers.length > 0) {
       const from = this.#from;
       if (this.#to === from) {
         // If an event's prev_kv is not cached, `tryFromCache` aborts instead of blocking on the
@@ -200,14 +200,15 @@ export class FanOut {
           this.#to = this.#endOfResponse(group, from);
         });
         if (this.#to === from) return 0;
-        group.unservedCount = members.length;
+        group.unservedCount = watchers.length;
       }
       const to = this.#to;
       const responseRevision = headerRevision || revisions[pending[to - 1]!]!;
-      sender.prepare(batch, encodedEvents, pending, from, to, responseRevision, members.length > 1);
+      const isShared = watchers.length > 1;
+      sender.prepare(batch, encodedEvents, pending, from, to, responseRevision, isShared);
       while (group.unservedCount > 0) {
         if (remaining <= 0) return remaining;
-        const watcher = members[--group.unservedCount]!;
+        const watcher = watchers[--group.unservedCount]!;
         if (!gate.admit(watcher, revisions[pending[from]!]!)) {
           remaining--;
           continue;

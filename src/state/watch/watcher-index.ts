@@ -13,7 +13,7 @@ const MAX_RETAINED_PENDING = 256;
 
 // Shared empty arrays for new groups. Most groups have a single watcher, so this saves about 200
 // bytes per watcher.
-const noMembers: Watcher[] = [];
+const noWatchers: Watcher[] = [];
 const nothingPending: number[] = [];
 
 export class WatcherGroup {
@@ -23,11 +23,11 @@ export class WatcherGroup {
   readonly flags: number;
   /** The group's watchers do not receive events before this revision. */
   readonly startRevision: number;
-  members: Watcher[] = noMembers;
+  watchers: Watcher[] = noWatchers;
   next: WatcherGroup | null = null;
   /**
    * While a response is being delivered to the group, the first `unservedCount` watchers in
-   * `members` have not been sent it yet.
+   * `watchers` have not been sent it yet.
    */
   unservedCount = 0;
   /**
@@ -57,12 +57,12 @@ export class WatcherGroup {
     return (this.flags & unwanted) === 0 && revision >= this.startRevision;
   }
 
-  /** Adds a watcher and returns its position in `members`. */
+  /** Adds a watcher and returns its position in `watchers`. */
   join(watcher: Watcher): number {
     // Use a literal, because V8 grows an empty array to a capacity of 17 on the first push.
-    if (this.members === noMembers) this.members = [watcher];
-    else this.members.push(watcher);
-    return this.members.length - 1;
+    if (this.watchers === noWatchers) this.watchers = [watcher];
+    else this.watchers.push(watcher);
+    return this.watchers.length - 1;
   }
 
   addPending(eventIndex: number): void {
@@ -96,25 +96,25 @@ export class WatcherIndex {
   remove(watcher: Watcher): void {
     const { group } = watcher;
     assert(group !== null, "removed a watcher that is not in any index");
-    const { members } = group;
-    // Remove the watcher by moving the last element of `members` into its position. Watchers that
+    const { watchers } = group;
+    // Remove the watcher by moving the last element of `watchers` into its position. Watchers that
     // have not been sent the current response yet ("unserved") must stay at the front, so an
     // unserved watcher first trades places with the last unserved one.
     if (watcher.indexInGroup < group.unservedCount) {
-      const lastUnserved = members[--group.unservedCount]!;
-      members[watcher.indexInGroup] = lastUnserved;
+      const lastUnserved = watchers[--group.unservedCount]!;
+      watchers[watcher.indexInGroup] = lastUnserved;
       lastUnserved.indexInGroup = watcher.indexInGroup;
       watcher.indexInGroup = group.unservedCount;
     }
-    const last = members.pop()!;
-    if (watcher.indexInGroup < members.length) {
-      members[watcher.indexInGroup] = last;
+    const last = watchers.pop()!;
+    if (watcher.indexInGroup < watchers.length) {
+      watchers[watcher.indexInGroup] = last;
       last.indexInGroup = watcher.indexInGroup;
     }
     watcher.group = null;
     watcher.indexInGroup = -1;
     this.count--;
-    if (members.length === 0) this.#removeGroup(group);
+    if (watchers.length === 0) this.#removeGroup(group);
   }
 
   /** Appends the groups whose range contains the key. */

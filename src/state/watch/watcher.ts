@@ -66,7 +66,7 @@ export class Watcher {
   isBlockedInSlice = false;
   /**
    * The group of watchers with the same range, flags and start revision (watcher-index.ts), and
-   * this watcher's position in the group's `members`.
+   * this watcher's position in the group's `watchers`.
    */
   group: WatcherGroup | null = null;
   indexInGroup = -1;

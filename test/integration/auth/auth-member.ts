@@ -45,7 +45,7 @@ export class AuthMember {
   /** Creates two users: root, and ann, who may read and write all keys that begin with "a". */
   constructor(options: Partial<MemberOptions> = {}, log: Logger = silentLogger) {
     this.served = served(options, 1, log);
-    const { callbacks } = this.served.member;
+    const { loopHooks: callbacks } = this.served.member;
     const { apply } = callbacks;
     callbacks.apply = (entry) => {
       this.entries.push(entry.data.slice());

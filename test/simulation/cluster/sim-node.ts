@@ -146,7 +146,7 @@ export class SimNode {
   }
 
   #observe(member: Member): void {
-    const { callbacks } = member;
+    const { loopHooks: callbacks } = member;
     const { apply, applyNextPart } = callbacks;
     let applying: Entry;
     const reportApplied = (isDone: boolean): boolean => {

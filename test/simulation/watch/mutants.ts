@@ -95,7 +95,7 @@ export const mutants: readonly Mutant[] = [
           const unserved = group!.unservedCount;
           group!.unservedCount = 0;
           remove.call(this, watcher);
-          group!.unservedCount = Math.min(unserved, group!.members.length);
+          group!.unservedCount = Math.min(unserved, group!.watchers.length);
         };
       }),
   },

@@ -18,7 +18,7 @@ import {
   type RevertReport,
   type RevertStore,
   resultText,
-  unplannedSections,
+  unplannedSkipSections,
   writeCount,
 } from "../../../../client/revert.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
@@ -115,21 +115,24 @@ async function planAndApply(
   }
   if (!request.yes) await confirm(session.console);
   const progress = new ProgressLine(session.console, session.deps.nowMs);
-  const failure = await revert
+  const failureText = await revert
     .apply((done) => progress.update(done, total, countOf(done, "key")))
     .then(() => undefined, errorText);
   progress.end();
   const { result } = revert;
-  const skipped = unplannedSections(plan, result);
+  const skipped = unplannedSkipSections(plan, result);
   if (skipped.length > 0) print(sectionsText(skipped));
   print(resultText(result));
   const missedCount = result.conflict.count + result.tooLarge.count;
-  printJson(failure === undefined && missedCount === 0 ? "reverted" : "incomplete");
+  printJson(failureText === undefined && missedCount === 0 ? "reverted" : "incomplete");
   // Suggest --to-revision, because a relative --to-time such as 10m would select a later revision
   // on the next run.
   const again = `run the command again with --to-revision=${target.revision}`;
-  if (failure !== undefined) {
-    throw new Exit(ExitCode.Error, `the revert is incomplete: ${failure}. It is safe to ${again}.`);
+  if (failureText !== undefined) {
+    throw new Exit(
+      ExitCode.Error,
+      `the revert is incomplete: ${failureText}. It is safe to ${again}.`,
+    );
   }
   if (missedCount > 0) {
     const problem = `${countOf(missedCount, "key")} could not be reverted`;
