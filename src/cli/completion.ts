@@ -1,5 +1,6 @@
 // The `completion` command, which prints a shell completion script. The script gets its candidates
-// by invoking the binary's hidden `__complete` command.
+// by invoking the binary's hidden `__complete` command. As in Cobra, that command's last line is a
+// directive: ":0" lets the shell complete file names too, and ":4" does not.
 
 import type { CommandBody } from "./command.ts";
 import { quote } from "./go-text.ts";

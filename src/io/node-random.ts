@@ -55,5 +55,6 @@ export class NodeRandom implements Random {
 
 /** Generates the secret key for a hash table with client-chosen keys, to prevent hash flooding. */
 export function randomHashKey(random: Random): HashKey {
+  // Because of the fork, a simulation draws only one value from `random`'s sequence.
   return { low: random.below(2 ** 32), high: random.fork("hash key").below(2 ** 32) };
 }

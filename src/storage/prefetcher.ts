@@ -2,12 +2,12 @@
 // thread, which takes about 1 µs if they are in the OS page cache. After a reboot, or if the
 // database is larger than memory, each read can take milliseconds, and a range may need thousands.
 //
-//   attempt(read) ─► page cached? ─ yes ─► true
-//                         └ no ─► abort `read`, fetch the page on the thread pool ─► false
-//   afterPrefetch(task) ─► the reader retries its attempt
+//   tryFromCache(read) ─► page cached? ─ yes ─► true
+//                              └ no ─► abort `read`, fetch the page on the thread pool ─► false
+//   afterPrefetch(task) ─► `task` calls `tryFromCache` again
 //
-// Outside `tryFromCache`, a read of an uncached page blocks until the disk responds. Startup and
-// offline tools read that way.
+// Each call of `tryFromCache` is an "attempt". Outside an attempt, a read of an uncached page
+// blocks until the disk responds. Startup and offline tools read that way.
 
 import { Fifo } from "../base/fifo.ts";
 import type { File } from "../io/io.ts";

@@ -165,6 +165,7 @@ export class Http2Receiver {
     let dataEnd = end;
     if ((flags & Flag.Padded) !== 0) {
       dataStart++;
+      // The first byte is the padding length. An empty frame lacks it and fails the check below.
       dataEnd -= length > 0 ? bytes[start]! : 1;
       if (dataEnd < dataStart) throw protocolError("padding larger than the frame");
     }

@@ -9,8 +9,9 @@
 // rejected, updates of existing keys are rejected as well.
 //
 // The same watermarks apply to V8's heap limit. Garbage can be half of a small member's memory, so
-// a full GC (about 30 ms) runs before the member acts on a crossed watermark. The GC is skipped if
-// the memory limit is above about 1 GB, where garbage matters less and a collection takes longer.
+// a full GC (about 30 ms) runs before the member acts on a crossed watermark. If the memory limit
+// is above about 1 GB, garbage matters less and a collection takes longer, so the GC runs only
+// after client buffers have been evicted.
 //
 // Client buffers (partial requests and unread responses) may use only the memory that is left below
 // the warning watermark. Clients that hold such buffers are therefore evicted before any new key is
@@ -204,6 +205,7 @@ export class MemoryAdmission {
     this.#measuredIndexBytes = indexBytes;
     let usage = this.measure()!;
     const usableBytes = usableBytesOf(usage.limitBytes);
+    // With a small limit, uncollected garbage alone can exceed the hysteresis margin.
     const isSmallLimit = RESERVED_BYTES > HYSTERESIS * usableBytes;
     if (this.#mayChangePressure(usage) && (isSmallLimit || this.#hasEvicted)) {
       // Measure right after the GC, because writes can recreate as much garbage within 100 ms.
@@ -212,6 +214,7 @@ export class MemoryAdmission {
     }
     this.#freeBytes = usage.limitBytes - usage.usedBytes;
     const headroomBytes = WARNING_WATERMARK * usableBytes - usage.usedBytes;
+    // A negative change evicts client buffers. Allow that only if the pressure might change.
     const clientBudgetBytes = this.#mayChangePressure(usage)
       ? headroomBytes
       : Math.max(0, headroomBytes);

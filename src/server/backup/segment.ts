@@ -115,6 +115,7 @@ export class SegmentWriter {
    */
   finish(): (info: SegmentInfo) => Uint8Array[] {
     this.#addChunk(this.#chunk.slice(0, this.#usedBytes));
+    // Unlike a closure over `this`, the bound function does not keep the writer in memory.
     return withDigest.bind(null, this.#chunks, this.#hash.digest());
   }
 

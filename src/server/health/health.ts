@@ -252,7 +252,7 @@ export class Health {
       uptimeMs: usage.uptimeMs,
       members: this.#members().map((member) => redact(member, audience)),
       prefixQuotas,
-      alarms: state.alarms.list(AlarmType.NONE),
+      alarms: state.alarms.list(AlarmType.NONE), // NONE selects all types.
       leaderChanges: changes.reduce((sum, count) => sum + count, 0),
     });
     return {
@@ -314,7 +314,7 @@ export class Health {
         peerUrls: record.peerUrls.map(printable),
         clientUrls: record.clientUrls.map(printable),
         role: isLearner ? "learner" : id === raft.lead ? "leader" : "follower",
-        status: "",
+        status: "", // Set by `evaluateCluster`.
         reachable,
         probeError: reachable ? "" : printable(probeErrors.get(id) ?? ""),
         raftConnected: isLocal || network.activeSinceMs(id) !== undefined,
@@ -334,6 +334,7 @@ export class Health {
     const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
     for (const { id } of records) {
       const response = this.#responseOf(id);
+      // `marks` is the name of the checksum samples in the peer protocol.
       if (typeof response === "object") samplesByMember.set(id, response.marks);
     }
     const indexes = [...samplesByMember.values()].flat().map(({ index }) => index);
@@ -378,8 +379,9 @@ export class Health {
   }
 
   /**
-   * Evaluates the usage of the backend quota. With auto-maintenance, old revisions are compacted
-   * before the quota fills, so only the current version of each key counts as used.
+   * Evaluates the usage of the backend quota. With auto-maintenance and without etcd's retention
+   * flags, old revisions are compacted before the quota fills, so only the current version of each
+   * key counts as used.
    */
   #backendQuota(): Resource {
     const { usage, state, options } = this.#deps;

@@ -115,6 +115,7 @@ export class AutoMaintenance {
   #isStopped = false;
   /** Backoff state per failed action: when it may be retried, and the current delay. */
   readonly #backoff = new Map<string, { untilMs: number; retryMs: number }>();
+  /** The estimated duration of a compaction. */
   #compactionMs = 0;
   readonly #retention: Retention | undefined;
   #retentionTimer: Timer | undefined;
@@ -283,7 +284,8 @@ export class AutoMaintenance {
         return;
       }
       // A normal compaction keeps all history that the peers' clients need. An urgent compaction
-      // keeps only what their watchers need, and not even that if it would reclaim too little.
+      // keeps only what their watchers need. It ignores the watchers too if they need a revision
+      // below `minRevision`, because it would then reclaim too little.
       const watched = needs.watched < minRevision ? target : needs.watched;
       const needed = isUrgent ? watched : needs.revision;
       const revision = Math.min(target, needed);

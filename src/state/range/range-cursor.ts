@@ -39,7 +39,8 @@ export function isKeyOrder(view: RangeView): boolean {
 
 /**
  * Returns the number of keys that a scan must select. It is normally the limit plus one, to
- * determine `more`, but sorting requires all keys.
+ * determine `more`. A result that is not in key order needs all keys, with one exception: as in
+ * etcd, a request with sort order NONE and no filters is limited first and sorted afterward.
  */
 function scanLimitOf(view: RangeView): number {
   if (view.limit <= 0) return Number.POSITIVE_INFINITY;

@@ -87,6 +87,7 @@ export class WatcherIndex {
     assert(watcher.group === null, "watcher added to a second index");
     const group = this.#groupFor(watcher, startRevision);
     watcher.group = group;
+    // The strings are equal. Share the group's copies to save memory.
     watcher.from = group.from;
     watcher.to = group.to;
     watcher.indexInGroup = group.join(watcher);
