@@ -15,7 +15,7 @@ import { clusterIdOf, memberIdOf } from "../../server/cluster/identity.ts";
 import { encodeMember } from "../../state/members.ts";
 import { type BackupStatus, backupStatus } from "../../storage/backup/backup.ts";
 import { createRestoredDataDir, type RestoredMember } from "../../storage/backup/restore.ts";
-import { badArguments, Exit, onlyArgument } from "../common/exit.ts";
+import { badArguments, Exit, ExitCode, onlyArgument } from "../common/exit.ts";
 import { boxTable, field, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
 import type { UtlSession } from "./utl-session.ts";
@@ -142,10 +142,10 @@ async function parseMembers(
     const cluster = parseClusterUrls(flags.cluster.value);
     const member = { name: flags.name.value, advertisePeerUrls };
     const problem = await checkNewCluster(member, cluster, resolve);
-    if (problem !== undefined) throw new Exit(1, problem);
+    if (problem !== undefined) throw new Exit(ExitCode.Error, problem);
     return { cluster, ownPeerUrls: cluster.get(member.name)! };
   } catch (error) {
-    throw error instanceof ParseError ? new Exit(1, error.message) : error;
+    throw error instanceof ParseError ? new Exit(ExitCode.Error, error.message) : error;
   }
 }
 

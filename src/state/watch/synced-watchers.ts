@@ -132,7 +132,9 @@ export class SyncedWatchers implements DeliveryGate {
       if (this.isDelivering) {
         this.#queue.push({ key, revision, tombstone, bytes, start, end });
         this.#queuedBytes += end - start;
-      } else this.#fanOut.offer(revision, key, tombstone, bytes, start, end, null);
+      } else {
+        this.#fanOut.offer(revision, key, tombstone, bytes, start, end, /* previousCache */ null);
+      }
     }
   }
 
@@ -254,14 +256,14 @@ export class SyncedWatchers implements DeliveryGate {
         this.#offeredRevision = this.#lastRevision;
         break;
       }
-      const { revision, key, tombstone, bytes, start, end: endOfBytes } = event;
+      const { revision, key, tombstone, bytes, start, end } = event;
       if (revision !== lastOffered && (revision >= stopRevision || this.#fanOut.isFull)) {
         this.#offeredRevision = revision - 1;
         break;
       }
       lastOffered = revision;
-      this.#fanOut.offer(revision, key, tombstone, bytes, start, endOfBytes, null);
-      this.#queuedBytes -= endOfBytes - start;
+      this.#fanOut.offer(revision, key, tombstone, bytes, start, end, /* previousCache */ null);
+      this.#queuedBytes -= end - start;
       this.#queueAt++;
     }
     const count = this.#queueAt - firstAt;

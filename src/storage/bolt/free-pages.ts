@@ -88,7 +88,7 @@ export class FreePages {
     // For many spans, one pass over the whole tree is faster than updating one path per span.
     const isBulk = spans.length > this.#words.length / 8;
     for (const { start, count } of spans) {
-      this.#set(start, start + count, true);
+      this.#set(start, start + count, /* isFree */ true);
       if (!isBulk) this.#updateTree(start, start + count);
     }
     if (isBulk) this.#updateTree(0, this.#words.length * WORD_PAGES);
@@ -96,7 +96,7 @@ export class FreePages {
 
   /** Marks free pages as allocated. */
   delete(start: number, count: number): void {
-    this.#set(start, start + count, false);
+    this.#set(start, start + count, /* isFree */ false);
     this.#updateTree(start, start + count);
   }
 

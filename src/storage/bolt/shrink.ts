@@ -126,7 +126,7 @@ export class Shrinker {
       pageCount,
     };
     // A sweep moves the nodes in pages [from, to). Each node moves to a free run below its current
-    // page or below `maxTargetPage`, whichever is higher. A normal sweep therefore moves nodes only
+    // page or below `targetLimit`, whichever is higher. A normal sweep therefore moves nodes only
     // toward the start of the file, while an evacuation can use any free run.
     if (region === null) return { ...start, from: targetPageCount, to: Infinity, below: 0 };
     return { ...start, from: region.start, to: region.start + region.count, below: Infinity };
