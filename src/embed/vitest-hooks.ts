@@ -10,7 +10,7 @@ export interface Hooks {
   readonly beforeEach: Hook;
 }
 
-const NAME = "vitest";
+const MODULE_NAME = "vitest";
 
 export const vitest: Hooks | undefined =
-  process.env["VITEST"] === undefined ? undefined : ((await import(NAME)) as Hooks);
+  process.env["VITEST"] === undefined ? undefined : ((await import(MODULE_NAME)) as Hooks);

@@ -77,7 +77,7 @@ export class PartsWriter {
   }
 
   /** Syncs the file and its directory synchronously. @throws an I/O error */
-  finishNow(): void {
+  finishBlocking(): void {
     this.#file.syncBlocking();
     this.#disk.syncDirectory(dirname(this.#file.path));
   }

@@ -76,7 +76,7 @@ async function restore(
   args: readonly string[],
 ): Promise<void> {
   const path = onlyArgument(args, "snapshot restore requires exactly one argument");
-  session.checkIsFile(path);
+  session.checkSeekable(path);
   await (await prepareRestore(session, flags))(path);
 }
 
@@ -188,7 +188,7 @@ function statusView(status: BackupStatus): View {
 
 /** Reads a snapshot's status. The deprecated `etcdctl snapshot status` also calls this function. */
 async function readStatus(session: UtlSession, path: string): Promise<BackupStatus> {
-  session.checkIsFile(path);
+  session.checkSeekable(path);
   session.checkExists(path);
   const store = await session.openReadOnly(path);
   try {

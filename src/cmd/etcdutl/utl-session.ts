@@ -74,7 +74,7 @@ export class UtlSession {
   /**
    * @throws Exit if the path is a pipe or device, because reading a snapshot needs random access
    */
-  checkIsFile(path: string): void {
+  checkSeekable(path: string): void {
     const stats = path === "-" ? undefined : statSync(path, { throwIfNoEntry: false });
     if (path !== "-" && (stats === undefined || stats.isFile() || stats.isDirectory())) return;
     throw new Exit(1, `${path} is not a regular file; save the snapshot to a file first`);

@@ -65,7 +65,7 @@ export interface Http1Owner {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly timeouts: Http1Timeouts;
   /** Shares the thread fairly among connections with pending input. */
-  readonly input: JobQueue;
+  readonly inputJobs: JobQueue;
   /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;
   serve(exchange: Http1Exchange): void;
@@ -129,9 +129,9 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     const isWaiting = this.#unread.length > 0;
     this.#unread = isWaiting ? Buffer.concat([this.#unread, bytes]) : bytes;
     if (isWaiting) return;
-    const { clock, input } = this.#owner;
+    const { clock, inputJobs } = this.#owner;
     const nowMs = clock.monotonicMs();
-    if (input.canRunInline(nowMs)) this.#read(nowMs + input.sliceMs);
+    if (inputJobs.canRunInline(nowMs)) this.#read(nowMs + inputJobs.sliceMs);
     else this.#defer();
   }
 
@@ -151,7 +151,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
 
   #defer(): void {
     this.#pauseOrResumeSocket();
-    this.#owner.input.enqueue((untilMs) => this.#read(untilMs));
+    this.#owner.inputJobs.enqueue((untilMs) => this.#read(untilMs));
   }
 
   /**
@@ -273,7 +273,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#droppedBytes = 0;
     if (this.#isDraining) this.#closeGracefully();
     else if (this.#reader.unreadBytes === 0) this.#readNextRequest();
-    else this.#owner.input.enqueue(this.#readNextRequest);
+    else this.#owner.inputJobs.enqueue(this.#readNextRequest);
   }
 
   pauseBody(): void {

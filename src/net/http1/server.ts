@@ -24,7 +24,7 @@ const TIMEOUTS: Http1Timeouts = {
 export class Http1Server implements Http1Owner {
   readonly clock: Pick<Clock, "setImmediate" | "jobs" | "monotonicMs">;
   /** Shares the thread fairly among connections with pending input. */
-  readonly input: JobQueue;
+  readonly inputJobs: JobQueue;
   readonly timeouts: Http1Timeouts;
   readonly budget: SharedBudget;
   readonly serve: (exchange: Http1Exchange) => void;
@@ -37,7 +37,7 @@ export class Http1Server implements Http1Owner {
     timeouts: Partial<Http1Timeouts> = {},
   ) {
     this.clock = clock;
-    this.input = new JobQueue(clock);
+    this.inputJobs = new JobQueue(clock);
     this.budget = budget;
     this.serve = serve;
     this.timeouts = { ...TIMEOUTS, ...timeouts };

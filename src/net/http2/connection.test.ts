@@ -87,7 +87,7 @@ class Harness {
       log: silentLogger,
       limits: { ...defaultLimits, maxConcurrentStreams: 10 },
       outbox: new Outbox(this.clock),
-      input: new JobQueue(this.clock),
+      inputJobs: new JobQueue(this.clock),
       pool: new OutputBufferPool(),
       budget: new SharedBudget(this.clock, 1 << 20),
       responses: new ResponseScheduler(this.clock),
@@ -105,7 +105,7 @@ class Harness {
 
   /** Advances the clock within one iteration, so that further input must be deferred. */
   neverLetInputWait(): this {
-    this.context.input.canRunInline = () => true;
+    this.context.inputJobs.canRunInline = () => true;
     return this;
   }
 

@@ -131,8 +131,8 @@ export class Http2Connection implements SenderOwner, StreamsConnection, PingList
     }
     this.#hasRead = true;
     const nowMs = this.#context.clock.monotonicMs();
-    const { input } = this.#context;
-    if (input.canRunInline(nowMs)) this.#handle(chunk, nowMs, nowMs + input.sliceMs);
+    const { inputJobs } = this.#context;
+    if (inputJobs.canRunInline(nowMs)) this.#handle(chunk, nowMs, nowMs + inputJobs.sliceMs);
     else this.#defer(chunk);
   };
 
@@ -168,7 +168,7 @@ export class Http2Connection implements SenderOwner, StreamsConnection, PingList
   #defer(rest: Uint8Array): void {
     this.#deferredInput = rest;
     this.#socket.pause();
-    this.#context.input.enqueue((untilMs) => {
+    this.#context.inputJobs.enqueue((untilMs) => {
       const unread = this.#deferredInput!;
       this.#deferredInput = null;
       if (this.#isClosing()) return;

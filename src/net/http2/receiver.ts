@@ -245,7 +245,7 @@ export class Http2Receiver {
     const head = this.#head;
     head.reset();
     head.isTooLarge = !this.#decoder.decode(bytes, start, end, head);
-    head.isEnd = (flags & Flag.EndStream) !== 0;
+    head.endsStream = (flags & Flag.EndStream) !== 0;
     if (streamId > this.lastStreamId) this.#onRequest(streamId, head);
     else this.#onLaterHeaders(streamId, head);
     if (head.memoryBytes > STREAM_HEADER_BYTES) head.release();
@@ -282,14 +282,14 @@ export class Http2Receiver {
     let contentLength = -1;
     if (head.contentLength !== null) {
       contentLength = parseDecimal(head.contentLength.value);
-      if (contentLength < 0 || (head.isEnd && contentLength > 0)) {
+      if (contentLength < 0 || (head.endsStream && contentLength > 0)) {
         this.#failStream(streamId, ErrorCode.ProtocolError);
         return;
       }
     }
     const stream = this.#streams.open(streamId, head.memoryBytes);
     stream.remainingBodyBytes = contentLength;
-    if (head.isEnd) this.#streams.endRemote(stream);
+    if (head.endsStream) this.#streams.endRemote(stream);
     const sink = this.#context.open(stream, head);
     stream.sink = sink;
     if (stream.isClosed) sink.onClosed();
@@ -301,7 +301,7 @@ export class Http2Receiver {
       this.#failStream(stream.id, ErrorCode.StreamClosed);
       return;
     }
-    if (!head.isEnd || head.isTooLarge || !head.areWellFormedTrailers()) {
+    if (!head.endsStream || head.isTooLarge || !head.areWellFormedTrailers()) {
       this.#failStream(stream.id, ErrorCode.ProtocolError);
       return;
     }
@@ -442,7 +442,7 @@ export interface Http2Context {
   readonly log: Logger;
   readonly limits: Limits;
   readonly outbox: Outbox;
-  readonly input: JobQueue;
+  readonly inputJobs: JobQueue;
   readonly pool: OutputBufferPool;
   /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;

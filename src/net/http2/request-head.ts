@@ -37,7 +37,7 @@ export class RequestHead implements FieldSink {
   /** Set by the connection: the header list exceeded the size limit, so some fields are missing. */
   isTooLarge = false;
   /** Set by the connection: the HEADERS frame had END_STREAM. */
-  isEnd = false;
+  endsStream = false;
   #seenKinds = 0;
   #isMalformed = false;
 
@@ -54,7 +54,7 @@ export class RequestHead implements FieldSink {
     this.grpcEncoding = null;
     this.userAgent = null;
     this.isTooLarge = false;
-    this.isEnd = false;
+    this.endsStream = false;
     this.#seenKinds = 0;
     this.#isMalformed = false;
   }

@@ -134,7 +134,7 @@ export class ClientServer {
       log,
       limits,
       outbox: this.#outbox,
-      input: new JobQueue(clock),
+      inputJobs: new JobQueue(clock),
       pool: new OutputBufferPool(),
       budget,
       responses: new ResponseScheduler(clock),
@@ -142,7 +142,7 @@ export class ClientServer {
       open: (stream, head) => this.#open(stream, head),
     };
     const { internal, clients } = clock.jobs;
-    this.#queues = [this.#context.input, this.#http1.input, internal, clients];
+    this.#queues = [this.#context.inputJobs, this.#http1.inputJobs, internal, clients];
     this.#tls =
       tls === undefined
         ? null
@@ -204,7 +204,7 @@ export class ClientServer {
   /** Lifts the `admitsOnly` restriction and serves the waiting connections. */
   admitAll(): void {
     this.#admitsOnly = undefined;
-    for (const serve of this.#waiting.values()) this.#context.input.enqueue(serve);
+    for (const serve of this.#waiting.values()) this.#context.inputJobs.enqueue(serve);
     this.#waiting.clear();
   }
 

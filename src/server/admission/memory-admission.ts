@@ -215,10 +215,10 @@ export class MemoryAdmission {
     this.#freeBytes = usage.limitBytes - usage.usedBytes;
     const headroomBytes = WARNING_WATERMARK * usableBytes - usage.usedBytes;
     // A negative change evicts client buffers. Allow that only if the pressure might change.
-    const clientBudgetBytes = this.#mayChangePressure(usage)
+    const budgetChangeBytes = this.#mayChangePressure(usage)
       ? headroomBytes
       : Math.max(0, headroomBytes);
-    if (!this.#hasEvicted && memory.adjustClientBudget?.(clientBudgetBytes)) {
+    if (!this.#hasEvicted && memory.adjustClientBudget?.(budgetChangeBytes)) {
       this.#hasEvicted = true;
       this.#nextMeasurementMs = nowMs + EVICTION_DELAY_MS;
       return;
@@ -226,10 +226,11 @@ export class MemoryAdmission {
     this.#hasEvicted = false;
     const ratio = utilizationOf(usage);
     this.#updateState(ratio, usage);
-    const leftMs = ((REJECTION_WATERMARK - ratio) * usableBytes) / PEAK_GROWTH_BYTES_PER_MS;
+    const untilRejectionMs =
+      ((REJECTION_WATERMARK - ratio) * usableBytes) / PEAK_GROWTH_BYTES_PER_MS;
     const periodMs = this.isExhausted
       ? MAX_MEASUREMENT_INTERVAL_MS
-      : Math.max(MIN_MEASUREMENT_INTERVAL_MS, leftMs);
+      : Math.max(MIN_MEASUREMENT_INTERVAL_MS, untilRejectionMs);
     this.#nextMeasurementMs = nowMs + Math.min(MAX_MEASUREMENT_INTERVAL_MS, periodMs);
   }
 
@@ -246,8 +247,8 @@ export class MemoryAdmission {
 
   #updateState(ratio: number, usage: MemoryUsage): void {
     const { log } = this.#deps;
-    const isAbove = (limit: number, was: boolean): boolean =>
-      ratio >= (was ? limit - HYSTERESIS : limit);
+    const isAbove = (limit: number, wasAbove: boolean): boolean =>
+      ratio >= (wasAbove ? limit - HYSTERESIS : limit);
     const fields = {
       used: humanSize(usage.usedBytes),
       limit: humanSize(usage.limitBytes),
@@ -298,8 +299,8 @@ export class MemoryAdmission {
     let error: RpcError | null = null;
     new TxnWalker(bytes, start, end).visit({
       compare: () => true,
-      op: (op, ...part) => {
-        if (op === OpField.Put) error = this.#checkPut(...part);
+      op: (op, ...opBytes) => {
+        if (op === OpField.Put) error = this.#checkPut(...opBytes);
         return error === null;
       },
     });
@@ -311,8 +312,8 @@ export class MemoryAdmission {
     let neededBytes = 0;
     new TxnWalker(bytes, start, end).visit({
       compare: () => true,
-      op: (op, ...part) => {
-        if (op === OpField.DeleteRange) neededBytes += this.#deletionBytes(...part);
+      op: (op, ...opBytes) => {
+        if (op === OpField.DeleteRange) neededBytes += this.#deletionBytes(...opBytes);
         return true;
       },
     });

@@ -156,7 +156,7 @@ export class Archiver {
   }
 
   onSnapshotInstalled(): void {
-    if (!this.#isStopped) this.#recorder.restart();
+    if (!this.#isStopped) this.#recorder.startNewChain();
   }
 
   /** Calls `done` once the timeline is known. Only one caller may wait at a time. */
@@ -297,7 +297,7 @@ export class Archiver {
     const info = { ...segment.info, timeline: this.#timeline!, chainStart: segment.chain.start };
     const path = `${this.#directory}/${segmentName(info)}${fileSuffix(options)}`;
     this.#isBusy = true;
-    store.put(path, segment.content(info), (error) => {
+    store.put(path, segment.buildContent(info), (error) => {
       if (error === null && !this.#isStopped) {
         // The queue may have overflowed in the meantime.
         if (this.#queue[0] === segment) this.queuedBytes -= this.#queue.shift()!.sizeBytes;

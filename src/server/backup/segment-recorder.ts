@@ -39,7 +39,7 @@ export interface SealedSegment {
   readonly chain: Chain;
   readonly info: Omit<SegmentInfo, "timeline" | "chainStart">;
   readonly sizeBytes: number;
-  readonly content: (info: SegmentInfo) => Uint8Array[];
+  readonly buildContent: (info: SegmentInfo) => Uint8Array[];
 }
 
 export interface RecorderDeps {
@@ -71,7 +71,7 @@ export class SegmentRecorder {
   constructor(deps: RecorderDeps, onSealed: (segment: SealedSegment) => void) {
     this.#deps = deps;
     this.#onSealed = onSealed;
-    this.restart();
+    this.startNewChain();
   }
 
   /** Records the entry that has just been applied. */
@@ -82,7 +82,7 @@ export class SegmentRecorder {
     // Raft discards its log as soon as it accepts a snapshot, even if entries are not applied yet.
     const entry = index === this.#index + 1 ? raft.entryAt(index) : undefined;
     if (entry === undefined) {
-      this.restart();
+      this.startNewChain();
       return;
     }
     const nowMs = Math.floor(clock.wallMs());
@@ -141,11 +141,11 @@ export class SegmentRecorder {
       if (hasEntries) window.fromMs = window.toMs;
     }
     const { sizeBytes } = writer;
-    this.#onSealed({ chain: this.chain, info, sizeBytes, content: writer.finish() });
+    this.#onSealed({ chain: this.chain, info, sizeBytes, buildContent: writer.finish() });
   }
 
   /** Starts a new chain at the current state, because entries were skipped. */
-  restart(): void {
+  startNewChain(): void {
     const { backend, mvcc } = this.#deps;
     this.seal();
     this.#window = undefined;
@@ -192,7 +192,7 @@ export function* recoverSegmentSteps(
     fromMs: 0,
     toMs: 0,
   };
-  return { chain, info, sizeBytes: writer.sizeBytes, content: writer.finish() };
+  return { chain, info, sizeBytes: writer.sizeBytes, buildContent: writer.finish() };
 }
 
 const proposal = new Proposal();

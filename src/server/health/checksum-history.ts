@@ -71,7 +71,7 @@ export function hasSameData(left: ChecksumSample, right: ChecksumSample): boolea
 
 interface ChecksumComparison {
   readonly revision: number;
-  readonly fingerprint: string;
+  readonly checksum: string;
   readonly comparedIndex: number;
   /** True if the checksum differs from the majority's, or if there is no majority. */
   readonly differs: boolean;
@@ -101,7 +101,7 @@ export function compareChecksums(
     const equalCount = [...best.values()].filter((other) => hasSameData(sample, other)).length;
     result.set(id, {
       revision: sample.revision,
-      fingerprint: sample.fingerprint.toString(16).padStart(8, "0"),
+      checksum: sample.fingerprint.toString(16).padStart(8, "0"),
       comparedIndex: sample.index,
       differs: equalCount < quorumOf(best.size),
     });

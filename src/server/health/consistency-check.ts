@@ -318,7 +318,7 @@ export class ConsistencyCheck {
     );
     const compared = [...compareChecksums(samplesByMember)];
     return new Map(
-      compared.map(([id, sample]) => [id, `${sample.fingerprint} at revision ${sample.revision}`]),
+      compared.map(([id, sample]) => [id, `${sample.checksum} at revision ${sample.revision}`]),
     );
   }
 

@@ -322,7 +322,7 @@ export class Health {
         etcdVersion: printable(report?.etcdVersion ?? this.#goEtcdVersions.get(id) ?? ""),
         raftLag: reachable && lag !== undefined ? Math.max(0, lag) : -1,
         revision: compared?.revision ?? 0,
-        checksum: compared?.fingerprint ?? "",
+        checksum: compared?.checksum ?? "",
         comparedIndex: compared?.comparedIndex ?? 0,
         diverged: compared?.differs === true || consistency.hasDiverged(id),
         report,
@@ -387,8 +387,9 @@ export class Health {
     const { usage, state, options } = this.#deps;
     const now = usage.currentSizes();
     const rates = usage.timeSeries.rates(now);
-    const isMaintained = options.autoMaintenance === "on" && options.autoCompaction === undefined;
-    const isCompacted = isMaintained || state.mvcc.compactRevision > 0;
+    const compactsAllHistory =
+      options.autoMaintenance === "on" && options.autoCompaction === undefined;
+    const isCompacted = compactsAllHistory || state.mvcc.compactRevision > 0;
     const growthPerMs = isCompacted ? rates.liveBytesPerMs : rates.inUseBytesPerMs;
     const recordCount = state.mvcc.index.liveCount;
     const compactedBytes = estimateDefragmentedBytes({
@@ -398,7 +399,7 @@ export class Health {
     });
     return evaluateResource({
       kind: "backend-quota",
-      used: isMaintained ? Math.min(now.inUseBytes, compactedBytes) : now.inUseBytes,
+      used: compactsAllHistory ? Math.min(now.inUseBytes, compactedBytes) : now.inUseBytes,
       limit: state.quota.quotaBytes,
       growthPerMs: rates.windowMs < MIN_FORECAST_WINDOW_MS ? 0 : growthPerMs,
     });

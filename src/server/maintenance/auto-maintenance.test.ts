@@ -46,7 +46,7 @@ const full: Omit<PolicyInputs, keyof TrackedInputs> = {
 const NO_NEEDS: PeerRetentionNeeds = {
   revision: Number.POSITIVE_INFINITY,
   watched: Number.POSITIVE_INFINITY,
-  unknown: null,
+  unknownReason: null,
 };
 const GO_MEMBER = "member f cannot report which history its watchers need";
 
@@ -149,7 +149,7 @@ test("an ineffective defragmentation is retried with exponential backoff", () =>
 
 test("compaction is skipped, with backoff, while a peer cannot report its needs", () => {
   const fixture = new Fixture();
-  fixture.needs = { ...NO_NEEDS, unknown: GO_MEMBER };
+  fixture.needs = { ...NO_NEEDS, unknownReason: GO_MEMBER };
   for (let second = 0; second < 3600; second++) {
     fixture.auto.check();
     fixture.clock.pass(1000);
@@ -161,7 +161,7 @@ test("compaction is skipped, with backoff, while a peer cannot report its needs"
 
 test("an urgent compaction proceeds even if a peer cannot report its needs", () => {
   const fixture = new Fixture();
-  fixture.needs = { ...NO_NEEDS, unknown: GO_MEMBER };
+  fixture.needs = { ...NO_NEEDS, unknownReason: GO_MEMBER };
   fixture.inputs = { inUseBytes: 97 * MB, windowRevision: 0 };
   fixture.auto.check();
   assert.deepEqual(fixture.results(), ["compact done"]);
@@ -169,7 +169,7 @@ test("an urgent compaction proceeds even if a peer cannot report its needs", () 
 
 test("a bloated file is defragmented even if a peer cannot report its needs", () => {
   const fixture = new Fixture();
-  fixture.needs = { ...NO_NEEDS, unknown: GO_MEMBER };
+  fixture.needs = { ...NO_NEEDS, unknownReason: GO_MEMBER };
   fixture.inputs = { fileBytes: 300 * MB };
   fixture.auto.check();
   fixture.clock.pass(1000);
@@ -292,22 +292,22 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks for 
     });
     return needs!;
   };
-  assert.deepEqual(ask({}), { revision: 30, watched: 35, unknown: null });
+  assert.deepEqual(ask({}), { revision: 30, watched: 35, unknownReason: null });
   const go = { status: 404, headers: {}, body: Buffer.from("404 page not found\n") };
   const malformed = { status: 200, headers: {}, body: Buffer.from("null") };
   for (const response of [go, malformed]) {
-    assert.match(ask({ "http://3": response }).unknown ?? "", /^member 3 cannot report/);
+    assert.match(ask({ "http://3": response }).unknownReason ?? "", /^member 3 cannot report/);
   }
   const paused = { "http://3": new Error("timed out") };
   for (let minute = 0; minute < 5; minute++) {
-    const { revision, unknown } = ask(paused);
+    const { revision, unknownReason } = ask(paused);
     assert.equal(revision, 40);
-    assert.match(unknown ?? "", /^member 3 is not responding/, `after ${minute} minutes`);
+    assert.match(unknownReason ?? "", /^member 3 is not responding/, `after ${minute} minutes`);
     clock.pass(60_000);
   }
-  assert.deepEqual(ask(paused), { revision: 40, watched: none, unknown: null });
-  assert.equal(ask({}).unknown, null);
-  assert.notEqual(ask(paused).unknown, null, "a response resets the five minutes");
+  assert.deepEqual(ask(paused), { revision: 40, watched: none, unknownReason: null });
+  assert.equal(ask({}).unknownReason, null);
+  assert.notEqual(ask(paused).unknownReason, null, "a response resets the five minutes");
 });
 
 test("the rate covers the last two seconds and falls to zero after a burst", () => {

@@ -236,15 +236,15 @@ export class AutoMaintenance {
     });
   }
 
-  #backOff(action: string): void {
-    const last = this.#backoff.get(action);
-    const firstMs = action === URGENT_BACKOFF_KEY ? URGENT_RETRY_FIRST_MS : RETRY_FIRST_MS;
+  #backOff(key: string): void {
+    const last = this.#backoff.get(key);
+    const firstMs = key === URGENT_BACKOFF_KEY ? URGENT_RETRY_FIRST_MS : RETRY_FIRST_MS;
     const retryMs = last === undefined ? firstMs : Math.min(2 * last.retryMs, MAX_RETRY_MS);
-    this.#backoff.set(action, { untilMs: this.#deps.clock.monotonicMs() + retryMs, retryMs });
+    this.#backoff.set(key, { untilMs: this.#deps.clock.monotonicMs() + retryMs, retryMs });
   }
 
-  #isBackingOff(action: string): boolean {
-    const backoff = this.#backoff.get(action);
+  #isBackingOff(key: string): boolean {
+    const backoff = this.#backoff.get(key);
     return backoff !== undefined && this.#deps.clock.monotonicMs() < backoff.untilMs;
   }
 
@@ -279,8 +279,8 @@ export class AutoMaintenance {
     done: (error: Failure | null) => void,
   ): void {
     this.#deps.queryPeers(isUrgent ? URGENT_PEER_TIMEOUT_MS : PEER_TIMEOUT_MS, (needs) => {
-      if (needs.unknown !== null && !isUrgent) {
-        done(new Error(needs.unknown));
+      if (needs.unknownReason !== null && !isUrgent) {
+        done(new Error(needs.unknownReason));
         return;
       }
       // A normal compaction keeps all history that the peers' clients need. An urgent compaction
@@ -426,7 +426,7 @@ interface RetentionNeeds {
 /** The combined needs of all peers that reported them. */
 export interface PeerRetentionNeeds extends RetentionNeeds {
   /** The reason why the needs of some peer are unknown, or null if every peer is accounted for. */
-  readonly unknown: string | null;
+  readonly unknownReason: string | null;
 }
 
 interface RetentionQuery {
@@ -472,14 +472,14 @@ function mergeNeeds(left: PeerRetentionNeeds, right: PeerRetentionNeeds): PeerRe
   return {
     revision: Math.min(left.revision, right.revision),
     watched: Math.min(left.watched, right.watched),
-    unknown: left.unknown ?? right.unknown,
+    unknownReason: left.unknownReason ?? right.unknownReason,
   };
 }
 
 const NO_NEEDS: PeerRetentionNeeds = {
   revision: Number.POSITIVE_INFINITY,
   watched: Number.POSITIVE_INFINITY,
-  unknown: null,
+  unknownReason: null,
 };
 
 function needsOf(
@@ -489,15 +489,15 @@ function needsOf(
 ): PeerRetentionNeeds {
   if (!(response instanceof Error)) {
     unreachableSinceMs.delete(id);
-    const unknown = `member ${idText(id)} cannot report which history its watchers need`;
-    return parseNeeds(response) ?? { ...NO_NEEDS, unknown };
+    const unknownReason = `member ${idText(id)} cannot report which history its watchers need`;
+    return parseNeeds(response) ?? { ...NO_NEEDS, unknownReason };
   }
   const nowMs = clock.monotonicMs();
   const sinceMs = unreachableSinceMs.get(id) ?? nowMs;
   unreachableSinceMs.set(id, sinceMs);
   if (nowMs - sinceMs >= HISTORY_WINDOW_MS) return NO_NEEDS;
-  const unknown = `member ${idText(id)} is not responding, and its watchers may need all history`;
-  return { ...NO_NEEDS, unknown };
+  const unknownReason = `member ${idText(id)} is not responding, and its watchers may need all history`;
+  return { ...NO_NEEDS, unknownReason };
 }
 
 /** Returns undefined if the peer does not support the request. */
@@ -507,7 +507,7 @@ function parseNeeds({ status, body }: PeerResponse): PeerRetentionNeeds | undefi
     const needs = JSON.parse(Buffer.from(body).toString()) as Record<string, unknown>;
     const { revision = Number.POSITIVE_INFINITY, watched = Number.POSITIVE_INFINITY } = needs;
     if (typeof revision !== "number" || typeof watched !== "number") return undefined;
-    return { revision, watched, unknown: null };
+    return { revision, watched, unknownReason: null };
   } catch {
     // A response that is not JSON also means that the member does not support the request.
     return undefined;

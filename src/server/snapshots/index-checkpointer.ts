@@ -331,7 +331,7 @@ export function* writePartialCheckpoint(
     writer = new PartsWriter(disk, path);
     const { writeBlocking } = writer;
     yield* loader.writeCheckpoint(writeBlocking.bind(writer));
-    writer.finishNow();
+    writer.finishBlocking();
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
     backend.commit(() => {

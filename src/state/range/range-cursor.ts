@@ -184,16 +184,23 @@ export class KeysOnlyEncoder {
   #at = 0;
 
   /** Appends a KeyValue built from index data. The index does not store the lease. */
-  push(kvs: KeyValueList, key: string, created: number, main: number, version: number): void {
+  push(
+    kvs: KeyValueList,
+    key: string,
+    createRevision: number,
+    modRevision: number,
+    version: number,
+  ): void {
     // The encoder needs the key as bytes, so write it temporarily into the same buffer, after the
     // space for the output.
     const start = this.#reserve(2 * key.length + OVERHEAD_BYTES);
     const target = this.#bytes;
     const keyStart = start + key.length + OVERHEAD_BYTES;
     const keyEnd = writeLatin1(key, target, keyStart);
-    // biome-ignore format: twelve arguments are easier to read on one line
+    // biome-ignore format: twelve arguments are easier to read on two lines
     this.#at = writeKeyValueOf(
-      target, start, target, keyStart, keyEnd, created, main, version, target, 0, 0, 0n,
+      target, start, target, keyStart, keyEnd, createRevision, modRevision, version,
+      target, 0, 0, 0n,
     );
     kvs.push(target, start, this.#at);
   }

@@ -290,9 +290,9 @@ export class SizedRange {
   }
 }
 
-let keyBytes: Uint8Array = new Uint8Array(1024);
+let keyBuffer: Uint8Array = new Uint8Array(1024);
 
 function keyScratch(length: number): Uint8Array {
-  if (length > keyBytes.length) keyBytes = new Uint8Array(length);
-  return keyBytes;
+  if (length > keyBuffer.length) keyBuffer = new Uint8Array(length);
+  return keyBuffer;
 }

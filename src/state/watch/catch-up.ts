@@ -10,7 +10,7 @@
 //
 // A slice ends at the first revision boundary after 1000 records or 1 MiB of events. Its records
 // are passed to a `FanOut`, which matches them to watchers and sends the events. The number of
-// watchers per slice is limited by the work budget of one `step` (`stepCost`), so a slice is
+// watchers per slice is limited by the work budget of one `step` (`stepBudget`), so a slice is
 // usually read and sent before any new revision is applied. A watcher that reaches the current
 // revision becomes synced. A watcher whose next revision has been compacted is canceled.
 //
@@ -109,7 +109,7 @@ export class CatchUp implements DeliveryGate {
     try {
       this.#slice ??= { watchers, throughRevision: this.#read(watchers) };
       through = this.#slice.throughRevision;
-      this.#fanOut.deliver(this.#sender, this, this.#mvcc.currentRevision, this.#limits.stepCost);
+      this.#fanOut.deliver(this.#sender, this, this.#mvcc.currentRevision, this.#limits.stepBudget);
     } catch (error) {
       this.#abandonSlice(watchers, error);
       return;
@@ -225,10 +225,10 @@ export class CatchUp implements DeliveryGate {
    * Takes the round's next watcher, and all watchers close enough in revision to share its slice.
    */
   #takeWatchers(): Watcher[] {
-    const { sliceRecords, stepCost } = this.#limits;
+    const { sliceRecords, stepBudget } = this.#limits;
     const watchers: Watcher[] = [];
     let cost = 0;
-    while (this.#roundPosition < this.#round.length && cost < stepCost) {
+    while (this.#roundPosition < this.#round.length && cost < stepBudget) {
       const watcher = this.#round[this.#roundPosition]!;
       const first = watchers[0];
       if (first !== undefined && watcher.nextRevision >= first.nextRevision + sliceRecords) break;

@@ -97,7 +97,7 @@ export class EventSender {
 
   /**
    * Sends the prepared response and returns an estimate of the work, in units of one small
-   * response. See `WatchLimits.stepCost`.
+   * response. See `WatchLimits.stepBudget`.
    */
   sendTo(watcher: Watcher): number {
     const { sink } = watcher.stream;

@@ -98,7 +98,7 @@ export class FanOut {
 
   /**
    * Sends pending events until `budget` is exhausted, and returns the remaining budget. The budget
-   * is an amount of work, in the units of `WatchLimits.stepCost`. Call it again until `isEmpty`.
+   * is an amount of work, in the units of `WatchLimits.stepBudget`. Call it again until `isEmpty`.
    * Each response header carries `headerRevision`, or the revision of the response's last event if
    * `headerRevision` is 0.
    */

@@ -32,7 +32,7 @@ interface SyncedHooks {
   /** The watcher has become unsynced and must read history starting at `nextRevision`. */
   fellBehind(watcher: Watcher, nextRevision: number): void;
   /** Returns the watchers of all streams. */
-  all(): Iterator<Watcher>;
+  allWatchers(): Iterator<Watcher>;
 }
 
 export class SyncedWatchers implements DeliveryGate {
@@ -158,7 +158,7 @@ export class SyncedWatchers implements DeliveryGate {
 
   /** Continues a delivery. */
   step(): void {
-    let remaining = this.#limits.stepCost;
+    let remaining = this.#limits.stepBudget;
     while (remaining > 0) {
       remaining = this.#fanOut.deliver(this.#sender, this, /* headerRevision */ 0, remaining);
       if (!this.#fanOut.isEmpty) return;
@@ -194,8 +194,10 @@ export class SyncedWatchers implements DeliveryGate {
   }
 
   get #isQueueFull(): boolean {
-    const { queuedEvents, queuedBytes } = this.#limits;
-    return this.#queue.length - this.#queueAt >= queuedEvents || this.#queuedBytes >= queuedBytes;
+    const { maxQueuedEvents, maxQueuedBytes } = this.#limits;
+    return (
+      this.#queue.length - this.#queueAt >= maxQueuedEvents || this.#queuedBytes >= maxQueuedBytes
+    );
   }
 
   /** The last revision whose events are in the fan-out or the queue. */
@@ -225,7 +227,7 @@ export class SyncedWatchers implements DeliveryGate {
 
   /** Marks all synced watchers unsynced after events were dropped. Returns the remaining budget. */
   #unsyncAll(budget: number): number {
-    this.#watchersToUnsync ??= this.#hooks.all();
+    this.#watchersToUnsync ??= this.#hooks.allWatchers();
     for (let remaining = budget; remaining > 0; remaining--) {
       const { done, value: watcher } = this.#watchersToUnsync.next();
       if (done === true) {

@@ -76,7 +76,7 @@ export class WatchableStore {
       hooks: {
         canSend: (watcher) => this.#canSend(watcher.stream),
         fellBehind: (watcher, nextRevision) => this.#addUnsynced(watcher, nextRevision),
-        all: () => allWatchers(this.streams, this.#closedStreams),
+        allWatchers: () => allWatchers(this.streams, this.#closedStreams),
       },
     });
     this.#catchUp = new CatchUp({
@@ -151,9 +151,9 @@ export class WatchableStore {
     this.#deps.onWork();
   }
 
-  /** Removes up to `limits.stepCost` watchers from closed streams. */
+  /** Removes up to `limits.stepBudget` watchers from closed streams. */
   #removeClosedWatchers(): void {
-    let remaining = this.limits.stepCost;
+    let remaining = this.limits.stepBudget;
     for (const stream of this.#closedStreams) {
       for (const watcher of stream.watchers.values()) {
         if (remaining-- <= 0) return;

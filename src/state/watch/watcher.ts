@@ -142,7 +142,7 @@ export function resumeThresholdBytes(budgetBytes: number): number {
 // Limits on work per step and on queued data. All components share one object, so that a simulation
 // can lower every limit.
 
-/** The cost of a socket write, including its buffer, in `stepCost` units. */
+/** The cost of a socket write, including its buffer, in `stepBudget` units. */
 export const WRITE_COST = 40;
 
 export interface WatchLimits {
@@ -157,15 +157,15 @@ export interface WatchLimits {
    * unit is the cost of one small response, about 0.5 µs. Large responses cost more, and so do
    * socket writes (see `WRITE_COST`).
    */
-  stepCost: number;
+  stepBudget: number;
   /**
    * Limits the new events that are queued while earlier events are still being delivered. Beyond
    * this limit, all watchers become unsynced. Delivering one change to 100,000 watchers can take
    * 500 ms, during which up to 30,000 more changes are applied.
    */
-  queuedEvents: number;
+  maxQueuedEvents: number;
   /** Limits the size of the records that the queued events keep in memory. */
-  queuedBytes: number;
+  maxQueuedBytes: number;
   /** No further revision is added to a response that has reached this size. */
   responseBytes: number;
   /** Limits the revisions per response, as etcd does, because clients may rely on it. */
@@ -200,9 +200,9 @@ export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
     maxStreamBytes: MIB,
     totalBytes: 256 * MIB,
     minStreamBytes: 16 * KIB,
-    stepCost: 2500,
-    queuedEvents: 50_000,
-    queuedBytes: 64 * MIB,
+    stepBudget: 2500,
+    maxQueuedEvents: 50_000,
+    maxQueuedBytes: 64 * MIB,
     responseBytes: 256 * KIB,
     responseRevisions: 1000,
     sliceRecords: 1000,

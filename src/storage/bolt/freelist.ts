@@ -36,7 +36,7 @@ export class Freelist {
    * A page ID while the file is being shrunk, and otherwise Infinity. `allocateUpTo` prefers a
    * short run of pages below this ID to a long run beyond it.
    */
-  contiguousBelow: number = Infinity;
+  preferBelowPage: number = Infinity;
   /**
    * The region that defragmentation is emptying in order to create one long run of free pages. Its
    * free pages cannot be allocated until `unreserve` is called.
@@ -112,7 +112,7 @@ export class Freelist {
 
   /** Allocates up to `maxCount` contiguous pages, for a writer that uses them one at a time. */
   allocateUpTo(maxCount: number): Span | null {
-    const span = this.#free.allocateUpTo(maxCount, this.contiguousBelow);
+    const span = this.#free.allocateUpTo(maxCount, this.preferBelowPage);
     if (span !== null) this.#unused.delete(span.start, span.count);
     return span;
   }

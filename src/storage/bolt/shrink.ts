@@ -84,7 +84,7 @@ export class Shrinker {
   /** Stops shrinking and lifts the allocation restrictions. */
   stop(): void {
     this.#isDone = true;
-    this.#db.freelist.contiguousBelow = Infinity;
+    this.#db.freelist.preferBelowPage = Infinity;
     this.#db.freelist.unreserve();
   }
 
@@ -115,9 +115,9 @@ export class Shrinker {
       }
       this.#previousStuckPages = hasShrunk ? Infinity : lastSweep.stuckPages;
     }
-    freelist.contiguousBelow = targetPageCount;
+    freelist.preferBelowPage = targetPageCount;
     const bucketNames = this.#db.view.bucketNames();
-    const start = {
+    const initial = {
       bucketNames,
       bucketIndex: 0,
       key: null,
@@ -128,20 +128,25 @@ export class Shrinker {
     // A sweep moves the nodes in pages [from, to). Each node moves to a free run below its current
     // page or below `targetLimit`, whichever is higher. A normal sweep therefore moves nodes only
     // toward the start of the file, while an evacuation can use any free run.
-    if (region === null) return { ...start, from: targetPageCount, to: Infinity, below: 0 };
-    return { ...start, from: region.start, to: region.start + region.count, below: Infinity };
+    if (region === null) return { ...initial, from: targetPageCount, to: Infinity, targetLimit: 0 };
+    return {
+      ...initial,
+      from: region.start,
+      to: region.start + region.count,
+      targetLimit: Infinity,
+    };
   }
 
   /**
    * Reserves a region to evacuate for the large nodes that found no free run. Returns null if no
    * node is stuck or no region is large enough.
    */
-  #reserveRegion({ stuckPages, largestStuckPages }: Sweep, limit: number): Span | null {
+  #reserveRegion({ stuckPages, largestStuckPages }: Sweep, belowPage: number): Span | null {
     if (stuckPages === 0) return null;
     const { freelist } = this.#db;
     // The used pages in the region must fit into free pages elsewhere.
     const maxCount = Math.floor((1 - RESERVE_RATIO) * freelist.freePageCount) - RESERVE_PAGES;
     const count = Math.min(stuckPages, maxCount);
-    return count < largestStuckPages ? null : freelist.reserveEmptiest(count, limit);
+    return count < largestStuckPages ? null : freelist.reserveEmptiest(count, belowPage);
   }
 }

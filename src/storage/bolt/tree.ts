@@ -42,7 +42,7 @@ export interface Relocation {
    * A page ID. A node moves only if enough consecutive pages are free below this ID or below the
    * node's current page.
    */
-  readonly below: number;
+  readonly targetLimit: number;
   /**
    * The combined and the largest size, in pages, of the nodes that could not move because no run of
    * free pages was long enough.
@@ -357,7 +357,7 @@ export class Tree {
     const { page } = inode;
     const store = this.#store;
     const leaf = loadChild(store, parent, index);
-    if (!store.output.canAllocateBelow(Math.max(page, relocation.below), leaf.pageCount)) {
+    if (!store.output.canAllocateBelow(Math.max(page, relocation.targetLimit), leaf.pageCount)) {
       relocation.stuckPages += leaf.pageCount;
       relocation.largestStuckPages = Math.max(relocation.largestStuckPages, leaf.pageCount);
       inode.child = undefined;

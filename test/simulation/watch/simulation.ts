@@ -94,9 +94,9 @@ export class WatchSimulation {
     this.#turnMs = delivery.pick([0, 0.5, 3]);
     this.#limits = {
       // Each simulated response costs about 40, because it has its own buffer.
-      stepCost: delivery.pick([1, 50, 200, 4000]),
-      queuedEvents: delivery.pick([1, 5, 50, 50_000]),
-      queuedBytes: delivery.pick([200, 64_000_000]),
+      stepBudget: delivery.pick([1, 50, 200, 4000]),
+      maxQueuedEvents: delivery.pick([1, 5, 50, 50_000]),
+      maxQueuedBytes: delivery.pick([200, 64_000_000]),
       maxStreamBytes: random.pick([1, 100, 400, 2000, 100_000]),
       minStreamBytes: 1,
       fragmentBytes: random.pick([100, 300, 100_000]),
