@@ -110,6 +110,7 @@ export class Guard {
     try {
       const rejection = this.#admit(policy, call, "unary", permit);
       if (rejection === null) handle(call, bytes, start, end);
+      // `CATCH_UP_FIRST` is not a final rejection. It requests a second check after a read barrier.
       else if (rejection !== CATCH_UP_FIRST) call.fail(rejection);
       else this.#afterReadBarrier(policy, call, bytes.slice(start, end), handle);
     } catch (error) {

@@ -95,7 +95,7 @@ function takesNextWord(word: string, flags: FlagSet): boolean {
     if (word.length !== 2) return false;
     flag = flags.lookupShort(word[1]!);
   }
-  // An unknown flag is assumed to take a value.
+  // A flag with an empty `valueIfOmitted` takes a value. An unknown flag is assumed to take one.
   return flag === undefined || flag.valueIfOmitted === "";
 }
 

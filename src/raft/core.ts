@@ -153,7 +153,10 @@ export class Core {
     this.messages.push(message);
   }
 
-  /** Queues a message that may be sent only after all state accepted so far is durable. */
+  /**
+   * Queues a message that may be sent only after all state accepted so far is durable. The caller
+   * sets the term, because a granted pre-vote carries the candidate's term instead of ours.
+   */
   sendAfterAppend(message: Message): void {
     message.from = this.id;
     this.messagesAfterAppend.push(message);

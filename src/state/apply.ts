@@ -109,7 +109,7 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
   return outcome;
 }
 
-/** Applies the next part of a large entry. Returns true when the entry is completely applied. */
+/** Applies the next slice of a large entry. Returns true when the entry is completely applied. */
 export function applyNextPart(state: State, outcome: ApplyOutcome): boolean {
   const { mvcc } = state;
   assert(
@@ -170,6 +170,7 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
     checkCorruptAlarm(state, field) ??
     checkNoSpaceAlarm(state, field, data, start, end) ??
     state.authorizer.check(proposal, field, data, start, end);
+  // The authorizer returns a job instead of an error if it needs more time to check a lease's keys.
   if (outcome.error instanceof LeaseCheckJob) {
     outcome.continuation = applyAfterLeaseCheck(outcome.error, state, data, outcome);
     outcome.error = null;
@@ -184,8 +185,7 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
 
 /**
  * Returns a job that finishes checking the user's permission on the keys attached to a lease, and
- * then retries the request. The authorizer returns a `LeaseCheckJob` in place of an error when that
- * check is unfinished.
+ * then retries the request.
  */
 function applyAfterLeaseCheck(
   leaseCheck: LeaseCheckJob,
@@ -195,6 +195,7 @@ function applyAfterLeaseCheck(
 ): Job {
   const step = (): boolean => {
     if (!leaseCheck.step()) return false;
+    // If the retried request returns a job of its own, that job replaces this one.
     outcome.continuation = null;
     applyRequest(state, data, outcome);
     return outcome.continuation === null;
@@ -363,6 +364,7 @@ const compaction: Handler["handle"] = (state, bytes, start, end, outcome) => {
     revision,
     autoMaintenance ? "auto-maintenance" : "client",
   );
+  // A physical compaction request waits for the last scheduled job, even if it gets ErrCompacted.
   if (outcome.error !== Errors.FutureRev) outcome.compaction = state.compaction.last ?? null;
 };
 

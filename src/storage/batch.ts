@@ -52,8 +52,8 @@ export class Batch {
   readonly deletedRecords: DeletedRecords = new DeletedRecords();
   readonly buckets: Map<string, BucketChanges> = new Map();
   /**
-   * The number of puts and deletions other than new records, which `records.count` counts. As in
-   * etcd, repeated changes to one key count separately.
+   * The number of puts and deletions, excluding new records (see `records.count`). As in etcd,
+   * repeated changes to one key count separately.
    */
   changeCount = 0;
   /** Size of the changes in the other buckets. */
@@ -96,6 +96,7 @@ export class Batch {
     return count > OVERLOAD_BATCHES * batchLimit || this.sizeBytes > maxBytes;
   }
 
+  /** Buffers a put, or a deletion if `value` is undefined. */
   change(bucket: string, key: Uint8Array, value: Uint8Array | undefined): void {
     let changes = this.buckets.get(bucket);
     if (changes === undefined) this.buckets.set(bucket, (changes = new Map()));
@@ -113,6 +114,7 @@ export class Batch {
   seal(): void {
     const meta = (key: Uint8Array, value: Uint8Array) => this.change(Bucket.meta, key, value);
     if (this.appliedIndex > 0) meta(MetaKey.consistentIndex, uint64Bytes(this.appliedIndex));
+    // etcd does not update this copy of the index, so a mismatch shows that etcd applied entries.
     if (this.hasApplied) meta(MetaKey.quorateIndex, uint64Bytes(this.appliedIndex));
     if (this.term > 0) meta(MetaKey.term, uint64Bytes(this.term));
     if (this.#confState !== undefined) meta(MetaKey.confState, this.#confState);

@@ -70,7 +70,10 @@ export class Store {
   #isClosing = false;
   #afterPrefetches: (() => void) | undefined;
 
-  /** See `Db` for `loadsFreelist`. @throws DatabaseCorruptedError */
+  /**
+   * If `loadsFreelist` is false, the caller must run `freelistScan`, unless it only reads.
+   * @throws DatabaseCorruptedError
+   */
   constructor(file: File, loadsFreelist = true) {
     this.file = file;
     this.prefetcher = new Prefetcher(file, this.prefetch);
@@ -261,9 +264,9 @@ export function openWithoutFreelist({ disk, path }: StoreOptions): Store {
 }
 
 /**
- * Reports whether the freelist scan can run in the background. That requires the number of free
- * pages that the last commit stored (`CommitHint`), because the quota check needs it before the
- * scan has finished.
+ * Returns true if the freelist scan can run in the background, in which case it also gives the
+ * freelist an estimate of the number of free pages. The quota check needs that number before the
+ * scan has finished, so the last commit must have stored it (`CommitHint`).
  */
 function canScanInBackground(
   { db }: Store,

@@ -53,6 +53,7 @@ function App() {
   const isLoginUnavailable =
     prompt !== "none" && health.error === undefined && health.data?.fault_tolerance === -1;
   const isPageVisible = prompt === "none" || (prompt === "expired" && health.data !== undefined);
+  // The `key` of `<main>` remounts the page after a login, because permissions may have changed.
   return (
     <>
       <Header health={health.data} route={route} />

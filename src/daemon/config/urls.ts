@@ -58,6 +58,7 @@ function parseUrl(text: string): EtcdUrl {
     return parseEtcdUrl(text);
   } catch (error) {
     if (!(error instanceof UrlError)) throw new ParseError((error as Error).message);
+    // `format` is Go's format string for the error, and `part` is the invalid part of the URL.
     const reason = error.format.replace("%q", () => quote(error.part));
     throw new ParseError(`parse ${quote(text.trim())}: ${reason}`);
   }

@@ -112,7 +112,10 @@ export class HttpReader {
     return this.#state === "head" && this.#headBytes + this.#input.available > 0;
   }
 
-  /** Reports whether the whole message has arrived, except perhaps for trailers. */
+  /**
+   * Reports whether the whole request has arrived. Valid only after the head has been parsed, and
+   * not for a response whose body lasts until EOF.
+   */
   get isComplete(): boolean {
     return this.#state === "done" || (!this.#isChunked && this.#remainingBytes === 0);
   }

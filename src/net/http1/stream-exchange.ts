@@ -83,6 +83,7 @@ class StreamExchange implements HttpExchange, StreamSink {
     return this.#stream.connection.origin;
   }
 
+  /** The client's IPv4 address or IPv6 /64 prefix. */
   get network(): string {
     return this.#stream.connection.account.network;
   }

@@ -222,6 +222,7 @@ export class Archiver {
   }
 
   #hasFullBackup({ timeline, chainStart }: SegmentInfo): boolean {
+    // `base` is the timeline and the Raft index at which the full backup was taken.
     const base = this.#deps.latestBackup()?.base;
     return base?.timeline === timeline && base.index >= chainStart;
   }
@@ -263,6 +264,7 @@ export class Archiver {
       this.overflows.add();
       this.#queue = [];
       this.queuedBytes = 0;
+      // Start a new chain after the dropped entries.
       this.#recorder.chain = { start: segment.info.toIndex };
       return;
     }
@@ -311,11 +313,13 @@ export class Archiver {
   #onUploaded(info: SegmentInfo, path: string): void {
     const previous = this.#lastUpload;
     this.#lastUpload = { info, path };
+    // `toMs` is 0 if the segment has no time window.
     if (info.toMs > 0 && this.#hasFullBackup(info)) {
       const { clock } = this.#deps;
       const ageMs = Math.max(0, clock.wallMs() - info.toMs);
       this.#recoveryPoint = { revision: info.revision, endMs: clock.monotonicMs() - ageMs };
     }
+    // `fromIndex` is exclusive, so a segment with `fromIndex === toIndex` has no entries.
     const isSuperseded =
       previous !== undefined &&
       previous.info.fromIndex === previous.info.toIndex &&
@@ -361,6 +365,7 @@ export class Archiver {
           return;
         }
         const missing = entries.slice(last.toIndex + 1 - firstIndex, appliedIndex + 1 - firstIndex);
+        // Continue the old chain only if the missing entries fit in the queue.
         if (payloadBytes(missing) <= maxQueueBytes) {
           chain.start = last.chainStart;
           if (missing.length > 0) {

@@ -172,7 +172,8 @@ class FileSink implements SnapshotSink {
       }
       done(error);
     };
-    // The leader does not announce the size, so check the free space every few megabytes.
+    // The leader does not announce the size, so check the free space before the first write and
+    // again after every `SYNC_EVERY_BYTES`.
     const spaceError = this.#syncedBytes === this.#sizeBytes ? this.#checkDiskSpace() : null;
     if (spaceError !== null) {
       onWritten(spaceError);

@@ -179,6 +179,7 @@ class Sorter<Item> {
     return this.#less(b, a) ? this.#countInversion(a, b)[0] : b;
   }
 
+  /** Counts an out-of-order pair, and returns its arguments unchanged. */
   #countInversion(a: number, b: number): [number, number] {
     this.#inversions++;
     return [a, b];

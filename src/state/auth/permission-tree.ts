@@ -141,6 +141,7 @@ function updateMaxTo(node: Node | undefined): void {
 
 /** Accumulates the contiguous span of ranges that are added in ascending order of `from`. */
 class Coverage {
+  /** False before the first range is added, and after a gap has been found. */
   isContiguous = false;
   from = "";
   to = "";

@@ -91,6 +91,7 @@ function sizeTxnOps({ ops }: TxnResult, from: number, to: number): number {
   for (let at = to - 1; at >= from; at--) {
     const op = ops[at]!;
     if (op.field === NESTED_FIELD) {
+      // The empty header takes 2 bytes: its tag and its length.
       op.sizeBytes = 2 + sizeBranch(ops, op.succeeded, at + 1, op.end);
       continue;
     }
@@ -117,6 +118,7 @@ export function writeTxnBody(txn: TxnResult, target: Uint8Array, at: number): nu
   for (const op of txn.ops) {
     offset = writeOpHead(op, target, offset);
     const { list } = op;
+    // A large list starts with KeyValues that are already encoded.
     for (const chunk of list?.encoded?.chunks ?? NO_CHUNKS) {
       target.set(chunk, offset);
       offset += chunk.length;
@@ -146,6 +148,7 @@ function sizeBranch(
 }
 
 function sizeResponse(op: OpResult): number {
+  // The header is a tag and a length (2 bytes), the revision's tag (1 byte) and the revision.
   let size = op.revision === 0 ? 0 : 2 + 1 + sizeNumber(op.revision);
   if (op.deleted !== 0) size += 1 + sizeNumber(op.deleted);
   if (op.range !== null) {

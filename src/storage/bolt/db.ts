@@ -99,9 +99,9 @@ export class Db {
 
   /**
    * Loads the freelist from the file, or rebuilds it by scanning the tree. Write transactions may
-   * run during the scan if the caller has pinned the scanned state. Until the scan finds free
-   * pages, they allocate pages at the end of the file. The generator yields the pages that it will
-   * read next, so that the caller can prefetch them.
+   * run during the scan if the caller has pinned the scanned state. Those transactions allocate at
+   * the end of the file until the scan finds free pages. The generator yields the pages that it
+   * will read next, so that the caller can prefetch them.
    * @throws BoltError if a page is corrupted or referenced twice
    */
   *loadFreelist(): Generator<Span, void> {

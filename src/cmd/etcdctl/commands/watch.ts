@@ -1,3 +1,5 @@
+// `etcdctl watch` prints the events of a key or a range, and can run a command for each event.
+
 import { spawn } from "node:child_process";
 import { fileErrorText } from "../../../base/file-error.ts";
 import { bytesOf } from "../../../cli/byte-text.ts";
@@ -280,7 +282,7 @@ function watchView(response: WatchResponse): View {
 // Running the user's command. Error messages match Go's os/exec.
 
 interface ProgramResult {
-  /** The exit code, or 1 if the program could not be started. */
+  /** The exit code, or 1 if the program could not be started or was killed by a signal. */
   readonly code: number;
   /** "" if the program succeeded. */
   readonly error: string;

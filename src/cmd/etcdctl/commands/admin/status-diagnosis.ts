@@ -79,6 +79,7 @@ function reporterKey({ header, reporterId }: HealthReport): string {
 }
 
 function hasQuorum(report: HealthReport): boolean {
+  // A reporter without a quorum reports a fault tolerance of -1.
   return report.faultTolerance >= 0;
 }
 
@@ -305,7 +306,8 @@ function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
 
 /**
  * Refines a "no-quorum" problem. A single member cannot know whether the members that it cannot
- * reach are still serving, but this client may have queried those members directly.
+ * reach are still serving, but this client may have queried those members directly. A refined
+ * problem drops the original's `checks`, the shell commands suggested for further diagnosis.
  */
 function refineNoQuorum(
   problem: Problem,
@@ -341,6 +343,8 @@ function refineNoQuorum(
       ({ endpoint, failure }) =>
         failure.kind === "connection" && memberAt(best, endpoint) === member,
     );
+  // The voters that sent no report are a majority, so they could have a quorum of their own. Add to
+  // the problem only if this client also failed to connect to every one of them.
   if (!votersWithoutReport.every(wasTried)) return problem;
   const names = votersWithoutReport.map(displayName);
   return {
@@ -426,6 +430,7 @@ function explain(failure: EndpointFailure): FailureExplanation {
       };
     case "connection":
       return {
+        // `endpointProblems` completes the sentence with the endpoints.
         summary: "this client cannot reach",
         advice:
           "The members may be down or still starting, --endpoints may be wrong, or the network may have failed. The cluster may still be serving other clients.",
