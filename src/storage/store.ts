@@ -146,7 +146,7 @@ export class Store {
     const excessBytes = this.#fileSizeBytes - lengthBytes;
     // Keep up to one growth increment of unused space. Otherwise the file would have to grow again
     // soon after the truncation.
-    if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES)) || !isAllowed()) return false;
+    if (excessBytes <= Math.min(lengthBytes, GROWTH_BYTES) || !isAllowed()) return false;
     this.#fileSizeBytes -= Math.min(excessBytes, TRUNCATE_STEP_BYTES);
     // Ignore errors, because they only leave the file longer than necessary.
     this.file.truncateGradually(this.#fileSizeBytes, () => done());

@@ -6,6 +6,9 @@
  */
 export const EVERYTHING_AFTER: Uint8Array = Uint8Array.of(0);
 
+/** The first key in byte order, "\0". A key cannot be empty. */
+export const SMALLEST_KEY: Uint8Array = Uint8Array.of(0);
+
 /** Returns the end of the range of all keys that begin with `prefix`. */
 export function prefixEnd(prefix: Uint8Array): Uint8Array {
   for (let i = prefix.length - 1; i >= 0; i--) {

@@ -12,7 +12,7 @@ import { concatBytes } from "../../wire/protobuf/writer.ts";
 import { isError } from "../../wire/status.ts";
 import { withTimeout } from "../rpc/balancer.ts";
 import type { CallEngine, CallOptions } from "../rpc/call-engine.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../rpc/key-range.ts";
+import { prefixEnd, SMALLEST_KEY } from "../rpc/key-range.ts";
 import { Kv } from "../rpc/kv.ts";
 import { type Codec, decodeText, toBytes } from "./codec.ts";
 import { toEtcdError } from "./error-mapping.ts";
@@ -144,7 +144,7 @@ export class Scope<Value, Input> {
   /** Returns the range of all keys that begin with `prefix`; "" selects the whole namespace. */
   range(prefix: Key): { key: Uint8Array; rangeEnd: Uint8Array } {
     const key = concatBytes([this.#prefixBytes, toBytes(prefix, "a prefix")]);
-    return { key: key.length === 0 ? EVERYTHING_AFTER : key, rangeEnd: prefixEnd(key) };
+    return { key: key.length === 0 ? SMALLEST_KEY : key, rangeEnd: prefixEnd(key) };
   }
 
   /**

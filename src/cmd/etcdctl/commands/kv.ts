@@ -2,7 +2,7 @@ import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { parseInt64, quote } from "../../../cli/go-text.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
+import { EVERYTHING_AFTER, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import { newKeyValue } from "../../../wire/generated/messages/kv.ts";
 import {
@@ -51,8 +51,6 @@ interface KeyRange {
   readonly key: Uint8Array;
   readonly rangeEnd: Uint8Array | undefined;
 }
-
-const SMALLEST_KEY = Uint8Array.of(0);
 
 /**
  * Returns the range [key, end) that the arguments, `--prefix` and `--from-key` select. @throws Exit

@@ -12,7 +12,7 @@ import type { FlagSet } from "../../../cli/flag-set.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
+import { prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import { Watcher } from "../../../client/rpc/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
@@ -111,7 +111,7 @@ class Mirror {
     this.#rename = renamer(flags);
     const key = bytesOf(flags.prefix.value);
     this.#range = {
-      key: key.length === 0 ? EVERYTHING_AFTER : key,
+      key: key.length === 0 ? SMALLEST_KEY : key,
       rangeEnd: prefixEnd(key),
     };
     this.#maxTxnOps = Math.max(1, Number(flags.maxTxnOps.value));
@@ -132,8 +132,8 @@ class Mirror {
       }
       const last = page.kvs.at(-1);
       if (!page.more || last === undefined) return revision;
-      // EVERYTHING_AFTER is a zero byte. Appending it gives the smallest key after `last.key`.
-      key = Buffer.concat([last.key, EVERYTHING_AFTER]);
+      // Appending a zero byte gives the smallest key after `last.key`.
+      key = Buffer.concat([last.key, Uint8Array.of(0)]);
     }
   }
 

@@ -5,7 +5,7 @@ import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
 import { Auth } from "../../../client/rpc/generated/auth.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
+import { EVERYTHING_AFTER, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
 import {
   type PermissionType,
   PermissionType_DESCRIPTOR,
@@ -39,9 +39,7 @@ export function defineRangeFlags(flags: FlagSet): (words: readonly string[]) => 
       throw badArguments("--from-key and --prefix flags are mutually exclusive");
     }
     const key = bytesOf(words[0] ?? "");
-    // An empty key means the smallest possible key, which is a single zero byte. `EVERYTHING_AFTER`
-    // is that byte, although it is named for its meaning as a range end.
-    const first = key.length === 0 ? EVERYTHING_AFTER : key;
+    const first = key.length === 0 ? SMALLEST_KEY : key;
     if (!prefix.value && !fromKey.value) {
       return { key: first, rangeEnd: bytesOf(words[1] ?? "") };
     }

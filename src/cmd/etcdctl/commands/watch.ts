@@ -7,7 +7,7 @@ import type { CommandBody } from "../../../cli/command.ts";
 import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
+import { prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
 import type { WatchCreate } from "../../../client/rpc/watch.ts";
 import { Watcher } from "../../../client/rpc/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
@@ -215,7 +215,7 @@ function defineWatchFlags(
     }
     const range = { key, rangeEnd: keys.length === 2 ? bytesOf(keys[1]!) : new Uint8Array(0) };
     if (prefix.value) {
-      range.key = key.length === 0 ? EVERYTHING_AFTER : key;
+      range.key = key.length === 0 ? SMALLEST_KEY : key;
       range.rangeEnd = prefixEnd(key);
     }
     const create = {

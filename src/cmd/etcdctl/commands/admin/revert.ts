@@ -22,7 +22,7 @@ import {
   writeCount,
 } from "../../../../client/revert.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../../../../client/rpc/key-range.ts";
+import { prefixEnd, SMALLEST_KEY } from "../../../../client/rpc/key-range.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
 import { Lease } from "../../../../client/rpc/lease.ts";
 import type { KeyValue } from "../../../../wire/generated/messages/kv.ts";
@@ -147,7 +147,7 @@ async function planAndApply(
  */
 async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Promise<Keyspace> {
   // etcd rejects an empty key, so an empty prefix starts at the smallest key, "\0".
-  const range = { key: prefix.length > 0 ? prefix : EVERYTHING_AFTER, rangeEnd: prefixEnd(prefix) };
+  const range = { key: prefix.length > 0 ? prefix : SMALLEST_KEY, rangeEnd: prefixEnd(prefix) };
   const probe = (revision: number) => kv.range({ key: range.key, revision }, session.callOptions);
   return {
     range,
