@@ -37,13 +37,13 @@ export class UnreadBytes {
   }
 
   /** Marks all bytes before the offset `next` as parsed. */
-  consume(next: number): void {
+  consumeTo(next: number): void {
     this.at = next;
     this.wantedBytes = 0;
   }
 
   /** Drops the buffer if it has been fully consumed. */
-  release(): void {
+  releaseIfEmpty(): void {
     if (this.at === this.end) this.append(EMPTY);
   }
 

@@ -411,7 +411,7 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
   // lease to its full TTL (`remainingTTL` 0), because such a checkpoint cannot shorten a lease.
   const isCurrent = request.quorateTerm === term;
   // Only Quorate sets `quorateTerm`, so this entry declares that the current leader is Quorate.
-  if (isCurrent) leases.epoch.markLeaderDeclared();
+  if (isCurrent) leases.epoch.markQuorateLeader();
   for (const { id, remainingTTL } of request.quorateCheckpoints) {
     if (isCurrent || remainingTTL === 0) {
       leases.checkpoint(id, remainingTTL, /* isPrivate */ true, /* persist */ true);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { RecordBatch, RecordChunks } from "./batch.ts";
+import { ChunkAllocator, RecordBatch } from "./batch.ts";
 
 const stepsArbitrary = fc.array(
   fc.record({
@@ -19,7 +19,7 @@ const stepsArbitrary = fc.array(
 test("records are found by revision and return the bytes that were written", () => {
   fc.assert(
     fc.property(stepsArbitrary, (steps) => {
-      const chunks = new RecordChunks();
+      const chunks = new ChunkAllocator();
       const batch = new RecordBatch(chunks);
       let [main, sub] = [10, 0];
       const written = steps.map(({ mainStep, ...step }) => {
@@ -52,7 +52,7 @@ test("records are found by revision and return the bytes that were written", () 
 });
 
 test("a large batch spans several blocks", () => {
-  const chunks = new RecordChunks();
+  const chunks = new ChunkAllocator();
   const batch = new RecordBatch(chunks);
   const count = 40_000;
   for (let sub = 0; sub < count; sub++) {
@@ -78,7 +78,7 @@ function isNext(
 }
 
 test("a record with a non-increasing revision is an error", () => {
-  const batch = new RecordBatch(new RecordChunks());
+  const batch = new RecordBatch(new ChunkAllocator());
   batch.reserve(5, 1, false, 0);
   for (const [main, sub] of [
     [5, 1],

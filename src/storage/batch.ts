@@ -69,8 +69,8 @@ export class Batch {
   /** Forces a commit even if `changeCount` is 0. */
   mustCommit = false;
 
-  constructor(chunks: RecordChunks) {
-    this.records = new RecordBatch(chunks);
+  constructor(allocator: ChunkAllocator) {
+    this.records = new RecordBatch(allocator);
   }
 
   get sizeBytes(): number {
@@ -188,8 +188,8 @@ const MAX_SUB_REVISION = 2 ** 32 - 1;
 interface Block {
   readonly mainRevisions: Float64Array;
   readonly subRevisions: Uint32Array;
-  /** The index in `RecordBatch.#buffers` of the chunk that contains the record. */
-  readonly bufferIndexes: Uint32Array;
+  /** The index in `RecordBatch.#chunks` of the chunk that contains the record. */
+  readonly chunkIndexes: Uint32Array;
   readonly starts: Uint32Array;
   readonly ends: Uint32Array;
   /** 0 marks a deleted record. */
@@ -199,7 +199,7 @@ interface Block {
 }
 
 /** Memory for records. Batches share it, so that a small batch does not waste a chunk. */
-export class RecordChunks {
+export class ChunkAllocator {
   bytes: Uint8Array = new Uint8Array(0);
   #used = 0;
 
@@ -216,20 +216,20 @@ export class RecordChunks {
 }
 
 export class RecordBatch {
-  readonly #chunks: RecordChunks;
+  readonly #allocator: ChunkAllocator;
   /** The chunks that contain the records, oldest first. */
-  readonly #buffers: Uint8Array[] = [];
+  readonly #chunks: Uint8Array[] = [];
   /** Only the first block grows. The others are allocated at full size. */
   readonly #blocks: Block[] = [newBlock(MIN_CAPACITY)];
   #capacity = MIN_CAPACITY;
   count = 0;
   sizeBytes = 0;
 
-  constructor(chunks: RecordChunks) {
-    this.#chunks = chunks;
+  constructor(allocator: ChunkAllocator) {
+    this.#allocator = allocator;
   }
 
-  /** Appends a record. Returns the offset in `RecordChunks.bytes` at which to write its value. */
+  /** Appends a record. Returns the offset in `ChunkAllocator.bytes` at which to write its value. */
   reserve(main: number, sub: number, tombstone: boolean, valueBytes: number): number {
     const index = this.count;
     if (index === this.#capacity) this.#grow();
@@ -240,14 +240,14 @@ export class RecordBatch {
       assert(isIncreasing, "record revision is not increasing (main, previous main)", main, last);
     }
     const keySize = tombstone ? TOMBSTONE_BYTES : REVISION_BYTES;
-    const start = this.#chunks.reserve(keySize + valueBytes);
-    const { bytes } = this.#chunks;
-    if (this.#buffers[this.#buffers.length - 1] !== bytes) this.#buffers.push(bytes);
+    const start = this.#allocator.reserve(keySize + valueBytes);
+    const { bytes } = this.#allocator;
+    if (this.#chunks[this.#chunks.length - 1] !== bytes) this.#chunks.push(bytes);
     const block = this.#blocks[index >>> BLOCK_BITS]!;
     const at = index & BLOCK_MASK;
     block.mainRevisions[at] = main;
     block.subRevisions[at] = sub;
-    block.bufferIndexes[at] = this.#buffers.length - 1;
+    block.chunkIndexes[at] = this.#chunks.length - 1;
     block.starts[at] = start;
     block.ends[at] = start + keySize + valueBytes;
     block.keySizes[at] = keySize;
@@ -309,8 +309,8 @@ export class RecordBatch {
   }
 
   bytesAt(index: number): Uint8Array {
-    const { bufferIndexes } = this.#blocks[index >>> BLOCK_BITS]!;
-    return this.#buffers[bufferIndexes[index & BLOCK_MASK]!]!;
+    const { chunkIndexes } = this.#blocks[index >>> BLOCK_BITS]!;
+    return this.#chunks[chunkIndexes[index & BLOCK_MASK]!]!;
   }
 
   /** Returns the offset of the key; the value follows it. */
@@ -342,7 +342,7 @@ export class RecordBatch {
     const block = newBlock(this.#capacity);
     block.mainRevisions.set(old.mainRevisions);
     block.subRevisions.set(old.subRevisions);
-    block.bufferIndexes.set(old.bufferIndexes);
+    block.chunkIndexes.set(old.chunkIndexes);
     block.starts.set(old.starts);
     block.ends.set(old.ends);
     block.keySizes.set(old.keySizes);
@@ -355,7 +355,7 @@ function newBlock(capacity: number): Block {
   return {
     mainRevisions: new Float64Array(capacity),
     subRevisions: new Uint32Array(capacity),
-    bufferIndexes: new Uint32Array(capacity),
+    chunkIndexes: new Uint32Array(capacity),
     starts: new Uint32Array(capacity),
     ends: new Uint32Array(capacity),
     keySizes: new Uint8Array(capacity),

@@ -12,7 +12,7 @@ import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { BackendMetrics, type BackendOptions } from "./backend-options.ts";
-import { Batch, type RecordBatch, RecordChunks, sortedChanges } from "./batch.ts";
+import { Batch, ChunkAllocator, type RecordBatch, sortedChanges } from "./batch.ts";
 import type { Inode } from "./bolt/node.ts";
 import type { Run } from "./bolt/output.ts";
 import type { Tree } from "./bolt/tree.ts";
@@ -43,7 +43,7 @@ interface Replacement {
 
 export class CommitQueue {
   readonly metrics: BackendMetrics = new BackendMetrics();
-  readonly chunks: RecordChunks = new RecordChunks();
+  readonly chunks: ChunkAllocator = new ChunkAllocator();
   readonly defragmentation: Defragmentation;
   readonly #options: BackendOptions;
   readonly #clock: Clock;
@@ -98,13 +98,14 @@ export class CommitQueue {
 
   /** Loads the state of `store` and starts an empty batch. */
   #load(store: Store): void {
-    const { missingBuckets, appliedIndex, term, lastMain, checkpointId } = readStoreSummary(store);
-    this.checksums = new RunningChecksums(store.db.view, /* hasNoRecords */ lastMain === 0);
+    const { missingBuckets, appliedIndex, term, lastRevision, checkpointId } =
+      readStoreSummary(store);
+    this.checksums = new RunningChecksums(store.db.view, /* hasNoRecords */ lastRevision === 0);
     this.#store = store;
     this.#missingBuckets = missingBuckets;
     this.#appliedIndex = this.#durableAppliedIndex = appliedIndex;
     this.#term = term;
-    this.#lastRevision = lastMain;
+    this.#lastRevision = lastRevision;
     this.checkpointId = checkpointId;
     this.#openBatch = this.#newBatch();
     this.#openBatch.mustCommit = missingBuckets.length > 0;
@@ -618,7 +619,7 @@ export class CommitJob {
 
   #publish(): void {
     const { store, metrics } = this.#options;
-    store.db.committed(this.tx);
+    store.db.publish(this.tx);
     metrics.writeSeconds.observe((this.#nowMs() - this.#writingSinceMs) / 1000);
     metrics.commitSeconds.observe((this.#nowMs() - this.#startedMs) / 1000);
     this.#complete(null);

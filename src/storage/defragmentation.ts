@@ -318,7 +318,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
     tx.spillLeaves(Infinity);
     tx.rebalance();
     write(tx.spill().runs);
-    copy.db.committed(tx);
+    copy.db.publish(tx);
     yield;
   }
   copy.file.syncBlocking();

@@ -36,7 +36,7 @@ function dbWith(records: readonly Record[], onRead = () => {}): Db {
   const { runs, metaPage, metaPosition } = tx.spill();
   for (const run of runs) bytes.set(run.bytes, run.page * 1024);
   bytes.set(metaPage, metaPosition);
-  db.committed(tx);
+  db.publish(tx);
   return db;
 }
 

@@ -228,7 +228,7 @@ export function openStore(options: StoreOptions): Store {
 /** Like `openStore`, but as a generator that yields between steps, so that other work can run. */
 export function* openStoreSteps(options: StoreOptions): Generator<undefined, Store> {
   const store = openWithoutFreelist(options);
-  if (canScanInBackground(store, options)) return store;
+  if (prepareBackgroundScan(store, options)) return store;
   try {
     let readCount = 0;
     for (;;) {
@@ -268,7 +268,7 @@ export function openWithoutFreelist({ disk, path }: StoreOptions): Store {
  * freelist an estimate of the number of free pages. The quota check needs that number before the
  * scan has finished, so the last commit must have stored it (`CommitHint`).
  */
-function canScanInBackground(
+function prepareBackgroundScan(
   { db }: Store,
   { backgroundScanMinBytes = Infinity }: StoreOptions,
 ): boolean {
@@ -357,7 +357,7 @@ interface StoreSummary {
   readonly appliedIndex: number;
   readonly term: number;
   /** The newest revision in bucket `key`. */
-  readonly lastMain: number;
+  readonly lastRevision: number;
   /**
    * The ID of the index checkpoint that matches this database, or 0. See `Backend.checkpointId`.
    */
@@ -372,7 +372,7 @@ export function readStoreSummary(store: Store): StoreSummary {
     missingBuckets: ALL_BUCKETS.filter((name) => view.bucket(name) === undefined),
     appliedIndex: numberAt(MetaKey.consistentIndex),
     term: numberAt(MetaKey.term),
-    lastMain: readLastMainRevision(store),
+    lastRevision: readLastMainRevision(store),
     checkpointId: readCommitHint(store.db)?.checkpointId ?? 0,
   };
 }

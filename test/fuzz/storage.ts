@@ -97,7 +97,7 @@ class BoltFile implements PageSource {
     const { runs, metaPage, metaPosition } = tx.spill();
     for (const { page, bytes } of runs) this.bytes.set(bytes, page * PAGE_SIZE);
     this.bytes.set(metaPage, metaPosition);
-    db.committed(tx);
+    db.publish(tx);
   }
 }
 

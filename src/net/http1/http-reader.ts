@@ -156,8 +156,8 @@ export class HttpReader {
   /** Returns the unparsed bytes, for another protocol that takes over the connection. */
   takeRest(): Buffer {
     const { bytes, at, end } = this.#input;
-    this.#input.consume(end);
-    this.#input.release();
+    this.#input.consumeTo(end);
+    this.#input.releaseIfEmpty();
     this.#state = "done";
     return Buffer.from(bytes.subarray(at, end));
   }
@@ -170,7 +170,7 @@ export class HttpReader {
       while (this.#state !== "done" && !this.#isPaused && this.#step());
     } finally {
       this.#isReading = false;
-      this.#input.release();
+      this.#input.releaseIfEmpty();
     }
   }
 
@@ -198,7 +198,7 @@ export class HttpReader {
     if (length >= maxBytes) throw this.#tooLong();
     this.#searchedBytes = found < 0 ? length : 0;
     if (found < 0) return null;
-    this.#input.consume(at + length + 1);
+    this.#input.consumeTo(at + length + 1);
     const hasCr = length > 0 && bytes[at + length - 1] === CR;
     if (!hasCr && this.#state !== "head") throw malformedChunk();
     return Buffer.from(bytes.buffer, bytes.byteOffset + at, hasCr ? length - 1 : length).toString(
@@ -257,7 +257,7 @@ export class HttpReader {
     const isUntilEof = this.#state === "until-eof";
     const next = isUntilEof ? end : Math.min(end, at + this.#remainingBytes);
     if (next === at) return false;
-    this.#input.consume(next);
+    this.#input.consumeTo(next);
     if (!isUntilEof) this.#remainingBytes -= next - at;
     const isEnd = !isUntilEof && this.#remainingBytes === 0;
     if (isEnd && this.#isChunked) this.#state = "data-end";
@@ -272,7 +272,7 @@ export class HttpReader {
     if (available > 0 && bytes[at] !== CR) throw malformedChunk();
     if (available < 2) return false;
     if (bytes[at + 1] !== LF) throw malformedChunk();
-    this.#input.consume(at + 2);
+    this.#input.consumeTo(at + 2);
     this.#state = "size";
     return true;
   }

@@ -111,7 +111,7 @@ export class MessageDecoder implements StreamDecoder {
     }
     const start = input.at + LENGTH_BYTES;
     const message = decodeMessage(input.bytes, start, start + size);
-    input.consume(start + size);
+    input.consumeTo(start + size);
     return message;
   }
 }
@@ -232,7 +232,7 @@ export class MsgAppDecoder implements StreamDecoder {
     const kind = input.bytes[input.at]!;
     switch (kind) {
       case Kind.LinkHeartbeat:
-        input.consume(input.at + KIND_BYTES);
+        input.consumeTo(input.at + KIND_BYTES);
         return linkHeartbeat;
       case Kind.Entries:
         return this.#hasAllEntries() ? this.#decodeEntries() : undefined;
@@ -291,7 +291,7 @@ export class MsgAppDecoder implements StreamDecoder {
     message.commit = input.readLength(end, Number.MAX_SAFE_INTEGER);
     this.#index += message.entries.length;
     this.#entriesLeft = -1;
-    input.consume(end + LENGTH_BYTES);
+    input.consumeTo(end + LENGTH_BYTES);
     return message;
   }
 
@@ -313,7 +313,7 @@ export class MsgAppDecoder implements StreamDecoder {
     const message = decodeMessage(input.bytes, start, start + size);
     this.#term = message.term;
     this.#index = lastIndexOf(message);
-    input.consume(start + size);
+    input.consumeTo(start + size);
     return message;
   }
 }

@@ -241,7 +241,7 @@ export class Archiver {
     awaitCaughtUp(() => {
       if (this.#isStopped) return;
       this.#confirmation = "done";
-      this.#recorder.confirm(startedMs);
+      this.#recorder.confirmCaughtUp(startedMs);
       this.#flush();
     });
   }

@@ -156,7 +156,7 @@ test("a confirmation that took too long does not make a member's times reliable"
     windowEnds.push(info.toMs);
   });
   for (const ageMs of [60_000, 100]) {
-    recorder.confirm(clock.wallMs() - ageMs);
+    recorder.confirmCaughtUp(clock.wallMs() - ageMs);
     recorder.seal();
     assert.deepEqual(windowEnds, ageMs === 100 ? [clock.wallMs()] : []);
   }

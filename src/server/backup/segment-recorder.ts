@@ -100,7 +100,7 @@ export class SegmentRecorder {
   }
 
   /** Records that the member has applied everything that was committed at `unixMs`. */
-  confirm(unixMs: number): void {
+  confirmCaughtUp(unixMs: number): void {
     const nowMs = Math.floor(this.#deps.clock.wallMs());
     this.#closeWindowIfStale(nowMs);
     const window = this.#window;

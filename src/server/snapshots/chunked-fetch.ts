@@ -348,7 +348,7 @@ export class CheckpointFetcher {
   }
 
   /** Calls `done` when the fetch has ended. Cancels the fetch after `CHECKPOINT_TIMEOUT_MS`. */
-  finish(done: () => void): void {
+  whenFinished(done: () => void): void {
     if (this.#isFinished) {
       done();
       return;

@@ -114,7 +114,7 @@ class FileSink implements SnapshotSink {
   readonly #beganMs: number;
   #sizeBytes = 0;
   /** The size of the file when the latest sync was requested. */
-  #syncedBytes = 0;
+  #sizeAtLastSyncBytes = 0;
   #isWriting = false;
   #isSyncing = false;
   /** Remembered because a later fsync would not report the error again. */
@@ -174,15 +174,16 @@ class FileSink implements SnapshotSink {
     };
     // The leader does not announce the size, so check the free space before the first write and
     // again after every `SYNC_EVERY_BYTES`.
-    const spaceError = this.#syncedBytes === this.#sizeBytes ? this.#checkDiskSpace() : null;
+    const spaceError =
+      this.#sizeAtLastSyncBytes === this.#sizeBytes ? this.#checkDiskSpace() : null;
     if (spaceError !== null) {
       onWritten(spaceError);
       return;
     }
     this.#file.write(bytes, this.#sizeBytes, (error) => {
       if (error === null) this.#sizeBytes += bytes.length;
-      if (error === null && this.#sizeBytes - this.#syncedBytes >= SYNC_EVERY_BYTES) {
-        this.#syncedBytes = this.#sizeBytes;
+      if (error === null && this.#sizeBytes - this.#sizeAtLastSyncBytes >= SYNC_EVERY_BYTES) {
+        this.#sizeAtLastSyncBytes = this.#sizeBytes;
         this.#whenSynced(() => {
           if (this.#syncError === null) this.#beginSync();
           onWritten(this.#syncError);
@@ -241,7 +242,7 @@ class FileSink implements SnapshotSink {
       metrics.snapDbFsyncSeconds.observe((nowMs - syncBeganMs) / 1000);
       metrics.snapDbSaveSeconds.observe((nowMs - this.#beganMs) / 1000);
       if (error !== null) reject(error);
-      else this.#checkpointFetcher.finish(() => this.#verifyAndCommit(done, reject));
+      else this.#checkpointFetcher.whenFinished(() => this.#verifyAndCommit(done, reject));
     };
     this.#whenSynced(() => {
       if (this.#syncError === null) this.#file.sync(onSynced);
@@ -320,13 +321,13 @@ class FileSink implements SnapshotSink {
     };
     clock.jobs.internal.run(job, { operation: "snapshot verification", peer: null }, () => {
       const { result = new Error("the member is stopping") } = verification;
-      const error = result instanceof Error ? result : this.#indexError(store);
+      const error = result instanceof Error ? result : this.#checkAppliedIndex(store);
       store.closeWhenUnused();
       done(error);
     });
   }
 
-  #indexError(store: Store): Error | null {
+  #checkAppliedIndex(store: Store): Error | null {
     try {
       const { appliedIndex } = readStoreSummary(store);
       if (appliedIndex >= this.#index) return null;

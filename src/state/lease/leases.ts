@@ -316,7 +316,7 @@ class LeaseEpoch {
   }
 
   /** Called when the leader of the current term has declared that it is Quorate. */
-  markLeaderDeclared(): void {
+  markQuorateLeader(): void {
     if (this.#declaredTerm === this.#term) return;
     this.#declaredTerm = this.#term;
     this.#save();

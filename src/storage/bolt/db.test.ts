@@ -139,7 +139,7 @@ test("pages beyond eleven gigabytes can be written and read", () => {
     assert.ok(sizeBytes > pageCount * 4096);
     for (const run of runs) file.write(run.bytes, run.page * 4096);
     file.write(metaPage, metaPosition);
-    db.committed(tx);
+    db.publish(tx);
     assert.deepEqual(checkState(file, db.view.meta), []);
   }
   db = new Db(file);

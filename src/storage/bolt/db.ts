@@ -159,7 +159,7 @@ export class Db {
    * Publishes a durable transaction as the latest state. The transaction's output buffers (its
    * `Run` objects) must not be used afterward.
    */
-  committed(tx: Tx): void {
+  publish(tx: Tx): void {
     assert(tx === this.#tx, "committed transaction is not the active transaction");
     this.#tx = undefined;
     for (const { start, count } of tx.output.written) this.cache.invalidate(start, count);

@@ -61,7 +61,7 @@ class TestDb {
     }
     assert.ok(this.file.bytes.length >= sizeBytes || runs.length === 0);
     this.file.write(metaPage, metaPosition);
-    this.db.committed(tx);
+    this.db.publish(tx);
     const neededBytes = this.db.neededPageCount * this.db.pageSize;
     if (neededBytes < this.file.bytes.length)
       this.file.bytes = this.file.bytes.slice(0, neededBytes);

@@ -3,7 +3,7 @@
 // It performs no writes itself. As in bbolt, to "spill" is to serialize modified nodes into pages.
 // A "run" is a sequence of contiguous pages. `takeRuns` returns runs as soon as they are final, and
 // `spill` returns the rest along with the meta page. The caller must write the runs, sync, write
-// the meta page, sync again, and only then call `Db.committed`. Until then, reads see the previous
+// the meta page, sync again, and only then call `Db.publish`. Until then, reads see the previous
 // state.
 
 import { assert } from "../../base/assert.ts";
