@@ -12,6 +12,7 @@ import { decodeUtf8, Reader } from "../wire/protobuf/reader.ts";
 
 const MAGIC = [0x6b, 0x38, 0x73, 0];
 
+/** The fields of a kind that is not in the table. `decodeMessage` explains the format. */
 const METADATA_ONLY_FIELDS = "1metadata:meta.ObjectMeta";
 
 type JsonValue = string | number | boolean | JsonValue[] | { [name: string]: JsonValue };
@@ -127,6 +128,7 @@ function decodeLengthDelimited(bytes: Uint8Array, type: string | undefined): Jso
  */
 function decodeUnknown(bytes: Uint8Array): JsonValue {
   const text = printableText(bytes);
+  // TYPE_TAG serves here as the tag of any length-delimited field 1.
   const mayBeMessage = bytes.length > 1 && (text === undefined || bytes[0] === TYPE_TAG);
   if (mayBeMessage) {
     try {
@@ -140,6 +142,7 @@ function decodeUnknown(bytes: Uint8Array): JsonValue {
 
 /** Returns undefined for bytes that are not UTF-8, or that contain control characters. */
 function printableText(bytes: Uint8Array): string | undefined {
+  // Tab (9), line feed (10) and carriage return (13) count as printable.
   if (bytes.some((byte) => byte < 32 && byte !== 9 && byte !== 10 && byte !== 13)) return undefined;
   try {
     return decodeUtf8(bytes, 0, bytes.length);

@@ -168,6 +168,7 @@ async function applyFileOrEnvironment(
   if (path === "") {
     applyEnvironment(environment, values, log);
     for (const side of ["read", "write"]) {
+      // Duration flags are stored in nanoseconds.
       if (Number(values.get(`raft-${side}-timeout`)) / 1e6 < MIN_RAFT_TIMEOUT_MS) {
         log.info(`raft-${side}-timeout increased to minimum value: 5s`);
       }
@@ -235,6 +236,7 @@ function logSources(values: FlagValues, source: ConfigSource, log: Logger): void
   }
 }
 
+/** Returns the message of a ParseError. Any other error aborts startup. */
 function describeConfigError(error: unknown, deps: ConfigDeps): string {
   if (error instanceof FileUrlError) {
     deps.stderr(`${error.message}\n`);
@@ -311,6 +313,7 @@ function checkStartupOptions(
 ): Pick<LoadedConfig, "tokens" | "autoJoin"> {
   try {
     checkListeners(config, log);
+    // Called only to validate the retention.
     parseRetention(config.autoCompactionMode, config.autoCompactionRetention);
     return { tokens: parseAuthToken(config.authToken, log), autoJoin: readAutoJoin(config) };
   } catch (error) {

@@ -37,7 +37,8 @@ export function lockFile(path: string, descriptor: number, kind: LockKind): bool
 let flock: LibcFunction | undefined;
 
 export const lockWithLibc: Lock = (path, descriptor, kind) => {
-  // A release binary may extract the native addon that calls libc into the given directory.
+  // A release binary may have to extract the native addon that calls libc. The second argument is
+  // a directory that it can use for that.
   flock ??= libcFunction("int flock(int fd, int operation)", dirname(path));
   if (flock === undefined) return undefined;
   const operation = (kind === "exclusive" ? LOCK_EX : LOCK_SH) | LOCK_NB;

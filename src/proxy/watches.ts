@@ -203,6 +203,7 @@ class UpstreamWatch {
     this.nextRevision = response.events.at(-1)!.kv!.modRevision + 1;
     this.#coalescer.translate(response);
     this.#coalescer.savedResponses.add(this.clients.size - 1);
+    // Encode once, without a watch ID (protobuf omits 0). `sendEncoded` appends each client's ID.
     const message = encodeWatchResponse({ ...response, watchId: 0 });
     for (const client of this.clients) {
       if (first >= client.nextRevision) client.stream.sendEncoded(client.id, message);
@@ -265,7 +266,7 @@ class ClientWatcher {
   readonly create: WatchCreate;
   /** Identifies the request and its call options. Watchers with the same value can be coalesced. */
   readonly coalescingKey: string;
-  /** Resolves when the client has been sent the response to its create request. */
+  /** Resolves when the response to the create request was sent, or the stream was closed. */
   readonly createResponseSent: Promise<void>;
   onCreateResponseSent: () => void = () => {};
   #isCreated = false;
@@ -339,6 +340,7 @@ class ClientStream implements StreamHandler {
   readonly #translateRequest: (bytes: Uint8Array) => Uint8Array;
   readonly #watchers = new Map<number, ClientWatcher>();
   #nextId = 0;
+  /** Resolves when all requests received so far have been handled. */
   #lastRequest: Promise<void> = Promise.resolve();
   #queuedRequests = 0;
   /** The watcher that is being created. */
@@ -431,6 +433,7 @@ class ClientStream implements StreamHandler {
   }
 
   send(response: WatchResponseInit): void {
+    // The ID 0 appends nothing, because `response` already contains the watch ID.
     this.sendEncoded(0, encodeWatchResponse(response));
   }
 

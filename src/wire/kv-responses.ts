@@ -73,7 +73,7 @@ export class HeaderTemplate {
     return offset;
   }
 
-  /** Returns the encoded header without its tag, for the generated encoders. */
+  /** Returns the encoded header without its tag and length, for the generated encoders. */
   encode(revision: number, term: number): Uint8Array {
     const field = new Uint8Array(this.size(revision, term));
     this.write(field, 0, revision, term);

@@ -128,6 +128,7 @@ export class KvService {
       call.fail(rejection);
       return;
     }
+    // Keep automatic compaction from removing a past revision that clients still read.
     if (view.revision > 0) member.recordRead(view.revision);
     const { metrics, clock, mvcc } = member;
     const result = this.#result;
@@ -145,7 +146,6 @@ export class KvService {
     if (error !== null) call.fail(error);
     else
       member.activity.addResponse(call.origin, result.kvs.count, sendRange(member, call, result));
-    // The label of `rangeFamily` is "success".
     const seconds =
       error === null ? metrics.rangeSeconds : metrics.rangeSecondsBySuccess.with("false");
     seconds.observe((clock.monotonicMs() - startMs) / 1000);
@@ -187,6 +187,7 @@ export class KvService {
     member.compact(bytes, start, end, {
       settle: ({ error, revision, compaction: job }) => {
         const respond = error === null ? () => finish(revision) : () => call.fail(error);
+        // With `physical`, respond only when the compaction has finished and is on disk.
         if (!physical || job === null) respond();
         else job.whenDone(() => member.commit(respond));
       },

@@ -51,6 +51,7 @@ export class RangeResponder {
   /** Starts the response. `view` has offsets into `bytes`; neither is used after this returns. */
   start(bytes: Uint8Array, view: RangeView): void {
     this.#bounds = copyBounds(bytes, view);
+    // An approximation for the slow-request log: the span of the key and the range end.
     this.#requestBytes = view.rangeEndEnd - view.keyStart;
     this.#startMs = this.#member.clock.monotonicMs();
     const error = this.#member.mvcc.revisionError(view.revision);

@@ -1,5 +1,5 @@
 // Multiplexes a client's watchers on one gRPC stream, as etcd's client does. Servers and proxies
-// limit the streams per connection (nginx to 128), and each watch would occupy a stream forever.
+// limit the streams per connection (nginx to 128), so a stream per watcher would exhaust them.
 //
 // Each `Watcher` gets a `WatchSubscription`, which behaves like a stream that carries only that
 // watcher. `Watcher` therefore handles resuming, retrying and token renewal in the same way for a

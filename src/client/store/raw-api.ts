@@ -71,6 +71,7 @@ function rawCalls(engine: CallEngine): Calls {
         throw wrapError(thrown, method.path, "read", options?.signal);
       }
     },
+    // The engine needs the original error, which `wrapError` has stored as the `cause`.
     discardTokenIfRejected: (error) => engine.discardTokenIfRejected((error as EtcdError).cause),
   };
 }

@@ -216,6 +216,7 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
       ],
       quorate_client_certificate_expiry_timestamp_seconds: [
         "Earliest expiry among the certificates of connected clients.",
+        // `clients()` is sorted by expiry, earliest first.
         () =>
           expiry
             .clients()
@@ -237,5 +238,6 @@ export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Met
 }
 
 function expirySample({ port, source, expiresUnixMs }: CertificateExpiry): Sample {
+  // `expiresUnixMs` is NaN if the file has no certificate.
   return { labels: { port, file: source }, value: expiresUnixMs / 1000 || 0 };
 }

@@ -60,7 +60,10 @@ export class ResponseScheduler {
     return this.#readsAhead ? LARGE_RESPONSE_BACKLOG_BYTES : 0;
   }
 
-  /** True while so few responses are in progress that each gets large chunks and a backlog. */
+  /**
+   * True while few responses are in progress. Each then gets full-size chunks and may build up a
+   * backlog. Otherwise chunks have a quarter of the full size.
+   */
   get #readsAhead(): boolean {
     return this.count <= MAX_READ_AHEAD_RESPONSES;
   }
@@ -106,6 +109,7 @@ export class ResponseScheduler {
       if (bytes < 0) continue;
       const nowMs = this.#clock.monotonicMs();
       if (this.#lastChunkMs.has(stream)) this.#lastChunkMs.set(stream, nowMs);
+      // Every chunk counts as at least a quarter-size chunk, which limits the chunks per batch.
       remainingBytes -= Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
       if (nowMs >= untilMs) break;
     }

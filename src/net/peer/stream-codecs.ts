@@ -213,7 +213,10 @@ export class MsgAppDecoder implements StreamDecoder {
   readonly #reader = new Reader(new Uint8Array(0), 0, 0);
   #term = 0;
   #index = 0;
-  /** Scan state for an incomplete frame: the number of entries left, and the offset of the next. */
+  /**
+   * Scan state of an incomplete frame: the number of entries left (-1 before the scan starts), and
+   * the offset of the next entry within the frame.
+   */
   #entriesLeft = -1;
   #scannedBytes = 0;
 
@@ -288,6 +291,7 @@ export class MsgAppDecoder implements StreamDecoder {
       at = start + input.readLength(at, MAX_FRAME_BYTES);
       message.entries.push(this.#readEntry(start, at));
     }
+    // The commit index is encoded like a length.
     message.commit = input.readLength(end, Number.MAX_SAFE_INTEGER);
     this.#index += message.entries.length;
     this.#entriesLeft = -1;

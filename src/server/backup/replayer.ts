@@ -82,19 +82,18 @@ export class Replayer {
     this.unixMs = unixMs;
     const log = silentLogger;
     this.#backend = Backend.open({ disk, clock, log, path, ...BATCH, onFatal: reject! });
-    // The member's limits are not known, and the replay does not need them. Some of them only serve
-    // to reject requests, and the others take effect again when a member loads the restored
-    // database.
+    // The member's limits are not known, and the replay does not need them. A limit either serves
+    // only to reject requests, or takes effect again when a member loads the restored database.
     this.state = State.open({
       records: this.#backend,
       log,
-      quotaBytes: -1,
+      quotaBytes: -1, // No quota.
       minLeaseTtl: 0,
       maxLearners: Number.POSITIVE_INFINITY,
       compactionBatchLimit: COMPACTION_BATCH_LIMIT,
       serverVersion: ETCD_VERSION,
       hashKey: randomHashKey(random),
-      isAwaited: () => false,
+      isAwaited: () => false, // No client is waiting for a response.
       onChanges() {},
     });
   }
@@ -151,6 +150,7 @@ export class Replayer {
   }
 
   #checkMatchesBackup({ revision, keyCount, base }: FullBackup): void {
+    // Only a backup that was taken with continuous backup has `base`, with its checksum and index.
     const found = summarize(this.state.mvcc);
     const expected = summaryText({
       revision,

@@ -12,7 +12,7 @@ import { timeToLimitMs } from "../usage/usage.ts";
 export interface ProcessStats {
   /** CPU time since startup. */
   readonly cpuMs: number;
-  /** The longest event-loop stall in the last few minutes. */
+  /** The longest event-loop stall in the last one to two minutes. */
   readonly longestStallMs: number;
   readonly rssBytes: number;
   readonly connections: number;

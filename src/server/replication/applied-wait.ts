@@ -1,6 +1,6 @@
 // Waits until this member has applied everything that was committed at the time of the call (etcd:
 // waitAppliedIndex). Used before checking a learner's progress and before handling a lease renewal
-// that another member has forwarded. The wait usually lasts one event-loop iteration.
+// that another member has forwarded. The wait rarely lasts more than one event-loop iteration.
 
 import type { Clock, Timer } from "../../io/io.ts";
 

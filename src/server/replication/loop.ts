@@ -107,6 +107,7 @@ export class Loop {
   #isScheduled = false;
   #isStopped = false;
   #onStopped: (() => void) | undefined;
+  /** The rest of a Ready cycle that is waiting for the apply queue or a snapshot installation. */
   #whenDrained: (() => void) | undefined;
 
   constructor(deps: {
@@ -204,6 +205,7 @@ export class Loop {
     const isAllEnqueued = this.#enqueuedCount === ready.committed.length;
     const canApply = isAllEnqueued && this.#hooks.canApplyEarly && !this.#queue.isFull;
     this.#commitDeferral.updateRaft();
+    // A durable index of 0 makes Raft return no committed entries.
     const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
     if (this.#isLeader) this.#commitDeferral.onMessagesTaken(/* hadEntries */ false);
     if (early === undefined) return;

@@ -130,6 +130,7 @@ export function coversKeys(
   rangeEnd: string,
 ): boolean {
   if (rangeEnd === "") return ranges.has(key);
+  // `covers` represents "no upper bound" as "" instead of "\0".
   return ranges.covers(key, rangeEnd === OPEN_END ? "" : rangeEnd);
 }
 
@@ -185,6 +186,7 @@ export class LeaseCheckJob extends RpcError implements Job {
         this.#onAllowed();
         return true;
       }
+      // A denial also ends the job. The next call to `check()` reports the error.
       if (this.#checkSlot(slot) !== null) return true;
     }
     return false;
@@ -225,6 +227,8 @@ class LeasePermissions {
       if (error !== null) return error;
       break;
     }
+    // `lastAttached` lists only the most recent attachments. If it does not reach back to the
+    // cached result, check all keys of the lease.
     const addedCount = attachedCount - cached.attachedCount;
     const areAllTracked = addedCount <= lastAttached.length;
     if (addedCount === 0) return null;

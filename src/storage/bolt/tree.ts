@@ -394,6 +394,7 @@ export class Tree {
     return 0;
   }
 
+  /** Returns `depth` plus the number of levels from page `id` down to a leaf, both included. */
   #levelsFrom(id: number, depth = 0): number {
     // A page that this transaction has already written is a leaf, because branches are written only
     // at commit.
@@ -547,8 +548,8 @@ class NodeWriter {
   }
 
   /**
-   * Writes the full pages of a growing leaf and appends their elements to `entries`. Returns the
-   * number of elements written.
+   * Writes the full pages of a growing leaf, and appends one branch element per page to `entries`.
+   * Returns how many of the leaf's inodes were written.
    */
   writeFull(leaf: Node, entries: Inode[]): number {
     let from = 0;
@@ -578,6 +579,7 @@ class NodeWriter {
     const { pageSize, output } = this.#store;
     const size = sizeOf(node.inodes, from, to);
     const pageCount = Math.ceil(size / pageSize);
+    // Estimate the pages that the rest of the node needs, so that they can be kept contiguous.
     const remainingPages = Math.ceil(
       ((node.inodes.length - from) * (size / (to - from || 1))) / pageSize,
     );

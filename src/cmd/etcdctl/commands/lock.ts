@@ -97,6 +97,7 @@ interrupted. With -l, only prints the leader as it changes.`,
 
 interface Ownership {
   readonly candidate: Candidate;
+  /** The lease that keeps the candidate's key alive (etcd: concurrency.Session). */
   readonly lease: LeaseSession;
   /** Resolves when an OS signal interrupts the process. */
   readonly interrupted: Promise<void>;
@@ -147,7 +148,7 @@ async function acquire(
   }
 }
 
-/** Prints the owner's key and holds it until interrupted. @throws Exit if the session expires */
+/** Prints the owner's key and holds it until interrupted. @throws Exit if the lease expires */
 async function holdUntilInterrupted(session: CtlSession, ownership: Ownership): Promise<void> {
   const { engine } = ownership.lease;
   session.show(

@@ -40,9 +40,9 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
     }).call((admin) => admin.status(session.callOptions));
   try {
     const report = await request({}).catch((error: unknown) => {
-      // If the login failed for a reason other than the credentials, retry without logging in.
-      // Logging in requires a leader, so a member that has no leader serves its report to
-      // unauthenticated clients.
+      // An `Exit` means that the login failed. Unless the credentials were the cause, retry without
+      // logging in. Logging in requires a leader, so a member that has no leader serves its report
+      // to unauthenticated clients.
       if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
       return request({ username: "" });
     });
