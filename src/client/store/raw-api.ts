@@ -68,7 +68,7 @@ function rawCalls(engine: CallEngine): Calls {
       try {
         return wrapStream(await engine.stream(method, options), method.path, options?.signal);
       } catch (thrown) {
-        throw wrapError(thrown, method.path, "read", options?.signal);
+        throw wrapError(thrown, method.path, /* effect */ "read", options?.signal);
       }
     },
     // The engine needs the original error, which `wrapError` has stored as the `cause`.
@@ -90,7 +90,7 @@ function wrapStream<Request, Response>(
         const response = await stream.next();
         return response === undefined ? undefined : withToJson(response);
       } catch (thrown) {
-        throw wrapError(thrown, path, "read", signal);
+        throw wrapError(thrown, path, /* effect */ "read", signal);
       }
     },
   };

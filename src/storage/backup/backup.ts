@@ -43,7 +43,7 @@ export function copyBackup(
     throw new BackupError("snapshot missing hash but --skip-hash-check=false");
   }
   const databaseBytes = hasHash ? sizeBytes - HASH_BYTES : sizeBytes;
-  checkDiskSpace(disk, dirname(target), "the restored database", databaseBytes, 0);
+  checkDiskSpace(disk, dirname(target), "the restored database", databaseBytes, /* reserved */ 0);
   const digest = createHash("sha256");
   const file = disk.open(target, { mode: "create" });
   try {
@@ -119,7 +119,7 @@ function hashAll(view: View): number {
   for (const name of view.bucketNames()) {
     const nameBytes = latin1Bytes(name);
     crc = crc32c(nameBytes, 0, nameBytes.length, crc);
-    scanBucket(view.bucket(name)!, null, (bytes, keyStart, keySize, valueSize) => {
+    scanBucket(view.bucket(name)!, /* from */ null, (bytes, keyStart, keySize, valueSize) => {
       crc = crc32c(bytes, keyStart, keyStart + keySize + valueSize, crc);
       return true;
     });
@@ -133,7 +133,7 @@ function countKeys(view: View): { revision: number; totalKey: number } {
   let revision = 0;
   const bucket = view.bucket(Bucket.key);
   if (bucket === undefined) return { revision, totalKey: 0 };
-  scanBucket(bucket, null, (bytes, keyStart, keySize, valueSize) => {
+  scanBucket(bucket, /* from */ null, (bytes, keyStart, keySize, valueSize) => {
     revision = readRevision(bytes, keyStart).main;
     const valueStart = keyStart + keySize;
     viewKeyValue(bytes, valueStart, valueStart + valueSize, record);

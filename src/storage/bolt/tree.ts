@@ -153,7 +153,7 @@ export class Tree {
       this.#lastLeafBytes = sizeOf(leaf.inodes);
     }
     const { bytes, at, keySize } = leaf.inodes[0] ?? entry;
-    parent.inodes.push({ ...branchInode(bytes, at, keySize, 0), child: leaf });
+    parent.inodes.push({ ...branchInode(bytes, at, keySize, /* page */ 0), child: leaf });
   }
 
   /**
@@ -267,7 +267,7 @@ export class Tree {
 
   #newRootAbove(leaf: Node): Node {
     const { bytes, at, keySize } = leaf.inodes[0]!;
-    const root = newBranch([{ ...branchInode(bytes, at, keySize, 0), child: leaf }]);
+    const root = newBranch([{ ...branchInode(bytes, at, keySize, /* page */ 0), child: leaf }]);
     this.root = root;
     this.#lastParent = root;
     return root;
