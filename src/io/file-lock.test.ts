@@ -3,7 +3,7 @@ import { closeSync, mkdtempSync, openSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { type Lock, lockFile, lockWithCommand, lockWithLibc } from "./file-lock.ts";
+import { type LockMethod, lockFile, lockWithCommand, lockWithLibc } from "./file-lock.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-lock-"));
 const path = join(root, "db");
@@ -34,7 +34,7 @@ test("a file can be locked without the flock command", () => {
 });
 
 test("libc locks and flock command locks exclude each other", () => {
-  const pairs: readonly (readonly [Lock, Lock])[] = [
+  const pairs: readonly (readonly [LockMethod, LockMethod])[] = [
     [lockWithLibc, lockWithCommand],
     [lockWithCommand, lockWithLibc],
   ];

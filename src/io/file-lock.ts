@@ -15,7 +15,7 @@ export type LockKind = "exclusive" | "shared";
  * description holds the lock, or undefined if this locking method is unavailable on the host.
  * @throws Error if the file cannot be locked for any other reason
  */
-export type Lock = (path: string, descriptor: number, kind: LockKind) => boolean | undefined;
+export type LockMethod = (path: string, descriptor: number, kind: LockKind) => boolean | undefined;
 
 const LOCK_SH = 1;
 const LOCK_EX = 2;
@@ -36,7 +36,7 @@ export function lockFile(path: string, descriptor: number, kind: LockKind): bool
 
 let flock: LibcFunction | undefined;
 
-export const lockWithLibc: Lock = (path, descriptor, kind) => {
+export const lockWithLibc: LockMethod = (path, descriptor, kind) => {
   // A release binary may have to extract the native addon that calls libc. The second argument is
   // a directory that it can use for that.
   flock ??= libcFunction("int flock(int fd, int operation)", dirname(path));
@@ -48,7 +48,7 @@ export const lockWithLibc: Lock = (path, descriptor, kind) => {
   throw new FileError("lock", path, error);
 };
 
-export const lockWithCommand: Lock = (path, descriptor, kind) => {
+export const lockWithCommand: LockMethod = (path, descriptor, kind) => {
   const option = kind === "exclusive" ? "-xn" : "-sn";
   const result = spawnSync("flock", [option, String(CHILD_DESCRIPTOR)], {
     stdio: ["ignore", "ignore", "pipe", descriptor],

@@ -57,7 +57,7 @@ export class StallMeter {
   #longestPartMs = 0;
   #longestOperation = "";
   #longestPeer: Peer | null = null;
-  #longest = NO_STALL;
+  #longestStep = NO_STALL;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
   #windowStartMs = 0;
   #windowMaxMs = 0;
@@ -84,7 +84,7 @@ export class StallMeter {
       task(argument);
     } finally {
       this.#isInStep = false;
-      this.#end(this.#nowMs());
+      this.#endStep(this.#nowMs());
     }
   }
 
@@ -99,8 +99,8 @@ export class StallMeter {
 
   /** Returns the longest step since the last call. For tests and benchmarks. */
   takeLongest(): Stall {
-    const longest = this.#longest;
-    this.#longest = NO_STALL;
+    const longest = this.#longestStep;
+    this.#longestStep = NO_STALL;
     return longest;
   }
 
@@ -118,21 +118,21 @@ export class StallMeter {
     this.#longestPeer = this.#peer;
   }
 
-  #end(nowMs: number): void {
+  #endStep(nowMs: number): void {
     this.#endPart(nowMs);
     const tookMs = nowMs - this.#beganMs;
     this.seconds.observe(tookMs / 1000);
     if (tookMs < MIN_TRACKED_STEP_MS) return;
     this.#rotateWindow(nowMs);
     if (tookMs > this.#windowMaxMs) this.#windowMaxMs = tookMs;
-    if (tookMs > this.#longest.tookMs) this.#longest = this.#stall(tookMs);
+    if (tookMs > this.#longestStep.tookMs) this.#longestStep = this.#toStall(tookMs);
     if (tookMs < MIN_REPORTED_STEP_MS || nowMs - this.#reportedAtMs < MIN_REPORT_INTERVAL_MS)
       return;
     this.#reportedAtMs = nowMs;
-    this.onStall?.(this.#stall(tookMs));
+    this.onStall?.(this.#toStall(tookMs));
   }
 
-  #stall(tookMs: number): Stall {
+  #toStall(tookMs: number): Stall {
     const remoteAddress = this.#longestPeer?.remoteAddress ?? "";
     return {
       tookMs,

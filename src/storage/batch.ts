@@ -11,7 +11,7 @@ import {
   MetaKey,
   REVISION_BYTES,
   revisionBytes,
-  TOMBSTONE_BYTES,
+  TOMBSTONE_KEY_BYTES,
   uint64Bytes,
   writeRevision,
 } from "./schema.ts";
@@ -239,7 +239,7 @@ export class RecordBatch {
       const isIncreasing = main > last || (main === last && sub > this.subAt(index - 1));
       assert(isIncreasing, "record revision is not increasing (main, previous main)", main, last);
     }
-    const keySize = tombstone ? TOMBSTONE_BYTES : REVISION_BYTES;
+    const keySize = tombstone ? TOMBSTONE_KEY_BYTES : REVISION_BYTES;
     const start = this.#allocator.reserve(keySize + valueBytes);
     const { bytes } = this.#allocator;
     if (this.#chunks[this.#chunks.length - 1] !== bytes) this.#chunks.push(bytes);

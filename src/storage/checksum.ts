@@ -25,7 +25,7 @@ import type { Meta } from "./bolt/meta.ts";
 import { viewOf } from "./bolt/page.ts";
 import { ReusedMemory, scanBucket } from "./bolt/scan.ts";
 import type { Tx } from "./bolt/tx.ts";
-import { ALL_BUCKETS, Bucket, MetaKey, readRevision, TOMBSTONE_BYTES } from "./schema.ts";
+import { ALL_BUCKETS, Bucket, MetaKey, readRevision, TOMBSTONE_KEY_BYTES } from "./schema.ts";
 
 /** Sums of entry checksums, as signed 32-bit integers. */
 export interface Checksums {
@@ -76,7 +76,7 @@ export function addEntry(
   const end = start + valueSize;
   if (bucket === Bucket.key) {
     const { main, sub } = readRevision(bytes, keyStart);
-    const checksum = recordChecksum(main, sub, keySize === TOMBSTONE_BYTES, bytes, start, end);
+    const checksum = recordChecksum(main, sub, keySize === TOMBSTONE_KEY_BYTES, bytes, start, end);
     sums.records = (sums.records + sign * checksum) | 0;
   } else if (bucket !== Bucket.meta || latin1(bytes, keyStart, start) !== CHECKSUMS_KEY) {
     const checksum = crcOf(bytes, keyStart, end, crc32(bucket, keySize));

@@ -10,7 +10,7 @@ import type { VisitEntry } from "./bolt/bucket.ts";
 import type { View } from "./bolt/db.ts";
 import { type ScanMemory, scanBucket } from "./bolt/scan.ts";
 import { type FoundRecord, findRevision, type RecordUse } from "./revision-search.ts";
-import { Bucket, readRevision, revisionBytes, TOMBSTONE_BYTES } from "./schema.ts";
+import { Bucket, readRevision, revisionBytes, TOMBSTONE_KEY_BYTES } from "./schema.ts";
 
 const NO_KEY = new Uint8Array(0);
 
@@ -46,7 +46,7 @@ export function findRecord(
       found.keyStart = records.startAt(index);
       found.start = found.keyStart + keySize;
       found.end = records.endAt(index);
-      found.tombstone = keySize === TOMBSTONE_BYTES;
+      found.tombstone = keySize === TOMBSTONE_KEY_BYTES;
       return true;
     }
     if (!deletedRecords.isEmpty && deletedRecords.has(main, sub)) return false;
@@ -80,7 +80,7 @@ export function scanRecords(
     const { main, sub } = readRevision(bytes, keyStart);
     if (isDeleted(main, sub, /* firstBatch */ 0)) return true;
     const start = keyStart + keySize;
-    return visit(main, sub, keySize === TOMBSTONE_BYTES, bytes, start, start + valueSize);
+    return visit(main, sub, keySize === TOMBSTONE_KEY_BYTES, bytes, start, start + valueSize);
   };
   if (bucket !== undefined && !scanBucket(bucket, from, visitEntry, memory)) return;
   for (let i = 0; i < batches.length; i++) {
@@ -91,7 +91,7 @@ export function scanRecords(
       // A key size of 0 marks a record that was deleted from its own batch.
       if (keySize === 0 || isDeleted(main, sub, i + 1)) continue;
       const start = records.startAt(r) + keySize;
-      const tombstone = keySize === TOMBSTONE_BYTES;
+      const tombstone = keySize === TOMBSTONE_KEY_BYTES;
       if (!visit(main, sub, tombstone, records.bytesAt(r), start, records.endAt(r))) return;
     }
   }

@@ -7,7 +7,7 @@
 import { allocUninitialized } from "../base/alloc.ts";
 import type { BucketView } from "./bolt/bucket.ts";
 import { nextDepth, type Page } from "./bolt/page.ts";
-import { REVISION_BYTES, TOMBSTONE_BYTES } from "./schema.ts";
+import { REVISION_BYTES, TOMBSTONE_KEY_BYTES } from "./schema.ts";
 
 const TWO_POW_32 = 2 ** 32;
 
@@ -62,7 +62,7 @@ export function findRevision(
   found.keyStart = keyStart;
   found.start = keyStart + keySize;
   found.end = keyStart + length;
-  found.tombstone = keySize === TOMBSTONE_BYTES;
+  found.tombstone = keySize === TOMBSTONE_KEY_BYTES;
   return keySize >= REVISION_BYTES;
 }
 

@@ -106,7 +106,7 @@ export function wasLastAppliedByQuorate(records: {
 
 export const REVISION_BYTES = 17;
 /** The size of a tombstone's key: a revision followed by the byte 't' (the tombstone mark). */
-export const TOMBSTONE_BYTES = 18;
+export const TOMBSTONE_KEY_BYTES = 18;
 const SEPARATOR_AT = 8;
 const SEPARATOR = 0x5f;
 const TOMBSTONE_MARK = 0x74;
@@ -130,18 +130,18 @@ export function writeRevision(
   writeUint64(target, at + SEPARATOR_AT + 1, sub);
   if (!tombstone) return at + REVISION_BYTES;
   target[at + REVISION_BYTES] = TOMBSTONE_MARK;
-  return at + TOMBSTONE_BYTES;
+  return at + TOMBSTONE_KEY_BYTES;
 }
 
 export function revisionBytes(main: number, sub: number, tombstone = false): Uint8Array {
-  const bytes = new Uint8Array(tombstone ? TOMBSTONE_BYTES : REVISION_BYTES);
+  const bytes = new Uint8Array(tombstone ? TOMBSTONE_KEY_BYTES : REVISION_BYTES);
   writeRevision(bytes, 0, main, sub, tombstone);
   return bytes;
 }
 
 /** Reports whether a key has the size of a revision, or is a revision plus the tombstone mark. */
 export function hasRevisionShape(bytes: Uint8Array, at: number, sizeBytes: number): boolean {
-  if (sizeBytes === TOMBSTONE_BYTES) return bytes[at + REVISION_BYTES] === TOMBSTONE_MARK;
+  if (sizeBytes === TOMBSTONE_KEY_BYTES) return bytes[at + REVISION_BYTES] === TOMBSTONE_MARK;
   return sizeBytes === REVISION_BYTES;
 }
 

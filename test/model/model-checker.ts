@@ -266,7 +266,7 @@ export class ModelChecker {
     const others = pins.count - 1;
     while (!sized.measure(1)) assert.equal(pins.count, others + 1);
     const parts: Uint8Array[] = [];
-    while (!sized.isSent) parts.push(sized.next(1 + ((parts.length * 37) % 200)).slice());
+    while (!sized.areAllKeysSent) parts.push(sized.next(1 + ((parts.length * 37) % 200)).slice());
     sized.close();
     assert.equal(pins.count, others);
     const message = Buffer.concat(parts);

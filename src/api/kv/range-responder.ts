@@ -69,7 +69,7 @@ export class RangeResponder {
    */
   #tryStream(bytes: Uint8Array, view: RangeView): boolean {
     if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
-    const sizedRange = new SizedRange(this.#member.mvcc, bytes, view, () => streamedRange.revoke());
+    const sizedRange = new SizedRange(this.#member.mvcc, bytes, view, () => streamedRange.abort());
     const isMeasured = sizedRange.measure(FIRST_STEP_MEASURED_KEYS);
     if (isMeasured && sizedRange.sizeBytes <= MAX_IN_PLACE_BYTES) {
       sizedRange.close();
@@ -147,7 +147,7 @@ class StreamedRange implements ResponseSource {
   readonly #call: UnaryCall;
   readonly #range: SizedRange;
   readonly #done: OnRangeRead;
-  #abort: (() => void) | undefined;
+  #abortStream: (() => void) | undefined;
   #head: Uint8Array | undefined;
   #sizeBytes = 0;
   #readMs: number;
@@ -203,19 +203,19 @@ class StreamedRange implements ResponseSource {
     header.write(head, 0, headerRevision, term);
     this.#head = head;
     this.#sizeBytes = head.length + sizeBytes + sizeRangeResponseTail(more, total);
-    this.#abort = this.#call.sendFrom!(this.#sizeBytes, this).abort;
+    this.#abortStream = this.#call.sendFrom!(this.#sizeBytes, this).abort;
   }
 
   /**
    * Aborts the response. Called when a snapshot is about to replace the database, and when a read
    * fails after the response has begun.
    */
-  revoke(): void {
+  abort(): void {
     this.close();
     // While the size is still being computed, nothing has been sent, so the call can fail with an
     // error that makes clients retry.
-    if (this.#abort === undefined) this.#call.fail(Errors.Timeout);
-    else this.#abort();
+    if (this.#abortStream === undefined) this.#call.fail(Errors.Timeout);
+    else this.#abortStream();
   }
 
   next(maxBytes: number): Uint8Array {
@@ -225,7 +225,7 @@ class StreamedRange implements ResponseSource {
       return head;
     }
     const range = this.#range;
-    if (range.isSent) return this.#tail();
+    if (range.areAllKeysSent) return this.#tail();
     const startMs = this.#member.clock.monotonicMs();
     let chunk: Uint8Array;
     try {
@@ -234,12 +234,12 @@ class StreamedRange implements ResponseSource {
       // The head has been sent already, so the client cannot be given an error. Log the error
       // (`toInternalError` does that) and abort the response.
       toInternalError(this.#member.log, error);
-      this.revoke();
+      this.abort();
       return EMPTY;
     }
     const nowMs = this.#member.clock.monotonicMs();
     this.#readMs += nowMs - startMs;
-    if (range.isSent) {
+    if (range.areAllKeysSent) {
       this.#member.slowRequests.updateClock(nowMs);
       this.#done({ keys: range.keyCount, bytes: this.#sizeBytes, readMs: this.#readMs });
     }

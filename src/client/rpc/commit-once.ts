@@ -37,7 +37,7 @@ interface Commit {
 }
 
 /** Maximum backoff after a failed attempt. An election takes a second or more. */
-const RETRY_MS = 100;
+const MAX_BACKOFF_MS = 100;
 
 /**
  * Delay before sending a hedged attempt while the first attempt is still pending. Hedging is needed
@@ -133,7 +133,7 @@ async function sendHedged(
     const remainingMs = deadlineMs - clock.monotonicMs();
     // A false condition stays false, so another attempt would get the same result.
     const isUndecided = failureResponse === undefined && fatalError === undefined;
-    if (isUndecided && (remainingMs > RETRY_MS || ambiguousError === undefined)) {
+    if (isUndecided && (remainingMs > MAX_BACKOFF_MS || ambiguousError === undefined)) {
       const attempt: Promise<void> = send(remainingMs).finally(() => attempts.delete(attempt));
       attempts.add(attempt);
     }
@@ -142,9 +142,9 @@ async function sendHedged(
     if (attempts.size > 0) continue;
     if (fatalError !== undefined) throw ambiguousError ?? fatalError;
     if (failureResponse !== undefined && ambiguousError === undefined) return failureResponse;
-    if (failureResponse !== undefined || deadlineMs - clock.monotonicMs() <= RETRY_MS)
+    if (failureResponse !== undefined || deadlineMs - clock.monotonicMs() <= MAX_BACKOFF_MS)
       throw ambiguousError;
-    await waitForAny([], clock, random.below(RETRY_MS) + 1);
+    await waitForAny([], clock, random.below(MAX_BACKOFF_MS) + 1);
   }
 }
 

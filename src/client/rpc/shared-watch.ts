@@ -100,7 +100,7 @@ export class WatchSubscription {
     }
     const response = this.#buffer.shift();
     this.#bufferedBytes -= estimateResponseBytes(response);
-    this.#stream.wake();
+    this.#stream.resumeReading();
     return response;
   }
 
@@ -131,7 +131,7 @@ class SharedStream {
   /**
    * Resumes reading from the stream if it was paused because its only watcher's buffer was full.
    */
-  wake: () => void = () => {};
+  resumeReading: () => void = () => {};
   readonly #engine: CallEngine;
   readonly #pool: StreamPool;
   readonly #closed = new AbortController();
@@ -157,7 +157,7 @@ class SharedStream {
     this.#subscriptions.add(subscription);
     this.#unsentCreates.add(subscription);
     this.#sendCreates();
-    this.wake();
+    this.resumeReading();
   }
 
   remove(subscription: WatchSubscription): void {
@@ -187,7 +187,7 @@ class SharedStream {
       // slows the server down.
       while (subscription?.isFull && this.#isAlone(subscription)) {
         await new Promise<void>((resolve) => {
-          this.wake = resolve;
+          this.resumeReading = resolve;
         });
       }
     }
@@ -246,7 +246,7 @@ class SharedStream {
     this.#closed.abort();
     for (const subscription of this.#subscriptions) subscription.end(error);
     this.#subscriptions.clear();
-    this.wake();
+    this.resumeReading();
   }
 }
 

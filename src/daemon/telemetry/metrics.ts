@@ -46,11 +46,11 @@ export function grpcServerMetrics(metrics: GrpcMetrics): Metric[] {
         value: metrics.handled[index * CODE_COUNT + code]!,
       })),
     );
-  const { handlingFamily } = metrics;
+  const { handlingSecondsFamily } = metrics;
   return [
-    ...(handlingFamily === null
+    ...(handlingSecondsFamily === null
       ? []
-      : histograms({ grpc_server_handling_seconds: ["Latency of RPCs.", handlingFamily] })),
+      : histograms({ grpc_server_handling_seconds: ["Latency of RPCs.", handlingSecondsFamily] })),
     ...counters({
       grpc_server_started_total: ["Total RPCs started.", perMethod(metrics.started)],
       grpc_server_handled_total: ["Total RPCs completed, by status code.", handled],

@@ -35,8 +35,8 @@ export class GrpcMetrics {
   readonly receivedBytes: Counter = new Counter();
   readonly sentBytes: Counter = new Counter();
   /** Durations of calls; null when they are not measured. */
-  readonly handlingFamily: Family<Histogram> | null = null;
-  /** The histograms of `handlingFamily`, by method. */
+  readonly handlingSecondsFamily: Family<Histogram> | null = null;
+  /** The histograms of `handlingSecondsFamily`, by method. */
   readonly handlingSeconds: readonly Histogram[] | null = null;
 
   constructor(table: MethodTable, measuresLatency = false) {
@@ -48,7 +48,7 @@ export class GrpcMetrics {
     if (measuresLatency) {
       const labels = ["grpc_method", "grpc_service", "grpc_type"];
       const family = new Family(labels, () => new Histogram(HANDLING_BOUNDS));
-      this.handlingFamily = family;
+      this.handlingSecondsFamily = family;
       this.handlingSeconds = methods.map(({ service, method, type }) =>
         family.with(method, service, type),
       );

@@ -40,7 +40,7 @@ interface HttpCall {
   /** Timeout for the whole call. */
   readonly timeoutMs: number;
   /** Uses a dedicated connection instead of the pool. */
-  readonly isDedicated?: boolean;
+  readonly bypassesPool?: boolean;
 }
 
 type ResponseCallback = (response: PeerResponse | Error) => void;
@@ -115,12 +115,12 @@ export class HttpClient implements DialOptions {
       path: call.path,
       headers: { ...destination.headers, ...headers },
     };
-    const isDedicated = call.isDedicated === true;
+    const bypassesPool = call.bypassesPool === true;
     if (!address.isSecure) {
-      return nodeHttp().request({ ...options, agent: isDedicated ? false : this.#plainAgent() });
+      return nodeHttp().request({ ...options, agent: bypassesPool ? false : this.#plainAgent() });
     }
     const tls = this.tls?.clientOptions(address.host);
-    const agent = isDedicated ? false : this.#secureAgent(tls?.secureContext);
+    const agent = bypassesPool ? false : this.#secureAgent(tls?.secureContext);
     return nodeHttps().request({ ...options, ...tls, agent });
   }
 

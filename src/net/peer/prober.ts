@@ -71,7 +71,7 @@ export class Prober {
       path: PATH,
       headers: {},
       timeoutMs: timeouts.dialMs + timeouts.readMs,
-      isDedicated: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
+      bypassesPool: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
     } as const;
     this.#cancelProbe = client.call(call, (response) => {
       this.#record(response, `${call.url}${PATH}`, clock.monotonicMs() - beganMs);

@@ -108,7 +108,7 @@ export class SnapshotUpload {
       "Content-Length": String(envelope.length + this.#database.sizeBytes),
     };
     const call = { method: "POST", url: this.#url, path: PATH, headers, timeoutMs: 0 } as const;
-    const request = context.client.open({ ...call, isDedicated: true }, headers);
+    const request = context.client.open({ ...call, bypassesPool: true }, headers);
     this.#request = request;
     const address = peerAddress(this.#url).text;
     request.setTimeout(STALL_TIMEOUT_MS, () => this.#finish("i/o timeout"));

@@ -156,7 +156,8 @@ export class Admission {
 
   /**
    * Stage 3. Returns an error if an entry of size `entryBytes` must not be proposed, and null
-   * otherwise. `mustWait` is true if the proposal would have to wait for a compaction to free space.
+   * otherwise. `mustWait` is true if the proposal would have to wait for a compaction to free
+   * space.
    */
   checkProposal(
     field: number,

@@ -108,7 +108,7 @@ export class Loop {
   #isStopped = false;
   #onStopped: (() => void) | undefined;
   /** The rest of a Ready cycle that is waiting for the apply queue or a snapshot installation. */
-  #whenDrained: (() => void) | undefined;
+  #pausedCycle: (() => void) | undefined;
 
   constructor(deps: {
     clock: Clock;
@@ -164,7 +164,7 @@ export class Loop {
   /** Calls the callback that was passed to `stop`, if no work is in progress. */
   #checkIdle(): void {
     // A cycle that is waiting for the stopped apply queue will never resume, so it counts as idle.
-    const isIdle = this.#currentReady === undefined || this.#whenDrained !== undefined;
+    const isIdle = this.#currentReady === undefined || this.#pausedCycle !== undefined;
     if (!isIdle || this.#isInstallingSnapshot) return;
     const done = this.#onStopped;
     this.#onStopped = undefined;
@@ -172,8 +172,8 @@ export class Loop {
   }
 
   readonly #onDrained = (): void => {
-    const next = this.#whenDrained;
-    this.#whenDrained = undefined;
+    const next = this.#pausedCycle;
+    this.#pausedCycle = undefined;
     next?.();
     if (this.#currentReady === undefined) this.#hooks.advanced();
   };
@@ -185,7 +185,7 @@ export class Loop {
 
   /** Calls `next` when all committed entries have been applied, which is usually immediately. */
   #afterApply(next: () => void): void {
-    if (this.#isBehind) this.#whenDrained = next;
+    if (this.#isBehind) this.#pausedCycle = next;
     else next();
   }
 
@@ -204,7 +204,7 @@ export class Loop {
     if (this.#isLeader && !this.#isWritten) this.#checkDiskStall();
     const isAllEnqueued = this.#enqueuedCount === ready.committed.length;
     const canApply = isAllEnqueued && this.#hooks.canApplyEarly && !this.#queue.isFull;
-    this.#commitDeferral.updateRaft();
+    this.#commitDeferral.updateDeferral();
     // A durable index of 0 makes Raft return no committed entries.
     const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
     if (this.#isLeader) this.#commitDeferral.onMessagesTaken(/* hadEntries */ false);
@@ -234,7 +234,7 @@ export class Loop {
   #processReadys(): void {
     this.#hooks.beforeReady();
     while (this.#raft.hasReady() && !this.#isStopped) {
-      this.#commitDeferral.updateRaft();
+      this.#commitDeferral.updateDeferral();
       const ready = this.#raft.ready();
       this.#currentReady = ready;
       // Read the role once per cycle, because it decides whether messages are sent before or after
@@ -341,7 +341,7 @@ export class Loop {
     if (hasConfChange) this.#applyDurable(ready);
     const isFull = this.#queue.isFull || this.#withheldBytes > this.#maxWithheldBytes;
     if ((hasConfChange || isFull) && this.#isBehind && !this.#isStopped) {
-      this.#whenDrained = () => {
+      this.#pausedCycle = () => {
         this.#advance(ready);
         this.#processReadys();
       };
@@ -424,7 +424,7 @@ class CommitDeferral {
    * Decides whether Raft may defer commit indexes. Called before the loop takes Raft's outgoing
    * messages.
    */
-  updateRaft(): void {
+  updateDeferral(): void {
     this.#raft.defersCommits =
       this.#isUnderLoad &&
       this.#clock.monotonicMs() - this.#lastEntriesSentMs <= MAX_COMMIT_DELAY_MS;

@@ -19,7 +19,7 @@
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
-import { Bucket, TOMBSTONE_BYTES, writeRevision } from "../../storage/schema.ts";
+import { Bucket, TOMBSTONE_KEY_BYTES, writeRevision } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
 import type { RpcError } from "../../wire/status.ts";
@@ -46,7 +46,7 @@ export class KeyValueHasher {
   readonly #compactRevision: number;
   readonly #revision: number;
   readonly #isKeepSetEmpty: boolean;
-  readonly #key = new Uint8Array(TOMBSTONE_BYTES);
+  readonly #key = new Uint8Array(TOMBSTONE_KEY_BYTES);
   #crc: number = crc32c(BUCKET_NAME);
 
   constructor(compactRevision: number, revision: number, isKeepSetEmpty: boolean) {

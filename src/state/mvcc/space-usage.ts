@@ -19,7 +19,7 @@
 // An index checkpoint is a file with a copy of the key index and of this accounting data. With it,
 // startup does not have to read every record.
 
-import { REVISION_BYTES, TOMBSTONE_BYTES } from "../../storage/schema.ts";
+import { REVISION_BYTES, TOMBSTONE_KEY_BYTES } from "../../storage/schema.ts";
 import {
   COLUMNS,
   Column,
@@ -130,7 +130,7 @@ export class SpaceUsage {
     const { counters } = this.tree;
     this.#countTombstone(slot, row, valueBytes);
     counters[row + Column.Deletes]!++;
-    counters[row + Column.WrittenBytes]! += TOMBSTONE_BYTES + valueBytes;
+    counters[row + Column.WrittenBytes]! += TOMBSTONE_KEY_BYTES + valueBytes;
   }
 
   /** Counts a record at startup, in revision order. Call `addKey` before a key's first record. */
@@ -160,7 +160,7 @@ export class SpaceUsage {
     const row = node * COLUMNS;
     const { counters } = this.tree;
     counters[row + Column.HistoryBytes]! -=
-      (tombstone ? TOMBSTONE_BYTES : REVISION_BYTES) + valueBytes;
+      (tombstone ? TOMBSTONE_KEY_BYTES : REVISION_BYTES) + valueBytes;
     counters[row + Column.HistoryRecords]!--;
     if (tombstone) counters[row + Column.Tombstones]!--;
   }
@@ -216,7 +216,7 @@ export class SpaceUsage {
     const row = this.nodeOf(slot) * COLUMNS;
     const { counters } = this.tree;
     counters[row + Column.HistoryBytes]! +=
-      (tombstone ? TOMBSTONE_BYTES : REVISION_BYTES) + valueBytes;
+      (tombstone ? TOMBSTONE_KEY_BYTES : REVISION_BYTES) + valueBytes;
     counters[row + Column.HistoryRecords]!++;
     if (tombstone) counters[row + Column.Tombstones]!++;
   }
@@ -253,7 +253,7 @@ export class SpaceUsage {
       counters[row + Column.HistoryRecords]!++;
     }
     counters[row + Column.LiveBytes]! -= previousBytes;
-    counters[row + Column.HistoryBytes]! += previousBytes + TOMBSTONE_BYTES + valueBytes;
+    counters[row + Column.HistoryBytes]! += previousBytes + TOMBSTONE_KEY_BYTES + valueBytes;
     counters[row + Column.HistoryRecords]!++;
     counters[row + Column.Tombstones]!++;
   }

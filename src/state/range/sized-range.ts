@@ -56,7 +56,7 @@ export class SizedRange {
   #isMeasured = false;
   #sentKeys = 0;
   #isOpen = true;
-  readonly #onRevoked: () => void;
+  readonly #onAbort: () => void;
   /** True when the total is known from the start, so that `measure` may end at the limit. */
   readonly #isTotalKnown: boolean;
 
@@ -66,10 +66,10 @@ export class SizedRange {
   }
 
   /**
-   * The caller must have checked the revision with `Mvcc.revisionError`. `onRevoked` is called when
+   * The caller must have checked the revision with `Mvcc.revisionError`. `onAbort` is called when
    * a Raft snapshot is about to replace the store. That callback must call `close`.
    */
-  constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, onRevoked: () => void) {
+  constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, onAbort: () => void) {
     this.#mvcc = mvcc;
     this.#view = { ...view };
     this.headerRevision = mvcc.readRevision;
@@ -81,9 +81,9 @@ export class SizedRange {
     // a write transaction is paused between steps.
     this.#isTotalKnown = this.#revision === this.headerRevision && !mvcc.isPaused;
     if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#startKey, this.#endKey);
-    this.#onRevoked = onRevoked;
+    this.#onAbort = onAbort;
     mvcc.pins.add(this.#revision);
-    mvcc.pins.abortCallbacks.add(onRevoked);
+    mvcc.pins.abortCallbacks.add(onAbort);
   }
 
   /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */
@@ -129,7 +129,7 @@ export class SizedRange {
     return this.more ? 0 : this.#view.limit + 1 - this.keyCount;
   }
 
-  get isSent(): boolean {
+  get areAllKeysSent(): boolean {
     return this.#sentKeys === this.keyCount;
   }
 
@@ -140,7 +140,7 @@ export class SizedRange {
    */
   next(maxBytes: number): Uint8Array {
     assert(
-      this.#isMeasured && !this.isSent,
+      this.#isMeasured && !this.areAllKeysSent,
       "a range was read before it was measured, or beyond its end",
     );
     const { records } = this.#mvcc;
@@ -190,7 +190,7 @@ export class SizedRange {
     copies.reset(maxBytes);
     let used = 0;
     let last = -1;
-    for (let at = 0; at < count && !this.isSent; at++) {
+    for (let at = 0; at < count && !this.areAllKeysSent; at++) {
       const slot = slots[at]!;
       if (this.#find(slot)) {
         const size = this.#sizeOf(slot);
@@ -214,7 +214,7 @@ export class SizedRange {
     if (!this.#isOpen) return;
     this.#isOpen = false;
     this.#mvcc.pins.remove(this.#revision);
-    this.#mvcc.pins.abortCallbacks.delete(this.#onRevoked);
+    this.#mvcc.pins.abortCallbacks.delete(this.#onAbort);
   }
 
   /**

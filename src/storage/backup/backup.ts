@@ -11,11 +11,11 @@ import type { View } from "../bolt/db.ts";
 import { DEFAULT_PAGE_SIZE } from "../bolt/page.ts";
 import { scanBucket } from "../bolt/scan.ts";
 import { checkDiskSpace } from "../disk-space.ts";
-import { Bucket, MetaKey, readRevision, TOMBSTONE_BYTES } from "../schema.ts";
+import { Bucket, MetaKey, readRevision, TOMBSTONE_KEY_BYTES } from "../schema.ts";
 import { Store } from "../store.ts";
 
 const HASH_BYTES = 32;
-const HASH_GRANULE_BYTES = 512;
+const DATABASE_ALIGNMENT_BYTES = 512;
 const COPY_CHUNK_BYTES = 1024 * 1024;
 const SYNC_EVERY_BYTES = 64 * COPY_CHUNK_BYTES;
 
@@ -38,7 +38,7 @@ export function copyBackup(
   },
 ): void {
   const sizeBytes = source.sizeBytes();
-  const hasHash = sizeBytes % HASH_GRANULE_BYTES === HASH_BYTES;
+  const hasHash = sizeBytes % DATABASE_ALIGNMENT_BYTES === HASH_BYTES;
   if (!hasHash && !options.skipHashCheck) {
     throw new BackupError("snapshot missing hash but --skip-hash-check=false");
   }
@@ -138,7 +138,7 @@ function countKeys(view: View): { revision: number; totalKey: number } {
     const valueStart = keyStart + keySize;
     viewKeyValue(bytes, valueStart, valueStart + valueSize, record);
     const key = latin1(bytes, record.keyStart, record.keyEnd);
-    if (keySize === TOMBSTONE_BYTES) keys.delete(key);
+    if (keySize === TOMBSTONE_KEY_BYTES) keys.delete(key);
     else keys.add(key);
     return true;
   });

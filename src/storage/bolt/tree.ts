@@ -146,7 +146,7 @@ export class Tree {
     const leaf = this.#lastLeaf ?? this.#findLastLeaf();
     const parent = this.#lastParent ?? this.#newRootAbove(leaf);
     const entry = parent.inodes.pop()!;
-    const from = this.#writer.writeFull(leaf, parent.inodes);
+    const from = this.#writer.writeFullPages(leaf, parent.inodes);
     if (from > 0) {
       freePage(this.#store, leaf);
       leaf.inodes = leaf.inodes.slice(from);
@@ -551,7 +551,7 @@ class NodeWriter {
    * Writes the full pages of a growing leaf, and appends one branch element per page to `entries`.
    * Returns how many of the leaf's inodes were written.
    */
-  writeFull(leaf: Node, entries: Inode[]): number {
+  writeFullPages(leaf: Node, entries: Inode[]): number {
     let from = 0;
     for (;;) {
       const end = splitIndex(leaf, from, this.#store.pageSize, this.#fillBytes);
