@@ -34,6 +34,7 @@ let library: { readonly koffi: Koffi; readonly handle: ReturnType<Koffi["load"]>
  * writable fallback directory for that file.
  */
 export function libcFunction(declaration: string, folder?: string): LibcFunction | undefined {
+  // Retry a failed load if this caller offers a fallback directory.
   if (library === undefined || (library === null && folder !== undefined))
     library = loadLibrary(folder);
   try {

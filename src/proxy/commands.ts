@@ -26,6 +26,7 @@ const SKIP_VERIFY_WARNING =
 
 /** What a proxy needs from its process. */
 interface ProxyDeps {
+  /** Creates a logger with the given log level. */
   readonly log: (level: string) => ProcessLogger;
   /**
    * The proxy calls this once it is serving clients. The process calls `stop` when it receives a

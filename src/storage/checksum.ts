@@ -160,7 +160,7 @@ export function checksumText(checksum: number): string {
 
 /**
  * The sums of an open database, kept up to date from commit to commit. If another program wrote the
- * file last, the `records` sum is unknown and commits store no sums. Changes to it are still
+ * file last, the `records` sum is unknown and commits store no sums. Changes to that sum are still
  * tracked, relative to an arbitrary starting value, so that the current sum can be derived once a
  * full scan has computed the true sum of an earlier state (see `calibrate`).
  */

@@ -2,7 +2,7 @@
 //
 // Granting a lease needs no permission, and a lease may live for centuries. A user without any role
 // could therefore fill the member's memory, after which the member would reject new keys from all
-// clients. To prevent that, once empty leases exceed their share of memory, each caller is limited
+// clients. To prevent that, once empty leases exceed their share of memory, each client is limited
 // to a small number of additional empty leases. A lease no longer counts against this allowance
 // once it gets a key or expires, so ordinary clients are unaffected.
 //
@@ -17,7 +17,7 @@ import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 /**
- * Maximum additional empty leases per caller. This is enough for a client that grants many leases
+ * Maximum additional empty leases per client. This is enough for a client that grants many leases
  * before it attaches keys.
  */
 export const EMPTY_LEASE_ALLOWANCE = 256;
@@ -49,7 +49,7 @@ export class EmptyLeaseLimit {
 
   /**
    * Admits the grant of lease `id`. Returns undefined if the client has used up its allowance.
-   * Otherwise returns a `AdmittedGrant`, whose `isPending` the caller must set to false once the
+   * Otherwise returns an `AdmittedGrant`, whose `isPending` the caller must set to false once the
    * proposal has succeeded or failed.
    */
   admit(call: Caller, id: bigint): AdmittedGrant | undefined {

@@ -104,7 +104,8 @@ export async function transact<Result>(
         await options.onConflict(key);
       }
     } catch (error) {
-      // The revision of the first read was compacted, so restart at the current revision.
+      // Retry only if the revision that the reads are pinned to was compacted. The next attempt
+      // starts at the current revision.
       if (!isError(error, Errors.Compacted) || !attempt.isPinned) throw error;
       rereadValues = new Map();
     }
@@ -231,7 +232,7 @@ class Attempt implements Stm {
     return [...this.#writes.values()][0]?.key ?? new Uint8Array();
   }
 
-  /** Returns the values that the failed transaction has read, for the next attempt. */
+  /** Returns the values that a commit's failure branch has read, for the next attempt. */
   rereadValues({ header, responses }: TxnResponse): ReadSet {
     const revision = header?.revision ?? 0;
     const reread: ReadSet = new Map();

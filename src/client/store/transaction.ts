@@ -30,10 +30,7 @@ export interface TransactionOptions extends WriteOptions {
   readonly attempts?: number | undefined;
 }
 
-/**
- * If this number of attempts all conflict despite backoff, contention is too high for optimistic
- * locking.
- */
+/** After 100 conflicts in a row despite backoff, contention is too high for optimistic locking. */
 const DEFAULT_MAX_ATTEMPTS = 100;
 const CONFLICT_BACKOFF_MS = 10;
 const MAX_CONFLICT_BACKOFF_MS = 200;

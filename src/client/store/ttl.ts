@@ -38,7 +38,7 @@ export function wholeSeconds(ttlSeconds: number): number {
 /**
  * Revokes a session's lease. If the call times out, the revocation continues in the background.
  * Ignores the store's default abort signal, because an application that is shutting down must still
- * release its locks.
+ * release its locks. `verb` and `name` describe the operation in error messages.
  * @throws EtcdError
  */
 export function releaseSession(
@@ -65,11 +65,12 @@ interface TtlWrite {
  *
  * Granting a new lease for each write would leave the previous lease behind until it expires, so
  * rewriting a key renews its current lease instead. However, the current lease could also belong to
- * a lock, a registration or other keys. To recognize a lease that is safe to renew, the high 32
- * bits of each ID granted here are a checksum of the keys and the TTL. The low 32 bits are random,
- * because keys with the same name in different grpc-proxy namespaces must not share a lease. When
- * we do grant a new lease, we do not revoke the previous one, because that would delete any key
- * that another client has just attached to it.
+ * a lock or to other keys. To recognize a lease that is safe to renew, the high 32 bits of each ID
+ * granted here are a checksum of the keys and the TTL. The low 32 bits are random, because keys
+ * with the same name in different grpc-proxy namespaces must not share a lease.
+ *
+ * When we do grant a new lease, we do not revoke the previous one, because that would delete any
+ * key that another client has just attached to it.
  */
 export async function obtainTtlLease(
   scope: Scope<unknown, never>,

@@ -25,6 +25,7 @@ const COMPACTION_BATCH = 1000;
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
   const { mvcc, unfinishedCompactions } = loadFile(store, randomHashKey(new NodeRandom()));
   const compaction = new Compaction(mvcc, new HashStorage(), COMPACTION_BATCH);
+  // Resuming advances the compact revision, which is all that the hash needs. The jobs never run.
   for (const progress of unfinishedCompactions) {
     if (progress.revision > 0) compaction.resume(progress);
   }

@@ -6,6 +6,7 @@ import { capitalize } from "../format.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
 
+// gRPC status codes.
 const UNKNOWN = 2;
 export const PERMISSION_DENIED = 7;
 const UNAVAILABLE = 14;
@@ -55,7 +56,8 @@ export const loginPrompt = signal<"none" | "required" | "expired">("none");
 /** Pages remount when this changes, because the new user may have other permissions. */
 export const loginCount = signal(0);
 
-// The member fills in this attribute when it serves the page (daemon/console-page.ts).
+// The member sets data-changes="here" on the page to allow writes without a login
+// (daemon/console-page.ts).
 const isWriteMode = document.documentElement.dataset["changes"] === "here";
 /**
  * Whether the console allows changes. True if a user is logged in, or if the member runs with

@@ -12,6 +12,7 @@ import type { RecoveryDeps } from "../../server/backup/recovery.ts";
 
 export interface ArchiveOptions extends Pick<RecoveryDeps, "onProgress" | "onBadFile"> {
   readonly location: string;
+  /** Files with the private keys that decrypt the backups, as written by `age-keygen`. */
   readonly identityFiles: readonly string[];
   /** Where to create the scratch directory. Default: the system's temporary directory. */
   readonly tempDir?: string | undefined;
@@ -31,7 +32,7 @@ export async function withArchive<Result>(
   const scratchDir = mkdtempSync(join(options.tempDir || tmpdir(), "quorate-restore-"));
   // The directory holds decrypted data, so it must not outlive an interrupted command.
   const cleanUp = (): void => rmSync(scratchDir, { recursive: true, force: true });
-  // The commands do not handle these signals, so raise the signal again to get its default action.
+  // The commands do not handle SIGHUP or SIGQUIT, so raise those again to get the default action.
   const cleanUpAndExit = (signal: NodeJS.Signals): void => {
     cleanUp();
     process.kill(process.pid, signal);

@@ -183,6 +183,7 @@ function checkModes(config: EtcdConfig, log: Logger): string | undefined {
   const samples = config.tracing?.samplesPerMillion ?? 0;
   if (samples < 0 || samples > MILLION) {
     const bound = samples < 0 ? "positive" : `less than ${MILLION}`;
+    // The misspelling is etcd's.
     return `distributed tracing configurition is not valid: (tracing sampling rate must be ${bound})`;
   }
   const checkpoint = gateEnabled(config.featureGates, "LeaseCheckpoint");
@@ -347,6 +348,7 @@ function checkCertificate(config: EtcdConfig): void {
   const { tls } = config;
   if (tls.certFile === "" && tls.keyFile === "") {
     if (tls.autoTls) return;
+    // `checkListeners` has checked the client URLs, so only a metrics URL can lack a certificate.
     throw new ParseError(
       "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
     );

@@ -11,8 +11,8 @@ import {
 } from "./frames.ts";
 
 /**
- * Input bytes between two `shouldPause` checks. That much input holds up to 20 requests. At least
- * one frame is always handled between checks.
+ * The number of input bytes between two `shouldPause` checks, which is enough for up to 20 small
+ * requests. At least one frame is always handled between checks.
  */
 const PAUSE_CHECK_BYTES = 1024;
 

@@ -176,7 +176,10 @@ class Link {
     this.#output.flush();
   }
 
-  /** Returns the number of consecutive ticks in which pending output made no progress. */
+  /**
+   * Call this once per tick. Returns the number of consecutive ticks in which pending output made
+   * no progress.
+   */
   countStuckTicks(): number {
     const output = this.#output;
     this.#stuckTicks =

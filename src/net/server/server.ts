@@ -73,7 +73,7 @@ export interface ClientServerOptions {
   readonly traffic?: "grpc+http" | "grpc" | "http" | undefined;
   /**
    * Until `admitAll` is called, only connections whose first bytes match this pattern are served.
-   * The others wait.
+   * The others wait. This lets status requests through while the member is joining its cluster.
    */
   readonly admitsOnly?: RegExp | undefined;
 }
@@ -151,6 +151,7 @@ export class ClientServer {
             log,
             tls,
             endpoint: "client",
+            // The pattern can recognize a browser's request only in HTTP/1.1, which is plain text.
             prefersHttp1: () => this.#admitsOnly !== undefined,
             verifiesSourceAddress: options.verifiesSourceAddress === true,
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
@@ -252,11 +253,13 @@ export class ClientServer {
     this.#sockets.add(network, socket);
     if (this.#sockets.size > this.#limits.maxConnections) {
       this.refusedConnections.add();
+      // Drop the newest connection of the network that has the most connections.
       const newest = this.#sockets.evictNewest(network)!;
       newest.destroy();
       if (newest === socket) return;
     }
     this.acceptedConnections.add();
+    // Node accepts one connection per event-loop iteration, so keep the next iterations short.
     for (const queue of this.#queues) queue.shortenSlices();
     socket.on("close", () => this.#sockets.delete(network, socket));
     this.#timer ??= every(this.#options.clock, TICK_MS, () => this.#tick());
@@ -330,6 +333,7 @@ export class ClientServer {
     if (this.#grpc.isGrpc(head)) {
       return traffic === "http" ? this.#grpc.rejectHttpOnly(stream) : this.#grpc.open(stream, head);
     }
+    // Reject a request with a wrong content type if it can only have been meant as a gRPC call.
     if (traffic === "grpc" || this.#grpc.looksLikeGrpc(head))
       return this.#grpc.rejectContentType(stream, head);
     return openExchange(stream, head, (exchange) => this.#web.handle(exchange));
@@ -344,6 +348,7 @@ export class ClientServer {
       return;
     }
     const nowMs = this.#options.clock.monotonicMs();
+    // A sweep is the once-a-second pass that refills rate limits and detects stalled transfers.
     const isSweep = ++this.#ticks % TICKS_PER_SWEEP === 0;
     for (const connection of this.#connections) connection.tick(nowMs, isSweep);
     if (isSweep) {

@@ -26,7 +26,7 @@ import type { MemberOptions } from "../options.ts";
 
 /**
  * How long a write waits for a compaction before it may exceed the quota. A compaction can take a
- * second on a busy host. This delay slows a client that writes 100 KB values to 400 KB/s.
+ * second on a busy host. With this delay, a client that writes 100 KB values gets 400 KB/s.
  */
 const MAX_COMPACTION_WAIT_MS = 250;
 /** The database may grow to this multiple of the quota while compaction is behind. */
@@ -58,7 +58,10 @@ export class QuotaAdmission {
     return this.#backend.sizeInUseBytes + this.#backend.uncommittedBytes;
   }
 
-  /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
+  /**
+   * Reports whether a request that has waited for `waitedMs` can stop waiting for space and add
+   * `bytes` to the database. Without auto-maintenance, requests never wait.
+   */
   hasSpace(bytes: number, waitedMs: number): boolean {
     const { quota, mvcc, alarms, compaction } = this.#state;
     const { quotaBytes } = quota;
@@ -69,6 +72,7 @@ export class QuotaAdmission {
     if (waitedMs < MAX_COMPACTION_WAIT_MS) return false;
     if (this.#hasRetention && compaction.current === undefined) return false;
     const historyBytes = mvcc.space.total(Column.HistoryBytes);
+    // Pinned pages are unused, but cannot be reused until the readers of older states finish.
     return (
       historyBytes >= MIN_RECLAIMABLE_HISTORY_RATIO * quotaBytes &&
       neededBytes + this.#backend.pinnedBytes < MAX_QUOTA_MULTIPLE * quotaBytes

@@ -69,6 +69,7 @@ export class Authentication implements AuthStoreListener {
     this.#random = deps.random.fork("auth");
     const { tokens, simpleTokenTtlMs, bcryptCost } = this.#options;
     this.#simpleTokens = new SimpleTokens(simpleTokenTtlMs);
+    // `tokens` is "simple", "none", or the JWT options.
     if (typeof tokens === "object") this.#jwt = new JwtTokens(tokens);
     this.#passwords = new Passwords({
       authStore: state.authStore,

@@ -46,6 +46,7 @@ export function findV2Keys(dump: Uint8Array | undefined, entries: readonly WalEn
     const { method, path } = request;
     if (method === "PUT" || method === "POST") paths.add(path);
     else if (method === "DELETE" && (!paths.delete(path) || request.isRecursive)) {
+      // The path may be a directory, so delete everything under it too.
       for (const other of paths) if (other.startsWith(`${path}/`)) paths.delete(other);
     }
   }

@@ -92,7 +92,7 @@ export class LoopCallbacks implements LoopHooks {
 
   /**
    * Starts to apply `entry`, or continues the partly applied entry if `entry` is undefined. A large
-   * entry is applied in several time slices. Returns false if it is not finished yet.
+   * entry is applied in several parts. Returns false if it is not finished yet.
    */
   #applyStep(entry: Entry | undefined): boolean {
     try {
@@ -123,7 +123,10 @@ export class LoopCallbacks implements LoopHooks {
     return this.#deps.backend.isOverloaded;
   }
 
-  /** Calls `task` once the backend has fetched the missing pages and is not overloaded. */
+  /**
+   * Calls `task` when applying can continue: any uncached pages that the last step needed have been
+   * read from disk, and the backend is not overloaded. This is unrelated to Raft's Ready.
+   */
   whenReady(task: () => void): void {
     const { backend } = this.#deps;
     backend.afterPrefetch(() => backend.afterOverload(task), /* isUrgent */ true);

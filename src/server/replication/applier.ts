@@ -74,9 +74,8 @@ export class Applier {
   }
 
   /**
-   * Applies an entry. A large entry is applied in several short steps, called slices. Returns false
-   * if only the first slice is done. The caller must then call `applyNextPart` until it returns
-   * true.
+   * Applies an entry. A large entry is applied in several short parts. Returns false if only the
+   * first part is done. The caller must then call `applyNextPart` until it returns true.
    */
   apply(entry: Entry): boolean {
     if (entry.type === EntryType.Normal) return this.#applyNormal(entry);

@@ -147,6 +147,7 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #raft: Consensus;
   readonly #metrics: ServerMetrics;
   readonly #appliedIndex: () => number;
+  /** Schedules a Ready cycle, so that Raft processes a new proposal. */
   readonly #wake: () => void;
   readonly #maxUncommittedBytes: number;
   readonly #timeoutMs: number;
@@ -155,6 +156,7 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #ids: RequestIds;
   readonly #slab = new EntrySlab();
   readonly #waiters = new WaiterRing<Waiter>();
+  /** Delivers the errors from `expire` in short steps, because there can be very many at once. */
   readonly #failures: ResponseQueue<Failure>;
   readonly #admission: ProposalAdmission;
   /**
@@ -274,6 +276,7 @@ export class Proposals implements Proposer, ProposalLoad {
     for (; count < queue.length; count++) {
       const { low, data } = queue[count]!;
       const waiter = this.#waiters.get(low);
+      // A request that has already failed has no waiter. It counts as overdue and is dropped below.
       const waitedMs = nowMs - (waiter?.proposedAtMs ?? 0);
       const hasSpace =
         this.#raft.lead !== 0n &&

@@ -20,7 +20,7 @@ export interface ContentSummary {
    * leaves behind.
    */
   readonly keyCount: number;
-  /** The unsigned 32-bit checksum of all live keys. */
+  /** The sum of the checksums of each live key's newest record, as an unsigned 32-bit integer. */
   readonly checksum: number;
 }
 

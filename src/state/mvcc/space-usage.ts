@@ -51,7 +51,7 @@ export class SpaceUsage {
   readonly #blocks: Block[] = [];
   readonly #pinnedPrefixes: readonly string[];
 
-  /** Each of `pinnedPrefixes` always has its own tree node. */
+  /** Each of `pinnedPrefixes` gets its own tree node, which is never pruned. */
   constructor(pinnedPrefixes: readonly string[] = []) {
     this.#pinnedPrefixes = pinnedPrefixes;
     this.tree = new PrefixTree(MAX_PREFIX_NODES);
@@ -211,7 +211,10 @@ export class SpaceUsage {
     for (const prefix of this.#pinnedPrefixes) this.tree.pin(prefix);
   }
 
-  /** Counts a record that the checkpointed keys include but the checkpointed totals do not. */
+  /**
+   * Counts a record that the checkpointed keys include but the checkpointed totals do not. Only
+   * history grows, because `finishLoad` computed history as the totals minus the live data.
+   */
   countReplayedRecord(slot: number, tombstone: boolean, valueBytes: number): void {
     const row = this.nodeOf(slot) * COLUMNS;
     const { counters } = this.tree;
@@ -222,8 +225,8 @@ export class SpaceUsage {
   }
 
   /**
-   * Protects the tree nodes of these prefixes from pruning, so that their usage is tracked
-   * separately. The prefixes of the previous call lose that protection.
+   * Protects the tree nodes of the prefixes that have a quota from pruning, so that their usage is
+   * tracked separately. Unlike pinning, the protection lasts only until the next call.
    */
   setProtectedPrefixes(prefixes: readonly string[]): void {
     this.tree.setProtectedPrefixes(prefixes, () => this.#prune());

@@ -2,7 +2,7 @@
 //
 //   scan all keys ──(by VALUE: load their records)──► sort ─► load records into the result
 //
-// A small limit uses top-k selection instead of a full sort. The result is produced in final order.
+// A small limit uses top-k selection instead of a full sort.
 
 import { type Compare, IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
@@ -107,6 +107,7 @@ export class SortedCursor extends KeyScan {
       while (this.#next < end) this.#addToLoader(this.#next++);
     }
     const remainingBudget = this.#loader.step(budget);
+    // A remaining budget of 0 means that some records are not loaded yet.
     if (remainingBudget === 0) return 0;
     this.#values!.append(this.#loader.kvs);
     this.#loader.clear();

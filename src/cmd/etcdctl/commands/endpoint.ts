@@ -70,6 +70,7 @@ function hashJson({ endpoint, hash }: EndpointHash): string {
 function hashView(all: readonly EndpointHash[]): View {
   return {
     simple: () => all.map((item) => `${hashRow(item).join(", ")}\n`),
+    // Go's etcdctl prints an empty list as null.
     json: () => [all.length === 0 ? "null\n" : `[${all.map(hashJson).join(",")}]\n`],
     table: () => [boxTable(["endpoint", "hash", "hash revision"], all.map(hashRow))],
     fields: (style) =>
