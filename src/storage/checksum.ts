@@ -103,7 +103,7 @@ function metadataChecksum(view: View): number {
       addEntry(sums, /* sign */ 1, name, bytes, keyStart, keySize, valueSize);
       return true;
     };
-    scanBucket(bucket, null, visit, memory);
+    scanBucket(bucket, /* from */ null, visit, memory);
   }
   return sums.metadata;
 }

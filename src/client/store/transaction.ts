@@ -177,7 +177,8 @@ export async function transaction<Value, Input, Result>(
     // A lost lock also makes the commit fail like a conflict. To tell them apart, send an empty
     // write through each fenced store, which throws `LockLost` if its lock was lost.
     for (const fencedScope of current.fencedScopes.values()) {
-      await new Writes(fencedScope).write("transaction in", prefix, [], [], {
+      const writes = new Writes(fencedScope);
+      await writes.write("transaction in", prefix, /* compare */ [], /* success */ [], {
         ...options,
         ...deadline.requestOptions(),
       });

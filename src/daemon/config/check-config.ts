@@ -130,15 +130,15 @@ function checkBootstrap(config: EtcdConfig, values: FlagValues): string | undefi
   const state = config.initialClusterState;
   if (state !== "new" && state !== "existing") return `unexpected clusterState ${quote(state)}`;
   const endpoints = config.discovery?.endpoints ?? [];
-  const methods = [config.initialCluster !== "", config.discoverySrv !== ""];
-  methods.push(endpoints.length > 0);
+  const hasEndpoints = endpoints.length > 0;
+  const methods = [config.initialCluster !== "", config.discoverySrv !== "", hasEndpoints];
   if (methods.filter((isSet) => isSet).length > 1) {
     return (
       "multiple discovery or bootstrap flags are set. " +
       'Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"'
     );
   }
-  if ((values.get("discovery-token") !== "") !== endpoints.length > 0) {
+  if ((values.get("discovery-token") !== "") !== hasEndpoints) {
     return "both --discovery-token and --discovery-endpoints must be set";
   }
   if (endpoints.some((endpoint) => endpoint.trim() === "")) {

@@ -154,7 +154,7 @@ class Link {
     // Disable the HTTP request timeouts. `tick` detects a peer that does not read.
     socket.setTimeout(0);
     socket.on("error", (error) => {
-      if (!this.#isClosed) onBroken(networkErrorText(error, ""));
+      if (!this.#isClosed) onBroken(networkErrorText(error, /* address */ ""));
     });
     socket.on("close", () => {
       if (!this.#isClosed) onBroken("EOF");

@@ -27,7 +27,7 @@ export interface ContentSummary {
 export function summarize(mvcc: Mvcc): ContentSummary {
   return {
     revision: mvcc.currentRevision,
-    keyCount: mvcc.index.countLive("\0", undefined),
+    keyCount: mvcc.index.countLive(/* from */ "\0", /* to */ undefined),
     checksum: mvcc.checksums.sum,
   };
 }

@@ -126,7 +126,7 @@ async function checkHealth(session: CtlSession, endpoint: string): Promise<Endpo
     const config = await session.config();
     const engine = await session.openClient(
       { ...config, endpoints: [endpoint] },
-      /* name */ "client",
+      /* loggerName */ "client",
     );
     try {
       await new Kv(engine).range({ key: bytes("health") }, session.callOptions);
