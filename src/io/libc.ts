@@ -10,7 +10,7 @@ import { createRequire } from "node:module";
 import { getSystemErrorName } from "node:util";
 import { embeddedFile, loadAddon } from "./embedded-files.ts";
 
-const load = createRequire(import.meta.url);
+const requireModule = createRequire(import.meta.url);
 
 /** Returns the result of the C function. If it is negative, `lastError` has the reason. */
 export type LibcFunction = (...args: readonly unknown[]) => number;
@@ -49,7 +49,7 @@ function loadLibrary(folder: string | undefined): typeof library {
     const native = embeddedFile("koffi.node");
     const koffi =
       native === undefined
-        ? (load("koffi") as { default: Koffi }).default
+        ? (requireModule("koffi") as { default: Koffi }).default
         : (loadAddon("koffi.node", native, folder) as Koffi);
     return { koffi, handle: koffi.load(null) };
   } catch {

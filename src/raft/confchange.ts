@@ -107,7 +107,7 @@ export function changeConfiguration(from: Configuration, change: ConfChangeV2): 
   for (const single of change.changes) applySingle(draft, single);
   assert(draft.incoming.size > 0, "conf change removes the last voter");
   if (!wantsJoint) {
-    const differing = differenceSize(from.incoming, draft.incoming);
+    const differing = symmetricDifferenceSize(from.incoming, draft.incoming);
     assert(differing <= 1, "simple conf change modifies more than one voter", differing);
   }
   checkInvariants(draft);
@@ -178,7 +178,7 @@ function checkInvariants(configuration: Configuration): void {
   );
 }
 
-function differenceSize(a: ReadonlySet<bigint>, b: ReadonlySet<bigint>): number {
+function symmetricDifferenceSize(a: ReadonlySet<bigint>, b: ReadonlySet<bigint>): number {
   let size = 0;
   for (const id of a) if (!b.has(id)) size++;
   for (const id of b) if (!a.has(id)) size++;

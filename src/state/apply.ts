@@ -179,7 +179,7 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
   if (outcome.error !== null) return;
   outcome.fitsQuota =
     state.quota.isAvailable(costUpperBound(field, end - start)) ||
-    state.quota.isAvailable(costOf(field, data, start, end));
+    state.quota.isAvailable(requestCostBytes(field, data, start, end));
   outcome.continuation = handler.handle(state, data, start, end, outcome, isAwaited) ?? null;
 }
 
@@ -231,11 +231,16 @@ function checkNoSpaceAlarm(
   end: number,
 ): RpcError | null {
   if (!state.alarms.isActive(AlarmType.NOSPACE)) return null;
-  return costOf(field, data, start, end) > 0 ? Errors.NoSpace : null;
+  return requestCostBytes(field, data, start, end) > 0 ? Errors.NoSpace : null;
 }
 
 /** Estimates the bytes that a request adds to the database. Requests that add no data cost 0. */
-export function costOf(field: number, data: Uint8Array, start: number, end: number): number {
+export function requestCostBytes(
+  field: number,
+  data: Uint8Array,
+  start: number,
+  end: number,
+): number {
   switch (field) {
     case RequestField.Put:
       return putCostBytes(data, start, end);
@@ -248,7 +253,7 @@ export function costOf(field: number, data: Uint8Array, start: number, end: numb
   }
 }
 
-/** Returns an upper bound on `costOf` without parsing the request, as a fast path. */
+/** Returns an upper bound on `requestCostBytes` without parsing the request, as a fast path. */
 function costUpperBound(field: number, length: number): number {
   switch (field) {
     case RequestField.Put:

@@ -18,7 +18,7 @@ import type {
 } from "../../server/auth/reauthorizer.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
-import { costOf } from "../../state/apply.ts";
+import { requestCostBytes } from "../../state/apply.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { openRange, RangeResult } from "../../state/range/range.ts";
@@ -159,7 +159,7 @@ export class LockQueue {
       },
       fail: (error) => call.fail(withUnknownCode(error)),
     };
-    const costBytes = costOf(field, body, 0, body.length);
+    const costBytes = requestCostBytes(field, body, 0, body.length);
     this.member.admission.write(call, field, body, 0, body.length, costBytes, waiter);
   }
 

@@ -290,8 +290,8 @@ class Attempt implements Stm {
 
   #conflictChecks(): CompareInit[] {
     // A transaction that writes nothing and reads at a single revision needs no conditions.
-    const isSnapshot = this.isPinned && this.#writes.size === 0;
-    if (this.#isolation === "read committed" || isSnapshot) return [];
+    const isSnapshotRead = this.isPinned && this.#writes.size === 0;
+    if (this.#isolation === "read committed" || isSnapshotRead) return [];
     const target = CompareTarget.MOD;
     const compares: CompareInit[] = [...this.#reads.values()].map(({ key, kv }) => {
       return { target, result: CompareResult.EQUAL, key, modRevision: kv?.modRevision ?? 0 };

@@ -86,12 +86,12 @@ export async function obtainTtlLease(
   const tag = BigInt(checksum >>> 1 || 1);
   // Errors will say "lease for <key>". These calls are safe to retry, so they are declared as
   // "read".
-  const call = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
+  const callInScope = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
     scope.call("lease for", name, "read", deadline.requestOptions(), run);
   try {
-    const current = await call((options) => currentLease(scope.kv, write, options));
+    const current = await callInScope((options) => currentLease(scope.kv, write, options));
     if (current >> 32n === tag) {
-      await call((options) => service.leaseKeepAliveOnce(current, options));
+      await callInScope((options) => service.leaseKeepAliveOnce(current, options));
       return { id: current, isNew: false };
     }
   } catch (error) {
@@ -101,7 +101,9 @@ export async function obtainTtlLease(
   }
   const id = (tag << 32n) | BigInt(engine.random.below(2 ** 32));
   try {
-    await call((options) => service.leaseGrant({ id, ttl }, { ...options, idempotent: true }));
+    await callInScope((options) =>
+      service.leaseGrant({ id, ttl }, { ...options, idempotent: true }),
+    );
     return { id, isNew: true };
   } catch (error) {
     // An earlier attempt of this call already granted the lease.

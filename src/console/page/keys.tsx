@@ -36,9 +36,9 @@ const LIST_MODES = [
 /** `subpath` is a percent-encoded prefix, or "at/" followed by a percent-encoded key. */
 export function KeysPage({ subpath }: { readonly subpath: string }) {
   const isKey = subpath.startsWith("at/");
-  const name = decodeURIComponent(isKey ? subpath.slice("at/".length) : subpath);
-  const prefix = isKey ? (parentPrefixes(name).at(-1) ?? "") : name;
-  const selected = isKey ? name : undefined;
+  const keyOrPrefix = decodeURIComponent(isKey ? subpath.slice("at/".length) : subpath);
+  const prefix = isKey ? (parentPrefixes(keyOrPrefix).at(-1) ?? "") : keyOrPrefix;
+  const selected = isKey ? keyOrPrefix : undefined;
   const [mode, setMode] = useState<"live" | "deleted">("live");
   const [form, setForm] = useState<"create" | "revert">();
   const [writeCount, setWriteCount] = useState(0);
@@ -52,7 +52,7 @@ export function KeysPage({ subpath }: { readonly subpath: string }) {
   return (
     <>
       <PageHeader title="Keys">
-        <SearchBox name={name} />
+        <SearchBox name={keyOrPrefix} />
         {canWrite.value && (
           <div class="actions">
             <button type="button" onClick={() => setForm("revert")}>
@@ -64,7 +64,7 @@ export function KeysPage({ subpath }: { readonly subpath: string }) {
           </div>
         )}
       </PageHeader>
-      <Breadcrumbs name={name} page="keys" />
+      <Breadcrumbs name={keyOrPrefix} page="keys" />
       <div class={`split ${isKey || form !== undefined ? "has-detail" : ""}`}>
         <div class="card key-list">
           <Choice label="Keys to list" options={LIST_MODES} value={mode} onChange={setMode} />
@@ -93,7 +93,7 @@ export function KeysPage({ subpath }: { readonly subpath: string }) {
               />
             </>
           ) : isKey ? (
-            <KeyView key={name} name={name} onWrite={onWrite} />
+            <KeyView key={keyOrPrefix} name={keyOrPrefix} onWrite={onWrite} />
           ) : (
             <Placeholder>Select a key to see its value and history.</Placeholder>
           )}

@@ -35,7 +35,7 @@ export function checkConfig(
     checkAutoJoin(config, values) ??
     checkTimeouts(config) ??
     checkBackup(config, values) ??
-    checkModes(config, log) ??
+    checkOtherSettings(config, log) ??
     checkTls(config.tls)
   );
 }
@@ -112,12 +112,12 @@ function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {
 /** Rejects host names. A listener needs an IP address, because DNS records can change. */
 function checkBindable(urls: readonly EtcdUrl[]): string | undefined {
   const invalid = urls.find(
-    (url) => !isSocketFile(url) && url.hostname !== "localhost" && !isPlainAddress(url.hostname),
+    (url) => !isSocketFile(url) && url.hostname !== "localhost" && !isIpWithoutZone(url.hostname),
   );
   return invalid && `expected IP in URL for binding (${invalid.text})`;
 }
 
-function isPlainAddress(hostname: string): boolean {
+function isIpWithoutZone(hostname: string): boolean {
   return isIP(hostname) !== 0 && !hostname.includes("%");
 }
 
@@ -174,7 +174,7 @@ function checkTimeouts(config: EtcdConfig): string | undefined {
   return undefined;
 }
 
-function checkModes(config: EtcdConfig, log: Logger): string | undefined {
+function checkOtherSettings(config: EtcdConfig, log: Logger): string | undefined {
   const mode = config.autoCompactionMode;
   if (mode === "") return "undefined auto-compaction-mode";
   if (mode !== "periodic" && mode !== "revision") {

@@ -28,7 +28,7 @@ interface PipelineDeps {
 
 export class Pipeline {
   readonly #deps: PipelineDeps;
-  readonly #id: string;
+  readonly #peerIdHex: string;
   readonly #queue: Uint8Array[] = [];
   /** The cancel function of each request in flight. */
   readonly #cancels = new Set<() => void>();
@@ -36,7 +36,7 @@ export class Pipeline {
 
   constructor(deps: PipelineDeps) {
     this.#deps = deps;
-    this.#id = hexId(deps.peerId);
+    this.#peerIdHex = hexId(deps.peerId);
     this.#log("started HTTP pipelining with remote peer");
   }
 
@@ -89,18 +89,21 @@ export class Pipeline {
     const { metrics, self } = context;
     if (error === null) {
       status.activate();
-      metrics.sentBytes.with(this.#id).add(sizeBytes);
+      metrics.sentBytes.with(this.#peerIdHex).add(sizeBytes);
     } else {
       picker.markUnreachable(url);
       status.deactivate("pipeline", "write", error);
-      metrics.sentFailures.with(this.#id).add();
+      metrics.sentFailures.with(this.#peerIdHex).add();
       self.onUnreachable(peerId);
     }
   }
 
   #log(message: string): void {
     const { context } = this.#deps;
-    context.log.info(message, { "local-member-id": context.localId, "remote-peer-id": this.#id });
+    context.log.info(message, {
+      "local-member-id": context.localId,
+      "remote-peer-id": this.#peerIdHex,
+    });
   }
 }
 

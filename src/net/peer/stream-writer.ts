@@ -96,7 +96,7 @@ export class StreamWriter {
     if (link === null) return;
     const { timeouts } = this.#deps.context;
     const tickMs = timeouts.readMs / HEARTBEATS_PER_TIMEOUT;
-    if (link.countStuckTicks() * tickMs >= timeouts.writeMs) {
+    if (link.updateStuckTicks() * tickMs >= timeouts.writeMs) {
       this.#onBroken("i/o timeout");
       return;
     }
@@ -180,7 +180,7 @@ class Link {
    * Call this once per tick. Returns the number of consecutive ticks in which pending output made
    * no progress.
    */
-  countStuckTicks(): number {
+  updateStuckTicks(): number {
     const output = this.#output;
     this.#stuckTicks =
       output.unwrittenFrames > 0 && !output.hasProgressed ? this.#stuckTicks + 1 : 0;

@@ -139,7 +139,7 @@ export class ClientServer {
       budget,
       responses: new ResponseScheduler(clock),
       goAwayCounts: this.goAwayCounts,
-      open: (stream, head) => this.#open(stream, head),
+      open: (stream, head) => this.#openStream(stream, head),
     };
     const { internal, clients } = clock.jobs;
     this.#queues = [this.#context.inputJobs, this.#http1.inputJobs, internal, clients];
@@ -328,7 +328,7 @@ export class ClientServer {
     if (this.#waiting.size > MAX_WAITING_CONNECTIONS) socket.destroy();
   }
 
-  #open(stream: Http2Stream, head: RequestHead): StreamSink {
+  #openStream(stream: Http2Stream, head: RequestHead): StreamSink {
     const traffic = this.#options.traffic ?? "grpc+http";
     if (this.#grpc.isGrpc(head)) {
       return traffic === "http" ? this.#grpc.rejectHttpOnly(stream) : this.#grpc.open(stream, head);

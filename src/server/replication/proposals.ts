@@ -16,7 +16,7 @@ import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { costOf } from "../../state/apply.ts";
+import { requestCostBytes } from "../../state/apply.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -264,7 +264,7 @@ export class Proposals implements Proposer, ProposalLoad {
     const hasSpace =
       this.#awaitingSpace.length === 0 &&
       this.#admission.hasSpace(this.#proposedBytes + sizeBytes, /* waitedMs */ 0);
-    return !hasSpace && costOf(field, bytes, start, end) > 0;
+    return !hasSpace && requestCostBytes(field, bytes, start, end) > 0;
   }
 
   /** Proposes the waiting requests that fit now, and rejects those that have waited too long. */

@@ -183,8 +183,8 @@ export class UsageMonitor {
   }
 
   #updateGrowthMinutes(): void {
-    const { counters, idEnd } = this.#deps.state.mvcc.space.tree;
-    for (let node = 0; node < idEnd; node++) {
+    const { counters, nodeIdLimit } = this.#deps.state.mvcc.space.tree;
+    for (let node = 0; node < nodeIdLimit; node++) {
       const creates = counters[node * COLUMNS + Column.Creates]!;
       const grew = creates > this.#previousCreates[node]!;
       this.#growthMinutes[node] = grew ? Math.min(0xffff, this.#growthMinutes[node]! + 1) : 0;

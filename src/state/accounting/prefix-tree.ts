@@ -107,7 +107,7 @@ export class PrefixTree {
   }
 
   /** An exclusive upper bound on node IDs. */
-  get idEnd(): number {
+  get nodeIdLimit(): number {
     return this.#names.length;
   }
 

@@ -145,7 +145,7 @@ export class IndexCheckpointWriter {
     const counted = compaction.scanProgress;
     const { keyCount } = index;
     this.#head = { format: FORMAT, keyCount, revision, counted, isComplete };
-    this.#totals = space.recordTotals();
+    this.#totals = space.totalsByNode();
     this.#pruneCount = space.tree.pruneCount;
     this.#sections.push(jsonSection(Kind.Head, this.#head));
   }
@@ -263,7 +263,7 @@ export class IndexCheckpointWriter {
       nodeCount: this.#history.nodeCount,
       tree: this.#mvcc.space.tree.save(),
       totals: [...this.#totals],
-      live: [...this.#live.subarray(0, 2 * this.#mvcc.space.tree.idEnd)],
+      live: [...this.#live.subarray(0, 2 * this.#mvcc.space.tree.nodeIdLimit)],
       checksumSum: this.#checksumSum,
     };
     this.#sections.push(jsonSection(Kind.Tail, tail));

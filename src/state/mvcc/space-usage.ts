@@ -34,7 +34,7 @@ const BLOCK_BITS = 13;
 const BLOCK_SLOTS = 1 << BLOCK_BITS;
 const BLOCK_MASK = BLOCK_SLOTS - 1;
 
-/** Values per node in `recordTotals`: bytes, records, tombstones. */
+/** Values per node in `totalsByNode`: bytes, records, tombstones. */
 const TOTALS_PER_NODE = 3;
 
 interface Block {
@@ -166,10 +166,10 @@ export class SpaceUsage {
   }
 
   /** Returns each node's totals over all records, live and history, for an index checkpoint. */
-  recordTotals(): Float64Array {
-    const { counters, idEnd } = this.tree;
-    const totals = new Float64Array(TOTALS_PER_NODE * idEnd);
-    for (let node = 0; node < idEnd; node++) {
+  totalsByNode(): Float64Array {
+    const { counters, nodeIdLimit } = this.tree;
+    const totals = new Float64Array(TOTALS_PER_NODE * nodeIdLimit);
+    for (let node = 0; node < nodeIdLimit; node++) {
       const row = node * COLUMNS;
       const at = node * TOTALS_PER_NODE;
       totals[at] = counters[row + Column.LiveBytes]! + counters[row + Column.HistoryBytes]!;
@@ -190,7 +190,7 @@ export class SpaceUsage {
 
   /**
    * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals`
-   * comes from `recordTotals` and was captured when the checkpoint began. The keys were copied
+   * comes from `totalsByNode` and was captured when the checkpoint began. The keys were copied
    * later, so they may include records that `totals` does not. The caller must pass each of those
    * records to `countReplayedRecord`.
    */
@@ -234,9 +234,9 @@ export class SpaceUsage {
 
   /** Returns the sum of one counter (a `Column` value) over all prefixes. */
   total(column: number): number {
-    const { counters, idEnd } = this.tree;
+    const { counters, nodeIdLimit } = this.tree;
     let sum = 0;
-    for (let at = column; at < idEnd * COLUMNS; at += COLUMNS) sum += counters[at]!;
+    for (let at = column; at < nodeIdLimit * COLUMNS; at += COLUMNS) sum += counters[at]!;
     return sum;
   }
 
@@ -267,9 +267,9 @@ export class SpaceUsage {
    * directories that were merged into their parents stay merged.
    */
   #prune(): void {
-    const moved = this.tree.prune();
+    const newNodeIds = this.tree.prune();
     for (const { nodes } of this.#blocks) {
-      for (let i = 0; i < nodes.length; i++) nodes[i] = moved[nodes[i]!]!;
+      for (let i = 0; i < nodes.length; i++) nodes[i] = newNodeIds[nodes[i]!]!;
     }
   }
 }

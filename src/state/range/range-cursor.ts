@@ -74,7 +74,7 @@ export abstract class KeyScan {
   protected readonly result: RangeResult;
   protected readonly revision: number;
   /** The next key to scan, or undefined once the scan is complete. */
-  protected from: string | undefined;
+  protected nextScanKey: string | undefined;
   readonly #to: string | undefined;
   /** The number of keys to select, or Infinity for all. */
   readonly #scanLimit: number;
@@ -117,7 +117,7 @@ export abstract class KeyScan {
     // a write transaction is paused between steps.
     this.#isTotalKnown = this.revision === mvcc.readRevision && !mvcc.isPaused;
     if (this.#isTotalKnown) result.total = mvcc.index.countLive(from, this.#to);
-    this.from = this.#isTotalKnown && view.countOnly ? undefined : from;
+    this.nextScanKey = this.#isTotalKnown && view.countOnly ? undefined : from;
   }
 
   /** Handles a selected key, whose revision is in the `found*` fields of `history`. */
@@ -132,7 +132,7 @@ export abstract class KeyScan {
       ? this.#scanLimit - this.#selectedCount
       : Number.POSITIVE_INFINITY;
     const limit = Math.min(slotScratch.length, wanted, budget);
-    const count = index.collect(this.from!, this.#to, slotScratch, limit);
+    const count = index.collect(this.nextScanKey!, this.#to, slotScratch, limit);
     let walked = 0;
     let at = 0;
     this.loadCost = 0;
@@ -150,13 +150,13 @@ export abstract class KeyScan {
       else this.onKeySelected(slot, history);
     }
     const isEnough = this.#isTotalKnown && this.#selectedCount >= this.#scanLimit;
-    if (isEnough || (at === count && count < limit)) this.from = undefined;
-    else this.from = `${index.keyOf(slotScratch[at - 1]!)}\0`;
+    if (isEnough || (at === count && count < limit)) this.nextScanKey = undefined;
+    else this.nextScanKey = `${index.keyOf(slotScratch[at - 1]!)}\0`;
     return 1 + at + Math.floor(walked / NODES_PER_KEY_COST);
   }
 
   /** Protects the records of the revision from compaction until `close`. */
-  protected pin(): void {
+  protected pinRevision(): void {
     if (this.#isPinned) return;
     this.#isPinned = true;
     this.mvcc.pins.add(this.revision);
@@ -348,25 +348,25 @@ export class RangeCursor extends KeyScan {
     while (remainingBudget > 0) {
       if (!this.#loader.isEmpty) {
         remainingBudget = this.#load(remainingBudget);
-      } else if (this.from !== undefined) {
-        this.#firstLoadingKey = this.from;
+      } else if (this.nextScanKey !== undefined) {
+        this.#firstLoadingKey = this.nextScanKey;
         remainingBudget -= this.scan(remainingBudget);
       } else {
         this.close();
         return true;
       }
     }
-    if (this.#loader.isEmpty && this.from === undefined) {
+    if (this.#loader.isEmpty && this.nextScanKey === undefined) {
       this.close();
       return true;
     }
-    this.pin();
+    this.pinRevision();
     return false;
   }
 
   /** The first key that is not in the result yet. Valid after `step` has returned false. */
   get nextKey(): string {
-    return this.#loader.isEmpty ? this.from! : this.#firstLoadingKey;
+    return this.#loader.isEmpty ? this.nextScanKey! : this.#firstLoadingKey;
   }
 
   protected override onKeySelected(slot: number, history: KeyHistory): void {

@@ -65,7 +65,7 @@ export class SortedCursor extends KeyScan {
         return true;
       }
     }
-    this.pin();
+    this.pinRevision();
     return false;
   }
 
@@ -81,7 +81,7 @@ export class SortedCursor extends KeyScan {
   #prepare(remainingBudget: number): number {
     switch (this.#phase) {
       case "scan":
-        if (this.from !== undefined) return remainingBudget - this.scan(remainingBudget);
+        if (this.nextScanKey !== undefined) return remainingBudget - this.scan(remainingBudget);
         this.#phase = this.#values === null ? "sort" : "values";
         return remainingBudget;
       case "values":

@@ -104,11 +104,11 @@ export class CtlSession {
     return this.#config;
   }
 
-  async openClient(config: ClientOptions, name: string): Promise<CallEngine> {
+  async openClient(config: ClientOptions, loggerName: string): Promise<CallEngine> {
     const caller = "client/rpc/call-engine.ts";
     const log = lineLogger((level, logger, message, fields) => {
       if (level !== "info") this.console.err(logLine(level, logger, caller, message, fields));
-    }, name);
+    }, loggerName);
     try {
       const logFailure = failureLogger(log, config.endpoints);
       const onFailure = (failure: FailedAttempt): void => {
