@@ -496,8 +496,8 @@ function needsOf(
   const sinceMs = unreachableSinceMs.get(id) ?? nowMs;
   unreachableSinceMs.set(id, sinceMs);
   if (nowMs - sinceMs >= HISTORY_WINDOW_MS) return NO_NEEDS;
-  const unknownReason = `member ${idText(id)} is not responding, and its watchers may need all history`;
-  return { ...NO_NEEDS, unknownReason };
+  const reason = `member ${idText(id)} is not responding, and its watchers may need all history`;
+  return { ...NO_NEEDS, unknownReason: reason };
 }
 
 /** Returns undefined if the peer does not support the request. */
