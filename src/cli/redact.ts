@@ -26,6 +26,7 @@ export function redactVariable(name: string, value: string | undefined): string 
   return `${name}=${isPublic ? (value ?? "") : "***"}`;
 }
 
+/** Redacts passwords in flags and in `NAME:PASSWORD` arguments. The caller handles URLs. */
 function redactPasswords(words: readonly string[]): string[] {
   // Most command lines have no secrets, and compiling the regular expressions takes a millisecond.
   if (!words.some((word) => word.includes("password") || word.includes("user"))) return [...words];

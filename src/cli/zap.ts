@@ -90,6 +90,7 @@ export function timestamp(wallMs: number): string {
   if (second !== lastSecond) {
     const date = new Date(second * 1000);
     const offset = -date.getTimezoneOffset();
+    // The local date and time, up to and including the decimal point.
     lastPrefix = new Date(second * 1000 + offset * 60_000).toISOString().slice(0, 20);
     lastZone = offset === 0 ? "Z" : zoneText(offset);
     lastSecond = second;

@@ -7,7 +7,7 @@ import { createJobQueues, type JobQueues } from "./job-queue.ts";
  */
 const MAX_TIMEOUT_MS = 0x7fff_ffff;
 
-/** Runs the task of a timer. */
+/** Runs a scheduled task. The server's clock (`NodeClock`) supplies one that times the task. */
 type TaskRunner = (task: () => void) => void;
 
 /**

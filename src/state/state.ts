@@ -46,7 +46,7 @@ export interface StateOptions {
   /** The minimum lease TTL, in seconds. */
   readonly minLeaseTtl: number;
   readonly maxLearners: number;
-  /** Records that a compaction processes in one batch. */
+  /** The number of records that a compaction processes in one batch. */
   readonly compactionBatchLimit: number;
   /** For example "3.7.5". */
   readonly serverVersion: string;
@@ -76,12 +76,13 @@ export interface ConfChangeOutcome {
   readonly idHigh: number;
   readonly idLow48: number;
   readonly error: RpcError | null;
+  /** True if the entry had already been applied before a restart. */
   readonly isReplay: boolean;
   /** The change as passed to raft. Its node ID is 0 if the change was rejected. */
   readonly change: ConfChange;
 }
 
-/** Records read per step of `State.open`. */
+/** The number of records that `State.open` reads per step. */
 const RESTORE_STEP_RECORDS = 10_000;
 
 export class State {
@@ -152,6 +153,8 @@ export class State {
    */
   prepareReplacement(records: RecordStore, checkpoint?: CheckpointSource): KeySpaceLoader {
     const { log, minLeaseTtl } = this.#options;
+    // The loader fills `leases` and `authStore` from the snapshot's `records`. Their constructors
+    // get `this.records`, because that is the store in use after `replace`.
     const leases = new Leases(this.records, minLeaseTtl);
     const authStore = new AuthStore(this.records, log);
     return new KeySpaceLoader(
@@ -199,9 +202,9 @@ export class State {
   }
 
   /**
-   * The applied index that reads of state without revisions (counts, leases, members) must check.
-   * It is -1 while an entry is partially applied, because such reads would see the incomplete
-   * changes. Reads at a revision are not affected by a partially applied entry.
+   * Like `appliedIndex`, but -1 while an entry is partially applied. Reads of unversioned state
+   * (counts, leases, members) wait on this index, because they would see the incomplete changes.
+   * Reads at a revision are not affected by a partially applied entry.
    */
   get readableIndex(): number {
     return this.mvcc.isPaused ? -1 : this.records.appliedIndex;
@@ -325,7 +328,10 @@ export class KeySpaceLoader {
   readonly authStore: AuthStore;
   readonly #restore: Restore;
   #beforeRecordsJob: Job | undefined;
-  /** "first" loads leases, auth and the checkpoint. "rest" sorts the keys and attaches leases. */
+  /**
+   * "prepare" loads the leases, the auth state and the checkpoint. "records" reads the key records.
+   * "finish" sorts the keys and attaches them to their leases.
+   */
   #phase: "first" | "records" | "rest" = "first";
   #finishJob: Job | undefined;
 

@@ -7,6 +7,8 @@
 //   signal       aborts as soon as the lease may have expired
 //   throwIfLost  checks the clock directly, because timers do not fire during synchronous work
 //   store        fences writes: the cluster rejects them once the lock is lost
+//
+// A `Scope` (scope.ts) is a store's context: its RPC engine, key prefix, codec and default options.
 
 import { Code, type RpcError } from "../../wire/status.ts";
 import { type CallOptions, CLOSE_TIMEOUT_MS } from "../rpc/call-engine.ts";

@@ -165,6 +165,7 @@ export async function* replayDeletions(
     compactRevision = toNumber(result.compact_revision);
     if (compactRevision > startRevision) break;
     if (result.cancel_reason !== undefined) throw new Error(result.cancel_reason);
+    // Replay only up to the revision that was current when the watch was created.
     endRevision ??= toNumber(result.header?.revision);
     for (const { kv } of result.events ?? []) {
       if (toNumber(kv.mod_revision) > endRevision) return;

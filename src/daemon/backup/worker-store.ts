@@ -9,8 +9,8 @@ import type { DestinationOptions } from "./destination.ts";
 import type { StoreReply, StoreRequest } from "./worker.ts";
 
 /**
- * Posting a message copies it on the main thread, so a large file is sent in several messages. With
- * a segment's chunks of 256 KiB, this limit is 5 MiB, which takes about 2.5 ms.
+ * Posting a message copies it on the main thread, so a large file is sent in several messages. The
+ * continuous backup uses chunks of 256 KiB, so a full message is 5 MiB and takes about 2.5 ms.
  */
 const MAX_CHUNKS_PER_MESSAGE = 20;
 
@@ -37,6 +37,7 @@ export class WorkerStore implements BackupStore {
       this.#submit({ kind: "put", path, chunks }, errorOnly(done));
       return;
     }
+    // The worker holds the chunks of each "stage" request until the final "put" completes the file.
     const first = chunks.slice(0, MAX_CHUNKS_PER_MESSAGE);
     this.#submit({ kind: "stage", path, chunks: first }, (result) => {
       if (result instanceof Error) done(result);

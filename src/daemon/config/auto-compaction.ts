@@ -7,7 +7,12 @@ import type { AutoCompaction } from "../../server/options.ts";
 const HOUR_NS = 3600e9;
 const MAX_INT64 = 2n ** 63n - 1n;
 
-/** Returns the retention in etcd's unit: nanoseconds or revisions. @throws ParseError */
+/**
+ * Returns the retention in etcd's unit: nanoseconds or revisions. A duration is returned in
+ * nanoseconds regardless of the mode.
+ *
+ * @throws ParseError
+ */
 export function parseRetention(mode: string, retention: string): number {
   // Match the non-negative integers that Go's strconv.Atoi accepts, which include "+5" and "-0".
   if (/^(\+?\d+|-0+)$/.test(retention) && BigInt(retention.replace(/^[+-]/, "")) <= MAX_INT64) {

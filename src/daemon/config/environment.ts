@@ -70,6 +70,7 @@ function checkUnusedVariables(
   for (const [variable, value] of Object.entries(environment)) {
     if (used.has(variable)) continue;
     if (shadowedByFlag.has(variable)) {
+      // The unbalanced parenthesis is part of etcd's message.
       throw new FatalConflict(
         "conflicting environment variable is shadowed by corresponding command-line flag " +
           "(either unset environment variable or disable flag))",

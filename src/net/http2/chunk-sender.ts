@@ -68,10 +68,12 @@ export class ChunkSender implements ResponseFeeder {
     }
     const frames = this.#frames;
     if (frames.windowBytes <= 0) {
+      // The connection's window is exhausted. The queue serves its ready streams when it reopens.
       this.#queue.markReady(stream);
       return -1;
     }
     const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
+    // Request at least a full frame even if the window is smaller. The excess is queued below.
     const wanted = Math.min(maxBytes, Math.max(windowBytes, DEFAULT_MAX_FRAME_BYTES));
     const chunk = response.source.next(wanted);
     // `next` may have failed and reset the stream, which clears `unsentResponse`.

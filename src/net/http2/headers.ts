@@ -13,7 +13,7 @@ export class HeaderField {
   /** The raw bytes as latin1. Non-ASCII text is not decoded. */
   readonly value: string;
   readonly sizeBytes: number;
-  /** The field's classification, or -1 until `kindOf` computes it. */
+  /** The field's classification, or -1 until `kindOf` in header-kind.ts computes it. */
   kind: HeaderKind | -1 = -1;
   /**
    * The gRPC layer caches its parsed form of the value here, such as a route index or a timeout. It

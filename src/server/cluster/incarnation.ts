@@ -11,8 +11,8 @@
 // restored from the same file. So we use something that etcd already exposes: a restore erases all
 // client URLs from the membership, and each member publishes its URLs through the log when it
 // starts. A member is "published" if the membership has client URLs for it. If a peer's GET
-// /members shows that the peer has published, but our log has no such entry, the peer took part in
-// another log.
+// /members shows that the peer has published, but our log has no such entry, then the peer
+// published in the log of another incarnation.
 //
 // This member ("we") exchanges Raft messages only with the peers that it has admitted:
 //
@@ -179,10 +179,10 @@ class IncarnationGuard implements Network {
     this.#network.sendSnapshot(message, database, done);
   }
 
-  // Discard the responses of unverified peers, so that they are not reported as healthy and their
-  // data is not used for consistency checks or repairs. Responses are kept only while this member
-  // has just been restored and has not published yet, because it compares its data with its peers'
-  // data before it first joins Raft.
+  // Discard the responses of unverified peers, so that those peers are not reported as healthy and
+  // their data is not used for consistency checks or repairs. There is one exception: a member that
+  // has just been restored and has not published yet keeps these responses, because it must compare
+  // its data with its peers' data before it first joins Raft.
   request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
     this.#network.request(url, request, (response) => {
       const { members, memberId, isJustRestored } = this.#deps;

@@ -199,6 +199,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
   const { reporter, hasQuorum, uptimeMs } = cluster;
   const { id, lastContactMs, probeError, peerUrls, role } = member;
   const name = displayName(member);
+  // `lastContactMs` is -1 if the member has not responded since the reporter started.
   const contact =
     lastContactMs < 0
       ? `no contact since ${reporter} started ${shortDurationText(uptimeMs)} ago`
@@ -466,6 +467,7 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   const percent = percentOf(used, limit);
   const isFillable = kind === "disk" || kind.endsWith("-quota");
   let summary = `${subject} is ${isFillable ? `${percent} full` : `at ${percent} of its limit`}`;
+  // `exhaustedInMs` is 0 if the resource is exhausted, and -1 if exhaustion is not projected.
   if (exhaustedInMs > 0)
     summary += ` and is projected to run out in ${shortDurationText(exhaustedInMs)}`;
   if (kind === "memory" && member !== undefined && exhaustedInMs === 0) {

@@ -50,9 +50,10 @@ const RESET_RETRY_MS = 50;
 /** The number of in-flight revokes allowed regardless of their key count, as in etcd. */
 const MIN_OUTSTANDING_REVOKES = 16;
 /**
- * A revoke takes two round trips, so reaching the full rate over a slow link needs more revokes in
- * flight. This higher limit applies only while the revokes in flight delete fewer than
- * `MAX_OUTSTANDING_REVOKED_KEYS` keys in total, because client writes queue behind them.
+ * A revoke takes two round trips, one to confirm leadership and one to commit. Reaching the full
+ * rate over a slow link therefore needs more revokes in flight. This higher limit applies only
+ * while the revokes in flight delete fewer than `MAX_OUTSTANDING_REVOKED_KEYS` keys in total,
+ * because client writes queue behind them.
  */
 const MAX_OUTSTANDING_REVOKES = 256;
 const MAX_OUTSTANDING_REVOKED_KEYS = 4096;
@@ -225,7 +226,7 @@ export class LeaseClock implements LeaseListener {
 
   checkpointed(lease: Lease): void {
     // A previous leader may have proposed this checkpoint before this leader renewed the lease.
-    // Count it, so that the next renewal clears it.
+    // Mark the timer as checkpointed, so that the next renewal clears the checkpoint.
     const timer = this.#timers.find(lease.id);
     if (lease.remainingTtl > 0 && timer?.isCheckpointed === false) timer.checkpointCount++;
   }
@@ -350,8 +351,8 @@ export class LeaseClock implements LeaseListener {
 }
 
 /**
- * Maximum delay of a timer, because a longer delay overflows the runtime's timers. A timer that
- * fires early because of this limit is rearmed.
+ * Maximum delay of the wakeup timer, because a lease's TTL can exceed the range of the runtime's
+ * timers. A wakeup that fires early because of this limit is rearmed.
  */
 const MAX_TIMER_MS = 24 * 3600 * 1000;
 
@@ -516,7 +517,11 @@ class LeaseCheckpoints {
     return Math.max(due.atMs, this.#lastRunMs + CHECKPOINT_BATCH_INTERVAL_MS);
   }
 
-  /** Records in the log that this term's leader resets checkpoints on renewal. */
+  /**
+   * Writes an empty private checkpoint to declare that this term's leader resets checkpoints on
+   * renewal. Existing checkpoints become invalid after a term without such a declaration (see
+   * `LeaseEpoch` in state/lease/leases.ts).
+   */
   announceResetSupport(): void {
     this.#write({}, () => {});
   }

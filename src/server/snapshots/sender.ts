@@ -180,6 +180,7 @@ export class SnapshotSender {
     });
     const to = idText(message.to);
     const previous = this.#outgoing.get(to);
+    // The recipient must present this secret when it fetches chunks (see chunked-fetch.ts).
     const secret = this.#random.bytes(TRANSFER_SECRET_BYTES);
     message.context = secret;
     const outgoing = new OutgoingSnapshot(this.#deps, { database, secret }, (isOk) => {

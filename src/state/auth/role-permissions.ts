@@ -64,6 +64,8 @@ export class Role {
   }
 }
 
+// Protobuf tags, `(field number << 3) | wire type`. The first two belong to `Role`, and the others
+// to `Permission`.
 const NAME_TAG = (1 << 3) | 2;
 const PERMISSION_TAG = (2 << 3) | 2;
 const TYPE_TAG = 1 << 3;
@@ -150,6 +152,7 @@ export function grantPermission(
     return all;
   }
   all.push(granted);
+  // Permissions with equal keys must end up in the same order as with etcd's unstable Go sort.
   goSort(all, (a, b) => a.key < b.key);
   return all;
 }
@@ -242,7 +245,7 @@ function mergeSmall(unions: readonly RangeUnion[]): readonly RangeUnion[] {
 // [from, to) over latin1 strings, and an end of "" means unbounded.
 
 class RangeUnion {
-  /** False if an empty or inverted range was added. */
+  /** False if an added range was empty or inverted, or started at the empty key. */
   isWellFormed = true;
   readonly #froms: string[] = [];
   readonly #tos: string[] = [];

@@ -1,7 +1,7 @@
 // The watch subsystem's entry point, equivalent to etcd's watchableStore.
 //
 // The MVCC store doubles as the event log, and a watcher is just a position in it, so no events are
-// buffered for slow watchers. A watcher is in one of three states:
+// buffered for slow watchers. An active watcher is in one of three states:
 //
 //   synced     receives each change after it is applied (synced-watchers.ts)
 //   unsynced   reads history from the store until it catches up (catch-up.ts)
@@ -211,8 +211,8 @@ export class WatchableStore {
 
   /**
    * Subscribes in-process code, such as the Lock service. Calls `listener` for each future event on
-   * a key in [from, to), or on the single key `from` if `to` equals it. Returns an unsubscribe
-   * function.
+   * a key in [from, to), or on the single key `from` if `to` equals it. If `to` is undefined, the
+   * range has no upper bound. Returns an unsubscribe function.
    */
   listen(from: string, to: string | undefined, listener: KeyListener): () => void {
     this.flush();
@@ -227,6 +227,7 @@ export class WatchableStore {
     this.#synced.offer(changes);
     if (this.#listeners.isEmpty) return;
     if (changes.isTooLarge) {
+      // `changes` does not list all keys, so have every listener read its keys again.
       this.#listeners.invalidateAll();
       return;
     }

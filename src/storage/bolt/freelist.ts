@@ -29,6 +29,7 @@ export class Freelist {
   #pending: FreedRun[] = [];
   /** Pages that a reader still needs. They are rechecked only after a reader unpins. */
   #pinnedRuns: FreedRun[] = [];
+  /** True if a reader has unpinned since the last release. */
   #wasUnpinned = false;
   /** The number of pages in `#pending` and `#pinnedRuns`. */
   #pendingPages = 0;
@@ -117,6 +118,7 @@ export class Freelist {
     return span;
   }
 
+  /** Takes back pages that were allocated but never written. They are free again immediately. */
   returnUnused(span: Span): void {
     this.#unused.addNew(span.start, span.count);
     this.#free.add([span]);

@@ -51,6 +51,7 @@ interface SavedSnapshot {
   readonly isFile: boolean;
 }
 
+/** Returns an error with the exit code `Interrupted`, which this command uses for most failures. */
 function interruptedError(text: string): Exit {
   return new Exit(ExitCode.Interrupted, text);
 }
@@ -122,7 +123,7 @@ async function writeFully(path: string, descriptor: number, bytes: Uint8Array): 
     at += await new Promise<number>((resolve, reject) => {
       write(descriptor, bytes, at, (error, count) => {
         if (error === null) resolve(count);
-        // The pipe is full and in non-blocking mode.
+        // The pipe is full and in non-blocking mode. Wait, and then report 0 bytes written.
         else if (error.code === "EAGAIN") setTimeout(resolve, FULL_PIPE_MS, 0);
         else reject(new Error(fileErrorText("write", path, error)));
       });

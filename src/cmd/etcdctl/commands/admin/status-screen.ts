@@ -92,6 +92,7 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
       ),
     ...prefixQuotas.map((quota) => ({ ...quota, member: "all" })),
   ];
+  // Severity counts double so that it always outweighs the used fraction, which is at most 1.
   const score = ({ severity, used, limit }: Resource): number =>
     2 * ["", "WARNING", "CRITICAL"].indexOf(severity) + (limit > 0 ? Math.min(1, used / limit) : 0);
   const worst = new Map<string, (typeof all)[number]>();

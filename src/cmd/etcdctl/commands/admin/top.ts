@@ -201,6 +201,7 @@ If the output is not a terminal, it prints once. With -w json, each refresh is o
       if (clients === undefined) return;
       const next = async (source: EndpointClient): Promise<Sample> => {
         await sleep(interval.value / 1e6);
+        // Try the previous sample's member first, because rates need two samples from one member.
         return sample(session, [...new Set([source, ...clients])], prefix);
       };
       let before = await Promise.race([sample(session, clients, prefix), interrupted]);
