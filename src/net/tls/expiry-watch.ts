@@ -92,7 +92,12 @@ export class ExpiryWatch {
     const key = certificate.fingerprint256;
     const client = this.#clients.get(key) ?? {
       certificate,
-      expiry: describeExpiry("client", "client", socket.remoteAddress ?? "", certificate),
+      expiry: describeExpiry(
+        /* kind */ "client",
+        /* port */ "client",
+        socket.remoteAddress ?? "",
+        certificate,
+      ),
       issuer: this.#issuerOf(
         certificate,
         this.#ports.get("client")?.caFile?.certificates.current(),

@@ -200,7 +200,10 @@ export async function save(
 ): Promise<SavedSnapshot> {
   const startMs = session.deps.nowMs();
   const config = await session.config();
-  const engine = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
+  const engine = await session.openClient(
+    { ...config, endpoints: [endpoint] },
+    /* logger name */ "client",
+  );
   const target = await openTarget(session, path);
   const { tempPath, descriptor } = target;
   try {
