@@ -332,7 +332,7 @@ export class KeySpaceLoader {
    * "prepare" loads the leases, the auth state and the checkpoint. "records" reads the key records.
    * "finish" sorts the keys and attaches them to their leases.
    */
-  #phase: "first" | "records" | "rest" = "first";
+  #phase: "prepare" | "records" | "finish" = "prepare";
   #finishJob: Job | undefined;
 
   /** Loads `mvcc.records` into `mvcc`, `leases` and `authStore`, which must all be empty. */
@@ -386,16 +386,16 @@ export class KeySpaceLoader {
   /** Reads about `budget` records. Returns true when loading is complete. */
   step(budget: number): boolean {
     switch (this.#phase) {
-      case "first":
+      case "prepare":
         this.#beforeRecordsJob ??= this.#beforeRecords();
         if (this.#beforeRecordsJob.step()) this.#phase = "records";
         return false;
       case "records":
         if (!this.#restore.step(budget)) return false;
         this.#finishJob = this.#restore.finish(this.leases, this.leases.exists);
-        this.#phase = "rest";
+        this.#phase = "finish";
         return false;
-      case "rest":
+      case "finish":
         return this.#finishJob!.step();
     }
   }
