@@ -11,7 +11,7 @@ const URL_PASSWORD = /(:\/\/[^\s/:@]*):[^\s/@]+@/g;
 
 /** Returns a copy of the command line with every password replaced by `***`. */
 export function redactSecrets(words: readonly string[]): string[] {
-  const redacted = redactPasswords(words);
+  const redacted = redactCredentialArgs(words);
   return redacted.map((word) =>
     word.includes("@") ? word.replace(URL_PASSWORD, "$1:***@") : word,
   );
@@ -27,7 +27,7 @@ export function redactVariable(name: string, value: string | undefined): string 
 }
 
 /** Redacts passwords in flags and in `NAME:PASSWORD` arguments. The caller handles URLs. */
-function redactPasswords(words: readonly string[]): string[] {
+function redactCredentialArgs(words: readonly string[]): string[] {
   // Most command lines have no secrets, and compiling the regular expressions takes a millisecond.
   if (!words.some((word) => word.includes("password") || word.includes("user"))) return [...words];
   const isUserAddAt = (at: number): boolean => words[at] === "user" && words[at + 1] === "add";

@@ -250,7 +250,7 @@ export class State {
    * compaction has stored one for that revision. Otherwise returns a job that computes the hash, or
    * an error.
    */
-  hashJob(revision: number): KeyValueHash | KeyValueHashJob | RpcError {
+  startHashKv(revision: number): KeyValueHash | KeyValueHashJob | RpcError {
     const stored = this.hashes.find(revision);
     if (stored !== undefined) return stored;
     return hashError(this.mvcc, revision) ?? new KeyValueHashJob(this.mvcc, revision);
@@ -354,7 +354,7 @@ export class KeySpaceLoader {
    * done.
    */
   preloadCheckpoint(): boolean {
-    return this.#restore.loadSection() && this.mvcc.index.fillHashTableStep();
+    return this.#restore.loadCheckpointSection() && this.mvcc.index.fillHashTableStep();
   }
 
   /** The number of records read so far. */
@@ -401,12 +401,12 @@ export class KeySpaceLoader {
   }
 
   #beforeRecords(): Job {
-    const leases = this.leases.startRestore(this.mvcc.records);
-    const authStore = this.authStore.startRestore(this.mvcc.records);
+    const leasesJob = this.leases.startRestore(this.mvcc.records);
+    const authJob = this.authStore.startRestore(this.mvcc.records);
     return Job.fromPhases([
-      () => leases.step(),
-      () => authStore.step(),
-      () => this.#restore.loadSection(),
+      () => leasesJob.step(),
+      () => authJob.step(),
+      () => this.#restore.loadCheckpointSection(),
       () => void this.#restore.checkLoaded(),
     ]);
   }

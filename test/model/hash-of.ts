@@ -6,7 +6,7 @@ import type { State } from "../../src/state/state.ts";
 
 /** Returns the stored hash of a revision, or computes it. 0 stands for the current revision. */
 export function hashOf(state: State, revision = 0): KeyValueHash {
-  const found = state.hashJob(revision);
+  const found = state.startHashKv(revision);
   if (found instanceof KeyValueHashJob) {
     while (!found.step(Number.POSITIVE_INFINITY));
     return found.result();

@@ -284,7 +284,7 @@ export class ModelChecker {
     const { model, state } = this;
     if (revision > model.revision || (revision > 0 && revision < model.compactRevision)) {
       const error = revision > model.revision ? Errors.FutureRev : Errors.Compacted;
-      const hash = state.hashJob(revision);
+      const hash = state.startHashKv(revision);
       if (hash instanceof RpcError) assert.equal(hash, error);
       else assert.equal(state.hashes.find(revision), hash);
       return;

@@ -98,12 +98,12 @@ export class Ownership<Value = string, Input = Value> {
     this.#session.detach();
     const { leases } = this.#session.engine;
     const work = this.#runAndRelease(run);
-    const holder = { close: async () => void (await work) };
-    leases.add(holder);
+    const waitOnClose = { close: async () => void (await work) };
+    leases.add(waitOnClose);
     try {
       return await work;
     } finally {
-      leases.delete(holder);
+      leases.delete(waitOnClose);
     }
   }
 

@@ -23,7 +23,7 @@ export class ChunkSender implements ResponseFeeder {
   readonly #scheduler: ResponseScheduler;
   readonly #onComplete: (stream: Http2Stream) => void;
   /** Streams that wait for the socket's backlog to shrink. */
-  readonly #blocked: Http2Stream[] = [];
+  readonly #waitingForSocket: Http2Stream[] = [];
   #responseCount = 0;
   #isClosed = false;
 
@@ -55,13 +55,13 @@ export class ChunkSender implements ResponseFeeder {
    * data.
    */
   schedule(stream: Http2Stream): void {
-    if (!this.#blockIfBacklogged(stream)) this.#scheduler.schedule(this, stream);
+    if (!this.#waitIfBacklogged(stream)) this.#scheduler.schedule(this, stream);
   }
 
   /** Sends the next chunk of the stream's response. Returns its size, or -1 if none was sent. */
   sendChunk(stream: Http2Stream, maxBytes: number): number {
     const response = stream.unsentResponse;
-    if (response === null || this.#blockIfBacklogged(stream)) return -1;
+    if (response === null || this.#waitIfBacklogged(stream)) return -1;
     if (stream.sendWindowBytes <= 0) {
       this.#queue.block(stream);
       return -1;
@@ -119,15 +119,15 @@ export class ChunkSender implements ResponseFeeder {
   }
 
   /** Returns true if the stream must wait for the socket. `#onWritten` then queues it again. */
-  #blockIfBacklogged(stream: Http2Stream): boolean {
+  #waitIfBacklogged(stream: Http2Stream): boolean {
     if (!this.#isBacklogged) return false;
-    this.#blocked.push(stream);
+    this.#waitingForSocket.push(stream);
     return true;
   }
 
   readonly #onWritten = (): void => {
-    if (this.#isClosed || this.#blocked.length === 0 || this.#isBacklogged) return;
-    for (const stream of this.#blocked.splice(0)) this.#queue.markReady(stream);
+    if (this.#isClosed || this.#waitingForSocket.length === 0 || this.#isBacklogged) return;
+    for (const stream of this.#waitingForSocket.splice(0)) this.#queue.markReady(stream);
     this.#queue.pump();
   };
 }

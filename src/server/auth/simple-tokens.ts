@@ -126,14 +126,14 @@ export class SimpleTokens {
 
   #removeExpired(nowMs: number): void {
     for (let i = 0; i < MAX_REMOVALS_PER_LOGIN; i++) {
-      const first = this.#heap.peek();
-      if (first === undefined || first.dueMs > nowMs) return;
+      const earliest = this.#heap.peek();
+      if (earliest === undefined || earliest.dueMs > nowMs) return;
       this.#heap.pop();
-      if (first.expiresMs <= nowMs || first.userTokens.isRevoked) {
-        this.#remove(first);
+      if (earliest.expiresMs <= nowMs || earliest.userTokens.isRevoked) {
+        this.#remove(earliest);
       } else {
-        first.dueMs = first.expiresMs;
-        this.#heap.push(first);
+        earliest.dueMs = earliest.expiresMs;
+        this.#heap.push(earliest);
       }
     }
   }

@@ -275,14 +275,17 @@ class IncarnationGuard implements Network {
       }
       // If the peer's ID is not in the list that it returned, a member with another ID has taken
       // over the URL.
-      const [peer, self] = [id, memberId].map((wantedId) =>
+      const [peerInView, selfInView] = [id, memberId].map((wantedId) =>
         view.find((member) => member.id === wantedId),
       );
       const hasEmptyLog = view.length === 0;
       const wasRestoredAfterPeer =
-        self !== undefined && !isPublished(self) && !isPublished(members.find(memberId));
+        selfInView !== undefined &&
+        !isPublished(selfInView) &&
+        !isPublished(members.find(memberId));
       const isAdmissible =
-        hasEmptyLog || (peer !== undefined && (!isPublished(peer) || wasRestoredAfterPeer));
+        hasEmptyLog ||
+        (peerInView !== undefined && (!isPublished(peerInView) || wasRestoredAfterPeer));
       if (isAdmissible) this.#admit(id);
       done(isAdmissible ? undefined : id);
     });

@@ -663,7 +663,7 @@ export function hashKv(
   done: (result: KeyValueHash | RpcError) => void,
   isCanceled: () => boolean = () => false,
 ): void {
-  const job = state.hashJob(revision);
+  const job = state.startHashKv(revision);
   if (!(job instanceof KeyValueHashJob)) {
     done(job);
     return;

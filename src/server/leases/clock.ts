@@ -100,7 +100,7 @@ export class LeaseClock implements LeaseListener {
   readonly #timers = new LeaseTimers();
   readonly #checkpoints: LeaseCheckpoints;
   /** The timers of expired leases that have renewals waiting for the revoke to be applied. */
-  readonly #expired = new Set<LeaseTimer>();
+  readonly #expiredWithRenewals = new Set<LeaseTimer>();
   /** Starts the timers after a promotion. Undefined once all have been started. */
   #starter: LeaseTimerStarter | undefined;
   #isPrimary = false;
@@ -157,11 +157,13 @@ export class LeaseClock implements LeaseListener {
     this.#wakeup?.cancel();
     this.#wakeupAtMs = Number.POSITIVE_INFINITY;
     this.#starter = undefined;
-    const waiting = Array.from(this.#expired, (timer) => timer.waiting.splice(0)).flat();
-    this.#expired.clear();
+    const waitingRenewals = Array.from(this.#expiredWithRenewals, (timer) =>
+      timer.waitingRenewals.splice(0),
+    ).flat();
+    this.#expiredWithRenewals.clear();
     this.#timers.clear();
     this.#checkpoints.clear();
-    for (const renewal of waiting) renewal.notPrimary();
+    for (const renewal of waitingRenewals) renewal.notPrimary();
   }
 
   stop(): void {
@@ -180,14 +182,14 @@ export class LeaseClock implements LeaseListener {
       renewal.renewed(0);
     } else if (timer.expiryMs <= this.#clock.monotonicMs()) {
       // The lease's revoke may be in flight, so do not report a successful renewal.
-      timer.waiting.push(renewal);
-      this.#expired.add(timer);
+      timer.waitingRenewals.push(renewal);
+      this.#expiredWithRenewals.add(timer);
     } else if (timer.isCheckpointed) {
       // The renewal arrived in time, so the lease must not expire while the entry that clears its
       // checkpoint is being committed.
       timer.expiryMs = this.#clock.monotonicMs() + timer.lease.ttl * 1000;
-      this.#checkpoints.reset(timer, (isWritten) => {
-        if (isWritten) this.#renewNow(timer, renewal);
+      this.#checkpoints.reset(timer, (isCommitted) => {
+        if (isCommitted) this.#renewNow(timer, renewal);
         else this.#clock.after(RESET_RETRY_MS, () => this.renew(id, renewal));
       });
     } else {
@@ -220,8 +222,8 @@ export class LeaseClock implements LeaseListener {
   revoked(lease: Lease): void {
     this.metrics.revoked.add();
     const timer = this.#timers.remove(lease.id);
-    if (timer !== undefined) this.#expired.delete(timer);
-    for (const renewal of timer?.waiting.splice(0) ?? []) renewal.renewed(0);
+    if (timer !== undefined) this.#expiredWithRenewals.delete(timer);
+    for (const renewal of timer?.waitingRenewals.splice(0) ?? []) renewal.renewed(0);
   }
 
   checkpointed(lease: Lease): void {
@@ -385,7 +387,7 @@ export class LeaseTimerStarter implements Job {
   readonly #leases: Leases;
   readonly #timers: LeaseTimers;
   readonly #add: (timer: LeaseTimer) => void;
-  readonly #remaining: Iterator<Lease>;
+  readonly #unvisited: Iterator<Lease>;
   /** The expiry time of a lease with no remaining TTL. */
   readonly #earliestExpiryMs: number;
   /** How many leases expire in each second. */
@@ -404,14 +406,14 @@ export class LeaseTimerStarter implements Job {
   ) {
     this.#leases = leases;
     this.#timers = timers;
-    this.#remaining = leases.all()[Symbol.iterator]();
+    this.#unvisited = leases.all()[Symbol.iterator]();
     this.#earliestExpiryMs = earliestExpiryMs;
     this.#add = add;
   }
 
   step(): boolean {
     for (let remaining = LEASES_PER_STEP; remaining > 0; remaining--) {
-      const { value: lease, done } = this.#remaining.next();
+      const { value: lease, done } = this.#unvisited.next();
       if (done === true) return true;
       // Since the iteration began, the lease may have been revoked or its timer may have started.
       if (this.#leases.find(lease.id) !== lease) continue;
@@ -577,17 +579,17 @@ class LeaseCheckpoints {
    * reset was committed. If not, the renewal must not be acknowledged, because the next leader
    * could resume from the old remaining TTL.
    */
-  reset(timer: LeaseTimer, done: (isWritten: boolean) => void): void {
+  reset(timer: LeaseTimer, done: (isCommitted: boolean) => void): void {
     const { checkpointCount } = timer;
     const checkpoints = [{ id: timer.lease.id, remainingTTL: 0 }];
     const isShared = this.#deps.sharesCheckpoints || hasSharedCheckpoint(timer.lease);
-    this.#write(isShared ? { checkpoints } : { quorateCheckpoints: checkpoints }, (isWritten) => {
+    this.#write(isShared ? { checkpoints } : { quorateCheckpoints: checkpoints }, (isCommitted) => {
       // A private reset does not clear a shared checkpoint that was applied in the meantime.
-      const isCleared = isWritten && (isShared || !hasSharedCheckpoint(timer.lease));
+      const isCleared = isCommitted && (isShared || !hasSharedCheckpoint(timer.lease));
       if (isCleared) timer.resetCount = Math.max(timer.resetCount, checkpointCount);
       // Another checkpoint may have been proposed meanwhile.
-      if (isWritten && timer.isCheckpointed) this.reset(timer, done);
-      else done(isWritten);
+      if (isCommitted && timer.isCheckpointed) this.reset(timer, done);
+      else done(isCommitted);
     });
   }
 
@@ -595,7 +597,7 @@ class LeaseCheckpoints {
     this.#heap.clear();
   }
 
-  #write(request: LeaseCheckpointRequestInit, done: (isWritten: boolean) => void): void {
+  #write(request: LeaseCheckpointRequestInit, done: (isCommitted: boolean) => void): void {
     const { propose, term, memberId, options } = this.#deps;
     const body = encodeLeaseCheckpointRequest({ ...request, quorateTerm: term() });
     const waiter = { settle: () => done(true), fail: () => done(false) };
@@ -642,7 +644,7 @@ export class LeaseTimer {
   resetCount = 0;
   isRemoved = false;
   /** Renewals that arrived after the expiry and are waiting for the revoke to be applied. */
-  readonly waiting: Renewal[] = [];
+  readonly waitingRenewals: Renewal[] = [];
 
   constructor(lease: Lease, expiryMs: number) {
     this.lease = lease;

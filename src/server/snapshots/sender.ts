@@ -164,8 +164,8 @@ export class SnapshotSender {
       removed: members.removed(),
       version: members.clusterVersion,
     });
-    const rest = { votersOutgoing: [], learnersNext: [], autoLeave: false };
-    const metadata = { index, term, confState: { voters, learners, ...rest } };
+    const notJoint = { votersOutgoing: [], learnersNext: [], autoLeave: false };
+    const metadata = { index, term, confState: { voters, learners, ...notJoint } };
     message.snapshot = { data, metadata };
     return true;
   }

@@ -198,8 +198,8 @@ export class GrantedKeys {
 
   /** Reports whether the user may access all keys in [from, to). */
   covers(from: string, to: string): boolean {
-    const isForward = from !== "" && (to === "" || from < to);
-    if (!isForward || !this.#isWellFormed) return this.#asTree().covers(from, to);
+    const isWellFormedRange = from !== "" && (to === "" || from < to);
+    if (!isWellFormedRange || !this.#isWellFormed) return this.#asTree().covers(from, to);
     let at = from;
     for (;;) {
       let reached = at;

@@ -163,8 +163,8 @@ test("a compaction stores the hash of the state before it", () => {
   same.compact(6);
   assert.deepEqual(hashOf(s.state, 0), hashOf(same.state, 0));
   assert.equal(hashOf(s.state, 0).compactRevision, 6);
-  assert.equal(s.state.hashJob(5), Errors.Compacted);
-  assert.equal(s.state.hashJob(9), Errors.FutureRev);
+  assert.equal(s.state.startHashKv(5), Errors.Compacted);
+  assert.equal(s.state.startHashKv(9), Errors.FutureRev);
 });
 
 test("the hashes of the last ten compactions are kept", () => {
@@ -184,7 +184,7 @@ test("an incremental hash blocks compaction and ignores later writes", () => {
   s.compact(10);
   s.finishCompaction();
   const expected = hashOf(s.state, 15);
-  const job = s.state.hashJob(15);
+  const job = s.state.startHashKv(15);
   assert.ok(job instanceof KeyValueHashJob);
   job.step(1);
   s.compact(20);

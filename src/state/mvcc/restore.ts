@@ -70,7 +70,7 @@ export class Restore {
    *
    * @throws IndexCheckpointError if the checkpoint is truncated or malformed
    */
-  loadSection(): boolean {
+  loadCheckpointSection(): boolean {
     const loader = this.#loader;
     if (loader === undefined || loader.isDone) return true;
     const section = this.#checkpoint!();

@@ -114,7 +114,7 @@ export class SyncedWatchers implements DeliveryGate {
   }
 
   /** Receives the changes of a transaction, before its revision becomes current. */
-  offer(changes: TxnChanges): void {
+  onChanges(changes: TxnChanges): void {
     if (this.#firstDroppedRevision > 0) return;
     if (this.#fanOut.index.count === 0 && !this.isDelivering) return;
     const { revision, count, slots, buffers, starts, ends, tombstones } = changes;

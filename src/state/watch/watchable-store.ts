@@ -224,7 +224,7 @@ export class WatchableStore {
    * revision to that transaction's revision.
    */
   onChanges(changes: TxnChanges): void {
-    this.#synced.offer(changes);
+    this.#synced.onChanges(changes);
     if (this.#listeners.isEmpty) return;
     if (changes.isTooLarge) {
       // `changes` does not list all keys, so have every listener read its keys again.

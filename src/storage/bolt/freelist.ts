@@ -119,7 +119,7 @@ export class Freelist {
   }
 
   /** Takes back pages that were allocated but never written. They are free again immediately. */
-  returnUnused(span: Span): void {
+  returnUnwritten(span: Span): void {
     this.#unused.addNew(span.start, span.count);
     this.#free.add([span]);
   }

@@ -120,7 +120,7 @@ export class PageOutput {
     this.#isFinished = true;
     if (this.#extentNext < this.#extentEnd) {
       const count = this.#extentEnd - this.#extentNext;
-      this.#freelist.returnUnused({ start: this.#extentNext, count });
+      this.#freelist.returnUnwritten({ start: this.#extentNext, count });
       this.#extentNext = this.#extentEnd;
     }
     this.pageCount = this.#freelist.trimEnd(this.pageCount);

@@ -84,7 +84,7 @@ type FieldType = EnumDescriptor | MessageDescriptor;
 export function describeMessage<Message, Init>(
   name: string,
   syntax: "proto2" | "proto3",
-  text = "",
+  fieldSpecs = "",
   types: () => readonly FieldType[] = () => [],
 ): MessageDescriptor<Message, Init> {
   let declared: readonly FieldDescriptor[] | undefined;
@@ -93,7 +93,7 @@ export function describeMessage<Message, Init>(
     name,
     syntax,
     get declared() {
-      declared ??= parseFields(text, types());
+      declared ??= parseFields(fieldSpecs, types());
       return declared;
     },
     get fields() {
@@ -108,9 +108,9 @@ function compareFields(a: FieldDescriptor, b: FieldDescriptor): number {
   return Number(a.oneof !== undefined) - Number(b.oneof !== undefined) || a.number - b.number;
 }
 
-function parseFields(text: string, types: readonly FieldType[]): FieldDescriptor[] {
+function parseFields(fieldSpecs: string, types: readonly FieldType[]): FieldDescriptor[] {
   let nextType = 0;
-  return Array.from(text.matchAll(/(\w+):(\d+)(\w)(\*?)@?(\w*)/g), (match) => {
+  return Array.from(fieldSpecs.matchAll(/(\w+):(\d+)(\w)(\*?)@?(\w*)/g), (match) => {
     const [, name = "", number, letter = "", star, oneof] = match;
     const type = TYPES[letter.toLowerCase()]!;
     const target = type === "enum" || type === "message" ? types[nextType++] : undefined;

@@ -37,11 +37,11 @@ const COLORS: Readonly<Record<string, number>> = {
 export function statusScreen(report: HealthReport, useColor: boolean): string {
   const colorize = (word: string): string =>
     useColor && word in COLORS ? `${ESCAPE}[1;${COLORS[word]}m${word}${ESCAPE}[0m` : word;
-  const hasReport = report.members.length > 0;
+  const hasMembers = report.members.length > 0;
   const sections = [
     `${colorize(report.status)}: ${report.summary}\n`,
-    ...(hasReport ? [memberTable(report.members), endpointTable(report.endpoints)] : []),
-    ...(hasReport ? [resourceTable(report), summaryLines(report)] : []),
+    ...(hasMembers ? [memberTable(report.members), endpointTable(report.endpoints)] : []),
+    ...(hasMembers ? [resourceTable(report), summaryLines(report)] : []),
     ...report.problems.map((problem) => problemText(problem, colorize)),
   ];
   return sections.filter((section) => section !== "").join("\n");

@@ -38,13 +38,13 @@ interface Sample {
 
 async function sample(
   session: CtlSession,
-  clients: readonly EndpointClient[],
+  endpoints: readonly EndpointClient[],
   prefix: string,
 ): Promise<Sample> {
-  const { client: source, response: usage } = await queryAny(session, clients, (admin) =>
+  const { client: source, response: usage } = await queryAny(session, endpoints, (admin) =>
     admin.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
   );
-  const writers = await queryAll(session, clients, (admin) =>
+  const writers = await queryAll(session, endpoints, (admin) =>
     admin.writers({ limit: SAMPLED_WRITERS }, session.callOptions),
   );
   return { source, usage, writers };
@@ -197,14 +197,14 @@ If the output is not a terminal, it prints once. With -w json, each refresh is o
       const isTerminal = console.isOutputTerminal;
       let remaining =
         count.value > 0n ? Number(count.value) : isTerminal ? Number.POSITIVE_INFINITY : 1;
-      const clients = await Promise.race([endpointClients(session), interrupted]);
-      if (clients === undefined) return;
+      const endpoints = await Promise.race([endpointClients(session), interrupted]);
+      if (endpoints === undefined) return;
       const next = async (source: EndpointClient): Promise<Sample> => {
         await sleep(interval.value / 1e6);
         // Try the previous sample's member first, because rates need two samples from one member.
-        return sample(session, [...new Set([source, ...clients])], prefix);
+        return sample(session, [...new Set([source, ...endpoints])], prefix);
       };
-      let before = await Promise.race([sample(session, clients, prefix), interrupted]);
+      let before = await Promise.race([sample(session, endpoints, prefix), interrupted]);
       while (before !== undefined && remaining > 0) {
         const after: Sample | undefined = await Promise.race([next(before.source), interrupted]);
         // If a different member responded, or the member restarted, the counters of the two samples
