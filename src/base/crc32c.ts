@@ -54,6 +54,7 @@ function updateSlice16(view: DataView, before: number): number {
   const { byteLength } = view;
   let crc = before;
   for (let at = 0; at < byteLength; at += 16) {
+    // The argument `true` selects little-endian.
     crc =
       wordContribution(view.getInt32(at + 12, true), 0) ^
       wordContribution(view.getInt32(at + 8, true), 1024) ^

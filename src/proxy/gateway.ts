@@ -58,6 +58,7 @@ export class Gateway {
       const what = `SRV or endpoint (${target.address}) should not resolve to`;
       throw new Error(`${what} the gateway listen addr (${address})`);
     }
+    // The gateway only forwards bytes, so it accepts both plaintext and TLS connections.
     const listener = new Listener({ path: null, host, port, acceptsPlain: true, acceptsTls: true });
     await listener.bind();
     this.#listener = listener;

@@ -111,6 +111,7 @@ export function decodePeerMembers(bytes: Uint8Array): MemberRecord[] {
   if (list === null) return [];
   if (!Array.isArray(list)) throw new SyntaxError("the response is not a list of members");
   return list.map((value) => {
+    // `isPromote` belongs to a membership change, not to the member.
     const { isPromote: _isPromote, ...member } = decodeMemberValue(value);
     return member;
   });

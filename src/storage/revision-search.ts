@@ -54,6 +54,7 @@ export function findRevision(
   const length = keySize + page.valueSize(index);
   let { bytes } = page;
   let keyStart = page.keyStart(index);
+  // A transient page is in the cache's scratch buffer, which a later read overwrites.
   if (use === "retain" && bucket.cache.isTransient(page)) {
     keyStart = retain(bytes, keyStart, length);
     bytes = retainedBytes;
@@ -118,6 +119,7 @@ function childIndex(branch: Page, main: number, high: number, low: number, sub: 
   const index = floorIndex(branch.searchIndex ?? buildSearchIndex(branch), main);
   if (index < 0) return 0;
   if (branch.searchIndex![index] !== main) return index;
+  // A key of this page has the same main revision, so the sub revision decides.
   const bound = lowerBound(branch, high, low, sub);
   if (bound < branch.count && compareAt(branch, bound, high, low, sub) === 0) return bound;
   return Math.max(bound - 1, 0);

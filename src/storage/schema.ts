@@ -11,10 +11,10 @@
 //                     storageVersion                      text, "3.7.0"
 //                     scheduledCompactRev                 revision, 17 bytes
 //                     finishedCompactRev                  revision, 17 bytes
-//                     quorateClientCompactRev             revision, 17 bytes; see Compaction
+//                     quorateClientCompactRev             revision, 17 bytes; see compaction.ts
 //                     quorateIndex                        u64 BE; equals consistent_index unless
 //                                                         etcd applied entries after Quorate
-//                     quorateLeaseEpoch                   two u64 BE; see LeaseEpoch
+//                     quorateLeaseEpoch                   two u64 BE; see `LeaseEpoch` (leases.ts)
 //                     quorateSavedIndex                   three u64 BE; see `CommitHint` (store.ts)
 //                     quorateChecksums                    two u32 BE; see checksum.ts
 //   lease             id u64 BE                           leasepb.Lease

@@ -100,6 +100,7 @@ function whenReadable(
   prefix: string,
   then: () => void,
 ): void {
+  // As in etcd, the errors of this service have the code Unknown.
   const fail = (error: RpcError): void => call.fail(withUnknownCode(error));
   const ready = (): void => {
     const rejection = authorizeQueueRead(member, call, prefix);
@@ -143,10 +144,12 @@ class ObserveCall extends QueueCall {
   readonly #send = (leader: QueueObservation): void => {
     const call = this.#call;
     if (call.queuedBytes > MAX_QUEUED_BYTES) {
+      // `leader` may be stale by the time the stream has drained, so look it up again then.
       call.whenDrained(MAX_QUEUED_BYTES / 2, () => awaitLeader(this, undefined, this.#send));
       return;
     }
     const header = this.queue.member.headers.encode(leader.revision);
+    // `leader.kv` describes the leader's key, and its own `kv` field is the encoded KeyValue.
     sendStreamMessage(call, encoder, { header, kv: leader.kv!.kv });
     awaitLeader(this, leader, this.#send);
   };

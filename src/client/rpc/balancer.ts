@@ -19,6 +19,7 @@ const FIRST_CHECK_DELAY_MS = 300;
 const DRAIN_TIMEOUT_MS = 10_000;
 
 export class Balancer {
+  /** One route per endpoint: its connection, its open calls and its member's health. */
   readonly #routes: Route[] = [];
   readonly #clock: Clock;
   readonly #waiters = new Set<() => void>();

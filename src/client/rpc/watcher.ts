@@ -194,7 +194,10 @@ export class Watcher {
     return isShared && isSmall && token === undefined && !requireLeader && timeoutMs === undefined;
   }
 
-  /** Reports whether the token has expired and the next stream can use a new one. */
+  /**
+   * If `error` rejects the token, discards that token so that the next stream gets a new one.
+   * Returns true if the watcher should then retry.
+   */
   #shouldRenewToken(error: unknown): boolean {
     return (
       this.#engine.discardTokenIfRejected(error) && this.#tokenRejections++ < MAX_TOKEN_REJECTIONS
@@ -227,7 +230,8 @@ export class Watcher {
     const lastEventRevision = response.events.at(-1)?.kv?.modRevision;
     const revision = response.header?.revision ?? 0;
     if (lastEventRevision !== undefined) this.#nextRevision = lastEventRevision + 1;
-    // A watcher without a start revision begins after the server's revision at its creation.
+    // A response without events can advance the position too. A `created` response sets it for a
+    // watcher that has no start revision. A progress notification moves it past `revision`.
     else if (response.created ? this.#nextRevision === 0 : revision >= this.#nextRevision) {
       this.#nextRevision = revision + 1;
     }

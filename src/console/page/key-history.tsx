@@ -63,6 +63,7 @@ async function readPageBeforeDeletion(
 }
 
 export function KeyHistory(props: {
+  /** The key. Preact reserves the prop name `key`. */
   readonly name: string;
   readonly current: KeyValue | undefined;
   /** The store's revision when `current` was read. */

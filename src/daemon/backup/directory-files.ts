@@ -44,6 +44,7 @@ export function directoryFiles(root: string): FileStore {
         throw error;
       }
       // Make the directory entries durable: the file's, and those of any directories just created.
+      // `firstCreated` is the topmost new directory, or undefined if none was created.
       for (let child = target; child.startsWith(firstCreated ?? target); child = dirname(child)) {
         syncDirectory(dirname(child));
       }

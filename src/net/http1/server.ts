@@ -26,6 +26,7 @@ export class Http1Server implements Http1Owner {
   /** Shares the thread fairly among connections with pending input. */
   readonly inputJobs: JobQueue;
   readonly timeouts: Http1Timeouts;
+  /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;
   readonly serve: (exchange: Http1Exchange) => void;
   readonly connections: Set<Http1Connection> = new Set();

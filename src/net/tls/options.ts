@@ -39,6 +39,7 @@ export function checkOptions(options: TlsOptions): void {
     );
   }
   if ((clientCertFile === "") !== (clientKeyFile === "")) {
+    // The unmatched "]" is in etcd's message too.
     throw new Error(
       "ClientKeyFile and ClientCertFile must both be present or both absent: " +
         `key: ${clientKeyFile}, cert: ${clientCertFile}]`,

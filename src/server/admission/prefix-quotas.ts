@@ -102,6 +102,7 @@ export class PrefixQuotas {
     this.#states = [];
     for (const { name, value } of settings) this.#add(name, value, before.get(name));
     const enforced = this.#states.filter(({ quota }) => typeof quota !== "string");
+    // Keep the space accounting from merging these prefixes' counters into their parents'.
     this.#mvcc.space.setProtectedPrefixes(enforced.map(({ prefix }) => prefix));
     // Start measuring now, because scanning a large prefix takes several event-loop iterations.
     for (const { tracker } of enforced) tracker.bytes();
@@ -129,6 +130,7 @@ export class PrefixQuotas {
 export class QuotaReservation implements Waiter {
   /** Why the request cannot be proposed, or null. */
   rejection: RpcError | null = null;
+  /** Part of `Waiter`: the size of the proposed entry, set by `propose`. */
   entryBytes = 0;
   readonly #states: readonly QuotaState[];
   readonly #clock: Clock;
@@ -330,7 +332,7 @@ export class PrefixUsageTracker {
     return keys + this.#pendingKeys > maxKeys ? `${keys} of ${maxKeys} keys` : null;
   }
 
-  /** Releases one reservation. `isApplied` is true if the put may have been applied. */
+  /** Releases one reservation. If `isApplied`, adds the put's growth to the cached size. */
   release(key: string, isApplied: boolean): void {
     const pending = this.#pending.get(key)!;
     if (isApplied) this.#cachedBytes += pending.addedBytes;

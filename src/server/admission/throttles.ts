@@ -73,7 +73,10 @@ export class Throttles {
     return this.#throttles.length === 0;
   }
 
-  /** The throttles that have not expired, as the API reports them. */
+  /**
+   * The throttles that have not expired, as the API reports them. `expiresInMs` is -1 for a
+   * throttle that never expires.
+   */
   get active(): (Throttle & { selector: ClientSelector })[] {
     const wallMs = this.#deps.clock.wallMs();
     return this.#throttles

@@ -155,6 +155,7 @@ export class Backups {
     const nowMs = clock.monotonicMs();
     const isEarlyDue =
       nowMs < this.#earlyBackup.untilMs && source.keyCount >= this.#earlyBackup.keyCount;
+    // After a failure, wait for the backoff (`#dueAtMs`) even if an early backup is needed.
     const isNeeded = this.lastFailure === null && (isEarlyDue || archiver?.needsFullBackup);
     if (nowMs >= this.#dueAtMs || isNeeded) this.#beginAttempt();
     else this.#schedule();
@@ -315,6 +316,7 @@ export class Backups {
     const expired = expiredBackups(files, options.keepCount, spacingMs).filter(
       ({ name }) => name !== newest.name,
     );
+    // An encrypted backup ends in ".db.age", and has the suffix ".part" while it is being stored.
     const interruptedUploads = names.filter(
       (name) => name.startsWith(this.#prefix) && name.endsWith(".db.age.part"),
     );

@@ -112,8 +112,8 @@ export class Scrubber {
     const { clock, log, mvcc, intervalMs } = this.#deps;
     const tookMs = clock.monotonicMs() - pass.beganMs;
     this.#pass = undefined;
-    // Schedule first, because `finish` may quarantine the member (take it out of service). That
-    // calls `stop`, which must be able to cancel the new timer.
+    // Schedule first, because `pass.finish` may quarantine the member (take it out of service).
+    // Quarantine calls `stop`, which must be able to cancel the new timer.
     this.#schedule(Math.max(intervalMs, IDLE_FACTOR * tookMs));
     const error = pass.finish();
     if (error !== null) {
@@ -121,6 +121,7 @@ export class Scrubber {
       return;
     }
     this.lastCompletedMs = clock.wallMs();
+    // Every record has now been verified once, so range reads can skip their own costly check.
     mvcc.verifiesRangeReads = false;
     log.info("database scrub found no corruption", {
       "verified-bytes": pass.job.verifiedBytes,

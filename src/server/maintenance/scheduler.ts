@@ -159,6 +159,7 @@ export class MaintenanceScheduler {
     const sizes = this.#deps.usage.currentSizes();
     this.#lastMinuteWrites.record(backend.writtenBytes, sizes.atMs);
     const noSpace = alarms.list(AlarmType.NOSPACE);
+    // `mvcc.space` counts keys and old revisions by prefix. A `Column` selects one of its counters.
     const historyRecords = mvcc.space.total(Column.HistoryRecords);
     return {
       ...sizes,

@@ -187,7 +187,7 @@ export class KeyHistory {
       doubles[row + VERSION] = version + 1;
     } else {
       doubles[row + CREATED] = main;
-      doubles[row + VERSION] = 2;
+      doubles[row + VERSION] = 2; // KeyValue.version 1, plus the offset of 1
     }
   }
 
@@ -218,6 +218,7 @@ export class KeyHistory {
   restoreTombstone(slot: number, main: number, sub: number): void {
     this.restore(slot, main, sub, 0, 1);
     const { doubles } = this.#rows[slot >>> ROW_BITS]!;
+    // Deleted, with a last KeyValue.version of 0 (see the encoding at the top of this file).
     doubles[(slot & ROW_MASK) * ROW_WORDS + VERSION] = -2;
   }
 
@@ -283,6 +284,7 @@ export class KeyHistory {
     return this.#searchList(words[2 * row + LIST]!, atMain);
   }
 
+  /** Continues `findKeptByCompaction` in the list of older revisions, with the same results. */
   #searchList(list: number, atMain: number): number {
     let lastRetained = 0;
     let node = list;

@@ -28,9 +28,15 @@ export interface RecordStore {
   reserveRecord(main: number, sub: number, tombstone: boolean, valueBytes: number): number;
   /** The buffer that holds the last reserved record. Each `reserveRecord` may change it. */
   readonly recordBuffer: Uint8Array;
-  /** Supplies the `recordChecksum` of the last reserved record, so that the commit can reuse it. */
+  /**
+   * Supplies the checksum of the last reserved record (`recordChecksum` in storage/checksum.ts), so
+   * that the commit need not compute it again.
+   */
   setRecordChecksum?(checksum: number): void;
-  /** Looks up a record that is not a tombstone, and leaves its value in the `found*` fields. */
+  /**
+   * Looks up a record that is not a tombstone, and leaves its value in the `found*` fields. `use`
+   * says how long the value's bytes must stay valid.
+   */
   findRecord(main: number, sub: number, use?: RecordUse): boolean;
   readonly foundBytes: Uint8Array;
   readonly foundStart: number;

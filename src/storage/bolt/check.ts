@@ -54,8 +54,9 @@ export function checkState(source: PageSource, meta: Meta, free?: readonly Span[
 }
 
 /**
- * Returns the problems found, each with its page and offset. Yields the size of each page read, in
- * bytes, or 0 if the next page must first be fetched from disk.
+ * Checks the committed state that `meta` describes. Returns the problems found, each with its page
+ * and offset. Yields the size of each page read, in bytes, or 0 if the next page must first be
+ * fetched from disk.
  */
 export function* checkStateSteps(
   source: PageSource,

@@ -41,16 +41,16 @@ const MAX_HEADER_LIST_BYTES = 1 << 20;
 const MAX_CONTINUATION_FRAMES = 64;
 
 /**
- * New streams avoid an exhausted connection and need a new one. A connection counts as exhausted if
- * no response arrives within this timeout after a request was queued behind the server's concurrent
- * stream limit or got REFUSED_STREAM. Waiting longer may not help, because long-lived streams may
- * never end. This is shorter than the timeout of a health check.
+ * A connection counts as exhausted if no response arrives within this timeout after a request was
+ * queued behind the server's concurrent stream limit or got REFUSED_STREAM. New streams then need a
+ * new connection. Waiting longer may not help, because long-lived streams may never end. This
+ * timeout is shorter than a health check's.
  */
 const EXHAUSTION_TIMEOUT_MS = 500;
 /**
  * Limits the sum of open streams and streams that were canceled before their response began. At the
  * limit, new streams need a new connection. A server closes a connection that cancels too many
- * streams (`MAX_RESET_BURST`), which would fail all other calls.
+ * streams (`MAX_RESET_BURST` in net/limits.ts), which would fail all other calls.
  */
 const MAX_CANCELABLE_STREAMS = 50_000;
 /**
@@ -444,7 +444,8 @@ export class ClientSession {
    */
   #finish(stream: RequestStream): void {
     if (!this.#streams.has(stream.id)) return;
-    if (!stream.hasSentEnd) this.#writeUint32Frame(FrameType.RstStream, stream.id, 0);
+    if (!stream.hasSentEnd)
+      this.#writeUint32Frame(FrameType.RstStream, stream.id, 0); // NO_ERROR
     else if (this.#canceledCount > 0) this.#canceledCount--;
     this.#closeStream(stream.id, ErrorCode.NoError);
   }
