@@ -127,7 +127,7 @@ export const NO_NETWORK: Network = {
   send() {},
   sendSnapshot(_, database, done) {
     database.close();
-    done(false);
+    done(/* isOk */ false);
   },
   request(url, _, done) {
     done(new Error(`this member runs without a network and cannot reach ${url}`));

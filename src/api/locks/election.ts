@@ -137,7 +137,7 @@ class ObserveCall extends QueueCall {
       if (this.isClosed) return;
       queue.reauthorizer.add(this);
       this.listen(prefix, queueRangeEnd(prefix));
-      awaitLeader(this, undefined, this.#send);
+      awaitLeader(this, /* last */ undefined, this.#send);
     });
   }
 

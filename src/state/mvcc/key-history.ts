@@ -216,7 +216,7 @@ export class KeyHistory {
   }
 
   restoreTombstone(slot: number, main: number, sub: number): void {
-    this.restore(slot, main, sub, 0, 1);
+    this.restore(slot, main, sub, /* created */ 0, /* version */ 1);
     const { doubles } = this.#rows[slot >>> ROW_BITS]!;
     // Deleted, with a last KeyValue.version of 0 (see the encoding at the top of this file).
     doubles[(slot & ROW_MASK) * ROW_WORDS + VERSION] = -2;

@@ -65,7 +65,7 @@ export function* checkStateSteps(
 ): Generator<number, string[]> {
   const { free } = options;
   const checker = new StateChecker(source, meta, options);
-  checker.markInUse(0, 2, "meta");
+  checker.markInUse(/* first */ 0, /* count */ 2, "meta");
   if (free !== undefined) checker.markFree(free);
   if (meta.freelist !== FREELIST_ABSENT) checker.checkFreelist(meta.freelist);
   yield* checker.checkBucket(/* name */ "", meta.root, /* depth */ 0);
@@ -137,8 +137,8 @@ class StateChecker {
     return this.#checkSubtree(
       { bucket: name, lastKey: null, leafDepth: -1 },
       root,
-      null,
-      null,
+      /* low */ null,
+      /* high */ null,
       depth,
     );
   }
@@ -277,7 +277,7 @@ class StateChecker {
         const { root, inline } = readBucketHeader(page.bytes, start, start + page.valueSize(i));
         if (inline === undefined) yield* this.checkBucket(name, root, depth + 1);
         else {
-          this.#checkOrder(inline, null, null);
+          this.#checkOrder(inline, /* low */ null, /* high */ null);
           this.#visitEntries(name, inline, page.id);
         }
       } catch (error) {

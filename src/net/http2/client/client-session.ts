@@ -209,7 +209,7 @@ export class ClientSession {
     else if (!stream.hasSentEnd) {
       const nothing = new Uint8Array(0);
       writeControlFrame(this.#output, FrameType.Data, Flag.EndStream, stream.id, nothing);
-      this.#onDataSent(stream, 0, true);
+      this.#onDataSent(stream, /* bytes */ 0, /* isLast */ true);
     }
   }
 
