@@ -115,7 +115,7 @@ export function writeFrameHeader(
   return at + FRAME_HEADER_BYTES;
 }
 
-/** Writes a control frame with a short payload into a connection's output. */
+/** Writes a frame into a connection's output, copying the payload. */
 export function writeControlFrame(
   output: OutputBuffer,
   type: number,
