@@ -91,9 +91,9 @@ export function formatRequest(
   return text.length <= limits.partCharacters ? [text] : split(json, limits.partCharacters);
 }
 
-function toJson({ declared }: MessageDescriptor, message: Json, textBytes: number): Json {
+function toJson({ declaredFields }: MessageDescriptor, message: Json, textBytes: number): Json {
   const json: Json = {};
-  for (const field of declared) {
+  for (const field of declaredFields) {
     const { name, type } = field;
     const value = message[field.property];
     if (value === undefined || (type !== "message" && !LOGGED_FIELDS.has(name))) continue;

@@ -144,7 +144,7 @@ function normalize(descriptor: MessageDescriptor, value: Value): Value {
 
 function defaultOf(field: FieldDescriptor): unknown {
   if (field.oneof !== undefined) return undefined;
-  if (field.big) return 0n;
+  if (field.isBigInt) return 0n;
   const defaults: Record<string, unknown> = { string: "", bytes: [], bool: false };
   return field.type === "message" ? undefined : (defaults[field.type] ?? 0);
 }
@@ -176,7 +176,7 @@ function scalarArbitrary(field: FieldDescriptor, depth: number): fc.Arbitrary<un
 
 function int64Arbitrary(field: FieldDescriptor): fc.Arbitrary<unknown> {
   const signed = field.type === "int64";
-  if (field.big) {
+  if (field.isBigInt) {
     return signed
       ? fc.bigInt(-(2n ** 63n), 2n ** 63n - 1n)
       : fc.oneof(fc.bigInt(0n, 2n ** 64n - 1n), fc.bigInt(0n, 300n));

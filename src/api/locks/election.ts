@@ -49,7 +49,7 @@ export function electionMethods(member: LockBackend, queue: LockQueue): [string,
         call.fail(missingLeader);
         return;
       }
-      queue.withLease(leader.lease, call, (lease) => {
+      queue.ensureLease(leader.lease, call, (lease) => {
         const change = updateValueTxn(leader.key, leader.rev, lease, value);
         queue.propose(change, call, ({ txn, revision }) => {
           if (txn!.succeeded) respond({ header: member.headers.encode(revision) });

@@ -113,7 +113,7 @@ export class LockQueue {
       call.fail(rejection);
       return;
     }
-    this.withLease(lease, call, (lease) => {
+    this.ensureLease(lease, call, (lease) => {
       const key = latin1Bytes(prefix + lease.toString(16));
       this.propose(joinQueueTxn({ key, lease, value }), call, (outcome) => {
         const contender = new Contender(this, call, { prefix, lease, arrivedAtMs }, outcome);
@@ -130,7 +130,7 @@ export class LockQueue {
   }
 
   /** Calls `then` with the given lease, or with a newly granted lease if `lease` is 0n. */
-  withLease(lease: bigint, call: UnaryCall, then: (lease: bigint) => void): void {
+  ensureLease(lease: bigint, call: UnaryCall, then: (lease: bigint) => void): void {
     if (lease !== 0n) {
       then(lease);
       return;

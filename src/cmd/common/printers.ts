@@ -156,7 +156,7 @@ export function messageJson(
 ): string {
   const values = message as Readonly<Record<string, unknown>>;
   const members: string[] = [];
-  for (const field of descriptor.declared) {
+  for (const field of descriptor.declaredFields) {
     const value = values[field.property];
     if (isZero(value)) continue;
     const text = Array.isArray(value)

@@ -12,7 +12,7 @@ import {
   FRAME_HEADER_BYTES,
   FrameType,
   MAX_WINDOW_BYTES,
-  writeControlFrame,
+  writeFrame,
   writeFrameHeader,
 } from "./frames.ts";
 import { HpackEncoder, MAX_GRPC_BLOCK_BYTES, maxFieldsBytes } from "./hpack-encoder.ts";
@@ -155,7 +155,7 @@ export class FrameWriter implements Flushable {
 
   /** Writes a control frame with a short payload. */
   writeControl(type: number, flags: number, streamId: number, payload: Uint8Array): void {
-    writeControlFrame(this.output, type, flags, streamId, payload);
+    writeFrame(this.output, type, flags, streamId, payload);
     this.scheduleFlush();
   }
 
@@ -301,7 +301,7 @@ class PingAcks implements HeldAcks {
   }
 
   #put(payload: Uint8Array): void {
-    writeControlFrame(this.#output, FrameType.Ping, Flag.Ack, 0, payload);
+    writeFrame(this.#output, FrameType.Ping, Flag.Ack, 0, payload);
     this.unsentBytes += FRAME_HEADER_BYTES + payload.length;
   }
 }

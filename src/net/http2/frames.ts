@@ -116,7 +116,7 @@ export function writeFrameHeader(
 }
 
 /** Writes a frame into a connection's output, copying the payload. */
-export function writeControlFrame(
+export function writeFrame(
   output: OutputBuffer,
   type: number,
   flags: number,

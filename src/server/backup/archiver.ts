@@ -111,7 +111,7 @@ export class Archiver {
    */
   #recoveryPoint: { readonly revision: number; readonly endMs: number } | undefined;
   #lastError: string | undefined;
-  #onResumed: ((timeline: string) => void) | undefined;
+  #onTimelineKnown: ((timeline: string) => void) | undefined;
   /** The WAL truncation that is waiting in `whenArchived`. */
   #pendingTruncation:
     | { readonly index: number; readonly proceed: () => void; timer: Timer }
@@ -160,9 +160,9 @@ export class Archiver {
   }
 
   /** Calls `done` once the timeline is known. Only one caller may wait at a time. */
-  whenResumed(done: (timeline: string) => void): void {
+  whenTimelineKnown(done: (timeline: string) => void): void {
     if (this.#startupState === undefined) done(this.#timeline!);
-    else this.#onResumed = done;
+    else this.#onTimelineKnown = done;
   }
 
   /**
@@ -415,7 +415,7 @@ export class Archiver {
     this.#timeline = timeline;
     this.#startupState = undefined;
     this.#deps.log.info("started continuous backup", { timeline });
-    this.#onResumed?.(timeline);
+    this.#onTimelineKnown?.(timeline);
     this.#finishTask(null);
   }
 }

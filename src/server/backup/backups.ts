@@ -73,7 +73,7 @@ export interface BackupsDeps {
   /** If omitted, backups are written directly into `options.directory`. */
   readonly staging?: { readonly directory: string; readonly store: FullBackupStore } | undefined;
   /** Set if continuous backup is enabled. It archives the Raft entries between full backups. */
-  readonly archiver?: Pick<Archiver, "whenResumed" | "needsFullBackup" | "prune"> | undefined;
+  readonly archiver?: Pick<Archiver, "whenTimelineKnown" | "needsFullBackup" | "prune"> | undefined;
   readonly events?: Pick<EventLog, "record">;
 }
 
@@ -199,7 +199,7 @@ export class Backups {
         const error = names instanceof Error ? names : catchError(() => this.#prepareDirectory());
         if (error !== null) this.#fail(error);
         else if (archiver === undefined) takeSnapshot();
-        else archiver.whenResumed(takeSnapshot);
+        else archiver.whenTimelineKnown(takeSnapshot);
       });
     });
   }
@@ -272,17 +272,17 @@ export class Backups {
       });
       this.#succeed(file, sizeBytes, startedMs);
     };
-    source.compareWithCluster((peerCount) => {
-      if (peerCount instanceof Error) {
+    source.compareWithCluster((peerCountOrError) => {
+      if (peerCountOrError instanceof Error) {
         snapshot.close();
-        this.#fail(peerCount);
+        this.#fail(peerCountOrError);
         return;
       }
       writeSnapshot(disk, snapshot, partialPath, (sizeOrError) => {
         if (sizeOrError instanceof Error) discard(sizeOrError);
         else if (!this.#isStopped) {
           testRestore(partialPath, (restored) => {
-            this.#awaitDirectory(() => publish(restored, sizeOrError, peerCount));
+            this.#awaitDirectory(() => publish(restored, sizeOrError, peerCountOrError));
           });
         }
       });

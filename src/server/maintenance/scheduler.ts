@@ -133,9 +133,9 @@ export class MaintenanceScheduler {
   handleRetentionRequest(): PeerResponse {
     const nowMs = this.#deps.clock.monotonicMs();
     const watched = this.#deps.watch.oldestUnsentRevision();
-    const window = this.#historyWindow.revision(nowMs) ?? Number.POSITIVE_INFINITY;
+    const windowRevision = this.#historyWindow.revision(nowMs) ?? Number.POSITIVE_INFINITY;
     return retentionResponse({
-      revision: Math.min(watched, window, this.#oldestReadRevision(nowMs)),
+      revision: Math.min(watched, windowRevision, this.#oldestReadRevision(nowMs)),
       watched,
     });
   }

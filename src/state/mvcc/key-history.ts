@@ -246,13 +246,13 @@ export class KeyHistory {
       this.findKeptByCompaction(slot, atMain);
       return false;
     }
-    const last = this.findKeptByCompaction(slot, atMain);
-    if (last === 0) {
+    const lastRetained = this.findKeptByCompaction(slot, atMain);
+    if (lastRetained === 0) {
       this.#freeList(words[2 * row + LIST]!);
       words[2 * row + LIST] = 0;
     } else {
-      const segment = this.#nodes[last >>> NODE_BITS]!;
-      const next = 4 * (last & NODE_MASK) + 3;
+      const segment = this.#nodes[lastRetained >>> NODE_BITS]!;
+      const next = 4 * (lastRetained & NODE_MASK) + 3;
       this.#freeList(segment.words[next]!);
       segment.words[next] = 0;
     }
@@ -331,9 +331,9 @@ export class KeyHistory {
     let node = words[2 * row + LIST]!;
     while (node !== 0) {
       const sub = this.#subOf(node);
-      const closes = sub >= TOMBSTONE_FLAG;
-      visit(this.#mainOf(node), closes ? sub - TOMBSTONE_FLAG : sub, closes);
-      if (closes) node = this.#nextOf(this.#nextOf(node));
+      const isTombstone = sub >= TOMBSTONE_FLAG;
+      visit(this.#mainOf(node), isTombstone ? sub - TOMBSTONE_FLAG : sub, isTombstone);
+      if (isTombstone) node = this.#nextOf(this.#nextOf(node));
       node = this.#nextOf(node);
     }
   }

@@ -120,7 +120,7 @@ test("responses are printed with their fields in Go's order", () => {
   const check = (descriptor: MessageDescriptor): void => {
     if (seen.has(descriptor)) return;
     seen.add(descriptor);
-    assert.deepEqual(descriptor.fields, descriptor.declared, descriptor.name);
+    assert.deepEqual(descriptor.fields, descriptor.declaredFields, descriptor.name);
     for (const { message } of descriptor.fields) if (message !== undefined) check(message());
   };
   for (const { response } of METHODS.values()) check(response);

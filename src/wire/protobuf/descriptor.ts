@@ -30,7 +30,7 @@ export interface FieldDescriptor {
   readonly type: ScalarType | "enum" | "message";
   readonly repeated: boolean;
   /** True if the property is a bigint. */
-  readonly big: boolean;
+  readonly isBigInt: boolean;
   /** The oneof that this field belongs to. */
   readonly oneof: string | undefined;
   /** Set for type "message"; a function because messages may contain themselves. */
@@ -47,7 +47,7 @@ export interface MessageDescriptor<Message = unknown, Init = unknown> {
   /** In encoding order: by number, but members of a oneof after all other fields. */
   readonly fields: readonly FieldDescriptor[];
   /** In the order of the .proto file. */
-  readonly declared: readonly FieldDescriptor[];
+  readonly declaredFields: readonly FieldDescriptor[];
   /** Phantom fields: never set, they only carry the type parameters. */
   readonly message?: Message;
   readonly init?: Init;
@@ -92,12 +92,12 @@ export function describeMessage<Message, Init>(
   return {
     name,
     syntax,
-    get declared() {
+    get declaredFields() {
       declared ??= parseFields(fieldSpecs, types());
       return declared;
     },
     get fields() {
-      fields ??= [...this.declared].sort(compareFields);
+      fields ??= [...this.declaredFields].sort(compareFields);
       return fields;
     },
   };
@@ -121,7 +121,7 @@ function parseFields(fieldSpecs: string, types: readonly FieldType[]): FieldDesc
       number: Number(number),
       type,
       repeated: star !== "",
-      big: letter < "a", // uppercase
+      isBigInt: letter < "a", // uppercase
       oneof: oneof === "" ? undefined : oneof,
       message: type === "message" ? () => target as MessageDescriptor : undefined,
       enum: type === "enum" ? (target as EnumDescriptor) : undefined,

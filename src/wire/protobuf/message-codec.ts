@@ -40,9 +40,9 @@ export function decodeMessage<Message>(
 }
 
 /** Returns a message with every field set to its default. */
-export function newMessage<Message>({ declared }: MessageDescriptor<Message>): Message {
+export function newMessage<Message>({ declaredFields }: MessageDescriptor<Message>): Message {
   const message: Fields = {};
-  for (const field of declared) message[field.property] = defaultOf(field);
+  for (const field of declaredFields) message[field.property] = defaultOf(field);
   return message as Message;
 }
 
@@ -142,22 +142,22 @@ function writeValue(
 /** Decodes the rest of the reader's range into `message`, whose fields must be initialized. */
 export function readMessage<Message>(
   reader: Reader,
-  { declared }: MessageDescriptor<Message>,
+  { declaredFields }: MessageDescriptor<Message>,
   message: Message,
 ): Message {
   while (reader.at < reader.end) {
     const tag = reader.tag();
-    const field = declared.find(({ number }) => number === tag >>> 3);
+    const field = declaredFields.find(({ number }) => number === tag >>> 3);
     const wireType = tag & 7;
     // Skip unknown fields, and fields whose wire type does not match their declared type.
     if (field === undefined || (wireType !== 2 && (wireType !== 0 || isLengthDelimited(field)))) {
       reader.skip(tag);
     } else if (wireType === 0 || isLengthDelimited(field)) {
-      readField(reader, declared, field, message as Fields);
+      readField(reader, declaredFields, field, message as Fields);
     } else if (field.repeated) {
       // A packed list of varints.
       const outer = reader.enter();
-      while (reader.at < reader.end) readField(reader, declared, field, message as Fields);
+      while (reader.at < reader.end) readField(reader, declaredFields, field, message as Fields);
       reader.leave(outer);
     } else reader.skip(tag);
   }
@@ -166,13 +166,13 @@ export function readMessage<Message>(
 
 function readField(
   reader: Reader,
-  declared: readonly FieldDescriptor[],
+  declaredFields: readonly FieldDescriptor[],
   field: FieldDescriptor,
   message: Fields,
 ): void {
   const { property, oneof } = field;
   if (oneof !== undefined) {
-    for (const other of declared) {
+    for (const other of declaredFields) {
       if (other.oneof === oneof && other !== field) message[other.property] = undefined;
     }
   }
@@ -198,9 +198,9 @@ function readValue(reader: Reader, field: FieldDescriptor, existing: unknown): u
     case "enum":
       return reader.int32();
     case "int64":
-      return field.big ? reader.bigInt64() : reader.int64();
+      return field.isBigInt ? reader.bigInt64() : reader.int64();
     case "uint64":
-      return field.big ? reader.bigUint64() : reader.uint64();
+      return field.isBigInt ? reader.bigUint64() : reader.uint64();
     default:
       return reader[field.type]();
   }
@@ -212,5 +212,5 @@ function defaultOf(field: FieldDescriptor): unknown {
   if (field.type === "string") return "";
   if (field.type === "bytes") return EMPTY_BYTES;
   if (field.type === "bool") return false;
-  return field.big ? 0n : 0;
+  return field.isBigInt ? 0n : 0;
 }

@@ -25,7 +25,7 @@ import {
   PREFACE,
   SETTING_BYTES,
   Setting,
-  writeControlFrame,
+  writeFrame,
   writeFrameHeader,
 } from "../frames.ts";
 import type { HeaderField } from "../headers.ts";
@@ -208,7 +208,7 @@ export class ClientSession {
     if (stream.id === 0 || stream.queue.length > 0) stream.isEnding = true;
     else if (!stream.hasSentEnd) {
       const nothing = new Uint8Array(0);
-      writeControlFrame(this.#output, FrameType.Data, Flag.EndStream, stream.id, nothing);
+      writeFrame(this.#output, FrameType.Data, Flag.EndStream, stream.id, nothing);
       this.#onDataSent(stream, /* bytes */ 0, /* isLast */ true);
     }
   }
@@ -276,17 +276,18 @@ export class ClientSession {
       throw new ConnectionError(ErrorCode.ProtocolError, "the server did not begin with SETTINGS");
     }
     // DATA and HEADERS may be padded.
-    const begin = start + (flags & Flag.Padded ? 1 : 0);
-    const to = end - (flags & Flag.Padded ? bytes[start]! : 0);
+    const contentStart = start + (flags & Flag.Padded ? 1 : 0);
+    const contentEnd = end - (flags & Flag.Padded ? bytes[start]! : 0);
     switch (type) {
       case FrameType.Data:
-        this.#onData(flags, streamId, bytes.subarray(begin, to), end - start);
+        this.#onData(flags, streamId, bytes.subarray(contentStart, contentEnd), end - start);
         break;
       case FrameType.Headers: {
         // Skip the 5 bytes of priority fields, if present.
-        const from = begin + (flags & Flag.Priority ? 5 : 0);
-        if (flags & Flag.EndHeaders) this.#onHeaderBlock(flags, streamId, bytes, from, to);
-        else this.#headerBlock.begin(streamId, flags, bytes, from, to);
+        const blockStart = contentStart + (flags & Flag.Priority ? 5 : 0);
+        if (flags & Flag.EndHeaders)
+          this.#onHeaderBlock(flags, streamId, bytes, blockStart, contentEnd);
+        else this.#headerBlock.begin(streamId, flags, bytes, blockStart, contentEnd);
         break;
       }
       case FrameType.Continuation:
@@ -353,10 +354,10 @@ export class ClientSession {
       this.#sendQueuedData();
     }
     // Stream IDs run out after a billion requests.
-    const isExhausted =
+    const needsNewConnection =
       this.#nextId > MAX_STREAM_ID ||
       this.#streams.size + this.#canceledCount >= MAX_CANCELABLE_STREAMS;
-    if (isExhausted) this.#listener.onNoMoreStreams();
+    if (needsNewConnection) this.#listener.onNoMoreStreams();
   }
 
   #beginWaitingStreams(): void {
@@ -541,7 +542,7 @@ export class ClientSession {
   }
 
   #writeControl(type: number, flags: number, streamId: number, payload: Uint8Array): void {
-    writeControlFrame(this.#output, type, flags, streamId, payload);
+    writeFrame(this.#output, type, flags, streamId, payload);
     this.#scheduleFlush();
   }
 
@@ -585,7 +586,7 @@ export class ClientSession {
     const isLast = stream.isEnding && stream.queue.length === 0;
     const payload = part.subarray(start, start + length);
     const flags = isLast ? Flag.EndStream : 0;
-    writeControlFrame(this.#output, FrameType.Data, flags, stream.id, payload);
+    writeFrame(this.#output, FrameType.Data, flags, stream.id, payload);
     this.#onDataSent(stream, length, isLast);
     return true;
   }
