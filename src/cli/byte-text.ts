@@ -68,6 +68,8 @@ export function utf8SequenceLength(bytes: Uint8Array, at: number): number {
   const length = first >= 0xf0 ? 4 : first >= 0xe0 ? 3 : 2;
   if (first < 0xc2 || first > 0xf4 || at + length > bytes.length) return 0;
   const second = bytes[at + 1]!;
+  // These bounds on the second byte exclude overlong encodings, surrogates and code points above
+  // U+10FFFF (RFC 3629, section 4).
   const low = first === 0xe0 ? 0xa0 : first === 0xf0 ? 0x90 : 0x80;
   const high = first === 0xed ? 0x9f : first === 0xf4 ? 0x8f : 0xbf;
   if (second < low || second > high) return 0;

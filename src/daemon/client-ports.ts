@@ -141,6 +141,7 @@ export class ClientPorts {
     this.#deps = deps;
     const { dataDir, walDir, backup } = deps.loaded.config;
     const isLocal = backup !== undefined && !isS3Location(backup.directory);
+    // The monitor skips paths that do not exist, such as "".
     this.#disks = new DiskMonitor([dataDir, walDir, isLocal ? backup.directory : ""]);
     this.#supervisor = detectSupervisor(deps.loaded.config.tls.certFile);
     this.#metricsPortHandler = startingHttpHandler(

@@ -160,6 +160,7 @@ export class RunningMember {
       options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
       testRestore,
       backupStore: this.#backupStore,
+      // This only detects a hung file system, so the result of `stat` is ignored.
       whenReachable: (path, done) => stat(path, () => done()),
       hasher: (hasher ??= new BcryptHasher()),
       processStats: () => this.#clientPorts.processStats(),

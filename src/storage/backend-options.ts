@@ -13,7 +13,7 @@ export interface BackendOptions {
   readonly batchIntervalMs: number;
   /**
    * A longer commit interval for small batches. Deferring their commit is safe because the WAL has
-   * the changes. It is worthwhile because a commit costs as much as 20 puts. Default:
+   * the changes. It is worthwhile because one commit costs the same as 20 puts. Default:
    * `batchIntervalMs`.
    */
   readonly smallBatchIntervalMs?: number | undefined;

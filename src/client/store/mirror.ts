@@ -104,8 +104,8 @@ export class Mirror<Value = string>
 
   /**
    * How long the mirror may have been missing changes, in milliseconds, or 0 while it is up to
-   * date. If the mirror's member is partitioned, this stays 0 for the few seconds that it takes to
-   * detect the partition.
+   * date. If the member that serves the watch is partitioned, this stays 0 for the few seconds that
+   * it takes to detect the partition.
    */
   get staleMs(): number {
     if (this.#watcher !== undefined) return this.#watcher.staleMs;

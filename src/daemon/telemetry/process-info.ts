@@ -124,6 +124,7 @@ function scrapeCounter(): () => Sample[] {
   };
 }
 
+/** Returns the CPU time used, rounded down to whole clock ticks, the resolution of /proc. */
 function cpuSeconds(): number {
   const { user, system } = process.cpuUsage();
   const ticks = Math.floor(((user + system) / 1e6) * CLOCK_TICKS_PER_SECOND);

@@ -91,6 +91,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     return this.#peer.origin;
   }
 
+  /** True once the call has ended for any reason, including a normal response. */
   get isCanceled(): boolean {
     return this.#isDone;
   }
@@ -107,6 +108,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     return this.#peer.metadata(name);
   }
 
+  /** Allocates a new `buffer` for one message, and returns the message's offset in it. */
   reserve(sizeBytes: number): number {
     this.#buffer = new Uint8Array(sizeBytes);
     return 0;

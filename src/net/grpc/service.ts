@@ -1,5 +1,8 @@
 // Turns request headers into a gRPC call: routes to the method and rejects malformed requests. The
 // order of the checks and the error messages match grpc-go.
+//
+// Requests on a connection share `HeaderField` objects through the HPACK table, so the result of
+// parsing a header is cached in its `parsed` property.
 
 import type { MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -75,7 +78,7 @@ export class GrpcService {
       const text = "received header list size exceeds limit";
       return respondWithError(stream, 431, new RpcError(Code.ResourceExhausted, text));
     }
-    // If the header is absent, -1 means that there is no deadline.
+    // -1 means "no deadline" if the header is absent, and MALFORMED if it is present.
     const timeoutMs = head.grpcTimeout === null ? -1 : cachedTimeoutMs(head.grpcTimeout);
     if (head.grpcTimeout !== null && timeoutMs === MALFORMED) {
       return respondWithError(stream, 400, malformedTimeout(head.grpcTimeout.value));

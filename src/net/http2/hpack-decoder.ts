@@ -56,6 +56,7 @@ export class HpackDecoder {
       const first = bytes[this.#at]!;
       let field: HeaderField;
       if (first >= 0x80) {
+        // Fast path: unless the byte is 0xff, its low seven bits are the whole index.
         const index = first === 0xff ? this.#readInteger(0x7f) : first & 0x7f;
         if (first !== 0xff) this.#at++;
         field = this.#entry(index);

@@ -560,6 +560,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
         deps.onResponsesSent();
       },
       advanced: () => {
+        // A snapshot record must not be ahead of the commit index in the WAL.
         snapshots.recordIfDue(Math.min(backend.appliedIndex, loop.submittedCommit));
         membership.sendResponses();
         if (raft.lead === 0n && !status.isQuarantined) leadership.campaignIfAlone();

@@ -97,5 +97,6 @@ const ADMIN_REQUESTS: ReadonlySet<number> = new Set([
 
 /** Reports whether only administrators may make a request of this kind. */
 export function requiresAdmin(field: number): boolean {
+  // The comparison is a fast path that spares key-value requests the lookup.
   return field >= RequestField.AuthEnable && ADMIN_REQUESTS.has(field);
 }

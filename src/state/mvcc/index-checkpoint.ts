@@ -158,8 +158,8 @@ export class IndexCheckpointWriter {
   get isValid(): boolean {
     const { index, space } = this.#mvcc;
     const { counted } = this.#head;
-    // If the checkpoint was taken during a compaction scan, startup resumes that scan and would
-    // have to read the records that have since been deleted.
+    // Startup resumes an unfinished compaction scan from `counted`. That is impossible if the
+    // compaction has deleted records since the checkpoint began.
     const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
     if (hasDeleted && !hasScanned(counted, counted.revision)) return false;
     const isUncompacted = index.compactCount === this.#compactCount;

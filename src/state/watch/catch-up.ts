@@ -239,6 +239,7 @@ export class CatchUp implements DeliveryGate {
         this.#hooks.compacted(watcher);
         continue;
       }
+      // Consecutive watchers on one stream share a socket write.
       cost += watcher.stream === watchers.at(-1)?.stream ? 1 : WRITE_COST;
       watchers.push(watcher);
     }
@@ -303,6 +304,7 @@ export class CatchUp implements DeliveryGate {
     return through;
   }
 
+  /** Records that the watcher has been sent all of its events up to revision `through`. */
   #advance(watcher: Watcher, through: number): void {
     if (watcher.isBlockedInSlice) {
       watcher.isBlockedInSlice = false;

@@ -3,6 +3,9 @@
 // omitted. It works directly on the encoded message and prints fields in wire order. For every API
 // response, that equals declaration order, which is the order that Go prints.
 //
+// A field's tag holds its number (`tag >>> 3`) and its wire type (`tag & 7`). Wire type 0 is a
+// varint, and wire type 2 is a length-delimited value.
+//
 // Go's protojson puts a space after commas in some builds of etcd but not in others. In unary
 // responses we print the space, like the builds that the compatibility tests run against.
 

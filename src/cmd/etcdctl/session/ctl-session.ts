@@ -25,7 +25,7 @@ import type { CtlGlobals } from "./globals.ts";
 /** Prefix of the environment variables for flags. */
 const ENVIRONMENT_PREFIX = "ETCDCTL";
 
-/** The logger name of the main client. Per-endpoint clients may pass another name. */
+/** The default logger name of a client. Callers of `openClient` choose their own. */
 const CLIENT_NAME = "etcd-client";
 
 export interface CtlDeps {
@@ -297,7 +297,8 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
   };
   const { cachedSecureContext } = await import("../../../net/grpc/client-tls.ts");
   try {
-    // Validate the files now, to fail with a clear message instead of at the first connection.
+    // Validate the files now, to fail with a clear message instead of at the first connection. Only
+    // the files from the flags are checked, not the system's CA bundle.
     cachedSecureContext({ ...tls, ca: file(cacert) });
   } catch (error) {
     throw badArguments((error as Error).message);

@@ -21,7 +21,7 @@ import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import { endpointClients, queryAll, queryFirstWorking } from "./endpoints.ts";
 
-/** The keys under the prefix in the running cluster. */
+/** The keys to revert (those under one prefix), as the running cluster has them. */
 export interface Keyspace {
   readonly range: { readonly key: Uint8Array; readonly rangeEnd: Uint8Array };
   /** The revision that was current when the command started. */
