@@ -162,7 +162,7 @@ export class Store<Value = string, Input = Value> {
    */
   async create(key: Key, value: Input, options?: PutOptions): Promise<boolean> {
     checkOptions("create", options, PUT_OPTIONS);
-    return await this.#writes.putIf(key, value, 0, options);
+    return await this.#writes.putIf(key, value, /* revision */ 0, options);
   }
 
   /**

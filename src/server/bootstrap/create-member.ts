@@ -374,7 +374,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     onPeriodicCheck: () => {
       const stats = deps.processStats?.();
       if (stats !== undefined) health.sampleRequests(stats.requests);
-      usage.sample(stats, !status.hasActiveLeader || status.isJoining || status.isQuarantined);
+      usage.sample(
+        stats,
+        /* isStale */ !status.hasActiveLeader || status.isJoining || status.isQuarantined,
+      );
       throttles.deleteExpired();
       prefixQuotas.sampleUsage();
     },

@@ -245,7 +245,7 @@ export class IndexCheckpointWriter {
     this.#history.dropRows(first);
     this.#arena.dropBlock(first);
     this.#leased = [];
-    this.#emitNodeSections(/* isComplete */ false);
+    this.#emitNodeSections(/* isLast */ false);
   }
 
   #emitNodeSections(isComplete: boolean): void {
@@ -257,7 +257,7 @@ export class IndexCheckpointWriter {
   #finish(): void {
     const count = this.#keyCount % SECTION_KEYS;
     if (count > 0) this.#endSection(count);
-    this.#emitNodeSections(/* isComplete */ true);
+    this.#emitNodeSections(/* isLast */ true);
     const tail: Tail = {
       keyCount: this.#keyCount,
       nodeCount: this.#history.nodeCount,
