@@ -314,7 +314,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const isQuarantined = (id: bigint): boolean => consistency.isQuarantined(id);
   const leadership = new Leadership({ ...env, network, raft, members, isQuarantined, wake });
-  const check = options.strictReconfigCheck
+  const reconfigCheck = options.strictReconfigCheck
     ? new ReconfigCheck({ ...env, network, members })
     : undefined;
   const timeoutError = (sinceMs: number) => timeouts.errorFor(sinceMs);
@@ -322,7 +322,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     ...env,
     raft,
     members,
-    check,
+    check: reconfigCheck,
     timeoutError,
     wake,
   });
@@ -333,7 +333,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     members,
     membership,
     applied: appliedWait,
-    reconfigCheck: check,
+    reconfigCheck,
   });
   const { isAutoJoined } = booted;
   const joinService =

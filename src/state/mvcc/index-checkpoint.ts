@@ -238,7 +238,7 @@ export class IndexCheckpointWriter {
       keysSection(rows, this.#arena.blockAt(first, count), {
         checksums: this.#checksums.subarray(0, count),
         sizes: this.#sizes.subarray(0, count),
-        nodes: this.#prefixNodes.subarray(0, count),
+        prefixNodes: this.#prefixNodes.subarray(0, count),
         leased: this.#leased,
       }),
     );
@@ -248,8 +248,8 @@ export class IndexCheckpointWriter {
     this.#emitNodeSections(/* isLast */ false);
   }
 
-  #emitNodeSections(isComplete: boolean): void {
-    for (const nodes of this.#history.takeNodes(isComplete)) {
+  #emitNodeSections(isLast: boolean): void {
+    for (const nodes of this.#history.takeNodes(isLast)) {
       this.#sections.push(encodeSection([Kind.Nodes], [nodes]));
     }
   }
@@ -274,7 +274,7 @@ export class IndexCheckpointWriter {
 interface Columns {
   readonly checksums: Int32Array;
   readonly sizes: Uint32Array;
-  readonly nodes: Uint16Array;
+  readonly prefixNodes: Uint16Array;
   readonly leased: readonly (readonly [slot: number, lease: bigint])[];
 }
 
@@ -300,7 +300,7 @@ function jsonSection(kind: number, value: Head | Tail): Uint8Array {
 }
 
 function keysSection(rows: Float64Array, keyBlock: KeyArenaBlock, columns: Columns): Uint8Array {
-  const { checksums, sizes, nodes, leased } = columns;
+  const { checksums, sizes, prefixNodes, leased } = columns;
   const { bytes, starts, lengths, long } = keyBlock;
   const leases = BigUint64Array.from(leased, ([, lease]) => lease);
   const leasedSlots = Uint32Array.from(leased, ([slot]) => slot);
@@ -308,7 +308,7 @@ function keysSection(rows: Float64Array, keyBlock: KeyArenaBlock, columns: Colum
     long.map(([slot, key]) => `${slot}:${key.length}:${key}`).join(""),
   );
   const header = [Kind.Keys, lengths.length, leased.length, longKeyBytes.length];
-  const arrays = [rows, leases, checksums, sizes, starts, leasedSlots, lengths, nodes];
+  const arrays = [rows, leases, checksums, sizes, starts, leasedSlots, lengths, prefixNodes];
   return encodeSection(header, [...arrays, longKeyBytes, bytes]);
 }
 

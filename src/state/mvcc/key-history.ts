@@ -377,11 +377,11 @@ export class KeyHistory {
 
   /**
    * Removes and returns the full node segments, and also the partly filled last segment if
-   * `isComplete` says that no more nodes will be added.
+   * `isLast` says that no more nodes will be added.
    */
-  takeNodes(isComplete: boolean): Float64Array[] {
+  takeNodes(isLast: boolean): Float64Array[] {
     const taken: Float64Array[] = [];
-    const end = isComplete ? this.#nodes.length : this.#nodeCount >>> NODE_BITS;
+    const end = isLast ? this.#nodes.length : this.#nodeCount >>> NODE_BITS;
     for (; this.#takenSegmentCount < end; this.#takenSegmentCount++) {
       const usedNodes = Math.min(
         SEGMENT_NODES,
