@@ -270,7 +270,7 @@ export class ClientPorts {
     this.#deps.auditFile?.close();
   }
 
-  #serveClients({ methods, grpcMetrics, ...deps }: ServeOptions): void {
+  #serveClients({ methods, grpcMetrics, ...rest }: ServeOptions): void {
     const { loaded, ports, clock } = this.#deps;
     const { config, log } = loaded;
     const gateway = config.enableGrpcGateway
@@ -285,15 +285,15 @@ export class ClientPorts {
       : undefined;
     const hasSeparateHttpPort = config.listenClientHttpUrls.length > 0;
     const traffic = hasSeparateHttpPort ? ("grpc" as const) : ("grpc+http" as const);
-    const web = { ...deps, gateway };
-    const client = this.#newServer({ ...web, methods, grpcMetrics, traffic });
+    const common = { ...rest, gateway };
+    const client = this.#newServer({ ...common, methods, grpcMetrics, traffic });
     pushAll(this.#metrics, [
       ...clientBufferMetrics(this.bufferBudget),
       ...streamedResponseMetrics(client.largeResponses),
     ]);
     client.serve(ports.client);
     if (hasSeparateHttpPort) {
-      this.#newServer({ ...web, methods: new Map(), traffic: "http" }).serve(ports.clientHttp);
+      this.#newServer({ ...common, methods: new Map(), traffic: "http" }).serve(ports.clientHttp);
     }
   }
 

@@ -214,6 +214,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     leases: state.leases,
     electionMs: options.electionMs,
     retryMs: requestTimeoutMs(options),
+    // With this feature gate, lease checkpoints use the format that etcd members also apply.
     sharesCheckpoints: options.leaseCheckpoint,
     propose: proposals.propose,
     confirmRead,
