@@ -211,8 +211,8 @@ export class ClientPorts {
     const { cors, hostWhitelist, tls, enableGrpcGateway } = config;
     const usesCommonNameAuth = (): boolean =>
       tls.clientCertAuth && enableGrpcGateway && member.auth.isEnabled;
-    const ownNames = config.advertiseClientUrls.map(({ hostname }) => hostname);
-    const access = { cors, hostWhitelist, ownNames, usesCommonNameAuth };
+    const ownHostnames = config.advertiseClientUrls.map(({ hostname }) => hostname);
+    const access = { cors, hostWhitelist, ownHostnames, usesCommonNameAuth };
     const audit = this.#audit;
     const audited = audit === undefined ? api.methods : withAudit(api.methods, audit, member.auth);
     const methods = tracing === undefined ? audited : tracing.trace(audited);

@@ -14,20 +14,20 @@ export interface Host {
   /** Binds the listen URLs. Default: `bindAll`. */
   readonly bind?: typeof bindAll | undefined;
   /** Called when the member starts loading its data. */
-  opening(): void;
+  onLoading(): void;
   /**
    * Called when the data is loaded and the member is waiting for a quorum. `stop` shuts it down.
    */
-  awaitingQuorum(stop: Stop): void;
+  onAwaitingQuorum(stop: Stop): void;
   /** Called when the member starts serving clients. */
-  ready(): void;
+  onReady(): void;
   /** Called when the cluster has removed the member and it has stopped. */
-  removed(): void;
+  onRemoved(): void;
   /**
    * Called when a fatal error has stopped the member but the embedding application keeps running.
    * The member's files are still open.
    */
-  failed(): void;
+  onFailed(): void;
   /**
    * Called when the member has stopped and must be restarted, in order to enter or leave quarantine
    * (the mode in which a member with corrupted data runs). If the host does not implement this
@@ -41,22 +41,22 @@ export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger
   const notifier = SystemdNotifier.of(process.env, log);
   return {
     disk,
-    opening: () => notifier.opening(),
-    awaitingQuorum(stop) {
+    onLoading: () => notifier.opening(),
+    onAwaitingQuorum(stop) {
       signals.onStop(() => {
         notifier.stopping();
         return stop();
       });
       notifier.waiting();
     },
-    ready() {
+    onReady() {
       notifier.ready();
       closeDebugger();
     },
     // Exit code 0 tells the supervisor not to restart the member.
-    removed: () => process.exit(0),
+    onRemoved: () => process.exit(0),
     // Never called, because a fatal error exits the process.
-    failed() {},
+    onFailed() {},
   };
 }
 

@@ -83,20 +83,20 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
     listeners: ports.peer,
   });
   const prepared = await prepareStart(loaded, { network, clock, disk, peerPort: ports.peer });
-  host.opening();
+  host.onLoading();
   const tls = await portTls(loaded.config, "client", security);
   const resources = { network, clock, disk, prepared, host, security: { tls, handshakes, expiry } };
   const running = new RunningMember(loaded, ports, resources);
   if (loaded.autoJoin && !loaded.memberInitialized) await running.autoJoin(network);
   await running.open();
-  host.awaitingQuorum(() => running.stop());
+  host.onAwaitingQuorum(() => running.stop());
   try {
     await running.start();
   } catch (error) {
     await running.stop();
     throw error;
   }
-  if (!running.isStopping) host.ready();
+  if (!running.isStopping) host.onReady();
   return running;
 }
 
@@ -169,12 +169,12 @@ export class RunningMember {
         adjustClientBudget: (bytes) => this.#clientPorts.bufferBudget.setHeadroom(bytes),
       },
       onFatal: (error) => this.#fail(error),
-      onResponsesSent: () => this.#clientPorts.flush(),
+      flushResponses: () => this.#clientPorts.flush(),
       onReady: () => this.#settleStartup(),
       onRestart: host.restart && (() => void this.stop().then(host.restart)),
       onRemoved: () => {
         // Removal is not an error, so the supervisor should not restart the member.
-        void this.stop().then(host.removed);
+        void this.stop().then(host.onRemoved);
       },
     };
   }
@@ -344,6 +344,6 @@ export class RunningMember {
     this.#deps.io.network?.close();
     await this.#clientPorts.close(0);
     closePorts(this.#ports);
-    this.#host.failed();
+    this.#host.onFailed();
   }
 }

@@ -217,11 +217,11 @@ export class StartedMember implements EmbeddedMember {
       this.#filesClosed = disk.release();
     };
     const host = embeddedHost(disk, {
-      awaitingQuorum: (stop) => {
+      onAwaitingQuorum: (stop) => {
         this.#stopWaiting = stop;
         if (!this.#shouldRun) void stop();
       },
-      failed: release,
+      onFailed: release,
       bind,
     });
     try {
@@ -269,11 +269,14 @@ function embeddedConfigDeps(
 }
 
 /**
- * Returns the `Host` of an embedded member. During startup, the member calls `hooks.awaitingQuorum`
- * with a function that stops it before it is ready.
+ * Returns the `Host` of an embedded member. During startup, the member calls
+ * `hooks.onAwaitingQuorum` with a function that stops it before it is ready.
  */
-function embeddedHost(disk: Disk, hooks: Pick<Host, "bind" | "awaitingQuorum" | "failed">): Host {
-  return { disk, ...hooks, opening() {}, ready() {}, removed() {} };
+function embeddedHost(
+  disk: Disk,
+  hooks: Pick<Host, "bind" | "onAwaitingQuorum" | "onFailed">,
+): Host {
+  return { disk, ...hooks, onLoading() {}, onReady() {}, onRemoved() {} };
 }
 
 function throwFailure(message: string, { stacktrace: _, ...reasons }: Fields): never {

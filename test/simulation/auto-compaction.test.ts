@@ -210,7 +210,7 @@ function member(setting: AutoCompaction | undefined, putsPerMinute: number, minu
     log,
     options: { ...memberOptions(), autoCompaction: setting },
     onFatal: (error) => assert.fail(error),
-    onResponsesSent: () => {},
+    flushResponses: () => {},
     onReady: () => {
       readyMs = world.nowMs;
     },

@@ -38,7 +38,7 @@ test("startup yields to the event loop while it reads a large WAL and database",
     options,
     log,
     onFatal: (error) => assert.fail(error),
-    onResponsesSent: () => {},
+    flushResponses: () => {},
     onReady: () => {},
   };
   const steps = boot(deps);

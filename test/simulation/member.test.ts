@@ -85,7 +85,7 @@ class Run {
       log: silentLogger,
       options: this.#options,
       onFatal: (error) => assert.fail(error),
-      onResponsesSent: () => {},
+      flushResponses: () => {},
       onReady: () => {
         isReady = true;
       },

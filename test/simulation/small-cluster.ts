@@ -112,7 +112,7 @@ export class SmallCluster {
       log: this.log,
       options: this.optionsOf(at, options),
       onFatal: (error) => this.onFatal(at, error),
-      onResponsesSent: () => {},
+      flushResponses: () => {},
       onReady: () => this.#ready.add(member),
       onRemoved: () => this.removed.add(member),
       onRestart: () =>

@@ -1,7 +1,7 @@
 // Converts values to bytes and back. Each store has one codec.
 
 import { decodeUtf8 } from "../../wire/protobuf/reader.ts";
-import { describe } from "./options.ts";
+import { describeType } from "./options.ts";
 
 /** `Value` is the type that reads return, `Input` the type that writes accept. */
 export interface Codec<Value, Input = Value> {
@@ -32,7 +32,7 @@ export const binary: Codec<Uint8Array, string | Uint8Array> = {
 };
 
 /** Codec for keys-only reads. */
-export const nothing: Codec<undefined, never> = { encode: () => "", decode: () => undefined };
+export const keysOnlyCodec: Codec<undefined, never> = { encode: () => "", decode: () => undefined };
 
 /**
  * A zod, valibot or arktype schema, or any other implementation of Standard Schema
@@ -110,5 +110,5 @@ function validate<Value>(schema: Schema<Value, unknown>, value: unknown): Value 
 export function toBytes(value: string | Uint8Array, what: string): Uint8Array {
   if (typeof value === "string") return encoder.encode(value);
   if (value instanceof Uint8Array) return value;
-  throw new TypeError(`${what} must be a string or a Uint8Array, not ${describe(value)}`);
+  throw new TypeError(`${what} must be a string or a Uint8Array, not ${describeType(value)}`);
 }

@@ -185,7 +185,7 @@ export function checkOptions<Options extends object>(
 ): void {
   if (options === undefined) return;
   if (typeof options !== "object" || options === null) {
-    throw new TypeError(`${method}: options must be an object, not ${describe(options)}`);
+    throw new TypeError(`${method}: options must be an object, not ${describeType(options)}`);
   }
   for (const name of Object.keys(options) as (keyof Options & string)[]) {
     const value = options[name];
@@ -197,7 +197,7 @@ export function checkOptions<Options extends object>(
     }
     const { expected, accepts } = types[name];
     if (!accepts(value)) {
-      throw new TypeError(`${method}: "${name}" must be ${expected}, not ${describe(value)}`);
+      throw new TypeError(`${method}: "${name}" must be ${expected}, not ${describeType(value)}`);
     }
   }
 }
@@ -215,7 +215,7 @@ function hintFor(name: string, known: readonly string[]): string {
 }
 
 /** Describes a value's type. Never includes the value, which may be a secret. */
-export function describe(value: unknown): string {
+export function describeType(value: unknown): string {
   if (value === null || value === undefined || Number.isNaN(value)) return String(value);
   if (Array.isArray(value)) return "an array";
   return typeof value === "object" ? "an object" : `a ${typeof value}`;

@@ -9,7 +9,7 @@
 
 import { Session } from "../rpc/session.ts";
 import { ChangeStream } from "./change-stream.ts";
-import { binary, nothing } from "./codec.ts";
+import { binary, keysOnlyCodec } from "./codec.ts";
 import { isEtcdError } from "./etcd-error.ts";
 import { checkOptions, REQUEST_OPTIONS } from "./options.ts";
 import {
@@ -154,7 +154,7 @@ export class Registration<Input = string> {
    */
   async #waitForDelete(session: Session): Promise<false> {
     const range = { key: this.#scope.encodeKey(this.#key) };
-    const scope = new UndecodedKeyScope({ ...this.#scope.options, codec: nothing });
+    const scope = new UndecodedKeyScope({ ...this.#scope.options, codec: keysOnlyCodec });
     const options = { from: this.#revision + 1, signal: this.#closing.signal };
     while (!session.signal.aborted) {
       try {

@@ -10,7 +10,7 @@ import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import { type BulkOptions, type GetManyOptions, getMany, putAll } from "./bulk.ts";
 import { ChangeStream, type WatchOptions } from "./change-stream.ts";
-import { type Codec, nothing } from "./codec.ts";
+import { type Codec, keysOnlyCodec } from "./codec.ts";
 import { Listing, type ListOptions } from "./listing.ts";
 import { Election, Lock } from "./locks.ts";
 import { Mirror, type MirrorOptions } from "./mirror.ts";
@@ -18,7 +18,7 @@ import {
   BULK_OPTIONS,
   CHANGES_OPTIONS,
   checkOptions,
-  describe,
+  describeType,
   GET_MANY_OPTIONS,
   LEASE_OPTIONS,
   LIST_OPTIONS,
@@ -84,7 +84,7 @@ export class Store<Value = string, Input = Value> {
     codec: Codec<Other, OtherInput>,
   ): Store<Other, OtherInput> {
     if (typeof prefix !== "string")
-      throw new TypeError(`a prefix must be a string, not ${describe(prefix)}`);
+      throw new TypeError(`a prefix must be a string, not ${describeType(prefix)}`);
     const { options } = this.#scope;
     return new Store(new Scope({ ...options, codec, prefix: options.prefix + prefix }));
   }
@@ -304,7 +304,7 @@ export class Store<Value = string, Input = Value> {
     checkOptions("list", options, LIST_OPTIONS);
     const scope =
       options?.keysOnly === true
-        ? new Scope({ ...this.#scope.options, codec: nothing })
+        ? new Scope({ ...this.#scope.options, codec: keysOnlyCodec })
         : this.#scope;
     return new Listing<Value | undefined>(scope, prefix, options);
   }

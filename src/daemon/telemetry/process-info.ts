@@ -103,9 +103,9 @@ export function processMetrics(): Metric[] {
         "Virtual memory limit.",
         () => readResourceLimit("Max address space"),
       ],
-      process_open_fds: ["Open file descriptors.", openFiles],
+      process_open_fds: ["Open file descriptors.", openFileCount],
       process_max_fds: ["Open file descriptor limit.", openFilesLimit],
-      os_fd_used: ["Open file descriptors.", openFiles],
+      os_fd_used: ["Open file descriptors.", openFileCount],
       os_fd_limit: ["Open file descriptor limit.", openFilesLimit],
       promhttp_metric_handler_requests_in_flight: ["Number of scrapes being served.", () => 1],
     }),
@@ -131,7 +131,7 @@ function cpuSeconds(): number {
   return ticks / CLOCK_TICKS_PER_SECOND;
 }
 
-function openFiles(): number {
+function openFileCount(): number {
   try {
     return readdirSync("/proc/self/fd").length;
   } catch {

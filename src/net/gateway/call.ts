@@ -273,7 +273,7 @@ export class GatewayRequest {
       return;
     }
     this.#readValues(bytes);
-    if (!this.#ignoresInput) this.#charge(this.#reader.heldBytes);
+    if (!this.#ignoresInput) this.#setChargedBytes(this.#reader.heldBytes);
   }
 
   /** Handles the end of the request. */
@@ -379,13 +379,13 @@ export class GatewayRequest {
     this.#call.fail(new RpcError(Code.InvalidArgument, error.message));
   }
 
-  #charge(bytes: number): void {
+  #setChargedBytes(bytes: number): void {
     this.#call.account.charge(bytes - this.#chargedBytes);
     this.#chargedBytes = bytes;
   }
 
   #stopReadingInput(): void {
     this.#ignoresInput = true;
-    this.#charge(0);
+    this.#setChargedBytes(0);
   }
 }

@@ -202,7 +202,7 @@ test("a page under a public name that the member does not know is rejected (DNS 
   assert.equal(await ask("evil.example", {}, "http://evil.example:8080"), "403");
   assert.equal(await ask("known.example", { hostWhitelist: ["known.example"] }), "200");
   assert.equal(await ask("known.example", { cors: ["http://known.example:2379"] }), "200");
-  assert.equal(await ask("n1.example", { ownNames: ["n1.example"] }), "200");
+  assert.equal(await ask("n1.example", { ownHostnames: ["n1.example"] }), "200");
   const proxied = "\r\nX-Forwarded-Proto: https";
   assert.equal(await ask("ingress.example", {}, `https://ingress.example${proxied}`), "200");
   assert.equal(await ask("evil.example", {}, `http://evil.example:2379${proxied}`), "403");

@@ -173,7 +173,7 @@ export interface AccessRules {
    * Host names under which clients reach this member. A page that was loaded from one of these
    * names, such as the console, is not treated as DNS rebinding.
    */
-  readonly ownNames?: readonly string[] | undefined;
+  readonly ownHostnames?: readonly string[] | undefined;
   /**
    * Reports whether clients are authenticated by the common name in their certificate. The gateway
    * does not support that.
@@ -279,7 +279,7 @@ function isRebindableHost(rules: AccessRules, { headers, isSecure }: HttpExchang
   if (isSecure) return false;
   const name = hostName(headers["host"] ?? "");
   if (isIP(name) !== 0 || isLoopbackName(name) || PRIVATE_NAME.test(name)) return false;
-  return rules.ownNames?.includes(name) !== true && !rules.hostWhitelist.includes(name);
+  return rules.ownHostnames?.includes(name) !== true && !rules.hostWhitelist.includes(name);
 }
 
 /**

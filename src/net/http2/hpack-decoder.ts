@@ -123,9 +123,9 @@ export class HpackDecoder {
     if (scratch.length < length * 2) {
       scratch = Buffer.allocUnsafeSlow(Math.max(MIN_SCRATCH_BYTES, length * 2));
     }
-    const decoded = huffmanDecode(this.#bytes, start, end, scratch);
-    if (decoded < 0) throw compressionError("invalid Huffman code");
-    return latin1(scratch, 0, decoded);
+    const decodedBytes = huffmanDecode(this.#bytes, start, end, scratch);
+    if (decodedBytes < 0) throw compressionError("invalid Huffman code");
+    return latin1(scratch, 0, decodedBytes);
   }
 }
 

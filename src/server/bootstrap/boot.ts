@@ -145,7 +145,7 @@ export interface Booted {
    * The size of the database records that startup had to read because the saved copy of the key
    * index (the index checkpoint) did not cover them.
    */
-  readonly readBytes: number;
+  readonly startupReadBytes: number;
   /**
    * The checksum of the state that this member was restored to from a backup, or undefined if it
    * was not restored.
@@ -295,7 +295,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   };
 }
 
-type LoadedDatabase = Pick<Booted, "backend" | "state" | "readBytes">;
+type LoadedDatabase = Pick<Booted, "backend" | "state" | "startupReadBytes">;
 
 function openBackend(
   { io, log, options }: BootDeps,
@@ -333,13 +333,13 @@ function* loadDatabase(
       dataDir,
       stateOptions: stateOptionsOf(deps, backend, hooks),
     };
-    const { state, readBytes } = yield* loadState(restoreDeps);
+    const { state, startupReadBytes } = yield* loadState(restoreDeps);
     // Base the estimate of the size in use on the records just loaded. An overestimate would make
     // auto-maintenance compact recent history and reject puts.
     backend.setSizeInUseEstimate(state.mvcc.space.recordBytes);
     log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
     if (deps.memory !== undefined) logMemory(deps.memory, state.mvcc, log);
-    return { backend, state, readBytes };
+    return { backend, state, startupReadBytes };
   } catch (error) {
     if (!mayBeCorruption(error)) throw error;
     // A bug could throw the same kinds of errors, and must not cause a healthy database to be
@@ -363,7 +363,7 @@ function* loadPlaceholder(
   });
   const backend = yield* openBackend(deps, hooks, placeholderPath(dataDir));
   fillPlaceholder(backend, deps.io.disk, dataDir, snapshot);
-  return { backend, state: State.open(stateOptionsOf(deps, backend, hooks)), readBytes: 0 };
+  return { backend, state: State.open(stateOptionsOf(deps, backend, hooks)), startupReadBytes: 0 };
 }
 
 function stateOptionsOf(
@@ -406,7 +406,7 @@ interface LoadStateDeps extends Pick<BootDeps, "io" | "log" | "memory"> {
   readonly stateOptions: StateOptions;
 }
 
-type LoadedState = Pick<Booted, "state" | "readBytes">;
+type LoadedState = Pick<Booted, "state" | "startupReadBytes">;
 
 /**
  * Loads the state from the index checkpoint if there is a usable one, otherwise from all records.
@@ -475,7 +475,7 @@ function* loadStateFrom(
   const { recordCount, readBytes } = loader;
   const fields = { records: recordCount, checkpoint: checkpoint !== undefined };
   log.info("loaded the key index", fields);
-  return { state: loader.state, readBytes };
+  return { state: loader.state, startupReadBytes: readBytes };
 }
 
 /** @throws Error if the database has a newer storage version, which this version could misread */

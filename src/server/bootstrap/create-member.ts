@@ -75,7 +75,7 @@ export interface MemberDeps extends MemberCallbacks, BackupHost {
   readonly log: Logger;
   readonly options: MemberOptions;
   /** Called after a batch of responses, so that the connections can flush them. */
-  readonly onResponsesSent: () => void;
+  readonly flushResponses: () => void;
   /** If omitted, password logins fail. */
   readonly hasher?: PasswordHasher;
   /** If omitted, the resource usage of the process and its host is unknown. */
@@ -234,7 +234,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   // --- Snapshots
 
-  const { readBytes, snapshotIndex } = booted;
+  const { startupReadBytes, snapshotIndex } = booted;
   const checkpointer = new IndexCheckpointer({
     ...env,
     disk,
@@ -242,7 +242,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     dataDir,
     state,
     backend,
-    readBytes,
+    startupReadBytes,
   });
   const snapshots = new LogSnapshots({
     ...env,
@@ -561,7 +561,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
         throttles.refresh();
         maintenance.checkAfterApply();
         spaceAlarm.disarmForRemovedMember();
-        deps.onResponsesSent();
+        deps.flushResponses();
       },
       advanced: () => {
         // A snapshot record must not be ahead of the commit index in the WAL.

@@ -71,7 +71,7 @@ interface IndexCheckpointerDeps {
   /**
    * The size of the records that were read at startup because the checkpoint did not cover them.
    */
-  readonly readBytes: number;
+  readonly startupReadBytes: number;
 }
 
 export class IndexCheckpointer {
@@ -98,7 +98,7 @@ export class IndexCheckpointer {
   constructor(deps: IndexCheckpointerDeps) {
     this.#deps = deps;
     this.#random = deps.random.fork("saved index");
-    this.#writtenBytesAtCheckpoint = deps.backend.writtenBytes - deps.readBytes;
+    this.#writtenBytesAtCheckpoint = deps.backend.writtenBytes - deps.startupReadBytes;
     this.#compactionProgress = deps.state.compaction.scanProgress;
   }
 

@@ -119,7 +119,7 @@ export class IndexCheckpointWriter {
   #next = 0;
   #end = 0;
   /** The key at which `#collect` continues, or undefined once all keys are listed. */
-  #from: string | undefined = "";
+  #resumeKey: string | undefined = "";
   #keyCount = 0;
   /** The next node of a long history that is only partly copied, or 0. */
   #nextHistoryNode = 0;
@@ -172,7 +172,7 @@ export class IndexCheckpointWriter {
       const { history } = this.#mvcc.index;
       this.#nextHistoryNode = history.copyNodes(this.#nextHistoryNode, this.#history, STEP_NODES);
     } else if (this.#next < this.#end) this.#copyKeys();
-    else if (this.#from !== undefined) this.#collect();
+    else if (this.#resumeKey !== undefined) this.#collect();
     else this.#finish();
     const sections = this.#sections;
     this.#sections = [];
@@ -182,9 +182,9 @@ export class IndexCheckpointWriter {
   #collect(): void {
     const { index } = this.#mvcc;
     this.#next = 0;
-    this.#end = index.collect(this.#from!, undefined, this.#slots, this.#slots.length);
+    this.#end = index.collect(this.#resumeKey!, undefined, this.#slots, this.#slots.length);
     const isLast = this.#end < this.#slots.length;
-    this.#from = isLast ? undefined : `${index.keyOf(this.#slots[this.#end - 1]!)}\0`;
+    this.#resumeKey = isLast ? undefined : `${index.keyOf(this.#slots[this.#end - 1]!)}\0`;
   }
 
   /**

@@ -252,7 +252,7 @@ export class CatchUp implements DeliveryGate {
    */
   #read(watchers: readonly Watcher[]): number {
     const fanOut = this.#fanOut;
-    const { sliceBytes, revisionRecords } = this.#limits;
+    const { sliceBytes, largeRevisionRecords } = this.#limits;
     const from = watchers[0]!.nextRevision;
     const previousCache = watchers.some((watcher) => watcher.wantsPrevious)
       ? this.#previousCache
@@ -262,7 +262,7 @@ export class CatchUp implements DeliveryGate {
     previousCache?.continueAt(from);
     let last = from - 1;
     let records = 0;
-    let bytesRead = 0;
+    let matchedBytes = 0;
     let isPartial = false;
     let revisionRecordCount = 0;
     this.#isBeforeLargeRevision = false;
@@ -272,21 +272,21 @@ export class CatchUp implements DeliveryGate {
       // watchers must not see yet.
       if (main > currentRevision) return false;
       if (main !== last) {
-        if (records >= sliceRecords || bytesRead >= sliceBytes) {
+        if (records >= sliceRecords || matchedBytes >= sliceBytes) {
           isPartial = true;
           return false;
         }
         last = main;
         revisionRecordCount = 0;
       }
-      if (++revisionRecordCount > revisionRecords) {
+      if (++revisionRecordCount > largeRevisionRecords) {
         this.#isBeforeLargeRevision = true;
         return false;
       }
       records += recordCost(end - start);
       const key = keyOfRecord(bytes, start, end);
       if (fanOut.offer(main, key, tombstone, bytes, start, end, previousCache))
-        bytesRead += end - start;
+        matchedBytes += end - start;
       previousCache?.add(key, main, tombstone ? null : { bytes, start, end });
       return true;
     };
@@ -382,15 +382,15 @@ class LargeRevision {
     const { sliceRecords, sliceBytes } = this.#limits;
     const { records } = this.#mvcc;
     let count = 0;
-    let bytesRead = 0;
+    let matchedBytes = 0;
     let isFull = false;
     const visit: RecordVisitor = (main, sub, tombstone, bytes, start, end) => {
       if (main !== this.revision) return false;
-      isFull = count++ >= sliceRecords || bytesRead >= sliceBytes;
+      isFull = count++ >= sliceRecords || matchedBytes >= sliceBytes;
       if (isFull) return false;
       const key = keyOfRecord(bytes, start, end);
       if (this.#fanOut.offer(main, key, tombstone, bytes, start, end, null))
-        bytesRead += end - start;
+        matchedBytes += end - start;
       this.#fromSub = sub + 1;
       return true;
     };

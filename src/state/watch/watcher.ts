@@ -177,7 +177,7 @@ export interface WatchLimits {
   sliceRecords: number;
   sliceBytes: number;
   /** A revision whose number of records exceeds this limit is read in several steps. */
-  revisionRecords: number;
+  largeRevisionRecords: number;
   /** Larger responses are split for watchers that allow it. */
   fragmentBytes: number;
   /**
@@ -207,7 +207,7 @@ export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
     responseRevisions: 1000,
     sliceRecords: 1000,
     sliceBytes: MIB,
-    revisionRecords: 4000,
+    largeRevisionRecords: 4000,
     fragmentBytes,
     // A response costs a client about ten times as much as an event (9 µs versus 1 µs, measured
     // with etcd's Go client). With 1000 watchers, the next change would arrive before the client

@@ -32,11 +32,11 @@ export class InProcessMember {
     const loaded = await load(args, disk, lines);
     const running = await start(loaded, {
       disk,
-      opening() {},
-      awaitingQuorum() {},
-      ready() {},
-      removed() {},
-      failed() {},
+      onLoading() {},
+      onAwaitingQuorum() {},
+      onReady() {},
+      onRemoved() {},
+      onFailed() {},
     });
     return new InProcessMember(lines, running);
   }
@@ -51,11 +51,11 @@ export class InProcessMember {
     return new Promise((resolve, reject) => {
       const host = {
         disk,
-        opening() {},
-        awaitingQuorum: resolve,
-        ready() {},
-        removed() {},
-        failed() {},
+        onLoading() {},
+        onAwaitingQuorum: resolve,
+        onReady() {},
+        onRemoved() {},
+        onFailed() {},
       };
       start(loaded, host).catch(reject);
     });

@@ -49,7 +49,7 @@ class Fixture {
     const warn = (message: string): number => this.warnings.push(message);
     const log = { ...silentLogger, info, warn };
     const options = memberOptions({ backendBatchLimit: 25, readAtStartBytes: 1 });
-    const callbacks = { onFatal: () => {}, onResponsesSent: () => {}, onReady: () => {} };
+    const callbacks = { onFatal: () => {}, flushResponses: () => {}, onReady: () => {} };
     this.member = createMember({ io: io, log, options, ...callbacks });
     this.member.start();
     assert.ok(this.world.runUntil(() => this.member.reads.isReady, TIMEOUT_MS));

@@ -39,7 +39,7 @@ function startMember(world: SimWorld, io: Io, config: MemberOptions): Member {
     log: silentLogger,
     options: config,
     onFatal: () => {},
-    onResponsesSent: () => {},
+    flushResponses: () => {},
     onReady: () => {
       isReady = true;
     },

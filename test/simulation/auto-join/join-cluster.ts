@@ -132,7 +132,7 @@ export class JoinCluster {
         onFatal: (error) => {
           throw error;
         },
-        onResponsesSent: () => {},
+        flushResponses: () => {},
         onReady: () => {},
         onRemoved: () => {
           this.violations.set(Rule.NoRemoval, host.options.name);

@@ -95,7 +95,7 @@ export class SimNode {
           this.observer.ended(end);
           throw end;
         },
-        onResponsesSent: () => {},
+        flushResponses: () => {},
         onRemoved: () => this.observer.removed(this),
         onRestart: () => this.observer.restarting(this),
         onReady: () => {

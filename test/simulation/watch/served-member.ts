@@ -30,7 +30,7 @@ export class ServedMember {
       options,
       hasher: new SimHasher(io.clock),
       onFatal: (error) => assert.fail(error),
-      onResponsesSent: () => {},
+      flushResponses: () => {},
       onReady: () => {
         this.#isReady = true;
       },

@@ -103,7 +103,7 @@ export class WatchSimulation {
       responseBytes: random.pick([1, 200, 1000, 100_000]),
       sliceRecords: random.pick([1, 2, 5, 20, 1000]),
       sliceBytes: random.pick([1, 300, 100_000]),
-      revisionRecords: random.fork("revisions").pick([1, 3, 4000]),
+      largeRevisionRecords: random.fork("revisions").pick([1, 3, 4000]),
       pauseMsPerResponse: random.pick([0.02, 1, 20]),
       minPauseMs: 1,
       maxPauseMs: 40,

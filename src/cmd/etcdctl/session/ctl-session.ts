@@ -287,11 +287,11 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
   if (!usesTls && serverName === undefined) return undefined;
   // Reread the files for every connection, because `etcdctl watch` can run for longer than its
   // certificates are valid.
-  const file = (path: string) => (path === "" ? undefined : () => readPem(path));
+  const pemReader = (path: string) => (path === "" ? undefined : () => readPem(path));
   const tls: ClientTls = {
-    cert: file(cert),
-    key: file(key),
-    ca: file(cacert) ?? (skipVerify ? undefined : systemCas),
+    cert: pemReader(cert),
+    key: pemReader(key),
+    ca: pemReader(cacert) ?? (skipVerify ? undefined : systemCas),
     servername: serverName,
     rejectUnauthorized: !skipVerify,
   };
@@ -299,7 +299,7 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
   try {
     // Validate the files now, to fail with a clear message instead of at the first connection. Only
     // the files from the flags are checked, not the system's CA bundle.
-    cachedSecureContext({ ...tls, ca: file(cacert) });
+    cachedSecureContext({ ...tls, ca: pemReader(cacert) });
   } catch (error) {
     throw badArguments((error as Error).message);
   }

@@ -94,13 +94,13 @@ async function liveTarget(
   keyspace: Keyspace,
   point: RestoreTarget,
 ): Promise<RevertTarget | { readonly unavailable: string }> {
-  let samples: RevisionAtResponse | undefined;
+  let sample: RevisionAtResponse | undefined;
   try {
-    if ("unixMs" in point) samples = await findRevisionAtTime(session, point.unixMs);
+    if ("unixMs" in point) sample = await findRevisionAtTime(session, point.unixMs);
   } catch (error) {
     return { unavailable: error instanceof RpcError ? error.message : errorText(error) };
   }
-  const revision = "revision" in point ? point.revision : samples!.revision;
+  const revision = "revision" in point ? point.revision : sample!.revision;
   try {
     await keyspace.probe(revision);
   } catch (error) {
@@ -108,8 +108,8 @@ async function liveTarget(
     return { unavailable: `revision ${revision} has been compacted` };
   }
   const target = { revision, source: "the cluster", read: () => keyspace.read(revision) };
-  if (samples === undefined) return target;
-  const precision = `The requested time is ${isoTime(samples.unixMs)}. ${precisionText(samples)}`;
+  if (sample === undefined) return target;
+  const precision = `The requested time is ${isoTime(sample.unixMs)}. ${precisionText(sample)}`;
   return { ...target, precisionNote: precision };
 }
 
