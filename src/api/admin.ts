@@ -182,6 +182,7 @@ function writersResponse(
     header: member.headers.encode(),
     uptimeMs: Math.round(usage.uptimeMs),
     writers: rows.map((row): WriterInit => {
+      // `row.counts` is indexed by `WriteKind`.
       const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
       const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
       return { ...row, puts, txns, deletes, leases: leaseCount, idleMs };

@@ -21,7 +21,10 @@ const canceledError: RpcError = new RpcError(Code.Canceled, "context canceled");
 export interface CallResult {
   /** null means success. */
   readonly error: RpcError | null;
-  /** True if the client disconnected before the response. The request may still have executed. */
+  /**
+   * True if the handler produced this result after the client had disconnected, so the client never
+   * received it. False if the result is the cancellation itself.
+   */
   readonly isUnanswered: boolean;
 }
 

@@ -66,6 +66,7 @@ export function hasUnsentCommit(core: Core): boolean {
 export function maxCompactIndex(core: Core): number {
   let lowest = Number.POSITIVE_INFINITY;
   for (const member of core.tracker.members) {
+    // There is one quorum check per election timeout.
     if (
       !member.isCatchingUpFromSnapshot ||
       member.missedQuorumChecks > MAX_SILENT_ELECTION_TIMEOUTS
@@ -73,6 +74,7 @@ export function maxCompactIndex(core: Core): number {
       continue;
     const { state, pendingSnapshot, match, next } = member;
     const lastIndex = state === "snapshot" ? pendingSnapshot : state === "probe" ? next - 1 : match;
+    // `log.offset` is the index of the last compacted entry.
     if (lastIndex >= core.log.offset && lastIndex < lowest) lowest = lastIndex;
   }
   return lowest;

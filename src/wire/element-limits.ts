@@ -75,6 +75,7 @@ function remainingBudget(r: Reader, fields: Fields, max: number): number {
     const tag = r.tag();
     const inner = fields[tag >>> 3];
     if (inner !== undefined) remaining--;
+    // Only a counted field of wire type 2 (length-delimited) can contain further elements.
     if (inner === undefined || (tag & 7) !== 2) {
       r.skip(tag);
       continue;

@@ -158,7 +158,7 @@ export function viewKeyValue(
 
 /** Target chunk size. The last KeyValue may overshoot it. Copying 1 MiB takes about 0.1 ms. */
 const CHUNK_BYTES = 1 << 20;
-/** A list with this many KeyValues gets its own chunk, even if it is below `CHUNK_BYTES`. */
+/** This many KeyValues are worth encoding as a chunk, even if they are below `CHUNK_BYTES`. */
 const MIN_CHUNK_KEYS = 2000;
 /** Bounds the time per chunk for small KeyValues, where the per-item cost dominates. */
 const MAX_CHUNK_KEYS = 4000;
@@ -168,6 +168,7 @@ export class KeyValueChunks {
   sizeBytes = 0;
   /** The total number of KeyValues in all chunks. */
   count = 0;
+  /** The protobuf tag of the response's repeated KeyValue field. */
   readonly #tag: number;
   /** How many KeyValues of the list passed to `encodeNext` have been encoded so far. */
   #encodedCount = 0;
@@ -180,7 +181,7 @@ export class KeyValueChunks {
     return this.count === 0;
   }
 
-  /** Reports whether the list is large enough to justify a chunk of its own. */
+  /** Reports whether the given KeyValues are numerous or large enough to be encoded as a chunk. */
   static shouldFlush({ starts, ends, count }: KeyValueColumns): boolean {
     if (count >= MIN_CHUNK_KEYS) return true;
     let bytes = 0;

@@ -24,7 +24,10 @@ import type { ServiceContext } from "./context.ts";
  */
 export const MAX_IN_PLACE_BYTES: number = 256 << 10;
 
-/** The size and write functions that the generator emits for each message. */
+/**
+ * The size and write functions that the protobuf generator emits for each message. `Init` is the
+ * type of the plain object that they encode.
+ */
 export interface Encoder<Init> {
   size(message: Init): number;
   write(message: Init, target: Uint8Array, at: number): number;
@@ -32,7 +35,7 @@ export interface Encoder<Init> {
 
 /**
  * Fails the call and returns false if the response is too large for one message. Call this before
- * reserving memory: a transaction may read the whole store a hundred times.
+ * reserving memory, because a transaction with many ranges can return many times the store's size.
  */
 export function checkResponseSize(call: UnaryCall | StreamCall, sizeBytes: number): boolean {
   if (sizeBytes <= MAX_MESSAGE_BYTES) return true;
@@ -97,6 +100,7 @@ export function sendHeadAndRest(call: UnaryCall, head: Uint8Array, rest: Uint8Ar
  * on error, and otherwise passes the outcome to a callback that sends the response.
  */
 export class ProposalWaiter implements Waiter {
+  // `Proposals.propose` sets these two fields.
   proposedAtMs = 0;
   entryBytes = 0;
   readonly #call: UnaryCall;

@@ -1,6 +1,6 @@
 // Renders metrics in the Prometheus text exposition format, version 0.0.4
-// (prometheus.io/docs/instrumenting/exposition_formats). As in the Go client, they are sorted by
-// name.
+// (prometheus.io/docs/instrumenting/exposition_formats). As in the Go client, the metrics are
+// sorted by name.
 
 import { type Counter, Family, type Gauge, Histogram } from "../../base/metrics.ts";
 
@@ -68,8 +68,8 @@ function* samples(name: string, source: MetricSource, includeNames: boolean): It
 type Labels = Readonly<Record<string, string>>;
 
 /**
- * Formats one series. A histogram's labels are formatted once and reused for all its lines, because
- * a scrape has 2,000 lines.
+ * Formats one series. For speed, a histogram's labels are formatted once and reused for all its
+ * lines. A scrape has about 2,000 lines in total.
  */
 function formatSeries(name: string, labels: Labels, metric: Histogram | { value: number }): string {
   const inner = Object.entries(labels)
@@ -99,7 +99,8 @@ function escapeLabel(text: string): string {
 }
 
 /**
- * Formats a number like Go: shortest round-trip digits, with a two-digit exponent from 1e+06 up.
+ * Formats a number like Go, with the shortest digits that round-trip. Magnitudes below 1e-04 and
+ * from 1e+06 up have an exponent of at least two digits.
  */
 export function formatNumber(value: number): string {
   if (value === Number.POSITIVE_INFINITY) return "+Inf";

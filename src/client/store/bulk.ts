@@ -80,6 +80,7 @@ async function writeAll<Value, Input>(
   const inFlight = new Map<Batch, Promise<void>>();
   let written = 0;
   const send = async (batch: Batch): Promise<void> => {
+    // An error message names the batch as "putAll from" followed by its first key.
     await writes.write("putAll from", batch.first, /* compare */ [], batch.operations, options);
     written += batch.operations.length;
     inFlight.delete(batch);

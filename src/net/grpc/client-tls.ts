@@ -50,7 +50,7 @@ export class TlsDialer {
   /** Translates a TLS error into Go's wording. */
   readonly errorText: (error: Error) => string | undefined = tlsErrorText;
 
-  /** @throws Error if a file is unreadable or contains no certificate */
+  /** @throws Error if reading the CA, certificate or key fails, or `ca` has no certificate */
   connect(target: Target): Socket {
     const { servername, rejectUnauthorized = true } = this.#tls;
     const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
@@ -71,14 +71,15 @@ export class TlsDialer {
       ...(last.session === undefined ? {} : { session: last.session }),
       checkServerIdentity: (_, { raw }) => {
         const certificate = new (nodeCrypto().X509Certificate)(raw);
+        // On a Unix socket, a certificate for "localhost" is accepted too.
         const isLocal = servername === undefined && "path" in target;
         if (isLocal && hostnameError(certificate, "localhost") === null) return undefined;
         const reason = hostnameError(certificate, host);
         return reason === null ? undefined : new Error(verificationError(reason));
       },
     });
-    // Record the certificate's expiry time before Node verifies it. If it has expired, Node
-    // destroys the connection, and the certificate can no longer be read.
+    // Record the certificate's expiry time before Node verifies the certificate. If the certificate
+    // has expired, Node destroys the connection, and the certificate can no longer be read.
     socket.prependListener("secure", () => {
       // A resumed session has no certificate of its own.
       last.notAfter = socket.getPeerCertificate()?.valid_to ?? last.notAfter;
@@ -111,7 +112,7 @@ const contextCache = new WeakMap<ClientTls, CachedContext>();
 
 /**
  * Returns a cached context, which is rebuilt when the CA, certificate or key changes.
- * @throws Error if a file is unreadable or contains no certificate
+ * @throws Error if reading one of them fails, or `ca` has no certificate
  */
 export function cachedSecureContext(tls: ClientTls): SecureContext {
   const texts = [tls.ca, tls.cert, tls.key].map(read);

@@ -49,6 +49,7 @@ const kinds = new Map<string, HeaderKind>([
 interface Field {
   readonly name: string;
   readonly value: string;
+  /** -1 until `kindOf` has classified the field. */
   kind: HeaderKind | -1;
 }
 

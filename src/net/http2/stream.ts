@@ -58,6 +58,7 @@ export const discardSink: StreamSink = { onData() {}, onEnd() {}, onDeadline() {
 
 export class Http2Stream implements TableEntry {
   readonly id: number;
+  /** The next stream in the same hash bucket of the `StreamTable` (see below). */
   nextInSlot: TableEntry | null = null;
   readonly connection: StreamConnection;
   readonly sender: Http2Sender;

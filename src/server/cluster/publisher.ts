@@ -96,6 +96,7 @@ export class Publisher {
     const { options, memberId, proposals, log } = this.#deps;
     this.#phase = "publishing";
     const attempt = ++this.#attempt;
+    // Resend if there is no result within `resendMs`. The next attempt waits twice as long.
     this.#publishLater(resendMs, 2 * resendMs);
     const body = encodeClusterMemberAttrSetRequest({
       memberID: memberId,

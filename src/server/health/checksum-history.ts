@@ -9,7 +9,7 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 export interface ChecksumSample {
   readonly index: number;
   readonly revision: number;
-  /** The checksum. */
+  /** The checksum of the key-value data. The field name is part of the peer protocol. */
   readonly fingerprint: number;
 }
 
@@ -33,6 +33,7 @@ export class ChecksumHistory {
   /** Called after each applied entry. */
   record(index: number, { currentRevision, checksums }: Mvcc): void {
     if (index % SAMPLE_INTERVAL !== 0 || index <= this.#lastIndex) return;
+    // The history must be contiguous, so it starts over after a gap.
     if (this.#firstIndex === 0 || index !== this.#lastIndex + SAMPLE_INTERVAL)
       this.#firstIndex = index;
     this.#lastIndex = index;

@@ -79,6 +79,7 @@ interface ChecksumResponse {
   readonly isQuarantined: boolean;
   /** The peer's checksum samples. */
   readonly marks: readonly ChecksumSample[];
+  /** The peer's encoded health report. */
   readonly report?: string;
 }
 
@@ -233,6 +234,7 @@ export class ConsistencyCheck {
       const unsupported = unsupportedPeers(results);
       if (unsupported.length === 0) done(null);
       else {
+        // These peers cannot report checksums, so compare HashKV with them instead.
         const compared = (error: Error | null): void =>
           done(error === null ? null : restoreMismatchMessage(memberId, unsupported[0]!));
         corruption.checkAtStart(compared, unsupported);

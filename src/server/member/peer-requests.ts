@@ -176,6 +176,7 @@ export class PeerRequests {
    */
   #promote(path: string, { headers = {} }: PeerRequest, respond: Respond): void {
     const { promotion, log, auth } = this.#deps;
+    // Present the request's headers as the metadata of a gRPC call without a client certificate.
     const denial = auth.checkAdminCall({
       metadata: (name) => headers[name],
       transport: "grpc",

@@ -80,6 +80,7 @@ export class Reads implements ReadBarrier {
     metrics: Pick<ServerMetrics, "readIndexesFailed" | "slowReadIndexes">;
     options: { readonly electionMs: number };
     state: Pick<State, "readableIndex">;
+    /** Notifies the Ready loop that Raft has work. */
     wake: () => void;
   }) {
     this.#clock = deps.clock;
@@ -90,7 +91,8 @@ export class Reads implements ReadBarrier {
     this.#wake = deps.wake;
     this.#timeoutMs = requestTimeoutMs(deps.options);
     this.#responses = new ResponseQueue(deps.clock);
-    // Use new IDs after a restart, because responses to old ones may still arrive.
+    // Derive the first ID from the time (256 IDs per millisecond), because responses to IDs from
+    // before a restart may still arrive.
     this.#nextContext = BigInt(Math.floor(deps.clock.wallMs())) << 8n;
   }
 

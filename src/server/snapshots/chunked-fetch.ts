@@ -56,7 +56,7 @@ const RETRY_MS = 500;
 const MAX_RETRIES = 40;
 /**
  * How long a follower that has the whole database waits for the checkpoint. This must be less than
- * the minute for which the leader waits for the follower's response.
+ * one minute, the leader's timeout for the follower's response to the snapshot.
  */
 const CHECKPOINT_TIMEOUT_MS = 20_000;
 /**
@@ -159,7 +159,7 @@ export class OutgoingSnapshot {
       respond(textResponse(404, "404 page not found"));
       return;
     }
-    // The timer runs only after the transport's own transfer has failed.
+    // The timer exists only once POST /raft/snapshot has failed. Chunk requests then extend it.
     if (this.#timer !== undefined) this.#keepOpenFor(IDLE_TIMEOUT_MS);
     this.#pendingReads++;
     file.prefetch(from, CHUNK_BYTES, () => {
@@ -206,8 +206,11 @@ function readChunk(file: TransferFile, from: number): PeerResponse {
 }
 
 interface FetchRequest {
+  /** `INDEX_PATH` or `DATABASE_PATH`. */
   readonly name: string;
+  /** The follower's ID in hex. */
   readonly member: string;
+  /** The chunk's byte offset in the file. */
   readonly from: number;
   readonly secret: Uint8Array;
 }

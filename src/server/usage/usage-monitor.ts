@@ -141,6 +141,7 @@ export class UsageMonitor {
     const { state, watch, metrics, wal } = this.#deps;
     const { puts, ranges } = state.mvcc.metrics;
     const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.currentSizes();
+    // -1 means that the measurement is not available.
     const { rssBytes = -1, cpuMs = -1, connections = -1, longestStallMs = 0 } = stats ?? {};
     const requests = stats?.requests ?? NO_REQUESTS;
     const writes = [...metrics.requestSeconds.family.children()].filter(

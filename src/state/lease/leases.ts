@@ -119,7 +119,7 @@ export class Leases implements LeaseAttachments {
     return this.#leases.size - this.#nonEmptyCount;
   }
 
-  /** Returns all leases. They are in grant order only while there are at most a few thousand. */
+  /** Returns all leases. They are in grant order only until the `ShardedMap` splits into shards. */
   all(): Iterable<Lease> {
     return this.#leases.values();
   }
@@ -158,7 +158,7 @@ export class Leases implements LeaseAttachments {
   /**
    * Records a lease's remaining TTL in seconds. Ignores unknown leases. `isPrivate` marks a
    * checkpoint that only Quorate members apply. `persist` also writes the checkpoint to the
-   * database; set it if the cluster version calls for that.
+   * database, which is done from cluster version 3.6 on.
    */
   checkpoint(id: bigint, remainingTtl: number, isPrivate: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);
@@ -308,6 +308,7 @@ class LeaseEpoch {
   /** Called with the term of every entry before it is applied. */
   observeTerm(term: number): void {
     if (term === this.#term) return;
+    // A new term begins. If the previous term's leader never declared itself, the epoch ends.
     if (this.#declaredTerm !== this.#term) {
       this.number++;
       this.#save();

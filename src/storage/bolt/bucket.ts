@@ -71,6 +71,7 @@ export class BucketView {
     if (this.#height >= 0) return this.#height;
     let height = 0;
     for (let page = this.rootPage(); !page.isLeaf; height = nextDepth(height)) {
+      // `transientPage` may return the leaf in a scratch buffer instead of caching it.
       page = this.cache.transientPage(page.child(0));
     }
     this.#height = height;
