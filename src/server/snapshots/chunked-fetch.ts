@@ -116,7 +116,7 @@ export class OutgoingSnapshot {
       read: (position, target) => (this.#isStopped ? 0 : read(position, target)),
       close: () => {
         this.#isSourceClosed = true;
-        if (this.#isStopped) this.#end(false);
+        if (this.#isStopped) this.#end(/* isOk */ false);
       },
     };
     try {
@@ -142,7 +142,7 @@ export class OutgoingSnapshot {
   /** Aborts the source. The transfer ends when the transport has closed it. */
   stop(): void {
     this.#isStopped = true;
-    if (this.#isSourceClosed) this.#end(false);
+    if (this.#isSourceClosed) this.#end(/* isOk */ false);
   }
 
   handleFetch(
@@ -171,9 +171,9 @@ export class OutgoingSnapshot {
 
   #keepOpenFor(durationMs: number): void {
     this.#timer?.cancel();
-    // Reporting a failure is harmless if the follower has finished, because Raft then already knows
-    // that the follower has the snapshot.
-    this.#timer = this.#clock.after(durationMs, () => this.#end(false));
+    // The timer reports a failure even if the follower has fetched everything. That is harmless,
+    // because Raft then already knows that the follower has the snapshot.
+    this.#timer = this.#clock.after(durationMs, () => this.#end(/* isOk */ false));
   }
 
   #end(isOk: boolean): void {
@@ -302,7 +302,7 @@ class ChunkFetcher {
     requestPeer({ network, urls, request, read }, (response) => {
       if (this.#isFinished) return;
       if (!(response instanceof Error)) this.#onResponse(response);
-      else if (this.#retries++ === MAX_RETRIES) this.#end(false);
+      else if (this.#retries++ === MAX_RETRIES) this.#end(/* isComplete */ false);
       else {
         clock.after(RETRY_MS, () => {
           if (!this.#isFinished) this.#fetchNext();
@@ -314,7 +314,7 @@ class ChunkFetcher {
   #onResponse({ status, headers, body }: PeerResponse): void {
     const generation = Number(headers[GENERATION_HEADER]);
     if (status !== 200 || !Number.isSafeInteger(generation) || body.length === 0) {
-      this.#end(false);
+      this.#end(/* isComplete */ false);
       return;
     }
     this.#retries = 0;
@@ -323,8 +323,8 @@ class ChunkFetcher {
       this.#isWriting = false;
       this.#positionBytes += body.length;
       const isComplete = this.#positionBytes >= Number(headers[SIZE_HEADER]);
-      if (this.#isFinished || error !== null) this.#end(false);
-      else if (isComplete) this.#end(true);
+      if (this.#isFinished || error !== null) this.#end(/* isComplete */ false);
+      else if (isComplete) this.#end(/* isComplete */ true);
       else this.#fetchNext();
     });
   }

@@ -38,7 +38,7 @@ export function readBucketHeader(bytes: Uint8Array, start: number, end: number):
   if (length < PAGE_HEADER_BYTES) throw new BoltError("inline bucket is too short");
   // Copy the inline page, so that it does not keep the whole parent page alive.
   const page = bytes.slice(start + BUCKET_HEADER_BYTES, end);
-  return { root, sequence, inline: parsePage(page, viewOf(page), 0, length, 0) };
+  return { root, sequence, inline: parsePage(page, viewOf(page), /* at */ 0, length, /* id */ 0) };
 }
 
 /**
