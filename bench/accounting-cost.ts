@@ -39,7 +39,7 @@ function putMicros(space: SpaceUsage, writers: Writers | undefined): number {
   const leases = { isAnyAttached: false, attach() {}, detach() {} };
   const index = new KeyIndex({ low: 1, high: 0 });
   const mvcc = new Mvcc({ records: new MemoryStore(), leases, index, onChanges() {} });
-  mvcc.space = space;
+  mvcc.spaceUsage = space;
   const value = new Uint8Array(256);
   const keys = Array.from({ length: KEYS }, (_, at) => {
     return Buffer.from(`/registry/pods/ns-${at % 50}/pod-${at}`);

@@ -48,7 +48,7 @@ import { unaryRpc } from "./common/send.ts";
  * What the Admin service needs from the member. The service's throttle RPCs are implemented in
  * throttles.ts.
  */
-interface AdminBackend extends ServiceContext {
+interface AdminDeps extends ServiceContext {
   readonly auth: Authentication;
   readonly state: Pick<State, "leases" | "mvcc" | "quota">;
   readonly backend: Pick<Backend, "sizeBytes" | "sizeInUseBytes">;
@@ -65,7 +65,7 @@ const DEFAULT_WRITER_LIMIT = 20;
 const MAX_REPORTED_LEASES = 20;
 const HOUR_MS = 3600_000;
 
-export function adminMethods(member: AdminBackend): [string, Method][] {
+export function adminMethods(member: AdminDeps): [string, Method][] {
   return [
     unaryRpc(Paths.Admin.Usage, (call, { prefix, depth }, respond) => {
       member.usage.scanTopKeys((scan) => {
@@ -103,16 +103,16 @@ export function adminMethods(member: AdminBackend): [string, Method][] {
 }
 
 function usageResponse(
-  member: AdminBackend,
+  member: AdminDeps,
   prefix: string,
   depth: number,
   scan: TopKeysScan,
 ): UsageResponseInit | RpcError {
   const { mvcc, backend, usage } = member;
   const maxDepth = depth <= 0 ? Number.POSITIVE_INFINITY : depth;
-  const rows = prefixRows(mvcc.space, prefix, maxDepth, scan);
+  const rows = prefixRows(mvcc.spaceUsage, prefix, maxDepth, scan);
   if (rows === undefined) {
-    const trackedPrefix = mvcc.space.tree.pathOf(mvcc.space.tree.find(prefix));
+    const trackedPrefix = mvcc.spaceUsage.tree.pathOf(mvcc.spaceUsage.tree.find(prefix));
     const message =
       `usage of ${JSON.stringify(prefix)} is not tracked separately; ` +
       `it is included in ${JSON.stringify(trackedPrefix)}`;
@@ -128,7 +128,7 @@ function usageResponse(
     findings: findings(member, mostWritten),
     dbSize: backend.sizeBytes,
     dbSizeInUse: backend.sizeInUseBytes,
-    dbSizeQuota: member.state.quota.reportedBytes,
+    dbSizeQuota: member.state.quota.quotaBytesOrZero,
     compactRevision: Math.max(0, mvcc.compactRevision),
   };
 }
@@ -157,10 +157,10 @@ function keyUsage({ key, bytes, version, createRevision, modRevision }: ScannedK
   return { key: latin1Bytes(key), bytes, version, createRevision, modRevision };
 }
 
-function findings(member: AdminBackend, mostWritten: readonly ScannedKey[]): FindingInit[] {
+function findings(member: AdminDeps, mostWritten: readonly ScannedKey[]): FindingInit[] {
   const { mvcc, state, usage } = member;
   return findPatterns({
-    space: mvcc.space,
+    space: mvcc.spaceUsage,
     currentRevision: mvcc.currentRevision,
     compactRevision: mvcc.compactRevision,
     mostWritten,
@@ -171,7 +171,7 @@ function findings(member: AdminBackend, mostWritten: readonly ScannedKey[]): Fin
 }
 
 function writersResponse(
-  member: AdminBackend,
+  member: AdminDeps,
   limit: number,
   leases: readonly Lease[],
 ): WritersResponseInit {
@@ -202,7 +202,7 @@ function writersResponse(
 }
 
 function revisionAt(
-  member: AdminBackend,
+  member: AdminDeps,
   { unixMs }: RevisionAtRequest,
 ): RevisionAtResponseInit | RpcError {
   const { clock, usage, mvcc } = member;
@@ -235,12 +235,12 @@ function revisionAt(
   };
 }
 
-function forecast(member: AdminBackend): ForecastResponseInit {
+function forecast(member: AdminDeps): ForecastResponseInit {
   const { usage, state } = member;
   const sizes = usage.currentSizes();
   const rates = usage.timeSeries.rates(sizes);
   const { quotaBytes } = state.quota;
-  const inputs = member.autoMaintenance.inputs();
+  const inputs = member.autoMaintenance.policyInputs();
   const liveFileBytes = estimateDefragmentedBytes({
     ...inputs,
     historyBytes: 0,
@@ -254,7 +254,7 @@ function forecast(member: AdminBackend): ForecastResponseInit {
     windowMs: Math.round(rates.windowMs),
     dbSize: sizes.fileBytes,
     dbSizeInUse: sizes.inUseBytes,
-    dbSizeQuota: member.state.quota.reportedBytes,
+    dbSizeQuota: member.state.quota.quotaBytesOrZero,
     liveBytes: sizes.liveBytes,
     historyBytes: sizes.historyBytes,
     inUseBytesPerHour: perHour(rates.inUseBytesPerMs),
@@ -268,7 +268,7 @@ function forecast(member: AdminBackend): ForecastResponseInit {
   };
 }
 
-function quotaUsage({ prefixQuotas }: AdminBackend): QuotaUsageInit[] {
+function quotaUsage({ prefixQuotas }: AdminDeps): QuotaUsageInit[] {
   const limit = (value: number): number => (Number.isFinite(value) ? value : -1);
   return prefixQuotas.states.map(({ prefix, quota, tracker }) => {
     const used = { prefix: latin1Bytes(prefix), bytes: tracker.bytes(), keys: tracker.keys() };
@@ -279,7 +279,7 @@ function quotaUsage({ prefixQuotas }: AdminBackend): QuotaUsageInit[] {
 }
 
 /** Classifies the caller, which determines how much of the health report the caller may see. */
-function callerAudience({ auth, canAuthenticate }: AdminBackend, call: UnaryCall): Audience {
+function callerAudience({ auth, canAuthenticate }: AdminDeps, call: UnaryCall): Audience {
   if (!canAuthenticate()) return "unauthenticated";
   if (auth.checkAdminCall(call) === null) return "admin";
   return auth.checkUser(auth.authInfoOf(call)) === null ? "user" : "unauthenticated";

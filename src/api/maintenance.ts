@@ -138,7 +138,7 @@ function status(member: MaintenanceBackend): StatusResponseInit {
     dbSizeInUse: member.backend.sizeInUseBytes,
     isLearner: member.status.isLearner,
     storageVersion: member.state.storageVersion ?? "",
-    dbSizeQuota: member.state.quota.reportedBytes,
+    dbSizeQuota: member.state.quota.quotaBytesOrZero,
     downgradeInfo: member.state.members.downgrade,
   };
 }

@@ -1,8 +1,9 @@
 // A queue with per-owner fairness. Owners are served round-robin, so an owner with a thousand items
 // does not starve an owner with one.
 //
-// `next` returns an owner's items in LIFO order, because under overload the oldest requests are the
-// most likely to have timed out. To shed load, `evict` drops an item from the longest queue.
+// `popNewest` returns an owner's items in LIFO order, because under overload the oldest requests
+// are the most likely to have timed out. To shed load, `evictOldest` drops an item from the longest
+// queue.
 
 export class FairQueue<Item> {
   readonly #queues = new Map<string, Set<Item>>();
@@ -37,20 +38,20 @@ export class FairQueue<Item> {
   }
 
   /** Removes and returns the newest item of the next owner in round-robin order. */
-  next(): Item | undefined {
-    return this.#next((queue) => {
+  popNewest(): Item | undefined {
+    return this.#pop((queue) => {
       let newest: Item | undefined;
       for (const item of queue) newest = item;
       return newest!;
     });
   }
 
-  /** Like `next`, but FIFO within an owner. Use it for work that does not time out. */
+  /** Like `popNewest`, but FIFO within an owner. Use it for work that does not time out. */
   popOldest(): Item | undefined {
-    return this.#next((queue) => queue.values().next().value!);
+    return this.#pop((queue) => queue.values().next().value!);
   }
 
-  #next(choose: (queue: ReadonlySet<Item>) => Item): Item | undefined {
+  #pop(choose: (queue: ReadonlySet<Item>) => Item): Item | undefined {
     const [first] = this.#queues;
     if (first === undefined) return undefined;
     const [owner, queue] = first;
@@ -63,7 +64,7 @@ export class FairQueue<Item> {
   }
 
   /** Removes and returns the oldest item of the owner with the most items. */
-  evict(): Item | undefined {
+  evictOldest(): Item | undefined {
     const [owner, queue] = this.#longest();
     const [oldest] = queue;
     if (oldest !== undefined) this.delete(owner, oldest);

@@ -125,10 +125,10 @@ test("a closed account ignores later charges", () => {
 
 test("the score of long-lived memory does not grow with time", () => {
   const harness = new Harness();
-  harness.hold("watches", "a", 0).setLongLived(300);
+  harness.hold("watches", "a", 0).setLongLivedBytes(300);
   harness.clock.pass(1_000_000);
   const late = harness.hold("attacker", "b", 0);
-  late.setLongLived(800);
+  late.setLongLivedBytes(800);
   harness.clock.pass(1);
   assert.deepEqual(harness.ended, ["attacker"]);
   assert.equal(harness.budget.usedBytes, 300);
@@ -136,7 +136,7 @@ test("the score of long-lived memory does not grow with time", () => {
 
 test("lowering the limit evicts charged memory but not long-lived memory", () => {
   const harness = new Harness();
-  harness.hold("watch", "a", 0).setLongLived(100);
+  harness.hold("watch", "a", 0).setLongLivedBytes(100);
   harness.hold("attacker", "b", 800);
   assert.ok(!harness.budget.setHeadroom(100));
   assert.ok(harness.budget.setHeadroom(-100));

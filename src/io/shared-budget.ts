@@ -31,8 +31,8 @@
 // the highest total score.
 //
 // Memory that is long-lived by design, such as an open watch stream, is recorded with
-// `setLongLived` instead of `charge`. Its score does not grow with time, because the oldest watches
-// would otherwise be evicted in favor of new clients.
+// `setLongLivedBytes` instead of `charge`. Its score does not grow with time, because the oldest
+// watches would otherwise be evicted in favor of new clients.
 //
 // When a charge takes the budget over its limit, eviction starts at the end of the current
 // event-loop iteration.
@@ -178,7 +178,7 @@ export class SharedBudget {
 export class MemoryAccount {
   /** The memory recorded with `charge`. It does not include `longLivedBytes`. */
   heldBytes = 0;
-  /** See `setLongLived`. */
+  /** See `setLongLivedBytes`. */
   longLivedBytes = 0;
   /** When the account last released memory. */
   lastReleaseMs = 0;
@@ -201,7 +201,7 @@ export class MemoryAccount {
   }
 
   /** Sets the total of the account's long-lived memory, whose score does not grow with time. */
-  setLongLived(bytes: number): void {
+  setLongLivedBytes(bytes: number): void {
     const change = bytes - this.longLivedBytes;
     if (change === 0 || this.#isClosed) return;
     this.longLivedBytes = bytes;
@@ -212,7 +212,7 @@ export class MemoryAccount {
   /** Releases all memory. Later charges are ignored. */
   close(): void {
     this.charge(-this.heldBytes);
-    this.setLongLived(0);
+    this.setLongLivedBytes(0);
     this.#isClosed = true;
   }
 

@@ -6,7 +6,7 @@
 
 import { allocUninitialized } from "../base/alloc.ts";
 import type { BucketView } from "./bolt/bucket.ts";
-import { nextDepth, type Page } from "./bolt/page.ts";
+import { checkedNextDepth, type Page } from "./bolt/page.ts";
 import { REVISION_BYTES, TOMBSTONE_KEY_BYTES } from "./schema.ts";
 
 const TWO_POW_32 = 2 ** 32;
@@ -45,7 +45,7 @@ export function findRevision(
   const high = Math.floor(main / TWO_POW_32);
   const low = main >>> 0;
   let page = bucket.rootPage();
-  for (let depth = 0; !page.isLeaf; depth = nextDepth(depth)) {
+  for (let depth = 0; !page.isLeaf; depth = checkedNextDepth(depth)) {
     page = bucket.cache.transientPage(page.child(childIndex(page, main, high, low, sub)));
   }
   const index = lowerBound(page, high, low, sub);

@@ -10,7 +10,7 @@ import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
 import type { Span } from "./bolt/free-pages.ts";
 import { decodeMeta, FREELIST_ABSENT } from "./bolt/meta.ts";
-import { DEFAULT_PAGE_SIZE, nextDepth } from "./bolt/page.ts";
+import { checkedNextDepth, DEFAULT_PAGE_SIZE } from "./bolt/page.ts";
 import { hasChecksums } from "./checksum.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
@@ -392,7 +392,7 @@ export function readAppliedIndex(options: StoreOptions): number {
 
 function readLastMainRevision(store: Store): number {
   let page = store.db.view.bucket(Bucket.key)?.rootPage();
-  for (let depth = 0; page !== undefined && !page.isLeaf; depth = nextDepth(depth)) {
+  for (let depth = 0; page !== undefined && !page.isLeaf; depth = checkedNextDepth(depth)) {
     page = store.db.cache.page(page.child(page.count - 1));
   }
   if (page === undefined || page.count === 0) return 0;

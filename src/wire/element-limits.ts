@@ -80,11 +80,11 @@ function remainingBudget(r: Reader, fields: Fields, max: number): number {
       r.skip(tag);
       continue;
     }
-    const outer = r.enter();
+    const outerEnd = r.enter();
     remaining =
       inner === "numbers" ? remaining - (r.end - r.at) : remainingBudget(r, inner, remaining);
     r.at = r.end;
-    r.leave(outer);
+    r.leave(outerEnd);
   }
   return remaining;
 }

@@ -59,7 +59,7 @@ class Fixture {
       state: { mvcc } as State,
       backend: {} as Backend,
       memberId: 1n,
-      inputs: () => assert.fail("retention must not depend on the size of the store"),
+      policyInputs: () => assert.fail("retention must not depend on the size of the store"),
       queryPeers: () => assert.fail("retention must not wait for other members"),
     });
     this.#maintenance.start();

@@ -623,7 +623,7 @@ function archiveMetrics(archiver: Archiver): Metric[] {
 }
 
 function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean): Iterable<Sample> {
-  const rows = prefixRows(mvcc.space, "", PREFIX_DEPTH, undefined)!;
+  const rows = prefixRows(mvcc.spaceUsage, "", PREFIX_DEPTH, undefined)!;
   const total = rows[0]!.sums[column]!;
   // A prefix at the deepest level reports the total of its subtree. To avoid double counting, a
   // shorter prefix reports only the keys that are directly under it.
@@ -631,7 +631,9 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
     .map(({ node, prefix, depth, sums }) => ({
       prefix: prefix === "" ? "(no prefix)" : prefix,
       value:
-        depth === PREFIX_DEPTH ? sums[column]! : mvcc.space.tree.counters[node * COLUMNS + column]!,
+        depth === PREFIX_DEPTH
+          ? sums[column]!
+          : mvcc.spaceUsage.tree.counters[node * COLUMNS + column]!,
     }))
     .filter(({ value }) => value > 0)
     .sort((a, b) => b.value - a.value)

@@ -348,11 +348,11 @@ function noteSizes(path: string, stats: DatabaseStats, report: Report): void {
 /** Cross-checks the key index and its size accounting against the scan. */
 function checkAccounting(mvcc: Mvcc, path: string, scan: RecordScan, report: Report): void {
   const { keys, liveBytes, historyBytes } = scan.result();
-  const { index, space } = mvcc;
+  const { index, spaceUsage } = mvcc;
   const pairs = [
     ["keys", index.liveCount, keys],
-    ["live bytes", space.total(Column.LiveBytes), liveBytes],
-    ["history bytes", space.total(Column.HistoryBytes), historyBytes],
+    ["live bytes", spaceUsage.total(Column.LiveBytes), liveBytes],
+    ["history bytes", spaceUsage.total(Column.HistoryBytes), historyBytes],
   ] as const;
   for (const [what, indexValue, scanValue] of pairs) {
     if (indexValue === scanValue) continue;

@@ -179,8 +179,8 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     if (!this.#isDone) this.#fail(error, /* endedByMethod */ false);
   }
 
-  /** Ends the call after the client has disconnected. */
-  drop(): void {
+  /** Releases the call's resources. Called when the client disconnects or the call is aborted. */
+  close(): void {
     this.#largeResponse?.close();
     this.#messages.close();
     this.account.close();
@@ -189,7 +189,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   /** Called by `SharedBudget` when it needs to reclaim this call's memory. Aborts the response. */
   evict(): void {
-    this.drop();
+    this.close();
     this.#output.abort();
   }
 

@@ -84,7 +84,7 @@ export class JsonGateway {
     exchange.body = {
       onData: (bytes) => incoming.push(bytes),
       onEnd: () => incoming.end(),
-      onClosed: () => call.drop(),
+      onClosed: () => call.close(),
     };
     return true;
   }
@@ -124,7 +124,7 @@ export class JsonGateway {
     const { call, incoming } = opened;
     const sink = {
       onText: (bytes: Uint8Array): void => incoming.push(bytes),
-      onClose: (): void => call.drop(),
+      onClose: (): void => call.close(),
     };
     webSocket.listen(sink, call.account, this.#options.clock.jobs.clients, peer.origin);
   }
@@ -177,7 +177,7 @@ export class JsonGateway {
     if (!call.isCanceled) {
       this.#context.calls.add(call);
       // A call's JSON reader and printer use about as much memory as an HTTP/2 stream.
-      call.account.setLongLived(STREAM_BYTES);
+      call.account.setLongLivedBytes(STREAM_BYTES);
     }
     return { call, incoming };
   }

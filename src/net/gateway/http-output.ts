@@ -20,7 +20,7 @@ export interface GatewayOutput {
   /** Sends an error instead of the response. */
   fail(error: RpcError): void;
   /** Sends one message of a stream, whose JSON may be split into chunks. */
-  message(json: readonly Uint8Array[]): void;
+  sendMessage(json: readonly Uint8Array[]): void;
   /** Ends the stream with an error. */
   failStream(error: RpcError): void;
   end(): void;
@@ -71,7 +71,7 @@ export class HttpOutput implements GatewayOutput {
    * Sends each message as exactly one HTTP/1.1 chunk, because clients expect each chunk to be one
    * complete message.
    */
-  message(json: readonly Uint8Array[]): void {
+  sendMessage(json: readonly Uint8Array[]): void {
     this.#begin();
     this.#exchange.write([MESSAGE_BEGIN, ...json, MESSAGE_END]);
   }

@@ -45,7 +45,7 @@ class FakeOutput implements GatewayOutput {
     if (isLast) this.ending = "end";
   }
 
-  message(json: readonly Uint8Array[]): void {
+  sendMessage(json: readonly Uint8Array[]): void {
     assert.ok(json.length === 1 || json.every(({ length }) => length < MAX_PART_TEXT));
     this.#write(`<${Buffer.concat(json)}>`);
   }
@@ -159,7 +159,7 @@ test("a response is no longer produced when its client has disconnected", async 
   const call = harness.call(output);
   call.sendFrom(large.length, source);
   await until(() => source.madeBytes > 0);
-  call.drop();
+  call.close();
   assert.equal(source.closedCount, 1);
 });
 

@@ -74,7 +74,7 @@ export class GatewayMessages {
       else {
         this.#release(next);
         const json = toJson(this.#descriptor, next, 0, next.length, "compact");
-        this.#output.message([Buffer.from(json)]);
+        this.#output.sendMessage([Buffer.from(json)]);
       }
     }
   }
@@ -98,7 +98,7 @@ export class GatewayMessages {
         this.#account.charge(bytes.length);
         textBytes += bytes.length;
         chunks.push(bytes);
-        if (isLast) this.#output.message(chunks);
+        if (isLast) this.#output.sendMessage(chunks);
       },
     });
   }

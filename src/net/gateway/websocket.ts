@@ -178,7 +178,7 @@ export class WebSocketOutput implements GatewayOutput {
     this.respond(errorJson(error, "spaced"));
   }
 
-  message(json: readonly Uint8Array[]): void {
+  sendMessage(json: readonly Uint8Array[]): void {
     // MESSAGE_END is "}\n". A WebSocket message needs no newline as a delimiter.
     const chunks = [MESSAGE_BEGIN, ...json, MESSAGE_END.subarray(0, 1)];
     // A large message is sent in fragments, because concatenating its chunks would be slow.

@@ -292,7 +292,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #updateCharge(): void {
     if (this.#isHijacked) return;
     // Headers count as long-lived memory, because a watch holds them for as long as it runs.
-    this.#account.setLongLived(this.#reader.headMemoryBytes);
+    this.#account.setLongLivedBytes(this.#reader.headMemoryBytes);
     const unreadBytes = this.#unread.length + this.#reader.bufferBytes;
     const heldBytes = this.socket.writableLength + unreadBytes;
     this.#account.charge(heldBytes - this.#account.heldBytes);
@@ -308,7 +308,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#exchange = null;
     // The new owner of the socket still refers to the request, so its headers stay charged.
     this.#account.charge(-this.#account.heldBytes);
-    this.#account.setLongLived(this.#reader.headMemoryBytes);
+    this.#account.setLongLivedBytes(this.#reader.headMemoryBytes);
     socket.once("close", () => this.#account.close());
     this.#owner.onClosed(this);
     socket.pause();

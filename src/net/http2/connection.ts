@@ -282,7 +282,7 @@ export class Http2Connection implements SenderOwner, StreamsConnection, PingList
    */
   #chargeStreams(): void {
     const bufferedBytes = this.#reader.bufferedBytes + this.#receiver.bufferedBytes;
-    this.#account.setLongLived(this.#streams.memoryBytes + bufferedBytes);
+    this.#account.setLongLivedBytes(this.#streams.memoryBytes + bufferedBytes);
   }
 
   #sweep(nowMs: number): void {

@@ -144,7 +144,7 @@ export class PeerServer {
     }
     const id = parseHexId(from);
     if (id === undefined) {
-      log.warn("failed to parse path into ID", { ...this.#streamFields(undefined), path: from });
+      log.warn("failed to parse path into ID", { ...this.#streamLogFields(undefined), path: from });
       sendPlainError(exchange, 404, "invalid from");
       return;
     }
@@ -162,7 +162,7 @@ export class PeerServer {
 
   #acceptsStreamFrom(exchange: Http1Exchange, id: bigint): boolean {
     const { log, self } = this.#context;
-    const fields = this.#streamFields(id);
+    const fields = this.#streamLogFields(id);
     if (self.isRemoved(id)) {
       log.warn("rejected stream from remote peer because it was removed", fields);
       sendPlainError(exchange, 410, "removed member");
@@ -179,7 +179,7 @@ export class PeerServer {
     const to = exchange.headers["x-raft-to"] ?? "";
     if (to === hexId(self.memberId)) return true;
     log.warn("ignored streaming request; ID mismatch", {
-      ...this.#streamFields(undefined),
+      ...this.#streamLogFields(undefined),
       "remote-peer-id-header": to,
       "remote-peer-id-from": hexId(id),
       "cluster-id": this.#clusterId,
@@ -188,7 +188,7 @@ export class PeerServer {
     return false;
   }
 
-  #streamFields(from: bigint | undefined): Record<string, string> {
+  #streamLogFields(from: bigint | undefined): Record<string, string> {
     const { localId } = this.#context;
     const fields = { "local-member-id": localId, "remote-peer-id-stream-handler": localId };
     return from === undefined ? fields : { ...fields, "remote-peer-id-from": hexId(from) };

@@ -279,7 +279,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       this.#incoming.delete(network, address);
     });
     if (this.#incoming.size <= MAX_INCOMING_CONNECTIONS) return;
-    const oldest = this.#incoming.evict()!;
+    const oldest = this.#incoming.evictOldest()!;
     this.#incomingSockets.get(oldest)!.destroy();
     this.#incomingSockets.delete(oldest);
   }

@@ -118,7 +118,7 @@ export class HandshakeQueue {
   }
 
   #beginNext(): void {
-    const handshake = this.#ready.next();
+    const handshake = this.#ready.popNewest();
     if (handshake === undefined) {
       this.#isScheduled = false;
       return;
@@ -151,7 +151,7 @@ export class HandshakeQueue {
   }
 
   #evictFrom(queue: FairQueue<Handshake>): void {
-    const handshake = queue.evict();
+    const handshake = queue.evictOldest();
     if (handshake === undefined) return;
     this.evicted.add();
     this.#reject(handshake, "too many handshakes");

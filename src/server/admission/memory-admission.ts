@@ -121,7 +121,7 @@ const sampledSlots = new Uint32Array(SAMPLE_KEYS);
 interface MemoryAdmissionDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
-  readonly mvcc: Pick<Mvcc, "index" | "memoryBytes" | "space">;
+  readonly mvcc: Pick<Mvcc, "index" | "memoryBytes" | "spaceUsage">;
   /** If undefined, memory is unlimited. */
   readonly memory: ProcessMemory | undefined;
 }
@@ -189,7 +189,7 @@ export class MemoryAdmission {
    * Counts the old revisions. This sums over all prefixes, which is too slow to do for every put.
    */
   #countHistory(): number {
-    this.#historyRecords = this.#deps.mvcc.space.total(Column.HistoryRecords);
+    this.#historyRecords = this.#deps.mvcc.spaceUsage.total(Column.HistoryRecords);
     return this.#historyRecords;
   }
 

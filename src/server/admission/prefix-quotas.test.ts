@@ -123,8 +123,8 @@ test("a prefix without its own accounting node is measured by a scan", () => {
   const fixture = new Fixture();
   for (let i = 0; i < 20; i++) fixture.put(`/tenant/a/k${i}`, "v");
   for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v".repeat(5000));
-  const { space } = fixture.applied.state.mvcc;
-  assert.equal(space.tree.findExact("/tenant/a/"), undefined, "it was folded");
+  const { spaceUsage } = fixture.applied.state.mvcc;
+  assert.equal(spaceUsage.tree.findExact("/tenant/a/"), undefined, "it was folded");
   fixture.limit("/tenant/a/", "1M");
   const [state] = fixture.quotas.states;
   assert.equal(state?.tracker.keys(), 20);
@@ -170,7 +170,7 @@ test("a prefix with a quota keeps its node, however many others there are", () =
   const fixture = new Fixture({ "/tenant/a/": "200" });
   for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v".repeat(50));
   fixture.put("/tenant/a/k", "v".repeat(150));
-  const { tree } = fixture.applied.state.mvcc.space;
+  const { tree } = fixture.applied.state.mvcc.spaceUsage;
   assert.ok(tree.hasFoldedChildren(tree.findExact("/tenant/")!));
   assert.notEqual(tree.findExact("/tenant/a/"), undefined);
   assert.notEqual(fixture.rejection("/tenant/a/l", 10), undefined);
@@ -235,7 +235,7 @@ test("a quota is enforced however many were set and removed before it", () => {
     assert.equal(fixture.rejection("/jobs/a"), undefined);
   }
   for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v");
-  assert.ok(fixture.applied.state.mvcc.space.tree.count <= 4096);
+  assert.ok(fixture.applied.state.mvcc.spaceUsage.tree.count <= 4096);
 });
 
 test("puts in transactions are checked, nested ones too", () => {

@@ -103,7 +103,7 @@ export class PrefixQuotas {
     for (const { name, value } of settings) this.#add(name, value, before.get(name));
     const enforced = this.#states.filter(({ quota }) => typeof quota !== "string");
     // Keep the space accounting from merging these prefixes' counters into their parents'.
-    this.#mvcc.space.setProtectedPrefixes(enforced.map(({ prefix }) => prefix));
+    this.#mvcc.spaceUsage.setProtectedPrefixes(enforced.map(({ prefix }) => prefix));
     // Start measuring now, because scanning a large prefix takes several event-loop iterations.
     for (const { tracker } of enforced) tracker.bytes();
   }
@@ -361,13 +361,13 @@ export class PrefixUsageTracker {
 
   /** Returns undefined if the space accounting has no node for the prefix. */
   #exactBytes(): number | undefined {
-    return this.#mvcc.space.tree.sumUnder(this.#prefix, [Column.LiveBytes]);
+    return this.#mvcc.spaceUsage.tree.sumUnder(this.#prefix, [Column.LiveBytes]);
   }
 
   /** Returns the size of the key's newest record; 0 if the key does not exist. */
   #sizeOf(key: string): number {
     const slot = this.#mvcc.index.findText(key);
-    return slot < 0 ? 0 : this.#mvcc.space.sizeOf(slot);
+    return slot < 0 ? 0 : this.#mvcc.spaceUsage.sizeOf(slot);
   }
 
   #scan(): void {
@@ -406,9 +406,9 @@ class PrefixScan implements Job {
   }
 
   step(): boolean {
-    const { index, space } = this.#mvcc;
+    const { index, spaceUsage } = this.#mvcc;
     const count = index.collectLive(this.#from, this.#end, slots, KEYS_PER_STEP);
-    for (let at = 0; at < count; at++) this.bytes += space.sizeOf(slots[at]!);
+    for (let at = 0; at < count; at++) this.bytes += spaceUsage.sizeOf(slots[at]!);
     if (count < KEYS_PER_STEP) return true;
     this.#from = `${index.keyOf(slots[count - 1]!)}\0`;
     return false;

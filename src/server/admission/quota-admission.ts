@@ -71,7 +71,7 @@ export class QuotaAdmission {
     if (alarms.isActive(AlarmType.NOSPACE)) return true;
     if (waitedMs < MAX_COMPACTION_WAIT_MS) return false;
     if (this.#hasRetention && compaction.current === undefined) return false;
-    const historyBytes = mvcc.space.total(Column.HistoryBytes);
+    const historyBytes = mvcc.spaceUsage.total(Column.HistoryBytes);
     // Pinned pages are unused, but cannot be reused until the readers of older states finish.
     return (
       historyBytes >= MIN_RECLAIMABLE_HISTORY_RATIO * quotaBytes &&
@@ -84,6 +84,6 @@ export class QuotaAdmission {
 export function reclaimableBytes(backend: Backend, mvcc: Mvcc): number {
   // Use a lower bound for live data, so that a put that might fit is never rejected.
   const usedBytes = backend.sizeInUseBytes + backend.uncommittedBytes;
-  const liveBytes = Math.min(usedBytes, mvcc.space.total(Column.LiveBytes));
+  const liveBytes = Math.min(usedBytes, mvcc.spaceUsage.total(Column.LiveBytes));
   return Math.max(0, backend.sizeBytes - liveBytes);
 }

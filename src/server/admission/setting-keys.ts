@@ -42,10 +42,10 @@ export class SettingKeys {
   /** Returns the first `maxCount` settings, or undefined if none changed since the last call. */
   readIfChanged(): Setting[] | undefined {
     const mvcc = this.#mvcc;
-    const changeCount = mvcc.space.tree.sumUnder(this.#prefix, CHANGE_COLUMNS) ?? 0;
-    if (changeCount === this.#changeCount && mvcc.space === this.#space) return undefined;
+    const changeCount = mvcc.spaceUsage.tree.sumUnder(this.#prefix, CHANGE_COLUMNS) ?? 0;
+    if (changeCount === this.#changeCount && mvcc.spaceUsage === this.#space) return undefined;
     this.#changeCount = changeCount;
-    this.#space = mvcc.space;
+    this.#space = mvcc.spaceUsage;
 
     const slots = new Uint32Array(this.#maxCount);
     // "0" is the character after "/".

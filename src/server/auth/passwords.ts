@@ -160,13 +160,13 @@ export class Passwords {
 
   #enqueue(host: string, job: HashJob): void {
     this.#queue.add(host, job);
-    if (this.#queue.size > MAX_QUEUED_JOBS) this.#queue.evict()!.reject();
+    if (this.#queue.size > MAX_QUEUED_JOBS) this.#queue.evictOldest()!.reject();
     this.#runNextJob();
   }
 
   #runNextJob(): void {
     if (this.#isBusy) return;
-    const job = this.#queue.next();
+    const job = this.#queue.popNewest();
     if (job === undefined) return;
     this.#isBusy = true;
     job.run(() => {

@@ -336,7 +336,7 @@ function* loadDatabase(
     const { state, startupReadBytes } = yield* loadState(restoreDeps);
     // Base the estimate of the size in use on the records just loaded. An overestimate would make
     // auto-maintenance compact recent history and reject puts.
-    backend.setSizeInUseEstimate(state.mvcc.space.recordBytes);
+    backend.setSizeInUseEstimate(state.mvcc.spaceUsage.recordBytes);
     log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
     if (deps.memory !== undefined) logMemory(deps.memory, state.mvcc, log);
     return { backend, state, startupReadBytes };

@@ -338,7 +338,7 @@ export class ConsistencyCheck {
     }
     corruption.collectHashes((digests) => {
       if (digests !== undefined) {
-        const pauseMs = HASH_PAUSE_MS + state.mvcc.space.recordBytes * HASH_PAUSE_PER_BYTE_MS;
+        const pauseMs = HASH_PAUSE_MS + state.mvcc.spaceUsage.recordBytes * HASH_PAUSE_PER_BYTE_MS;
         this.#hashesDueAtMs = clock.monotonicMs() + pauseMs;
         this.#hashKvDetector.observe(digests, quarantined);
       }

@@ -159,7 +159,7 @@ export class LeaseForwarding {
   #enqueue(request: LeaseRequest): void {
     this.#queue.add(request.client, request);
     if (this.#queue.size > MAX_QUEUED) {
-      this.#queue.evict()!.caller.fail(Errors.RequestTooManyRequests);
+      this.#queue.evictOldest()!.caller.fail(Errors.RequestTooManyRequests);
     }
     this.#schedule();
   }

@@ -87,7 +87,7 @@ class Fixture {
           this.applied.finishCompaction();
         },
       },
-      inputs: (own) => ({ ...full, ...own, ...this.inputs }),
+      policyInputs: (own) => ({ ...full, ...own, ...this.inputs }),
       queryPeers: (_timeoutMs, done) => done(this.needs),
     });
   }

@@ -100,7 +100,7 @@ interface AutoMaintenanceDeps {
   readonly autoCompaction: AutoCompaction | undefined;
   readonly isLeader: () => boolean;
   /** Adds the store's measurements to the policy inputs. */
-  readonly inputs: (tracked: TrackedInputs) => PolicyInputs;
+  readonly policyInputs: (tracked: TrackedInputs) => PolicyInputs;
   /** Queries the peers for the history that their clients need. */
   readonly queryPeers: (timeoutMs: number, done: (needs: PeerRetentionNeeds) => void) => void;
 }
@@ -147,12 +147,12 @@ export class AutoMaintenance {
 
   /** Returns what auto-maintenance would do now, for status requests. */
   nextDecision(): Decision {
-    return decide(this.inputs());
+    return decide(this.policyInputs());
   }
 
-  inputs(): PolicyInputs {
+  policyInputs(): PolicyInputs {
     const { currentRevision } = this.#deps.state.mvcc;
-    return this.#deps.inputs({
+    return this.#deps.policyInputs({
       retainedRevision:
         this.#retention?.oldestRetained(currentRevision) ?? Number.POSITIVE_INFINITY,
       compactionMs: this.#compactionMs,
@@ -168,12 +168,14 @@ export class AutoMaintenance {
     if (mode === "off" || this.#isStopped) return;
     const isDefragmenting = this.#running.has("defragment");
     if (this.#running.size > (isDefragmenting ? 1 : 0)) return;
-    const inputs = isDefragmenting ? { ...this.inputs(), isDefragmenting } : this.inputs();
-    const decision = decide(inputs);
+    const policyInputs = isDefragmenting
+      ? { ...this.policyInputs(), isDefragmenting }
+      : this.policyInputs();
+    const decision = decide(policyInputs);
     if (decision.action === "none" || this.#isBackingOff(backoffKeyOf(decision))) return;
     if (decision.action === "warn") this.#logOnce(decision, "logged");
     else if (mode === "observe") this.#logOnce(decision, "observed");
-    else this.#execute(decision, inputs);
+    else this.#execute(decision, policyInputs);
   }
 
   #scheduleRetention(retention: Retention): void {
@@ -206,13 +208,16 @@ export class AutoMaintenance {
     });
   }
 
-  #execute(decision: Exclude<Decision, { action: "none" | "warn" }>, inputs: PolicyInputs): void {
+  #execute(
+    decision: Exclude<Decision, { action: "none" | "warn" }>,
+    policyInputs: PolicyInputs,
+  ): void {
     const { clock, backend } = this.#deps;
     this.#running.add(decision.action);
     const beganMs = clock.monotonicMs();
     const isCompaction = decision.action === "compact";
     const size = (): number => (isCompaction ? backend.sizeInUseBytes : backend.sizeBytes);
-    const bytesBefore = isCompaction ? inputs.inUseBytes : inputs.fileBytes;
+    const bytesBefore = isCompaction ? policyInputs.inUseBytes : policyInputs.fileBytes;
     this.#perform(decision, (failure) => {
       this.#running.delete(decision.action);
       if (this.#isStopped) return;
@@ -224,7 +229,7 @@ export class AutoMaintenance {
       // free space.
       const isEffective =
         decision.action !== "defragment" ||
-        2 * (bytesBefore - size()) >= inputs.fileBytes - inputs.inUseBytes;
+        2 * (bytesBefore - size()) >= policyInputs.fileBytes - policyInputs.inUseBytes;
       if (failure === null && isEffective) this.#backoff.delete(backoffKeyOf(decision));
       else this.#backOff(backoffKeyOf(decision));
       // Update the estimate of how long a compaction takes. After a fast compaction, lower it by at

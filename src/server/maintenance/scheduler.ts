@@ -77,7 +77,7 @@ export class MaintenanceScheduler {
       mode: options.autoMaintenance ?? "off",
       autoCompaction: options.autoCompaction,
       isLeader: () => raft.isLeader,
-      inputs: (tracked) => this.#policyInputs(tracked),
+      policyInputs: (tracked) => this.#policyInputs(tracked),
       queryPeers: (timeoutMs, done) =>
         queryRetention(
           { ...deps, members: state.members.all(), timeoutMs, unreachableSinceMs },
@@ -159,8 +159,9 @@ export class MaintenanceScheduler {
     const sizes = this.#deps.usage.currentSizes();
     this.#lastMinuteWrites.record(backend.writtenBytes, sizes.atMs);
     const noSpace = alarms.list(AlarmType.NOSPACE);
-    // `mvcc.space` counts keys and old revisions by prefix. A `Column` selects one of its counters.
-    const historyRecords = mvcc.space.total(Column.HistoryRecords);
+    // `mvcc.spaceUsage` counts keys and old revisions by prefix. A `Column` selects one of its
+    // counters.
+    const historyRecords = mvcc.spaceUsage.total(Column.HistoryRecords);
     return {
       ...sizes,
       ...tracked,
@@ -168,7 +169,7 @@ export class MaintenanceScheduler {
       writtenBytesPerMs: this.#writeRate.record(backend.writtenBytes, sizes.atMs),
       lastMinuteBytes: this.#lastMinuteWrites.writtenBytes,
       quotaBytes: state.quota.quotaBytes,
-      recordCount: mvcc.space.total(Column.Keys) + historyRecords,
+      recordCount: mvcc.spaceUsage.total(Column.Keys) + historyRecords,
       historyRecords,
       maxHistoryRecords: this.#deps.memory.maxHistoryRecords,
       currentRevision: mvcc.currentRevision,
@@ -176,7 +177,7 @@ export class MaintenanceScheduler {
       windowRevision: this.#historyWindow.revision(sizes.atMs) ?? 0,
       watchedRevision: watch.oldestUnsentRevision(),
       oldestReadRevision: this.#oldestReadRevision(sizes.atMs),
-      largestPrefixes: () => largestPrefixesText(mvcc.space),
+      largestPrefixes: () => largestPrefixesText(mvcc.spaceUsage),
       isLeader: raft.isLeader,
       isNoSpace: noSpace.length > 0,
       isNoSpaceLocal: noSpace.some((alarm) => alarm.memberID === memberId),

@@ -37,8 +37,8 @@ class Fixture {
       state: this.#applied.state,
       raft: this.raft,
       time: { nowMs: 0 },
-      proposals: { firstCommitInTerm: () => {} },
-      reads: { firstCommitInTerm: () => {} },
+      proposals: { onFirstCommitInTerm: () => {} },
+      reads: { onFirstCommitInTerm: () => {} },
       listener: {
         membershipChanged: ({ error }: ConfChangeOutcome) =>
           this.rejections.push(`${error?.message}`),

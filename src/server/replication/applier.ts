@@ -170,8 +170,8 @@ export class Applier {
       listener.becameLeader();
     }
     // These are idempotent within a term.
-    proposals.firstCommitInTerm(term);
-    reads.firstCommitInTerm();
+    proposals.onFirstCommitInTerm(term);
+    reads.onFirstCommitInTerm();
     listener.termStarted();
   }
 

@@ -99,7 +99,7 @@ test("a proposal lost in a leader change fails soon after the new leader's first
     clock.pass(1);
   };
   proposals.onLeaderKnown();
-  proposals.firstCommitInTerm(1);
+  proposals.onFirstCommitInTerm(1);
   put("lost");
   // The same leader is found again.
   proposals.onLeaderKnown();
@@ -111,10 +111,10 @@ test("a proposal lost in a leader change fails soon after the new leader's first
   raft.term = 2;
   proposals.onLeaderKnown();
   put("new");
-  proposals.firstCommitInTerm(1);
+  proposals.onFirstCommitInTerm(1);
   pass(1000);
   assert.deepEqual(failed, [], "entries of the previous leader are still being applied");
-  proposals.firstCommitInTerm(2);
+  proposals.onFirstCommitInTerm(2);
   pass(600);
   assert.deepEqual(failed, [`lost: ${Errors.TimeoutDueToLeaderFail.message}`]);
 });

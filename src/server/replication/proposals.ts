@@ -357,7 +357,7 @@ export class Proposals implements Proposer, ProposalLoad {
    * have been applied by then, so older proposals that are still pending were lost in the change.
    * `expire` fails them after a grace period, which starts now.
    */
-  firstCommitInTerm(term: number): void {
+  onFirstCommitInTerm(term: number): void {
     if (term !== this.#term || this.#lostAtMs !== Number.POSITIVE_INFINITY) return;
     this.#lostAtMs =
       this.#clock.monotonicMs() + LOST_PROPOSAL_GRACE_ELECTION_TIMEOUTS * this.#electionMs;

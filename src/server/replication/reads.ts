@@ -42,7 +42,7 @@ interface Round {
    * The IDs sent to Raft for this round. There can be several, because Raft may silently drop a
    * request, and each retry has a new ID.
    */
-  readonly contexts: Set<bigint>;
+  readonly requestIds: Set<bigint>;
   lastSentMs: number;
 }
 
@@ -62,7 +62,7 @@ export class Reads implements ReadBarrier {
   readonly #state: Pick<State, "readableIndex">;
   readonly #wake: () => void;
   readonly #timeoutMs: number;
-  #nextContext: bigint;
+  #nextRequestId: bigint;
   #nextRoundWaiters: ReadWaiter[] = [];
   #round: Round | undefined;
   /**
@@ -93,7 +93,7 @@ export class Reads implements ReadBarrier {
     this.#responses = new ResponseQueue(deps.clock);
     // Derive the first ID from the time (256 IDs per millisecond), because responses to IDs from
     // before a restart may still arrive.
-    this.#nextContext = BigInt(Math.floor(deps.clock.wallMs())) << 8n;
+    this.#nextRequestId = BigInt(Math.floor(deps.clock.wallMs())) << 8n;
   }
 
   /** True if a linearizable read may be served right now. */
@@ -151,7 +151,7 @@ export class Reads implements ReadBarrier {
     this.#round = {
       startedAtMs: nowMs,
       waiters: this.#nextRoundWaiters,
-      contexts: new Set(),
+      requestIds: new Set(),
       lastSentMs: nowMs,
     };
     this.#nextRoundWaiters = [];
@@ -159,10 +159,10 @@ export class Reads implements ReadBarrier {
   }
 
   #requestReadIndex(round: Round): void {
-    const id = this.#nextContext++;
+    const id = this.#nextRequestId++;
     const context = new Uint8Array(8);
     new DataView(context.buffer).setBigUint64(0, id);
-    round.contexts.add(id);
+    round.requestIds.add(id);
     round.lastSentMs = this.#clock.monotonicMs();
     this.#raft.readIndex(context);
     this.#wake();
@@ -175,7 +175,7 @@ export class Reads implements ReadBarrier {
       if (round === undefined || state.context.length !== 8) continue;
       const bytes = state.context;
       const id = new DataView(bytes.buffer, bytes.byteOffset, 8).getBigUint64(0);
-      if (!round.contexts.has(id)) continue;
+      if (!round.requestIds.has(id)) continue;
       this.#round = undefined;
       this.#awaitApplied(state.index, round.waiters);
       this.#startRound();
@@ -232,7 +232,7 @@ export class Reads implements ReadBarrier {
     this.#startRound();
   }
 
-  firstCommitInTerm(): void {
+  onFirstCommitInTerm(): void {
     if (this.#round === undefined) return;
     this.#log.info("first commit in current term: resending ReadIndex request");
     this.#requestReadIndex(this.#round);
@@ -253,7 +253,7 @@ export class Reads implements ReadBarrier {
       this.#startRound();
     } else if (nowMs - round.lastSentMs >= RETRY_MS) {
       this.#log.warn("waiting for ReadIndex response took too long, retrying", {
-        "sent-request-id": this.#nextContext - 1n,
+        "sent-request-id": this.#nextRequestId - 1n,
         "retry-timeout": formatDurationMs(RETRY_MS),
       });
       this.#requestReadIndex(round);

@@ -88,7 +88,7 @@ test("a stopped transfer sets no timer, which would keep the process alive", () 
   const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database, secret }, (isOk) =>
     results.push(isOk),
   );
-  outgoing.handleFetch({ name: "/quorate/index", member: "2", from: 0, secret }, () => {});
+  outgoing.handleFetch({ filePath: "/quorate/index", member: "2", from: 0, secret }, () => {});
   clock.after = () => assert.fail("a timer was set");
   outgoing.stop();
   outgoing.source.close();

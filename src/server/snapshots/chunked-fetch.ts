@@ -146,7 +146,7 @@ export class OutgoingSnapshot {
   }
 
   handleFetch(
-    { name, from, secret }: FetchRequest,
+    { filePath, from, secret }: FetchRequest,
     respond: (response: PeerResponse) => void,
   ): void {
     if (secret.length !== this.#secret.length || !timingSafeEqual(secret, this.#secret)) {
@@ -154,7 +154,7 @@ export class OutgoingSnapshot {
       return;
     }
     this.#canResume = true;
-    const file = this.#files.get(name);
+    const file = this.#files.get(filePath);
     if (this.#isFinished || file === undefined || !(from >= 0 && from < file.sizeBytes)) {
       respond(textResponse(404, "404 page not found"));
       return;
@@ -207,7 +207,7 @@ function readChunk(file: TransferFile, from: number): PeerResponse {
 
 interface FetchRequest {
   /** `INDEX_PATH` or `DATABASE_PATH`. */
-  readonly name: string;
+  readonly filePath: string;
   /** The follower's ID in hex. */
   readonly member: string;
   /** The chunk's byte offset in the file. */
@@ -217,13 +217,13 @@ interface FetchRequest {
 
 /** Parses a chunk request. Returns undefined for any other request. */
 export function parseFetch({ method, path, headers }: PeerRequest): FetchRequest | undefined {
-  const [name = "", query] = path.split("?", 2);
-  if (method !== "GET" || (name !== INDEX_PATH && name !== DATABASE_PATH)) return undefined;
+  const [filePath = "", query] = path.split("?", 2);
+  if (method !== "GET" || (filePath !== INDEX_PATH && filePath !== DATABASE_PATH)) return undefined;
   const params = new URLSearchParams(query);
   const from = Number(params.get("from") ?? -1);
   const secret = Buffer.from(headers?.[SECRET_HEADER] ?? "", "hex");
   return {
-    name,
+    filePath,
     member: params.get("member") ?? "",
     // A fractional offset is invalid.
     from: Number.isInteger(from) ? from : -1,
@@ -268,14 +268,14 @@ class ChunkFetcher {
 
   constructor(
     deps: FetchDeps,
-    from: { readonly source: FetchSource; readonly path: string; readonly at: number },
+    start: { readonly source: FetchSource; readonly path: string; readonly at: number },
     writeChunk: (chunk: Chunk, done: Done) => void,
     done: (isComplete: boolean) => void,
   ) {
     this.#deps = deps;
-    this.#source = from.source;
-    this.#path = from.path;
-    this.#positionBytes = from.at;
+    this.#source = start.source;
+    this.#path = start.path;
+    this.#positionBytes = start.at;
     this.#writeChunk = writeChunk;
     this.#done = done;
     this.#fetchNext();
@@ -345,9 +345,11 @@ export class CheckpointFetcher {
   constructor(deps: FetchDeps, source: FetchSource, arrived: (checkpointId: number) => void) {
     this.#deps = deps;
     this.#onArrived = arrived;
-    const from = { source, path: INDEX_PATH, at: 0 };
+    const start = { source, path: INDEX_PATH, at: 0 };
     const writeChunk = (chunk: Chunk, done: Done): void => this.#writeChunk(chunk, done);
-    this.#fetcher = new ChunkFetcher(deps, from, writeChunk, (isComplete) => this.#end(isComplete));
+    this.#fetcher = new ChunkFetcher(deps, start, writeChunk, (isComplete) =>
+      this.#end(isComplete),
+    );
   }
 
   /** Calls `done` when the fetch has ended. Cancels the fetch after `CHECKPOINT_TIMEOUT_MS`. */

@@ -85,13 +85,13 @@ export class UsageMonitor {
   /** Returns the current sizes for the forecast. */
   currentSizes(): SizeSample {
     const { state, backend, clock } = this.#deps;
-    const { space } = state.mvcc;
+    const { spaceUsage } = state.mvcc;
     return {
       atMs: clock.monotonicMs(),
       fileBytes: backend.sizeBytes,
       inUseBytes: backend.sizeInUseBytes,
-      liveBytes: space.total(Column.LiveBytes),
-      historyBytes: space.total(Column.HistoryBytes),
+      liveBytes: spaceUsage.total(Column.LiveBytes),
+      historyBytes: spaceUsage.total(Column.HistoryBytes),
       revision: state.mvcc.currentRevision,
     };
   }
@@ -184,7 +184,7 @@ export class UsageMonitor {
   }
 
   #updateGrowthMinutes(): void {
-    const { counters, nodeIdLimit } = this.#deps.state.mvcc.space.tree;
+    const { counters, nodeIdLimit } = this.#deps.state.mvcc.spaceUsage.tree;
     for (let node = 0; node < nodeIdLimit; node++) {
       const creates = counters[node * COLUMNS + Column.Creates]!;
       const grew = creates > this.#previousCreates[node]!;

@@ -134,12 +134,12 @@ export class TopKeysScan {
 
   /** Scans about `budget` keys. Returns true when all keys are scanned. */
   step(budget: number): boolean {
-    const { space, index } = this.#mvcc;
-    const end = Math.min(space.slotCount, this.#next + budget);
+    const { spaceUsage, index } = this.#mvcc;
+    const end = Math.min(spaceUsage.slotCount, this.#next + budget);
     for (let slot = this.#next; slot < end; slot++) {
-      const bytes = space.sizeOf(slot);
+      const bytes = spaceUsage.sizeOf(slot);
       if (bytes === 0) continue;
-      const node = space.nodeOf(slot);
+      const node = spaceUsage.nodeOf(slot);
       if (bytes > this.largestBytes[node]!) {
         this.largestBytes[node] = bytes;
         this.#largestSlot[node] = slot;
@@ -150,7 +150,7 @@ export class TopKeysScan {
       }
     }
     this.#next = end;
-    return end === space.slotCount;
+    return end === spaceUsage.slotCount;
   }
 
   /** Returns the keys with the largest values, largest first. */
@@ -168,16 +168,16 @@ export class TopKeysScan {
   }
 
   #resolve(heap: Heap<Candidate>): ScannedKey[] {
-    const { space, index } = this.#mvcc;
+    const { spaceUsage, index } = this.#mvcc;
     const result: ScannedKey[] = [];
     for (const candidate of sortedCandidates(heap)) {
       const { slot } = candidate;
       // The key may have been deleted after the scan passed it.
-      if (space.sizeOf(slot) === 0 || !index.history.findNewest(slot)) continue;
+      if (spaceUsage.sizeOf(slot) === 0 || !index.history.findNewest(slot)) continue;
       const { foundVersion, foundCreateRevision, foundMainRevision } = index.history;
       result.push({
         key: index.keyOf(slot),
-        bytes: space.sizeOf(slot),
+        bytes: spaceUsage.sizeOf(slot),
         version: foundVersion,
         createRevision: foundCreateRevision,
         modRevision: foundMainRevision,

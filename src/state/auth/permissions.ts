@@ -152,11 +152,8 @@ const MAX_CACHED_USERS = 100;
 
 /** The cached result of checking one user against one lease. */
 interface LeaseCheckResult {
-  /**
-   * The lease's `attachedCount` (the number of attachments so far) when the user was last found to
-   * have access to all its keys.
-   */
-  attachedCount: number;
+  /** The lease's `totalAttachments` at the last check that allowed the user all its keys. */
+  totalAttachments: number;
   /** The slot (ID in the key index) of a key that the user may not write, or -1. */
   deniedSlot: number;
 }
@@ -215,7 +212,7 @@ class LeasePermissions {
       if (error === Errors.PermissionDenied) cached.deniedSlot = slot;
       return error;
     };
-    const { keySlots: slots, attachedCount, lastAttached } = lease;
+    const { keySlots: slots, totalAttachments, lastAttached } = lease;
     if (slots.has(cached.deniedSlot)) {
       const error = check(cached.deniedSlot);
       if (error !== null) return error;
@@ -229,14 +226,14 @@ class LeasePermissions {
     }
     // `lastAttached` lists only the most recent attachments. If it does not reach back to the
     // cached result, check all keys of the lease.
-    const addedCount = attachedCount - cached.attachedCount;
+    const addedCount = totalAttachments - cached.totalAttachments;
     const areAllTracked = addedCount <= lastAttached.length;
     if (addedCount === 0) return null;
     const uncheckedSlots = areAllTracked
       ? lastAttached.slice(lastAttached.length - addedCount)
       : slots.keys();
     const onAllowed = (): void => {
-      cached.attachedCount = attachedCount;
+      cached.totalAttachments = totalAttachments;
     };
     if ((areAllTracked ? addedCount : slots.size) > KEYS_PER_STEP) {
       const checkAttached: SlotCheck = (slot) => (slots.has(slot) ? check(slot) : null);
@@ -263,7 +260,7 @@ class LeasePermissions {
     }
     let cached = checks.users.get(username);
     if (cached === undefined) {
-      cached = { attachedCount: Number.NEGATIVE_INFINITY, deniedSlot: -1 };
+      cached = { totalAttachments: Number.NEGATIVE_INFINITY, deniedSlot: -1 };
       checks.users.set(username, cached);
     }
     return cached;

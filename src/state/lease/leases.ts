@@ -56,7 +56,7 @@ export interface Lease {
    * The number of times that a key was attached, and the slots of the most recently attached keys.
    * Both are used for incremental permission checks.
    */
-  attachedCount: number;
+  totalAttachments: number;
   readonly lastAttached: number[];
   /** The number and size of puts with this lease since the member started. For statistics only. */
   writes: number;
@@ -226,7 +226,7 @@ export function hasSharedCheckpoint(lease: Lease): boolean {
 /** Remembers an attached slot for later permission checks. */
 function trackAttachment(lease: Lease, slot: number): void {
   const { keySlots: slots, lastAttached } = lease;
-  lease.attachedCount++;
+  lease.totalAttachments++;
   if (slots.size <= SMALL_LEASE_KEYS) lastAttached.length = 0;
   else if (
     lastAttached.push(slot) > Math.max(SMALL_LEASE_KEYS, slots.size * RECENT_SLOTS_FRACTION)
@@ -248,7 +248,7 @@ function newLease(id: bigint, ttl: number): Lease {
     remainingTtl: 0,
     checkpointEpoch: 0,
     keySlots: new ShardedMap(),
-    attachedCount: 0,
+    totalAttachments: 0,
     lastAttached: [],
     writes: 0,
     writtenBytes: 0,
@@ -274,7 +274,7 @@ function newLease(id: bigint, ttl: number): Lease {
 // The epoch also ends if etcd has run on this data directory, because etcd ignores the private
 // entries.
 
-const NUMBER_BYTES = 8;
+const UINT64_BYTES = 8;
 
 class LeaseEpoch {
   readonly #records: RecordStore;
@@ -295,7 +295,7 @@ class LeaseEpoch {
       return bytes === undefined ? undefined : readUint64(bytes, at);
     };
     this.number = numberAt(MetaKey.leaseEpoch) ?? 1;
-    this.#declaredTerm = numberAt(MetaKey.leaseEpoch, NUMBER_BYTES) ?? 0;
+    this.#declaredTerm = numberAt(MetaKey.leaseEpoch, UINT64_BYTES) ?? 0;
     this.#term = wasLastAppliedByQuorate(records) ? (numberAt(MetaKey.term) ?? 0) : -1;
   }
 
@@ -324,9 +324,9 @@ class LeaseEpoch {
   }
 
   #save(): void {
-    const bytes = new Uint8Array(2 * NUMBER_BYTES);
+    const bytes = new Uint8Array(2 * UINT64_BYTES);
     bytes.set(uint64Bytes(this.number));
-    bytes.set(uint64Bytes(this.#declaredTerm), NUMBER_BYTES);
+    bytes.set(uint64Bytes(this.#declaredTerm), UINT64_BYTES);
     this.#records.put(Bucket.meta, MetaKey.leaseEpoch, bytes);
   }
 }

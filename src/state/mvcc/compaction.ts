@@ -259,9 +259,9 @@ export class Compaction {
   }
 
   #subtractFromSpaceUsage(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {
-    const { index, space } = this.#mvcc;
+    const { index, spaceUsage } = this.#mvcc;
     const key = keyOfRecord(bytes, start, end);
-    space.countCompactedRecord(index.findText(key), key, tombstone, end - start);
+    spaceUsage.countCompactedRecord(index.findText(key), key, tombstone, end - start);
   }
 
   /** Scans as many records as one step allows. Returns true if the scan is complete. */

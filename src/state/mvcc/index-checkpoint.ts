@@ -74,7 +74,7 @@ export interface LeaseLookup {
 interface Tail {
   readonly keyCount: number;
   readonly nodeCount: number;
-  readonly tree: ReturnType<Mvcc["space"]["tree"]["save"]>;
+  readonly tree: ReturnType<Mvcc["spaceUsage"]["tree"]["save"]>;
   readonly totals: readonly number[];
   /**
    * Two numbers for each node of the prefix tree, which tracks space usage per key prefix: the
@@ -137,7 +137,7 @@ export class IndexCheckpointWriter {
     assert(!mvcc.isPaused, "index checkpoint started during a paused transaction");
     this.#mvcc = mvcc;
     this.#leases = leases;
-    const { currentRevision: revision, index, space } = mvcc;
+    const { currentRevision: revision, index, spaceUsage } = mvcc;
     this.#index = index;
     this.#compactCount = index.compactCount;
     this.#compaction = compaction;
@@ -145,8 +145,8 @@ export class IndexCheckpointWriter {
     const counted = compaction.scanProgress;
     const { keyCount } = index;
     this.#head = { format: FORMAT, keyCount, revision, counted, isComplete };
-    this.#totals = space.totalsByNode();
-    this.#pruneCount = space.tree.pruneCount;
+    this.#totals = spaceUsage.totalsByNode();
+    this.#pruneCount = spaceUsage.tree.pruneCount;
     this.#sections.push(jsonSection(Kind.Head, this.#head));
   }
 
@@ -156,14 +156,16 @@ export class IndexCheckpointWriter {
 
   /** False once the index has changed in a way that invalidates the checkpoint. */
   get isValid(): boolean {
-    const { index, space } = this.#mvcc;
+    const { index, spaceUsage } = this.#mvcc;
     const { counted } = this.#head;
     // Startup resumes an unfinished compaction scan from `counted`. That is impossible if the
     // compaction has deleted records since the checkpoint began.
     const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
     if (hasDeleted && !hasScanned(counted, counted.revision)) return false;
     const isUncompacted = index.compactCount === this.#compactCount;
-    return index === this.#index && isUncompacted && space.tree.pruneCount === this.#pruneCount;
+    return (
+      index === this.#index && isUncompacted && spaceUsage.tree.pruneCount === this.#pruneCount
+    );
   }
 
   /** Copies some keys and returns any completed sections. Sets `isDone` after the last section. */
@@ -193,7 +195,7 @@ export class IndexCheckpointWriter {
    * misses of several keys.
    */
   #copyKeys(): void {
-    const { index, space, checksums } = this.#mvcc;
+    const { index, spaceUsage, checksums } = this.#mvcc;
     const slots = this.#slots;
     const first = this.#next;
     // The key in `slots[i]` gets slot `slotOffset + i` in the checkpoint.
@@ -213,8 +215,8 @@ export class IndexCheckpointWriter {
     const at = (slotOffset + first) % SECTION_KEYS;
     for (let i = first; i < end; i++) {
       const checksum = checksums.at(slots[i]!);
-      const sizeBytes = space.sizeOf(slots[i]!);
-      const node = space.nodeOf(slots[i]!);
+      const sizeBytes = spaceUsage.sizeOf(slots[i]!);
+      const node = spaceUsage.nodeOf(slots[i]!);
       this.#checksums[at + i - first] = checksum;
       this.#sizes[at + i - first] = sizeBytes;
       this.#prefixNodes[at + i - first] = node;
@@ -261,9 +263,9 @@ export class IndexCheckpointWriter {
     const tail: Tail = {
       keyCount: this.#keyCount,
       nodeCount: this.#history.nodeCount,
-      tree: this.#mvcc.space.tree.save(),
+      tree: this.#mvcc.spaceUsage.tree.save(),
       totals: [...this.#totals],
-      live: [...this.#live.subarray(0, 2 * this.#mvcc.space.tree.nodeIdLimit)],
+      live: [...this.#live.subarray(0, 2 * this.#mvcc.spaceUsage.tree.nodeIdLimit)],
       checksumSum: this.#checksumSum,
     };
     this.#sections.push(jsonSection(Kind.Tail, tail));
@@ -361,7 +363,7 @@ export class IndexCheckpointLoader {
   add(section: Uint8Array, attach: (slot: number, lease: bigint) => void): void {
     const [kind, count, leaseCount, longBytes] = new SectionHeader(section).words;
     const reader = new SectionReader(section);
-    const { index, space } = this.#mvcc;
+    const { index, spaceUsage } = this.#mvcc;
     if (kind === Kind.Head) {
       this.#head = JSON.parse(textOf(reader)) as Head;
       if (this.#head.format !== FORMAT)
@@ -374,7 +376,7 @@ export class IndexCheckpointLoader {
       const { keyCount, nodeCount, tree, live, totals } = tail;
       const isWhole = index.history.finishLoad(nodeCount) && index.keyCount === keyCount;
       if (!isWhole) throw new IndexCheckpointError("sections are missing");
-      space.finishLoad(tree, live, totals);
+      spaceUsage.finishLoad(tree, live, totals);
       this.#mvcc.checksums.finishLoad(tail.checksumSum);
       this.#mvcc.currentRevision = this.revision;
       this.isDone = true;
@@ -388,7 +390,7 @@ export class IndexCheckpointLoader {
     longBytes: number,
     attach: (slot: number, lease: bigint) => void,
   ): void {
-    const { index, space, checksums } = this.#mvcc;
+    const { index, spaceUsage, checksums } = this.#mvcc;
     const rows = reader.readArray(Float64Array, ROW_DOUBLES * count);
     const leases = reader.readArray(BigUint64Array, leaseCount);
     checksums.load(reader.readArray(Int32Array, count));
@@ -396,7 +398,7 @@ export class IndexCheckpointLoader {
     const starts = reader.readArray(Uint32Array, count);
     const leasedSlots = reader.readArray(Uint32Array, leaseCount);
     const lengths = reader.readArray(Uint16Array, count);
-    space.load(sizes, reader.readArray(Uint16Array, count));
+    spaceUsage.load(sizes, reader.readArray(Uint16Array, count));
     const long = decodeLongKeys(reader.readArray(Uint8Array, longBytes));
     index.load(rows, { bytes: reader.readArray(Uint8Array), starts, lengths, long });
     for (let i = 0; i < leaseCount; i++) attach(leasedSlots[i]!, leases[i]!);

@@ -64,7 +64,7 @@ export class Mvcc {
   readonly records: RecordStore;
   readonly metrics: MvccMetrics = new MvccMetrics();
   /** Space usage by key prefix. */
-  space: SpaceUsage;
+  spaceUsage: SpaceUsage;
   checksums: LiveChecksums = new LiveChecksums();
   /**
    * Whether multi-key reads verify each record's checksum. Verification makes listing small values
@@ -114,7 +114,7 @@ export class Mvcc {
     this.#onChanges = deps.onChanges;
     this.#onCorruption = deps.onCorruption;
     this.#pinnedPrefixes = deps.pinnedPrefixes ?? [];
-    this.space = new SpaceUsage(this.#pinnedPrefixes);
+    this.spaceUsage = new SpaceUsage(this.#pinnedPrefixes);
     this.keysPerStep = deps.keysPerStep ?? DEFAULT_KEYS_PER_STEP;
     this.writeKeysPerStep = Math.max(1, this.keysPerStep >>> 3);
     // Limits the changes that are passed to watchers in one step.
@@ -123,7 +123,7 @@ export class Mvcc {
 
   /** The off-heap memory used for keys and their revisions. */
   get memoryBytes(): number {
-    return this.index.memoryBytes + this.space.memoryBytes + this.checksums.memoryBytes;
+    return this.index.memoryBytes + this.spaceUsage.memoryBytes + this.checksums.memoryBytes;
   }
 
   /**
@@ -163,7 +163,7 @@ export class Mvcc {
     const isFree = !this.#isWriting && !this.#isPaused && this.pins.count === 0;
     assert(isFree, "the store was replaced while a transaction or a reader was using it");
     this.index = other.index;
-    this.space = other.space;
+    this.spaceUsage = other.spaceUsage;
     this.checksums = other.checksums;
     this.currentRevision = other.currentRevision;
     this.compactRevision = other.compactRevision;
@@ -209,7 +209,7 @@ export class Mvcc {
     if (slot >= 0) index.putSlot(slot, main, sub);
     else {
       slot = index.put(keyBytes, keyStart, keyEnd, main, sub);
-      this.space.addKey(slot, index.keyOf(slot));
+      this.spaceUsage.addKey(slot, index.keyOf(slot));
     }
 
     const keyLength = keyEnd - keyStart;
@@ -224,7 +224,7 @@ export class Mvcc {
     );
     changes.push(target, start, end, slot, /* tombstone */ false);
     if (existed) changes.setPrevious(previousMain, previousSub);
-    this.space.countPut(slot, size, lease, index);
+    this.spaceUsage.countPut(slot, size, lease, index);
     const checksum = recordChecksum(main, sub, /* tombstone */ false, target, start, end);
     this.checksums.set(slot, checksum);
     this.records.setRecordChecksum?.(checksum);
@@ -258,7 +258,7 @@ export class Mvcc {
     }
     changes.push(target, start, start + size, slot, /* tombstone */ true);
     changes.setPrevious(previousMain, previousSub);
-    this.space.countDelete(slot, size);
+    this.spaceUsage.countDelete(slot, size);
     this.checksums.set(slot, 0);
     if (this.#leases.isAnyAttached) this.#leases.detach(slot);
     return true;

@@ -238,7 +238,7 @@ export class Restore {
     record.tombstone = tombstone;
     record.created = view.createRevision;
     record.version = view.version;
-    const { index, space, checksums } = this.#mvcc;
+    const { index, spaceUsage, checksums } = this.#mvcc;
     this.#mvcc.currentRevision = main;
     this.recordCount++;
     this.readBytes += end - start;
@@ -246,17 +246,17 @@ export class Restore {
       // The checkpoint may already include this record's change to the index.
       const existingSlot = index.find(bytes, view.keyStart, view.keyEnd);
       if (existingSlot >= 0 && index.history.hasChangeSince(existingSlot, main, sub)) {
-        space.countReplayedRecord(existingSlot, tombstone, end - start);
+        spaceUsage.countReplayedRecord(existingSlot, tombstone, end - start);
         return;
       }
     }
     const slot = index.restore(bytes, view.keyStart, view.keyEnd, record);
-    if (slot >= space.slotCount) {
+    if (slot >= spaceUsage.slotCount) {
       const sibling = this.#directories.findOrAdd(slot, bytes, view.keyStart, view.keyEnd);
-      if (sibling === slot) space.addKey(slot, index.keyOf(slot));
-      else space.addKeyToNode(slot, space.nodeOf(sibling));
+      if (sibling === slot) spaceUsage.addKey(slot, index.keyOf(slot));
+      else spaceUsage.addKeyToNode(slot, spaceUsage.nodeOf(sibling));
     }
-    space.countRestoredRecord(slot, tombstone, end - start);
+    spaceUsage.countRestoredRecord(slot, tombstone, end - start);
     const checksum = recordChecksum(main, sub, tombstone, bytes, start, end);
     checksums.set(slot, tombstone ? 0 : checksum);
     this.recordsSum = (this.recordsSum + checksum) | 0;
@@ -272,8 +272,8 @@ const MAX_DIRECTORY_BYTES = 256;
 /**
  * A direct-mapped cache from a directory (a key up to its last slash) to the slot of a key in that
  * directory. Keys in one directory share a node in the tree that counts space usage per prefix
- * (`mvcc.space`). Looking that node up by name would need a string for each key and each level, and
- * took a sixth of the time of a restore.
+ * (`mvcc.spaceUsage`). Looking that node up by name would need a string for each key and each
+ * level, and took a sixth of the time of a restore.
  */
 class DirectoryCache {
   readonly #names = new Array<string | undefined>(1 << DIRECTORY_BITS).fill(undefined);

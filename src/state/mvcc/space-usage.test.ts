@@ -62,24 +62,24 @@ function rowOf(tree: PrefixTree, node: number): Scanned {
 
 /** Checks every node's counters against a full scan, aggregating folded directories. */
 function assertEqual(applied: AppliedState): void {
-  const { space } = applied.state.mvcc;
+  const { spaceUsage } = applied.state.mvcc;
   const expected = new Map<number, Scanned>();
   for (const [directory, row] of scan(applied)) {
-    const node = space.tree.find(directory);
+    const node = spaceUsage.tree.find(directory);
     const sum = expected.get(node);
     if (sum === undefined) expected.set(node, { ...row });
     else for (const name of Object.keys(sum) as (keyof Scanned)[]) sum[name] += row[name];
   }
   const nodes = (from: number): number[] => [
     from,
-    ...[...space.tree.childrenOf(from)].flatMap(nodes),
+    ...[...spaceUsage.tree.childrenOf(from)].flatMap(nodes),
   ];
   const nothing = { liveBytes: 0, historyBytes: 0, keys: 0, historyRecords: 0, tombstones: 0 };
   for (const node of nodes(ROOT)) {
     assert.deepEqual(
-      rowOf(space.tree, node),
+      rowOf(spaceUsage.tree, node),
       expected.get(node) ?? nothing,
-      `counters of ${JSON.stringify(space.tree.pathOf(node))}`,
+      `counters of ${JSON.stringify(spaceUsage.tree.pathOf(node))}`,
     );
   }
 }
@@ -177,12 +177,12 @@ test("after repeated pruning, sums are exact and large prefixes keep their nodes
     }
   }
   assertEqual(applied);
-  const { space } = applied.state.mvcc;
-  assert.ok(space.tree.count <= 4096);
-  const heavy = space.tree.findExact("/registry/heavy/");
+  const { spaceUsage } = applied.state.mvcc;
+  assert.ok(spaceUsage.tree.count <= 4096);
+  const heavy = spaceUsage.tree.findExact("/registry/heavy/");
   assert.ok(heavy !== undefined);
-  assert.equal(rowOf(space.tree, heavy).keys, 10);
-  assert.ok(space.tree.hasFoldedChildren(space.tree.findExact("/locks/")!));
+  assert.equal(rowOf(spaceUsage.tree, heavy).keys, 10);
+  assert.ok(spaceUsage.tree.hasFoldedChildren(spaceUsage.tree.findExact("/locks/")!));
   assertEqual(applied.restarted());
   applied.delete("/locks/", "/locks0");
   applied.put("/registry/last", "");
@@ -191,7 +191,7 @@ test("after repeated pruning, sums are exact and large prefixes keep their nodes
   applied.put("/locks/again/holder", "");
   assertEqual(applied);
   assert.ok(
-    space.tree.findExact("/locks/again/") !== undefined,
+    spaceUsage.tree.findExact("/locks/again/") !== undefined,
     "an empty closed node must reopen",
   );
 });
@@ -204,7 +204,7 @@ test("creations, updates, deletions and locks are counted separately", () => {
   applied.put("lock/6f1a", "", { lease: 0x6f1an });
   applied.put("lock/other", "", { lease: 0x6f1an });
   applied.put("lock/other", "2", { lease: 0x6f1an });
-  const { tree } = applied.state.mvcc.space;
+  const { tree } = applied.state.mvcc.spaceUsage;
   const at = tree.findExact("lock/")! * COLUMNS;
   const row = (column: number): number => tree.counters[at + column]!;
   assert.equal(row(Column.Creates), 3);

@@ -373,10 +373,10 @@ export class RangeCursor extends KeyScan {
     const { foundMainRevision, foundSubRevision, foundCreateRevision, foundVersion } = history;
     if (this.#keysOnlyEncoder === null) {
       this.#loader.add(slot, foundMainRevision, foundSubRevision);
-      const { space } = this.mvcc;
+      const { spaceUsage } = this.mvcc;
       // Sizes are known only for each key's newest record, so older records add no weight.
       if (history.modRevision(slot) === foundMainRevision)
-        this.loadCost += space.sizeOf(slot) / BYTES_PER_COST_UNIT;
+        this.loadCost += spaceUsage.sizeOf(slot) / BYTES_PER_COST_UNIT;
       return;
     }
     const key = this.mvcc.index.keyOf(slot);

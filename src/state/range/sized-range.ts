@@ -7,8 +7,8 @@
 //   next     scan again and encode as many KeyValues as the caller has space for
 //
 // Both passes read the same revision, which is pinned against compaction. Measuring rarely touches
-// the disk, because the space usage statistics in memory (`Mvcc.space`) include the size of each
-// key's newest record. A record has to be read only if its key has changed since the requested
+// the disk, because the space usage statistics in memory (`Mvcc.spaceUsage`) include the size of
+// each key's newest record. A record has to be read only if its key has changed since the requested
 // revision.
 
 import { assert } from "../../base/assert.ts";
@@ -249,14 +249,15 @@ export class SizedRange {
    * Returns the encoded size of the KeyValue that the last `history.find` found.
    */
   #sizeOf(slot: number): number {
-    const { index, space, records } = this.#mvcc;
+    const { index, spaceUsage, records } = this.#mvcc;
     const { history } = index;
     const { foundCreateRevision, foundMainRevision, foundSubRevision, foundVersion } = history;
     if (this.#view.keysOnly) {
       const keyLength = index.keyOf(slot).length;
       return sizeKeyValueOf(keyLength, foundCreateRevision, foundMainRevision, foundVersion, 0, 0n);
     }
-    if (history.modRevision(slot) === foundMainRevision) return space.sizeOf(slot) - REVISION_BYTES;
+    if (history.modRevision(slot) === foundMainRevision)
+      return spaceUsage.sizeOf(slot) - REVISION_BYTES;
     this.#mvcc.loadRecord(foundMainRevision, foundSubRevision, "borrow");
     return records.foundEnd - records.foundStart;
   }

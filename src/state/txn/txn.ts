@@ -390,7 +390,7 @@ export class DeleteJob implements Job {
 
   step(): boolean {
     const mvcc = this.#mvcc;
-    const { index, space } = mvcc;
+    const { index, spaceUsage } = mvcc;
     const slots = this.#slots;
     const previous = this.#previous;
     // A long list of old KeyValues is encoded before it grows further, which can take many steps.
@@ -400,7 +400,7 @@ export class DeleteJob implements Job {
     for (let bytes = 0; at < count && bytes < STEP_BYTES; at++) {
       const slot = slots[at]!;
       if (previous !== null) {
-        bytes += space.sizeOf(slot);
+        bytes += spaceUsage.sizeOf(slot);
         if (!mvcc.records.tryFromCache(() => mvcc.pushRecordOf(slot, previous))) break;
       }
       mvcc.deleteSlot(slot);

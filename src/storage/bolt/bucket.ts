@@ -4,8 +4,8 @@
 import {
   BoltError,
   BUCKET_HEADER_BYTES,
+  checkedNextDepth,
   isPageId,
-  nextDepth,
   PAGE_HEADER_BYTES,
   type Page,
   parsePage,
@@ -70,7 +70,7 @@ export class BucketView {
   get height(): number {
     if (this.#height >= 0) return this.#height;
     let height = 0;
-    for (let page = this.rootPage(); !page.isLeaf; height = nextDepth(height)) {
+    for (let page = this.rootPage(); !page.isLeaf; height = checkedNextDepth(height)) {
       // `transientPage` may return the leaf in a scratch buffer instead of caching it.
       page = this.cache.transientPage(page.child(0));
     }
@@ -83,7 +83,7 @@ export class BucketView {
    */
   get(key: Uint8Array): Uint8Array | undefined {
     let page = this.rootPage();
-    for (let depth = 0; !page.isLeaf; depth = nextDepth(depth)) {
+    for (let depth = 0; !page.isLeaf; depth = checkedNextDepth(depth)) {
       page = this.cache.page(page.child(page.childFor(key)));
     }
     const index = page.lowerBound(key);

@@ -266,7 +266,7 @@ const MAX_TREE_DEPTH = 64;
  *
  * @throws BoltError if the depth proves that the branch pages form a cycle
  */
-export function nextDepth(depth: number): number {
+export function checkedNextDepth(depth: number): number {
   if (depth >= MAX_TREE_DEPTH) throw new BoltError("branch pages form a cycle");
   return depth + 1;
 }

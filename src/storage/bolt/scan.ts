@@ -4,9 +4,9 @@
 import { allocUninitialized } from "../../base/alloc.ts";
 import type { BucketView, VisitEntry } from "./bucket.ts";
 import {
+  checkedNextDepth,
   elementsProblem,
   headerProblem,
-  nextDepth,
   Page,
   PageFlag,
   type PageHeader,
@@ -66,7 +66,8 @@ function scanPage(
   const first = from === null ? 0 : page.childFor(from);
   for (let i = first; i < page.count; i++) {
     const child = extents.child(page, i);
-    if (!scanPage(child, i === first ? from : null, extents, visit, nextDepth(depth))) return false;
+    if (!scanPage(child, i === first ? from : null, extents, visit, checkedNextDepth(depth)))
+      return false;
   }
   return true;
 }

@@ -31,7 +31,7 @@ import {
   writeNode,
 } from "./node.ts";
 import type { PageOutput } from "./output.ts";
-import { BoltError, nextDepth, PAGE_HEADER_BYTES, type Page } from "./page.ts";
+import { BoltError, checkedNextDepth, PAGE_HEADER_BYTES, type Page } from "./page.ts";
 
 /** Selects the nodes that `Tree.relocate` moves to lower pages of the file. */
 export interface Relocation {
@@ -190,7 +190,7 @@ export class Tree {
     if (root === undefined || root.isLeaf) return;
     if (root.unbalanced) this.#merger.mergeChildren(root);
     let top = root;
-    for (let depth = 0; !top.isLeaf && top.inodes.length === 1; depth = nextDepth(depth)) {
+    for (let depth = 0; !top.isLeaf && top.inodes.length === 1; depth = checkedNextDepth(depth)) {
       freePage(this.#store, top);
       const onlyChild = top.inodes[0]!;
       if (onlyChild.child === undefined && this.#store.wasWritten(onlyChild.page)) {
@@ -242,7 +242,7 @@ export class Tree {
     let node = this.#loadRoot();
     this.#fingerPath = [node];
     this.#fingerEnd = undefined;
-    for (let depth = 0; !node.isLeaf; depth = nextDepth(depth)) {
+    for (let depth = 0; !node.isLeaf; depth = checkedNextDepth(depth)) {
       const index = childIndex(node, bytes, at, keySize);
       this.#fingerEnd = node.inodes[index + 1] ?? this.#fingerEnd;
       node = loadChild(this.#store, node, index);
@@ -256,7 +256,7 @@ export class Tree {
     this.#clearCursors();
     let node = this.#loadRoot();
     this.#lastParent = undefined;
-    for (let depth = 0; !node.isLeaf; depth = nextDepth(depth)) {
+    for (let depth = 0; !node.isLeaf; depth = checkedNextDepth(depth)) {
       this.#lastParent = node;
       node = loadChild(this.#store, node, node.inodes.length - 1);
     }
@@ -401,7 +401,7 @@ export class Tree {
     const page = this.#store.wasWritten(id) ? undefined : this.#store.readPage(id);
     return page === undefined || page.isLeaf
       ? depth + 1
-      : this.#levelsFrom(page.child(0), nextDepth(depth));
+      : this.#levelsFrom(page.child(0), checkedNextDepth(depth));
   }
 
   #childrenAreLeaves(node: Node): boolean {

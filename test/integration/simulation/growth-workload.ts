@@ -109,8 +109,8 @@ export class GrowthWorkload {
 
   #measure(): void {
     for (const member of this.cluster.running) {
-      const { space } = member.mvcc;
-      const dataBytes = space.total(Column.LiveBytes) + space.total(Column.HistoryBytes);
+      const { spaceUsage } = member.mvcc;
+      const dataBytes = spaceUsage.total(Column.LiveBytes) + spaceUsage.total(Column.HistoryBytes);
       const file = member.backend.sizeBytes;
       this.maxFileBytes = Math.max(this.maxFileBytes, file);
       // A few free pages always remain, and auto-maintenance does not defragment for a small gain.

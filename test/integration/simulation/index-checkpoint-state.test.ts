@@ -40,7 +40,7 @@ function assertEqual(loaded: AppliedState, rebuilt: AppliedState, message: strin
 
 function contentOf({ state }: AppliedState): Record<string, unknown> {
   const { mvcc, leases } = state;
-  const { index, space } = mvcc;
+  const { index, spaceUsage } = mvcc;
   const slots = new Uint32Array(index.keyCount + 1);
   const count = index.collect("", undefined, slots, slots.length);
   const keys = Array.from(slots.subarray(0, count), (slot) => {
@@ -50,13 +50,18 @@ function contentOf({ state }: AppliedState): Record<string, unknown> {
     const { foundCreateRevision, foundVersion } = index.history;
     const key = index.keyOf(slot);
     assert.equal(index.findText(key), slot);
-    return [key, isLive ? [foundCreateRevision, foundVersion] : [], history, space.sizeOf(slot)];
+    return [
+      key,
+      isLive ? [foundCreateRevision, foundVersion] : [],
+      history,
+      spaceUsage.sizeOf(slot),
+    ];
   });
   const rows: Record<string, number[]> = {};
   const visit = (node: number): void => {
-    const row = [...space.tree.counters.subarray(node * COLUMNS, node * COLUMNS + 5)];
-    if (row.some((value) => value !== 0)) rows[space.tree.pathOf(node)] = row;
-    for (const child of space.tree.childrenOf(node)) visit(child);
+    const row = [...spaceUsage.tree.counters.subarray(node * COLUMNS, node * COLUMNS + 5)];
+    if (row.some((value) => value !== 0)) rows[spaceUsage.tree.pathOf(node)] = row;
+    for (const child of spaceUsage.tree.childrenOf(node)) visit(child);
   };
   visit(ROOT);
   const hash = new KeyValueHashJob(mvcc, 0);

@@ -101,8 +101,8 @@ class Fixture {
     const { state } = this.member;
     const { revision } = this.member.status;
     const { hash, compactRevision } = hashOf(state, revision);
-    const { checksums, index, space } = state.mvcc;
-    const sizes = [0, 1, 2, 3, 4].map((column) => space.total(column));
+    const { checksums, index, spaceUsage } = state.mvcc;
+    const sizes = [0, 1, 2, 3, 4].map((column) => spaceUsage.total(column));
     return [revision, compactRevision, hash, checksums.sum, index.liveCount, sizes].join(" ");
   }
 }
