@@ -185,8 +185,8 @@ export const restoreCommand: CommandBody<UtlSession> = {
   long: `Rebuilds the data as it was at a time or revision, from a full backup and the later changes that
 continuous backup (--backup-continuous) has archived. The default is the newest recoverable point.
 
-With --output, the command writes a snapshot file that "snapshot restore" of Quorate or etcd
-accepts. With --data-dir, it creates one member's data directory. To restore several members, write
+With --output, the command writes a snapshot file that either Quorate or etcd can
+restore. With --data-dir, it creates one member's data directory. To restore several members, write
 one snapshot file and restore that file on every host, so that all members get identical data.
 
 ${LOCATION_HELP}`,

@@ -327,7 +327,9 @@ function voterCountProblems({ voters, members, hasQuorum }: Cluster): Problem[] 
     newProblem("no-fault-tolerance", {
       severity: "WARNING",
       summary: "no fault tolerance",
-      details: ["The cluster has 2 voting members and needs both for quorum. Add a third member."],
+      details: [
+        "The cluster has 2 voting members and needs both for quorum. Add a third member as a learner, and promote it when it has caught up.",
+      ],
       fixes: [
         learner === undefined
           ? "etcdctl member add <name> --peer-urls <url> --learner"
@@ -351,7 +353,7 @@ function quarantineProblems(cluster: Cluster): Problem[] {
       summary: `${displayName(member)} is quarantined because its database is corrupted`,
       details: [
         "The member rejects client requests. It still votes and stores log entries.",
-        "It cannot become the leader, so it does not count toward fault tolerance.",
+        "Although it votes, it does not count toward fault tolerance, because it cannot take over as the leader.",
         isStuck
           ? `Automatic repair is failing: ${printable(repairError)}.`
           : "It is fetching a snapshot from a peer and will return to service by itself.",

@@ -177,8 +177,10 @@ function covers(ranges: PermissionTree, { key, rangeEnd }: PermissionRange): boo
 }
 
 export const authCan: CommandBody<CtlSession> = {
-  long: `Checks whether a user is allowed to call a method, and explains why. Exits with 1 if not. The
-method is a command or RPC name, such as get, put, del, watch, defrag, member-add or KV/Txn.`,
+  long: `Checks whether a user is allowed to call a method, and explains why. Exits with status 1 if the
+user is not allowed.
+
+The method is a command or RPC name, such as get, put, del, watch, defrag, member-add or KV/Txn.`,
   prepare: (flags) => {
     const rangeOf = defineRangeFlags(flags);
     return async (session, args) => {

@@ -31,8 +31,8 @@ async function runLocked(
 }
 
 export const lockCommand: CommandBody<CtlSession> = {
-  long: `Acquires a named lock and holds it until the given command exits. Without a command, it holds the lock
-until etcdctl is interrupted.
+  long: `Acquires a named lock and holds it until the given command exits. If no command is given, the lock
+is held until etcdctl is interrupted.
 
 The command receives the lock's key and revision in ETCD_LOCK_KEY and ETCD_LOCK_REV. etcdctl exits
 with the command's exit code.`,

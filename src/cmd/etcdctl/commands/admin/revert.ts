@@ -226,7 +226,7 @@ depends on what has happened to the key since the target time or revision:
 
   restore     recreates a key that has been deleted
   overwrite   puts back the old value of a key that has changed
-  delete      deletes a key that has been created
+  delete      deletes a key that has been created since then
 
 If another client changes a key after the plan was made, the key keeps that client's value. The
 command lists such keys and exits with status 1. A key that had a lease is attached to that lease
@@ -272,7 +272,7 @@ It requires permission to read and write the prefix.`,
     const timeline = flags.string(
       "timeline",
       "",
-      'ID of the timeline to read from --backup-dir; each cluster restore starts a new timeline, see "etcdutl backup list" (default: the current timeline)',
+      'ID of the timeline to read from --backup-dir (default: the current timeline). Each cluster restore starts a new timeline. "etcdutl backup list" shows the IDs',
     );
     const identityFiles = flags.strings(
       "age-identity",

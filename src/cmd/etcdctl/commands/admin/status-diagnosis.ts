@@ -343,10 +343,13 @@ function refineNoQuorum(
       ({ endpoint, failure }) =>
         failure.kind === "connection" && memberAt(best, endpoint) === member,
     );
-  // The voters that sent no report are a majority, so they could have a quorum of their own. Add to
-  // the problem only if this client also failed to connect to every one of them.
-  if (!votersWithoutReport.every(wasTried)) return problem;
+  // The voters that sent no report are a majority, so they could have a quorum of their own. Change
+  // the summary only if this client also failed to connect to every one of them.
   const names = votersWithoutReport.map(displayName);
+  if (!votersWithoutReport.every(wasTried)) {
+    const detail = `If ${listOf(names)} are running behind a network partition, they may have a quorum of their own.`;
+    return { ...problem, details: [...problem.details, detail] };
+  }
   return {
     ...problem,
     summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${listOf(names, "or")}`,
