@@ -26,8 +26,8 @@ const METHODS_WITH_KEYS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * etcd's other services, which are forwarded unchanged. This is an allowlist, so that any new
- * service is rejected by default.
+ * etcd's other services, which are forwarded unchanged, except for Maintenance.Snapshot. This is an
+ * allowlist, so that any new service is rejected by default.
  */
 const PASS_THROUGH: ReadonlySet<string> = new Set(
   [Paths.Health, Paths.Lease, Paths.Cluster, Paths.Maintenance, Paths.Auth].flatMap((service) =>
@@ -40,8 +40,8 @@ export function namespaceError(path: string, prefix: string): RpcError | undefin
   if (prefix === "" || METHODS_WITH_KEYS.has(path)) return undefined;
   const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member directly`;
   if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
-  // Any other method is one of Quorate's extensions. It is rejected with `Unimplemented`, because
-  // Quorate's tools then assume that the server is etcd and fall back to etcd's API.
+  // A method that is not on the allowlist is one of Quorate's extensions. It is rejected with
+  // `Unimplemented`, because Quorate's tools then assume that the server is etcd and use its API.
   return PASS_THROUGH.has(path) ? undefined : new RpcError(Code.Unimplemented, text);
 }
 

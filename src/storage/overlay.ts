@@ -27,7 +27,12 @@ export type RecordVisitor = (
   end: number,
 ) => boolean;
 
-/** Finds a record, tombstones included, and fills `found`. @param batches oldest first */
+/**
+ * Finds a record, tombstones included, and fills `found`.
+ *
+ * @param batches oldest first
+ * @param use "borrow" saves a copy, but the bytes are then valid only until the next read
+ */
 export function findRecord(
   view: View,
   batches: readonly Batch[],

@@ -64,7 +64,6 @@ export function rangeStreamMethod(member: KvBackend): Method {
       if (view.revision > 0) member.recordRead(view.revision);
       const stream = new RangeStream(member, call, request, view);
       const waiter = { ready: stream.start, fail: (reason: RpcError) => call.fail(reason) };
-      // If `confirm` returns false, it calls `waiter` once a linearizable read can be served.
       if (view.serializable || member.reads.confirm(waiter)) stream.start();
       return { onCancel: stream.cancel };
     },

@@ -127,6 +127,7 @@ export class KeepAliveCall implements StreamHandler {
       this.#isPumping = false;
     }
     this.#charge();
+    // End the call once the client has half-closed it and every request has been answered.
     if (!this.#isHalfClosed || this.isClosed || this.#chargedCount > 0) return;
     this.isClosed = true;
     this.call.end();

@@ -107,7 +107,6 @@ function whenReadable(
     if (rejection === null) then();
     else fail(rejection);
   };
-  // `confirm` returns true if the read may be served now. Otherwise it calls back later.
   if (member.reads.confirm({ ready, fail })) ready();
 }
 

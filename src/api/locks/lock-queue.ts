@@ -4,6 +4,8 @@
 //
 // A member that was paused may see its client at the front of the queue even though the client's
 // lease has expired and another client holds the lock. A client that had to wait is therefore
+//
+// As in etcd, the lock and election services report errors with the gRPC code Unknown.
 // granted the lock only after a read barrier (the ReadIndex check of a linearizable read).
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
@@ -251,6 +253,7 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
   ): void {
     const key = kv?.key;
     this.#changeListener = (event) => {
+      // A null event means that events may have been missed.
       if (event !== null) {
         if (event.revision <= revision) return;
         if (key === undefined ? event.tombstone : event.key !== key) return;
@@ -332,6 +335,7 @@ class Contender extends QueueCall {
       if (this.#failIfExpired()) return;
       then(observation);
       if (observation.kv === undefined) return;
+      // The call has to wait, so `confirm` must pass a read barrier before the lock is granted.
       this.#caughtUpAtMs = Number.NEGATIVE_INFINITY;
       this.listen(observation.kv.key, observation.kv.key);
       this.listen(this.key, this.key, () => this.#failIfExpired());

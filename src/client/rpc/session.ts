@@ -172,6 +172,7 @@ export class Session {
     // `lost` must never resolve after `close` or `orphan`.
     if (this.signal.aborted) await new Promise(() => {});
     this.#ended.abort();
+    // If the loop ended because the lease was lost, the client need not revoke it when it closes.
     if (!closed.aborted) this.detach();
   }
 

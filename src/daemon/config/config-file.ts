@@ -129,6 +129,7 @@ export async function applyConfigFile(path: string, values: FlagValues): Promise
   }
   const settings = document as Json;
   const ignored = applyGroup("", settings, values);
+  // An empty group usually means that its options are not indented under it.
   if (settings["peer-transport-security"] === null) {
     throw new ParseError("invalid peer-transport-security");
   }

@@ -110,6 +110,7 @@ export const duration: FlagType<number> = flagType(
   withShortErrors(parseDuration),
   formatDuration,
 );
+// As in Go, base 0 means that a prefix such as "0x" selects the base.
 export const int: FlagType<number> = flagType(
   "int",
   withShortErrors((value) => Number(parseInt64(value, 0))),

@@ -212,6 +212,7 @@ export class TlsAcceptor {
 
   /** Returns OpenSSL's verification error for the client certificate, or null if there is none. */
   #chainError({ _handle }: ServerSocket, certificate: X509Certificate): string | null {
+    // Without a handle, the result of the verification is unknown. "" makes that a failure.
     const code = _handle === null ? "" : _handle.verifyError()?.code;
     if (code === undefined) return null;
     const reason = chainErrorText(code) ?? verificationError(code);

@@ -76,8 +76,10 @@ interface LifecycleDeps {
 export class Lifecycle {
   readonly #deps: LifecycleDeps;
   #tick: Timer | undefined;
+  /** True once `stop` or `abandon` has been called. */
   #isStopping = false;
   #isRemoved = false;
+  /** True once the shutdown is past the leadership transfer, or after a fatal error. */
   #isStopped = false;
   #areServicesStopped = false;
 

@@ -3,8 +3,8 @@
 // arrived. Reads are batched: one ReadIndex request (a round) is in progress at a time, and all
 // reads that arrive in the meantime share the next round.
 //
-//   confirm() ──► wait for the next round ──► raft.readIndex(id) ──► Raft returns the read index
-//             ──► wait until that index is applied ──► waiter.ready()
+//   wait() ──► wait for the next round ──► raft.readIndex(id) ──► Raft returns the read index
+//          ──► wait until that index is applied ──► waiter.ready()
 //
 // In a single-member cluster, the leader needs no confirmation. Entries are applied as soon as they
 // commit, so nearly every read is served immediately and without allocation.

@@ -100,7 +100,7 @@ export class LogSnapshots {
     this.#deps = deps;
     this.#memorySnapshotIndex = deps.snapshotIndex;
     this.#diskSnapshotIndex = deps.snapshotIndex;
-    // This also tells the WAL how many segments to keep before it may recycle old ones.
+    // Purge now, so that the WAL learns how many segments to keep before it recycles old ones.
     if (deps.options.maxWals > 0) deps.wal.purge(deps.options.maxWals);
     this.#schedulePurge();
   }
@@ -136,7 +136,7 @@ export class LogSnapshots {
     const { raft, wal } = this.#deps;
     const term = raft.termAt(index);
     // Raft discards its log as soon as it accepts a snapshot from the leader, which can be before
-    // the older entries are applied. Their terms and configuration are then unknown.
+    // the older entries are applied. Their terms (-1) and configuration are then unknown.
     if (this.#isInstallingSnapshot || term < 0) return;
     const isDue = !this.#isSaving && !this.isSuspended && this.#isDue(index);
     if (isDue) this.saveNow(index, term);
@@ -256,9 +256,9 @@ export class LogSnapshots {
         return;
       }
       const job = dataDir.purgeSnapshots(options.maxSnapshots);
-      // Stop purging while a snapshot from the leader is being installed. A newer database may have
-      // arrived, and the purge could then delete the older one that is being installed, which the
-      // WAL still needs.
+      // End the job early (by returning true) if a snapshot from the leader is being installed. A
+      // newer database may have arrived, and the purge could then delete the older one that is
+      // being installed, which the WAL still needs.
       const step = (): boolean => this.#isStopped || this.#isInstallingSnapshot || job.step();
       clock.jobs.internal.run({ step }, { operation: "snapshot purge", peer: null }, () => {
         if (!this.#isStopped) this.#schedulePurge();

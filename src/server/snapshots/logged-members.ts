@@ -74,6 +74,7 @@ export function loggedMembers(deps: LoggedMembersDeps): Members | undefined {
   const dumped = snapFileMembers(deps);
   if (dumped === undefined) return undefined;
   const encoder = new TextEncoder();
+  // A stand-in for the database: it serves the `.snap` file's members and discards all writes.
   const records = {
     get: () => undefined,
     put: () => {},

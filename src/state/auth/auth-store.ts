@@ -314,6 +314,7 @@ export class AuthStore {
     if (role === undefined) return Errors.RoleNotFound;
     this.#saveRole(name, new Role(role.name, grantPermission(role.permissions, permission)));
     this.#incrementRevision();
+    // A grant can also reduce access, for example by replacing READWRITE with READ.
     this.listener?.permissionsReduced();
     // etcd's message says "user", although `name` is a role.
     this.#log.info("granted/updated a permission to a user", {

@@ -44,6 +44,7 @@ export class Restore {
   /** Slot → lease, according to the newest record of each key. */
   readonly #leases = new LeaseIds();
   readonly #directories = new DirectoryCache();
+  /** The revision at which the next step continues the scan. */
   #fromMain = 1;
   #fromSub = 0;
   recordCount = 0;
@@ -80,7 +81,7 @@ export class Restore {
   }
 
   /**
-   * Reads about `budget` records. Call `checkLoaded` first. Returns true when no records remain.
+   * Reads about `budget` records, and returns true when none remain. Call `acceptCheckpoint` first.
    */
   step(budget: number): boolean {
     let remaining = budget;
@@ -120,6 +121,7 @@ export class Restore {
     const { index } = mvcc;
     const compaction = { scanProgress: this.#compactionProgress, deletedTotal: 0 };
     try {
+      // A checkpoint needs sorted keys, so finish the index for now and reopen it afterward.
       const sort = index.finishRestore();
       while (!sort.step()) yield;
       const writer = new IndexCheckpointWriter(mvcc, this.#leases, compaction, {
@@ -177,7 +179,11 @@ export class Restore {
     ]);
   }
 
-  /** Checks that the loaded checkpoint matches the records. @throws IndexCheckpointError if not */
+  /**
+   * Checks that the loaded checkpoint matches the records, and makes the scan start after it.
+   *
+   * @throws IndexCheckpointError if it does not match
+   */
   checkLoaded(): void {
     const loader = this.#loader;
     if (loader === undefined) return;

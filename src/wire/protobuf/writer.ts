@@ -4,6 +4,7 @@
 //
 // Numbers are split into two 32-bit words, because JavaScript's bit operations see only 32 bits;
 // `Math.floor(value / 2^32)` is exact for all doubles. A negative number takes ten bytes.
+// A bigint is split by storing it in `bigScratch` and reading `wordScratch`, which share a buffer.
 
 import { bigScratch, HIGH_WORD, LOW_WORD, wordScratch } from "./reader.ts";
 

@@ -37,6 +37,7 @@ export async function explainTlsFailure(
   if (error.includes("failed to verify certificate")) {
     return explainServerCertificate(error, server, caFile);
   }
+  // "configured" means that the endpoint uses TLS only if the client has a TLS configuration.
   const { tls } = parseEndpoint(endpoint);
   const isPlaintext = tls === "never" || (tls === "configured" && caFile + certFile === "");
   if (isPlaintext && !error.includes("tls: ")) {
