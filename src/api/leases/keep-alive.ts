@@ -266,7 +266,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
   start(): void {
     const { member } = this.#stream;
     if (member.leaseClock.isPrimary) this.#confirm();
-    else this.#forward(!member.reads.mayBeStale);
+    else this.#forward(/* isRejectionFinal */ !member.reads.mayBeStale);
   }
 
   #confirm(): void {
@@ -320,7 +320,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
 
   /** Called if this member lost leadership during a local renewal. */
   notPrimary(): void {
-    this.#forward(!this.#stream.member.reads.mayBeStale);
+    this.#forward(/* isRejectionFinal */ !this.#stream.member.reads.mayBeStale);
   }
 
   /** Called if this member became the leader while the renewal was being forwarded. */

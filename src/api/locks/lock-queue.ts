@@ -123,7 +123,7 @@ export class LockQueue {
         this.#waiting.add(contender);
         this.reauthorizer.add(contender);
         this.#scheduleDisconnectCheck();
-        awaitLock(contender, contender, () => {
+        awaitLock(/* reader */ contender, /* position */ contender, () => {
           this.untrack(contender);
           onGranted(contender);
         });

@@ -113,20 +113,20 @@ export const duration: FlagType<number> = flagType(
 // As in Go, base 0 means that a prefix such as "0x" selects the base.
 export const int: FlagType<number> = flagType(
   "int",
-  withShortErrors((value) => Number(parseInt64(value, 0))),
+  withShortErrors((value) => Number(parseInt64(value, /* base */ 0))),
   formatInteger,
 );
 export const int64: FlagType<number> = { ...int, goType: "int64" };
 export const uint: FlagType<number> = flagType(
   "uint",
-  withShortErrors((value) => Number(parseUint64(value, 0))),
+  withShortErrors((value) => Number(parseUint64(value, /* base */ 0))),
   formatInteger,
 );
 export const uint64: FlagType<number> = { ...uint, goType: "uint64" };
 export const uint32: FlagType<number> = flagType("uint32", parseUint32, formatInteger);
 
 function parseUint32(value: string): number {
-  const parsed = parseUint64(value, 0);
+  const parsed = parseUint64(value, /* base */ 0);
   if (parsed > 0xffff_ffffn) {
     throw new ParseError(`strconv.ParseUint: parsing ${quote(value)}: value out of range`);
   }

@@ -75,7 +75,7 @@ export class CompactionJob {
   keepSet: KeepSet | undefined;
   hasher: KeyValueHasher | undefined;
   /** The pass over the records. */
-  readonly scan: RecordScan = new RecordScan(0);
+  readonly scan: RecordScan = new RecordScan(/* fromMain */ 0);
   /** True once all records are scanned. The remaining work changes only the backend. */
   isScanned = false;
   readonly pendingDeletes: RevisionQueue = new RevisionQueue();
@@ -248,14 +248,18 @@ export class Compaction {
 
   #compactIndex(job: CompactionJob, fromKey: string): void {
     const index = this.#mvcc.index;
-    const count = index.collect(fromKey, undefined, slotScratch, INDEX_STEP_KEYS);
+    const count = index.collect(fromKey, /* to */ undefined, slotScratch, INDEX_STEP_KEYS);
     job.fromKey = count < INDEX_STEP_KEYS ? undefined : `${index.keyOf(slotScratch[count - 1]!)}\0`;
     job.keptCount += index.compact(slotScratch, count, job.revision);
     if (job.fromKey !== undefined) return;
     // A nonzero `scannedMain` records that the key index is compacted (see `CompactionProgress`).
     job.scannedMain ||= 1;
     job.keepSet = new KeepSet(index, job.revision, /* withTombstones */ true);
-    job.hasher = new KeyValueHasher(job.previousRevision, job.revision, job.keptCount === 0);
+    job.hasher = new KeyValueHasher(
+      job.previousRevision,
+      job.revision,
+      /* isKeepSetEmpty */ job.keptCount === 0,
+    );
   }
 
   #subtractFromSpaceUsage(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {
