@@ -42,21 +42,21 @@ test("a nested call is part of the outer step, and an exception ends a step", ()
     harness.nowMs += 30;
     harness.meter.run(() => (harness.nowMs += 30));
   });
-  assert.equal(harness.meter.seconds.count, 1);
+  assert.equal(harness.meter.stepSeconds.count, 1);
   assert.equal(harness.stalls[0]?.tookMs, 60);
   const fault = (): never => {
     throw new Error("fault");
   };
   assert.throws(() => meter.run(fault), /fault/);
   meter.run(() => {});
-  assert.deepEqual([meter.seconds.count, stalls.length], [2, 0]);
+  assert.deepEqual([meter.stepSeconds.count, stalls.length], [2, 0]);
 });
 
 test("reports are rate-limited, counts are not", () => {
   const harness = new Harness();
   for (let at = 0; at < 30; at++) harness.step(["range", 100, ONE]);
   assert.equal(harness.stalls.length, 3);
-  assert.equal(harness.meter.seconds.count, 30);
+  assert.equal(harness.meter.stepSeconds.count, 30);
 });
 
 test("the longest step is dropped after one to two minutes", () => {

@@ -5,8 +5,8 @@
 //
 // For example, `run(task)` times a step in which `task` handles two requests. The task calls
 // `label("/etcdserverpb.KV/Put", …)` and later `label("/etcdserverpb.KV/Range", …)`, and each call
-// starts a new part. The duration of the step goes into the Prometheus histogram `seconds`. If the
-// step was long, `onStall` is also called with the label of its longest part.
+// starts a new part. The duration of the step goes into the Prometheus histogram `stepSeconds`. If
+// the step was long, `onStall` is also called with the label of its longest part.
 //
 // There is one thread and therefore one meter, `stallMeter`. Each `label` call reads the clock
 // once, which adds 0.3% to the cost of a Put request.
@@ -44,7 +44,7 @@ export interface Stall {
 const NO_STALL: Stall = { tookMs: 0, operation: "", operationMs: 0, remoteAddress: "" };
 
 export class StallMeter {
-  readonly seconds: Histogram = new Histogram([
+  readonly stepSeconds: Histogram = new Histogram([
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5,
   ]);
   onStall: ((stall: Stall) => void) | undefined;
@@ -121,7 +121,7 @@ export class StallMeter {
   #endStep(nowMs: number): void {
     this.#endPart(nowMs);
     const tookMs = nowMs - this.#beganMs;
-    this.seconds.observe(tookMs / 1000);
+    this.stepSeconds.observe(tookMs / 1000);
     if (tookMs < MIN_TRACKED_STEP_MS) return;
     this.#rotateWindow(nowMs);
     if (tookMs > this.#windowMaxMs) this.#windowMaxMs = tookMs;

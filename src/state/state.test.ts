@@ -68,7 +68,10 @@ test("a received snapshot is loaded in small steps while reads see the old state
   assert.equal(s.state.authStore.userNames.length, 3000);
   assert.equal(s.state.authStore.revision, 3001);
   assert.equal(s.state.leases.count, 3000);
-  assert.deepEqual([s.state.mvcc.index.findText("old"), s.state.mvcc.index.liveCount], [-1, 3000]);
+  assert.deepEqual(
+    [s.state.mvcc.index.findLatin1("old"), s.state.mvcc.index.liveCount],
+    [-1, 3000],
+  );
   assert.equal(s.state.leases.find(1n)?.keySlots.size, 3000);
   assert.equal(s.state.mvcc.currentRevision, 3001);
 });

@@ -407,7 +407,7 @@ export class KeySpaceLoader {
       () => leasesJob.step(),
       () => authJob.step(),
       () => this.#restore.loadCheckpointSection(),
-      () => void this.#restore.checkLoaded(),
+      () => void this.#restore.acceptCheckpoint(),
     ]);
   }
 }

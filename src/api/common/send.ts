@@ -176,5 +176,5 @@ export function afterReadBarrier(
   call: UnaryCall,
   ready: () => void,
 ): void {
-  if (reads.confirm({ ready, fail: (error) => call.fail(error) })) ready();
+  if (reads.readyOrWait({ ready, fail: (error) => call.fail(error) })) ready();
 }

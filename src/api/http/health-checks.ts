@@ -15,7 +15,7 @@ import { alarmName } from "../common/alarm-name.ts";
 /** What the health checks examine. */
 interface HealthSource {
   readonly status: Pick<MemberStatus, "alarms" | "hasLeader" | "isLearner" | "isQuarantined">;
-  readonly reads: Pick<ReadBarrier, "confirm">;
+  readonly reads: Pick<ReadBarrier, "readyOrWait">;
 }
 
 /** Resolves to null if healthy, and otherwise to the reason. */
@@ -139,7 +139,7 @@ function checkRead(member: HealthSource, isLinearizable: boolean): Promise<strin
       ready: () => resolve(null),
       fail: (error: RpcError) => resolve(error.message),
     };
-    if (member.reads.confirm(waiter)) resolve(null);
+    if (member.reads.readyOrWait(waiter)) resolve(null);
   });
 }
 

@@ -64,7 +64,7 @@ export function rangeStreamMethod(member: KvBackend): Method {
       if (view.revision > 0) member.recordRead(view.revision);
       const stream = new RangeStream(member, call, request, view);
       const waiter = { ready: stream.start, fail: (reason: RpcError) => call.fail(reason) };
-      if (view.serializable || member.reads.confirm(waiter)) stream.start();
+      if (view.serializable || member.reads.readyOrWait(waiter)) stream.start();
       return { onCancel: stream.cancel };
     },
   };

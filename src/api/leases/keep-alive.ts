@@ -36,7 +36,7 @@ const ID_TAG = 2 << 3;
 const TTL_TAG = 3 << 3;
 
 /** A stream stops processing requests while its unsent responses exceed this size. */
-const MAX_QUEUED_BYTES = 64 * 1024;
+const MAX_UNSENT_BYTES = 64 * 1024;
 /**
  * Memory charged per queued request. A request occupies only 32 bytes, but the garbage collector
  * traces it repeatedly, and a million of them cause pauses of about 50 ms.
@@ -139,9 +139,9 @@ export class KeepAliveCall implements StreamHandler {
     if (this.#queued.length === 0 || this.#window.length >= maxWindow || this.#isWaitingForDrain) {
       return false;
     }
-    if (this.call.queuedBytes > MAX_QUEUED_BYTES) {
+    if (this.call.queuedBytes > MAX_UNSENT_BYTES) {
       this.#isWaitingForDrain = true;
-      this.call.whenDrained(MAX_QUEUED_BYTES / 2, () => {
+      this.call.whenDrained(MAX_UNSENT_BYTES / 2, () => {
         this.#isWaitingForDrain = false;
         this.#pump();
       });
@@ -265,14 +265,14 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
 
   start(): void {
     const { member } = this.#stream;
-    if (member.leaseClock.isPrimary) this.#confirm();
+    if (member.leaseClock.isPrimary) this.#requestReadIndex();
     else this.#forward(/* isRejectionFinal */ !member.reads.mayBeStale);
   }
 
-  #confirm(): void {
+  #requestReadIndex(): void {
     const { member } = this.#stream;
     this.#confirmationRequestedAtMs = member.clock.monotonicMs();
-    if (member.reads.confirm(this)) this.ready();
+    if (member.reads.readyOrWait(this)) this.ready();
   }
 
   /**
@@ -305,7 +305,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
     const rejection = this.#authorize();
     if (rejection === null) member.leaseForwarding.renew(this.id, call.remoteAddress, this);
     else if (isRejectionFinal || isClosed) this.fail(rejection);
-    else this.#confirm();
+    else this.#requestReadIndex();
   }
 
   /**

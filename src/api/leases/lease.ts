@@ -154,7 +154,7 @@ function timeToLive(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveReq
       serveTimeToLive(member, call, request);
     });
   };
-  if (member.reads.confirm({ ready, fail: call.fail.bind(call) })) ready();
+  if (member.reads.readyOrWait({ ready, fail: call.fail.bind(call) })) ready();
 }
 
 function serveTimeToLive(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
@@ -166,7 +166,7 @@ function serveTimeToLive(member: Lessor, call: UnaryCall, request: LeaseTimeToLi
     ready: () => sendTimeToLive(member, call, request),
     fail: call.fail.bind(call),
   };
-  if (member.reads.confirm(waiter)) waiter.ready();
+  if (member.reads.readyOrWait(waiter)) waiter.ready();
 }
 
 function sendTimeToLive(

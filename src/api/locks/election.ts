@@ -107,7 +107,7 @@ function whenReadable(
     if (rejection === null) then();
     else fail(rejection);
   };
-  if (member.reads.confirm({ ready, fail })) ready();
+  if (member.reads.readyOrWait({ ready, fail })) ready();
 }
 
 /**
@@ -148,8 +148,7 @@ class ObserveCall extends QueueCall {
       return;
     }
     const header = this.queue.member.headers.encode(leader.revision);
-    // `leader.kv` describes the leader's key, and its own `kv` field is the encoded KeyValue.
-    sendStreamMessage(call, encoder, { header, kv: leader.kv!.kv });
+    sendStreamMessage(call, encoder, { header, kv: leader.kv!.encoded });
     awaitLeader(this, leader, this.#send);
   };
 }

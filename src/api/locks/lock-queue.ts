@@ -201,7 +201,7 @@ export class LockQueue {
 export interface QueueObservation {
   readonly revision: number;
   /** The key as a Latin-1 string, and its encoded KeyValue. */
-  readonly kv: { readonly key: string; readonly kv: Uint8Array } | undefined;
+  readonly kv: { readonly key: string; readonly encoded: Uint8Array } | undefined;
 }
 
 /** A call that reads a queue from the local store. It fails if its user loses read permission. */
@@ -261,8 +261,8 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
       this.#changeListener = undefined;
       if (event === null || event.tombstone) then({ revision, kv: undefined });
       else {
-        const kv = event.bytes.subarray(event.start, event.end);
-        then({ revision: event.revision, kv: { key: event.key, kv } });
+        const encoded = event.bytes.subarray(event.start, event.end);
+        then({ revision: event.revision, kv: { key: event.key, encoded } });
       }
     };
   }
@@ -367,7 +367,7 @@ class Contender extends QueueCall {
       if (error === Errors.Stopped) this.fail(error);
       else this.confirm(then);
     };
-    if (member.reads.confirm({ ready, fail })) ready();
+    if (member.reads.readyOrWait({ ready, fail })) ready();
   }
 
   override fail(error: RpcError): void {
@@ -423,7 +423,7 @@ export function queueRangeEnd(prefix: string): string {
 /** Returns the key's create revision, or 0 if it does not exist. */
 function createRevisionOf(mvcc: Mvcc, key: string): number {
   const { index } = mvcc;
-  const slot = index.findText(key);
+  const slot = index.findLatin1(key);
   return slot >= 0 && index.history.find(slot, mvcc.currentRevision)
     ? index.history.foundCreateRevision
     : 0;
@@ -439,9 +439,9 @@ function stillExists(
 
 /** Returns the current KeyValue of a key, which must exist. */
 function currentKeyValue(mvcc: Mvcc, key: string): QueueObservation["kv"] {
-  mvcc.findRecordOf(mvcc.index.findText(key), mvcc.currentRevision);
+  mvcc.findRecordOf(mvcc.index.findLatin1(key), mvcc.currentRevision);
   const { foundBytes, foundStart, foundEnd } = mvcc.records;
-  return { key, kv: foundBytes.subarray(foundStart, foundEnd) };
+  return { key, encoded: foundBytes.subarray(foundStart, foundEnd) };
 }
 
 interface QueueKey {

@@ -195,7 +195,7 @@ export function eventLoopMetrics(meter: StallMeter): Metric[] {
     ...histograms({
       quorate_event_loop_task_duration_seconds: [
         "How long a single task blocked the event loop.",
-        meter.seconds,
+        meter.stepSeconds,
       ],
     }),
     ...gauges({

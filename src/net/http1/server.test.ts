@@ -40,10 +40,10 @@ async function connect(
     access: { cors: [], hostWhitelist: ["*"], ...access },
     handler: ({ path, mayBeDnsRebinding }) => {
       handled.push(path);
-      const { count } = stallMeter.seconds;
+      const { count } = stallMeter.stepSeconds;
       stallMeter.run(() => {});
       // A nested step is not counted.
-      isMeasured = stallMeter.seconds.count === count;
+      isMeasured = stallMeter.stepSeconds.count === count;
       return {
         status: 200,
         headers: [],

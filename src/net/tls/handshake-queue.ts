@@ -73,7 +73,7 @@ export class HandshakeQueue {
       waiting: MAX_WAITING_HANDSHAKES,
       active: MAX_ACTIVE_HANDSHAKES,
     },
-    busySeconds: () => number = () => stallMeter.seconds.sum,
+    busySeconds: () => number = () => stallMeter.stepSeconds.sum,
   ) {
     this.#clock = clock;
     this.#limits = limits;

@@ -193,10 +193,10 @@ export class Admission {
 
   #checkAvailability(method: MethodPolicy, call: Caller): RpcError | null {
     const member = this.#deps.availability;
-    if (member.isQuarantined && !method.isStatus) {
+    if (member.isQuarantined && !method.isAdminStatus) {
       return member.hasLeader && method.isKvWrite ? RETRY_ELSEWHERE_ERROR : QUARANTINED_ERROR;
     }
-    if (member.isJoining && !method.isStatus) return NOT_JOINED_ERROR;
+    if (member.isJoining && !method.isAdminStatus) return NOT_JOINED_ERROR;
     if (!method.isServedByLearner && member.isLearner) return Errors.NotSupportedForLearner;
     if (!member.hasLeader && call.metadata("hasleader") === "true") return Errors.NoLeader;
     return null;
@@ -207,7 +207,7 @@ export class Admission {
     const { permission } = method;
     // "messages" marks a bidirectional stream, whose handler checks each message instead.
     if (!auth.isEnabled || permission === "anyone" || permission === "messages") return null;
-    if (method.isStatus && !availability.hasLeader) return null;
+    if (method.isAdminStatus && !availability.hasLeader) return null;
     const authInfo = auth.identify(call);
     let denial: RpcError | null;
     if (authInfo instanceof RpcError) denial = authInfo;

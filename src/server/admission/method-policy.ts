@@ -18,7 +18,7 @@ export interface MethodPolicy {
    * True for Quorate's Admin.Status RPC (not Maintenance.Status), which must work even when the
    * member rejects all other requests.
    */
-  readonly isStatus: boolean;
+  readonly isAdminStatus: boolean;
 }
 
 /** Looks up a method's policy. Called once per method, at startup. */
@@ -32,7 +32,7 @@ export function policyOf(path: string): MethodPolicy {
     isThrottled: THROTTLED_METHODS.has(path),
     isServedByLearner: LEARNER_METHODS.has(path),
     isKvWrite: KV_WRITE_METHODS.has(path),
-    isStatus: path === Paths.Admin.Status,
+    isAdminStatus: path === Paths.Admin.Status,
   };
 }
 

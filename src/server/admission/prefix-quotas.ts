@@ -366,7 +366,7 @@ export class PrefixUsageTracker {
 
   /** Returns the size of the key's newest record; 0 if the key does not exist. */
   #sizeOf(key: string): number {
-    const slot = this.#mvcc.index.findText(key);
+    const slot = this.#mvcc.index.findLatin1(key);
     return slot < 0 ? 0 : this.#mvcc.spaceUsage.sizeOf(slot);
   }
 

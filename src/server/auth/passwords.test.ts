@@ -4,7 +4,7 @@ import { AuthFixture } from "../../../test/model/auth-fixture.ts";
 import { SimHasher } from "../../../test/simulation/sim-hasher.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
-import { noPasswordUser } from "../../state/auth/auth-store.ts";
+import { NO_PASSWORD_USER_ERROR } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   encodeAuthUserAddRequest,
@@ -141,7 +141,7 @@ test("users without a password and passwords that are too long get etcd's errors
   const options = { noPassword: true };
   fixture.state.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest({ name: "cn", options }));
   fixture.check("cn", "x");
-  assert.deepEqual(fixture.responses, [`cn ${noPasswordUser.message}`]);
+  assert.deepEqual(fixture.responses, [`cn ${NO_PASSWORD_USER_ERROR.message}`]);
   let result: string | RpcError = "";
   fixture.passwords.hash("é".repeat(37), "host", (hash) => {
     result = hash;

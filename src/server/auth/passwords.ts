@@ -12,7 +12,7 @@
 import { createHmac } from "node:crypto";
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Random } from "../../io/io.ts";
-import { type AuthStore, noPasswordUser } from "../../state/auth/auth-store.ts";
+import { type AuthStore, NO_PASSWORD_USER_ERROR } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
@@ -80,7 +80,7 @@ export class Passwords {
     const user = this.#deps.authStore.user(username);
     // The same error as in etcd. Users without a password log in by certificate.
     if (user?.options?.noPassword === true) {
-      done(noPasswordUser);
+      done(NO_PASSWORD_USER_ERROR);
       return;
     }
     const hash = user === undefined ? this.#dummyHash() : Buffer.from(user.password).toString();
@@ -102,9 +102,9 @@ export class Passwords {
     };
     this.#enqueue(host, {
       run: (next) => {
-        this.#deps.hasher.matches(password, hash, (response) => {
+        this.#deps.hasher.matches(password, hash, (result) => {
           next();
-          const isMatch = response === true && user !== undefined;
+          const isMatch = result === true && user !== undefined;
           if (isMatch) this.#cache(username, key);
           finish(isMatch ? null : Errors.AuthFailed);
         });

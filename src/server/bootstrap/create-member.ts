@@ -106,7 +106,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const wake = (): void => loop.wake();
   const fatal = (error: Error): void => lifecycle.reportFatal(error);
   const restart = (): void => lifecycle.restart();
-  const confirmRead = (waiter: ReadWaiter): boolean => reads.confirm(waiter);
+  const confirmRead = (waiter: ReadWaiter): boolean => reads.readyOrWait(waiter);
 
   // --- Proposals and reads
 

@@ -97,11 +97,11 @@ export class Lifecycle {
     peers.start(initialPeers);
     const corruption = bootCorruption();
     if (corruption !== undefined) this.handleCorruption(corruption);
-    consistency.compareIfRestored((reason) => {
+    consistency.compareIfRestored((mismatch) => {
       if (this.#isStopping) return;
       // A mismatch is not a bug, so its error has no stack trace.
-      if (reason === null) this.#joinConsensus();
-      else this.reportFatal(Object.assign(new Error(reason), { stack: undefined }));
+      if (mismatch === null) this.#joinConsensus();
+      else this.reportFatal(Object.assign(new Error(mismatch), { stack: undefined }));
     });
   }
 

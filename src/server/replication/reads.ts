@@ -31,7 +31,7 @@ export interface ReadWaiter {
 export interface ReadBarrier {
   readonly isReady: boolean;
   readonly mayBeStale: boolean;
-  confirm(waiter: ReadWaiter): boolean;
+  readyOrWait(waiter: ReadWaiter): boolean;
   wait(waiter: ReadWaiter): void;
 }
 
@@ -121,7 +121,7 @@ export class Reads implements ReadBarrier {
   }
 
   /** Returns true if the read may be served now. Otherwise `waiter` is called later. */
-  confirm(waiter: ReadWaiter): boolean {
+  readyOrWait(waiter: ReadWaiter): boolean {
     if (this.isReady) return true;
     this.wait(waiter);
     return false;

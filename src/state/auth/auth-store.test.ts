@@ -18,7 +18,7 @@ import {
   encodeAuthUserRevokeRoleRequest,
 } from "../../wire/generated/messages/rpc-auth.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { AuthStore, noPasswordUser } from "./auth-store.ts";
+import { AuthStore, NO_PASSWORD_USER_ERROR } from "./auth-store.ts";
 
 const hex = (value: Uint8Array | undefined): string => Buffer.from(value!).toString("hex");
 const named = (name: string) => ({ name });
@@ -112,7 +112,7 @@ test("rejected changes return etcd's errors and have no effect", () => {
     [
       RequestField.AuthUserAdd,
       encodeAuthUserAddRequest({ name: "x", hashedPassword: "a-_=" }),
-      noPasswordUser,
+      NO_PASSWORD_USER_ERROR,
     ],
     [RequestField.AuthUserDelete, encodeAuthUserDeleteRequest(named("x")), Errors.UserNotFound],
     [

@@ -44,7 +44,7 @@ import {
 export const ROOT = "root";
 
 /** etcd's ErrNoPasswordUser. It is also returned for a password hash that is not valid base64. */
-export const noPasswordUser: RpcError = new RpcError(
+export const NO_PASSWORD_USER_ERROR: RpcError = new RpcError(
   Code.Unknown,
   "auth: authentication failed, password was given for no password user",
 );
@@ -200,7 +200,7 @@ export class AuthStore {
     if (error !== null) return error;
     if (this.#users.has(name)) return Errors.UserAlreadyExist;
     const password = options.noPassword ? NO_PASSWORD : decodePasswordHash(request);
-    if (password === undefined) return noPasswordUser;
+    if (password === undefined) return NO_PASSWORD_USER_ERROR;
     this.#saveUser(name, { name: encoder.encode(name), password, roles: [], options });
     this.#incrementRevision();
     this.#log.info("added a user", { "user-name": name });
@@ -226,7 +226,7 @@ export class AuthStore {
     if (user === undefined) return Errors.UserNotFound;
     const hasPassword = user.options?.noPassword !== true;
     const password = hasPassword ? decodePasswordHash(request) : NO_PASSWORD;
-    if (password === undefined) return noPasswordUser;
+    if (password === undefined) return NO_PASSWORD_USER_ERROR;
     this.#saveUser(name, { ...user, password });
     this.#incrementRevision();
     this.listener?.userChanged(name);

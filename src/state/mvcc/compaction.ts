@@ -265,7 +265,7 @@ export class Compaction {
   #subtractFromSpaceUsage(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {
     const { index, spaceUsage } = this.#mvcc;
     const key = keyOfRecord(bytes, start, end);
-    spaceUsage.countCompactedRecord(index.findText(key), key, tombstone, end - start);
+    spaceUsage.countCompactedRecord(index.findLatin1(key), key, tombstone, end - start);
   }
 
   /** Scans as many records as one step allows. Returns true if the scan is complete. */
@@ -318,9 +318,9 @@ class RevisionQueue {
   sizeBytes = 0;
   /** Three varints per entry: 2 × (delta of `main`) + tombstone flag, `sub`, and the size. */
   readonly #chunks: Uint8Array[] = [];
-  #end = CHUNK_BYTES;
+  #writeOffset = CHUNK_BYTES;
   #lastMain = 0;
-  #at = 0;
+  #readOffset = 0;
   #count = 0;
 
   get isEmpty(): boolean {
@@ -328,14 +328,18 @@ class RevisionQueue {
   }
 
   push(main: number, sub: number, tombstone: boolean, sizeBytes: number): void {
-    if (this.#end > CHUNK_BYTES - MAX_ENTRY_BYTES) {
+    if (this.#writeOffset > CHUNK_BYTES - MAX_ENTRY_BYTES) {
       this.#chunks.push(new Uint8Array(CHUNK_BYTES));
-      this.#end = 0;
+      this.#writeOffset = 0;
     }
     const chunk = this.#chunks.at(-1)!;
-    this.#end = writeNumber(chunk, this.#end, 2 * (main - this.#lastMain) + (tombstone ? 1 : 0));
-    this.#end = writeNumber(chunk, this.#end, sub);
-    this.#end = writeNumber(chunk, this.#end, sizeBytes);
+    this.#writeOffset = writeNumber(
+      chunk,
+      this.#writeOffset,
+      2 * (main - this.#lastMain) + (tombstone ? 1 : 0),
+    );
+    this.#writeOffset = writeNumber(chunk, this.#writeOffset, sub);
+    this.#writeOffset = writeNumber(chunk, this.#writeOffset, sizeBytes);
     this.#lastMain = main;
     this.#count++;
   }
@@ -344,9 +348,9 @@ class RevisionQueue {
   next(): boolean {
     if (this.#count === 0) return false;
     const isLastChunk = this.#chunks.length === 1;
-    if (!isLastChunk && this.#at > CHUNK_BYTES - MAX_ENTRY_BYTES) {
+    if (!isLastChunk && this.#readOffset > CHUNK_BYTES - MAX_ENTRY_BYTES) {
       this.#chunks.shift();
-      this.#at = 0;
+      this.#readOffset = 0;
     }
     const delta = this.#read();
     this.main += Math.floor(delta / 2);
@@ -361,7 +365,7 @@ class RevisionQueue {
     const chunk = this.#chunks[0]!;
     let value = 0;
     for (let scale = 1; ; scale *= 128) {
-      const byte = chunk[this.#at++]!;
+      const byte = chunk[this.#readOffset++]!;
       value += (byte & 127) * scale;
       if (byte < 128) return value;
     }

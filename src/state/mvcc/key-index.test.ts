@@ -18,7 +18,7 @@ class CheckedIndex {
   }
 
   tombstone(key: string): void {
-    const slot = this.index.findText(key);
+    const slot = this.index.findLatin1(key);
     const isDone = slot >= 0 && this.index.tombstone(slot, this.#main++, 0);
     assert.equal(isDone, this.keys.get(key) === true);
     if (isDone) this.keys.set(key, false);
@@ -59,7 +59,7 @@ class CheckedIndex {
       assert.equal(index.collect(from, to, scratch, half), half);
     }
     for (const key of sorted) {
-      const slot = index.findText(key);
+      const slot = index.findLatin1(key);
       assert.equal(index.keyOf(slot), key);
       assert.equal(index.history.isLive(slot), this.keys.get(key));
     }
@@ -196,7 +196,7 @@ test("KeyTable finds exactly the inserted keys, even if their hashes collide", (
             slotOf.set(key, slot);
           }
         }
-        for (const key of keys) assert.equal(table.findText(key), slotOf.get(key) ?? -1);
+        for (const key of keys) assert.equal(table.findLatin1(key), slotOf.get(key) ?? -1);
       }),
     );
   }
@@ -211,7 +211,7 @@ test("KeyTable finds a key by byte range and distinguishes keys by length", () =
     const hash = table.hash(bytes, 1, bytes.length - 1);
     assert.equal(hash, table.hashText(key));
     assert.equal(table.find(hash, bytes, 1, bytes.length - 1), slot);
-    assert.equal(table.findText(`${key}!`), -1);
+    assert.equal(table.findLatin1(`${key}!`), -1);
   }
 });
 

@@ -94,8 +94,8 @@ export class KeyIndex {
   }
 
   /** Like `find`, for a key given as a latin1 string. */
-  findText(key: string): number {
-    const slot = this.#table.findText(key);
+  findLatin1(key: string): number {
+    const slot = this.#table.findLatin1(key);
     return slot < 0 && this.#hashedEnd < this.#loadedEnd ? this.#order.find(key) : slot;
   }
 
@@ -369,7 +369,7 @@ export class KeyTable {
     }
   }
 
-  findText(key: string): number {
+  findLatin1(key: string): number {
     const hash = this.hashText(key);
     return this.find(hash, this.#scratch, 0, key.length);
   }

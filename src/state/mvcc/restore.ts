@@ -39,10 +39,10 @@ export class Restore {
   readonly #checkpoint: CheckpointSource | undefined;
   readonly #loader: IndexCheckpointLoader | undefined;
   readonly #view = new KeyValueView();
-  readonly #memory = new ReusedMemory();
+  readonly #scanMemory = new ReusedMemory();
   readonly #record = { main: 0, sub: 0, tombstone: false, created: 0, version: 0 };
   /** Slot → lease, according to the newest record of each key. */
-  readonly #leases = new LeaseIds();
+  readonly #leaseIds = new LeaseIds();
   readonly #directories = new DirectoryCache();
   /** The revision at which the next step continues the scan. */
   #fromMain = 1;
@@ -76,7 +76,7 @@ export class Restore {
     if (loader === undefined || loader.isDone) return true;
     const section = this.#checkpoint!();
     if (section === undefined) throw new IndexCheckpointError("the checkpoint is truncated");
-    loader.add(section, (slot, lease) => this.#leases.set(slot, lease));
+    loader.add(section, (slot, lease) => this.#leaseIds.set(slot, lease));
     return false;
   }
 
@@ -102,7 +102,7 @@ export class Restore {
         this.#add(main, sub, tombstone, bytes, start, end);
         return true;
       },
-      this.#memory,
+      this.#scanMemory,
     );
     return isDone;
   }
@@ -124,7 +124,7 @@ export class Restore {
       // A checkpoint needs sorted keys, so finish the index for now and reopen it afterward.
       const sort = index.finishRestore();
       while (!sort.step()) yield;
-      const writer = new IndexCheckpointWriter(mvcc, this.#leases, compaction, {
+      const writer = new IndexCheckpointWriter(mvcc, this.#leaseIds, compaction, {
         isComplete: false,
       });
       while (!writer.isDone) {
@@ -158,7 +158,7 @@ export class Restore {
   finish(leases: LeaseAttachments, leaseExists: (lease: bigint) => boolean): Job {
     const mvcc = this.#mvcc;
     const sort = mvcc.index.finishRestore();
-    const slots = this.#leases.slots();
+    const slots = this.#leaseIds.slots();
     return Job.fromPhases([
       () => sort.step(),
       () => {
@@ -169,7 +169,7 @@ export class Restore {
         for (let remaining = ATTACHMENTS_PER_STEP; remaining > 0; remaining--) {
           const { value: slot, done } = slots.next();
           if (done === true) return true;
-          const lease = this.#leases.leaseOf(slot)?.id;
+          const lease = this.#leaseIds.leaseOf(slot)?.id;
           if (lease === undefined) continue;
           if (leaseExists(lease)) leases.attach(slot, lease, /* writtenBytes */ 0);
           else this.#log.warn("a key refers to a lease that does not exist", { lease });
@@ -184,7 +184,7 @@ export class Restore {
    *
    * @throws IndexCheckpointError if it does not match
    */
-  checkLoaded(): void {
+  acceptCheckpoint(): void {
     const loader = this.#loader;
     if (loader === undefined) return;
     this.#fromMain = loader.revision + 1;
@@ -266,7 +266,7 @@ export class Restore {
     const checksum = recordChecksum(main, sub, tombstone, bytes, start, end);
     checksums.set(slot, tombstone ? 0 : checksum);
     this.recordsSum = (this.recordsSum + checksum) | 0;
-    this.#leases.set(slot, view.lease);
+    this.#leaseIds.set(slot, view.lease);
   }
 }
 

@@ -412,7 +412,7 @@ export class EventBatch {
     if (before < this.#mvcc.compactRevision || this.#isCreation(at)) return null;
     const cached = this.#previous[at];
     if (cached !== undefined) return cached;
-    const slot = this.#mvcc.index.findText(this.#keys[at]!);
+    const slot = this.#mvcc.index.findLatin1(this.#keys[at]!);
     if (!this.#mvcc.findRecordOf(slot, before, "borrow")) return null;
     const { foundBytes, foundStart, foundEnd } = this.#mvcc.records;
     return { bytes: foundBytes, start: foundStart, end: foundEnd };

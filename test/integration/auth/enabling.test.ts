@@ -88,7 +88,7 @@ test("no acknowledged write is lost while authentication is enabled", () => {
   assert.ok(cluster.runUntil(() => member!.status.appliedIndex >= acknowledgedIndex, TIMEOUT_MS));
   for (const { accepted } of [...users, ...anonymous]) {
     assert.ok(accepted.length > 0);
-    for (const key of accepted) assert.notEqual(member!.mvcc.index.findText(key), -1, key);
+    for (const key of accepted) assert.notEqual(member!.mvcc.index.findLatin1(key), -1, key);
   }
   recover(cluster, false);
   checkEnd(cluster, workload);

@@ -49,7 +49,7 @@ function contentOf({ state }: AppliedState): Record<string, unknown> {
     const isLive = index.history.findNewest(slot);
     const { foundCreateRevision, foundVersion } = index.history;
     const key = index.keyOf(slot);
-    assert.equal(index.findText(key), slot);
+    assert.equal(index.findLatin1(key), slot);
     return [
       key,
       isLive ? [foundCreateRevision, foundVersion] : [],

@@ -12,12 +12,12 @@ import type { CtlSession } from "../session/ctl-session.ts";
 export async function runAsEtcdutl(
   session: CtlSession,
   command: readonly string[],
-  words: readonly string[],
+  args: readonly string[],
 ): Promise<void> {
   session.console.err(`Deprecated: use \`etcdutl ${command.join(" ")}\` instead.\n`);
   const format = `--write-out=${session.globals.writeOut.value}`;
   const deps = { console: session.console, disk: new NodeDisk(), clock: new NodeClock() };
-  const code = await runEtcdutl([format, ...command, ...words], deps);
+  const code = await runEtcdutl([format, ...command, ...args], deps);
   if (code !== 0) throw new Exit(code);
 }
 

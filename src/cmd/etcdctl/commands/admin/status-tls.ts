@@ -32,10 +32,10 @@ export async function explainTlsFailure(
   if (error.includes("does not look like a TLS handshake")) {
     return { summary: "the server is not using TLS", advice: "Use an http:// endpoint." };
   }
-  const server = await fetchCertificate(endpoint);
-  if (server === undefined && !error.includes("tls: ")) return undefined;
+  const serverCert = await fetchCertificate(endpoint);
+  if (serverCert === undefined && !error.includes("tls: ")) return undefined;
   if (error.includes("failed to verify certificate")) {
-    return explainServerCertificate(error, server, caFile);
+    return explainServerCertificate(error, serverCert, caFile);
   }
   // "configured" means that the endpoint uses TLS only if the client has a TLS configuration.
   const { tls } = parseEndpoint(endpoint);
@@ -43,36 +43,36 @@ export async function explainTlsFailure(
   if (isPlaintext && !error.includes("tls: ")) {
     return { summary: "the server requires TLS", advice: "Use an https:// endpoint and --cacert." };
   }
-  const [client] = readCertificates(certFile);
-  if (client === undefined) {
+  const [clientCert] = readCertificates(certFile);
+  if (clientCert === undefined) {
     return {
       summary: "the server closed the TLS connection",
       advice: "The server probably requires a client certificate. Pass --cert and --key.",
     };
   }
-  const name = `the client certificate ${quoted(client.subject)}`;
-  if (isExpired(client)) {
+  const name = `the client certificate ${quoted(clientCert.subject)}`;
+  if (isExpired(clientCert)) {
     return {
       summary: `${name} has expired`,
-      advice: `${certFile} expired at ${expiryText(client)}.`,
+      advice: `${certFile} expired at ${expiryText(clientCert)}.`,
     };
   }
   return {
     summary: `the server did not accept ${name}`,
-    advice: `${certFile} was issued by ${quoted(client.issuer)}. To find the reason, search the server's log for "rejected connection".`,
+    advice: `${certFile} was issued by ${quoted(clientCert.issuer)}. To find the reason, search the server's log for "rejected connection".`,
   };
 }
 
 function explainServerCertificate(
   error: string,
-  server: X509Certificate | undefined,
+  serverCert: X509Certificate | undefined,
   caFile: string,
 ): FailureExplanation {
-  if (server === undefined) {
+  if (serverCert === undefined) {
     const advice = "etcdctl could not retrieve the certificate to find out why.";
     return { summary: "the server certificate failed verification", advice };
   }
-  const name = `the server certificate ${quoted(server.subject)}`;
+  const name = `the server certificate ${quoted(serverCert.subject)}`;
   if (error.includes("unknown authority")) {
     const source =
       caFile === ""
@@ -80,7 +80,7 @@ function explainServerCertificate(
         : `which is not in ${caFile}.`;
     return {
       summary: `${name} is not trusted`,
-      advice: `The certificate was issued by ${quoted(server.issuer)}, ${source}`,
+      advice: `The certificate was issued by ${quoted(serverCert.issuer)}, ${source}`,
     };
   }
   if (!error.includes("has expired")) {
@@ -89,14 +89,14 @@ function explainServerCertificate(
       advice: "Use an endpoint that the certificate is valid for, or reissue it.",
     };
   }
-  if (isExpired(server)) {
+  if (isExpired(serverCert)) {
     return {
       summary: `${name} has expired`,
-      advice: `The certificate expired at ${expiryText(server)}. Replace the server's --cert-file. The server reloads the file without a restart.`,
+      advice: `The certificate expired at ${expiryText(serverCert)}. Replace the server's --cert-file. The server reloads the file without a restart.`,
     };
   }
   const ca = readCertificates(caFile).find(
-    (issuer) => server.checkIssued(issuer) && isExpired(issuer),
+    (issuer) => serverCert.checkIssued(issuer) && isExpired(issuer),
   );
   if (ca !== undefined) {
     return {
@@ -106,7 +106,7 @@ function explainServerCertificate(
   }
   return {
     summary: `${name} or one of its issuers is not valid at this time`,
-    advice: `It is valid from ${utcText(server.validFrom)} to ${expiryText(server)}. Check this host's clock and the intermediate certificates.`,
+    advice: `It is valid from ${utcText(serverCert.validFrom)} to ${expiryText(serverCert)}. Check this host's clock and the intermediate certificates.`,
   };
 }
 
