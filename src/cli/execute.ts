@@ -65,6 +65,7 @@ async function run<Context>(
     if (!(error instanceof FlagError)) throw error;
     problem = error.message;
   }
+  // A command that only groups subcommands has no body to load.
   const runnable = leafCommand(path).load !== undefined;
   if (problem === undefined && (allFlags.lookup("help")?.value === true || !runnable)) {
     streams.out(helpText(path, prepared));

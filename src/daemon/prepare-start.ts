@@ -39,7 +39,7 @@ interface PrepareDeps {
   readonly network: Pick<Network, "request">;
   readonly clock: Clock;
   readonly disk: Disk;
-  /** The bound peer port. */
+  /** The listeners of the peer port, which are already bound. */
   readonly peerPort: readonly Pick<Listener, "serve">[];
 }
 

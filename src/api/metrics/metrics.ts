@@ -226,6 +226,7 @@ interface ServerInfo {
 interface MetricDeps {
   readonly member: Member;
   readonly health: HealthChecks;
+  /** The API's request guard (api/guard.ts), which counts the client requests. */
   readonly guard: { readonly clientRequests: Family<Counter> };
   readonly serverInfo: ServerInfo;
 }

@@ -132,7 +132,7 @@ export const TOKEN_ERRORS: readonly RpcError[] = [
   Errors.UserEmpty,
 ];
 
-/** Timeout for the first attempt of an idempotent call. It doubles after each timed-out attempt. */
+/** First attempt's timeout if `CallOptions.idempotent` is set. It doubles after each timeout. */
 const ATTEMPT_TIMEOUT_MS = 1_500;
 
 /**
@@ -326,8 +326,8 @@ export class CallEngine {
   ): Promise<Response> {
     const deadlineMs = this.#deadlineMs(options);
     const idempotent = method.effect === "read" || options.idempotent === true;
-    // A proposal is lost silently if it was forwarded to a leader that then fails, so each attempt
-    // of an idempotent call has its own timeout.
+    // A proposal is lost silently if it was forwarded to a leader that then fails. So if the caller
+    // has declared the call idempotent, each attempt has its own timeout.
     let attemptTimeoutMs = options.idempotent
       ? ATTEMPT_TIMEOUT_MS + uploadAllowanceMs(message.length)
       : Number.POSITIVE_INFINITY;

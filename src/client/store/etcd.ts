@@ -109,7 +109,7 @@ export class Etcd extends Store<string, string | Uint8Array> {
   async ready(): Promise<void> {
     const { signal, connectTimeoutMs = CONNECT_TIMEOUT_MS } = this.#options;
     try {
-      // A response from the KV service proves that the server is etcd, even PermissionDenied.
+      // Any response from the KV service, even PermissionDenied, proves that the server is etcd.
       const request = { key: Uint8Array.of(0), serializable: true, countOnly: true };
       const deadline = anySignal(signal, AbortSignal.timeout(2 * connectTimeoutMs));
       await new Kv(this.#engine).range(request, { connectTimeoutMs, signal: deadline });

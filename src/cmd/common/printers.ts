@@ -299,6 +299,7 @@ export function roleView(role: string, response: AuthRoleGetResponse): View {
       headerFields(header, style),
       ...perm.map(
         ({ permType, key, rangeEnd }) =>
+          // The extra space matches the output of etcd's etcdctl.
           field("PermType", ` ${PermissionType_DESCRIPTOR.nameOf.get(permType)}`) +
           quotedField("Key", key) +
           quotedField("RangeEnd", rangeEnd),

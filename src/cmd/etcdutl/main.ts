@@ -14,10 +14,11 @@ export function commandOf(words: readonly string[]): string {
 }
 
 export async function main(): Promise<void> {
-  // From here on, a signal kills the process.
+  // No etcdutl command handles signals, so from here on SIGINT and SIGTERM kill the process.
   new Interrupts().markStarted();
   const deps = { console: processConsole(), disk: new NodeDisk(), clock: new NodeClock() };
   process.exit(await runEtcdutl(process.argv.slice(2), deps));
 }
 
+// bin/load.cjs uses this to keep secrets out of the process title.
 export { redactSecrets };

@@ -54,6 +54,7 @@ type Phase = "open" | "draining" | "drained" | "lingering" | "closed";
  */
 const MAX_UNCHARGED_BYTES = 1024 * 1024;
 
+/** The payload of the PING that `drain` sends: "draining" in ASCII. */
 const DRAIN_PING = new Uint8Array([0x64, 0x72, 0x61, 0x69, 0x6e, 0x69, 0x6e, 0x67]);
 const KEEPALIVE_PING = new Uint8Array(8);
 
@@ -111,6 +112,7 @@ export class Http2Connection implements SenderOwner, StreamsConnection, PingList
     this.#reader = new FrameReader(this.#receiver);
     this.#keepalive = new Keepalive(context.limits, nowMs);
     this.#sendSettings();
+    // `stallMeter.run` calls the handler and measures how long it blocks the event loop.
     socket.on("data", (chunk: Buffer) => stallMeter.run(this.receive, chunk));
     socket.on("drain", () => stallMeter.run(() => this.#onSocketDrain()));
     for (const event of ["error", "end", "close"]) {
@@ -153,7 +155,7 @@ export class Http2Connection implements SenderOwner, StreamsConnection, PingList
       this.#chargeStreams();
     }
     if (failure !== undefined) this.#fail(failure);
-    // TLS emits each record separately, so more input from the same socket read may follow.
+    // A TLS socket emits one "data" event per record, so more input from the same read may follow.
     this.#sender.flushAfterInput(this.#streams.pendingResponseCount > 0, this.isSecure);
     if (this.#output.isBacklogged) this.#socket.pause();
   }

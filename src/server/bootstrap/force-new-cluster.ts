@@ -12,8 +12,9 @@
 // client. Keeping an entry that was never committed is also safe: its client got no response, so it
 // must already assume that the request may take effect.
 //
-// The other members now have a different history under the same cluster ID, so this member rejects
-// them from now on (cluster/incarnation.ts).
+// The result is a new incarnation of the cluster: the same cluster ID with a different history.
+// This member rejects the removed members from now on, because they still have the old history
+// (cluster/incarnation.ts).
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Job } from "../../base/job.ts";
@@ -107,8 +108,8 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
           ? [emptyEntry(hardState.term, lastKeptIndex + 1)]
           : changes;
       const newCommit = lastKeptIndex + forcedEntries.length;
-      // The history may diverge from the old cluster's here. Delete the ID under which continuous
-      // backup archives this history (the timeline ID), so that it starts a new one.
+      // The history may diverge from the old cluster's here. Delete the timeline ID, under which
+      // continuous backup archives this history, so that later backups go to a new timeline.
       saveTimeline(disk, dataDir, undefined);
       await append(wal, forcedEntries, { ...hardState, commit: newCommit });
       const removed = [...members.keys()].filter((id) => id !== nodeID);

@@ -73,8 +73,8 @@ export class Leadership {
   }
 
   /**
-   * `onDisconnected` is passed only at shutdown, and is called instead of `done` if `to`
-   * disconnects. At shutdown, the election of any other member also counts as success.
+   * Only a transfer at shutdown passes `onDisconnected`, which is called instead of `done` if `to`
+   * disconnects. Such a transfer also succeeds if a member other than `to` becomes the new leader.
    */
   #move(to: bigint, done: (error: RpcError | null) => void, onDisconnected?: () => void): void {
     const { clock, log, network, raft, members, memberId, options, wake } = this.#deps;

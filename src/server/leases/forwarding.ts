@@ -126,7 +126,7 @@ interface TimeToLiveCaller {
 
 export class LeaseForwarding {
   readonly #deps: LeaseForwardingDeps;
-  /** Queued requests, by client. */
+  /** Queued requests. `popOldest` picks the next client in turn and returns its oldest request. */
   readonly #queue = new FairQueue<LeaseRequest>();
   #inFlight = 0;
   #isScheduled = false;

@@ -316,7 +316,7 @@ export class Peers implements PeerHandlers {
     this.#deps.wake();
   }
 
-  /** Called when connections to all of a peer's URLs are rejected, so its process has exited. */
+  /** Called when all of a peer's URLs refuse connections, which means that the peer has exited. */
   onRefused(id: bigint): void {
     if (!this.#isStopped) this.#raft.reportGone(id);
   }

@@ -60,10 +60,13 @@ export class Wal {
   #hardState: HardState | undefined;
   #isHardStateBuffered = false;
   readonly #snapshots: SnapshotRecords;
+  /** True from the call of `append` or `resetToSnapshot` until its callback, even while queued. */
   #isAppending = false;
+  /** True while a write is in flight. A write of only snapshot records is not an append. */
   #isWriting = false;
   #isClosed = false;
   #areFilesClosed = false;
+  /** An append or reset that is waiting for a write of snapshot records to finish. */
   #queued: QueuedAppend | undefined;
   /** The callback of the append or reset that is being written. */
   #done: Done | undefined;
