@@ -161,7 +161,7 @@ ${LOCATION_HELP}`,
       await archive.open(session, locationOf(args), async (all, deps, badFiles) => {
         const id = archive.timelineId();
         const isAll = id === undefined && all.length > 0;
-        for (const timeline of isAll ? all : [selectTimeline(all, id, undefined)]) {
+        for (const timeline of isAll ? all : [selectTimeline(all, id, /* target */ undefined)]) {
           badFiles.clear();
           const problems = await verifyTimeline(deps, timeline);
           const count = problems.length + badFiles.size;

@@ -155,8 +155,9 @@ export class Http2Connection implements SenderOwner, StreamsConnection, PingList
       this.#chargeStreams();
     }
     if (failure !== undefined) this.#fail(failure);
+    const isResponseDue = this.#streams.pendingResponseCount > 0;
     // A TLS socket emits one "data" event per record, so more input from the same read may follow.
-    this.#sender.flushAfterInput(this.#streams.pendingResponseCount > 0, this.isSecure);
+    this.#sender.flushAfterInput(isResponseDue, /* isPartial */ this.isSecure);
     if (this.#output.isBacklogged) this.#socket.pause();
   }
 
@@ -224,7 +225,9 @@ export class Http2Connection implements SenderOwner, StreamsConnection, PingList
     this.#chargeStreams();
     const action = this.#keepalive.onTick(nowMs, this.#hasRead);
     this.#hasRead = false;
-    if (action === "ping") this.#sender.sendFrame(FrameType.Ping, 0, 0, KEEPALIVE_PING);
+    if (action === "ping") {
+      this.#sender.sendFrame(FrameType.Ping, /* flags */ 0, /* streamId */ 0, KEEPALIVE_PING);
+    }
     if (action === "close") this.destroy();
     if (isSweep && !this.#isClosing()) this.#sweep(nowMs);
   }

@@ -352,7 +352,8 @@ export class Wal {
       this.#finish(error);
       return;
     }
-    if (this.#files.advance(this.#encoder.length)) this.#rotate();
+    const mustRotate = this.#files.advance(this.#encoder.length);
+    if (mustRotate) this.#rotate();
     else this.#finish(null);
   };
 

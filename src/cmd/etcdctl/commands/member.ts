@@ -124,7 +124,7 @@ export async function promoteWhenReady(session: CtlSession, id: bigint): Promise
   );
   // Most attempts are expected to fail, so print each reason once instead of logging every attempt.
   const config = { ...(await session.config()), onFailure: () => {} };
-  const cluster = new Cluster(await session.openClient(config, "auto-promote"));
+  const cluster = new Cluster(await session.openClient(config, /* loggerName */ "auto-promote"));
   const reasons = new Set<string>();
   for (;;) {
     try {
