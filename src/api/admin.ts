@@ -187,7 +187,7 @@ function writersResponse(
       const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
       return { ...row, puts, txns, deletes, leases: leaseCount, idleMs };
     }),
-    writes: usage.writers.writes,
+    writes: usage.writers.totalWrites,
     bytes: usage.writers.bytes,
     leases: leases.map(({ id, ttl, keySlots: slots, writes, writtenBytes }) => ({
       lease: id,

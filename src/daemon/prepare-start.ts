@@ -72,7 +72,7 @@ export async function prepareStart(
     });
     return { initialCluster: loaded.initialCluster, joined };
   }
-  closeConnections(deps.peerPort);
+  rejectPeerConnections(deps.peerPort);
   await checkNotBootstrapped(query);
   if (config.discovery === undefined) {
     return { initialCluster: loaded.initialCluster, joined: undefined };
@@ -92,7 +92,7 @@ export async function prepareStart(
  * Closes incoming peer connections until this member is ready to serve them. New members that start
  * together query each other, and would otherwise all wait for those queries to time out.
  */
-function closeConnections(peerPort: PrepareDeps["peerPort"]): void {
+function rejectPeerConnections(peerPort: PrepareDeps["peerPort"]): void {
   const onSocket = (socket: Socket): void => void socket.destroy();
   for (const listener of peerPort) listener.serve({ onSocket, onAcceptError() {} });
 }

@@ -94,7 +94,7 @@ export class Leasing {
   /** Runs the protocol until the upstream client is closed. */
   async run(): Promise<void> {
     const key = this.#leasingKeyOf("");
-    while (!this.#upstream.closed.aborted) {
+    while (!this.#upstream.closing.aborted) {
       const watcher = new Watcher(this.#upstream, { key, rangeEnd: prefixEnd(key) });
       const watchEnded = this.#watchRevocations(watcher).catch((error: unknown) => {
         this.#log.warn("failed to watch the leasing keys", { error });
@@ -327,7 +327,7 @@ export class Leasing {
     const { EQUAL } = CompareResult;
     const compare = [{ result: EQUAL, target: CompareTarget.CREATE, key, createRevision }];
     const success = [{ requestDeleteRange: { key } }];
-    while (!this.#upstream.closed.aborted) {
+    while (!this.#upstream.closing.aborted) {
       try {
         await this.#kv.txn({ compare, success }, { idempotent: true });
         return;

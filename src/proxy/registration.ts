@@ -37,7 +37,7 @@ export class Registration {
   /** Keeps the proxy registered until the upstream client is closed. */
   async run(): Promise<void> {
     const { log, address, ttlSeconds } = this.#options;
-    while (!this.#upstream.closed.aborted) {
+    while (!this.#upstream.closing.aborted) {
       try {
         this.#session = await Session.open({ engine: this.#upstream }, { ttlSeconds });
         await this.#put(this.#session.lease);

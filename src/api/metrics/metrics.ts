@@ -10,7 +10,7 @@ import type { Backups } from "../../server/backup/backups.ts";
 import { RESOURCE_ADVICE } from "../../server/health/problems.ts";
 import type { Member } from "../../server/member/member.ts";
 import { prefixRows } from "../../server/usage/usage.ts";
-import { COLUMNS, Column } from "../../state/accounting/prefix-tree.ts";
+import { COLUMN_COUNT, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
 import type { Resource } from "../../wire/generated/messages/quorate.ts";
 import { alarmName } from "../common/alarm-name.ts";
@@ -634,7 +634,7 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
       value:
         depth === PREFIX_DEPTH
           ? sums[column]!
-          : mvcc.spaceUsage.tree.counters[node * COLUMNS + column]!,
+          : mvcc.spaceUsage.tree.counters[node * COLUMN_COUNT + column]!,
     }))
     .filter(({ value }) => value > 0)
     .sort((a, b) => b.value - a.value)
@@ -664,7 +664,7 @@ function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Samp
     };
   }
   const labels = { user: "", certificate: "", address: OTHER, agent: "" };
-  yield { labels, value: writers.writes - shown };
+  yield { labels, value: writers.totalWrites - shown };
 }
 
 /** Replaces non-printable bytes, because keys are binary and labels must be text. */

@@ -214,7 +214,7 @@ export class CallEngine {
    * A signal that is aborted when the client starts to close. Watches, sessions and other
    * background work stop then.
    */
-  get closed(): AbortSignal {
+  get closing(): AbortSignal {
     return this.#closing.signal;
   }
 
@@ -325,7 +325,7 @@ export class CallEngine {
     ambiguousErrors: RpcError[],
   ): Promise<Response> {
     const deadlineMs = this.#deadlineMs(options);
-    const idempotent = method.effect === "read" || options.idempotent === true;
+    const isSafeToRetry = method.effect === "read" || options.idempotent === true;
     // A proposal is lost silently if it was forwarded to a leader that then fails. So if the caller
     // has declared the call idempotent, each attempt has its own timeout.
     let attemptTimeoutMs = options.idempotent
@@ -340,7 +340,7 @@ export class CallEngine {
       try {
         route = await this.#pickRoute(deadlineMs, options);
         const timeoutMs = Math.min(this.#remainingMs(deadlineMs), attemptTimeoutMs);
-        const attemptOptions = this.#attemptOptions(options, route, timeoutMs, idempotent);
+        const attemptOptions = this.#attemptOptions(options, route, timeoutMs, isSafeToRetry);
         const { connection } = route;
         const response =
           method.exchange?.(connection.stream(method.path, attemptOptions), message) ??
@@ -365,7 +365,7 @@ export class CallEngine {
           const attemptTimedOut =
             error.code === Code.DeadlineExceeded && this.#remainingMs(deadlineMs) > 0;
           if (attemptTimedOut && options.idempotent) attemptTimeoutMs *= 2;
-          else if (!idempotent || error.code !== Code.Unavailable) throw error;
+          else if (!isSafeToRetry || error.code !== Code.Unavailable) throw error;
           if (method.effect === "write") ambiguousErrors.push(error);
         }
         await this.#backOff(attempt, deadlineMs);
@@ -446,7 +446,7 @@ export class CallEngine {
 
   async #pickRoute(deadlineMs: number, options: CallOptions): Promise<Route> {
     const { connectTimeoutMs = this.#connectTimeoutMs, signal } = options;
-    if (this.closed.aborted && options.allowWhileClosing !== true) throw CLIENT_IS_CLOSING;
+    if (this.closing.aborted && options.allowWhileClosing !== true) throw CLIENT_IS_CLOSING;
     const remainingMs = this.#remainingMs(deadlineMs);
     if (connectTimeoutMs >= remainingMs) return this.#balancer.pick(remainingMs, signal);
     try {

@@ -255,7 +255,7 @@ export async function* observeElection(
       last = leader;
     }
   } catch (error) {
-    if (options.signal?.aborted !== true && !engine.closed.aborted) throw error;
+    if (options.signal?.aborted !== true && !engine.closing.aborted) throw error;
   } finally {
     await reader.openWatch?.return(undefined);
   }

@@ -146,12 +146,12 @@ export class Session {
   }
 
   async #runKeepAliveLoop(): Promise<void> {
-    const { clock, closed } = this.engine;
+    const { clock, closing } = this.engine;
     const wake = (): void => this.#wake();
-    onAbort(closed, wake);
+    onAbort(closing, wake);
     let leaseExists = true;
     await this.#sleep(this.leftMs / RENEWALS_PER_TTL);
-    while (leaseExists && !this.signal.aborted && !closed.aborted && this.leftMs > 0) {
+    while (leaseExists && !this.signal.aborted && !closing.aborted && this.leftMs > 0) {
       const sentAtMs = clock.monotonicMs();
       const timeoutMs = Math.min(
         this.#expiresAtMs - sentAtMs,
@@ -168,16 +168,16 @@ export class Session {
         if (leaseExists) await this.#sleep(Math.min(RETRY_MS, this.leftMs));
       }
     }
-    offAbort(closed, wake);
+    offAbort(closing, wake);
     // `lost` must never resolve after `close` or `orphan`.
     if (this.signal.aborted) await new Promise(() => {});
     this.#ended.abort();
     // If the loop ended because the lease was lost, the client need not revoke it when it closes.
-    if (!closed.aborted) this.detach();
+    if (!closing.aborted) this.detach();
   }
 
   async #sleep(ms: number): Promise<void> {
-    if (this.signal.aborted || this.engine.closed.aborted || ms <= 0) return;
+    if (this.signal.aborted || this.engine.closing.aborted || ms <= 0) return;
     await new Promise<void>((resolve) => {
       const timer = this.engine.clock.after(ms, resolve);
       this.#wake = () => {

@@ -84,7 +84,7 @@ export class Watcher {
     this.#options = options;
     this.#nextRevision = create.startRevision ?? 0;
     this.#staleSinceMs = engine.clock.monotonicMs();
-    onAbort(engine.closed, this.close);
+    onAbort(engine.closing, this.close);
   }
 
   /** The revision after the last delivered change. */
@@ -117,7 +117,7 @@ export class Watcher {
         else if (this.#reassemble(response) && this.#process(response)) return response;
       } catch (error) {
         this.#dropStream();
-        if (this.#isClosed || this.#engine.closed.aborted) break;
+        if (this.#isClosed || this.#engine.closing.aborted) break;
         const isRetryable = isTransient(error, this.#options) || this.#shouldRenewToken(error);
         if (!isRetryable && !this.#engine.isRetryableRejection(error)) return this.#fail(error);
         await new Promise<void>(
@@ -151,7 +151,7 @@ export class Watcher {
   readonly close = (): void => {
     this.#isClosed = true;
     this.#stream?.cancel();
-    offAbort(this.#engine.closed, this.close);
+    offAbort(this.#engine.closing, this.close);
   };
 
   #dropStream(): void {

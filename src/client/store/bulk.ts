@@ -115,7 +115,7 @@ async function* groupIntoBatches<Value, Input>(
   let batch: Batch | undefined;
   for await (const [key, input] of iteratePairs(pairs)) {
     signal?.throwIfAborted();
-    const request = { key: scope.encodeKey(key), value: scope.encode(key, input) };
+    const request = { key: scope.encodeKey(key), value: scope.encodeValue(key, input) };
     const keyText = Buffer.from(request.key).toString("latin1");
     const bytes = request.key.length + request.value.length;
     if (batch?.canAdd(keyText, bytes) === false) {
@@ -152,7 +152,8 @@ export async function getMany<Value>(
       const found = responseRange?.kvs[0];
       let value: Value | undefined;
       try {
-        if (found !== undefined) value = scope.decode(found.key, found.value, found.modRevision);
+        if (found !== undefined)
+          value = scope.decodeValue(found.key, found.value, found.modRevision);
       } catch (error) {
         scope.handleInvalid(error, found!, options);
       }

@@ -106,7 +106,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     this.#signal = anySignal(options.signal, scope.options.defaults.signal);
     this.#signal?.throwIfAborted();
     const { engine } = scope.options;
-    if (engine.closed.aborted)
+    if (engine.closing.aborted)
       throw new EtcdError("Closed", `watch ${label}: the client is closed`);
     this.#watcher = this.#watchFrom(options.from ?? 0);
     this.#nextResponse = this.#prefetch();
@@ -265,7 +265,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     return {
       type: isDelete ? "delete" : "put",
       key: name,
-      value: isDelete ? undefined : this.#scope.decode(key, value, revision),
+      value: isDelete ? undefined : this.#scope.decodeValue(key, value, revision),
       previous,
       revision,
     } as Change<Value>;
@@ -277,7 +277,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
    */
   #decodePrevious(prevKv: KeyValue | undefined): Value | undefined {
     try {
-      return prevKv && this.#scope.decode(prevKv.key, prevKv.value);
+      return prevKv && this.#scope.decodeValue(prevKv.key, prevKv.value);
     } catch {
       return undefined;
     }

@@ -215,7 +215,7 @@ export class Leadership<Value = string, Input = Value> extends Ownership<Value, 
     super(scope, makeStore, acquisition, name);
     this.proclaim = (value) =>
       scope.call("proclaim", name, "write", undefined, (call) =>
-        acquisition.candidate.proclaim(scope.encode(name, value), call),
+        acquisition.candidate.proclaim(scope.encodeValue(name, value), call),
       );
   }
 }
@@ -257,7 +257,7 @@ export class Election<Value = string, Input = Value> {
       scope,
       "lead",
       name,
-      scope.encode(name, value),
+      scope.encodeValue(name, value),
       options,
     );
     return new Leadership(scope, this.#makeStore, acquisition, name).use(run);
@@ -277,7 +277,7 @@ export class Election<Value = string, Input = Value> {
     );
     return found === undefined
       ? undefined
-      : scope.decode(found.key, found.value, found.modRevision);
+      : scope.decodeValue(found.key, found.value, found.modRevision);
   }
 
   /**
@@ -310,7 +310,7 @@ export class Election<Value = string, Input = Value> {
         const { kv } = next.value;
         let value: Value;
         try {
-          value = scope.decode(kv.key, kv.value, kv.modRevision);
+          value = scope.decodeValue(kv.key, kv.value, kv.modRevision);
         } catch (error) {
           scope.handleInvalid(error, kv, options);
           continue;

@@ -167,7 +167,7 @@ export class Mirror<Value = string>
 
   async #sync(): Promise<void> {
     const { engine } = this.#scope.options;
-    const isClosed = (): boolean => this.#signal.aborted || engine.closed.aborted;
+    const isClosed = (): boolean => this.#signal.aborted || engine.closing.aborted;
     // Used to suppress repeats of the same error.
     let lastReportedError = "";
     for (let mustLoad = false; !isClosed(); mustLoad = true) {
@@ -226,7 +226,7 @@ export class Mirror<Value = string>
           this.#cache.delete(key);
           changes.push({ type: "delete", key, value: undefined, previous, revision });
         } else {
-          const value = this.#scope.decode(kv!.key, kv!.value, revision);
+          const value = this.#scope.decodeValue(kv!.key, kv!.value, revision);
           this.#cache.set(key, { value, revision });
           changes.push({ type: "put", key, value, previous, revision });
         }

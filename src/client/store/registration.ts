@@ -69,7 +69,7 @@ export class Registration<Input = string> {
   ) {
     this.#scope = scope;
     this.#key = key;
-    this.#value = scope.encode(key, value);
+    this.#value = scope.encodeValue(key, value);
     this.#ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
   }
 
@@ -96,7 +96,7 @@ export class Registration<Input = string> {
    */
   async update(value: Input, options?: RequestOptions): Promise<void> {
     checkOptions("update", options, REQUEST_OPTIONS);
-    this.#value = this.#scope.encode(this.#key, value);
+    this.#value = this.#scope.encodeValue(this.#key, value);
     const session = this.#session;
     if (session === undefined) return;
     try {
@@ -139,7 +139,7 @@ export class Registration<Input = string> {
         this.#waitForDelete(session),
       ]);
       this.#changes?.close();
-      if (engine.closed.aborted || this.#closing.signal.aborted) return;
+      if (engine.closing.aborted || this.#closing.signal.aborted) return;
       if (!isLeaseLost && (await this.#recreateKey(session))) continue;
       session.orphan();
       const key = typeof this.#key === "string" ? this.#key : Buffer.from(this.#key).toString();

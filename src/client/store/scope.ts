@@ -170,7 +170,7 @@ export class Scope<Value, Input> {
     return this.#prefixBytes.length === 0 ? key : key.subarray(this.#prefixBytes.length);
   }
 
-  encode(key: Key, value: Input): Uint8Array {
+  encodeValue(key: Key, value: Input): Uint8Array {
     try {
       return toBytes(this.options.codec.encode(value), "a value");
     } catch (cause) {
@@ -181,7 +181,7 @@ export class Scope<Value, Input> {
   }
 
   /** Decodes a value. `revision` is used only in the error. @throws EtcdError `InvalidValue` */
-  decode(key: Uint8Array, value: Uint8Array, revision?: number): Value {
+  decodeValue(key: Uint8Array, value: Uint8Array, revision?: number): Value {
     try {
       return this.options.codec.decode(value);
     } catch (cause) {
@@ -207,7 +207,7 @@ export class Scope<Value, Input> {
   entry(kv: KeyValue): Entry<Value> {
     return {
       key: this.decodeKey(kv.key, kv.modRevision),
-      value: this.decode(kv.key, kv.value, kv.modRevision),
+      value: this.decodeValue(kv.key, kv.value, kv.modRevision),
       revision: kv.modRevision,
       createRevision: kv.createRevision,
       version: kv.version,

@@ -108,7 +108,7 @@ export class Store<Value = string, Input = Value> {
   async get(key: Key, options?: ReadOptions): Promise<Value | undefined> {
     checkOptions("get", options, READ_OPTIONS);
     const kv = await this.#readKey(key, options);
-    return kv === undefined ? undefined : this.#scope.decode(kv.key, kv.value, kv.modRevision);
+    return kv === undefined ? undefined : this.#scope.decodeValue(kv.key, kv.value, kv.modRevision);
   }
 
   /**

@@ -137,7 +137,7 @@ export class Transaction<Value = string, Input = Value> {
     return values.map((value, index) =>
       value === undefined
         ? undefined
-        : this.#scope.decode(
+        : this.#scope.decodeValue(
             fullKeys[index]!,
             value,
             this.#invocation.revisionRead(fullKeys[index]!),
@@ -150,7 +150,7 @@ export class Transaction<Value = string, Input = Value> {
     checkOptions("put", options, TRANSACTION_PUT_OPTIONS);
     this.#invocation.stm.put(
       this.#scope.encodeKey(key),
-      this.#scope.encode(key, value),
+      this.#scope.encodeValue(key, value),
       parseLeaseId(options?.lease),
     );
   }

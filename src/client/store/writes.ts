@@ -146,7 +146,7 @@ export class Writes<Value, Input> {
   }
 
   #putRequest(key: Key, value: Input): PutRequest {
-    return { key: this.#scope.encodeKey(key), value: this.#scope.encode(key, value) };
+    return { key: this.#scope.encodeKey(key), value: this.#scope.encodeValue(key, value) };
   }
 
   /**
@@ -213,8 +213,8 @@ export class Writes<Value, Input> {
           throw new EtcdError("NotFound", `update ${quote(key)}: no such key`);
         }
         const changed = await deadline.race(change(value));
-        const request = { key: fullKey, value: this.#scope.encode(key, changed) };
-        const stored = this.#scope.decode(fullKey, request.value);
+        const request = { key: fullKey, value: this.#scope.encodeValue(key, changed) };
+        const stored = this.#scope.decodeValue(fullKey, request.value);
         if (await this.#replace(key, request, current, deadline.requestOptions())) return stored;
         await this.#scope.sleepWithJitter(CONFLICT_BACKOFF_MS);
       }

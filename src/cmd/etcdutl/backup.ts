@@ -136,7 +136,7 @@ timeline, because revision numbers may repeat afterwards.
 ${LOCATION_HELP}`,
   prepare: () => async (session, args) => {
     const location = locationOf(args);
-    session.checkFormat();
+    session.checkOutputFormat();
     const { openDestination } = await import("../../daemon/backup/destination.ts");
     const timelines = await readCatalog(await openDestination({ location }));
     if (timelines.length === 0) throw new Error("found no backups at this location");

@@ -233,7 +233,7 @@ The member must be stopped. No files are modified. Exits with 1 if any errors ar
   prepare(flags) {
     const walDir = flags.string("wal-dir", "", "the member's --wal-dir, if it has one");
     return async (session, args) => {
-      session.checkFormat();
+      session.checkOutputFormat();
       const path = args[0]!;
       session.checkExists(path);
       const result = await runChecks(session, path, walDir.value || undefined);

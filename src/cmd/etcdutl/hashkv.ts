@@ -70,7 +70,7 @@ export const hashKvCommand: CommandBody<UtlSession> = {
   prepare(flags) {
     const rev = flags.integer("rev", 0n, "last revision to hash (default: the latest)");
     return async (session, [path]) => {
-      session.checkFormat();
+      session.checkOutputFormat();
       session.checkExists(path!);
       const store = await open(session, path!);
       const hash = hashAt(store, Number(rev.value));

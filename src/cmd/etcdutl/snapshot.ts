@@ -202,7 +202,7 @@ export const statusCommand: CommandBody<UtlSession> = {
   long: `Verifies a snapshot and prints its hash, revision, key count, size and storage version.`,
   prepare: () => async (session, args) => {
     const path = onlyArgument(args, "snapshot status requires exactly one argument");
-    session.checkFormat();
+    session.checkOutputFormat();
     session.show(statusView(await readStatus(session, path)));
   },
 };

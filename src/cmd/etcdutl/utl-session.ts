@@ -55,7 +55,7 @@ export class UtlSession {
   }
 
   /** @throws Exit if the output format is unknown */
-  checkFormat(): void {
+  checkOutputFormat(): void {
     parseFormat(this.#globals.writeOut.value);
   }
 

@@ -131,7 +131,7 @@ export function numberColumn<Row>(
   };
 }
 
-const MAX_TABLE_ROWS = 100;
+const ROWS_PER_PAGE = 100;
 
 export function Table<Row>(props: {
   readonly label: string;
@@ -143,9 +143,9 @@ export function Table<Row>(props: {
 }) {
   const { label, columns, rowKey } = props;
   const [sortBy, setSortBy] = useState(props.sortBy);
-  const [limit, setLimit] = useState(MAX_TABLE_ROWS);
-  const value = columns.find(({ title }) => title === sortBy)?.sortValue;
-  const rows = value ? props.rows.toSorted((a, b) => value(b) - value(a)) : props.rows;
+  const [limit, setLimit] = useState(ROWS_PER_PAGE);
+  const sortKeyOf = columns.find(({ title }) => title === sortBy)?.sortValue;
+  const rows = sortKeyOf ? props.rows.toSorted((a, b) => sortKeyOf(b) - sortKeyOf(a)) : props.rows;
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll it
     <div class="table" tabIndex={0}>
@@ -182,7 +182,7 @@ export function Table<Row>(props: {
         </tbody>
       </table>
       {rows.length > limit && (
-        <button type="button" class="link" onClick={() => setLimit(limit + MAX_TABLE_ROWS)}>
+        <button type="button" class="link" onClick={() => setLimit(limit + ROWS_PER_PAGE)}>
           Show more ({formatCount(rows.length - limit)} remaining)
         </button>
       )}

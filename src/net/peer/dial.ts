@@ -18,7 +18,7 @@ const DEFAULT_PORTS = { http: 80, https: 443 } as const;
 interface PeerAddress {
   readonly isSecure: boolean;
   /** Path of the socket file, or null. */
-  readonly path: string | null;
+  readonly socketPath: string | null;
   /** The host to dial, and the name that the peer's certificate must be valid for. */
   readonly host: string;
   readonly port: number;
@@ -37,7 +37,7 @@ export function peerAddress(url: string): PeerAddress {
     const isSecure = scheme === "https" || scheme === "unixs";
     if (scheme === "unix" || scheme === "unixs") {
       const text = host + path;
-      const place = { path: text, host: hostname || "localhost", port: 0 };
+      const place = { socketPath: text, host: hostname || "localhost", port: 0 };
       const invalidReason = text === "" ? `no socket file in ${url}` : null;
       return { isSecure, ...place, text, authority: "localhost", invalidReason };
     }
@@ -45,10 +45,10 @@ export function peerAddress(url: string): PeerAddress {
     const name = decodeURIComponent(hostname);
     const text = joinHostPort(name, port);
     const invalidReason = port > MAX_PORT ? `dial tcp: address ${digits}: invalid port` : null;
-    return { isSecure, path: null, host: name, port, text, authority: text, invalidReason };
+    return { isSecure, socketPath: null, host: name, port, text, authority: text, invalidReason };
   } catch (error) {
     const invalidReason = url === "" ? "the member has no peer URL" : (error as Error).message;
-    const nowhere = { isSecure: false, path: null, host: "", port: 0 };
+    const nowhere = { isSecure: false, socketPath: null, host: "", port: 0 };
     return { ...nowhere, text: url, authority: "localhost", invalidReason };
   }
 }
@@ -75,7 +75,7 @@ export function dial(address: PeerAddress, options: DialOptions, onReady: () => 
 
 /** @throws Error */
 function connectTo(address: PeerAddress, options: DialOptions, onReady: () => void): Socket {
-  const { host, port, path } = address;
+  const { host, port, socketPath: path } = address;
   const { tls, localAddress } = options;
   const where = path === null ? tcpOptions(host, port, localAddress) : { path };
   if (!address.isSecure) return configureSocket(connect(where, onReady));

@@ -106,9 +106,9 @@ export class HttpClient implements DialOptions {
     const address = peerAddress(call.url);
     if (address.invalidReason !== null) throw new Error(address.invalidReason);
     const destination =
-      address.path === null
+      address.socketPath === null
         ? { ...tcpOptions(address.host, address.port, this.localAddress), headers: {} }
-        : { socketPath: address.path, headers: { Host: address.authority } };
+        : { socketPath: address.socketPath, headers: { Host: address.authority } };
     const options: RequestOptions = {
       ...destination,
       method: call.method,

@@ -79,7 +79,7 @@ test("a URL resolves to the address that Go's dialer would use", () => {
     false,
     invalidReason,
   ]);
-  assert.equal(peerAddress("unix://run/a.sock").path, "run/a.sock");
+  assert.equal(peerAddress("unix://run/a.sock").socketPath, "run/a.sock");
   assert.notEqual(peerAddress("http://a:1/b").invalidReason, null);
 });
 

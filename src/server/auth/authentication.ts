@@ -7,7 +7,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
-import { networkOf } from "../../net/remote-address.ts";
+import { hostKeyOf } from "../../net/remote-address.ts";
 import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import { simpleTokenText } from "../../state/auth/requests.ts";
@@ -281,7 +281,7 @@ function isViaGateway(call: CallCredentials): boolean {
 }
 
 function clientNetworkOf({ origin }: CallCredentials): string {
-  return networkOf(origin.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
+  return hostKeyOf(origin.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
 }
 
 // The fallback for members without a password hasher. Every password login fails.

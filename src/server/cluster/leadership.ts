@@ -97,8 +97,8 @@ export class Leadership {
     const check = (): void => {
       const tookMs = clock.monotonicMs() - beganMs;
       const { lead } = raft;
-      const isOther = lead !== memberId && lead !== 0n;
-      if (lead === to || (isOther && onDisconnected !== undefined)) {
+      const hasOtherLeader = lead !== memberId && lead !== 0n;
+      if (lead === to || (hasOtherLeader && onDisconnected !== undefined)) {
         const took = `${tookMs.toFixed(3)}ms`;
         const leaders = {
           "old-leader-member-id": idText(from),

@@ -29,7 +29,7 @@ import {
   encodeRenewalBatch,
   MAX_RENEWAL_BATCH_SIZE,
   RENEWAL_BATCH_PATH,
-  RETRY_TTL,
+  RETRY_SENTINEL,
 } from "./renewal-batch.ts";
 
 /**
@@ -223,13 +223,19 @@ export class LeaseForwarding {
     }
     if (live.length === 0) return;
     this.#inFlight++;
-    const leftMs = live.reduce((ms, { deadlineMs }) => Math.max(ms, deadlineMs - startMs), 0);
+    const maxRemainingMs = live.reduce(
+      (ms, { deadlineMs }) => Math.max(ms, deadlineMs - startMs),
+      0,
+    );
     if (leader === undefined) {
-      this.#endAttempt(live, Math.min(options.electionMs, leftMs));
+      this.#endAttempt(live, Math.min(options.electionMs, maxRemainingMs));
     } else if (leader.id !== memberId) {
       const { path, body, read } = exchangeFor(live);
       const headers = { "content-type": "application/protobuf" };
-      const timeoutMs = Math.min(leftMs, ELECTION_TIMEOUTS_PER_ATTEMPT * options.electionMs);
+      const timeoutMs = Math.min(
+        maxRemainingMs,
+        ELECTION_TIMEOUTS_PER_ATTEMPT * options.electionMs,
+      );
       const request = { method: "POST", path, headers, body, timeoutMs } as const;
       requestPeer(
         { network, urls: leader.peerUrls, request, read },
@@ -275,7 +281,7 @@ function batchExchange(renewals: readonly ForwardedRenewal[], onUnsupported: () 
       return () => {
         const retries: ForwardedRenewal[] = [];
         for (const [at, renewal] of renewals.entries()) {
-          if (ttls[at] === RETRY_TTL) retries.push(renewal);
+          if (ttls[at] === RETRY_SENTINEL) retries.push(renewal);
           else renewal.caller.renewed(Number(ttls[at]));
         }
         return retries;

@@ -2,7 +2,7 @@
 // member responds to this path with 404. It supports only `POST /leases`, which renews one lease.
 //
 //   request    lease IDs
-//   response   for each ID: its TTL in seconds, 0 if the lease does not exist, or RETRY_TTL
+//   response   for each ID: its TTL in seconds, 0 if the lease does not exist, or RETRY_SENTINEL
 //
 // All numbers are signed 64-bit little-endian integers.
 
@@ -13,7 +13,7 @@ export const MAX_RENEWAL_BATCH_SIZE = 1024;
  * Sent in place of a TTL if the renewal should be retried, because the leader could not complete it
  * in time or is no longer the leader.
  */
-export const RETRY_TTL = -1n;
+export const RETRY_SENTINEL = -1n;
 
 const NUMBER_BYTES = 8;
 

@@ -17,7 +17,7 @@ import { writeUint32 } from "../../wire/protobuf/writer.ts";
 import { textResponse } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { LeaseClock } from "./clock.ts";
-import { decodeRenewalBatch, encodeRenewalBatch, RETRY_TTL } from "./renewal-batch.ts";
+import { decodeRenewalBatch, encodeRenewalBatch, RETRY_SENTINEL } from "./renewal-batch.ts";
 
 /** Maximum size of a request, as in etcd. A valid one contains only an ID and a flag. */
 const MAX_REQUEST_BYTES = 64 * 1024;
@@ -82,7 +82,7 @@ export function handleRenewalBatch(
       respond(textResponse(408, APPLY_TIMEOUT_TEXT));
       return;
     }
-    const ttls = ids.map(() => RETRY_TTL);
+    const ttls = ids.map(() => RETRY_SENTINEL);
     let pendingCount = ids.length;
     const finish = (): void => {
       // A renewal that completes later makes the count negative, so it cannot respond again.
@@ -99,7 +99,7 @@ export function handleRenewalBatch(
       };
       deps.leaseClock.renew(id, {
         renewed: (ttl) => settle(BigInt(ttl)),
-        notPrimary: () => settle(RETRY_TTL),
+        notPrimary: () => settle(RETRY_SENTINEL),
       });
     }
   });

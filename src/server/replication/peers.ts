@@ -289,7 +289,7 @@ export class Peers implements PeerHandlers {
 
   /** Handles an incoming Raft message. */
   onMessage(message: Message): void {
-    if (!this.isParticipating || this.#isStopped || !this.#isForUs(message)) return;
+    if (!this.isParticipating || this.#isStopped || !this.#isAcceptable(message)) return;
     // A snapshot message is only valid together with its database, so it must arrive through
     // `onSnapshot` below.
     if (message.type === MessageType.MsgSnap) return;
@@ -301,7 +301,7 @@ export class Peers implements PeerHandlers {
 
   /** Handles an incoming MsgSnap. Returns the sink to which the transport writes the database. */
   onSnapshot(message: Message): SnapshotSink {
-    if (!this.isParticipating || this.#isStopped || !this.#isForUs(message)) {
+    if (!this.isParticipating || this.#isStopped || !this.#isAcceptable(message)) {
       return new RejectingSink(new Error("the snapshot is not for this member"));
     }
     if (isForRepair(message) && !this.#deps.isRepairing) {
@@ -328,10 +328,10 @@ export class Peers implements PeerHandlers {
 
   onRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void {
     const { sender, handleRequest } = this.#deps;
-    if (!sender.handleFetch(request, respond)) handleRequest(request, respond);
+    if (!sender.tryHandleChunkRequest(request, respond)) handleRequest(request, respond);
   }
 
-  #isForUs({ from, to }: Message): boolean {
+  #isAcceptable({ from, to }: Message): boolean {
     const { log } = this.#deps;
     const fields = { "local-member-id": idText(this.memberId) };
     if (this.#members.isRemoved(from)) {

@@ -101,7 +101,7 @@ export class SnapshotSender {
    * Handles a follower's request for a chunk of the database that is being sent to it. Returns
    * false for any other request.
    */
-  handleFetch(request: PeerRequest, respond: (response: PeerResponse) => void): boolean {
+  tryHandleChunkRequest(request: PeerRequest, respond: (response: PeerResponse) => void): boolean {
     const fetchRequest = parseFetch(request);
     if (fetchRequest === undefined) return false;
     const outgoing = this.#outgoing.get(fetchRequest.member);

@@ -5,7 +5,7 @@
 import { Job } from "../../base/job.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
-import { COLUMNS, Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
+import { COLUMN_COUNT, Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
 import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -186,7 +186,7 @@ export class UsageMonitor {
   #updateGrowthMinutes(): void {
     const { counters, nodeIdLimit } = this.#deps.state.mvcc.spaceUsage.tree;
     for (let node = 0; node < nodeIdLimit; node++) {
-      const creates = counters[node * COLUMNS + Column.Creates]!;
+      const creates = counters[node * COLUMN_COUNT + Column.Creates]!;
       const grew = creates > this.#previousCreates[node]!;
       this.#growthMinutes[node] = grew ? Math.min(0xffff, this.#growthMinutes[node]! + 1) : 0;
       this.#previousCreates[node] = creates;

@@ -3,7 +3,12 @@
 
 import { Heap } from "../../base/heap.ts";
 import { humanSize, percent } from "../../base/human-size.ts";
-import { COLUMNS, Column, MAX_PREFIX_NODES, ROOT } from "../../state/accounting/prefix-tree.ts";
+import {
+  COLUMN_COUNT,
+  Column,
+  MAX_PREFIX_NODES,
+  ROOT,
+} from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { SpaceUsage } from "../../state/mvcc/space-usage.ts";
 
@@ -63,7 +68,7 @@ function newRow(
     node,
     prefix,
     depth,
-    sums: tree.counters.slice(node * COLUMNS, (node + 1) * COLUMNS),
+    sums: tree.counters.slice(node * COLUMN_COUNT, (node + 1) * COLUMN_COUNT),
     largestBytes: scan?.largestBytes[node] ?? 0,
     largestKey: scan?.largestKeyOf(node) ?? "",
     isTruncated: tree.hasFoldedChildren(node),
@@ -71,7 +76,7 @@ function newRow(
 }
 
 function addTo(row: PrefixRow, childRow: PrefixRow): void {
-  for (let i = 0; i < COLUMNS; i++) row.sums[i]! += childRow.sums[i]!;
+  for (let i = 0; i < COLUMN_COUNT; i++) row.sums[i]! += childRow.sums[i]!;
   row.isTruncated ||= childRow.isTruncated;
   if (childRow.largestBytes <= row.largestBytes) return;
   row.largestBytes = childRow.largestBytes;
@@ -86,7 +91,7 @@ export function largestPrefixesText(space: SpaceUsage): string {
   const { tree } = space;
   // Count only the keys directly in each node, because a row's sums would favor the top prefixes.
   const liveBytesOf = ({ node }: PrefixRow): number =>
-    tree.counters[node * COLUMNS + Column.LiveBytes]!;
+    tree.counters[node * COLUMN_COUNT + Column.LiveBytes]!;
   const rows = prefixRows(space, "", Number.POSITIVE_INFINITY, undefined)!;
   return rows
     .sort((a, b) => liveBytesOf(b) - liveBytesOf(a))
@@ -289,7 +294,7 @@ function prefixPatterns({ space, consecutiveGrowthMinutes }: PatternInput): Find
   const { tree } = space;
   const findings: Finding[] = [];
   const visit = (node: number): void => {
-    const at = node * COLUMNS;
+    const at = node * COLUMN_COUNT;
     const counterOf = (column: number): number => tree.counters[at + column]!;
     const prefix = tree.pathOf(node);
     if (isPolledLock(counterOf)) {

@@ -41,7 +41,7 @@ test("a client is identified by certificate, address and user agent, not by its 
       },
     ],
   );
-  assert.equal(writers.writes, 11);
+  assert.equal(writers.totalWrites, 11);
   assert.equal(writers.bytes, 557);
 });
 
@@ -72,7 +72,7 @@ test("the busiest client stays listed despite churn, and its writes are never ov
   assert.ok(row !== undefined, "a client with a fifth of all writes is listed");
   assert.ok(row.writes <= heavyWrites);
   assert.ok(row.writes + row.maxUncountedWrites >= heavyWrites);
-  assert.equal(writers.writes, 5000 + heavyWrites);
+  assert.equal(writers.totalWrites, 5000 + heavyWrites);
   assert.ok(writers.top(99).length <= 10);
 });
 

@@ -66,7 +66,7 @@ class WriterRow {
 
 export class Writers {
   /** Writes by all clients, including evicted ones. */
-  writes = 0;
+  totalWrites = 0;
   bytes = 0;
   rejectedCount = 0;
   readonly #rows = new Map<string, WriterRow>();
@@ -81,7 +81,7 @@ export class Writers {
     row.counts[kind]!++;
     row.bytes += bytes;
     row.lastMs = nowMs;
-    this.writes++;
+    this.totalWrites++;
     this.bytes += bytes;
   }
 

@@ -39,7 +39,7 @@ export const Column = {
   LeasedCreates: 9,
   LockCreates: 10,
 } as const;
-export const COLUMNS = 11;
+export const COLUMN_COUNT = 11;
 export const ROOT = 0;
 
 export interface SavedTree {
@@ -72,7 +72,7 @@ export class PrefixTree {
 
   constructor(maxNodes: number = MAX_PREFIX_NODES) {
     this.#maxNodes = maxNodes;
-    this.counters = new Float64Array(maxNodes * COLUMNS);
+    this.counters = new Float64Array(maxNodes * COLUMN_COUNT);
     this.#parents = new Uint16Array(maxNodes);
     this.#closed = new Uint8Array(maxNodes);
   }
@@ -186,7 +186,7 @@ export class PrefixTree {
 
   #sum(node: number, columns: readonly number[]): number {
     let sum = 0;
-    for (const column of columns) sum += this.counters[node * COLUMNS + column]!;
+    for (const column of columns) sum += this.counters[node * COLUMN_COUNT + column]!;
     for (const child of this.childrenOf(node)) sum += this.#sum(child, columns);
     return sum;
   }
@@ -257,7 +257,7 @@ export class PrefixTree {
   }
 
   #holdsRecords(node: number): boolean {
-    const row = node * COLUMNS;
+    const row = node * COLUMN_COUNT;
     const { counters } = this;
     return counters[row + Column.Keys]! + counters[row + Column.HistoryRecords]! > 0;
   }
@@ -276,7 +276,7 @@ export class PrefixTree {
   }
 
   #weight(node: number): number {
-    const row = node * COLUMNS;
+    const row = node * COLUMN_COUNT;
     const { counters } = this;
     return (
       counters[row + Column.LiveBytes]! +
@@ -289,9 +289,10 @@ export class PrefixTree {
     const parent = this.#parents[leaf]!;
     if (this.#holdsRecords(leaf) || this.#closed[leaf] === 1) this.#closed[parent] = 1;
     const { counters } = this;
-    const from = leaf * COLUMNS;
-    for (let i = 0; i < COLUMNS; i++) counters[parent * COLUMNS + i]! += counters[from + i]!;
-    counters.fill(0, from, from + COLUMNS);
+    const from = leaf * COLUMN_COUNT;
+    for (let i = 0; i < COLUMN_COUNT; i++)
+      counters[parent * COLUMN_COUNT + i]! += counters[from + i]!;
+    counters.fill(0, from, from + COLUMN_COUNT);
     this.#children[parent]!.delete(this.#names[leaf]!);
     this.#names[leaf] = "";
     this.#free.push(leaf);

@@ -65,7 +65,7 @@ export class KeyIndex {
 
   /** The number of keys that exist now. */
   get liveCount(): number {
-    return this.#order.live;
+    return this.#order.liveCount;
   }
 
   /** The off-heap memory that the index uses. */

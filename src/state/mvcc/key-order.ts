@@ -168,7 +168,7 @@ const APPEND_SPLIT_ENTRIES = 16;
 type KeyOf = (slot: number) => string;
 
 class Leaf extends AbbreviatedKeys {
-  live = 0;
+  liveCount = 0;
   /**
    * In leaves that were loaded in bulk (`KeyOrder.append`), this is a view of one shared array. If
    * the view is shorter than `LEAF_SLOTS`, it is copied before the leaf grows.
@@ -222,7 +222,7 @@ class Leaf extends AbbreviatedKeys {
 }
 
 class Group extends AbbreviatedKeys {
-  live = 0;
+  liveCount = 0;
   readonly leaves: Leaf[] = [];
   readonly #firstKeys: string[] = [];
 
@@ -266,8 +266,8 @@ class Group extends AbbreviatedKeys {
     pushAll(next.#firstKeys, this.#firstKeys.splice(from));
     next.size = next.leaves.length;
     next.rebuild();
-    for (const { live } of next.leaves) next.live += live;
-    this.live -= next.live;
+    for (const { liveCount } of next.leaves) next.liveCount += liveCount;
+    this.liveCount -= next.liveCount;
     this.size = from;
     this.rebuildIfPrefixGrew();
     return next;
@@ -291,10 +291,10 @@ export class KeyOrder {
     this.#history = history;
   }
 
-  get live(): number {
-    let live = 0;
-    for (const group of this.#groups) live += group.live;
-    return live;
+  get liveCount(): number {
+    let liveCount = 0;
+    for (const group of this.#groups) liveCount += group.liveCount;
+    return liveCount;
   }
 
   get memoryBytes(): number {
@@ -344,8 +344,8 @@ export class KeyOrder {
   /** Adjusts the live counts at the current position. */
   #addLive(by: 1 | -1): void {
     const group = this.#groups[this.#group]!;
-    group.live += by;
-    group.leaves[this.#leaf]!.live += by;
+    group.liveCount += by;
+    group.leaves[this.#leaf]!.liveCount += by;
   }
 
   /** Removes a key that is not live. */
@@ -371,13 +371,13 @@ export class KeyOrder {
     let group = this.#groups.at(-1);
     for (let at = 0; at < slots.length; at += LEAF_SLOTS) {
       const leaf = new Leaf(this.#keyOf, slots.subarray(at, at + LEAF_SLOTS));
-      leaf.live = areLive ? leaf.size : this.#countLiveSlots(leaf, 0, leaf.size);
+      leaf.liveCount = areLive ? leaf.size : this.#countLiveSlots(leaf, 0, leaf.size);
       if (group === undefined || group.size >= (GROUP_LEAVES * 3) / 4) {
         group = new Group();
         this.#groups.push(group);
       }
       group.insert(group.size, leaf);
-      group.live += leaf.live;
+      group.liveCount += leaf.liveCount;
     }
   }
 
@@ -423,12 +423,12 @@ export class KeyOrder {
     for (let groupAt = this.#group; groupAt < this.#groups.length; groupAt++) {
       const group = this.#groups[groupAt]!;
       const leaves = group.leaves;
-      if (liveOnly && group.live === 0) leafAt = leaves.length;
+      if (liveOnly && group.liveCount === 0) leafAt = leaves.length;
       for (; leafAt < leaves.length; leafAt++) {
         const leaf = leaves[leafAt]!;
         const isLeafInRange = to === undefined || this.#keyOf(leaf.slots[leaf.size - 1]!) < to;
-        const skipsDead = liveOnly && leaf.live < leaf.size;
-        if (skipsDead && leaf.live === 0) position = leaf.size;
+        const skipsDead = liveOnly && leaf.liveCount < leaf.size;
+        if (skipsDead && leaf.liveCount === 0) position = leaf.size;
         for (; position < leaf.size; position++) {
           const slot = leaf.slots[position]!;
           if (!isLeafInRange && this.#keyOf(slot) >= to) return count;
@@ -476,19 +476,19 @@ export class KeyOrder {
   }
 
   #countLiveBefore(groupEnd: number, leafEnd: number, positionEnd: number): number {
-    let live = 0;
-    for (let i = 0; i < groupEnd; i++) live += this.#groups[i]!.live;
+    let liveCount = 0;
+    for (let i = 0; i < groupEnd; i++) liveCount += this.#groups[i]!.liveCount;
     const group = this.#groups[groupEnd];
-    if (group === undefined) return live;
-    for (let i = 0; i < leafEnd; i++) live += group.leaves[i]!.live;
-    return live + this.#countLiveSlots(group.leaves[leafEnd]!, 0, positionEnd);
+    if (group === undefined) return liveCount;
+    for (let i = 0; i < leafEnd; i++) liveCount += group.leaves[i]!.liveCount;
+    return liveCount + this.#countLiveSlots(group.leaves[leafEnd]!, 0, positionEnd);
   }
 
   #countLiveSlots(leaf: Leaf, start: number, end: number): number {
-    if (leaf.live === leaf.size) return end - start;
-    let live = 0;
-    for (let i = start; i < end; i++) if (this.#history.isLive(leaf.slots[i]!)) live++;
-    return live;
+    if (leaf.liveCount === leaf.size) return end - start;
+    let liveCount = 0;
+    for (let i = start; i < end; i++) if (this.#history.isLive(leaf.slots[i]!)) liveCount++;
+    return liveCount;
   }
 
   /** Splits the full leaf at the current position, and its group if that overflows. */
@@ -500,10 +500,10 @@ export class KeyOrder {
     const atEnd = this.#position === leaf.size && this.#leaf === group.size - 1;
     const kept = atEnd ? leaf.size - APPEND_SPLIT_ENTRIES : leaf.size >>> 1;
     const next = new Leaf(this.#keyOf);
-    next.live = this.#countLiveSlots(leaf, kept, leaf.size);
+    next.liveCount = this.#countLiveSlots(leaf, kept, leaf.size);
     next.append(leaf.slots.subarray(kept, leaf.size));
     leaf.truncate(kept);
-    leaf.live -= next.live;
+    leaf.liveCount -= next.liveCount;
     group.insert(this.#leaf + 1, next);
     if (group.size <= GROUP_LEAVES) return;
     const from = atEnd ? GROUP_LEAVES - APPEND_SPLIT_ENTRIES : GROUP_LEAVES >>> 1;
@@ -516,7 +516,7 @@ export class KeyOrder {
     if (leaf === undefined || next === undefined) return;
     if (leaf.size + next.size > MERGED_LEAF_SLOTS) return;
     leaf.append(next.slots.subarray(0, next.size));
-    leaf.live += next.live;
+    leaf.liveCount += next.liveCount;
     group.remove(at + 1);
   }
 }

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { AppliedState } from "../../../test/model/applied-state.ts";
 import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
-import { COLUMNS, Column, PrefixTree, ROOT } from "../accounting/prefix-tree.ts";
+import { COLUMN_COUNT, Column, PrefixTree, ROOT } from "../accounting/prefix-tree.ts";
 
 /** The expected counters for one directory, computed by scanning all records. */
 interface Scanned {
@@ -49,7 +49,7 @@ function scan(applied: AppliedState): Map<string, Scanned> {
 }
 
 function rowOf(tree: PrefixTree, node: number): Scanned {
-  const at = node * COLUMNS;
+  const at = node * COLUMN_COUNT;
   const { counters } = tree;
   return {
     liveBytes: counters[at + Column.LiveBytes]!,
@@ -205,7 +205,7 @@ test("creations, updates, deletions and locks are counted separately", () => {
   applied.put("lock/other", "", { lease: 0x6f1an });
   applied.put("lock/other", "2", { lease: 0x6f1an });
   const { tree } = applied.state.mvcc.spaceUsage;
-  const at = tree.findExact("lock/")! * COLUMNS;
+  const at = tree.findExact("lock/")! * COLUMN_COUNT;
   const row = (column: number): number => tree.counters[at + column]!;
   assert.equal(row(Column.Creates), 3);
   assert.equal(row(Column.Updates), 1);

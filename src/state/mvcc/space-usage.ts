@@ -21,7 +21,7 @@
 
 import { REVISION_BYTES, TOMBSTONE_KEY_BYTES } from "../../storage/schema.ts";
 import {
-  COLUMNS,
+  COLUMN_COUNT,
   Column,
   MAX_PREFIX_NODES,
   PrefixTree,
@@ -104,7 +104,7 @@ export class SpaceUsage {
   ): void {
     const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
-    const row = nodes[at]! * COLUMNS;
+    const row = nodes[at]! * COLUMN_COUNT;
     const { counters } = this.tree;
     const sizeBytes = REVISION_BYTES + valueBytes;
     const previousBytes = sizes[at]!;
@@ -126,7 +126,7 @@ export class SpaceUsage {
 
   /** Records a deletion; `valueBytes` is the size of the tombstone's KeyValue. */
   countDelete(slot: number, valueBytes: number): void {
-    const row = this.nodeOf(slot) * COLUMNS;
+    const row = this.nodeOf(slot) * COLUMN_COUNT;
     const { counters } = this.tree;
     this.#countTombstone(slot, row, valueBytes);
     counters[row + Column.Deletes]!++;
@@ -137,7 +137,7 @@ export class SpaceUsage {
   countRestoredRecord(slot: number, tombstone: boolean, valueBytes: number): void {
     const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
-    const row = nodes[at]! * COLUMNS;
+    const row = nodes[at]! * COLUMN_COUNT;
     if (tombstone) {
       this.#countTombstone(slot, row, valueBytes);
       return;
@@ -157,7 +157,7 @@ export class SpaceUsage {
   /** Subtracts a compacted record. `slot` is -1 if the key is no longer in the index. */
   countCompactedRecord(slot: number, key: string, tombstone: boolean, valueBytes: number): void {
     const node = slot >= 0 ? this.nodeOf(slot) : this.tree.find(key);
-    const row = node * COLUMNS;
+    const row = node * COLUMN_COUNT;
     const { counters } = this.tree;
     counters[row + Column.HistoryBytes]! -=
       (tombstone ? TOMBSTONE_KEY_BYTES : REVISION_BYTES) + valueBytes;
@@ -170,7 +170,7 @@ export class SpaceUsage {
     const { counters, nodeIdLimit } = this.tree;
     const totals = new Float64Array(TOTALS_PER_NODE * nodeIdLimit);
     for (let node = 0; node < nodeIdLimit; node++) {
-      const row = node * COLUMNS;
+      const row = node * COLUMN_COUNT;
       const at = node * TOTALS_PER_NODE;
       totals[at] = counters[row + Column.LiveBytes]! + counters[row + Column.HistoryBytes]!;
       totals[at + 1] = counters[row + Column.Keys]! + counters[row + Column.HistoryRecords]!;
@@ -198,7 +198,7 @@ export class SpaceUsage {
     this.tree.load(tree);
     const { counters } = this.tree;
     for (let node = 0; node < tree.names.length; node++) {
-      const row = node * COLUMNS;
+      const row = node * COLUMN_COUNT;
       const at = node * TOTALS_PER_NODE;
       const [liveBytes, keys] = [live[2 * node]!, live[2 * node + 1]!];
       counters[row + Column.LiveBytes] = liveBytes;
@@ -216,7 +216,7 @@ export class SpaceUsage {
    * history grows, because `finishLoad` computed history as the totals minus the live data.
    */
   countReplayedRecord(slot: number, tombstone: boolean, valueBytes: number): void {
-    const row = this.nodeOf(slot) * COLUMNS;
+    const row = this.nodeOf(slot) * COLUMN_COUNT;
     const { counters } = this.tree;
     counters[row + Column.HistoryBytes]! +=
       (tombstone ? TOMBSTONE_KEY_BYTES : REVISION_BYTES) + valueBytes;
@@ -236,7 +236,7 @@ export class SpaceUsage {
   total(column: number): number {
     const { counters, nodeIdLimit } = this.tree;
     let sum = 0;
-    for (let at = column; at < nodeIdLimit * COLUMNS; at += COLUMNS) sum += counters[at]!;
+    for (let at = column; at < nodeIdLimit * COLUMN_COUNT; at += COLUMN_COUNT) sum += counters[at]!;
     return sum;
   }
 

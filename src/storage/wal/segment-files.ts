@@ -208,7 +208,7 @@ export class SegmentFiles {
   }
 
   /** Stops preparing the next segment. */
-  stop(): void {
+  stopPreallocating(): void {
     this.#next?.close();
   }
 

@@ -275,7 +275,7 @@ export class Wal {
 
   #closeFiles(): void {
     this.#areFilesClosed = true;
-    this.#files.stop();
+    this.#files.stopPreallocating();
     if (this.#isHardStateBuffered && this.#failure === undefined) this.#writeBufferedHardState();
     this.#files.close();
     this.#lock.close();

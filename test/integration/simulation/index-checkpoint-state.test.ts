@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Job } from "../../../src/base/job.ts";
-import { COLUMNS, ROOT } from "../../../src/state/accounting/prefix-tree.ts";
+import { COLUMN_COUNT, ROOT } from "../../../src/state/accounting/prefix-tree.ts";
 import { type CompactionProgress, hasScanned } from "../../../src/state/mvcc/compaction.ts";
 import { KeyValueHashJob } from "../../../src/state/mvcc/hash.ts";
 import {
@@ -59,7 +59,9 @@ function contentOf({ state }: AppliedState): Record<string, unknown> {
   });
   const rows: Record<string, number[]> = {};
   const visit = (node: number): void => {
-    const row = [...spaceUsage.tree.counters.subarray(node * COLUMNS, node * COLUMNS + 5)];
+    const row = [
+      ...spaceUsage.tree.counters.subarray(node * COLUMN_COUNT, node * COLUMN_COUNT + 5),
+    ];
     if (row.some((value) => value !== 0)) rows[spaceUsage.tree.pathOf(node)] = row;
     for (const child of spaceUsage.tree.childrenOf(node)) visit(child);
   };
