@@ -56,8 +56,8 @@ function checkTerm(core: Core, message: Message): boolean {
     (checkQuorum || preVote) &&
     (type === MessageType.MsgApp || type === MessageType.MsgHeartbeat)
   ) {
-    // Notify the stale leader of the new term. Our vote requests cannot do that, because members
-    // with an active leader ignore them.
+    // Notify the stale leader of the new term. It would not learn the term from our vote requests,
+    // because members with an active leader, including the leader itself, ignore them.
     respondToStaleTerm(core, message, MessageType.MsgAppResp, /* reject */ false);
   }
   return false;
@@ -247,6 +247,7 @@ export function handleLeaderGone(core: Core): void {
   const { electionTicks, preVote } = core.options;
   if (!preVote || core.electionElapsed >= electionTicks || !isPromotable(core)) return;
   const rank = core.tracker.voters().filter(({ id }) => id < core.id && id !== core.lead).length;
+  // Expire the lease. Then campaign after 1, 3, 5, … ticks, depending on the rank.
   core.electionElapsed = electionTicks;
   core.randomizedElectionTicks = electionTicks + Math.min(1 + 2 * rank, electionTicks - 1);
   core.logger.info(
@@ -369,7 +370,7 @@ function countVote(core: Core, response: Message): void {
 //                       times out                     would win
 //   ┌──────────┐  ───────────────────►  ┌───────────────┐  ───────►  ┌───────────┐
 //   │ follower │                        │ pre-candidate │            │ candidate │──┐ times out:
-//   └──────────┘  ◄───────────────────  └───────────────┘            └───────────┘◄─┘ a new term
+//   └──────────┘  ◄───────────────────  └───────────────┘            └───────────┘◄─┘ tries again
 //     ▲      ▲           (*)                                           │       │
 //     │      └─────────────────────────────────────────────────────────┘       │ wins
 //     │                                                                        ▼
@@ -505,7 +506,8 @@ function handleAcknowledgment(core: Core, member: Progress, index: number): void
   } else if (member.state === "replicate") {
     member.inflights.freeUpTo(index);
   } else if (member.match + 1 >= core.log.first) {
-    // The follower can catch up from the log, so the pending snapshot is no longer needed.
+    // The state is "snapshot", but the follower can catch up from the log instead. As in etcd, it
+    // returns to "replicate" by way of "probe".
     member.becomeProbe();
     member.becomeReplicate();
   }
@@ -660,6 +662,8 @@ function installSnapshot(core: Core, snapshot: Snapshot): boolean {
     return false;
   }
   log.restore(snapshot, metadata);
+  // Entries before the snapshot may still be applying, and their conf changes need the old
+  // configuration.
   core.supersededConfiguration ??= core.tracker.configuration;
   switchConfiguration(core, configurationOf(confState));
   core.tracker.self?.acknowledge(index);

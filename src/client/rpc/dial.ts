@@ -76,7 +76,7 @@ async function fetchToken(engine: CallEngine, options: ClientOptions): Promise<s
     // do not retry it, so it is marked idempotent only if `healthChecks` is on.
     {
       timeoutMs: timeoutMs > 0 ? timeoutMs : undefined,
-      token: "",
+      token: "", // Send no token with this call.
       idempotent: options.healthChecks,
       // Cleanup calls made while the client is closing may need a token.
       allowWhileClosing: true,

@@ -285,6 +285,7 @@ class FileSink implements LogSink {
   flush(): void {
     const endMs = performance.now() + EXIT_RETRY_MS;
     while (!this.#writePending() && performance.now() < endMs) {
+      // Sleep synchronously for 1 ms.
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1);
     }
   }
@@ -375,7 +376,7 @@ function reopenNonBlocking(descriptor: number): number {
     if (!stat.isFIFO() && !stat.isCharacterDevice()) return descriptor;
     const flags = constants.O_WRONLY | constants.O_APPEND | constants.O_NONBLOCK;
     const reopened = openSync(`/proc/self/fd/${descriptor}`, flags);
-    // The terminal of another session may reopen as a different device.
+    // Check the inode, because reopening another session's terminal can yield a different device.
     if (fstatSync(reopened).ino === stat.ino) return reopened;
     closeSync(reopened);
   } catch {

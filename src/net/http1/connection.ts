@@ -95,12 +95,11 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   /** Set once the socket has been handed to another protocol. */
   #isHijacked = false;
   #droppedBytes = 0;
-  /**
-   * Bytes written to the socket, bytes that the kernel has accepted, and the last time that it
-   * accepted any.
-   */
+  /** The total number of bytes written to the socket. */
   #writtenBytes = 0;
+  /** How many of those bytes the kernel had accepted at the last `sweep`. */
   #kernelAcceptedBytes = 0;
+  /** The last time at which the connection was known not to be stalled. */
   #lastProgressMs: number;
 
   constructor(owner: Http1Owner, socket: Socket) {
@@ -217,7 +216,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     if (headers["expect"] !== undefined && wantsBody) {
       this.write([Buffer.from("HTTP/1.1 100 Continue\r\n\r\n")]);
     }
-    // A request that declares no body length has no body.
+    // The reader uses this result only if the request declares no body length.
     return "no-body";
   }
 
@@ -298,7 +297,10 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#account.charge(heldBytes - this.#account.heldBytes);
   }
 
-  /** Hands the paused socket and its unread bytes to another protocol, like Go's Hijack. */
+  /**
+   * Hands the paused socket to another protocol, like Go's Hijack. As in Node's "upgrade" event,
+   * `head` is the input that was received but not parsed.
+   */
   hijack(): { socket: Socket; head: Buffer } {
     const { socket } = this;
     socket.off("data", this.#onData);
@@ -512,7 +514,8 @@ export class Http1Exchange implements HttpExchange {
   #head(status: number, headers: HeaderList, length: HeaderList, encoding: HeaderList): Buffer {
     this.hasBegun = true;
     const connection = this.#connection;
-    // If we respond while the request body is still arriving, the connection cannot be reused.
+    // If we respond while the handler is still receiving the request body, the connection cannot be
+    // reused. A body that the handler ignores is discarded instead, up to MAX_DROPPED_BYTES.
     if (!connection.isRequestReceived && this.body !== ignoreBody) this.closesConnection = true;
     if (connection.isDraining) this.closesConnection = true;
     const sendsClose = this.closesConnection && !this.#isHttp10;

@@ -270,7 +270,8 @@ export class Http2Sender {
    * are not held back while flow control is blocking data, because the client needs them to grow
    * its windows.
    *
-   * If more input from the same socket read may follow (`isPartial`), the flush is deferred.
+   * Otherwise, if more input from the same socket read may follow (`isPartial`), the output is
+   * treated like a complete response: `Outbox` decides when to flush it.
    */
   flushAfterInput(isResponseDue: boolean, isPartial: boolean): void {
     const { acks, output } = this.#frames;

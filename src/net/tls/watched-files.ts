@@ -137,6 +137,7 @@ function createPartialContext(tls: TlsOptions, verifiesRemote: boolean): Partial
   if (first === undefined) return { context: nodeTls().createSecureContext(options), pendingCas };
   const context = nodeTls().createSecureContext({ ...options, ca: first });
   if (nativeContext(context).addCACert !== undefined) return { context, pendingCas };
+  // This runtime cannot add CAs one at a time, so load them all now.
   return { context: nodeTls().createSecureContext(options), pendingCas: [] };
 }
 

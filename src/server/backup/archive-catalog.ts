@@ -82,6 +82,7 @@ export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
     const [prefix = "", clusterId = "", memberId = ""] = OWNER_IDS.exec(name) ?? [];
     const file = prefix === "" ? undefined : parseBackupName(prefix, name);
     if (file === undefined) continue;
+    // `base` is the backup's position in the Raft log. It is absent without continuous backup.
     const { timeline = clusterId, index = 0 } = file.base ?? {};
     timelineOf(timeline, clusterId).backups.push({ ...file, memberId, index });
   }

@@ -31,8 +31,8 @@ const PAUSE_FACTOR = 8;
  */
 const URGENT_PAUSE_FACTOR = 1;
 /**
- * A compaction is falling behind if at least half of the quota is in use and clients have written
- * this fraction of the quota since the compaction began.
+ * A compaction is falling behind if at least half of the quota (`LOW_WATERMARK`) is in use and
+ * clients have written this fraction of the quota since the compaction began.
  */
 const FALLING_BEHIND_RATIO = 1 / 32;
 /** Caps the pause, so that a slice that was slow on a busy host does not stall the compaction. */
@@ -173,6 +173,7 @@ export class Compactor {
     const canContinue =
       deletedBytes - this.#committedBytes < MAX_COMMIT_BYTES || this.#hasWaitingWrites();
     if (canContinue && !this.#backend.isOverloaded) {
+      // If the slice stopped at a cache miss, wait for those pages to load before pausing.
       this.#backend.afterPrefetch(pause);
       return;
     }

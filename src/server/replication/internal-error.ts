@@ -33,7 +33,7 @@ export const QUARANTINED_ERROR: RpcError = new RpcError(
  */
 export function toInternalError(log: Logger, error: unknown, fields: Fields = {}): RpcError {
   if (error instanceof InvariantError) throw error;
-  // A contained corruption has already put the member into quarantine.
+  // `isContained` means that the member is already quarantined because of this error.
   if (error instanceof CorruptionError && error.isContained) return QUARANTINED_ERROR;
   const { message, stack } = error instanceof Error ? error : new Error(String(error));
   log.error("a request failed because of an internal error", {

@@ -85,6 +85,7 @@ class IncomingIndex {
     this.checkpointId = checkpoint === undefined ? 0 : checkpointId;
     this.#checkpoint = checkpoint;
     this.keys = state.prepareReplacement(
+      // `FileRecords` reads `this.db` lazily, so `store` can still be unset here.
       new FileRecords(this),
       checkpoint && (() => checkpoint.next()),
     );
@@ -273,6 +274,7 @@ export class SnapshotInstaller {
     state.replace(keys);
     if (!usedCheckpoint) discardCheckpoint(this.#deps);
     if (!wasLastAppliedByQuorate(backend)) {
+      // etcd wrote this database, and some etcd versions leave an outdated member list in it.
       const position = { snapshot: { index }, entries: [], appliedIndex: index };
       const { maxLearners } = options;
       correctMembers({ ...position, maxLearners, disk, log, state, dataDir });

@@ -239,6 +239,7 @@ export class TxnWalker {
     const r = this.#reader;
     let costBytes = 0;
     while (r.at < r.end) {
+      // RequestOp is a oneof, so a later field replaces an earlier one instead of adding to it.
       const tag = r.tag();
       if (tag === OP_TXN_TAG) costBytes = this.nestedCostBytes();
       else if (tag === OP_PUT_TAG) {
@@ -319,6 +320,7 @@ function evaluateCompare(
   if (slot < 0 || !index.history.find(slot, revision)) return holdsForMissing(compare);
   if (!needsRecord(compare)) return holdsForKey(mvcc, slot, compare, bytes);
   let result: boolean | undefined;
+  // A cache miss aborts the callback, which leaves `result` undefined.
   mvcc.records.tryFromCache(() => {
     result = holdsForKey(mvcc, slot, compare, bytes);
   });
@@ -362,6 +364,7 @@ class CompareJob implements Job {
     const slots = this.#slots;
     const count = index.collect(this.#from, this.#to, slots, slots.length);
     let at = 0;
+    // A cache miss aborts the callback. The next step then resumes at the key in `slots[at]`.
     records.tryFromCache(() => {
       for (let remaining = slots.length; at < count && remaining > 0 && this.holds; at++) {
         if (!index.history.find(slots[at]!, this.#revision)) continue;

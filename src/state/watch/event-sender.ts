@@ -19,6 +19,7 @@ import { type Watcher, type WatchLimits, type WatchSink, WRITE_COST } from "./wa
 
 const WATCH_ID_TAG = 2 << 3;
 const FRAGMENT_TAG = 7 << 3;
+/** The encoded size of `fragment = true`: its tag and its value. */
 const FRAGMENT_BYTES = 2;
 /**
  * The cost of sending is measured in units of one small response. Copying this many bytes takes

@@ -38,7 +38,7 @@ export interface RestoredMember {
   readonly json: Uint8Array;
 }
 
-/** A file of at least this size is opened without scanning it to rebuild the freelist. */
+/** A database file of at least this size is opened without scanning it to rebuild the freelist. */
 const BACKGROUND_SCAN_MIN_BYTES = 64 << 20;
 
 export interface RestoreOptions {
@@ -188,6 +188,7 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
     });
   }
   backend.setApplied(members.length, TERM);
+  // The new data directory has no index checkpoint (a saved copy of the key index).
   backend.setCheckpointId(0);
   backend.close(() => done(null));
 }

@@ -369,6 +369,7 @@ class EntryFields {
     this.term = this.index = this.dataStart = this.dataEnd = 0;
     while (fields.at < fields.end) {
       const tag = fields.tag();
+      // The protobuf tags of raftpb.Entry's type, term, index and data.
       if (tag === 0x08) type = fields.int32();
       else if (tag === 0x10) this.term = fields.uint64();
       else if (tag === 0x18) this.index = fields.uint64();
@@ -598,6 +599,7 @@ function decodeState(reader: SegmentReader): HardState {
   const fields = new Reader(bytes, dataStart, dataEnd);
   while (fields.at < fields.end) {
     const tag = fields.tag();
+    // The protobuf tags of raftpb.HardState's term, vote and commit.
     if (tag === 0x08) state.term = fields.uint64();
     else if (tag === 0x10) state.vote = fields.bigUint64();
     else if (tag === 0x18) state.commit = fields.uint64();
@@ -694,7 +696,7 @@ export class SegmentReader {
     const at = this.#load(start + LENGTH_WORD_BYTES, length);
     if (!this.#parse(at, at + length) || !this.#verifyChecksum())
       return this.#classifyInvalid(start, length);
-    // The end of the file may cut off the padding.
+    // Records are padded to a multiple of 8 bytes. The end of the file may cut off the padding.
     this.offset = Math.min(end + (-length & 7), this.#sizeBytes);
     return "record";
   }
