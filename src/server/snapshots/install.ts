@@ -240,7 +240,7 @@ export class SnapshotInstaller {
           log.warn("failed to load the leader's index checkpoint", { error });
           // Start again without the checkpoint, and build the index from the database.
           incoming.close();
-          incoming = new IncomingIndex(state, 0, undefined);
+          incoming = new IncomingIndex(state, /* checkpointId */ 0, /* checkpoint */ undefined);
           return false;
         }
         failure = error as Error;

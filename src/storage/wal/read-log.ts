@@ -128,7 +128,13 @@ export function* readLogSteps(
       count === 0 ? undefined : skipped.sizeBytes,
     );
     const visit = (reader: SegmentReader): void => collector.add(reader);
-    const tail = yield* readSegments(disk, directory, segments.slice(count), true, visit);
+    const tail = yield* readSegments(
+      disk,
+      directory,
+      segments.slice(count),
+      /* verifyEntries */ true,
+      visit,
+    );
     if (collector.isSufficient) return { contents: collector.contents(directory), tail };
   }
   throw new WalError(directory, undefined, "segment contents do not match the segment names");
@@ -261,10 +267,16 @@ function* scanSnapshotRecords(
 export function readWalMetadata(disk: Disk, directory: string): Uint8Array | undefined {
   let metadata: Uint8Array | undefined;
   for (const segment of listSegments(disk, directory)) {
-    const reading = readSegments(disk, directory, [segment], false, (reader) => {
-      const { type, bytes, dataStart, dataEnd } = reader;
-      if (type === RecordType.Metadata) metadata ??= bytes.slice(dataStart, dataEnd);
-    });
+    const reading = readSegments(
+      disk,
+      directory,
+      [segment],
+      /* verifyEntries */ false,
+      (reader) => {
+        const { type, bytes, dataStart, dataEnd } = reader;
+        if (type === RecordType.Metadata) metadata ??= bytes.slice(dataStart, dataEnd);
+      },
+    );
     try {
       // The metadata is the second record, so one step is enough.
       reading.next();
