@@ -157,7 +157,7 @@ export class Core {
    * Queues a message that may be sent only after all state accepted so far is durable. The caller
    * sets the term, because a granted pre-vote carries the candidate's term instead of ours.
    */
-  sendAfterAppend(message: Message): void {
+  sendWhenDurable(message: Message): void {
     message.from = this.id;
     this.messagesAfterAppend.push(message);
   }

@@ -97,7 +97,7 @@ export class Progress {
   }
 
   /** Closes the current quorum check interval, which lasts one election timeout. */
-  endQuorumCheck(): void {
+  endQuorumCheckInterval(): void {
     this.missedQuorumChecks = this.recentActive ? 0 : this.missedQuorumChecks + 1;
     this.recentActive = false;
   }

@@ -107,7 +107,7 @@ function respondToStaleTerm(
   const response = messageTo(message.from, type);
   response.term = core.term;
   response.reject = reject;
-  core.sendAfterAppend(response);
+  core.sendWhenDurable(response);
 }
 
 function stepLeader(core: Core, message: Message): void {
@@ -335,7 +335,7 @@ function handleVoteRequest(core: Core, request: Message): void {
   // would drop it as stale.
   message.term = isGranted ? request.term : core.term;
   message.reject = !isGranted;
-  core.sendAfterAppend(message);
+  core.sendWhenDurable(message);
   if (isGranted && !isPreVote) {
     core.electionElapsed = 0;
     core.vote = request.from;
@@ -475,7 +475,7 @@ function checkQuorum(core: Core): void {
     becomeFollower(core, core.term, 0n);
   }
   for (const member of core.tracker.members) {
-    if (member !== core.tracker.self) member.endQuorumCheck();
+    if (member !== core.tracker.self) member.endQuorumCheckInterval();
   }
 }
 
@@ -612,7 +612,7 @@ function acknowledge(core: Core, to: bigint, index: number): void {
   const response = messageTo(to, MessageType.MsgAppResp);
   response.term = core.term;
   response.index = index;
-  core.sendAfterAppend(response);
+  core.sendWhenDurable(response);
 }
 
 /**
@@ -628,7 +628,7 @@ function reject(core: Core, message: Message): void {
   response.reject = true;
   response.rejectHint = hint;
   response.logTerm = hintTerm === UNKNOWN_TERM ? 0 : hintTerm;
-  core.sendAfterAppend(response);
+  core.sendWhenDurable(response);
 }
 
 function handleHeartbeat(core: Core, message: Message): void {

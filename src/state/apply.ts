@@ -370,7 +370,8 @@ const compaction: Handler["handle"] = (state, bytes, start, end, outcome) => {
     autoMaintenance ? "auto-maintenance" : "client",
   );
   // A physical compaction request waits for the last scheduled job, even if it gets ErrCompacted.
-  if (outcome.error !== Errors.FutureRev) outcome.compaction = state.compaction.last ?? null;
+  if (outcome.error !== Errors.FutureRev)
+    outcome.compaction = state.compaction.lastScheduled ?? null;
 };
 
 const leaseGrant: Handler["handle"] = (state, bytes, start, end, outcome) => {

@@ -123,7 +123,7 @@ function verify(backend: Backend, model: Model): void {
   });
   assert.deepEqual(new Map(records), model.records);
   assert.deepEqual(new Map(entries), model.entries);
-  assert.deepEqual(backend.problems(), []);
+  assert.deepEqual(backend.checkIntegrity(), []);
 }
 
 interface Tally {

@@ -79,7 +79,7 @@ test("the new contents are visible immediately, and uncommitted changes are drop
   backend.commit(() => called.push("commit"));
   put(backend, "more", 12);
   backend.commit(() => called.push("later commit"));
-  fixture.wait((done) => backend.replaceBy(fixture.store("/data/new"), () => true, done));
+  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), () => true, done));
   assert.equal(contentOf(backend), "new");
   assert.equal(backend.appliedIndex, 50);
   assert.equal(backend.durableAppliedIndex, 50);
@@ -101,7 +101,7 @@ test("a defragmentation waiting for the old file's freelist completes on the new
   fixture.wait((done) => {
     backend.defragment(done);
     const replace = (): void =>
-      backend.replaceBy(
+      backend.replaceWith(
         fixture.store("/data/new"),
         () => true,
         () => {},
@@ -125,7 +125,7 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
   );
   let isFree = false;
   let isReplaced = false;
-  backend.replaceBy(
+  backend.replaceWith(
     fixture.store("/data/new"),
     () => isFree,
     () => {
@@ -152,7 +152,7 @@ test("a hard link to the replaced database keeps the old contents", () => {
   put(backend, "old", 10);
   fixture.wait((done) => backend.commit(done));
   fixture.world.machine(1n).disk.link("/data/db", "/data/kept");
-  fixture.wait((done) => backend.replaceBy(fixture.store("/data/new"), () => true, done));
+  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), () => true, done));
   fixture.world.runFor(1000);
   assert.equal(contentOf(fixture.open("/data/kept")), "old");
 });
@@ -168,7 +168,7 @@ test("a defragmentation continues on the replacement database", () => {
     result = String(error);
   });
   fixture.world.runFor(0.01);
-  fixture.wait((done) => backend.replaceBy(fixture.store("/data/new"), () => true, done));
+  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), () => true, done));
   assert.equal(result, "running");
   fixture.world.runFor(1000);
   assert.equal(result, "null");
@@ -185,7 +185,7 @@ test("a defragmentation waits while a replacement is blocked by readers", () => 
   put(backend, "old", 10);
   const called: string[] = [];
   let isFree = false;
-  backend.replaceBy(
+  backend.replaceWith(
     fixture.store("/data/new"),
     () => isFree,
     () => called.push("replaced"),

@@ -91,7 +91,7 @@ class Harness {
 
   commit(): void {
     this.until((done) => this.backend.commit(done));
-    assert.deepEqual(this.backend.problems(), []);
+    assert.deepEqual(this.backend.checkIntegrity(), []);
   }
 
   reopen(): void {
@@ -138,7 +138,7 @@ class Harness {
         done();
       }),
     );
-    assert.deepEqual(this.backend.problems(), []);
+    assert.deepEqual(this.backend.checkIntegrity(), []);
     assert.deepEqual(this.disk.list("/data"), ["db"]);
   }
 }
@@ -313,7 +313,7 @@ test("a batch is committed after an interval, or when it is large or has many ch
   h.backend.setApplied(12, 1);
   h.world.runFor(50);
   assert.equal(h.backend.durableAppliedIndex, 12);
-  assert.deepEqual(h.backend.problems(), []);
+  assert.deepEqual(h.backend.checkIntegrity(), []);
 });
 
 test("the first writes to a new database are committed within the batch interval", () => {
@@ -479,7 +479,7 @@ test("interrupted database creation completes at the next startup", () => {
       machine.crash();
       const again = machine.start();
       const backend = Backend.open({ ...options, disk: again.disk, clock: again.clock });
-      assert.deepEqual(backend.problems(), [], `seed ${seed}, call ${call}`);
+      assert.deepEqual(backend.checkIntegrity(), [], `seed ${seed}, call ${call}`);
     }
   }
 });
@@ -551,7 +551,7 @@ test("a snapshot is a complete database and is unaffected by later writes", () =
     h.backend = Backend.open({ ...h.options, path: "/data/copy" });
     assert.deepEqual(h.records(), expected);
     assert.equal(h.backend.appliedIndex, 300);
-    assert.deepEqual(h.backend.problems(), []);
+    assert.deepEqual(h.backend.checkIntegrity(), []);
     h.until((done) => h.backend.close(done));
     if (damagedAt !== undefined) h.disk.flipBit("/data/copy", damagedAt * 8);
   }
@@ -752,7 +752,7 @@ test("closing during a defragmentation loses no data", () => {
     h.backend = Backend.open(h.options);
     assert.equal(h.records().length, 3001);
     assert.deepEqual(h.disk.list("/data"), ["db"]);
-    assert.deepEqual(h.backend.problems(), []);
+    assert.deepEqual(h.backend.checkIntegrity(), []);
   }
 });
 

@@ -492,13 +492,13 @@ export class Backend {
    * `from` must already be durable. Uncommitted changes are dropped. Pending commit callbacks are
    * called, because the new database supersedes their changes. A failure is fatal.
    */
-  replaceBy(from: Store, isUnused: () => boolean, done: () => void): void {
-    this.#queue.replaceBy(from, isUnused, done);
+  replaceWith(from: Store, isUnused: () => boolean, done: () => void): void {
+    this.#queue.replaceWith(from, isUnused, done);
   }
 
   /** Returns the problems that `bbolt check` would report for the last committed state. */
-  problems(): string[] {
-    return this.#queue.store.problems();
+  checkIntegrity(): string[] {
+    return this.#queue.store.checkIntegrity();
   }
 
   /** Commits and closes the database. The file stays open until all snapshots are closed. */

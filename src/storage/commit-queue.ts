@@ -230,8 +230,8 @@ export class CommitQueue {
     this.#store = store;
   }
 
-  /** Replaces the database with `from` once `isUnused` returns true. See `Backend.replaceBy`. */
-  replaceBy(from: Store, isUnused: () => boolean, done: () => void): void {
+  /** Replaces the database with `from` once `isUnused` returns true. See `Backend.replaceWith`. */
+  replaceWith(from: Store, isUnused: () => boolean, done: () => void): void {
     assert(!this.#hasPartialEntry, "database replaced while an entry is partially applied");
     assert(this.#replacement === undefined, "database replacement is already in progress");
     this.#replacement = { from, isUnused, done };

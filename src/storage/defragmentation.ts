@@ -130,7 +130,7 @@ export class Defragmentation {
       this.#initialSizes = { sizeBytes, freeBytes };
       const { path, log } = options;
       this.#isUrgent = this.#isDiskNearlyFull;
-      log.info("defragmenting", { path, ...sizeFields(sizeBytes, sizeBytes - freeBytes) });
+      log.info("defragmenting", { path, ...dbSizeLogFields(sizeBytes, sizeBytes - freeBytes) });
       metrics.defragInflight.set(1);
     }
     this.#requests = [...this.#requests, ...this.#pendingRequests];
@@ -279,7 +279,7 @@ export function* defragmentOffline(options: DefragmentOfflineOptions): Generator
   const startMs = clock.monotonicMs();
   const before = { sizeBytes: store.db.sizeBytes, freeBytes: store.db.freeBytes };
   const inUseBytes = before.sizeBytes - before.freeBytes;
-  log.info("defragmenting", { path, ...sizeFields(before.sizeBytes, inUseBytes) });
+  log.info("defragmenting", { path, ...dbSizeLogFields(before.sizeBytes, inUseBytes) });
   checkDiskSpace(disk, dirname(path), "a copy of the database", inUseBytes, /* reservedBytes */ 0);
   const copyPath = `${path}.tmp.${store.db.view.meta.txid}`;
   disk.remove(copyPath);
@@ -335,7 +335,7 @@ function writeMetas({ file, db }: Store): void {
 
 // Log fields for the database size, with etcd's field names.
 
-export function sizeFields(sizeBytes: number, sizeInUseBytes: number): Fields {
+export function dbSizeLogFields(sizeBytes: number, sizeInUseBytes: number): Fields {
   return {
     "current-db-size-bytes": sizeBytes,
     "current-db-size": humanSize(sizeBytes),

@@ -183,7 +183,7 @@ export class Store {
    * Returns what `bbolt check` would report for the last committed state, and any checksum
    * mismatch. It blocks until the whole file is read, so it is only for tests and tools.
    */
-  problems(): string[] {
+  checkIntegrity(): string[] {
     const { freelist, view } = this.db;
     const free: Span[] = [];
     freelist.forEachUnused((start, count) => free.push({ start, count }));

@@ -149,7 +149,7 @@ test("copying the database for a defragmentation does not hide corruption", () =
   flipBitIn(database.machine.disk, "<record 50>", 20, PATH);
   database.backend = database.open();
   Job.runSync(database.backend.defragmentOffline());
-  assert.match(database.backend.problems().join(), /checksum mismatch in keys and values/);
+  assert.match(database.backend.checkIntegrity().join(), /checksum mismatch in keys and values/);
 });
 
 test("a snapshot's second meta page has valid checksums if and only if the first does", () => {

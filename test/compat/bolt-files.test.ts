@@ -74,7 +74,7 @@ function assertBboltReads(path: string, expected: Map<string, string>): void {
   tool(bbolt, "compact", "-o", copy, path);
   const store = open(copy);
   assert.deepEqual([...content(store.db.view)], [...expected]);
-  assert.deepEqual(store.problems(), []);
+  assert.deepEqual(store.checkIntegrity(), []);
   store.closeWhenUnused();
 }
 
@@ -101,7 +101,7 @@ test("after random changes, every commit passes bbolt's check, and both read the
           yield 10;
         }
       });
-      assert.deepEqual(store.problems(), []);
+      assert.deepEqual(store.checkIntegrity(), []);
       if (round % 5 !== 4) continue;
       const expected = content(store.db.view);
       store.closeWhenUnused();
@@ -126,7 +126,7 @@ test("files written by bbolt can be read and changed", async () => {
     const store = open(path);
     assert.equal(store.db.pageSize, pageSize);
     assert.notEqual(store.db.view.meta.freelist, -1, "bbolt did not write its freelist");
-    assert.deepEqual(store.problems(), []);
+    assert.deepEqual(store.checkIntegrity(), []);
     const before = content(store.db.view);
     for (const key of ["a", "b"]) {
       await commit(store, function* (tx) {
@@ -135,7 +135,7 @@ test("files written by bbolt can be read and changed", async () => {
         yield 1;
       });
     }
-    assert.deepEqual(store.problems(), []);
+    assert.deepEqual(store.checkIntegrity(), []);
     assert.equal(store.db.view.meta.freelist, -1);
     store.closeWhenUnused();
     assertValid(path);
@@ -171,7 +171,7 @@ test("the free pages found by a scan equal the freelist that bbolt wrote", async
   for (let page = freelist; page < freelist + listed.count; page++) {
     assert.equal(unused.has(page), true, "the freelist's own pages were not freed");
   }
-  assert.deepEqual(visited.problems(), []);
+  assert.deepEqual(visited.checkIntegrity(), []);
   visited.closeWhenUnused();
 });
 
@@ -293,7 +293,7 @@ test("we can read the file after etcdutl has defragmented or hashed it", async (
     let records = 0;
     reopened.backend.scanRecords(0, 0, () => ++records > 0);
     assert.equal(records, 1000);
-    assert.deepEqual(reopened.backend.problems(), []);
+    assert.deepEqual(reopened.backend.checkIntegrity(), []);
     reopened.putRecord(6000, 0, "more", "x");
     await reopened.commit();
     await reopened.close();

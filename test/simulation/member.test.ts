@@ -127,7 +127,7 @@ class Run {
     let problems: string[] | undefined;
     // Check right after a commit, when the freelist is exact.
     member.backend.commit(() => {
-      problems = member.backend.problems();
+      problems = member.backend.checkIntegrity();
     });
     this.world.runUntil(() => problems !== undefined, START_LIMIT_MS);
     assert.deepEqual(problems, []);

@@ -25,7 +25,7 @@ export interface FakeSetup {
   readonly byEndpoint?: (endpoint: string) => Pick<FakeSetup, "answer" | "isUp">;
   readonly interrupted?: () => Promise<void>;
   readonly isInputTerminal?: boolean;
-  readonly isErrorTerminal?: boolean;
+  readonly isStderrTerminal?: boolean;
 }
 
 export interface RunResult {
@@ -41,7 +41,7 @@ export interface RunResult {
 
 /** Runs a command line against the fake cluster. */
 export async function run(words: readonly string[], setup: FakeSetup = {}): Promise<RunResult> {
-  const console = new MemoryConsole(setup.stdin, setup.isErrorTerminal);
+  const console = new MemoryConsole(setup.stdin, setup.isStderrTerminal);
   console.isInputTerminal = setup.isInputTerminal ?? false;
   const clock = new SkippingClock();
   const connections: FakeConnection[] = [];
@@ -100,11 +100,11 @@ export class MemoryConsole implements Console {
   #input: Buffer;
   isInputTerminal = false;
   readonly isOutputTerminal = false;
-  readonly isErrorTerminal: boolean;
+  readonly isStderrTerminal: boolean;
 
-  constructor(input: string | Uint8Array = "", isErrorTerminal = false) {
+  constructor(input: string | Uint8Array = "", isStderrTerminal = false) {
     this.#input = Buffer.from(typeof input === "string" ? bytesOf(input) : input);
-    this.isErrorTerminal = isErrorTerminal;
+    this.isStderrTerminal = isStderrTerminal;
   }
 
   get output(): Buffer {

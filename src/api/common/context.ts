@@ -28,9 +28,9 @@ export class ResponseHeaders {
   /** A live view of the member's current term and revision. */
   readonly #current: TermAndRevision;
 
-  constructor(template: HeaderTemplate, position: TermAndRevision) {
+  constructor(template: HeaderTemplate, current: TermAndRevision) {
     this.template = template;
-    this.#current = position;
+    this.#current = current;
   }
 
   get term(): number {

@@ -39,7 +39,7 @@ export interface Console {
   readAll(): Promise<Uint8Array>;
   readonly isInputTerminal: boolean;
   readonly isOutputTerminal: boolean;
-  readonly isErrorTerminal: boolean;
+  readonly isStderrTerminal: boolean;
 }
 
 /** How long to sleep before retrying a pipe that is full or empty. */
@@ -146,7 +146,7 @@ export function processConsole(): Console {
     get isOutputTerminal() {
       return isTerminal(1);
     },
-    get isErrorTerminal() {
+    get isStderrTerminal() {
       return isTerminal(2);
     },
   };

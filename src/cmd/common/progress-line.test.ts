@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { type Console, toBytes } from "./console.ts";
 import { ProgressLine } from "./progress-line.ts";
 
-function terminal(isErrorTerminal: boolean): { console: Console; text: () => string } {
+function terminal(isStderrTerminal: boolean): { console: Console; text: () => string } {
   let written = "";
   const console: Console = {
     out: () => assert.fail("progress is not output"),
@@ -14,7 +14,7 @@ function terminal(isErrorTerminal: boolean): { console: Console; text: () => str
     readAll: async () => new Uint8Array(0),
     isInputTerminal: false,
     isOutputTerminal: true,
-    isErrorTerminal,
+    isStderrTerminal,
   };
   return { console, text: () => written };
 }

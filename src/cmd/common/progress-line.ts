@@ -23,7 +23,7 @@ export class ProgressLine {
   constructor(console: Console, nowMs: () => number) {
     this.#console = console;
     this.#nowMs = nowMs;
-    this.#isShown = console.isErrorTerminal;
+    this.#isShown = console.isStderrTerminal;
   }
 
   /** Shows `done` of `total`, followed by `text`. */

@@ -12,7 +12,7 @@ import { withArchive } from "../../daemon/backup/open-archive.ts";
 import { removeQuietly } from "../../io/io.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import {
-  pointText,
+  formatRestorePoint,
   type RestoreTarget,
   readCatalog,
   recoverableRanges,
@@ -92,7 +92,7 @@ function defineArchiveFlags(flags: FlagSet) {
 
 function rangesView(timelines: readonly Timeline[]): View {
   const ranges = timelines.flatMap((timeline) =>
-    recoverableRanges(timeline).map(({ first, toRevision, periods, memberIds }) => ({
+    recoverableRanges(timeline).map(({ firstBackup: first, toRevision, periods, memberIds }) => ({
       timeline: timeline.id,
       clusterId: timeline.clusterId,
       fromRevision: first.revision,
@@ -226,7 +226,7 @@ ${LOCATION_HELP}`,
       const summary = await archive.open(session, location, async (timelines, deps) => {
         const timeline = selectTimeline(timelines, archive.timelineId(), target);
         const replayer = await recover(deps, timeline, target);
-        const point = pointText(replayer.revision, replayer.unixMs);
+        const point = formatRestorePoint(replayer.revision, replayer.unixMs);
         const tempPath = hasOutput ? `${output.value}.part` : `${deps.scratchDir}/snapshot.db`;
         try {
           disk.remove(tempPath);

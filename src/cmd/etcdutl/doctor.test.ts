@@ -147,7 +147,7 @@ test("doctor accepts a member that was killed while it installed a snapshot", as
   cluster.world.runFor(20_000);
   const { backend } = cluster.start(at);
   let isInstalling = false;
-  backend.replaceBy = () => {
+  backend.replaceWith = () => {
     isInstalling = true;
   };
   assert.ok(cluster.until(() => isInstalling));

@@ -282,7 +282,7 @@ interface DatabaseStats {
 }
 
 function checkDatabase(store: Store, path: string, report: Report): DatabaseStats {
-  const problems = store.problems();
+  const problems = store.checkIntegrity();
   for (const problem of problems) {
     report.corrupted(path, `page check: ${problem}`);
   }

@@ -14,7 +14,7 @@ import { lookupHost } from "../../net/resolver.ts";
 import { clusterIdOf, memberIdOf } from "../../server/cluster/identity.ts";
 import { encodeMember } from "../../state/members.ts";
 import { type BackupStatus, backupStatus } from "../../storage/backup/backup.ts";
-import { createRestoredDataDir, type RestoredMember } from "../../storage/backup/restore.ts";
+import { type RestoredMember, restoreDataDirAsync } from "../../storage/backup/restore.ts";
 import { badArguments, Exit, ExitCode, onlyArgument } from "../common/exit.ts";
 import { boxTable, field, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
@@ -98,7 +98,7 @@ export async function prepareRestore(
     .sort((left, right) => (left.id < right.id ? -1 : 1));
   const progress = new ProgressLine(session.deps.console, () => session.deps.clock.monotonicMs());
   return (path) =>
-    createRestoredDataDir({
+    restoreDataDirAsync({
       onCopied(bytes, totalBytes) {
         progress.update(bytes, totalBytes, `${humanSize(bytes)} of ${humanSize(totalBytes)}`);
         if (bytes === totalBytes) progress.end();

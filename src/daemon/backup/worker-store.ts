@@ -37,9 +37,9 @@ export class WorkerStore implements BackupStore {
       this.#submit({ kind: "put", path, chunks }, errorOnly(done));
       return;
     }
-    // The worker holds the chunks of each "stage" request until the final "put" completes the file.
+    // The worker holds the chunks of each "hold" request until the final "put" completes the file.
     const first = chunks.slice(0, MAX_CHUNKS_PER_MESSAGE);
-    this.#submit({ kind: "stage", path, chunks: first }, (result) => {
+    this.#submit({ kind: "hold", path, chunks: first }, (result) => {
       if (result instanceof Error) done(result);
       else this.put(path, chunks.slice(MAX_CHUNKS_PER_MESSAGE), done);
     });

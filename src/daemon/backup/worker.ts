@@ -6,13 +6,13 @@ import { type DestinationOptions, openDestination } from "./destination.ts";
 import { readLocalFile } from "./directory-files.ts";
 
 /**
- * A request from the main thread. "stage" carries leading chunks of a file that a later "put"
+ * A request from the main thread. "hold" carries leading chunks of a file that a later "put"
  * completes. Each other kind corresponds to one method of `BackupStore`.
  */
 export type StoreRequest =
   | { readonly kind: "list"; readonly directory: string; readonly options: ListOptions }
   | {
-      readonly kind: "stage" | "put";
+      readonly kind: "hold" | "put";
       readonly path: string;
       readonly chunks: readonly Uint8Array[];
     }
@@ -33,18 +33,18 @@ const destination = openDestination(workerData as DestinationOptions);
 destination.catch(() => {});
 
 /** By path. The archiver uploads one segment at a time, so there is at most one entry. */
-const stagedChunks = new Map<string, Uint8Array[]>();
+const heldChunks = new Map<string, Uint8Array[]>();
 
 async function execute(request: StoreRequest): Promise<string[]> {
   const files = await destination;
   switch (request.kind) {
     case "list":
       return files.list(request.directory, request.options);
-    case "stage":
+    case "hold":
     case "put": {
-      const chunks = [...(stagedChunks.get(request.path) ?? []), ...request.chunks];
-      stagedChunks.delete(request.path);
-      if (request.kind === "stage") stagedChunks.set(request.path, chunks);
+      const chunks = [...(heldChunks.get(request.path) ?? []), ...request.chunks];
+      heldChunks.delete(request.path);
+      if (request.kind === "hold") heldChunks.set(request.path, chunks);
       else await files.write(request.path, iterate(chunks));
       return [];
     }

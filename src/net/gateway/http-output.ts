@@ -78,7 +78,7 @@ export class HttpOutput implements GatewayOutput {
 
   failStream(error: RpcError): void {
     const exchange = this.#exchange;
-    if (!exchange.hasBegun) exchange.begin(httpStatusOf(error.code), JSON_TYPE);
+    if (!exchange.hasResponseBegun) exchange.begin(httpStatusOf(error.code), JSON_TYPE);
     exchange.write([Buffer.from(`{"error":${errorJson(error, "compact")}}\n`)]);
     exchange.end();
   }
@@ -92,7 +92,7 @@ export class HttpOutput implements GatewayOutput {
   }
 
   #begin(): void {
-    if (!this.#exchange.hasBegun) this.#exchange.begin(200, JSON_HEADERS);
+    if (!this.#exchange.hasResponseBegun) this.#exchange.begin(200, JSON_HEADERS);
   }
 }
 

@@ -80,7 +80,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   readonly #account: MemoryAccount;
   readonly #reader = new HttpReader(this);
   /** Input not yet passed to the reader. */
-  #unread: Uint8Array = EMPTY;
+  #pendingInput: Uint8Array = EMPTY;
   #exchange: Http1Exchange | null = null;
   /**
    * The deadline for the next request head, or, after `#closeGracefully` has ended our side of the
@@ -125,8 +125,8 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
 
   /** Parses input, immediately or in a later time slice. */
   receive(bytes: Uint8Array): void {
-    const isWaiting = this.#unread.length > 0;
-    this.#unread = isWaiting ? Buffer.concat([this.#unread, bytes]) : bytes;
+    const isWaiting = this.#pendingInput.length > 0;
+    this.#pendingInput = isWaiting ? Buffer.concat([this.#pendingInput, bytes]) : bytes;
     if (isWaiting) return;
     const { clock, inputJobs } = this.#owner;
     const nowMs = clock.monotonicMs();
@@ -135,16 +135,17 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   }
 
   #read(untilMs: number): void {
-    const isLarge = this.#unread.buffer.byteLength >= LARGE_READ_BYTES;
+    const isLarge = this.#pendingInput.buffer.byteLength >= LARGE_READ_BYTES;
     do {
-      const part = this.#unread.subarray(0, CHUNK_BYTES);
+      const part = this.#pendingInput.subarray(0, CHUNK_BYTES);
       // Use EMPTY, because an empty subarray would keep the socket's whole read buffer in memory.
-      this.#unread = part.length < this.#unread.length ? this.#unread.subarray(part.length) : EMPTY;
+      this.#pendingInput =
+        part.length < this.#pendingInput.length ? this.#pendingInput.subarray(part.length) : EMPTY;
       if (this.#isClosed) this.#drop(part);
       else this.#catchParseError(() => this.#reader.receive(part));
-    } while (this.#unread.length > 0 && this.#owner.clock.monotonicMs() < untilMs);
+    } while (this.#pendingInput.length > 0 && this.#owner.clock.monotonicMs() < untilMs);
     if (isLarge) this.#updateCharge();
-    if (this.#unread.length > 0) this.#defer();
+    if (this.#pendingInput.length > 0) this.#defer();
     else this.#pauseOrResumeSocket();
   }
 
@@ -156,13 +157,13 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   /**
    * Pauses the socket while input is waiting to be parsed, the reader is paused or the buffer for
    * pipelined requests is full. Resumes it otherwise. All reasons to pause are checked here,
-   * because resuming when only one of them clears would let `#unread` grow unbounded.
+   * because resuming when only one of them clears would let `#pendingInput` grow unbounded.
    */
   #pauseOrResumeSocket(): void {
     if (this.#isHijacked) return;
     const { isPaused, unreadBytes } = this.#reader;
     const isFull = !this.#isClosed && (isPaused || unreadBytes > MAX_PIPELINED_BYTES);
-    if (isFull || this.#unread.length > 0) this.socket.pause();
+    if (isFull || this.#pendingInput.length > 0) this.socket.pause();
     else this.socket.resume();
   }
 
@@ -187,12 +188,12 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     const { headMs, stallMs } = this.#owner.timeouts;
     const queuedBytes = this.socket.writableLength;
     this.#updateCharge();
-    const drainedBytes = this.#writtenBytes - queuedBytes;
+    const acceptedBytes = this.#writtenBytes - queuedBytes;
     // With a full pipeline buffer the socket is paused, so a disconnect would go unnoticed. The
     // stall timeout therefore also applies in that state.
     const isPipelineFull = this.#reader.unreadBytes > MAX_PIPELINED_BYTES;
-    if ((queuedBytes === 0 && !isPipelineFull) || drainedBytes !== this.#kernelAcceptedBytes) {
-      this.#kernelAcceptedBytes = drainedBytes;
+    if ((queuedBytes === 0 && !isPipelineFull) || acceptedBytes !== this.#kernelAcceptedBytes) {
+      this.#kernelAcceptedBytes = acceptedBytes;
       this.#lastProgressMs = nowMs;
     } else if (nowMs - this.#lastProgressMs >= stallMs) this.socket.destroy();
     if (this.#exchange !== null) return;
@@ -212,7 +213,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#exchange = exchange;
     this.#owner.serve(exchange);
     const wantsBody =
-      exchange.body !== ignoreBody && !exchange.hasBegun && !this.#reader.isComplete;
+      exchange.body !== ignoreBody && !exchange.hasResponseBegun && !this.#reader.isComplete;
     if (headers["expect"] !== undefined && wantsBody) {
       this.write([Buffer.from("HTTP/1.1 100 Continue\r\n\r\n")]);
     }
@@ -292,7 +293,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     if (this.#isHijacked) return;
     // Headers count as long-lived memory, because a watch holds them for as long as it runs.
     this.#account.setLongLivedBytes(this.#reader.headMemoryBytes);
-    const unreadBytes = this.#unread.length + this.#reader.bufferBytes;
+    const unreadBytes = this.#pendingInput.length + this.#reader.bufferBytes;
     const heldBytes = this.socket.writableLength + unreadBytes;
     this.#account.charge(heldBytes - this.#account.heldBytes);
   }
@@ -314,8 +315,8 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     socket.once("close", () => this.#account.close());
     this.#owner.onClosed(this);
     socket.pause();
-    const head = Buffer.concat([this.#reader.takeRest(), this.#unread]);
-    this.#unread = EMPTY;
+    const head = Buffer.concat([this.#reader.takeRest(), this.#pendingInput]);
+    this.#pendingInput = EMPTY;
     return { socket, head };
   }
 
@@ -341,7 +342,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
 
   /** Rejects a malformed request with Go's response text. */
   #reject({ status, message }: HttpParseError): void {
-    if (this.#exchange === null || !this.#exchange.hasBegun) {
+    if (this.#exchange === null || !this.#exchange.hasResponseBegun) {
       const reason = status === 400 ? `: ${message}` : "";
       const text = `${status} ${httpStatusText(status)}${reason}`;
       const headers = "Content-Type: text/plain; charset=utf-8\r\nConnection: close";
@@ -390,7 +391,7 @@ export class Http1Exchange implements HttpExchange {
   readonly headers: HttpHeaders;
   body: BodySink = ignoreBody;
   /** The response's head has been written. */
-  hasBegun = false;
+  hasResponseBegun = false;
   /** The whole response has been written to the socket. */
   isEnded = false;
   /** The kernel has accepted the whole response. */
@@ -401,7 +402,7 @@ export class Http1Exchange implements HttpExchange {
   readonly #connection: Http1Connection;
   readonly #isHttp10: boolean;
   readonly #extraHeaders = new Map<string, string>();
-  readonly #drain: DrainWatcher;
+  readonly #drainWatcher: DrainWatcher;
   #isChunked = false;
   #isClosed = false;
 
@@ -426,7 +427,7 @@ export class Http1Exchange implements HttpExchange {
       throw new HttpParseError(400, "missing required Host header");
     if (hostHeader?.includes(",")) throw new HttpParseError(400, "too many Host headers");
     this.closesConnection = this.#isHttp10 || /(^|,)\s*close\s*(,|$)/i.test(options);
-    this.#drain = new DrainWatcher(connection.socket);
+    this.#drainWatcher = new DrainWatcher(connection.socket);
   }
 
   get isSecure(): boolean {
@@ -442,11 +443,11 @@ export class Http1Exchange implements HttpExchange {
   }
 
   get queuedBytes(): number {
-    return this.#drain.queuedBytes;
+    return this.#drainWatcher.queuedBytes;
   }
 
   whenDrained(belowBytes: number, task: () => void): void {
-    this.#drain.whenDrained(belowBytes, task);
+    this.#drainWatcher.whenDrained(belowBytes, task);
   }
 
   setHeader(name: string, value: string): void {
@@ -454,9 +455,9 @@ export class Http1Exchange implements HttpExchange {
   }
 
   respond(status: number, headers: HeaderList, body: string | Uint8Array): void {
-    if (this.hasBegun || this.#isClosed) return;
+    if (this.hasResponseBegun || this.#isClosed) return;
     const bytes = typeof body === "string" ? Buffer.from(body) : body;
-    const head = this.#head(
+    const head = this.#encodeHead(
       status,
       headers,
       lengthAndTypeHeaders(status, headers, bytes.length),
@@ -466,10 +467,10 @@ export class Http1Exchange implements HttpExchange {
   }
 
   begin(status: number, headers: HeaderList): void {
-    if (this.hasBegun || this.#isClosed) return;
+    if (this.hasResponseBegun || this.#isClosed) return;
     this.#isChunked = !this.#isHttp10 && this.method !== "HEAD";
     const encoding: HeaderList = this.#isChunked ? [["Transfer-Encoding", "chunked"]] : [];
-    this.#connection.write([this.#head(status, headers, [], encoding)]);
+    this.#connection.write([this.#encodeHead(status, headers, [], encoding)]);
   }
 
   write(chunks: readonly Uint8Array[]): void {
@@ -478,11 +479,11 @@ export class Http1Exchange implements HttpExchange {
     if (sizeBytes === 0) return;
     const size = Buffer.from(`${sizeBytes.toString(16)}\r\n`);
     const all = this.#isChunked ? [size, ...chunks, LINE_END] : chunks;
-    this.#connection.write(all, this.#drain.check);
+    this.#connection.write(all, this.#drainWatcher.check);
   }
 
   end(): void {
-    if (!this.hasBegun) this.respond(200, [], "");
+    if (!this.hasResponseBegun) this.respond(200, [], "");
     else this.#end(this.#isChunked ? [LAST_CHUNK] : []);
   }
 
@@ -511,8 +512,13 @@ export class Http1Exchange implements HttpExchange {
     this.body.onClosed();
   }
 
-  #head(status: number, headers: HeaderList, length: HeaderList, encoding: HeaderList): Buffer {
-    this.hasBegun = true;
+  #encodeHead(
+    status: number,
+    headers: HeaderList,
+    length: HeaderList,
+    encoding: HeaderList,
+  ): Buffer {
+    this.hasResponseBegun = true;
     const connection = this.#connection;
     // If we respond while the handler is still receiving the request body, the connection cannot be
     // reused. A body that the handler ignores is discarded instead, up to MAX_DROPPED_BYTES.
@@ -535,7 +541,7 @@ export class Http1Exchange implements HttpExchange {
     if (this.isEnded || this.#isClosed) return;
     this.isEnded = true;
     this.#connection.write(last.length > 0 ? last : [new Uint8Array(0)], () => {
-      this.#drain.check();
+      this.#drainWatcher.check();
       this.isSent = true;
       this.#connection.advance();
     });

@@ -36,7 +36,7 @@ export interface HttpExchange {
 
   body: BodySink;
   /** True once the response's status and headers have been sent. */
-  readonly hasBegun: boolean;
+  readonly hasResponseBegun: boolean;
   /** Response bytes that are still buffered. */
   readonly queuedBytes: number;
   /** Runs `task` asynchronously once at most `belowBytes` are queued. */

@@ -67,7 +67,7 @@ async function connect(
         }
         exchange.body = {
           onData(bytes) {
-            if (!exchange.hasBegun) exchange.begin(200, []);
+            if (!exchange.hasResponseBegun) exchange.begin(200, []);
             exchange.write([bytes]);
           },
           onEnd: () => exchange.end(),

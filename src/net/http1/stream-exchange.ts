@@ -50,7 +50,7 @@ class StreamExchange implements HttpExchange, StreamSink {
   readonly url: string;
   readonly headers: HttpHeaders;
   body: BodySink = ignoreBody;
-  hasBegun = false;
+  hasResponseBegun = false;
   readonly #stream: Http2Stream;
   readonly #drain: DrainWatcher;
   readonly #extraHeaders = new Map<string, string>();
@@ -121,7 +121,7 @@ class StreamExchange implements HttpExchange, StreamSink {
   }
 
   end(): void {
-    if (!this.hasBegun) this.#begin(200, [], lengthAndTypeHeaders(200, [], 0));
+    if (!this.hasResponseBegun) this.#begin(200, [], lengthAndTypeHeaders(200, [], 0));
     if (!this.#isClosed) this.#stream.sender.end(this.#stream, emptyData);
   }
 
@@ -165,8 +165,8 @@ class StreamExchange implements HttpExchange, StreamSink {
   }
 
   #begin(status: number, headers: HeaderList, lengthHeader: HeaderList): void {
-    if (this.#isClosed || this.hasBegun) return;
-    this.hasBegun = true;
+    if (this.#isClosed || this.hasResponseBegun) return;
+    this.hasResponseBegun = true;
     const fields: [string, string][] = [[":status", String(status)]];
     for (const [name, value] of [
       ...mergeHeadersAndAddDate(this.#extraHeaders, headers),

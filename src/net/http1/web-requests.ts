@@ -106,7 +106,7 @@ export class WebRequests {
   #respond(request: HttpRequest, exchange: HttpExchange): void {
     const fail = (error: unknown): void => {
       this.#options.log.warn("failed to handle HTTP request", { path: request.path, error });
-      if (exchange.hasBegun) exchange.abort();
+      if (exchange.hasResponseBegun) exchange.abort();
       else sendPlainError(exchange, 500, "internal server error");
     };
     try {

@@ -18,7 +18,7 @@ import {
 import { HpackEncoder, MAX_GRPC_BLOCK_BYTES, maxFieldsBytes } from "./hpack-encoder.ts";
 import { ACK_HOLD_MS, type Flushable, type HeldAcks, type Outbox } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";
-import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
+import type { HeaderFields, Http2Stream, StreamEnding } from "./stream.ts";
 
 /**
  * The extra space reserved around a payload that is encoded directly into the output buffer: the
@@ -144,7 +144,7 @@ export class FrameWriter implements Flushable {
     this.scheduleFlush();
   }
 
-  writeEnding(stream: Http2Stream, ending: Ending): void {
+  writeEnding(stream: Http2Stream, ending: StreamEnding): void {
     if (ending.kind === "fields") {
       stream.headSent = true;
       this.responseCount++;
@@ -313,7 +313,7 @@ function writeEnding(
   output: OutputBuffer,
   encoder: HpackEncoder,
   streamId: number,
-  ending: Ending,
+  ending: StreamEnding,
 ): void {
   switch (ending.kind) {
     case "grpc-ok": {

@@ -23,7 +23,7 @@ import type { Outbox } from "./outbox.ts";
 import { MAX_SOCKET_BACKLOG_BYTES, type OutputBuffer } from "./output-buffer.ts";
 import type { ResponseScheduler } from "./response-scheduler.ts";
 import { SendQueue } from "./send-queue.ts";
-import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
+import type { HeaderFields, Http2Stream, StreamEnding } from "./stream.ts";
 
 const stagingPool = new BufferPool();
 
@@ -118,7 +118,7 @@ export class Http2Sender {
   /**
    * Sends the reserved message, preceded by the gRPC headers if necessary and followed by `ending`.
    */
-  commit(stream: Http2Stream, ending: Ending | null): void {
+  commit(stream: Http2Stream, ending: StreamEnding | null): void {
     assert(this.#reservedFor === stream, "message committed for a stream that has reserved none");
     this.#reservedFor = null;
     const frames = this.#frames;
@@ -156,7 +156,11 @@ export class Http2Sender {
   }
 
   /** Queues the chunks, like `sendData`. Each is released once it is sent. */
-  sendChunks(stream: Http2Stream, chunks: readonly Uint8Array[], ending: Ending | null): void {
+  sendChunks(
+    stream: Http2Stream,
+    chunks: readonly Uint8Array[],
+    ending: StreamEnding | null,
+  ): void {
     for (const chunk of chunks) this.#queue.add(stream, chunk);
     stream.ending = ending;
     this.#queue.pump();
@@ -168,7 +172,7 @@ export class Http2Sender {
     prefix: Uint8Array,
     sizeBytes: number,
     source: ResponseSource,
-    ending: Ending,
+    ending: StreamEnding,
   ): void {
     this.#queue.add(stream, prefix);
     stream.ending = ending;
@@ -182,7 +186,7 @@ export class Http2Sender {
    * deferred until `uncork`, so that no trailers are written for a stream that is about to be
    * reset.
    */
-  end(stream: Http2Stream, ending: Ending): void {
+  end(stream: Http2Stream, ending: StreamEnding): void {
     if (stream.hasQueuedData) {
       stream.ending = ending;
     } else if (this.#frames.isCorked) {
@@ -293,7 +297,7 @@ export class Http2Sender {
     return !this.#queue.isEmpty || !this.#chunkSender.isEmpty;
   }
 
-  #enqueue(stream: Http2Stream, bytes: Uint8Array, ending: Ending | null): void {
+  #enqueue(stream: Http2Stream, bytes: Uint8Array, ending: StreamEnding | null): void {
     this.#queue.add(stream, bytes);
     stream.ending = ending;
     this.#queue.pump();
@@ -305,7 +309,7 @@ export class Http2Sender {
     else if (stream.ending !== null) this.#writeEnding(stream, stream.ending);
   }
 
-  #writeEnding(stream: Http2Stream, ending: Ending): void {
+  #writeEnding(stream: Http2Stream, ending: StreamEnding): void {
     this.#frames.writeEnding(stream, ending);
     stream.ending = null;
     this.#owner.onSent(stream);

@@ -45,13 +45,13 @@ export type HeaderFields = readonly (readonly [string, string])[];
  * The frame that ends a stream, after all its queued data: gRPC trailers with status OK
  * ("grpc-ok"), an empty DATA frame ("empty-data"), or a HEADERS frame with the given fields.
  */
-export type Ending =
+export type StreamEnding =
   | { readonly kind: "grpc-ok" }
   | { readonly kind: "empty-data" }
   | { readonly kind: "fields"; readonly fields: HeaderFields };
 
-export const grpcOk: Ending = { kind: "grpc-ok" };
-export const emptyData: Ending = { kind: "empty-data" };
+export const grpcOk: StreamEnding = { kind: "grpc-ok" };
+export const emptyData: StreamEnding = { kind: "empty-data" };
 
 /** A sink that ignores all events, for a stream that already has its response. */
 export const discardSink: StreamSink = { onData() {}, onEnd() {}, onDeadline() {}, onClosed() {} };
@@ -92,7 +92,7 @@ export class Http2Stream implements TableEntry {
   headSent = false;
 
   /** How the stream ends once its data is sent. Written by the Http2Sender. */
-  ending: Ending | null = null;
+  ending: StreamEnding | null = null;
   /** Written by the SendQueue. */
   backlog: Backlog | null = null;
   /** Written by the ChunkSender. */

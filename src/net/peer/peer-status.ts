@@ -59,7 +59,7 @@ export class PeerStatus {
   }
 
   /** Stops tracking a removed peer, without logging. */
-  forget(): void {
+  stopTracking(): void {
     const { metrics, localId } = this.#deps;
     if (this.#activeSinceMs !== undefined) metrics.activePeers.with(localId, this.#peerId).add(-1);
     this.#activeSinceMs = undefined;

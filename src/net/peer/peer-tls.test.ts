@@ -20,7 +20,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { selfCertFiles } from "../tls/auto-tls.ts";
 import { RevocationList } from "../tls/certificate-checks.ts";
-import { makeSelfCert } from "../tls/self-cert.ts";
+import { generateCert } from "../tls/self-cert.ts";
 import { PeerTls, type PeerTlsOptions } from "./peer-tls.ts";
 
 const A = 0xan;
@@ -42,7 +42,7 @@ interface Identity {
 }
 
 function identity(options: { hosts?: string[]; commonName?: string; isOver?: boolean }): Identity {
-  const pair = makeSelfCert({
+  const pair = generateCert({
     hosts: options.hosts ?? ["127.0.0.1"],
     commonName: options.commonName ?? `member ${fileCount}`,
     notBeforeMs: Date.now() - 10 * DAY_MS,
@@ -272,7 +272,7 @@ test("a certificate that other members will reject causes a warning", () => {
   const log = new RecordingLog();
   const path = join(directory, "server-only");
   const validity = { notBeforeMs: Date.now(), notAfterMs: Date.now() + DAY_MS };
-  const { cert, key } = makeSelfCert({ hosts: [], usages: ["serverAuth"], ...validity });
+  const { cert, key } = generateCert({ hosts: [], usages: ["serverAuth"], ...validity });
   writeFileSync(`${path}.crt`, cert);
   writeFileSync(`${path}.key`, key);
   const files = { certFile: `${path}.crt`, keyFile: `${path}.key` };

@@ -123,7 +123,7 @@ export class Peer {
     for (const upload of this.#snapshots) upload.abort();
     for (const reader of this.#readers) reader.stop();
     for (const prober of this.#probers) prober.stop();
-    this.status.forget();
+    this.status.stopTracking();
     log.info("stopped remote peer", { "remote-peer-id": this.#peerIdHex });
   }
 
@@ -155,7 +155,7 @@ export class Remote {
 
   stop(): void {
     this.#pipeline.stop();
-    this.#status.forget();
+    this.#status.stopTracking();
   }
 }
 

@@ -21,7 +21,7 @@ import { readUint32 } from "../../base/big-endian.ts";
 import type { HttpExchange } from "../http1/exchange.ts";
 import { ErrorCode, Flag, FrameType, PREFACE } from "../http2/frames.ts";
 import { DRAIN_PING_TIMEOUT_MS, MAX_HEADER_LIST_BYTES, TICK_MS } from "../limits.ts";
-import { makeSelfCert, type PemPair } from "../tls/self-cert.ts";
+import { generateCert, type PemPair } from "../tls/self-cert.ts";
 import { bindAll } from "./listener.ts";
 import type { ClientServerOptions } from "./server.ts";
 
@@ -38,7 +38,7 @@ after(() => rmSync(directory, { recursive: true }));
 function makeCert(commonName: string): PemPair {
   const notBeforeMs = Date.now() - day;
   const hosts = ["127.0.0.1", "localhost", "::1"];
-  return makeSelfCert({ hosts, notBeforeMs, notAfterMs: notBeforeMs + 3 * day, commonName });
+  return generateCert({ hosts, notBeforeMs, notAfterMs: notBeforeMs + 3 * day, commonName });
 }
 
 function writeCert(pair: PemPair): { certFile: string; keyFile: string } {
@@ -158,7 +158,7 @@ test("the gateway gets requests first, can stream, and gets upgrades", async (t)
         if (exchange.url !== "/v3/echo") return false;
         exchange.body = {
           onData(bytes) {
-            if (!exchange.hasBegun) exchange.begin(200, []);
+            if (!exchange.hasResponseBegun) exchange.begin(200, []);
             exchange.write([bytes]);
           },
           onEnd() {

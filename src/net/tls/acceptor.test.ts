@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { createSecureContext } from "node:tls";
 import { hostnameError } from "./certificate-checks.ts";
 import { openSslCiphers } from "./context.ts";
-import { makeSelfCert } from "./self-cert.ts";
+import { generateCert } from "./self-cert.ts";
 import { tlsErrorText } from "./tls-error-text.ts";
 
 function error(code: string, message: string): Error & { code: string } {
@@ -40,7 +40,7 @@ test("a self-signed certificate is valid", () => {
   const notAfterMs = Date.UTC(2066, 11, 31);
   const hosts = ["127.0.0.1", "::1", "2001:db8::ff00:42:8329", "etcd.example", "*.nodes.local"];
   const organization = "etcd";
-  const { cert, key } = makeSelfCert({ hosts, notBeforeMs, notAfterMs, organization });
+  const { cert, key } = generateCert({ hosts, notBeforeMs, notAfterMs, organization });
   const parsed = new X509Certificate(cert);
   assert.equal(parsed.subject, "O=etcd");
   assert.ok(parsed.verify(parsed.publicKey));
@@ -60,7 +60,7 @@ test("a certificate for another host gets Go's error text", () => {
   const validity = { notBeforeMs: 0, notAfterMs: Date.UTC(2066, 1, 1) };
   const fault = (hosts: readonly string[], host: string): string | null =>
     hostnameError(
-      new X509Certificate(makeSelfCert({ hosts, commonName: "cn.example", ...validity }).cert),
+      new X509Certificate(generateCert({ hosts, commonName: "cn.example", ...validity }).cert),
       host,
     );
   const both = ["::1", "127.0.0.1", "etcd.example", "*.nodes.example"];

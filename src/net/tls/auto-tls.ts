@@ -44,8 +44,8 @@ export async function selfCertFiles(options: {
   const unique = [...new Set(names)].filter((name) => name !== "");
   // Imported lazily from a separate JavaScript bundle, because the ASN.1 library is only needed to
   // generate a certificate.
-  const { makeSelfCert } = await import("./self-cert.ts");
-  const pair = makeSelfCert({ hosts: unique, notBeforeMs, notAfterMs, organization: "etcd" });
+  const { generateCert } = await import("./self-cert.ts");
+  const pair = generateCert({ hosts: unique, notBeforeMs, notAfterMs, organization: "etcd" });
   writeFileSync(certFile, pair.cert, { mode: 0o600 });
   log.info("created cert file", { path: certFile });
   writeFileSync(keyFile, pair.key, { mode: 0o600 });

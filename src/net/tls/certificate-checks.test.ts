@@ -14,7 +14,7 @@ import {
   type RevocationList,
   revocationError,
 } from "./certificate-checks.ts";
-import { makeSelfCert } from "./self-cert.ts";
+import { generateCert } from "./self-cert.ts";
 
 /** Made with `openssl req -x509 -subj "/CN=ann/CN=root"`. */
 const TWO_NAMES = `-----BEGIN CERTIFICATE-----
@@ -49,7 +49,7 @@ test("node:tls is fully initialized even if a common name is read first", () => 
 test("a certificate is valid for the hosts that Go accepts", () => {
   const isFor = (name: string, host: string): boolean => {
     const notAfterMs = Date.now() + 1e9;
-    const { cert } = makeSelfCert({ hosts: [name], notBeforeMs: Date.now(), notAfterMs });
+    const { cert } = generateCert({ hosts: [name], notBeforeMs: Date.now(), notAfterMs });
     return hostnameError(new X509Certificate(cert), host) === null;
   };
   assert.ok(isFor("*.example.com", "a.example.com"));

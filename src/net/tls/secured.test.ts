@@ -27,7 +27,7 @@ import { TlsAcceptor } from "./acceptor.ts";
 import { checkTlsFiles } from "./context.ts";
 import { HandshakeQueue } from "./handshake-queue.ts";
 import type { TlsOptions } from "./options.ts";
-import { makeSelfCert } from "./self-cert.ts";
+import { generateCert } from "./self-cert.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-secured-"));
 after(() => rmSync(root, { recursive: true }));
@@ -254,7 +254,7 @@ test("a certificate that names a trusted CA but was signed with another key is r
 
 test("a client certificate cannot act as a CA", async () => {
   const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
-  const { cert, key } = makeSelfCert({
+  const { cert, key } = generateCert({
     hosts: [],
     commonName: "root",
     issuer: { commonName: "client", key: client.key },

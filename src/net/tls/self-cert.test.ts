@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { test } from "node:test";
-import { makeSelfCert } from "./self-cert.ts";
+import { generateCert } from "./self-cert.ts";
 
 test("a generated certificate has the requested subject, names and validity", () => {
-  const { cert, key } = makeSelfCert({
+  const { cert, key } = generateCert({
     organization: "etcd",
     commonName: "m1",
     hosts: ["a.example", "10.0.0.1", "::", "fe80::1%eth0", "::ffff:1.2.3.4"],

@@ -15,7 +15,7 @@ interface SubjectName {
   readonly commonName?: string | undefined;
 }
 
-interface SelfCertOptions extends SubjectName {
+interface CertOptions extends SubjectName {
   /** DNS names and IP addresses. */
   readonly hosts: readonly string[];
   readonly notBeforeMs: number;
@@ -47,7 +47,7 @@ const USAGES = { serverAuth: x509.id_kp_serverAuth, clientAuth: x509.id_kp_clien
 const SERIAL_BYTES = 16;
 
 /** Generates a key pair and a certificate for it. */
-export function makeSelfCert(options: SelfCertOptions): PemPair {
+export function generateCert(options: CertOptions): PemPair {
   const { publicKey, privateKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
   const signatureAlgorithm = new x509.AlgorithmIdentifier({ algorithm: ECDSA_WITH_SHA256 });
   const serial = Uint8Array.from(randomBytes(SERIAL_BYTES));
@@ -91,7 +91,7 @@ function distinguishedName({ organization, commonName }: SubjectName): x509.Name
   return name;
 }
 
-function extensions(options: SelfCertOptions): x509.Extensions {
+function extensions(options: CertOptions): x509.Extensions {
   const { hosts, usages = ["serverAuth", "clientAuth"], isCa = true } = options;
   const { digitalSignature, keyEncipherment, keyCertSign } = x509.KeyUsageFlags;
   const result = new x509.Extensions();

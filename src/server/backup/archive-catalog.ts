@@ -54,7 +54,7 @@ interface Period {
 /** Consecutive revisions that can all be restored. */
 export interface RecoverableRange {
   /** The full backup at which the range starts. */
-  readonly first: FullBackup;
+  readonly firstBackup: FullBackup;
   readonly toIndex: number;
   readonly toRevision: number;
   /**
@@ -110,47 +110,48 @@ export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
  * `segments` must be sorted by `fromIndex`.
  */
 export function segmentsToReplay(segments: readonly Segment[], index: number): Segment[] {
-  const path: Segment[] = [];
+  const chain: Segment[] = [];
   for (let at = 0, reached = index; ; ) {
     let best: Segment | undefined;
     for (; at < segments.length && segments[at]!.fromIndex <= reached; at++) {
       if (segments[at]!.toIndex > (best?.toIndex ?? reached)) best = segments[at];
     }
-    if (best === undefined) return path;
-    path.push(best);
+    if (best === undefined) return chain;
+    chain.push(best);
     reached = best.toIndex;
   }
 }
 
 export function recoverableRanges({ backups, segments }: Timeline): RecoverableRange[] {
   const ranges: RecoverableRange[] = [];
-  for (const first of backups) {
+  for (const firstBackup of backups) {
     // Skip a backup that the previous range already covers. A backup without `base` was taken
     // without continuous backup, so it always forms its own range.
-    if (first.base !== undefined && first.index <= (ranges.at(-1)?.toIndex ?? -1)) continue;
-    const last = segmentsToReplay(segments, first.index).at(-1);
-    const toIndex = last?.toIndex ?? first.index;
+    if (firstBackup.base !== undefined && firstBackup.index <= (ranges.at(-1)?.toIndex ?? -1))
+      continue;
+    const last = segmentsToReplay(segments, firstBackup.index).at(-1);
+    const toIndex = last?.toIndex ?? firstBackup.index;
     const included = segments.filter(
-      (segment) => segment.toIndex >= first.index && segment.toIndex <= toIndex,
+      (segment) => segment.toIndex >= firstBackup.index && segment.toIndex <= toIndex,
     );
     ranges.push({
-      first,
+      firstBackup,
       toIndex,
-      toRevision: last?.revision ?? first.revision,
-      periods: periodsOf(included, first),
-      memberIds: [...new Set([first, ...included].map(({ memberId }) => memberId))].sort(),
+      toRevision: last?.revision ?? firstBackup.revision,
+      periods: periodsOf(included, firstBackup),
+      memberIds: [...new Set([firstBackup, ...included].map(({ memberId }) => memberId))].sort(),
     });
   }
   return ranges;
 }
 
-function periodsOf(segments: readonly Segment[], first: FullBackup): Period[] {
+function periodsOf(segments: readonly Segment[], firstBackup: FullBackup): Period[] {
   // `toMs` is 0 if the member was never known to be up to date during the segment.
   const windows = segments
     .filter(({ toMs }) => toMs > 0)
     .map(({ fromIndex, fromMs, toMs }) => {
       // The early part of a segment may precede the full backup.
-      const backupMs = fromIndex < first.index ? first.unixMs + NAME_RESOLUTION_MS : 0;
+      const backupMs = fromIndex < firstBackup.index ? firstBackup.unixMs + NAME_RESOLUTION_MS : 0;
       return { fromMs: Math.min(toMs, Math.max(fromMs, backupMs)), toMs };
     })
     .sort((a, b) => a.fromMs - b.fromMs);
@@ -206,7 +207,7 @@ function ambiguityError(problem: string, candidates: readonly Timeline[]): Error
  * cloned without the members noticing: two diverging histories then share a timeline ID, and
  * checksums do not reveal it, because each history is valid by itself.
  */
-export function forkProblem({ id, segments }: Timeline): string | undefined {
+export function describeFork({ id, segments }: Timeline): string | undefined {
   const sorted = segments
     .filter(({ fromIndex, toIndex }) => toIndex > fromIndex)
     .sort((a, b) => a.toIndex - b.toIndex || b.term - a.term);
@@ -234,6 +235,6 @@ function spansTarget({ backups, segments }: Timeline, target: RestoreTarget | un
 }
 
 /** Returns "revision 21 (2026-01-31T13:01:02.000Z)", or only the revision if `unixMs` is 0. */
-export function pointText(revision: number, unixMs: number): string {
+export function formatRestorePoint(revision: number, unixMs: number): string {
   return unixMs > 0 ? `revision ${revision} (${isoTime(unixMs)})` : `revision ${revision}`;
 }

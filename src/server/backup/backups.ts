@@ -457,7 +457,7 @@ export function testRestoreInProcess(disk: Disk, path: string): ContentSummary |
     }
     const store = openDatabase(disk.open(target, { mode: "read" }));
     try {
-      const [problem] = store.problems();
+      const [problem] = store.checkIntegrity();
       if (problem !== undefined) return new Error(problem);
       return summarize(loadFile(store, /* hashKey */ { low: 0, high: 0 }).mvcc);
     } finally {

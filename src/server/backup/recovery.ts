@@ -11,9 +11,9 @@ import { maxOf } from "../../base/lists.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import {
   type ArchiveSource,
+  describeFork,
   type FullBackup,
-  forkProblem,
-  pointText,
+  formatRestorePoint,
   type RestoreTarget,
   recoverableRanges,
   type Segment,
@@ -64,7 +64,7 @@ export async function recover(
   timeline: Timeline,
   target: RestoreTarget | undefined,
 ): Promise<Replayer> {
-  const fork = forkProblem(timeline);
+  const fork = describeFork(timeline);
   if (fork !== undefined) throw new Error(fork);
   return recoverTo(deps, timeline, await goalOf(deps, timeline, target));
 }
@@ -95,7 +95,7 @@ async function recoverTo(deps: RecoveryDeps, timeline: Timeline, goal: Goal): Pr
   const advice =
     next === undefined
       ? ""
-      : `; the first recoverable point is ${pointText(next.revision, next.unixMs)}`;
+      : `; the first recoverable point is ${formatRestorePoint(next.revision, next.unixMs)}`;
   throw new Error(`cannot restore ${goal.text}: no usable full backup precedes it${advice}`);
 }
 
@@ -118,10 +118,10 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
     else segments.push(segment);
   }
   const problems = missingSegmentProblems(timeline);
-  const fork = forkProblem(timeline);
+  const fork = describeFork(timeline);
   if (fork !== undefined) problems.push(fork);
   const ranges = recoverableRanges({ ...timeline, backups, segments });
-  for (const { first, toIndex, toRevision } of ranges) {
+  for (const { firstBackup: first, toIndex, toRevision } of ranges) {
     if (toIndex === first.index) continue;
     const goal = { by: "index", value: toIndex, text: `revision ${toRevision}` } as const;
     const replayer = await Replayer.open(deps, first);
@@ -131,7 +131,7 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
   const last = ranges.at(-1);
   if (last === undefined) problems.push("the timeline has no usable full backup");
   else if (last.toIndex < lastIndexOf(timeline)) {
-    const point = pointText(last.toRevision, last.periods.at(-1)?.toMs ?? 0);
+    const point = formatRestorePoint(last.toRevision, last.periods.at(-1)?.toMs ?? 0);
     problems.push(`the newest changes cannot be restored; the last recoverable point is ${point}`);
   }
   return problems;
@@ -256,7 +256,7 @@ async function replay(
   const start = replayer[goal.by];
   let { revision, unixMs } = replayer;
   const failureText = (reason: string): string => {
-    const point = pointText(revision, unixMs);
+    const point = formatRestorePoint(revision, unixMs);
     return `cannot restore ${goal.text}: ${reason}; the last recoverable point is ${point}`;
   };
   let segments = allSegments;

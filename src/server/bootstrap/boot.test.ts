@@ -98,7 +98,7 @@ test("free space at the threshold: the file shrinks and keeps its content", () =
   for (let start = 0; start < 2; start++) {
     assert.ok(backend.sizeBytes < sizeBytes / 4, `${backend.sizeBytes}`);
     assert.ok(backend.sizeInUseBytes <= backend.sizeBytes);
-    assert.deepEqual(backend.problems(), []);
+    assert.deepEqual(backend.checkIntegrity(), []);
     const found: number[] = [];
     backend.scanRecords(0, 0, (main, _sub, _tombstone, bytes, from, to) => {
       assert.equal(to - from, 1000);
@@ -145,7 +145,7 @@ test("a full disk: the error is logged and the database is unchanged", () => {
       /no space left/,
     );
     assert.equal(backend.sizeBytes, sizeBytes);
-    assert.deepEqual(backend.problems(), []);
+    assert.deepEqual(backend.checkIntegrity(), []);
     assert.deepEqual(disk.list("/data"), ["db"]);
     close(backend);
   }

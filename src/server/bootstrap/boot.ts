@@ -34,7 +34,7 @@ import type { CheckpointSource } from "../../state/mvcc/restore.ts";
 import { State, type StateOptions } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { checkWritable, DataDir, memberPaths } from "../../storage/data-dir.ts";
-import { sizeFields } from "../../storage/defragmentation.ts";
+import { dbSizeLogFields } from "../../storage/defragmentation.ts";
 import { DiskSpaceError } from "../../storage/disk-space.ts";
 import { Bucket, MetaKey, uint64Bytes, wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
@@ -345,7 +345,7 @@ function* loadDatabase(
     // A bug could throw the same kinds of errors, and must not cause a healthy database to be
     // quarantined. So an error other than CorruptionError counts as corruption only if a check of
     // the file finds a problem.
-    const problem = error instanceof CorruptionError ? error.message : backend.problems()[0];
+    const problem = error instanceof CorruptionError ? error.message : backend.checkIntegrity()[0];
     backend.freeze();
     backend.close(() => {});
     throw problem === undefined ? error : new CorruptionError(problem);
@@ -786,7 +786,7 @@ export function* defragmentAtStart(
     return;
   }
   log.info("Skipping defragmentation", {
-    ...sizeFields(sizeBytes, sizeInUseBytes),
+    ...dbSizeLogFields(sizeBytes, sizeInUseBytes),
     "bootstrap-defrag-threshold-bytes": thresholdBytes,
     "bootstrap-defrag-threshold": humanSize(thresholdBytes),
   });

@@ -15,7 +15,7 @@ import { MAX_STEPS_PER_SLICE, SLICE_MS } from "../../io/job-queue.ts";
 import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { sizeFields } from "../../storage/defragmentation.ts";
+import { dbSizeLogFields } from "../../storage/defragmentation.ts";
 import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { LOW_WATERMARK } from "./policy.ts";
 
@@ -183,9 +183,10 @@ export class Compactor {
 
   #pauseMs(tookMs: number, minMs: number): number {
     if (this.#hasWaitingWrites()) return Math.min(tookMs * URGENT_PAUSE_FACTOR, MAX_PAUSE_MS);
-    const { current, last } = this.#state.compaction;
-    // If `current` is not the `last` job, another compaction is waiting for it.
-    const factor = current === last && !this.#isFallingBehind ? PAUSE_FACTOR : URGENT_PAUSE_FACTOR;
+    const { current, lastScheduled } = this.#state.compaction;
+    // If `current` is not `lastScheduled`, another compaction is waiting for it.
+    const factor =
+      current === lastScheduled && !this.#isFallingBehind ? PAUSE_FACTOR : URGENT_PAUSE_FACTOR;
     return Math.max(minMs, Math.min(tookMs * factor, MAX_PAUSE_MS));
   }
 
@@ -216,7 +217,7 @@ export class Compactor {
       took: formatDurationMs(tookMs),
       "number-of-keys-compacted": deleted,
       hash: job?.hasher?.result().hash,
-      ...sizeFields(this.#backend.sizeBytes, this.#backend.sizeInUseBytes),
+      ...dbSizeLogFields(this.#backend.sizeBytes, this.#backend.sizeInUseBytes),
     });
   }
 }

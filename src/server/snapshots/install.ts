@@ -201,7 +201,7 @@ export class SnapshotInstaller {
       const { store } = prepared;
       watch.flush();
       state.mvcc.pins.abortReaders();
-      backend.replaceBy(store, hasNoPins, () => {
+      backend.replaceWith(store, hasNoPins, () => {
         this.#replaceState(index, prepared);
         metrics.snapshotApplyInProgress.set(0);
         log.info("applied snapshot", { "incoming-leader-snapshot-index": index });
@@ -262,8 +262,8 @@ export class SnapshotInstaller {
     const { state, disk, dataDir } = this.#deps;
     const { checkpointId } = readStoreSummary(store);
     const checkpoint = openCheckpoint(disk, dataDir, checkpointId);
-    const isLoaded = checkpoint !== undefined && this.#preloaded?.checkpointId === checkpointId;
-    if (!isLoaded) return new IncomingIndex(state, checkpointId, checkpoint);
+    const isPreloaded = checkpoint !== undefined && this.#preloaded?.checkpointId === checkpointId;
+    if (!isPreloaded) return new IncomingIndex(state, checkpointId, checkpoint);
     checkpoint.close();
     return this.#takePreloaded()!;
   }

@@ -63,7 +63,7 @@ test("a client's first compaction succeeds even if auto-maintenance got there fi
     s.apply(RequestField.Compaction, encodeCompactionEntry({ revision, autoMaintenance: true }));
   assert.equal(s.compact(2).error, null);
   assert.equal(autoMaintenance(8).error, null);
-  const running = s.state.compaction.last!;
+  const running = s.state.compaction.lastScheduled!;
   const repeated = s.compact(6);
   assert.equal(repeated.error, null);
   assert.equal(repeated.compaction, running, "--physical waits for it");

@@ -154,7 +154,7 @@ export class Compaction {
   }
 
   /** The most recently scheduled job. Once it is done, all jobs are. */
-  get last(): CompactionJob | undefined {
+  get lastScheduled(): CompactionJob | undefined {
     return this.#jobs.at(-1);
   }
 

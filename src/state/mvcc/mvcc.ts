@@ -271,7 +271,7 @@ export class Mvcc {
   findRecordOf(slot: number, revision: number, use?: RecordUse): boolean {
     const history = this.index.history;
     if (slot < 0 || !history.find(slot, revision)) return false;
-    this.loadVerified(slot, history.foundMainRevision, history.foundSubRevision, use);
+    this.loadVerifiedRecord(slot, history.foundMainRevision, history.foundSubRevision, use);
     return true;
   }
 
@@ -282,7 +282,7 @@ export class Mvcc {
   }
 
   /** Loads a record of the key in `slot` and verifies it. @throws CorruptionError */
-  loadVerified(slot: number, main: number, sub: number, use?: RecordUse): void {
+  loadVerifiedRecord(slot: number, main: number, sub: number, use?: RecordUse): void {
     this.loadRecord(main, sub, use);
     const { foundBytes, foundStart, foundEnd } = this.records;
     this.verify(slot, main, sub, foundBytes, foundStart, foundEnd);

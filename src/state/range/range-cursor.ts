@@ -295,7 +295,7 @@ export class RecordLoader {
       const at = this.#loadOrder?.[this.#next] ?? this.#next;
       const main = this.#mainRevisions[at]!;
       const sub = this.#subRevisions[at]!;
-      if (this.#mvcc.verifiesRangeReads) this.#mvcc.loadVerified(this.#slots[at]!, main, sub);
+      if (this.#mvcc.verifiesRangeReads) this.#mvcc.loadVerifiedRecord(this.#slots[at]!, main, sub);
       else this.#mvcc.loadRecord(main, sub);
       this.#next++;
       const { foundBytes, foundStart, foundEnd } = records;

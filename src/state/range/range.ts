@@ -67,7 +67,7 @@ export function rangeOne(
     !view.countOnly &&
     passesFilters(view, history.foundMainRevision, history.foundCreateRevision)
   ) {
-    mvcc.loadVerified(slot, history.foundMainRevision, history.foundSubRevision);
+    mvcc.loadVerifiedRecord(slot, history.foundMainRevision, history.foundSubRevision);
     const records = mvcc.records;
     result.kvs.push(records.foundBytes, records.foundStart, records.foundEnd);
   }

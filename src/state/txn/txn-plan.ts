@@ -428,7 +428,7 @@ function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint
       compareIndexedField(compare, foundVersion, foundCreateRevision, foundMainRevision),
     );
   }
-  mvcc.loadVerified(slot, foundMainRevision, foundSubRevision);
+  mvcc.loadVerifiedRecord(slot, foundMainRevision, foundSubRevision);
   const { foundBytes, foundStart, foundEnd } = mvcc.records;
   viewKeyValue(foundBytes, foundStart, foundEnd, keyValue);
   if (target === CompareTarget.LEASE) {

@@ -27,7 +27,7 @@ import type { Mvcc } from "../mvcc/mvcc.ts";
 import { recordCost } from "../mvcc/record-store.ts";
 import { type EventChunks, type EventSender, PreviousRecordCache } from "./event-sender.ts";
 import { type DeliveryGate, FanOut } from "./fan-out.ts";
-import { type Watcher, type WatchLimits, type WatchStream, WRITE_COST } from "./watcher.ts";
+import { SOCKET_WRITE_COST, type Watcher, type WatchLimits, type WatchStream } from "./watcher.ts";
 import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
 
 /**
@@ -240,7 +240,7 @@ export class CatchUp implements DeliveryGate {
         continue;
       }
       // Consecutive watchers on one stream share a socket write.
-      cost += watcher.stream === watchers.at(-1)?.stream ? 1 : WRITE_COST;
+      cost += watcher.stream === watchers.at(-1)?.stream ? 1 : SOCKET_WRITE_COST;
       watchers.push(watcher);
     }
     return watchers;

@@ -15,12 +15,12 @@ import {
   writeUint32,
 } from "../../wire/protobuf/writer.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
-import { type Watcher, type WatchLimits, type WatchSink, WRITE_COST } from "./watcher.ts";
+import { SOCKET_WRITE_COST, type Watcher, type WatchLimits, type WatchSink } from "./watcher.ts";
 
 const WATCH_ID_TAG = 2 << 3;
 const FRAGMENT_TAG = 7 << 3;
 /** The encoded size of `fragment = true`: its tag and its value. */
-const FRAGMENT_BYTES = 2;
+const FRAGMENT_FLAG_BYTES = 2;
 /**
  * The cost of sending is measured in units of one small response. Copying this many bytes takes
  * about as long as one unit.
@@ -129,7 +129,8 @@ export class EventSender {
   sendChunks(watcher: Watcher, { chunks, count }: EventChunks, revision: number): void {
     this.eventsSent += count;
     const term = this.#term();
-    const overheadBytes = this.#header.size(revision, term) + sizeOfId(watcher.id) + FRAGMENT_BYTES;
+    const overheadBytes =
+      this.#header.size(revision, term) + sizeOfId(watcher.id) + FRAGMENT_FLAG_BYTES;
     const limit = watcher.wantsFragments ? this.#limits.fragmentBytes : Number.POSITIVE_INFINITY;
     let from = 0;
     while (from < chunks.length) {
@@ -141,7 +142,7 @@ export class EventSender {
       const head = new Uint8Array(overheadBytes);
       const isLast = to === chunks.length;
       const headEnd = this.#writeHead(head, 0, watcher.id, revision, term, !isLast);
-      sendChunks(watcher.stream.sink, [head.subarray(0, headEnd), ...chunks.slice(from, to)]);
+      sendAsOneMessage(watcher.stream.sink, [head.subarray(0, headEnd), ...chunks.slice(from, to)]);
       this.responsesSent++;
       from = to;
     }
@@ -157,7 +158,7 @@ export class EventSender {
   #sendFragments(watcher: Watcher, idSize: number): number {
     const { sink } = watcher.stream;
     const { fragmentBytes } = this.#limits;
-    const overheadBytes = this.#headerSize + idSize + FRAGMENT_BYTES;
+    const overheadBytes = this.#headerSize + idSize + FRAGMENT_FLAG_BYTES;
     let cost = 0;
     let from = this.#from;
     while (from < this.#to) {
@@ -167,7 +168,7 @@ export class EventSender {
         size += this.#eventSize(to++);
       }
       const isLast = to === this.#to;
-      const at = sink.reserve(isLast ? size - FRAGMENT_BYTES : size);
+      const at = sink.reserve(isLast ? size - FRAGMENT_FLAG_BYTES : size);
       this.#write(sink.buffer, at, watcher.id, from, to, !isLast);
       sink.sendMessage();
       this.responsesSent++;
@@ -225,7 +226,7 @@ export class EventSender {
   }
 }
 
-function sendChunks(sink: WatchSink, chunks: readonly Uint8Array[]): void {
+function sendAsOneMessage(sink: WatchSink, chunks: readonly Uint8Array[]): void {
   let sizeBytes = 0;
   for (const chunk of chunks) sizeBytes += chunk.length;
   if (sink.sendMessageChunks !== undefined) {
@@ -242,7 +243,9 @@ function sendChunks(sink: WatchSink, chunks: readonly Uint8Array[]): void {
 
 function responseCost(at: number, sizeBytes: number): number {
   return (
-    1 + Math.floor(sizeBytes / BYTES_PER_COST_UNIT) + (at < NEW_BUFFER_OFFSET ? WRITE_COST : 0)
+    1 +
+    Math.floor(sizeBytes / BYTES_PER_COST_UNIT) +
+    (at < NEW_BUFFER_OFFSET ? SOCKET_WRITE_COST : 0)
   );
 }
 

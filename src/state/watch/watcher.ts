@@ -143,7 +143,7 @@ export function resumeThresholdBytes(budgetBytes: number): number {
 // can lower every limit.
 
 /** The cost of a socket write, including its buffer, in `stepBudget` units. */
-export const WRITE_COST = 40;
+export const SOCKET_WRITE_COST = 40;
 
 export interface WatchLimits {
   /** Limits the bytes queued for one stream. */
@@ -155,7 +155,7 @@ export interface WatchLimits {
   /**
    * Limits the work done before yielding to the event loop (one step) to a few milliseconds. The
    * unit is the cost of one small response, about 0.5 µs. Large responses cost more, and so do
-   * socket writes (see `WRITE_COST`).
+   * socket writes (see `SOCKET_WRITE_COST`).
    */
   stepBudget: number;
   /**

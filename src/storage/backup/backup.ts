@@ -97,7 +97,7 @@ export function openDatabase(file: File): Store {
  * @throws BackupError if the integrity check fails
  */
 export function backupStatus(store: Store): BackupStatus {
-  const problems = store.problems();
+  const problems = store.checkIntegrity();
   if (problems.length > 0) {
     throw new BackupError(
       `snapshot file integrity check failed. ${problems.length} errors found.\n` +

@@ -13,7 +13,7 @@ import { Bucket, MetaKey, readRevision } from "../schema.ts";
 import { listSnapshots, readSnapshot } from "../snapshot/snapshots.ts";
 import { NO_SNAPSHOT, readLog, validSnapshots } from "../wal/read-log.ts";
 import { backupStatus, openDatabase } from "./backup.ts";
-import { createRestoredDataDir, type RestoredMember, type RestoreOptions } from "./restore.ts";
+import { type RestoredMember, type RestoreOptions, restoreDataDirAsync } from "./restore.ts";
 
 const text = (bytes: Uint8Array | undefined): string => new TextDecoder().decode(bytes);
 const bytesOf = (value: string): Uint8Array => new TextEncoder().encode(value);
@@ -88,7 +88,7 @@ class Fixture {
   async restore(changes: Partial<RestoreOptions> = {}): Promise<void> {
     let outcome: Error | true | undefined;
     const { clock, disk } = this.io;
-    createRestoredDataDir({
+    restoreDataDirAsync({
       clock,
       disk,
       log: silentLogger,
@@ -145,13 +145,13 @@ describe("backupStatus", () => {
   });
 });
 
-describe("createRestoredDataDir", () => {
+describe("restoreDataDirAsync", () => {
   it("keeps the keys, replaces the members and starts a new WAL", async () => {
     const fixture = new Fixture();
     fixture.makeBackup("/b/backup");
     await fixture.restore();
     const backend = fixture.open("/r/member/snap/db");
-    assert.deepEqual(backend.problems(), []);
+    assert.deepEqual(backend.checkIntegrity(), []);
     assert.equal(backend.appliedIndex, 2);
     assert.equal(backend.term, 1);
     const members: string[] = [];
@@ -283,7 +283,7 @@ describe("createRestoredDataDir", () => {
         Object.assign(fixture.io, machine.start());
       }
       const backend = fixture.open("/r/member/snap/db");
-      assert.deepEqual(backend.problems(), []);
+      assert.deepEqual(backend.checkIntegrity(), []);
       assert.equal(backend.appliedIndex, 2);
       assert.equal(validSnapshots(fixture.disk, "/r/member/wal").at(-1)!.index, 2);
     }

@@ -67,13 +67,13 @@ export interface RestoreOptions {
  * Restores a backup, and cleans up on failure.
  * @throws BackupError, DatabaseCorruptedError, or an I/O error
  */
-export function createRestoredDataDir(options: RestoreOptions): Promise<void> {
+export function restoreDataDirAsync(options: RestoreOptions): Promise<void> {
   return new Promise((resolve, reject) => {
     restoreDataDir(options, (error) => (error === null ? resolve() : reject(error)));
   });
 }
 
-/** The callback form of `createRestoredDataDir`, for the simulator, which cannot use promises. */
+/** The callback form of `restoreDataDirAsync`, for the simulator, which cannot use promises. */
 export function restoreDataDir(options: RestoreOptions, done: Done): void {
   const { disk, dataDir, path, log } = options;
   const paths = memberPaths(options);
@@ -163,7 +163,7 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
     // An operator uses --skip-hash-check to salvage a database that fails its checksum. But the
     // flag is also needed to restore any plain copy of `db`, so the operator may be unaware of any
     // corruption and needs a warning.
-    const [error] = backend.problems();
+    const [error] = backend.checkIntegrity();
     if (error !== undefined)
       log.warn("restoring a corrupted database without repairing it", { error });
     backend.discardChecksum();

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { makeSelfCert } from "../../../src/net/tls/self-cert.ts";
+import { generateCert } from "../../../src/net/tls/self-cert.ts";
 import { variants } from "../../support/scale.ts";
 import { SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
@@ -16,7 +16,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 /** Creates one self-signed certificate that serves as the CA and as every member's identity. */
 function certificate(): { readonly certFile: string; readonly keyFile: string } {
   const nowMs = Date.now();
-  const { cert, key } = makeSelfCert({
+  const { cert, key } = generateCert({
     hosts: ["127.0.0.1"],
     commonName: "member",
     notBeforeMs: nowMs - DAY_MS,

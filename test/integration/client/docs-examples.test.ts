@@ -10,7 +10,7 @@ import { after, before, test } from "node:test";
 import { promisify } from "node:util";
 import type { EmbeddedCluster } from "../../../src/embed/embedded.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
-import { makeSelfCert } from "../../../src/net/tls/self-cert.ts";
+import { generateCert } from "../../../src/net/tls/self-cert.ts";
 import { findRoot } from "../../support/repository.ts";
 
 interface Example {
@@ -35,7 +35,7 @@ before(async () => {
   symlinkSync(join(repository, types), join(root, types));
   writeFileSync(join(root, "package.json"), '{ "type": "module" }');
   for (const { file, text } of examples) writeFileSync(join(root, `${file}.ts`), text);
-  const certificate = makeSelfCert({
+  const certificate = generateCert({
     hosts: ["127.0.0.1"],
     notBeforeMs: Date.now() - 60_000,
     notAfterMs: Date.now() + 86_400_000,

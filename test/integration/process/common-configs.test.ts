@@ -8,7 +8,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { makeSelfCert } from "../../../src/net/tls/self-cert.ts";
+import { generateCert } from "../../../src/net/tls/self-cert.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";
@@ -106,7 +106,7 @@ test("a member starts with etcd's sample configuration file", async () => {
 test("a member starts with the flags of a kubeadm static pod", async () => {
   const { client, peer } = await urls("https");
   const nowMs = Date.now();
-  const pair = makeSelfCert({
+  const pair = generateCert({
     hosts: ["127.0.0.1", "localhost"],
     commonName: "node-1",
     notBeforeMs: nowMs - DAY_MS,

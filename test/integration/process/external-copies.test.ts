@@ -96,7 +96,7 @@ for (const when of ["before", "during"]) {
       await until(() => isDefragmented, { what: "the defragmentation resumes" });
       await new Promise<void>((done) => backend.close(done));
       const copy = openStore({ disk, path: join(root, "copy") });
-      assert.deepEqual(copy.problems(), []);
+      assert.deepEqual(copy.checkIntegrity(), []);
       copy.closeWhenUnused();
       assert.ok(fs.statSync(path).size <= sizeBytes / 2, "the file was truncated");
     },

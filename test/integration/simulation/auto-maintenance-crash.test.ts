@@ -64,7 +64,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
     assert.ok(!isHashed || hash === expected, `round ${round}: HashKV changed`);
     let problems: string[] | undefined;
     member.backend.commit(() => {
-      problems = member.backend.problems();
+      problems = member.backend.checkIntegrity();
     });
     assert.ok(cluster.world.runUntil(() => problems !== undefined, TIMEOUT_MS));
     assert.deepEqual(problems, [], `round ${round}: invalid pages`);

@@ -50,7 +50,7 @@ function assertMaintained(cluster: SmallCluster): void {
   for (const member of cluster.running) {
     assert.equal(member.state.alarms.isActive(AlarmType.NOSPACE), false);
     assert.ok(member.backend.sizeBytes < MIB, `${member.backend.sizeBytes}`);
-    assert.deepEqual(member.backend.problems(), []);
+    assert.deepEqual(member.backend.checkIntegrity(), []);
   }
 }
 

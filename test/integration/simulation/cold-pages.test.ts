@@ -182,7 +182,7 @@ for (const [name, keys, sizeOf] of [
       return requestsOf(fixture, keys).map((request) => {
         fixture.restart(isCold);
         const result = request();
-        assert.deepEqual(fixture.served.member.backend.problems(), []);
+        assert.deepEqual(fixture.served.member.backend.checkIntegrity(), []);
         return result;
       });
     });

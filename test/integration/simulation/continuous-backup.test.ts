@@ -106,7 +106,7 @@ async function checkHistory(seed: number): Promise<void> {
   for (let count = 0; count < RESTORES; count++) {
     const revision = 1 + random.below(lastRevision);
     const restored = cluster.restore({ revision }, check);
-    if (ranges.some((one) => one.first.revision <= revision && revision <= one.toRevision)) {
+    if (ranges.some((one) => one.firstBackup.revision <= revision && revision <= one.toRevision)) {
       await restored;
     } else await assert.rejects(restored, /the last recoverable point is revision \d+/);
   }

@@ -149,7 +149,7 @@ function run(work: Work, n: number, how: "crash" | "kill"): Run {
   awaitIdle(world, member);
   let problems: string[] | undefined;
   member.backend.commit(() => {
-    problems = member.backend.problems();
+    problems = member.backend.checkIntegrity();
   });
   assert.ok(world.runUntil(() => problems !== undefined, TIMEOUT_MS));
   assert.deepEqual(problems, []);

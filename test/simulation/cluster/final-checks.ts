@@ -329,7 +329,7 @@ function checkDatabase(cluster: SimCluster, node: SimNode): void {
   const { backend } = node.member!;
   let problems: string[] | undefined;
   backend.commit(() => {
-    problems = backend.problems();
+    problems = backend.checkIntegrity();
   });
   cluster.runUntil(() => problems !== undefined || !node.isUp, RECOVERY_LIMIT_MS);
   require(problems === undefined || problems.length === 0, "the database is valid", () => {

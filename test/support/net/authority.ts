@@ -5,7 +5,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { AsnConvert } from "@peculiar/asn1-schema";
 import * as x509 from "@peculiar/asn1-x509";
-import { makeSelfCert, type PemPair, type Usage } from "../../../src/net/tls/self-cert.ts";
+import { generateCert, type PemPair, type Usage } from "../../../src/net/tls/self-cert.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
 
@@ -34,7 +34,7 @@ export class Authority {
    * Writes the CA's files to `<directory>/<name>.…`. It is signed by `above`, or else self-signed.
    */
   constructor(directory: string, name = "ca", above?: Authority, days = 300) {
-    const { cert, key } = makeSelfCert({
+    const { cert, key } = generateCert({
       hosts: [],
       commonName: name,
       isCa: true,
@@ -55,7 +55,7 @@ export class Authority {
   }
 
   issue(commonName: string, options: IdentityOptions = {}): Identity {
-    const pair = makeSelfCert({
+    const pair = generateCert({
       hosts: options.hosts ?? ["127.0.0.1"],
       commonName,
       usages: options.usages,
