@@ -882,7 +882,7 @@ const MAINTENANCE_FLAGS = {
       "backup-age-recipients",
       list,
       [],
-      "Comma-separated public keys of the age tool, used to encrypt backups. Default: no encryption.",
+      "Encrypt backups with the age tool, using these comma-separated public keys. Default: no encryption.",
     ),
   },
 };
