@@ -229,16 +229,16 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
    * Runs `searchQueue` and reports the found key's state as of the end of the search, so that
    * listeners miss no change.
    */
-  search(before: number | undefined, then: (observation: QueueObservation) => void): void {
+  search(beforeRevision: number | undefined, then: (observation: QueueObservation) => void): void {
     const { member } = this.queue;
     this.#hasChanged = false;
-    searchQueue(member, this.#call, { prefix: this.#prefix, before }, (found) => {
+    searchQueue(member, this.#call, { prefix: this.#prefix, beforeRevision }, (found) => {
       if (this.isClosed) return;
       const { mvcc } = member;
       // Search again if the result is outdated: the found key is gone, or no key was found but the
       // queue has changed since.
       if (found === undefined ? this.#hasChanged : !stillExists(mvcc, found))
-        this.search(before, then);
+        this.search(beforeRevision, then);
       else then({ revision: mvcc.currentRevision, kv: found && currentKeyValue(mvcc, found.key) });
     });
   }
@@ -329,9 +329,12 @@ class Contender extends QueueCall {
   /**
    * Finds the key that precedes this call's key in the queue, and listens for changes to both keys.
    */
-  override search(before: number | undefined, then: (observation: QueueObservation) => void): void {
+  override search(
+    beforeRevision: number | undefined,
+    then: (observation: QueueObservation) => void,
+  ): void {
     this.stopListening();
-    super.search(before, (observation) => {
+    super.search(beforeRevision, (observation) => {
       if (this.#failIfExpired()) return;
       then(observation);
       if (observation.kv === undefined) return;
@@ -452,9 +455,10 @@ interface QueueKey {
 }
 
 /**
- * Finds the oldest key under `prefix`, or the predecessor of the key created at revision `before`.
- * Like etcd's clients, it uses a range sorted by create revision with a limit of 1. Any prefix can
- * be used as a queue, even one with very many keys, so the search runs in short steps.
+ * Finds the oldest key under `prefix`, or the predecessor of the key created at revision
+ * `beforeRevision`. Like etcd's clients, it uses a range sorted by create revision with a limit of
+ * 1. Any prefix can be used as a queue, even one with very many keys, so the search runs in short
+ * steps.
  *
  * Calls `then` once, usually synchronously, unless the client disconnects. The store may have
  * changed since the search began.
@@ -462,11 +466,14 @@ interface QueueKey {
 export function searchQueue(
   member: ServiceContext,
   call: FailableCall,
-  { prefix, before }: { readonly prefix: string; readonly before?: number | undefined },
+  {
+    prefix,
+    beforeRevision,
+  }: { readonly prefix: string; readonly beforeRevision?: number | undefined },
   then: (found: QueueKey | undefined) => void,
 ): void {
   const { mvcc } = member;
-  const bytes = encodeRangeRequest(queueRangeRequest(latin1Bytes(prefix), before));
+  const bytes = encodeRangeRequest(queueRangeRequest(latin1Bytes(prefix), beforeRevision));
   const view = new RangeView();
   viewRange(bytes, 0, bytes.length, view);
   const result = new RangeResult();
