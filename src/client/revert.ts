@@ -72,6 +72,7 @@ export interface RevertOptions {
   readonly maxListedKeys: number;
 }
 
+/** What happens to a key. "excluded" means that its action is not in `RevertOptions.actions`. */
 export type RevertOutcome = RevertAction | "excluded" | "leaseExpired" | "conflict" | "tooLarge";
 
 /** For each outcome, the number of keys and the names of the first keys. */
@@ -89,8 +90,8 @@ const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reas
 };
 
 /**
- * The default --max-txn-ops is 128. A nested transaction may use only what its parent leaves of
- * that limit, and each one here needs one operation.
+ * The default --max-txn-ops is 128. The outer transaction uses one operation per key, and must
+ * leave one more for the operation inside a nested transaction.
  */
 const MAX_BATCH_KEYS = 127;
 /** Stays below the default --max-request-bytes of 1.5 MiB. */
@@ -297,12 +298,16 @@ export function resultText(result: RevertReport): string {
 
 /**
  * Members periodically record (sample) their current revision. These are the samples just before
- * and after the requested time, `unixMs`. See `Admin.RevisionAt`.
+ * and after a requested time. See `Admin.RevisionAt`.
  */
 interface RevisionSamples {
+  /** The revision of the earlier sample. */
   readonly revision: number;
+  /** The time of the earlier sample. */
   readonly sampleUnixMs: number;
+  /** The revision of the later sample, or the current revision if there is no later sample. */
   readonly nextRevision: number;
+  /** The requested time. */
   readonly unixMs: number;
 }
 

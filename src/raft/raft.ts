@@ -235,6 +235,7 @@ export class Raft {
   /** Sends the deferred commit index updates. Call it when the expected entries did not arrive. */
   flushDeferredCommits(): void {
     const core = this.#core;
+    // A commit index that a client is waiting for is never deferred, so mark it as awaited.
     for (const member of core.tracker.members) member.recordAwaitedCommit(core.log.commit);
     core.appendsPending ||= core.role === "leader";
   }
@@ -345,7 +346,10 @@ export class Raft {
     return this.#core.log.last;
   }
 
-  /** The payload size of the entries that this leader has appended but not yet applied. */
+  /**
+   * The payload size of the entries that this leader has appended but not yet applied. Like
+   * etcd-io/raft's uncommittedSize, it includes committed entries until they are applied.
+   */
   get uncommittedBytes(): number {
     return this.#core.uncommittedBytes;
   }

@@ -183,6 +183,7 @@ export class CommitQueue {
     const { batchIntervalMs, smallBatchIntervalMs = 0 } = this.#options;
     const mayDefer =
       smallBatchIntervalMs > batchIntervalMs && this.#lastRevision >= DEFERRAL_MIN_REVISION;
+    // A batch is deferred at most once.
     this.#isDeferred = !this.#isDeferred && this.#openBatch.isSmall && mayDefer;
     if (this.#isDeferred) {
       this.#timer = this.#clock.after(smallBatchIntervalMs - batchIntervalMs, this.#cutOrDefer);
@@ -225,7 +226,7 @@ export class CommitQueue {
     this.#atNextCut.push(task);
   }
 
-  /** Switches to a copy of the file. Only valid before any change has been made. */
+  /** Switches to a defragmented copy of the file. Only valid before any change has been made. */
   useCopy(store: Store): void {
     this.#store = store;
   }
@@ -319,6 +320,7 @@ export class CommitQueue {
   #startCommit(): void {
     const batch = this.#openBatch;
     const { db } = this.#store;
+    // The hint stores values that speed up the next startup.
     const hint = encodeCommitHint({
       checkpointId: this.checkpointId,
       txid: db.view.meta.txid + 1,
@@ -653,6 +655,7 @@ function* fillFromBatch(
   checksums: RunningChecksums,
 ): Generator<number, void> {
   const delta: Checksums = { records: 0, metadata: 0 };
+  // Removes a replaced or deleted entry from `delta`, and returns the cost of doing so.
   const subtract = (bucket: string, old: Inode | undefined): number => {
     if (old === undefined) return 0;
     addEntry(delta, /* sign */ -1, bucket, old.bytes, old.at, old.keySize, old.valueSize);
@@ -676,6 +679,7 @@ function* fillFromBatch(
     const tree = tx.bucket(Bucket.key, APPEND_FILL_FACTOR);
     for (const key of batch.deletedRecords.keys) {
       let old: Inode | undefined;
+      // On a cache miss, yield (at no cost) until the page has been prefetched, and then retry.
       while (!tx.tryFromCache(() => (old = tree.delete(key, 0, key.length)))) yield 0;
       yield COST_CHANGE + subtract(Bucket.key, old);
     }

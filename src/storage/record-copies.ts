@@ -58,6 +58,7 @@ export class RecordCopies {
   /** Clears the list and ensures a capacity of `bytes`. */
   reset(bytes: number): void {
     this.count = 0;
+    // Do not keep a buffer that was enlarged for a large record.
     const isLarge = this.bytes.length > DEFAULT_BUFFER_BYTES;
     if (bytes > this.bytes.length || isLarge)
       this.bytes = allocUninitialized(Math.max(bytes, DEFAULT_BUFFER_BYTES));
@@ -91,6 +92,7 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
   let count = 0;
   const foundAllLeaves = view.cache.tryFromCache(() => {
     const bucket = view.bucket(Bucket.key);
+    // At height 0 the root is the only leaf, so there are no leaves to find and sort.
     const finder = bucket === undefined || bucket.height === 0 ? undefined : new LeafFinder(bucket);
     for (let at = 0; at < copies.count; at++) {
       const main = copies.mainRevisions[at]!;
@@ -104,6 +106,7 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
 function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at: number): void {
   const main = copies.mainRevisions[at]!;
   const sub = copies.subRevisions[at]!;
+  // "borrow" means that `found.bytes` is valid only until the next read.
   const exists = findRecord(view, batches, main, sub, found, "borrow");
   if (!exists || found.end - found.start !== copies.sizes[at]) throw mismatchAt(main, sub);
   copies.bytes.set(found.bytes.subarray(found.start, found.end), copies.targets[at]);

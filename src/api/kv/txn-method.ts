@@ -198,6 +198,7 @@ export class TxnCheck {
         if (error !== null) return error;
       }
     }
+    // As in etcd, a request that contains a nested transaction is never treated as read-only.
     this.isReadOnly &&= level === 1;
     return null;
   }
@@ -288,6 +289,7 @@ function deletedRange({ key, rangeEnd }: DeleteRangeRequest): Deletion {
 // most one put, and otherwise only ranges at the current revision. The fast path parses fields
 // exactly as apply does, and txn-fast-path.test.ts checks that it agrees with the decoding path.
 
+// Protobuf tags of the fields of TxnRequest and RequestOp.
 const COMPARE_TAG = (1 << 3) | 2;
 const SUCCESS_TAG = (2 << 3) | 2;
 const FAILURE_TAG = (3 << 3) | 2;
@@ -369,6 +371,7 @@ function isFastPathOp(r: Reader, branch: Branch): boolean {
 // Read-only transactions bypass the Raft log. All their ranges read at the same revision, which is
 // protected from compaction if the transaction is too long to finish in one step.
 
+// `isAwaited` means that a client is waiting for the response.
 const READ_ONLY_OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
 /** Runs the transaction if the caller may read its keys. `bytes` must not change meanwhile. */

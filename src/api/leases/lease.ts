@@ -87,6 +87,7 @@ export function leaseMethods(member: Lessor): [string, Method][] {
   ];
 }
 
+/** Responds to a LeaseGrant, and tells the limit on empty leases when the grant has ended. */
 class GrantWaiter extends ProposalWaiter {
   readonly #grant: AdmittedGrant;
 
@@ -209,6 +210,7 @@ function forwardTimeToLive(
     received: (response) => {
       const header = member.headers.encode();
       if (response === undefined) send(call, timeToLiveResponse, { header, id, ttl: NO_LEASE_TTL });
+      // Append the leader's response, which is still encoded, to this member's header.
       else sendHeadAndRest(call, encodeLeaseTimeToLiveResponse({ header }), response);
     },
     fail: call.fail.bind(call),
@@ -285,6 +287,7 @@ function* attachedKeys(
 
 /** Leases collected or encoded per step (under 0.5 ms). */
 const LEASES_PER_STEP = 1000;
+// Protobuf tags of `LeaseLeasesResponse.leases` and `LeaseStatus.ID`.
 const LEASES_TAG = (2 << 3) | 2;
 const ID_TAG = 1 << 3;
 

@@ -1,5 +1,6 @@
-// A store's write operations. A write becomes a transaction if it is conditional or fenced (allowed
-// only while a lock is held). A write with a TTL first obtains a lease.
+// A store's write operations. A write becomes a transaction if it is conditional or if the store
+// has a guard (a fencing condition that allows writes only while a lock is held). A write with a
+// TTL first obtains a lease.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { Timer } from "../../io/io.ts";
@@ -214,6 +215,7 @@ export class Writes<Value, Input> {
         }
         const changed = await deadline.race(change(value));
         const request = { key: fullKey, value: this.#scope.encodeValue(key, changed) };
+        // Decode the new value again, to return what a later read would return.
         const stored = this.#scope.decodeValue(fullKey, request.value);
         if (await this.#replace(key, request, current, deadline.requestOptions())) return stored;
         await this.#scope.sleepWithJitter(CONFLICT_BACKOFF_MS);
@@ -251,7 +253,12 @@ export class Writes<Value, Input> {
     return response.responses[0]?.responseDeleteRange?.deleted ?? 0;
   }
 
-  /** Applies the changes if all conditions hold. @throws EtcdError `LockLost` */
+  /**
+   * Runs the `success` operations if `compare` and the guard hold. `verb` and `key` describe the
+   * request in error messages.
+   *
+   * @throws EtcdError `LockLost` if the guard does not hold
+   */
   async write(
     verb: string,
     key: Key,
@@ -272,6 +279,8 @@ export class Writes<Value, Input> {
       commitOnce(this.#scope.options.engine, request, call),
     );
     if (guard !== undefined && !response.succeeded) {
+      // Either the guard or `compare` failed. The failure branch has read the lock's key, whose
+      // create revision is the fencing token.
       const createRevision = response.responses[0]?.responseRange?.kvs[0]?.createRevision ?? 0;
       if (createRevision !== guard.token) {
         throw new EtcdError("LockLost", `${verb} ${quote(key)}: the lock is no longer held`);

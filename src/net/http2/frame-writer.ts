@@ -113,6 +113,7 @@ export class FrameWriter implements Flushable {
     for (;;) {
       const sendableBytes = Math.min(chunk.length - sent, this.windowBytes, stream.sendWindowBytes);
       if (sendableBytes <= 0) break;
+      // Avoid tiny frames: get more space unless the rest of the data or half a frame fits.
       if (
         output.freeBytes <
         FRAME_HEADER_BYTES + Math.min(sendableBytes, DEFAULT_MAX_FRAME_BYTES / 2)

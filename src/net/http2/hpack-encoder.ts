@@ -98,6 +98,7 @@ export class HpackEncoder {
       target.set(statusOkLiteral, offset);
       return offset + statusOkLiteral.length;
     }
+    // A new entry takes the first dynamic index, and the existing entry moves up by one.
     if (this.#contentTypeIndex !== 0) this.#contentTypeIndex++;
     this.#statusOkIndex = STATIC_ENTRIES + 1;
     target.set(statusOkIndexingLiteral, offset);
@@ -138,6 +139,7 @@ export class HpackEncoder {
       target.set(contentTypeLiteral, at);
       return at + contentTypeLiteral.length;
     }
+    // A new entry takes the first dynamic index, and the existing entry moves up by one.
     if (this.#statusOkIndex !== 0) this.#statusOkIndex++;
     this.#contentTypeIndex = STATIC_ENTRIES + 1;
     target.set(contentTypeIndexingLiteral, at);

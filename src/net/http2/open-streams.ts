@@ -33,6 +33,7 @@ export class OpenStreams implements StreamConnection {
   #newest: Http2Stream | null = null;
   #earliestDeadlineMs = Number.POSITIVE_INFINITY;
   #extraHeaderBytes = 0;
+  /** The cached result of `nowMs`, or -1 if there is none. */
   #nowMs = -1;
 
   constructor(

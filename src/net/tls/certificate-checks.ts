@@ -81,6 +81,7 @@ export function hostnameError(certificate: X509Certificate, host: string): strin
  */
 export function expiryError(end: string, nowMs: number): string | null {
   const endMs = Date.parse(end);
+  // The comparison is negated so that an unparsable date (NaN) does not count as expired.
   if (!(nowMs > endMs)) return null;
   const text = `current time ${goTime(nowMs)} is after ${goTime(endMs)}`;
   return `x509: certificate has expired or is not yet valid: ${text}`;
@@ -207,11 +208,13 @@ function decodePem(file: Uint8Array): Buffer | undefined {
   return lists.length === 0 ? undefined : Buffer.concat(lists);
 }
 
+/** Returns the encoded revocation entries of one CertificateList. */
 function entriesOf(list: Uint8Array): Uint8Array {
   const body = new DerReader(list);
   body.next();
   const part = new DerReader(body.sequence());
   part.next();
+  // Skip the optional version.
   if (part.tag === Tag.Integer) part.next();
   // Skip the algorithm and the issuer.
   part.next();

@@ -54,8 +54,8 @@ const COMPACTION_PAUSE_FACTOR = 4;
 /** Estimated checkpoint size per key of typical length. */
 const KEY_BYTES = 150;
 /**
- * Checkpointing one key takes longer than a follower needs to read this many bytes of records.
- * Before the database is sent to a follower, the threshold is raised by this amount per key.
+ * Checkpointing one key takes longer than reading this many bytes of records. Before the database
+ * is sent to a follower, the threshold is therefore raised by this amount per key.
  */
 const READ_BYTES_PER_KEY = 16;
 
@@ -162,7 +162,9 @@ export class IndexCheckpointer {
     const { backend } = this.#deps;
     const progress = this.#compactionProgress;
     if (this.#isSaving && !isUrgent) return false;
+    // A checkpoint that was written after the compaction scanned the records does not need them.
     if (backend.checkpointId === 0 || hasScanned(progress, revision)) return true;
+    // A new checkpoint would still need the records that the compaction has not scanned yet.
     if (!isUrgent && !isScanned) return false;
     const isWorthwhile = backend.sizeInUseBytes >= this.#thresholdBytes;
     const hasPaused =
@@ -181,7 +183,7 @@ export class IndexCheckpointer {
     this.#timer?.cancel();
   }
 
-  /** Writes the final checkpoint at shutdown, after the last write. `done` can close the files. */
+  /** Writes the final checkpoint at shutdown, after the last write, and then calls `done`. */
   saveFinal(done: () => void): void {
     this.#isShuttingDown = true;
     this.#saveIfAboveThreshold(this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR, done);

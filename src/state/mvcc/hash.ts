@@ -8,7 +8,7 @@
 // - compacted revisions outside the keep set, unless the keep set is empty;
 // - a tombstone exactly at the compact revision.
 //
-// The keep set contains each key's newest revision at or below the compact revision (see
+// The keep set contains each key's newest revision at or below the requested revision (see
 // `KeepSet`).
 //
 // Each compaction also hashes the records as they were before that compaction. The last ten of
@@ -31,6 +31,7 @@ import { RecordScan, type ScanVisitor } from "./record-store.ts";
 /** etcd's hashStorageMaxSize. */
 const MAX_STORED_HASHES = 10;
 
+/** The protobuf tag of `KeyValue.key`. */
 const KEY_TAG = (1 << 3) | 2;
 const BUCKET_NAME = latin1Bytes(Bucket.key);
 
@@ -236,7 +237,7 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
   }
 }
 
-// The keep set of a compaction: for each key, the newest revision at or below the compact revision.
+// The keep set of a compaction: for each key, the newest revision at or below `atMain`.
 // etcd materializes this set, which can have millions of entries. We instead answer each membership
 // query from the key index during the scan, and cache a result only if finding it required a long
 // search through the key's revisions.
@@ -292,6 +293,7 @@ export class KeepSet {
   findKeptRevision(slot: number): boolean {
     const history = this.#index.history;
     history.findKeptByCompaction(slot, this.#atMain);
+    // A tombstone has version 0.
     return history.foundMainRevision !== 0 && (this.#withTombstones || history.foundVersion > 0);
   }
 }

@@ -160,6 +160,7 @@ export class KeyIndex {
     for (let i = 0; i < count; i++) {
       const slot = slots[i]!;
       const isEmpty = this.history.compact(slot, atMain);
+      // `history.compact` leaves the kept revision in `foundMainRevision`, or 0 if there is none.
       if (this.history.foundMainRevision !== 0) kept++;
       if (isEmpty) this.#removeSlot(slot);
     }
@@ -221,6 +222,7 @@ export class KeyIndex {
     this.keyCount += count;
     this.#loadedEnd = this.#slotCount;
     if (!this.#keepsOrder) {
+      // Lookups have no B+ tree to fall back to, so complete the hash table now.
       while (!this.fillHashTableStep());
       return;
     }

@@ -134,7 +134,7 @@ export function splitIndex(node: Node, from: number, pageSize: number, fillBytes
     if (end - from >= minCount && size + added > fillBytes) break;
     size += added;
   }
-  // A node is not split if the remainder fits into one page.
+  // Do not split if all inodes from `from` onward fit into one page.
   let totalSize = size;
   for (let i = end; i < inodes.length && totalSize < pageSize; i++) {
     totalSize += inodeBytes(inodes[i]!);
