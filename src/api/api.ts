@@ -56,7 +56,7 @@ function serviceMethods(member: Member): [string, Method][] {
     reads,
     admission,
     authorizeRead: (call, field, bytes, start, end) => {
-      activity.beginRead(call.origin, auth.authInfoOf(call).username);
+      activity.beginRead(call.clientInfo, auth.authInfoOf(call).username);
       return auth.checkRequest(call, field, bytes, start, end);
     },
     activity,

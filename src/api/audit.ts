@@ -141,7 +141,7 @@ class AuditedRequest {
     const call = this.#call;
     // A lagging member may not have known the caller's token on arrival, so look the user up again.
     const user = this.#user || this.#auth.authInfoOf(call).username;
-    const caller = formatCaller(user, call.origin.commonName, call.remoteAddress);
+    const caller = formatCaller(user, call.clientInfo.commonName, call.remoteAddress);
     const via = call.transport === "gateway" ? `,"via":"gateway"` : "";
     const prefix = `${caller}${via},"method":"${this.#path}","request":`;
 

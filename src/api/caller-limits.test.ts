@@ -52,8 +52,8 @@ class Harness {
   }
 
   /** Returns the call's error message, or "" if it reached the handler. */
-  call(user: string, origin: ClientInfo, sizeBytes = 1, path: string = Paths.KV.Put): string {
-    const call = Object.assign(new FakeUnary({ token: user }), { origin });
+  call(user: string, clientInfo: ClientInfo, sizeBytes = 1, path: string = Paths.KV.Put): string {
+    const call = Object.assign(new FakeUnary({ token: user }), { clientInfo });
     const method = this.methods.get(path);
     assert.ok(method?.kind === "unary");
     method.handle(call, new Uint8Array(sizeBytes), 0, sizeBytes);
@@ -107,12 +107,12 @@ test("JSON gateway requests share their connection's limit, even with different 
     budget: new SharedBudget(clock, 1 << 20),
   });
   const statuses: number[] = [];
-  const put = (origin: ClientInfo, agent: string): void => {
+  const put = (clientInfo: ClientInfo, agent: string): void => {
     const exchange = {
       method: "POST",
       url: "/v3/kv/put",
       headers: { "user-agent": agent },
-      origin,
+      clientInfo,
       network: "127.0.0.1",
       body: ignoreBody,
       respond: (status: number) => void statuses.push(status),
@@ -128,7 +128,7 @@ test("JSON gateway requests share their connection's limit, even with different 
   assert.deepEqual(statuses, [429]);
   // Throttles and usage statistics still see each request's own agent.
   assert.deepEqual(
-    calls.map(({ origin }) => origin.agent),
+    calls.map(({ clientInfo }) => clientInfo.agent),
     ["a", "b", "d"],
   );
 });

@@ -104,7 +104,7 @@ export class Guard {
     start: number,
     end: number,
   ): void {
-    stallMeter.label(policy.path, original.origin);
+    stallMeter.label(policy.path, original.clientInfo);
     const permit = this.#deps.admission.newPermit(policy, end - start);
     const call = permit === undefined ? original : releaseOnCompletion(original, permit);
     try {
@@ -126,7 +126,7 @@ export class Guard {
     start: number,
     end: number,
   ): Cancelable {
-    stallMeter.label(policy.path, call.origin);
+    stallMeter.label(policy.path, call.clientInfo);
     try {
       const rejection = this.#admit(policy, call, "stream");
       if (rejection === null) return this.#closeIfLeaderless(call, handle(call, bytes, start, end));
@@ -206,7 +206,7 @@ export class Guard {
     };
     return {
       onMessage(bytes, start, end) {
-        stallMeter.label(path, call.origin);
+        stallMeter.label(path, call.clientInfo);
         try {
           monitored.onMessage(bytes, start, end);
         } catch (error) {

@@ -45,8 +45,8 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
     return this.inner.remoteAddress;
   }
 
-  get origin(): ClientInfo {
-    return this.inner.origin;
+  get clientInfo(): ClientInfo {
+    return this.inner.clientInfo;
   }
 
   get transport(): "grpc" | "gateway" {

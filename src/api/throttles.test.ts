@@ -46,8 +46,8 @@ class Harness {
     this.cluster = SmallCluster.started(1, size);
   }
 
-  call(path: string, request: Uint8Array, origin = OPERATOR, memberId = 1): FakeUnary {
-    const call = Object.assign(new FakeUnary(), { origin });
+  call(path: string, request: Uint8Array, clientInfo = OPERATOR, memberId = 1): FakeUnary {
+    const call = Object.assign(new FakeUnary(), { clientInfo });
     const method = new Api(this.cluster.member(memberId), silentLogger).methods.get(path);
     assert.ok(method?.kind === "unary");
     method.handle(call, request, 0, request.length);
@@ -56,8 +56,8 @@ class Harness {
   }
 
   /** These three return the error message, or "" on success. */
-  put(origin: ClientInfo, memberId = 1): string {
-    return this.call(Paths.KV.Put, PUT, origin, memberId).error?.message ?? "";
+  put(clientInfo: ClientInfo, memberId = 1): string {
+    return this.call(Paths.KV.Put, PUT, clientInfo, memberId).error?.message ?? "";
   }
 
   add(request: ThrottleAddRequestInit): string {
@@ -66,9 +66,11 @@ class Harness {
     );
   }
 
-  remove(selector: ClientSelectorInit, origin = OPERATOR, memberId = 1): string {
+  remove(selector: ClientSelectorInit, clientInfo = OPERATOR, memberId = 1): string {
     const request = encodeThrottleRemoveRequest({ selector });
-    return this.call(Paths.Admin.ThrottleRemove, request, origin, memberId).error?.message ?? "";
+    return (
+      this.call(Paths.Admin.ThrottleRemove, request, clientInfo, memberId).error?.message ?? ""
+    );
   }
 
   list(memberId = 1) {

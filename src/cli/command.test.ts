@@ -69,7 +69,7 @@ function tree(): Command<Call[]> {
           { name: "secret", short: "?", hidden: true, load: leaf("secret") },
         ],
       },
-      { name: "dump", short: "Dumps", hidden: true, needsFullName: true, load: leaf("dump") },
+      { name: "dump", short: "Dumps", hidden: true, noAbbreviation: true, load: leaf("dump") },
       {
         name: "completion",
         arguments: "[bash]",

@@ -52,7 +52,7 @@ export interface Command<Context> {
    * If true, this command cannot be abbreviated. Set it on a command that Quorate adds, so that
    * abbreviations of etcd's commands stay unambiguous.
    */
-  readonly needsFullName?: boolean;
+  readonly noAbbreviation?: boolean;
   /** Maximum edit distance at which this command is suggested for a misspelled word. */
   readonly suggestionDistance?: number;
   /** Flags shared by this command and all its subcommands. */
@@ -125,7 +125,7 @@ function findChild<Context>(
   if (exact !== undefined) return exact;
   const matches = commands.filter(
     (command) =>
-      command.needsFullName !== true &&
+      command.noAbbreviation !== true &&
       nameAndAliases(command).some((full) => full.startsWith(name)),
   );
   return matches.length === 1 ? matches[0] : undefined;

@@ -46,12 +46,12 @@ export const MAX_CONNECTION_STREAMS = 65_536;
  * Heap held by an open stream with typical headers. A client needs to send only about 10 bytes to
  * open one.
  */
-export const STREAM_BYTES = 4096;
+export const STREAM_MEMORY_BYTES = 4096;
 /**
- * The part of `STREAM_BYTES` that covers headers. If a stream's headers are larger, the difference
- * is charged to the memory budget separately.
+ * The part of `STREAM_MEMORY_BYTES` that covers headers. If a stream's headers are larger, the
+ * difference is charged to the memory budget separately.
  */
-export const STREAM_HEADER_BYTES = 2048;
+export const HEADER_ALLOWANCE_BYTES = 2048;
 /**
  * Heap held by a decoded HTTP header in addition to its text: V8's string overhead, the field
  * object and a property table entry. header-memory.test.ts compares these estimates with

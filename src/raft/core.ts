@@ -127,7 +127,7 @@ export class Core {
    * True while the leader may delay a commit index update and send it with the next entries. See
    * replication.ts.
    */
-  defersCommits = false;
+  defersCommitUpdates = false;
   heartbeatPending = false;
   /** The state reported in the last Ready. */
   softState: SoftState;

@@ -110,7 +110,7 @@ test("an acknowledged batch is committed and applied while the next batch is bei
 
 test("under load, a commit-only append is sent only to members with a waiting client", () => {
   const raft = newLeader();
-  raft.defersCommits = true;
+  raft.defersCommitUpdates = true;
   proposeTwoBatches(raft);
   const entries = [{ type: EntryType.Normal, term: 0, index: 0, data: Uint8Array.of(4) }];
   raft.step(message({ type: MessageType.MsgProp, from: 3n, to: 1n, entries }));
@@ -133,7 +133,7 @@ test("under load, a commit-only append is sent only to members with a waiting cl
     [[3n, 3]],
   );
   assert.ok(raft.hasUnsentCommit);
-  raft.flushDeferredCommits();
+  raft.flushCommitUpdates();
   assert.deepEqual(
     raft.earlyReady(2)!.messages.map(({ to, commit }) => [to, commit]),
     [[2n, 3]],

@@ -221,8 +221,8 @@ export class Raft {
    * The server sets this flag while it expects more entries soon. Commit index updates that no
    * client is waiting for are then piggybacked on those entries.
    */
-  set defersCommits(value: boolean) {
-    this.#core.defersCommits = value;
+  set defersCommitUpdates(value: boolean) {
+    this.#core.defersCommitUpdates = value;
   }
 
   /**
@@ -233,7 +233,7 @@ export class Raft {
   }
 
   /** Sends the deferred commit index updates. Call it when the expected entries did not arrive. */
-  flushDeferredCommits(): void {
+  flushCommitUpdates(): void {
     const core = this.#core;
     // A commit index that a client is waiting for is never deferred, so mark it as awaited.
     for (const member of core.tracker.members) member.recordAwaitedCommit(core.log.commit);

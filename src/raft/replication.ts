@@ -7,9 +7,9 @@
 //
 // Commit index updates are piggybacked on appends that carry entries. Sending one in an empty
 // append would cost the follower one Ready cycle, and the response would cost the leader another.
-// While the server expects more entries (`defersCommits`), a follower therefore receives the commit
-// index together with those entries, unless one of that follower's clients is waiting for the
-// commit. The server bounds the delay by calling `flushDeferredCommits`.
+// While the server expects more entries (`defersCommitUpdates`), a follower therefore receives the
+// commit index together with those entries, unless one of that follower's clients is waiting for
+// the commit. The server bounds the delay by calling `flushCommitUpdates`.
 
 import { assert } from "../base/assert.ts";
 import { MessageType } from "../wire/generated/messages/raft.ts";
@@ -42,7 +42,7 @@ export function flushAppends(core: Core): void {
 export function hasCommitToSend(core: Core, member: Progress): boolean {
   const { commit } = core.log;
   if (member === core.tracker.self || !member.canBumpCommit(commit)) return false;
-  if (!core.defersCommits || member.isAwaitingCommit) return true;
+  if (!core.defersCommitUpdates || member.isAwaitingCommit) return true;
   // Never defer the commit of a conf change, because this append could be the last message that a
   // removed member receives.
   return core.pendingConfIndex > member.sentCommit && core.pendingConfIndex <= commit;

@@ -78,7 +78,7 @@ export interface AutoJoinOptions {
  * second. To stay below this limit, the member saves a checkpoint of the key index and rebuilds the
  * freelist in the background.
  */
-export const READ_AT_START_BYTES: number = 64 << 20;
+export const MAX_STARTUP_READ_BYTES: number = 64 << 20;
 
 /** Limits that have no flag, but that tests can lower. */
 export interface TestOptions {
@@ -89,8 +89,8 @@ export interface TestOptions {
    * catch up. Default: derived from `memoryBytes`.
    */
   readonly catchupBytes?: number | undefined;
-  /** Overrides `READ_AT_START_BYTES`. */
-  readonly readAtStartBytes?: number | undefined;
+  /** Overrides `MAX_STARTUP_READ_BYTES`. */
+  readonly maxStartupReadBytes?: number | undefined;
   /**
    * The number of keys that a large request processes before it yields to other work. Default: as
    * many as take about 0.5 ms.

@@ -332,7 +332,7 @@ export class Backend {
    */
   setSizeInUseEstimate(bytes: number): void {
     const { freelist, pageSize } = this.#queue.store.db;
-    if (freelist.hasCount) return;
+    if (freelist.hasPageCount) return;
     freelist.setEstimate(Math.max(0, Math.floor((this.sizeInUseBytes - bytes) / pageSize)));
   }
 

@@ -324,7 +324,7 @@ export class CommitQueue {
     const hint = encodeCommitHint({
       checkpointId: this.checkpointId,
       txid: db.view.meta.txid + 1,
-      freePageCount: db.freelist.hasCount ? db.freelist.unusedPageCount : 0,
+      freePageCount: db.freelist.hasPageCount ? db.freelist.unusedPageCount : 0,
     });
     batch.change(Bucket.meta, MetaKey.commitHint, hint);
     batch.seal();
@@ -531,7 +531,7 @@ export class CommitJob {
         return;
       }
       cost += value;
-    } while (cost + this.tx.nodesTouched * COST_NODE < STEP_COST && !prefetcher.hasMissed);
+    } while (cost + this.tx.nodesTouched * COST_NODE < STEP_COST && !prefetcher.hadCacheMiss);
     this.#enqueue(this.tx.takeRuns());
     prefetcher.afterPrefetch(() => this.#scheduleStep(() => this.#fill()), /* isUrgent */ true);
   }

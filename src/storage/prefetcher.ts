@@ -63,7 +63,7 @@ export class Prefetcher implements PageSource {
   }
 
   /** True if an attempt has failed since the last call of `afterPrefetch`. */
-  get hasMissed(): boolean {
+  get hadCacheMiss(): boolean {
     return this.#lastMiss !== undefined;
   }
 

@@ -53,7 +53,7 @@ export interface Caller {
   metadata(name: string): string | undefined;
   /** "ip:port" of the client. */
   readonly remoteAddress: string;
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   /** "grpc" or "gateway" (JSON over HTTP/1.1). */
   readonly transport: "grpc" | "gateway";
   /**

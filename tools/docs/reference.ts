@@ -73,7 +73,8 @@ async function commandBlocks<Context>(path: CommandPath<Context>): Promise<strin
       : own.sorted().filter(({ name, hidden }) => !hidden && name !== "help");
   const blocks = [
     `${"#".repeat(path.length)} ${name}`,
-    prose(command.short.replace(/\.?$/, ".")) + (command.needsFullName ? " **Quorate only.**" : ""),
+    prose(command.short.replace(/\.?$/, ".")) +
+      (command.noAbbreviation ? " **Quorate only.**" : ""),
     fenced([`${name} ${usage}`.trim(), ...details.filter(Boolean)].join("\n\n")),
     table(
       ["Command", "Description"],

@@ -79,7 +79,7 @@ export function runForCall(
       failWith(member, method, call, error);
     }
   };
-  const purpose = { operation: method, peer: call.origin };
+  const purpose = { operation: method, peer: call.clientInfo };
   // Run the first step synchronously, because it may read the request from the transport's buffer,
   // which is valid only until the handler returns.
   member.clock.jobs.clients.run({ step, whenReady }, purpose, end, /* beginsNow */ true);

@@ -136,7 +136,7 @@ export function failWith(
     const errorMessage = `grpc: error unmarshalling request: ${error.message}`;
     call.fail(new RpcError(Code.Internal, errorMessage));
   } else {
-    const { remoteAddress } = call.origin;
+    const { remoteAddress } = call.clientInfo;
     call.fail(toInternalError(member.log, error, { method, "remote-addr": remoteAddress }));
   }
 }

@@ -145,7 +145,11 @@ export class KvService {
     }
     if (error !== null) call.fail(error);
     else
-      member.activity.addResponse(call.origin, result.kvs.count, sendRange(member, call, result));
+      member.activity.addResponse(
+        call.clientInfo,
+        result.kvs.count,
+        sendRange(member, call, result),
+      );
     const seconds =
       error === null ? metrics.rangeSeconds : metrics.rangeSecondsBySuccess.with("false");
     seconds.observe((clock.monotonicMs() - startMs) / 1000);

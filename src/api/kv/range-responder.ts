@@ -107,7 +107,7 @@ export class RangeResponder {
   #observe(responseCount: number, responseBytes: number, readMs: number): void {
     const member = this.#member;
     member.metrics.rangeSeconds.observe(readMs / 1000);
-    member.activity.finishRead(this.#call.origin, {
+    member.activity.finishRead(this.#call.clientInfo, {
       method: METHOD,
       bounds: this.#bounds,
       keys: responseCount,
@@ -170,7 +170,7 @@ class StreamedRange implements ResponseSource {
   measureLater(): void {
     const { clock } = this.#member;
     const job = { step: this.#measure, whenReady: (task: () => void) => this.whenReady(task) };
-    clock.jobs.clients.add(job, { operation: METHOD, peer: this.#call.origin }, () => {});
+    clock.jobs.clients.add(job, { operation: METHOD, peer: this.#call.clientInfo }, () => {});
   }
 
   whenReady(task: () => void): void {

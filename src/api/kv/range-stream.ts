@@ -316,7 +316,7 @@ class RangeStream {
     this.#sentBytes += size;
     const isLast = this.#isComplete && this.#sentFromSlice === kvs.count;
     if (isLast) {
-      this.#member.activity.finishRead(this.#call.origin, {
+      this.#member.activity.finishRead(this.#call.clientInfo, {
         method: Paths.KV.RangeStream,
         bounds: this.#bounds,
         keys: this.#sentFromEarlierSlices + this.#sentFromSlice,

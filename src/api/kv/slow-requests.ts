@@ -52,7 +52,12 @@ export class SlowRequests {
     // Ranges are skipped here. `RangeResponder` records them in the client activity itself, because
     // it also records large ranges that are fast.
     if (method !== Paths.KV.Range) {
-      this.#activity.recordSlowWrite(caller.origin, { method, keys: 0, bytes, durationMs: tookMs });
+      this.#activity.recordSlowWrite(caller.clientInfo, {
+        method,
+        keys: 0,
+        bytes,
+        durationMs: tookMs,
+      });
     }
     const start = isoTime(clock.wallMs() - tookMs);
     log.warn("request stats", {

@@ -386,7 +386,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   const startedMs = member.clock.monotonicMs();
   const record = (sizeBytes: number): void => {
     const durationMs = member.clock.monotonicMs() - startedMs;
-    member.activity.finishRead(call.origin, {
+    member.activity.finishRead(call.clientInfo, {
       method: METHOD,
       keys: 0,
       bytes: sizeBytes,

@@ -143,8 +143,8 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     this.#member.watchScheduler.metrics.controlSeconds.observe(tookMs / 1000);
   }
 
-  get origin(): ClientInfo {
-    return this.#call.origin;
+  get clientInfo(): ClientInfo {
+    return this.#call.clientInfo;
   }
 
   /** The watched ranges, which `Reauthorizer` checks again when a permission is revoked. */

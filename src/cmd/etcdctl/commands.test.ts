@@ -52,10 +52,10 @@ test("Quorate's commands do not make etcd's abbreviations ambiguous", () => {
   const groups = [root, ...root.commands!.filter(({ name }) => Object.hasOwn(OF_ETCD, name))];
   for (const { name: group, commands = [] } of groups) {
     const known = OF_ETCD[group]!.split(" ");
-    for (const { name, needsFullName = false } of commands) {
+    for (const { name, noAbbreviation = false } of commands) {
       const isOurs = !known.includes(name);
       const why = `etcd has ${isOurs ? "no" : "a"} command \`${group} ${name}\``;
-      assert.equal(needsFullName, isOurs, `${why}: set needsFullName to ${isOurs} in tree.ts`);
+      assert.equal(noAbbreviation, isOurs, `${why}: set noAbbreviation to ${isOurs} in tree.ts`);
     }
   }
 });

@@ -30,7 +30,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
       group: "kv",
       // Keep the suggestions for misspelled commands the same as etcd's.
       suggestionDistance: 1,
-      needsFullName: true,
+      noAbbreviation: true,
       load: async () => (await import("./commands/kv.ts")).lsCommand,
     },
     {
@@ -196,7 +196,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
           name: "replace",
           arguments: "<memberName | memberID> [options]",
           short: "Replaces a member that has lost its data",
-          needsFullName: true,
+          noAbbreviation: true,
           load: async () => (await import("./commands/member-replace.ts")).memberReplace,
         },
         {
@@ -223,7 +223,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
           arguments: "<filename> [options]",
           short: "Deprecated alias for `etcdutl snapshot restore`",
           hidden: true,
-          needsFullName: true,
+          noAbbreviation: true,
           load: async () => (await import("./commands/snapshot.ts")).snapshotRestore(),
         },
         {
@@ -231,7 +231,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
           arguments: "<filename>",
           short: "Deprecated alias for `etcdutl snapshot status`",
           hidden: true,
-          needsFullName: true,
+          noAbbreviation: true,
           load: async () => (await import("./commands/snapshot.ts")).snapshotStatus(),
         },
       ],
@@ -265,7 +265,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
       commands: [
         {
           name: "can",
-          needsFullName: true,
+          noAbbreviation: true,
           arguments: "<user name> <method> [key] [endkey]",
           short: "Checks whether a user is allowed to call a method",
           load: async () => (await import("./commands/auth.ts")).authCan,
@@ -484,7 +484,7 @@ const throttleSubcommands: readonly Command<CtlSession>[] = [
  * abbreviations of etcd's commands ambiguous, and from changing the "Did you mean" suggestions for
  * misspellings of etcd's commands.
  */
-const quorateDefaults = { group: "quorate", suggestionDistance: 1, needsFullName: true };
+const quorateDefaults = { group: "quorate", suggestionDistance: 1, noAbbreviation: true };
 
 const quorateCommands: readonly Command<CtlSession>[] = [
   {

@@ -49,7 +49,7 @@ const backup: readonly Command<UtlSession>[] = [
 const commands: readonly Command<UtlSession>[] = [
   {
     name: "backup",
-    needsFullName: true,
+    noAbbreviation: true,
     short: "Manages automatic backups",
     commands: backup,
   },
@@ -67,7 +67,7 @@ const commands: readonly Command<UtlSession>[] = [
   },
   {
     name: "doctor",
-    needsFullName: true,
+    noAbbreviation: true,
     arguments: "<data directory or filename>",
     short: "Checks a data directory or snapshot for corruption",
     load: async () => (await import("./doctor.ts")).doctorCommand,

@@ -33,7 +33,7 @@ import {
 } from "./messages.ts";
 
 export interface GatewayPeer {
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   /**
    * The client's IPv4 address or IPv6 /64 prefix, by which clients are grouped to share the memory
    * budget fairly.
@@ -84,11 +84,11 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   }
 
   get remoteAddress(): string {
-    return this.#peer.origin.remoteAddress;
+    return this.#peer.clientInfo.remoteAddress;
   }
 
-  get origin(): ClientInfo {
-    return this.#peer.origin;
+  get clientInfo(): ClientInfo {
+    return this.#peer.clientInfo;
   }
 
   /** True once the call has ended for any reason, including a normal response. */

@@ -18,7 +18,7 @@ import { GatewayCallMetrics, type GrpcMetrics } from "../grpc/metrics.ts";
 import { deadlineExceeded, unknownMethod } from "../grpc/text.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import type { HttpExchange } from "../http1/exchange.ts";
-import { type Limits, STREAM_BYTES } from "../limits.ts";
+import { type Limits, STREAM_MEMORY_BYTES } from "../limits.ts";
 import { GatewayCall, type GatewayPeer, GatewayRequest } from "./call.ts";
 import {
   type GatewayOutput,
@@ -74,7 +74,7 @@ export class JsonGateway {
       return true;
     }
     const peer: GatewayPeer = {
-      origin: originOf(exchange),
+      clientInfo: requestClientInfo(exchange),
       network: exchange.network,
       metadata: (name) => gatewayMetadata(exchange.headers, name),
     };
@@ -114,7 +114,7 @@ export class JsonGateway {
     }
     const bearer = bearerAuthorization(headers["sec-websocket-protocol"]);
     const peer: GatewayPeer = {
-      origin: originOf(exchange),
+      clientInfo: requestClientInfo(exchange),
       network: exchange.network,
       metadata: (name) =>
         name === "authorization" && bearer !== undefined ? bearer : gatewayMetadata(headers, name),
@@ -126,7 +126,7 @@ export class JsonGateway {
       onText: (bytes: Uint8Array): void => incoming.push(bytes),
       onClose: (): void => call.close(),
     };
-    webSocket.listen(sink, call.account, this.#options.clock.jobs.clients, peer.origin);
+    webSocket.listen(sink, call.account, this.#options.clock.jobs.clients, peer.clientInfo);
   }
 
   /**
@@ -177,7 +177,7 @@ export class JsonGateway {
     if (!call.isCanceled) {
       this.#context.calls.add(call);
       // A call's JSON reader and printer use about as much memory as an HTTP/2 stream.
-      call.account.setLongLivedBytes(STREAM_BYTES);
+      call.account.setLongLivedBytes(STREAM_MEMORY_BYTES);
     }
     return { call, incoming };
   }
@@ -203,9 +203,13 @@ function gatewayPath(url: string): string | undefined {
  * Returns the client's identity. The certificate's common name is kept for throttling and logging,
  * but authentication ignores it, as in etcd.
  */
-function originOf({ origin, headers }: HttpExchange): ClientInfo {
-  const info = new ClientInfo(origin.remoteAddress, origin.commonName, headers["user-agent"] ?? "");
-  info.connection = origin;
+function requestClientInfo({ clientInfo, headers }: HttpExchange): ClientInfo {
+  const info = new ClientInfo(
+    clientInfo.remoteAddress,
+    clientInfo.commonName,
+    headers["user-agent"] ?? "",
+  );
+  info.connection = clientInfo;
   return info;
 }
 

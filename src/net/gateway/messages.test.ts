@@ -92,7 +92,7 @@ class Harness {
   call(output: GatewayOutput, isUnary = true): GatewayCall {
     return new GatewayCall({
       metrics: new GatewayCallMetrics(new GrpcMetrics(new Map()), "", () => 0),
-      peer: { origin: undefined as never, network: "", metadata: () => undefined },
+      peer: { clientInfo: undefined as never, network: "", metadata: () => undefined },
       output,
       context: this.context,
       response: RangeResponse_DESCRIPTOR,

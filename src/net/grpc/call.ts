@@ -103,8 +103,8 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     return this.#stream.connection.remoteAddress;
   }
 
-  get origin(): ClientInfo {
-    return this.#stream.connection.origin;
+  get clientInfo(): ClientInfo {
+    return this.#stream.connection.clientInfo;
   }
 
   get isCanceled(): boolean {

@@ -99,9 +99,9 @@ export class GrpcService {
       return respondWithError(stream, 200, unknownEncoding(head.grpcEncoding!.value));
     }
     if (timeoutMs > 0) stream.connection.setDeadline(stream, stream.connection.nowMs() + timeoutMs);
-    const { origin } = stream.connection;
-    if (origin.agent === "" && head.userAgent !== null)
-      origin.agent = truncatedUserAgent(head.userAgent);
+    const { clientInfo } = stream.connection;
+    if (clientInfo.agent === "" && head.userAgent !== null)
+      clientInfo.agent = truncatedUserAgent(head.userAgent);
     const metadata = head.metadataCount === 0 ? noMetadata : metadataOf(head);
     const isGzip = encoding === Encoding.Gzip;
     const call = new GrpcCall(stream, route, this.#context, metadata, head.authority, isGzip);

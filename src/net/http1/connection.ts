@@ -74,7 +74,7 @@ export interface Http1Owner {
 
 export class Http1Connection implements HttpReaderHooks, Evictable {
   readonly socket: Socket;
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   readonly isSecure: boolean;
   readonly #owner: Http1Owner;
   readonly #account: MemoryAccount;
@@ -106,7 +106,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#owner = owner;
     this.socket = socket;
     this.isSecure = "encrypted" in socket;
-    this.origin = new ClientInfo(remoteAddressOf(socket), clientNameOf(socket));
+    this.clientInfo = new ClientInfo(remoteAddressOf(socket), clientNameOf(socket));
     this.#account = owner.budget.open(hostKeyOf(socket.remoteAddress), this);
     this.#lastProgressMs = owner.clock.monotonicMs();
     this.#deadlineMs = this.#lastProgressMs + owner.timeouts.headMs;
@@ -434,8 +434,8 @@ export class Http1Exchange implements HttpExchange {
     return this.#connection.isSecure;
   }
 
-  get origin(): ClientInfo {
-    return this.#connection.origin;
+  get clientInfo(): ClientInfo {
+    return this.#connection.clientInfo;
   }
 
   get network(): string {

@@ -27,7 +27,7 @@ export interface HttpExchange {
   readonly headers: HttpHeaders;
   readonly isSecure: boolean;
   /** The client's address and, with TLS, the name in its certificate. */
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   /**
    * The client's IPv4 address or IPv6 /64 prefix. Clients with the same value count as one when
    * server resources are shared fairly.

@@ -431,9 +431,9 @@ test("1,000 requests from one network do not delay a request from another", asyn
   });
   const ask = (network: string): void => {
     const exchange = { method: "GET", url: "/metrics", headers: {}, network };
-    const origin = { remoteAddress: network };
+    const clientInfo = { remoteAddress: network };
     const respond = (): void => void order.push(network);
-    const whole = { ...exchange, origin, respond } as unknown as HttpExchange;
+    const whole = { ...exchange, clientInfo, respond } as unknown as HttpExchange;
     requests.handle(whole);
     whole.body.onEnd();
   };

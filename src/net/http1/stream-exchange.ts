@@ -79,8 +79,8 @@ class StreamExchange implements HttpExchange, StreamSink {
     return this.#stream.connection.isSecure;
   }
 
-  get origin(): ClientInfo {
-    return this.#stream.connection.origin;
+  get clientInfo(): ClientInfo {
+    return this.#stream.connection.clientInfo;
   }
 
   /** The client's IPv4 address or IPv6 /64 prefix. */

@@ -133,14 +133,14 @@ function send({ status, headers, body }: HttpResponse, exchange: HttpExchange): 
 }
 
 function plainRequest(exchange: HttpExchange, rules: AccessRules): HttpRequest {
-  const { method, url, headers, origin } = exchange;
+  const { method, url, headers, clientInfo } = exchange;
   const queryAt = url.indexOf("?");
   return {
     method,
     path: queryAt < 0 ? url : url.slice(0, queryAt),
     query: new URLSearchParams(queryAt < 0 ? "" : url.slice(queryAt + 1)),
     header: (name) => headers[name.toLowerCase()],
-    remoteAddress: origin.remoteAddress,
+    remoteAddress: clientInfo.remoteAddress,
     mayBeDnsRebinding: mayBeRebindingRead(rules, exchange),
   };
 }
@@ -191,9 +191,9 @@ export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
 const COMMON_NAME_IGNORED =
   "CommonName of client sending a request against gateway will be ignored and not used as expected";
 
-function isGatewayCallWithCommonName({ url, origin, headers }: HttpExchange): boolean {
+function isGatewayCallWithCommonName({ url, clientInfo, headers }: HttpExchange): boolean {
   if (headers["quorate-console"] !== undefined) return false;
-  return /^\/v3(beta)?\//.test(url) && origin.commonName !== "";
+  return /^\/v3(beta)?\//.test(url) && clientInfo.commonName !== "";
 }
 
 /**

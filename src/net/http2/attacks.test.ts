@@ -23,7 +23,7 @@ import {
   QUEUED_BYTES_SOFT_LIMIT,
   REQUEST_STALL_MS,
   SETTINGS_ACK_TIMEOUT_MS,
-  STREAM_BYTES,
+  STREAM_MEMORY_BYTES,
   TICK_MS,
   WRITE_STALL_MS,
 } from "../limits.ts";
@@ -269,7 +269,7 @@ test("one client's unread responses and partial requests cannot block large mess
 });
 
 test("an attacker's idle streams are evicted, and older streams of other clients survive", async () => {
-  const narrow = new TestServer({ limits: { maxHeldBytes: 1000 * STREAM_BYTES } });
+  const narrow = new TestServer({ limits: { maxHeldBytes: 1000 * STREAM_MEMORY_BYTES } });
   const to = await narrow.listen();
   const open = (client: RawClient, count: number): void => {
     for (let at = 0; at < count; at++) {
@@ -283,7 +283,7 @@ test("an attacker's idle streams are evicted, and older streams of other clients
   for (const one of attackers) open(one, 900);
   await narrow.until(() => narrow.streams.length === 2800);
   narrow.clock.pass(TICK_MS);
-  await narrow.until(() => narrow.server.budget.usedBytes <= 1000 * STREAM_BYTES);
+  await narrow.until(() => narrow.server.budget.usedBytes <= 1000 * STREAM_MEMORY_BYTES);
   const openCount = narrow.streams.filter(({ isCanceled }) => !isCanceled).length;
   assert.ok(openCount <= 1100, `${openCount} streams are open`);
   assert.ok(narrow.streams.slice(0, 100).every(({ isCanceled }) => !isCanceled));

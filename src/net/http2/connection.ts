@@ -39,7 +39,7 @@ import {
   MAX_STREAM_ID,
   Setting,
 } from "./frames.ts";
-import { OpenStreams, type StreamsConnection } from "./open-streams.ts";
+import { OpenStreams, type OpenStreamsOwner } from "./open-streams.ts";
 import { OutputBuffer } from "./output-buffer.ts";
 import { type Http2Context, Http2Receiver, type PingListener } from "./receiver.ts";
 import { Http2Sender, type SenderOwner } from "./sender.ts";
@@ -58,9 +58,9 @@ const MAX_UNCHARGED_BYTES = 1024 * 1024;
 const DRAIN_PING = new Uint8Array([0x64, 0x72, 0x61, 0x69, 0x6e, 0x69, 0x6e, 0x67]);
 const KEEPALIVE_PING = new Uint8Array(8);
 
-export class Http2Connection implements SenderOwner, StreamsConnection, PingListener, Evictable {
+export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListener, Evictable {
   readonly remoteAddress: string;
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   readonly isSecure: boolean;
   readonly #context: Http2Context;
   readonly #socket: Socket;
@@ -102,7 +102,7 @@ export class Http2Connection implements SenderOwner, StreamsConnection, PingList
     this.#openedMs = nowMs;
     this.#lastProgressMs = nowMs;
     this.remoteAddress = remoteAddress;
-    this.origin = new ClientInfo(remoteAddress, clientNameOf(socket));
+    this.clientInfo = new ClientInfo(remoteAddress, clientNameOf(socket));
     this.isSecure = "encrypted" in socket;
     this.#output = new OutputBuffer(socket, context.pool);
     this.#sender = new Http2Sender(this, this.#output, context.outbox, context.responses);

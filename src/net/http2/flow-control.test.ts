@@ -9,7 +9,7 @@ import {
 } from "../../../test/support/net/raw-client.ts";
 import { sendBytes, TestServer } from "../../../test/support/net/test-server.ts";
 import { readUint32 } from "../../base/big-endian.ts";
-import { STREAM_BYTES } from "../limits.ts";
+import { STREAM_MEMORY_BYTES } from "../limits.ts";
 import { ErrorCode, FrameType, Setting } from "./frames.ts";
 
 const target = new TestServer();
@@ -190,7 +190,7 @@ test("a canceled stream leaves no queued data behind", async () => {
   assert.ok(target.server.budget.usedBytes > 400 * 1024);
   client.send(client.reset(1, ErrorCode.Cancel));
   await settle(client);
-  assert.ok(target.server.budget.usedBytes < 201 * 1024 + 2 * STREAM_BYTES);
+  assert.ok(target.server.budget.usedBytes < 201 * 1024 + 2 * STREAM_MEMORY_BYTES);
   client.destroy();
   await target.until(() => target.server.budget.usedBytes === 0);
 });

@@ -5,15 +5,15 @@ import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 import type { MemoryAccount } from "../../io/shared-budget.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import { LINGER_MS, STREAM_BYTES, STREAM_HEADER_BYTES } from "../limits.ts";
+import { HEADER_ALLOWANCE_BYTES, LINGER_MS, STREAM_MEMORY_BYTES } from "../limits.ts";
 import { ErrorCode, FrameType } from "./frames.ts";
 import { RequestMemory } from "./request-memory.ts";
 import type { Http2Sender } from "./sender.ts";
 import { Http2Stream, type StreamConnection, StreamTable } from "./stream.ts";
 
-export interface StreamsConnection {
+export interface OpenStreamsOwner {
   readonly remoteAddress: string;
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   readonly isSecure: boolean;
   /** Called when the last open stream has ended. */
   onIdle(): void;
@@ -25,7 +25,7 @@ export class OpenStreams implements StreamConnection {
   readonly requestMemory: RequestMemory = new RequestMemory();
   /** The number of streams whose request is complete but whose response is not. */
   pendingResponseCount = 0;
-  readonly #connection: StreamsConnection;
+  readonly #connection: OpenStreamsOwner;
   readonly #clock: Clock;
   readonly #sender: Http2Sender;
   readonly #recentlyReset = new RecentIds();
@@ -37,7 +37,7 @@ export class OpenStreams implements StreamConnection {
   #nowMs = -1;
 
   constructor(
-    connection: StreamsConnection,
+    connection: OpenStreamsOwner,
     clock: Clock,
     account: MemoryAccount,
     sender: Http2Sender,
@@ -54,15 +54,15 @@ export class OpenStreams implements StreamConnection {
 
   /** The heap memory used by the open streams and their headers. */
   get memoryBytes(): number {
-    return this.table.size * STREAM_BYTES + this.#extraHeaderBytes;
+    return this.table.size * STREAM_MEMORY_BYTES + this.#extraHeaderBytes;
   }
 
   get remoteAddress(): string {
     return this.#connection.remoteAddress;
   }
 
-  get origin(): ClientInfo {
-    return this.#connection.origin;
+  get clientInfo(): ClientInfo {
+    return this.#connection.clientInfo;
   }
 
   get isSecure(): boolean {
@@ -84,8 +84,8 @@ export class OpenStreams implements StreamConnection {
 
   open(streamId: number, headerBytes: number): Http2Stream {
     const stream = new Http2Stream(streamId, this, this.#sender);
-    if (headerBytes > STREAM_HEADER_BYTES) {
-      stream.extraHeaderBytes = headerBytes - STREAM_HEADER_BYTES;
+    if (headerBytes > HEADER_ALLOWANCE_BYTES) {
+      stream.extraHeaderBytes = headerBytes - HEADER_ALLOWANCE_BYTES;
       this.#extraHeaderBytes += stream.extraHeaderBytes;
     }
     this.table.add(stream);

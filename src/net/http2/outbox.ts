@@ -14,8 +14,8 @@ import { SLICE_MS } from "../../io/job-queue.ts";
 /**
  * How long a PING acknowledgment may wait to share a write with a response. Clients send one ping
  * per response, and in a benchmark with 100 clients doing puts, separately sent acknowledgments
- * made up a quarter of all socket writes. Coalescing raises throughput by 7% with 100 clients and
- * by 15% with a single client.
+ * made up a quarter of all socket writes. Coalescing improves that benchmark by 7% with 100
+ * clients and by 15% with a single client.
  */
 const ACK_FLUSH_DELAY_MS = 5;
 /**

@@ -16,6 +16,7 @@ import type { JobQueue } from "../../io/job-queue.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
 import {
   CONNECTION_WINDOW_BYTES,
+  HEADER_ALLOWANCE_BYTES,
   type Limits,
   MAX_CONNECTION_STREAMS,
   MAX_CONTINUATION_FRAMES,
@@ -26,7 +27,6 @@ import {
   MAX_RESETS_PER_SECOND,
   MAX_WINDOW_GROWTHS_PER_SECOND,
   MIN_USEFUL_WINDOW_UPDATE_BYTES,
-  STREAM_HEADER_BYTES,
 } from "../limits.ts";
 import type { OutputBufferPool } from "../output-buffer-pool.ts";
 import { HeaderBlock } from "./frame-reader.ts";
@@ -248,7 +248,7 @@ export class Http2Receiver {
     head.endsStream = (flags & Flag.EndStream) !== 0;
     if (streamId > this.lastStreamId) this.#onRequest(streamId, head);
     else this.#onLaterHeaders(streamId, head);
-    if (head.memoryBytes > STREAM_HEADER_BYTES) head.release();
+    if (head.memoryBytes > HEADER_ALLOWANCE_BYTES) head.release();
   }
 
   /** Handles HEADERS that do not open a stream. */

@@ -28,7 +28,7 @@ export interface StreamSink {
 /** What a stream needs from its connection's receiving half. */
 export interface StreamConnection {
   readonly remoteAddress: string;
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   readonly isSecure: boolean;
   readonly account: MemoryAccount;
   readonly requestMemory: RequestMemory;
@@ -73,7 +73,7 @@ export class Http2Stream implements TableEntry {
   deadlineMs: number = Number.POSITIVE_INFINITY;
   /**
    * The memory that the request headers use in excess of the standard allowance for each stream
-   * (`STREAM_HEADER_BYTES` in net/limits.ts).
+   * (`HEADER_ALLOWANCE_BYTES` in net/limits.ts).
    */
   extraHeaderBytes = 0;
 

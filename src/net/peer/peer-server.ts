@@ -207,7 +207,7 @@ export class PeerServer {
     this.#bodies.read(exchange, MAX_FRAME_BYTES, (body) => {
       const reject = (text: string, error: Error, response: string): void => {
         log.warn(text, { "local-member-id": localId, error });
-        metrics.receivedFailures.with(exchange.origin.remoteAddress).add();
+        metrics.receivedFailures.with(exchange.clientInfo.remoteAddress).add();
         sendPlainError(exchange, 400, response);
       };
       if (body instanceof Error) {
@@ -242,7 +242,7 @@ export class PeerServer {
       return;
     }
     this.#addSenderAsRemote(exchange);
-    this.#directory.exemptFromEviction(exchange.origin.remoteAddress);
+    this.#directory.exemptFromEviction(exchange.clientInfo.remoteAddress);
     new SnapshotDownload(this.#context, exchange).start();
   }
 

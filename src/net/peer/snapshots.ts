@@ -441,7 +441,7 @@ export class SnapshotDownload {
       "remote-snapshot-sender-id": this.#from,
       error: error.message,
     });
-    metrics.receivedFailures.with(this.#exchange.origin.remoteAddress).add();
+    metrics.receivedFailures.with(this.#exchange.clientInfo.remoteAddress).add();
     metrics.snapshotReceiveFailures.with(this.#from).add();
     this.#respondWithError(400, `failed to decode raft message (${error.message})`);
   }

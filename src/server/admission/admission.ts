@@ -233,8 +233,8 @@ export class Admission {
     const { auth, throttles, writers } = this.#deps;
     if (throttles.isEmpty) return null;
     const { username } = auth.authInfoOf(call);
-    if (throttles.admit(username, call.origin)) return null;
-    writers.recordThrottled(call.origin, username);
+    if (throttles.admit(username, call.clientInfo)) return null;
+    writers.recordThrottled(call.clientInfo, username);
     return Errors.RequestTooManyRequests;
   }
 
@@ -301,10 +301,10 @@ export class Admission {
   /** Counts a write for its client, whether or not it is admitted. */
   recordWrite(call: Caller, kind: WriteKind, requestBytes: number): void {
     const { auth, time, writers } = this.#deps;
-    writers.record(call.origin, auth.authInfoOf(call).username, kind, requestBytes, time.nowMs);
+    writers.record(call.clientInfo, auth.authInfoOf(call).username, kind, requestBytes, time.nowMs);
   }
 
   recordRejection(call: Caller): void {
-    this.#deps.writers.recordRejected(call.origin);
+    this.#deps.writers.recordRejected(call.clientInfo);
   }
 }

@@ -111,7 +111,7 @@ export class CallerLimiter {
     const usages: CallerUsage[] = [];
     if (isLimited(connectionLimits)) {
       // JSON gateway requests each have their own `origin`, but share its `connection`.
-      const { connection } = call.origin;
+      const { connection } = call.clientInfo;
       let usage = this.#connections.get(connection);
       if (usage === undefined) {
         usage = new CallerUsage(connectionLimits, nowMs);

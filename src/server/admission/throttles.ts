@@ -120,18 +120,18 @@ export class Throttles {
   }
 
   /** Reports whether a write may proceed. If so, it is charged to every throttle that matches. */
-  admit(user: string, origin: ClientInfo): boolean {
+  admit(user: string, clientInfo: ClientInfo): boolean {
     const { clock } = this.#deps;
     const wallMs = clock.wallMs();
     const nowMs = clock.monotonicMs();
-    const address = hostOf(origin.remoteAddress);
+    const address = hostOf(clientInfo.remoteAddress);
     const matching = this.#throttles.filter(
       ({ selector, expiresUnixMs }) =>
         expiresUnixMs > wallMs &&
         matches(selector.user, user) &&
-        matches(selector.certificateName, origin.commonName) &&
+        matches(selector.certificateName, clientInfo.commonName) &&
         matches(selector.address, address) &&
-        matches(selector.agent, origin.agent),
+        matches(selector.agent, clientInfo.agent),
     );
     const exhausted = matching.find(({ bucket }) => !bucket.hasToken(nowMs));
     if (exhausted !== undefined) {

@@ -26,7 +26,7 @@ import { SimpleTokens } from "./simple-tokens.ts";
 
 /** The fields of a call that identify its user. */
 type CallCredentials = Pick<Caller, "metadata" | "transport"> & {
-  readonly origin: { readonly commonName: string; readonly remoteAddress: string };
+  readonly clientInfo: { readonly commonName: string; readonly remoteAddress: string };
 };
 
 const LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -101,7 +101,7 @@ export class Authentication implements AuthStoreListener {
     if (!authStore.isEnabled) return NO_USER;
     const token = call.metadata("token") ?? call.metadata("authorization");
     if (token !== undefined) return this.#findUserByToken(token) ?? Errors.InvalidAuthToken;
-    const { commonName } = call.origin;
+    const { commonName } = call.clientInfo;
     if (!this.#options.clientCertAuth || commonName === "" || isViaGateway(call)) return NO_USER;
     return { username: commonName, authRevision: authStore.revision };
   }
@@ -280,8 +280,8 @@ function isViaGateway(call: CallCredentials): boolean {
   return call.transport === "gateway" || call.metadata("grpcgateway-accept") !== undefined;
 }
 
-function clientNetworkOf({ origin }: CallCredentials): string {
-  return hostKeyOf(origin.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
+function clientNetworkOf({ clientInfo }: CallCredentials): string {
+  return hostKeyOf(clientInfo.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
 }
 
 // The fallback for members without a password hasher. Every password login fails.

@@ -20,7 +20,7 @@ import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
-import { type MemberOptions, READ_AT_START_BYTES, scaleToMemory } from "../options.ts";
+import { MAX_STARTUP_READ_BYTES, type MemberOptions, scaleToMemory } from "../options.ts";
 
 type DataPaths = Pick<DataDir, "databasePath" | "walDirectory">;
 
@@ -170,7 +170,7 @@ export type BackendOptionName =
   | "backendSmallBatchIntervalMs"
   | "backendBatchLimit"
   | "memoryBytes"
-  | "readAtStartBytes";
+  | "maxStartupReadBytes";
 
 /**
  * Returns a generator that opens the backend in short steps.
@@ -198,7 +198,7 @@ export function openBackendSteps(deps: {
     smallBatchIntervalMs: options.backendSmallBatchIntervalMs,
     batchLimit: options.backendBatchLimit,
     overloadBytes: scaleToMemory(options, OVERLOAD_BYTES),
-    backgroundScanMinBytes: options.readAtStartBytes ?? READ_AT_START_BYTES,
+    backgroundScanMinBytes: options.maxStartupReadBytes ?? MAX_STARTUP_READ_BYTES,
     // If a threshold for defragmenting at startup is set, wait for the whole scan, because the
     // decision depends on the number of free pages.
     freelistScanWaitMs:

@@ -108,7 +108,7 @@ export class Diagnostics {
     const caller = {
       metadata: (name: string) => headers[name],
       transport: "grpc",
-      origin: { commonName: "", remoteAddress: "" },
+      clientInfo: { commonName: "", remoteAddress: "" },
     } as const;
     const denial = needsAdmin(report) ? auth.checkAdminCall(caller) : null;
     if (denial !== null) respond(textResponse(403, denial.message));

@@ -180,7 +180,7 @@ export class PeerRequests {
     const denial = auth.checkAdminCall({
       metadata: (name) => headers[name],
       transport: "grpc",
-      origin: { commonName: "", remoteAddress: "" },
+      clientInfo: { commonName: "", remoteAddress: "" },
     });
     if (denial !== null) {
       log.warn("failed to promote a member", { error: denial.message });

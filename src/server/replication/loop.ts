@@ -425,7 +425,7 @@ class CommitDeferral {
    * messages.
    */
   updateDeferral(): void {
-    this.#raft.defersCommits =
+    this.#raft.defersCommitUpdates =
       this.#isUnderLoad &&
       this.#clock.monotonicMs() - this.#lastEntriesSentMs <= MAX_COMMIT_DELAY_MS;
   }
@@ -455,7 +455,7 @@ class CommitDeferral {
         this.#arm(Math.ceil(remainingMs));
         return;
       }
-      this.#raft.flushDeferredCommits();
+      this.#raft.flushCommitUpdates();
       this.#wake();
     });
   }

@@ -30,7 +30,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { PartsReader, PartsWriter } from "../../storage/parts-file.ts";
-import { READ_AT_START_BYTES } from "../options.ts";
+import { MAX_STARTUP_READ_BYTES } from "../options.ts";
 
 const PREFIX = "quorate-index-";
 const ID_RANGE = 2 ** 48;
@@ -52,7 +52,7 @@ const PAUSE_FACTOR = 50;
  */
 const COMPACTION_PAUSE_FACTOR = 4;
 /** Estimated checkpoint size per key of typical length. */
-const KEY_BYTES = 150;
+const CHECKPOINT_BYTES_PER_KEY = 150;
 /**
  * Checkpointing one key takes longer than reading this many bytes of records. Before the database
  * is sent to a follower, the threshold is therefore raised by this amount per key.
@@ -67,7 +67,7 @@ interface IndexCheckpointerDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly dataDir: DataDir;
-  readonly options: { readonly readAtStartBytes?: number | undefined };
+  readonly options: { readonly maxStartupReadBytes?: number | undefined };
   /**
    * The size of the records that were read at startup because the checkpoint did not cover them.
    */
@@ -225,7 +225,7 @@ export class IndexCheckpointer {
   }
 
   get #thresholdBytes(): number {
-    return this.#deps.options.readAtStartBytes ?? READ_AT_START_BYTES;
+    return this.#deps.options.maxStartupReadBytes ?? MAX_STARTUP_READ_BYTES;
   }
 
   #save(): void {
@@ -298,7 +298,10 @@ export class IndexCheckpointer {
 }
 
 function hasDiskSpace(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): boolean {
-  return disk.freeBytes(snapDirectory) >= mvcc.index.keyCount * KEY_BYTES + 2 * WAL_RESERVE_BYTES;
+  return (
+    disk.freeBytes(snapDirectory) >=
+    mvcc.index.keyCount * CHECKPOINT_BYTES_PER_KEY + 2 * WAL_RESERVE_BYTES
+  );
 }
 
 export function checkpointPath({ snapDirectory }: DataDir, id: number): string {

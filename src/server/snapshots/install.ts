@@ -33,7 +33,7 @@ import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { openStoreSteps, readStoreSummary, type Store } from "../../storage/store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
-import { type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
+import { MAX_STARTUP_READ_BYTES, type MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { checkpointPath, discardCheckpoint, openCheckpoint } from "./index-checkpointer.ts";
 import type { LogSnapshots } from "./log-snapshots.ts";
@@ -222,7 +222,7 @@ export class SnapshotInstaller {
   /** Opens the received database and loads its keys, leases and auth data, in time slices. */
   #prepare(path: string, done: (prepared: PreparedSnapshot | Error) => void): void {
     const { state, disk, clock, options, log } = this.#deps;
-    const backgroundScanMinBytes = options.readAtStartBytes ?? READ_AT_START_BYTES;
+    const backgroundScanMinBytes = options.maxStartupReadBytes ?? MAX_STARTUP_READ_BYTES;
     const opening = openStoreSteps({ disk, path, backgroundScanMinBytes });
     let store: Store | undefined;
     let incoming: IncomingIndex | undefined;

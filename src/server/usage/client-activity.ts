@@ -64,7 +64,7 @@ interface CompletedRequest {
 
 /** An open Watch call. */
 export interface WatchingCall {
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   readonly username: string;
   readonly stream: Pick<WatchStream, "watchers" | "unsyncedCount">;
 }
@@ -94,34 +94,37 @@ export class ClientActivity {
   }
 
   /** Counts a read request, whether or not it succeeds. */
-  beginRead(origin: ClientInfo, user: string): void {
-    let entry = this.#byConnection.get(origin);
+  beginRead(clientInfo: ClientInfo, user: string): void {
+    let entry = this.#byConnection.get(clientInfo);
     if (entry === undefined || entry.user !== user) {
-      entry = { user, row: this.#rowFor(identify(origin, user)) };
-      this.#byConnection.set(origin, entry);
+      entry = { user, row: this.#rowFor(identify(clientInfo, user)) };
+      this.#byConnection.set(clientInfo, entry);
     }
     entry.row.reads++;
   }
 
-  /** Adds a response to the totals of the client that last called `beginRead` on `origin`. */
-  addResponse(origin: ClientInfo, keys: number, bytes: number): void {
-    const row = this.#byConnection.get(origin)?.row;
+  /** Adds a response to the totals of the client that last called `beginRead` on `clientInfo`. */
+  addResponse(clientInfo: ClientInfo, keys: number, bytes: number): void {
+    const row = this.#byConnection.get(clientInfo)?.row;
     if (row === undefined) return;
     row.keys += keys;
     row.bytes += bytes;
   }
 
   /** Like `addResponse`, but also records the read if it was slow or expensive. */
-  finishRead(origin: ClientInfo, read: CompletedRequest): void {
+  finishRead(clientInfo: ClientInfo, read: CompletedRequest): void {
     const { keys, bytes, durationMs } = read;
-    this.addResponse(origin, keys, bytes);
+    this.addResponse(clientInfo, keys, bytes);
     if (keys > EXPENSIVE_KEYS || bytes > EXPENSIVE_BYTES || durationMs > this.#slowMs) {
-      this.#recordCostly(identify(origin, this.#byConnection.get(origin)?.user ?? ""), read);
+      this.#recordCostly(
+        identify(clientInfo, this.#byConnection.get(clientInfo)?.user ?? ""),
+        read,
+      );
     }
   }
 
-  recordSlowWrite(origin: ClientInfo, write: CompletedRequest): void {
-    this.#recordCostly(identify(origin, lastWriteUser(origin)), write);
+  recordSlowWrite(clientInfo: ClientInfo, write: CompletedRequest): void {
+    this.#recordCostly(identify(clientInfo, lastWriteUser(clientInfo)), write);
   }
 
   /** If the table is full, removes the clients that have not read since the previous call. */
@@ -151,7 +154,7 @@ export class ClientActivity {
       for (let i = 0; i < STREAMS_PER_STEP; i++) {
         const { value: call, done } = calls.next();
         if (done === true) return true;
-        const client = identify(call.origin, call.username);
+        const client = identify(call.clientInfo, call.username);
         const clientId = idOf(client);
         // Clients beyond the limit share the overflow row, whose ID is "".
         const id = rows.has(clientId) || rows.size < MAX_CLIENTS ? clientId : "";

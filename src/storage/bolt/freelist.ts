@@ -65,7 +65,7 @@ export class Freelist {
   }
 
   /** True if `unusedPageCount` is usable, because the scan is complete or there is an estimate. */
-  get hasCount(): boolean {
+  get hasPageCount(): boolean {
     return this.isComplete || this.#hasEstimate;
   }
 

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import {
   type Inode,
-  inodeBytes,
+  inodeSize,
   type Node,
   newBranch,
   newLeaf,
@@ -110,7 +110,7 @@ test("leaves take at most 1.04 times as many pages as bbolt's, for every value s
     const bytes = new Uint8Array(0);
     const inode = { bytes, at: 0, keySize: 17, valueSize, flags: 0, page: 0, child: undefined };
     // bbolt fills a leaf up to the threshold, but with at least two elements.
-    const perLeaf = Math.max(2, Math.floor((fillBytes - sizeOf([])) / inodeBytes(inode)));
+    const perLeaf = Math.max(2, Math.floor((fillBytes - sizeOf([])) / inodeSize(inode)));
     const node = { ...newLeaf(), inodes: new Array<Inode>(4 * perLeaf).fill(inode) };
     const bboltPages = 4 * Math.ceil(sizeOf(node.inodes, 0, perLeaf) / PAGE_SIZE);
     let pages = 0;

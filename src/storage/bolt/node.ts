@@ -94,14 +94,14 @@ export function compareInode(inode: Inode, bytes: Uint8Array, at: number, size: 
   return compareBytes(inode.bytes, inode.at, inode.at + inode.keySize, bytes, at, at + size);
 }
 
-export function inodeBytes(inode: Inode): number {
+export function inodeSize(inode: Inode): number {
   return ELEMENT_BYTES + inode.keySize + inode.valueSize;
 }
 
 /** Returns the serialized size of the inodes in bytes, including the page header. */
 export function sizeOf(inodes: readonly Inode[], from = 0, to: number = inodes.length): number {
   let size = PAGE_HEADER_BYTES;
-  for (let i = from; i < to; i++) size += inodeBytes(inodes[i]!);
+  for (let i = from; i < to; i++) size += inodeSize(inodes[i]!);
   return size;
 }
 
@@ -130,18 +130,18 @@ export function splitIndex(node: Node, from: number, pageSize: number, fillBytes
   let size = PAGE_HEADER_BYTES;
   let end = from;
   for (; end < inodes.length; end++) {
-    const added = inodeBytes(inodes[end]!);
+    const added = inodeSize(inodes[end]!);
     if (end - from >= minCount && size + added > fillBytes) break;
     size += added;
   }
   // Do not split if all inodes from `from` onward fit into one page.
   let totalSize = size;
   for (let i = end; i < inodes.length && totalSize < pageSize; i++) {
-    totalSize += inodeBytes(inodes[i]!);
+    totalSize += inodeSize(inodes[i]!);
   }
   if (end === inodes.length || totalSize < pageSize) return inodes.length;
   if (!node.isLeaf) return branchSplitIndex(from, end, inodes.length);
-  const added = inodeBytes(inodes[end]!);
+  const added = inodeSize(inodes[end]!);
   const mayShare = end - from === 1 || added > pageSize;
   return mayShare && sharingSavesPage(size, added, pageSize) ? end + 1 : end;
 }

@@ -19,7 +19,7 @@ import {
   branchInode,
   compareInode,
   type Inode,
-  inodeBytes,
+  inodeSize,
   lowerBound,
   type Node,
   newBranch,
@@ -131,7 +131,7 @@ export class Tree {
     }
     const inode = { bytes, at, keySize, valueSize, flags: 0, page: 0, child: undefined };
     leaf.inodes.push(inode);
-    this.#lastLeafBytes += inodeBytes(inode);
+    this.#lastLeafBytes += inodeSize(inode);
   }
 
   /** True when the last leaf is large enough to be written as several pages. */
@@ -469,7 +469,7 @@ class Merger {
   #shouldShareLeaf(left: Node | undefined, right: Node): boolean {
     if (left?.isLeaf !== true || left.inodes.length !== 1 || right.inodes.length !== 1)
       return false;
-    const addedBytes = inodeBytes(right.inodes[0]!);
+    const addedBytes = inodeSize(right.inodes[0]!);
     return sharingSavesPage(sizeOf(left.inodes), addedBytes, this.#store.pageSize);
   }
 

@@ -10,7 +10,7 @@ import { assert } from "../../base/assert.ts";
 import type { BucketHeader } from "./bucket.ts";
 import type { Db } from "./db.ts";
 import { encodeMetaPage, FREELIST_ABSENT, type Meta } from "./meta.ts";
-import { inodeBytes, type Node, newLeaf, nodeOf, sizeOf, writeNode } from "./node.ts";
+import { inodeSize, type Node, newLeaf, nodeOf, sizeOf, writeNode } from "./node.ts";
 import { PageOutput, type Run, TxMemory } from "./output.ts";
 import {
   BUCKET_ELEMENT,
@@ -190,7 +190,7 @@ export class Tx implements TreeStore {
     const limit = this.pageSize / INLINE_PAGE_DIVISOR;
     let size = PAGE_HEADER_BYTES;
     for (const inode of root.inodes) {
-      size += inodeBytes(inode);
+      size += inodeSize(inode);
       if (size > limit || (inode.flags & BUCKET_ELEMENT) !== 0) return false;
     }
     return true;

@@ -21,7 +21,7 @@ const KEYS = 200;
 const valueFor = (n: number): string => `<value ${n}>`.padEnd(2000, "a");
 const TARGET = "<value 100>";
 /** Checkpoints the index at shutdown and skips the freelist scan, as for a large database. */
-const LARGE = { readAtStartBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
+const LARGE = { maxStartupReadBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
 
 function filledCluster(size: number, options: Partial<MemberOptions> = {}): SmallCluster {
   const cluster = SmallCluster.started(1, size, { ...LARGE, ...options });

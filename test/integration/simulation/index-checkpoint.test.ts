@@ -48,7 +48,7 @@ class Fixture {
     };
     const warn = (message: string): number => this.warnings.push(message);
     const log = { ...silentLogger, info, warn };
-    const options = memberOptions({ backendBatchLimit: 25, readAtStartBytes: 1 });
+    const options = memberOptions({ backendBatchLimit: 25, maxStartupReadBytes: 1 });
     const callbacks = { onFatal: () => {}, flushResponses: () => {}, onReady: () => {} };
     this.member = createMember({ io: io, log, options, ...callbacks });
     this.member.start();

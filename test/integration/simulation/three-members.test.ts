@@ -198,7 +198,7 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
 });
 
 test("the leader sends a fresh index checkpoint with its snapshot", () => {
-  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, readAtStartBytes: 1 });
+  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, maxStartupReadBytes: 1 });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const node = cluster.numberOf(member);
   cluster.world.network.isolate(BigInt(node));
@@ -225,7 +225,7 @@ test("the leader sends a fresh index checkpoint with its snapshot", () => {
 });
 
 test("the leader's index checkpoint is loaded while the snapshot is still arriving", () => {
-  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, readAtStartBytes: 1 });
+  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, maxStartupReadBytes: 1 });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   const { network } = cluster.world;

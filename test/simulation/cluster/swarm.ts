@@ -222,7 +222,7 @@ function drawOptions(random: SimRandom, faults: ReadonlySet<FaultKind>): Partial
     snapshotCatchupEntries: random.pick(isShort ? [1, 5] : [1, 5, 50, 5000]),
     snapshotBytes: random.pick([undefined, undefined, 2000, 20_000]),
     catchupBytes: random.pick([undefined, undefined, 2000, 20_000]),
-    readAtStartBytes: random.pick([undefined, 1, 10_000]),
+    maxStartupReadBytes: random.pick([undefined, 1, 10_000]),
     maxSnapshots: random.pick([1, 2, 5]),
     maxWals: random.pick([1, 2, 5]),
     backendBatchIntervalMs: random.pick([5, 30, 100]),

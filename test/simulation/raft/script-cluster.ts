@@ -146,9 +146,9 @@ export class ScriptCluster {
     },
     heal: () => this.#cuts.clear(),
     hold: (command) => {
-      this.#of(command).raft.defersCommits = command.args[1] === "on";
+      this.#of(command).raft.defersCommitUpdates = command.args[1] === "on";
     },
-    release: (command) => this.#of(command).raft.flushDeferredCommits(),
+    release: (command) => this.#of(command).raft.flushCommitUpdates(),
     step: (command) => this.#of(command).raft.step(messageOf(command)),
     snapshot: (command) => {
       const member = this.#of(command);

@@ -7,7 +7,7 @@ import type { RpcError } from "../../../src/wire/status.ts";
 
 export class FakeStream implements StreamCall {
   readonly remoteAddress = "127.0.0.1:1";
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   readonly transport = "grpc";
   buffer: Uint8Array = new Uint8Array(0);
   queuedBytes = 0;
@@ -30,7 +30,7 @@ export class FakeStream implements StreamCall {
     commonName = "",
   ) {
     this.#onMessage = onMessage;
-    this.origin = new ClientInfo("127.0.0.1:1", commonName);
+    this.clientInfo = new ClientInfo("127.0.0.1:1", commonName);
     this.#metadata = metadata;
   }
 
@@ -91,7 +91,7 @@ export class FakeStream implements StreamCall {
 
 export class FakeUnary implements UnaryCall {
   readonly remoteAddress = "127.0.0.1:1";
-  readonly origin: ClientInfo;
+  readonly clientInfo: ClientInfo;
   readonly transport = "grpc";
   readonly #metadata: Readonly<Record<string, string>>;
   buffer: Uint8Array = new Uint8Array(0);
@@ -102,7 +102,7 @@ export class FakeUnary implements UnaryCall {
   /** `commonName` is the name in a verified client certificate. */
   constructor(metadata: Readonly<Record<string, string>> = {}, commonName = "") {
     this.#metadata = metadata;
-    this.origin = new ClientInfo("127.0.0.1:1", commonName);
+    this.clientInfo = new ClientInfo("127.0.0.1:1", commonName);
   }
 
   metadata(name: string): string | undefined {
