@@ -110,7 +110,7 @@ export class CallerLimiter {
     const { connectionLimits, userLimits } = this.#deps.options;
     const usages: CallerUsage[] = [];
     if (isLimited(connectionLimits)) {
-      // JSON gateway requests each have their own `origin`, but share its `connection`.
+      // JSON gateway requests each have their own `clientInfo`, but share its `connection`.
       const { connection } = call.clientInfo;
       let usage = this.#connections.get(connection);
       if (usage === undefined) {
