@@ -111,7 +111,7 @@ export class SharedBudget {
     return this.#isEvicting;
   }
 
-  /** Opens the account of one connection or request from `network` (see `hostKeyOf`). */
+  /** Opens the account of one connection or request from `network` (see `clientNetworkOf`). */
   open(network: string, owner: Evictable): MemoryAccount {
     return new MemoryAccount(this, network, owner);
   }

@@ -22,7 +22,7 @@ export function remoteAddressOf(socket: Socket): string {
  * among hosts. For IPv4, the key is the address. For IPv6, it is the /64 prefix, because a single
  * host can use any address in its prefix.
  */
-export function hostKeyOf(address = ""): string {
+export function clientNetworkOf(address = ""): string {
   if (!address.includes(":") || address.includes(".")) return address;
   const [head = "", tail] = address.split("::");
   const groups = head.split(":");

@@ -92,13 +92,13 @@ function defineArchiveFlags(flags: FlagSet) {
 
 function rangesView(timelines: readonly Timeline[]): View {
   const ranges = timelines.flatMap((timeline) =>
-    recoverableRanges(timeline).map(({ firstBackup: first, toRevision, periods, memberIds }) => ({
+    recoverableRanges(timeline).map(({ firstBackup, toRevision, periods, memberIds }) => ({
       timeline: timeline.id,
       clusterId: timeline.clusterId,
-      fromRevision: first.revision,
+      fromRevision: firstBackup.revision,
       toRevision,
-      fullBackup: first.name,
-      fullBackupTime: isoTime(first.unixMs),
+      fullBackup: firstBackup.name,
+      fullBackupTime: isoTime(firstBackup.unixMs),
       periods: periods.map(({ fromMs, toMs }) => ({ from: isoTime(fromMs), to: isoTime(toMs) })),
       memberIds,
     })),

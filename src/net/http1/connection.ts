@@ -15,7 +15,7 @@ import type { Evictable, MemoryAccount, SharedBudget } from "../../io/shared-bud
 import { stallMeter } from "../../io/stall-meter.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
 import { LINGER_MS } from "../limits.ts";
-import { clientNameOf, hostKeyOf, remoteAddressOf } from "../remote-address.ts";
+import { clientNameOf, clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import {
   type BodySink,
   DrainWatcher,
@@ -107,7 +107,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.socket = socket;
     this.isSecure = "encrypted" in socket;
     this.clientInfo = new ClientInfo(remoteAddressOf(socket), clientNameOf(socket));
-    this.#account = owner.budget.open(hostKeyOf(socket.remoteAddress), this);
+    this.#account = owner.budget.open(clientNetworkOf(socket.remoteAddress), this);
     this.#lastProgressMs = owner.clock.monotonicMs();
     this.#deadlineMs = this.#lastProgressMs + owner.timeouts.headMs;
     socket.on("data", this.#onData);

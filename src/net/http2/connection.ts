@@ -29,7 +29,7 @@ import {
   SETTINGS_ACK_TIMEOUT_MS,
   WRITE_STALL_MS,
 } from "../limits.ts";
-import { clientNameOf, hostKeyOf } from "../remote-address.ts";
+import { clientNameOf, clientNetworkOf } from "../remote-address.ts";
 import { FrameReader } from "./frame-reader.ts";
 import {
   ConnectionError,
@@ -106,7 +106,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     this.isSecure = "encrypted" in socket;
     this.#output = new OutputBuffer(socket, context.pool);
     this.#sender = new Http2Sender(this, this.#output, context.outbox, context.responses);
-    this.#account = context.budget.open(hostKeyOf(socket.remoteAddress), this);
+    this.#account = context.budget.open(clientNetworkOf(socket.remoteAddress), this);
     this.#streams = new OpenStreams(this, context.clock, this.#account, this.#sender);
     this.#receiver = new Http2Receiver(context, this, this.#sender, this.#streams);
     this.#reader = new FrameReader(this.#receiver);

@@ -23,7 +23,7 @@ import type {
 } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { OutputBufferPool } from "../output-buffer-pool.ts";
-import { hostKeyOf, remoteAddressOf } from "../remote-address.ts";
+import { clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import type { Listener } from "../server/listener.ts";
 import { hexId, peerRequestHeaders } from "./compatibility.ts";
 import { peerAddress } from "./dial.ts";
@@ -80,7 +80,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   readonly #sockets = new Set<Socket>();
   /**
    * The remote addresses of the connections that count toward `MAX_INCOMING_CONNECTIONS`, grouped
-   * by host (`hostKeyOf`).
+   * by host (`clientNetworkOf`).
    */
   readonly #incoming = new FairQueue<string>();
   readonly #incomingSockets = new Map<string, Socket>();
@@ -264,13 +264,13 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     const socket = this.#incomingSockets.get(address);
     if (socket === undefined) return;
     this.#incomingSockets.delete(address);
-    this.#incoming.delete(hostKeyOf(socket.remoteAddress), address);
+    this.#incoming.delete(clientNetworkOf(socket.remoteAddress), address);
   }
 
   /** Tracks a connection by its remote address, because with TLS it has two socket objects. */
   #trackIncoming(socket: Socket): void {
     const address = remoteAddressOf(socket);
-    const network = hostKeyOf(socket.remoteAddress);
+    const network = clientNetworkOf(socket.remoteAddress);
     this.#incoming.add(network, address);
     this.#incomingSockets.set(address, socket);
     socket.on("close", () => {

@@ -41,7 +41,7 @@ import {
   TICKS_PER_SWEEP,
 } from "../limits.ts";
 import { OutputBufferPool } from "../output-buffer-pool.ts";
-import { hostKeyOf, remoteAddressOf } from "../remote-address.ts";
+import { clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import { TlsAcceptor, type TlsAcceptorOptions } from "../tls/acceptor.ts";
 import { HandshakeQueue } from "../tls/handshake-queue.ts";
 import type { TlsOptions } from "../tls/options.ts";
@@ -249,7 +249,7 @@ export class ClientServer {
 
   #onSocket(socket: Socket, endpoint: ListenAddress): void {
     socket.on("error", () => socket.destroy());
-    const network = hostKeyOf(socket.remoteAddress);
+    const network = clientNetworkOf(socket.remoteAddress);
     this.#sockets.add(network, socket);
     if (this.#sockets.size > this.#limits.maxConnections) {
       this.refusedConnections.add();

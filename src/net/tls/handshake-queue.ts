@@ -23,7 +23,7 @@ import {
   MAX_WAITING_HANDSHAKES,
   TLS_HANDSHAKE_TIMEOUT_MS,
 } from "../limits.ts";
-import { hostKeyOf } from "../remote-address.ts";
+import { clientNetworkOf } from "../remote-address.ts";
 
 /**
  * The thread counts as busy above this utilization. The work for heartbeats and timers alone stays
@@ -87,7 +87,11 @@ export class HandshakeQueue {
 
   add(socket: Socket, steps: HandshakeSteps): Handshake {
     const deadlineMs = this.#clock.monotonicMs() + TLS_HANDSHAKE_TIMEOUT_MS;
-    const handshake: Handshake = { network: hostKeyOf(socket.remoteAddress), steps, deadlineMs };
+    const handshake: Handshake = {
+      network: clientNetworkOf(socket.remoteAddress),
+      steps,
+      deadlineMs,
+    };
     if (this.#waiting.size >= this.#limits.waiting) this.#evictFrom(this.#waiting);
     this.#waiting.add(handshake.network, handshake);
     this.#all.add(handshake);

@@ -7,7 +7,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
-import { hostKeyOf } from "../../net/remote-address.ts";
+import { clientNetworkOf } from "../../net/remote-address.ts";
 import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import { simpleTokenText } from "../../state/auth/requests.ts";
@@ -185,7 +185,7 @@ export class Authentication implements AuthStoreListener {
     password: string,
     done: (result: string | RpcError) => void,
   ): void {
-    this.#passwords.hash(password, clientNetworkOf(call), done);
+    this.#passwords.hash(password, callerNetworkOf(call), done);
   }
 
   /**
@@ -205,7 +205,7 @@ export class Authentication implements AuthStoreListener {
       done(Errors.AuthNotEnabled);
       return;
     }
-    this.#passwords.check(name, password, clientNetworkOf(call), (error) => {
+    this.#passwords.check(name, password, callerNetworkOf(call), (error) => {
       if (error !== null) {
         const fields = { user: name.slice(0, MAX_LOGGED_NAME_LENGTH), error: error.message };
         log.warn("invalid authentication was requested", fields);
@@ -280,8 +280,8 @@ function isViaGateway(call: CallCredentials): boolean {
   return call.transport === "gateway" || call.metadata("grpcgateway-accept") !== undefined;
 }
 
-function clientNetworkOf({ clientInfo }: CallCredentials): string {
-  return hostKeyOf(clientInfo.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
+function callerNetworkOf({ clientInfo }: CallCredentials): string {
+  return clientNetworkOf(clientInfo.remoteAddress.replace(/^\[|\]?:\d+$/g, ""));
 }
 
 // The fallback for members without a password hasher. Every password login fails.
