@@ -32,8 +32,8 @@ test("records are found by revision and return the bytes that were written", () 
         if (isDeleted) batch.deleteAt(batch.find(m, s));
       }
       assert.equal(batch.count, written.length);
-      assert.equal(batch.lastMain, written.at(-1)?.main ?? 0);
-      assert.equal(batch.firstMain, written[0]?.main ?? Infinity);
+      assert.equal(batch.lastRevision, written.at(-1)?.main ?? 0);
+      assert.equal(batch.firstRevision, written[0]?.main ?? Infinity);
       for (const [i, record] of written.entries()) {
         assert.equal(batch.find(record.main, record.sub), i);
         assert.equal(batch.find(record.main, record.sub + 1) >= 0, isNext(written[i + 1], record));
@@ -59,7 +59,7 @@ test("a large batch spans several blocks", () => {
     const at = batch.reserve(7, sub, false, 1);
     chunks.bytes[at] = sub & 255;
   }
-  assert.deepEqual([batch.count, batch.firstMain, batch.lastMain], [count, 7, 7]);
+  assert.deepEqual([batch.count, batch.firstRevision, batch.lastRevision], [count, 7, 7]);
   for (const sub of [0, 16_383, 16_384, 32_767, 32_768, count - 1]) {
     const index = batch.find(7, sub);
     assert.deepEqual([index, batch.subAt(index), batch.keySizeAt(index)], [sub, sub, 17]);

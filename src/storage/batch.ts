@@ -261,11 +261,11 @@ export class RecordBatch {
     this.#blocks[index >>> BLOCK_BITS]!.checksums[index & BLOCK_MASK] = checksum;
   }
 
-  get firstMain(): number {
+  get firstRevision(): number {
     return this.count === 0 ? Infinity : this.mainAt(0);
   }
 
-  get lastMain(): number {
+  get lastRevision(): number {
     return this.count === 0 ? 0 : this.mainAt(this.count - 1);
   }
 

@@ -362,7 +362,7 @@ export class CommitQueue {
     this.#missingBuckets = [];
     this.#batches = [this.#openBatch];
     this.#durableAppliedIndex = batch.appliedIndex;
-    this.#lastRevision = Math.max(this.#lastRevision, batch.records.lastMain);
+    this.#lastRevision = Math.max(this.#lastRevision, batch.records.lastRevision);
     const callbacks = this.#committingCallbacks;
     this.#committingCallbacks = [];
     runCallbacks(callbacks);

@@ -43,7 +43,7 @@ export function findRecord(
 ): boolean {
   for (let i = batches.length - 1; i >= 0; i--) {
     const { records, deletedRecords } = batches[i]!;
-    if (main >= records.firstMain) {
+    if (main >= records.firstRevision) {
       const index = records.find(main, sub);
       const keySize = index < 0 ? 0 : records.keySizeAt(index);
       if (keySize === 0) return false; // The record is absent or was deleted.

@@ -87,7 +87,7 @@ const sortKeys = new Float64Array(MAX_COPIES);
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
   let firstBufferedRevision = Number.POSITIVE_INFINITY;
   for (const { records } of batches)
-    firstBufferedRevision = Math.min(firstBufferedRevision, records.firstMain);
+    firstBufferedRevision = Math.min(firstBufferedRevision, records.firstRevision);
   // `tryFromCache` returns false if its callback was aborted because a page is not in memory.
   let count = 0;
   const foundAllLeaves = view.cache.tryFromCache(() => {

@@ -369,7 +369,7 @@ class RecordScan {
   readonly #liveRecordBytes = new Map<string, number>();
   readonly #recordCounts = new Map<string, number>();
   readonly #prefixSizes = new Map<string, PrefixSize>();
-  #lastMain = 0;
+  #lastRevision = 0;
   #lastSub = 0;
   #records = 0;
   #tombstones = 0;
@@ -419,7 +419,7 @@ class RecordScan {
     }
     const total = (entry: PrefixSize): number => entry.liveBytes + entry.historyBytes;
     return {
-      revision: this.#lastMain,
+      revision: this.#lastRevision,
       keys: all?.keys ?? 0,
       records: this.#records,
       tombstones: this.#tombstones,
@@ -433,13 +433,14 @@ class RecordScan {
   #check(main: number, sub: number, lacksModRevision: boolean, key: string): void {
     const report = this.#report;
     const at = `revision ${main}.${sub}`;
-    const isOrdered = main > this.#lastMain || (main === this.#lastMain && sub > this.#lastSub);
+    const isOrdered =
+      main > this.#lastRevision || (main === this.#lastRevision && sub > this.#lastSub);
     if (!isOrdered && this.#records > 0) report.corrupted(this.#path, `${at} is out of order`);
     if (!lacksModRevision && this.#view.modRevision !== main) {
       const text = `${at} of key ${key} has mod revision ${this.#view.modRevision}`;
       report.corrupted(this.#path, text);
     }
-    this.#lastMain = main;
+    this.#lastRevision = main;
     this.#lastSub = sub;
   }
 

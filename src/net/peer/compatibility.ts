@@ -40,13 +40,13 @@ export function parseHexId(text: string): bigint | undefined {
 }
 
 /** The headers of every request between members. */
-export function peerRequestHeaders(self: PeerHandlers): Record<string, string> {
+export function peerRequestHeaders(local: PeerHandlers): Record<string, string> {
   return {
-    "X-Server-From": hexId(self.memberId),
-    "X-Server-Version": self.version,
-    "X-Min-Cluster-Version": self.minClusterVersion,
-    "X-Etcd-Cluster-ID": hexId(self.clusterId),
-    "X-PeerURLs": headerText(self.peerUrls().join(",")),
+    "X-Server-From": hexId(local.memberId),
+    "X-Server-Version": local.version,
+    "X-Min-Cluster-Version": local.minClusterVersion,
+    "X-Etcd-Cluster-ID": hexId(local.clusterId),
+    "X-PeerURLs": headerText(local.peerUrls().join(",")),
   };
 }
 
@@ -66,7 +66,7 @@ function headerText(text: string): string {
  * members are compatible.
  */
 export function checkCompatibility(
-  self: PeerHandlers,
+  local: PeerHandlers,
   header: (name: string) => string | undefined,
   log: Logger,
 ): string | null {
@@ -74,38 +74,38 @@ export function checkCompatibility(
   const version = header("x-server-version") || VERSION_BEFORE_HEADERS;
   const minVersion = header("x-min-cluster-version") || VERSION_BEFORE_HEADERS;
   const fields = {
-    "local-member-id": hexId(self.memberId),
-    "local-member-cluster-id": hexId(self.clusterId),
-    "local-member-server-version": self.version,
-    "local-member-server-minimum-cluster-version": self.minClusterVersion,
+    "local-member-id": hexId(local.memberId),
+    "local-member-cluster-id": hexId(local.clusterId),
+    "local-member-server-version": local.version,
+    "local-member-server-minimum-cluster-version": local.minClusterVersion,
     "remote-peer-server-name": from,
     "remote-peer-server-version": version,
     "remote-peer-server-minimum-cluster-version": minVersion,
   };
-  const error = versionError(self, from, version, minVersion);
+  const error = versionError(local, from, version, minVersion);
   if (error !== null) {
     log.warn("failed version compatibility check", { ...fields, error });
     return INCOMPATIBLE_VERSION;
   }
   const clusterId = header("x-etcd-cluster-id") ?? "";
-  if (clusterId === hexId(self.clusterId)) return null;
+  if (clusterId === hexId(local.clusterId)) return null;
   log.warn("request cluster ID mismatch", { ...fields, "remote-peer-cluster-id": clusterId });
   return CLUSTER_ID_MISMATCH;
 }
 
 function versionError(
-  self: PeerHandlers,
+  local: PeerHandlers,
   from: string,
   version: string,
   minVersion: string,
 ): string | null {
   const remote = parseVersion(version);
   const remoteMin = parseVersion(minVersion);
-  const tail = `remote[${from}]=${version}, local=${self.version}`;
-  if (remote === undefined || compareVersions(remote, parseVersion(self.minClusterVersion)!) < 0) {
+  const tail = `remote[${from}]=${version}, local=${local.version}`;
+  if (remote === undefined || compareVersions(remote, parseVersion(local.minClusterVersion)!) < 0) {
     return `remote version is too low: ${tail}`;
   }
-  if (remoteMin === undefined || compareVersions(remoteMin, parseVersion(self.version)!) > 0) {
+  if (remoteMin === undefined || compareVersions(remoteMin, parseVersion(local.version)!) > 0) {
     return `local version is too low: ${tail}`;
   }
   return null;

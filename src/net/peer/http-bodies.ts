@@ -87,13 +87,13 @@ export const TO_MISMATCH = "to field mismatch";
  * we do for a misaddressed stream. (etcd responds with 403 to such a message, which shuts down the
  * sender.)
  */
-export function messageRejection(self: PeerHandlers, message: Message): PeerResponse | null {
-  if (self.isRemoved(message.from)) {
+export function messageRejection(local: PeerHandlers, message: Message): PeerResponse | null {
+  if (local.isRemoved(message.from)) {
     const body = JSON.stringify({ message: `cannot process message ${REMOVED_TEXT}` });
     const headers = { "content-type": "application/json" };
     return { status: 403, headers, body: Buffer.from(body) };
   }
-  if (message.to === self.memberId) return null;
+  if (message.to === local.memberId) return null;
   const headers = {
     "content-type": "text/plain; charset=utf-8",
     "x-content-type-options": "nosniff",

@@ -34,7 +34,7 @@ export interface PeerContext {
   readonly pool: OutputBufferPool;
   readonly client: HttpClient;
   /** The local member's identity, and its handlers for incoming traffic. */
-  readonly self: PeerHandlers;
+  readonly local: PeerHandlers;
   /** This member's ID in hex. */
   readonly localId: string;
   /** Returns the headers of every request to other members. */

@@ -89,8 +89,8 @@ export class PeerServer {
   /** Serves all traffic, including on the connections that are already open. */
   serveMember(context: PeerContext): void {
     this.#context = context;
-    this.#clusterId = hexId(context.self.clusterId);
-    this.serveRequests((request, respond) => context.self.onRequest(request, respond));
+    this.#clusterId = hexId(context.local.clusterId);
+    this.serveRequests((request, respond) => context.local.onRequest(request, respond));
   }
 
   accept(socket: Socket): void {
@@ -127,17 +127,17 @@ export class PeerServer {
   // ── Streams ──
 
   #onStream(exchange: Http1Exchange, path: string): void {
-    const { log, self } = this.#context;
+    const { log, local } = this.#context;
     if (exchange.method !== "GET") {
       sendMethodNotAllowed(exchange, "GET");
       return;
     }
-    exchange.setHeader("X-Server-Version", self.version);
+    exchange.setHeader("X-Server-Version", local.version);
     if (!this.#isCompatible(exchange)) return;
     const [kind = "", from = "", ...rest] = path.slice(STREAM_PREFIX.length).split("/");
     if ((kind !== "msgapp" && kind !== "message") || rest.length > 0) {
-      const localFields = { "local-member-id": hexId(self.memberId) };
-      const handler = { "remote-peer-id-stream-handler": hexId(self.memberId) };
+      const localFields = { "local-member-id": hexId(local.memberId) };
+      const handler = { "remote-peer-id-stream-handler": hexId(local.memberId) };
       log.debug("ignored unexpected streaming request path", { ...localFields, ...handler, path });
       sendPlainError(exchange, 404, "invalid path");
       return;
@@ -152,7 +152,7 @@ export class PeerServer {
     const { socket } = exchange.hijack();
     socket.write(
       "HTTP/1.1 200 OK\r\n" +
-        `X-Etcd-Cluster-Id: ${this.#clusterId}\r\nX-Server-Version: ${self.version}\r\n` +
+        `X-Etcd-Cluster-Id: ${this.#clusterId}\r\nX-Server-Version: ${local.version}\r\n` +
         `Date: ${new Date().toUTCString()}\r\nTransfer-Encoding: chunked\r\n\r\n`,
       "latin1",
     );
@@ -161,9 +161,9 @@ export class PeerServer {
   }
 
   #acceptsStreamFrom(exchange: Http1Exchange, id: bigint): boolean {
-    const { log, self } = this.#context;
+    const { log, local } = this.#context;
     const fields = this.#streamLogFields(id);
-    if (self.isRemoved(id)) {
+    if (local.isRemoved(id)) {
       log.warn("rejected stream from remote peer because it was removed", fields);
       sendPlainError(exchange, 410, "removed member");
       return false;
@@ -177,7 +177,7 @@ export class PeerServer {
       return false;
     }
     const to = exchange.headers["x-raft-to"] ?? "";
-    if (to === hexId(self.memberId)) return true;
+    if (to === hexId(local.memberId)) return true;
     log.warn("ignored streaming request; ID mismatch", {
       ...this.#streamLogFields(undefined),
       "remote-peer-id-header": to,
@@ -203,7 +203,7 @@ export class PeerServer {
     }
     if (!this.#isCompatible(exchange)) return;
     this.#addSenderAsRemote(exchange);
-    const { log, localId, metrics, self } = this.#context;
+    const { log, localId, metrics, local } = this.#context;
     this.#bodies.read(exchange, MAX_FRAME_BYTES, (body) => {
       const reject = (text: string, error: Error, response: string): void => {
         log.warn(text, { "local-member-id": localId, error });
@@ -225,8 +225,8 @@ export class PeerServer {
       metrics.receivedBytes.with(hexId(message.from)).add(body.length);
       // Deliver the message even if it is rejected below, because the member's message handler also
       // checks the message and logs it.
-      self.onMessage(message);
-      const rejection = messageRejection(self, message);
+      local.onMessage(message);
+      const rejection = messageRejection(local, message);
       sendResponse(exchange, rejection ?? { status: 204, headers: {}, body: new Uint8Array(0) });
     });
   }
@@ -269,9 +269,9 @@ export class PeerServer {
 
   /** Responds with 412 and returns false if the sender is incompatible with this member. */
   #isCompatible(exchange: Http1Exchange): boolean {
-    const { log, self } = this.#context;
+    const { log, local } = this.#context;
     exchange.setHeader("X-Etcd-Cluster-Id", this.#clusterId);
-    const reason = checkCompatibility(self, (name) => exchange.headers[name], log);
+    const reason = checkCompatibility(local, (name) => exchange.headers[name], log);
     if (reason === null) return true;
     // Close the connection, so that the rest of the body is not transferred needlessly.
     if (exchange.method === "POST") exchange.closesConnection = true;

@@ -175,5 +175,5 @@ function reportDropped(
     "remote-peer-active": status.isActive,
   });
   context.metrics.sentFailures.with(id).add();
-  context.self.onUnreachable(message.to);
+  context.local.onUnreachable(message.to);
 }

@@ -86,7 +86,7 @@ export class Pipeline {
 
   #onPosted(sizeBytes: number, url: string, error: string | null): void {
     const { context, peerId, picker, status } = this.#deps;
-    const { metrics, self } = context;
+    const { metrics, local } = context;
     if (error === null) {
       status.activate();
       metrics.sentBytes.with(this.#peerIdHex).add(sizeBytes);
@@ -94,7 +94,7 @@ export class Pipeline {
       picker.markUnreachable(url);
       status.deactivate("pipeline", "write", error);
       metrics.sentFailures.with(this.#peerIdHex).add();
-      self.onUnreachable(peerId);
+      local.onUnreachable(peerId);
     }
   }
 
@@ -117,7 +117,7 @@ export function checkPostResponse(
   url: string,
   response: PeerResponse,
 ): string | null {
-  const { log, self } = context;
+  const { log, local } = context;
   const id = { "remote-peer-id": hexId(peerId) };
   switch (response.status) {
     case 204:
@@ -138,7 +138,7 @@ export function checkPostResponse(
         log.error("request sent was ignored due to cluster ID mismatch", {
           ...id,
           "remote-peer-cluster-id": response.headers["x-etcd-cluster-id"] ?? "",
-          "local-member-cluster-id": hexId(self.clusterId),
+          "local-member-cluster-id": hexId(local.clusterId),
         });
         return reason;
       }

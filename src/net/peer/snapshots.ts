@@ -183,7 +183,7 @@ export class SnapshotUpload {
     if (this.#isDone) return;
     this.#isDone = true;
     const { context, peerId, onDone } = this.#deps;
-    const { clock, log, metrics, self } = context;
+    const { clock, log, metrics, local } = context;
     this.#database.close();
     if (error !== null) this.#request?.destroy();
     metrics.snapshotsSending.with(this.#peerHexId).add(-1);
@@ -200,7 +200,7 @@ export class SnapshotUpload {
       this.#deps.status.deactivate("sendMsgSnap", "post", error);
       metrics.sentFailures.with(this.#peerHexId).add();
       metrics.snapshotSendFailures.with(this.#peerHexId).add();
-      self.onUnreachable(peerId);
+      local.onUnreachable(peerId);
     }
     onDone(error === null);
   }
@@ -314,10 +314,10 @@ export class SnapshotDownload {
       this.#rejectType(message.type);
       return;
     }
-    const rejection = messageRejection(context.self, message);
+    const rejection = messageRejection(context.local, message);
     if (rejection !== null) {
       // Deliver the rejected message anyway, because the member's handler also checks and logs it.
-      context.self.onMessage(message);
+      context.local.onMessage(message);
       this.#isDone = true;
       // Discard the rest of the body before responding, so that the sender reads the response.
       const { body } = this.#exchange;
@@ -330,7 +330,7 @@ export class SnapshotDownload {
       "incoming-snapshot-message-size-bytes": messageBytes,
       "incoming-snapshot-message-size": humanSize(messageBytes),
     });
-    this.#sink = context.self.onSnapshot(message);
+    this.#sink = context.local.onSnapshot(message);
     if (input.available > 0) this.#append(input.bytes.subarray(input.at, input.end));
   }
 

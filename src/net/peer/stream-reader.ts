@@ -112,7 +112,7 @@ export class StreamReader {
     if (!failure.isGraceful) status.deactivate(streamNames[kind], wasUp ? "read" : "dial", error);
     picker.recordAttempt(failure.url, failure.isRefused);
     // ECONNREFUSED on all of the peer's URLs means that its process has exited. Tell this member.
-    if (failure.isRefused && picker.isRefusedEverywhere) context.self.onRefused(peerId);
+    if (failure.isRefused && picker.isRefusedEverywhere) context.local.onRefused(peerId);
     this.#redialLater();
   }
 
@@ -164,7 +164,7 @@ class Attempt {
     const { context, kind, peerId, picker } = deps;
     this.#deps = deps;
     this.#hooks = hooks;
-    this.#decoder = newDecoder(kind, context.self.memberId, peerId);
+    this.#decoder = newDecoder(kind, context.local.memberId, peerId);
     this.#url = picker.pick();
   }
 
@@ -252,7 +252,7 @@ class Attempt {
       const message = this.#decoder.next();
       if (message === undefined || this.#isClosed) return;
       // Deliver the received message to this member.
-      if (!isLinkHeartbeat(message)) this.#deps.context.self.onMessage(message);
+      if (!isLinkHeartbeat(message)) this.#deps.context.local.onMessage(message);
     }
   }
 
@@ -281,7 +281,7 @@ class Attempt {
   }
 
   #onMismatch(head: ErrorResponse, text: string, ids: Record<string, string>): void {
-    const { log, self } = this.#deps.context;
+    const { log, local } = this.#deps.context;
     if (text === INCOMPATIBLE_VERSION) {
       log.warn("request sent was ignored by remote peer due to server version incompatibility", {
         ...ids,
@@ -292,7 +292,7 @@ class Attempt {
       log.warn("request sent was ignored by remote peer due to cluster ID mismatch", {
         ...ids,
         "remote-peer-cluster-id": head.headers["x-etcd-cluster-id"] ?? "",
-        "local-member-cluster-id": hexId(self.clusterId),
+        "local-member-cluster-id": hexId(local.clusterId),
         error: text,
       });
       this.#fail(text);

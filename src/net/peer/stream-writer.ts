@@ -119,7 +119,7 @@ export class StreamWriter {
     status.deactivate(streamNames[kind], "write", error);
     context.log.warn("lost TCP streaming connection with remote peer", this.#logFields);
     context.metrics.sentFailures.with(this.#peerIdHex).add();
-    context.self.onUnreachable(peerId);
+    context.local.onUnreachable(peerId);
   }
 
   /** Closes the current connection. Returns false if there was none. */
@@ -127,7 +127,7 @@ export class StreamWriter {
     const link = this.#link;
     if (link === null) return false;
     this.#link = null;
-    if (link.close()) this.#deps.context.self.onUnreachable(this.#deps.peerId);
+    if (link.close()) this.#deps.context.local.onUnreachable(this.#deps.peerId);
     return true;
   }
 }

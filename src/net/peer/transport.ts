@@ -111,7 +111,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       timeouts: this.#timeouts,
       pool: new OutputBufferPool(),
       client: this.#client,
-      self: handlers,
+      local: handlers,
       requestHeaders: () => peerRequestHeaders(handlers),
       onRemoved: () => this.#onRemoved(),
     };
@@ -160,7 +160,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
 
   addRemote(id: bigint, urls: readonly string[]): void {
     const context = this.#context!;
-    if (this.#isClosed || id === context.self.memberId) return;
+    if (this.#isClosed || id === context.local.memberId) return;
     if (this.#peers.has(id) || this.#remotes.has(id) || urls.some(isInvalidUrl)) return;
     if (this.#remotes.size >= MAX_REMOTES) this.#dropOldestRemote();
     this.#remotes.set(id, new Remote(context, id, urls));
@@ -320,7 +320,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
   #onRemoved(): void {
     if (this.#wasRemoved || this.#isClosed) return;
     this.#wasRemoved = true;
-    this.#context!.self.onRemoved();
+    this.#context!.local.onRemoved();
   }
 }
 

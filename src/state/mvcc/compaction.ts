@@ -319,7 +319,7 @@ class RevisionQueue {
   /** Three varints per entry: 2 × (delta of `main`) + tombstone flag, `sub`, and the size. */
   readonly #chunks: Uint8Array[] = [];
   #writeOffset = CHUNK_BYTES;
-  #lastMain = 0;
+  #lastRevision = 0;
   #readOffset = 0;
   #count = 0;
 
@@ -336,11 +336,11 @@ class RevisionQueue {
     this.#writeOffset = writeNumber(
       chunk,
       this.#writeOffset,
-      2 * (main - this.#lastMain) + (tombstone ? 1 : 0),
+      2 * (main - this.#lastRevision) + (tombstone ? 1 : 0),
     );
     this.#writeOffset = writeNumber(chunk, this.#writeOffset, sub);
     this.#writeOffset = writeNumber(chunk, this.#writeOffset, sizeBytes);
-    this.#lastMain = main;
+    this.#lastRevision = main;
     this.#count++;
   }
 

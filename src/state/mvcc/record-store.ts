@@ -96,12 +96,13 @@ export class RecordScan {
 
   /**
    * Visits about `budget` records, or fewer if they are large or not cached. Returns true when no
-   * record up to revision `lastMain` remains. A step that uses its whole budget never returns true.
+   * record up to revision `lastRevision` remains. A step that uses its whole budget never returns
+   * true.
    */
-  step(records: RecordStore, lastMain: number, budget: number, visit: ScanVisitor): boolean {
+  step(records: RecordStore, lastRevision: number, budget: number, visit: ScanVisitor): boolean {
     let remaining = budget;
     const next: RecordVisitor = (main, sub, tombstone, bytes, start, end) => {
-      if (main > lastMain) return false;
+      if (main > lastRevision) return false;
       visit(main, sub, tombstone, bytes, start, end);
       this.#main = main;
       this.#sub = sub + 1;
