@@ -84,8 +84,7 @@ export const TO_MISMATCH = "to field mismatch";
  *
  * An etcd member takes every 403 to mean that it was removed from the cluster, and shuts down
  * permanently. We therefore respond with 412 to a message that is addressed to another member, as
- * we do for a misaddressed stream. (etcd responds with 403 to such a message, which shuts down the
- * sender.)
+ * we do for a misaddressed stream. (etcd 3.7 responds to such a message with 500.)
  */
 export function messageRejection(local: PeerHandlers, message: Message): PeerResponse | null {
   if (local.isRemoved(message.from)) {
