@@ -157,6 +157,7 @@ function quorumProblems(cluster: Cluster): Problem[] {
   const observed = `${reporter} can reach ${connected} of ${voters.length} voting members, including itself. Quorum is ${quorum}.`;
   const checks = ["etcdctl status --cluster"];
   if (connected >= quorum) {
+    const canElect = voters.some((voter) => isConnected(voter) && !voter.report?.quarantined);
     return [
       newProblem("no-leader", {
         severity: "CRITICAL",
@@ -164,7 +165,9 @@ function quorumProblems(cluster: Cluster): Problem[] {
         summary: `${reporter} has no leader`,
         details: [
           observed,
-          "An election normally takes a few seconds. If there is still no leader after that, look for the cause in the members' logs.",
+          canElect
+            ? "An election normally takes a few seconds. If there is still no leader after that, look for the cause in the members' logs."
+            : "Every reachable voting member is quarantined, and a quarantined member cannot become the leader.",
         ],
         checks,
         runbook: "no-leader",
