@@ -1,6 +1,6 @@
 // Runs one member, then three, in cgroups limited to 256 MB. They must accept an import of large
-// values at full speed, reject small keys once the index fills their memory, and restart after kill
-// -9, all without being OOM-killed.
+// values at full speed, reject small keys once the index fills their memory, and restart after a
+// SIGKILL, all without being OOM-killed.
 //
 //   npm run test:e2e -- container [MEMBERS]      needs root to create cgroups
 

@@ -81,7 +81,7 @@ function startWriter(endpoints: string[]) {
   return { client, acknowledged, stop };
 }
 
-/** Starts a server on a restored data directory, and returns its keys and revision. */
+/** Briefly runs a server on a restored data directory. Returns its revision, keys and leases. */
 async function serve(program: string, dataDir: string, ...auth: string[]) {
   const member = await MemberProcess.start(program, join(root, dataDir), await freePorts());
   const flags = [`--endpoints=${member.endpoint}`, ...auth];
@@ -181,6 +181,7 @@ async function archiveUnderEtcdLeader(): Promise<void> {
   await ctl("user", "grant-role", "root", "root");
   await ctl("auth", "enable");
   await ctl("--user=root:hunter2", "put", "/w/1", "value");
+  // The put created revision 2, and the list shows each range of revisions as "FROM-TO".
   const isArchived = async () =>
     /-2 /.test(await run(programPath("etcdutl"), "backup", "list", location));
   await until(isArchived, { next: () => sleep(1000) });

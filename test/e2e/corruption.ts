@@ -126,6 +126,7 @@ async function assertEqualHashes(): Promise<void> {
     const { header } = await writer.kv.put({ key: keyOf(0), value: valueFor(0) });
     const hashes = await Promise.all(
       clients.map(async ({ kv, maintenance }) => {
+        // A linearizable read waits until the member has applied the put.
         await kv.range({ key: keyOf(0) });
         return maintenance.hashKV({ revision: header!.revision });
       }),

@@ -221,7 +221,7 @@ async function monitor(): Promise<void> {
   const monitorField = (path: string): Promise<string> =>
     node.run(`kubectl get servicemonitor etcd --output jsonpath='{.spec.endpoints[0].${path}}'`);
   const job = await monitorField("relabelings[0].replacement");
-  // Both clusters have no leader, but the rules of this release alert only for its own job.
+  // Two clusters report no leader, but this Helm release's rules must alert only for its own job.
   const series = [job, "etcd/other/etcd"].flatMap((name) => [
     { series: `up{job="${name}"}`, values: "1x5" },
     { series: `etcd_server_has_leader{job="${name}"}`, values: "0x5" },
@@ -300,7 +300,7 @@ async function restore(): Promise<void> {
   await assert.rejects(node.run(again), /the volume claim data-etcd-0 exists/);
 }
 
-/** Covers the values that the guide does not use: own certificates, and backups on a volume. */
+/** Covers the chart values that the guide omits: user-supplied certificates and a backup volume. */
 async function backUpToVolume(): Promise<void> {
   const usages = ["server auth", "client auth"];
   const dnsNames = ["*.single-headless.etcd.svc.cluster.local"];

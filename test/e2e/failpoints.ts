@@ -1,6 +1,7 @@
 // Emulates gofail, the HTTP endpoint through which etcd's robustness tests inject faults into a
 // member. Neither Quorate nor etcd's release builds include it. This server accepts the requests
-// instead, and kills or pauses the whole process at about the moment that the failpoint names.
+// instead, and kills or pauses the whole process at about the time when etcd would hit the
+// failpoint.
 //
 // The tests' peer proxies hang after 16 failed connections. On a busy host, a killed member may
 // therefore restart too slowly to be reached again, and the test fails with `failed to find etcd
@@ -27,7 +28,7 @@ const COMPACTION_METRICS = /^etcd_debugging_mvcc_compact_revision .*$/gm;
 const DEFRAGMENTATION_METRICS =
   /^etcd_disk_(defrag_inflight|backend_defrag_duration_seconds_count) .*$/gm;
 
-/** Resolves when the fault is due. `metrics` were scraped before the test could trigger it. */
+/** Resolves when the fault is due. `metrics` is a baseline, scraped when the failpoint was set. */
 type Trigger = (member: Member, metrics: string) => Promise<void>;
 
 const immediately: Trigger = () => Promise.resolve();

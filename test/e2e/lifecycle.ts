@@ -3,8 +3,8 @@
 //
 //   npm run test:e2e -- lifecycle [ORDERS] [SEED] [STEPS]
 //
-// Each order starts a new cluster and uses the next seed. The seed decides the order of the steps
-// and which hosts fail. STEPS is a regular expression that selects steps by name.
+// Each of the ORDERS runs starts a new cluster and uses the next seed. The seed decides the order
+// of the steps and which hosts fail. STEPS is a regular expression that selects steps by name.
 //
 // A step injects a failure, checks that `etcdctl status` reports it, and runs the runbook's
 // commands as written. After every step, on every host:
@@ -14,7 +14,7 @@
 //   - a new backup restores with the right content, and no backup in between lacks keys;
 //   - `etcdctl status` reports no problem.
 //
-// disk-space and memory are not covered, because injecting those failures needs root.
+// The disk-space and memory runbooks are not covered, because injecting those failures needs root.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -33,7 +33,7 @@ const CORRUPT_DATABASE = `${KILL}
   dd if=/dev/urandom of=/var/lib/etcd/default/member/snap/db bs=4k seek=2 count=3000`;
 const LOSE_DISK = `${KILL}; rm -rf /var/lib/etcd/default`;
 
-/** `roles` are the hosts that play the runbooks' n1, n2 and n3. */
+/** The hosts that play the runbooks' n1, n2 and n3. */
 type Roles = readonly [MemberHost, MemberHost, MemberHost];
 type Step = (cluster: LifecycleCluster, roles: Roles) => Promise<unknown>;
 
@@ -83,7 +83,7 @@ const STEPS: Readonly<Record<string, Step>> = {
 
   async "quorum-loss"(cluster, [n1, n2, n3]) {
     const { hosts, writer } = cluster;
-    // The recovery point is the end of the survivor's log, which is at least this.
+    // The recovery point is the end of the survivor's log, so writes up to this revision survive.
     const { revision } = await cluster.contentOn(n1);
     await Promise.all([hosts.run(n2, LOSE_DISK), hosts.run(n3, KILL)]);
     await writer.pause();
@@ -105,7 +105,7 @@ const STEPS: Readonly<Record<string, Step>> = {
     const { hosts } = cluster;
     await splitBrain(cluster, n1, [n1]);
     await hosts.runRunbook("quorum-loss", "Fence the other members");
-    // Ends the partition.
+    // The restart returns the member to its usual peer port, which ends the partition.
     await hosts.run(n1, "systemctl restart etcd");
     await hosts.runRunbook("quorum-loss", "Rebuild the other members");
   },
@@ -129,7 +129,7 @@ const STEPS: Readonly<Record<string, Step>> = {
 
   async "accidental-delete: from a backup"(cluster, [n1]) {
     const { hosts } = cluster;
-    // The runbook takes the newest file, so date the operator's choice ahead of later backups.
+    // The runbook uses the newest file, so give the chosen backup a timestamp in the future.
     const chosen = "/var/backups/etcd/chosen.db";
     await hosts.run(n1, `cp ${await cluster.newestBackup(n1)} ${chosen}; touch -d 1hour ${chosen}`);
     await hosts.run(n1, "etcdctl del --prefix /shop/");
@@ -183,7 +183,10 @@ const STEPS: Readonly<Record<string, Step>> = {
   "slow-disk: move leadership": ({ hosts }) => hosts.runRunbook("slow-disk"),
 };
 
-/** Forces a new cluster on one member while the others cannot reach it. */
+/**
+ * Forces a new cluster on one member while the others cannot reach it. The writer continues on the
+ * `kept` hosts, whose data the step preserves.
+ */
 async function splitBrain(
   cluster: LifecycleCluster,
   forced: MemberHost,
@@ -238,6 +241,7 @@ async function restoreWithout(
   await writer.untilProgress();
   hosts.offline.delete(absent);
   hosts.endpoints = HOST_NAMES.filter((host) => host !== absent);
+  // `command sleep` bypasses the shortened `sleep` function that `hosts.run` defines.
   await hosts.run(
     absent,
     `systemctl start --no-block etcd

@@ -34,7 +34,10 @@ const cluster = await ProcessCluster.create(directory, [
 ]);
 const client = new Client({ endpoints: cluster.endpoints });
 
-/** Ends with no live key in half of the rounds, which makes HashKV depend on the compaction. */
+/**
+ * Fills, drains and compacts the queue. Half of the rounds end with no live key, because HashKV
+ * then depends on how far the compaction has progressed.
+ */
 async function fillAndDrain(): Promise<void> {
   for (let batch = random.below(20); batch >= 0; batch--) {
     const success = Array.from({ length: 100 }, (_, n) => ({
@@ -60,7 +63,8 @@ async function restartOne(): Promise<void> {
 try {
   for (const member of cluster.members) member.start();
   await cluster.untilHealthy(TIMEOUT_MS);
-  // A restarted etcd member forgets a compaction to revision 0.
+  // After a compaction to revision 0, an etcd member that restarts reports a compact revision of
+  // -1. The consistency check must tolerate that.
   await client.kv.compact({ revision: 0 });
   await client.kv.put({ key: Buffer.from("/queue/first") });
   await cluster.members[2]!.stop("SIGTERM");

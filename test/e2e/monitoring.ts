@@ -136,7 +136,7 @@ async function grow(stop: AbortSignal): Promise<void> {
   }
 }
 
-/** The first member's certificate, for a port that Prometheus does not use. */
+/** Issues the first member's certificate and returns its flags. Prometheus does not use TLS. */
 function issueCertificate(days: number): string[] {
   const { certFile, keyFile } = ca.issue("m1", { days });
   return [`--cert-file=${certFile}`, `--key-file=${keyFile}`, `--trusted-ca-file=${ca.certFile}`];

@@ -22,7 +22,7 @@ const SELECTED = process.argv[4] ?? "";
 const FLAGS = ["--heartbeat-interval=100", "--election-timeout=1000"];
 const RECOVERY_MS = 30_000;
 const SILENCE_MS = 2_000;
-/** A member fails the writes that were lost with the old leader 0.6 s after the election. */
+/** Writes that were lost with the old leader return an error 0.6 s after the election. */
 const AFTER_ELECTION_MS = 750;
 
 let hasFailed = false;

@@ -126,7 +126,7 @@ function decodeBlock(decoder: HpackDecoder, block: Uint8Array): [string, string]
   return fields;
 }
 
-/** Input: header blocks of one connection, each after its length. */
+/** Input: the header blocks of one connection, each preceded by a length byte. */
 export const hpack: FuzzTarget = {
   seeds: () =>
     [

@@ -1,5 +1,5 @@
 // Fuzz targets for the WAL and the bbolt file. A fuzzer cannot guess checksums, so both targets
-// compute them, which lets mutated content reach the code behind the checksum.
+// compute them, which lets mutated content reach the code after the checksum verification.
 
 import assert from "node:assert/strict";
 import { crc32c } from "../../src/base/crc32c.ts";
@@ -34,7 +34,7 @@ function frameRecords(input: Uint8Array): Uint8Array {
   return Buffer.concat(frames);
 }
 
-/** Input: 0 and a raw segment, or any other byte and the triples for `frameRecords`. */
+/** Input: a zero byte and a raw segment, or a nonzero byte and the triples for `frameRecords`. */
 export const wal: FuzzTarget = {
   seeds() {
     const records: [RecordType, Uint8Array][] = [
@@ -111,7 +111,10 @@ function readAll(db: Db): true {
   return true;
 }
 
-/** Input: the root page, the freelist page (below 2: none), then the pages after the metas. */
+/**
+ * Input: one byte for the root's page ID, one for the freelist's (0 or 1: no freelist), then the
+ * pages that follow the two meta pages.
+ */
 export const bbolt: FuzzTarget = {
   seeds() {
     const file = new BoltFile();

@@ -62,7 +62,7 @@ export class AppliedState {
     return this;
   }
 
-  /** Called after each step of an entry. */
+  /** Called after each part of an entry is applied. An entry may take several parts. */
   onStep: () => void = () => {};
 
   apply(field: number, request: Uint8Array = new Uint8Array(0), term = 1): ApplyOutcome {

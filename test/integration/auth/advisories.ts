@@ -32,7 +32,7 @@ import { AuthMember, bytes } from "./auth-member.ts";
 
 interface Advisory {
   readonly name: string;
-  /** Runs the attack. Throws when it succeeds. */
+  /** Runs the attack, and throws if the attack succeeds. */
   readonly attempt: () => void;
   /** Each function injects a bug and returns a function that removes it. */
   readonly mutants: Readonly<Record<string, () => () => void>>;

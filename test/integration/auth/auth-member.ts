@@ -91,9 +91,7 @@ export class AuthMember {
     );
   }
 
-  /**
-   * Logs the user in and uses the token for their later calls. Returns it, or the error message.
-   */
+  /** Logs the user in for their later calls. Returns the token, or the error message. */
   logIn(name: UserName, password: string): string {
     const call = this.call("", Auth.Authenticate, encodeAuthenticateRequest({ name, password }));
     if (call.response === undefined) return call.error!.message;

@@ -77,7 +77,7 @@ export class FakeCluster {
   revision = 1;
   /** Called before each call, so that a test can interfere. */
   onCall: (name: string) => void = () => {};
-  /** If it returns a promise, the stream's responses wait for it. */
+  /** Called for each message on a stream. If it returns a promise, the responses wait for that. */
   onStream: () => Promise<void> | undefined = () => undefined;
   readonly #history: Change[] = [];
   readonly #random = new SimRandom(1);
@@ -110,7 +110,7 @@ export class FakeCluster {
     );
   }
 
-  /** Makes the next call to that method fail, after it is applied (`isApplied`) or before. */
+  /** Makes the next call to a method such as "Txn" fail, after it is applied or before. */
   fail(path: string, error: unknown, options: { isApplied: boolean }): void {
     this.#faults.push({ path, error, ...options });
   }
@@ -453,8 +453,9 @@ export class FakeConnection implements Connection {
   }
 
   stream(path: string, options: CallOptions): ClientStream {
-    // The stream ends with the responses to its first message. Only a watch stream, which carries
-    // several watchers, also delivers the responses to later ones.
+    // Each sent message has an iterator of responses, which maps to its pending `next()` call. The
+    // stream ends when the first iterator does. Only a watch stream, which carries several
+    // watchers, also delivers the responses to later messages.
     const steps = new Map<
       Responses,
       Promise<[Responses, IteratorResult<Uint8Array>]> | undefined

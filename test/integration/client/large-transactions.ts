@@ -27,6 +27,7 @@ export async function checkLargeTransactions(store: Store): Promise<void> {
     for (const [at, key] of keys.entries()) tx.put(key, `${values[at]}+`);
   });
   assert.equal(runs, conflicts.length);
+  // The last attempt found key 2000 changed and the last key deleted.
   const expected = keys.map((_, at) => ({ 2000: "2+", [KEYS - 1]: "undefined+" })[at] ?? "1+");
   assert.deepEqual(await app.getMany(keys), expected);
 

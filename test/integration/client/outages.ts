@@ -54,7 +54,7 @@ export const OUTAGES: readonly Outage[] = [
     strike: async ({ cluster }) => {
       const leader = await leaderOf(cluster);
       const deaf = cluster.members[leader]!;
-      // The receiver of a stream dials it.
+      // A raft stream is dialed by its receiver, so this blocks only the follower's messages.
       const mute = cluster.members[(leader + 1) % MEMBERS]!;
       mute.blockDialsFrom(deaf);
     },
@@ -115,7 +115,7 @@ export class Progress {
     this.#lastMs = performance.now();
   }
 
-  /** The longest time without a result or an error since the last `forget`. */
+  /** The longest time without a result or an error since the last `reset`. */
   get silentMs(): number {
     return Math.max(this.#longestMs, performance.now() - this.#lastMs);
   }
@@ -134,7 +134,7 @@ export class OutageWorld {
   readonly #directory: string;
   /** The client under test, which all workloads share. */
   readonly program: Etcd;
-  /** One for each member, so that one of them always succeeds. */
+  /** Clients that bypass the link proxies. There is one per member, so that one always succeeds. */
   readonly #writers: readonly Etcd[];
   #isOver = false;
 
@@ -175,7 +175,7 @@ export class OutageWorld {
     for (const link of this.links) link.heal();
   }
 
-  /** Resolves when each workload has progressed twice, because the first may predate this call. */
+  /** Waits for two more results of each workload, because the first may have started earlier. */
   async untilAllProgress(): Promise<void> {
     const counts = this.parts.map(({ count }) => count);
     for (const [index, part] of this.parts.entries()) {

@@ -5,7 +5,7 @@
 //
 //   m1 ── dials ──► m2's proxy ──► m2        cut(m1): m1's connections no longer reach m2
 //
-// A raft stream is dialed by its receiver, so this can also create one-way partitions.
+// A raft stream is dialed by its receiver, so this cut blocks only the streams from m2 to m1.
 
 import { connect, createServer, type Server, type Socket } from "node:net";
 

@@ -36,6 +36,7 @@ export class ProcessCluster {
 
   /** Prepares a cluster without starting it. `programs` lists each member's etcd binary. */
   static async create(directory: string, programs: readonly string[]): Promise<ProcessCluster> {
+    // Each member needs three ports.
     const ports = await Promise.all(programs.flatMap(() => [0, 0, 0]).map(freePort));
     const configs = programs.map((program, index): MemberConfig => {
       const [clientPort, peerPort, proxyPort] = ports.slice(3 * index);
@@ -89,7 +90,7 @@ export class ProcessCluster {
 
 export class ClusterMember {
   readonly config: MemberConfig;
-  /** The environment of the next start. */
+  /** The environment variables for the next call to `start`. */
   env: typeof BARE_ENVIRONMENT = BARE_ENVIRONMENT;
   readonly #initialCluster: string;
   #proxy: PeerProxy | undefined;

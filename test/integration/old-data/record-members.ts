@@ -4,7 +4,7 @@
 //
 // Stock etcd writes the directory while a second member is added as a learner, promoted and given
 // another URL. The script then inserts a zombie member, like those that etcd 3.4 failed to delete.
-// See logged-members.ts.
+// See src/server/snapshots/logged-members.ts.
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

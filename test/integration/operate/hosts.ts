@@ -59,7 +59,10 @@ export class Hosts {
   roles: readonly MemberHost[] = HOST_NAMES;
   /** The hosts in ETCDCTL_ENDPOINTS. */
   endpoints: readonly MemberHost[] = HOST_NAMES;
-  /** Hosts that the operator cannot reach. They run no blocks and are left out of the endpoints. */
+  /**
+   * Hosts that the operator cannot reach. They run no code blocks and are omitted from
+   * ETCDCTL_ENDPOINTS.
+   */
   readonly offline: Set<HostName> = new Set();
   readonly #root = mkdtempSync(join(tmpdir(), "quorate-operate-"));
   /** The loopback network 127.x.y.0 of this process, so that test files can run concurrently. */
@@ -177,7 +180,7 @@ export class Hosts {
     });
   }
 
-  /** Runs all blocks of a guide in docs/guides and returns their output. */
+  /** Runs all shell code blocks of a guide in docs/guides and returns their output. */
   runGuide(name: string): Promise<string> {
     return this.#runBlocks(readDocument("guides", name), (host, block) => this.run(host, block));
   }

@@ -15,14 +15,15 @@ const SETTINGS = `ETCD_HEARTBEAT_INTERVAL=50 ETCD_ELECTION_TIMEOUT=500 ETCD_BACK
   ETCD_QUOTA_BACKEND_BYTES=8000000 ETCD_BCRYPT_COST=4`;
 /** Keys that only the accidental-delete steps touch. */
 const CATALOG = new Map(["a", "b", "c"].map((name) => [`/shop/${name}`, `item ${name}`]));
+/** The prefix of the keys that `Writer` creates. */
 const JOURNAL_PREFIX = "/journal/";
 const WRITE_INTERVAL_MS = 50;
 const WRITE_TIMEOUT_MS = 1500;
 const POLLING = { next: () => sleep(200), waitMs: 60_000 };
 
 /**
- * Findings that are true but say nothing about the current step: they describe the last minutes, or
- * the load on the test machine.
+ * Problems in `etcdctl status` that say nothing about the current step, because they describe the
+ * last few minutes or the load on the test host.
  */
 const INCIDENTAL = /leader changed \d+ times|failed in the last minute|is stalling|disk is slow/;
 
@@ -108,7 +109,7 @@ export class LifecycleCluster {
       await hosts.run(host, "mkdir /var/lib/etcd/default");
     }
     await hosts.runGuide("cluster");
-    // The auditor reads restored backups, which are served without TLS.
+    // Restored backups are served without TLS, so reading them needs a user with a password.
     await hosts.run(
       "n1",
       `etcdctl role grant-permission shop readwrite ${JOURNAL_PREFIX} --prefix
@@ -146,7 +147,7 @@ export class LifecycleCluster {
     return `/var/backups/etcd/${name.trim()}`;
   }
 
-  /** Waits until `etcdctl status` reports this health, and cites the runbook. */
+  /** Waits until `etcdctl status` reports this health and cites this runbook. */
   expectStatus(health: Health, runbook: string): Promise<void> {
     return this.#awaitStatus(`${health} with runbook ${runbook}`, (code, output) => {
       const isCited = output.includes(`etcdctl runbook ${runbook}\n`);

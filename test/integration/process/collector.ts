@@ -30,6 +30,7 @@ const textOf = (from: Fields, field: number): string =>
 const idOf = (from: Fields, field: number): string =>
   Buffer.from((from.get(field)?.[0] ?? "") as Uint8Array).toString("hex");
 
+/** Formats a list of OTLP KeyValues. `kind` is AnyValue's field number: 1 is string, 2 is bool. */
 function attributesOf(from: Fields, field: number): string {
   const pairs = messages(from, field).map((pair) => {
     const [[kind, [value]]] = [...messages(pair, 2)[0]!] as [[number, (Uint8Array | number)[]]];
@@ -59,6 +60,7 @@ export class TestCollector {
     server.on("stream", async (stream) => {
       const chunks: Buffer[] = [];
       for await (const chunk of stream) chunks.push(chunk);
+      // gRPC prefixes each message with 5 bytes.
       this.#add(fieldsOf(Buffer.concat(chunks).subarray(5)));
       stream.respond({ "content-type": "application/grpc" }, { waitForTrailers: true });
       stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" }));
@@ -76,6 +78,7 @@ export class TestCollector {
     this.#server.close();
   }
 
+  /** Records an ExportTraceServiceRequest. The field numbers are from OTLP's trace.proto. */
   #add(request: Fields): void {
     for (const resourceSpans of messages(request, 1)) {
       this.resources.add(attributesOf(messages(resourceSpans, 1)[0]!, 1));
@@ -108,7 +111,9 @@ export class TestCollector {
   }
 }
 
-/** The traces of `makeTracedCalls`. test/compat/tracing.test.ts compares this file with etcd's. */
+/**
+ * The expected traces of `makeTracedCalls`. test/compat/tracing.test.ts checks them against etcd.
+ */
 export const TRACES: URL = new URL("testdata/traces.txt", import.meta.url);
 
 /** Makes one call of each kind that has a child span, and a few that have none. */

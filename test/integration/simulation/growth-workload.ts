@@ -60,6 +60,7 @@ export class GrowthWorkload {
   /** Simulates one day in which `services` are created, updated and deleted. */
   day(services: number, steps = 144): void {
     const { world } = this.cluster;
+    // Each service is created, updated 50 times and deleted.
     const changes = services * 52;
     let done = 0;
     for (let step = 0; step < steps; step++) {
@@ -81,7 +82,9 @@ export class GrowthWorkload {
     this.#propose(RequestField.DeleteRange, encodeDeleteRangeRequest({ key: Buffer.from(key) }));
   }
 
-  /** Creates all services, updates them in rounds, then deletes them. */
+  /**
+   * Makes change number `index` of a sequence that creates, updates and then deletes all services.
+   */
   #changeService(services: number, index: number): void {
     const round = Math.floor(index / services);
     const key = `/registry/services/specs/test/service-${index % services}`;
