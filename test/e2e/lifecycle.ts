@@ -116,10 +116,11 @@ const STEPS: Readonly<Record<string, Step>> = {
     await restore(cluster, { reusesToken: false });
   },
 
-  "restore: an old host returns": (cluster, [, , n3]) => restoreWithout(cluster, n3, false),
+  "restore: an old host returns": (cluster, [, , n3]) =>
+    restoreWithout(cluster, n3, /* reusesToken */ false),
 
   "restore: an old host returns, token reused": (cluster, [, , n3]) =>
-    restoreWithout(cluster, n3, true),
+    restoreWithout(cluster, n3, /* reusesToken */ true),
 
   async "accidental-delete: from the history"({ hosts }, [n1]) {
     await hosts.run(n1, "etcdctl del --prefix /shop/");

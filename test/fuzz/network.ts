@@ -100,7 +100,10 @@ export const http2: FuzzTarget = {
     });
   },
   run: (input) =>
-    converse([Buffer.from(PREFACE), ...chunksOf(input.subarray(1), input[0]!)], false),
+    converse(
+      [Buffer.from(PREFACE), ...chunksOf(input.subarray(1), input[0]!)],
+      /* withGateway */ false,
+    ),
 };
 
 /** Input: a chunk size, then the bytes of a connection. */
@@ -115,7 +118,7 @@ export const http1: FuzzTarget = {
       "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
         "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n",
     ].map((text) => withSelector(0, text)),
-  run: (input) => converse(chunksOf(input.subarray(1), input[0]!), true),
+  run: (input) => converse(chunksOf(input.subarray(1), input[0]!), /* withGateway */ true),
 };
 
 function decodeBlock(decoder: HpackDecoder, block: Uint8Array): [string, string][] {

@@ -47,8 +47,14 @@ const isolate = async ({ cluster }: OutageWorld, isLeader: boolean): Promise<voi
 };
 
 export const OUTAGES: readonly Outage[] = [
-  { name: "a follower is cut off from its peers", strike: (world) => isolate(world, false) },
-  { name: "the leader is cut off from its peers", strike: (world) => isolate(world, true) },
+  {
+    name: "a follower is cut off from its peers",
+    strike: (world) => isolate(world, /* isLeader */ false),
+  },
+  {
+    name: "the leader is cut off from its peers",
+    strike: (world) => isolate(world, /* isLeader */ true),
+  },
   {
     name: "a follower hears the leader, which does not hear it",
     strike: async ({ cluster }) => {

@@ -70,7 +70,7 @@ export class Workload {
       const key = this.#keyAt(random.below(this.#keys));
       const roll = random.below(10);
       let succeeded: boolean;
-      if (roll < 4) succeeded = await this.#read(client, key, false, seen);
+      if (roll < 4) succeeded = await this.#read(client, key, /* mustRespond */ false, seen);
       else if (roll < 7) succeeded = await this.#write(client, key);
       else if (roll < 8) succeeded = await this.#delete(client, key);
       else succeeded = await this.#swap(client, key, seen.get(key) ?? null);
@@ -82,9 +82,9 @@ export class Workload {
   /** Retries, because a failed read proves nothing and a busy host may cause timeouts. */
   async #finalRead(client: Client, key: string): Promise<void> {
     for (let attempt = 1; attempt < FINAL_READ_ATTEMPTS; attempt++) {
-      if (await this.#read(client, key, false)) return;
+      if (await this.#read(client, key, /* mustRespond */ false)) return;
     }
-    await this.#read(client, key, true);
+    await this.#read(client, key, /* mustRespond */ true);
   }
 
   #read(client: Client, key: string, mustRespond: boolean, seen?: Map<string, Value>) {
