@@ -18,7 +18,7 @@ const LIMIT_BYTES = 256 << 20;
 const LARGE_VALUES = 50_000;
 const WRITERS = 10;
 const KEYS_PER_TXN = 100;
-const START_MS = 120_000;
+const START_TIMEOUT_MS = 120_000;
 const IS_CGROUP_V1 = existsSync("/sys/fs/cgroup/memory");
 
 /** Creates a cgroup, and a wrapper script that runs a member in it. */
@@ -59,7 +59,7 @@ async function write(client: Client, valueBytes: number, maxCount: number): Prom
 async function runScenario(cluster: ProcessCluster, client: Client): Promise<void> {
   const start = async (): Promise<void> => {
     for (const member of cluster.members) member.start();
-    await cluster.untilHealthy(START_MS);
+    await cluster.untilHealthy(START_TIMEOUT_MS);
   };
   await start();
   const large = await write(client, 10_000, LARGE_VALUES);
@@ -68,7 +68,7 @@ async function runScenario(cluster: ProcessCluster, client: Client): Promise<voi
   const small = await write(client, 64, Number.POSITIVE_INFINITY);
   console.log(`  after ${small} small keys, new keys are rejected`);
   await client.kv.put({ key: bytes("key/64/0"), value: bytes("changed") });
-  await cluster.untilHealthy(START_MS);
+  await cluster.untilHealthy(START_TIMEOUT_MS);
   for (const member of cluster.members) await member.stop();
   await start();
   const all = { key: bytes("key/"), rangeEnd: bytes("key0"), countOnly: true };

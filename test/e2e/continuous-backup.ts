@@ -82,16 +82,16 @@ function startWriter(endpoints: string[]) {
 }
 
 /** Briefly runs a server on a restored data directory. Returns its revision, keys and leases. */
-async function serve(program: string, dataDir: string, ...auth: string[]) {
+async function inspectRestored(program: string, dataDir: string, ...auth: string[]) {
   const member = await MemberProcess.start(program, join(root, dataDir), await freePorts());
   const flags = [`--endpoints=${member.endpoint}`, ...auth];
   const { header, kvs = [] } = JSON.parse(
     await run(stock.etcdctl, ...flags, "get", "--prefix", "/w/", "--keys-only", "-w", "json"),
   );
-  const others = await run(stock.etcdctl, ...flags, "lease", "list");
+  const leases = await run(stock.etcdctl, ...flags, "lease", "list");
   await member.stop();
   const keys = new Set(kvs.map(({ key }: { key: string }) => `${Buffer.from(key, "base64")}`));
-  return { revision: header.revision as number, keys, leases: others };
+  return { revision: header.revision as number, keys, leases };
 }
 
 await run("age-keygen", "-o", "backup.key");
@@ -141,7 +141,7 @@ async function destroyAndRestoreFromS3(): Promise<void> {
   await backup("verify", s3.location, IDENTITY);
   await backup("restore", s3.location, IDENTITY, "--output=newest.db");
   await run(stock.etcdutl, "snapshot", "restore", "newest.db", "--data-dir=newest");
-  const newest = await serve(stock.etcd, "newest");
+  const newest = await inspectRestored(stock.etcd, "newest");
   const lost = acknowledged.filter(({ key }) => !newest.keys.has(key));
   assert.ok(lost.every(({ revision }) => revision > newest.revision));
   assert.match(newest.leases, /found 1 leases/);
@@ -152,7 +152,7 @@ async function destroyAndRestoreFromS3(): Promise<void> {
   const time = `--to-time=${new Date(duringOutage.unixMs).toISOString()}`;
   const bump = ["--bump-revision=1000000", "--mark-compacted"];
   await backup("restore", s3.location, IDENTITY, time, "--data-dir=past", ...bump);
-  const past = await serve(stock.etcd, "past");
+  const past = await inspectRestored(stock.etcd, "past");
   assert.equal(past.revision, duringOutage.revision + 1_000_000);
   assert.ok(past.keys.has(duringOutage.key));
 
@@ -170,12 +170,13 @@ async function archiveUnderEtcdLeader(): Promise<void> {
   mkdirSync(join(root, "mixed"));
   const location = join(root, "backups");
   const cluster = await ProcessCluster.create(join(root, "mixed"), [OUR_ETCD, stock.etcd]);
-  const [ours, theirs] = [cluster.members[0]!, cluster.members[1]!];
+  const [ours, etcdMember] = [cluster.members[0]!, cluster.members[1]!];
   ours.start([`--backup-dir=${location}`, ...CONTINUOUS]);
-  theirs.start();
+  etcdMember.start();
   await cluster.untilHealthy(START_TIMEOUT_MS);
-  const ctl = (...args: string[]) => run(stock.etcdctl, `--endpoints=${theirs.endpoint}`, ...args);
-  await ctl(`--endpoints=${ours.endpoint}`, "move-leader", theirs.config.id.toString(16));
+  const ctl = (...args: string[]) =>
+    run(stock.etcdctl, `--endpoints=${etcdMember.endpoint}`, ...args);
+  await ctl(`--endpoints=${ours.endpoint}`, "move-leader", etcdMember.config.id.toString(16));
   await untilStatus(ours.endpoint, isArchiving(1));
   await ctl("user", "add", "root:hunter2");
   await ctl("user", "grant-role", "root", "root");
@@ -188,7 +189,7 @@ async function archiveUnderEtcdLeader(): Promise<void> {
   await cluster.close();
 
   await backup("restore", location, IDENTITY, "--data-dir=authenticated");
-  const { keys } = await serve(OUR_ETCD, "authenticated", "--user=root:hunter2");
+  const { keys } = await inspectRestored(OUR_ETCD, "authenticated", "--user=root:hunter2");
   assert.deepEqual([...keys], ["/w/1"]);
 
   const files = readdirSync(location, { recursive: true, encoding: "utf8" }).sort();

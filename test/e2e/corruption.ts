@@ -99,24 +99,26 @@ async function injectFault(): Promise<void> {
     const request = { targetID: victim.config.id };
     await Promise.allSettled(clients.map(({ maintenance }) => maintenance.moveLeader(request)));
   }
-  const isLive = random.oneIn(2);
-  if (!isLive) await victim.stop("SIGTERM");
+  const whileRunning = random.oneIn(2);
+  if (!whileRunning) await victim.stop("SIGTERM");
   const logStart = logOf(victim).length;
   const kind = corrupt();
-  if (!isLive) victim.start(FLAGS);
+  if (!whileRunning) victim.start(FLAGS);
   const occurrences = (text: string): number =>
     logOf(victim).slice(logStart).split(text).length - 1;
   // On a running member, the current scrub pass may already have read the page.
-  const passes = isLive ? 2 : 1;
-  const isDecided = (): boolean => {
+  const passes = whileRunning ? 2 : 1;
+  const isDetectedOrScrubbed = (): boolean => {
     assert.ok(victim.isRunning, `the member has exited; see ${directory}`);
     return occurrences(DETECTED) > 0 || occurrences(SCRUBBED) >= passes;
   };
-  await until(isDecided, atIntervals);
+  await until(isDetectedOrScrubbed, atIntervals);
   const isDetected = occurrences(DETECTED) > 0;
   if (isDetected) await until(() => occurrences(REPAIRED) > 0, atIntervals);
   await victim.untilHealthy(performance.now() + TIMEOUT_MS);
-  count(`${kind}, ${isLive ? "running" : "stopped"}: ${isDetected ? "repaired" : "harmless"}`);
+  count(
+    `${kind}, ${whileRunning ? "running" : "stopped"}: ${isDetected ? "repaired" : "harmless"}`,
+  );
   await assertEqualHashes();
 }
 

@@ -40,13 +40,13 @@ const SMALL_NODE = { antiAffinity: "preferred", resources: { requests: { cpu: "1
 const ETCDCTL = "kubectl exec etcd-0 -- etcdctl";
 const S3_PORT = 9000;
 
-const directory = process.env["QUORATE_NODE_DIRECTORY"] ?? runOutside();
+const directory = process.env["QUORATE_NODE_DIRECTORY"] ?? prepareAndRunIsolated();
 const node = new KubernetesNode(directory);
 /** The keys that the cluster has acknowledged so far. */
 const writtenKeys: string[] = [];
 
 /** Downloads and builds everything, and then runs the test in namespaces without a network. */
-function runOutside(): never {
+function prepareAndRunIsolated(): never {
   const directory = mkdtempSync(join(tmpdir(), "quorate-deploy-"));
   console.log(`working in ${directory}`);
   const image = join(directory, "image.tar");
@@ -171,7 +171,7 @@ interface CertificateSpec {
 }
 
 /** Does cert-manager's job: signs a certificate with ca.key and stores it in a Secret. */
-async function issue(spec: CertificateSpec): Promise<void> {
+async function issueCertificate(spec: CertificateSpec): Promise<void> {
   const { secretName: name, commonName, dnsNames, usages } = spec;
   const purposes = ["server", "client"].filter((side) => usages.includes(`${side} auth`));
   const extensions = [`extendedKeyUsage=${purposes.map((side) => `${side}Auth`)}`];
@@ -189,7 +189,7 @@ async function issue(spec: CertificateSpec): Promise<void> {
 async function issueChartCertificates(): Promise<void> {
   const template = "helm template etcd deploy --namespace etcd --values values.yaml";
   const text = await node.run(`${template} --show-only templates/certificates.yaml`);
-  for (const document of parseAllDocuments(text)) await issue(document.toJS().spec);
+  for (const document of parseAllDocuments(text)) await issueCertificate(document.toJS().spec);
 }
 
 async function install(): Promise<void> {
@@ -201,7 +201,7 @@ async function install(): Promise<void> {
 
 async function connectApplication(): Promise<void> {
   await runGuide("Connect an application");
-  await issue({ secretName: "shop", commonName: "shop", usages: ["client auth"] });
+  await issueCertificate({ secretName: "shop", commonName: "shop", usages: ["client auth"] });
   // Resolve names as a pod does, so that the requests go through CoreDNS and kube-proxy.
   await node.run(`rm -f /etc/resolv.conf
     printf 'nameserver ${NODE_ADDRESS}\\nsearch cluster.local\\n' > /etc/resolv.conf`);
@@ -304,7 +304,7 @@ async function restore(): Promise<void> {
 async function backUpToVolume(): Promise<void> {
   const usages = ["server auth", "client auth"];
   const dnsNames = ["*.single-headless.etcd.svc.cluster.local"];
-  await issue({ secretName: "single", commonName: "single", dnsNames, usages });
+  await issueCertificate({ secretName: "single", commonName: "single", dnsNames, usages });
   const spec = { accessModes: ["ReadWriteMany"], resources: { requests: { storage: "1Gi" } } };
   const metadata = { name: "backups" };
   await node.apply([{ apiVersion: "v1", kind: "PersistentVolumeClaim", metadata, spec }]);

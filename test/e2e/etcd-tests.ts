@@ -43,7 +43,7 @@ const SKIPPED: readonly (readonly [RegExp, string])[] = [
 const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHandler)$/;
 
 /** A few tests need a non-loopback address. No packet leaves the namespace. */
-const NETWORK = `ip link set lo up
+const NETWORK_SETUP = `ip link set lo up
 ip link add outer type veth peer name inner
 ip addr add 192.0.2.1/24 dev outer
 ip link set outer up
@@ -73,38 +73,42 @@ function linkPrograms(folder: string): string {
 }
 
 class Runner {
-  readonly #programs = stockBinaries(process.argv[4] === "proxied" ? "proxied-tests" : "tests");
+  readonly #testBinaries = stockBinaries(process.argv[4] === "proxied" ? "proxied-tests" : "tests");
   readonly #sources: string;
   readonly #binDir: string;
-  readonly #ownNetwork: boolean;
+  readonly #canUnshare: boolean;
 
   constructor(directory: string) {
     const module = join(findRoot(), "test/compat/etcd-tests");
     const list = ["list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3"];
     this.#sources = outputOf("go", list, module);
     this.#binDir = linkPrograms(join(directory, "bin"));
-    this.#ownNetwork = spawnSync("unshare", ["-n", "ip", "link", "set", "lo", "up"]).status === 0;
+    this.#canUnshare = spawnSync("unshare", ["-n", "ip", "link", "set", "lo", "up"]).status === 0;
   }
 
   get concurrency(): number {
-    return this.#ownNetwork ? CONCURRENCY : 1;
+    return this.#canUnshare ? CONCURRENCY : 1;
   }
 
   tests(suite: Test["suite"]): Test[] {
-    const names = outputOf(this.#programs[suite]!, ["-test.list", "."], join(this.#sources, suite));
+    const names = outputOf(
+      this.#testBinaries[suite]!,
+      ["-test.list", "."],
+      join(this.#sources, suite),
+    );
     return names.split("\n").map((name) => ({ suite, name }));
   }
 
   /** Runs one test. Returns "" if it passed, otherwise what it printed. */
   async run({ suite, name }: Test): Promise<string> {
     const args = ["-bin-dir", this.#binDir, "-test.v", "-test.run", `^${name}$`];
-    const command = [this.#programs[suite]!, ...args].join(" ");
-    const shell = this.#ownNetwork ? `${NETWORK}\nexec ${command}` : `exec ${command}`;
-    const [program, ...before] = this.#ownNetwork ? ["unshare", "-n", "sh"] : ["sh"];
+    const command = [this.#testBinaries[suite]!, ...args].join(" ");
+    const shell = this.#canUnshare ? `${NETWORK_SETUP}\nexec ${command}` : `exec ${command}`;
+    const [program, ...shellArgs] = this.#canUnshare ? ["unshare", "-n", "sh"] : ["sh"];
     // The name is short because Unix socket paths are limited to 107 bytes.
     const temporary = mkdtempSync(join(tmpdir(), "qt-"));
     const maintenance = NEEDS_NOSPACE.test(name) ? { ETCD_AUTO_MAINTENANCE: "off" } : {};
-    const child = spawn(program!, [...before, "-c", shell], {
+    const child = spawn(program!, [...shellArgs, "-c", shell], {
       cwd: join(this.#sources, suite),
       env: { E2E_TEST_MINIMAL: "true", ...maintenance, ...process.env, TMPDIR: temporary },
       stdio: ["ignore", "pipe", "pipe"],
@@ -116,9 +120,9 @@ class Runner {
         output += text;
       });
     }
-    const limit = setTimeout(() => process.kill(-child.pid!, "SIGKILL"), TIMEOUT_MS);
+    const killTimer = setTimeout(() => process.kill(-child.pid!, "SIGKILL"), TIMEOUT_MS);
     await new Promise((done) => child.on("exit", done));
-    clearTimeout(limit);
+    clearTimeout(killTimer);
     // A killed test leaks its servers, which can be found by the directory in their arguments.
     spawnSync("pkill", ["-9", "-f", temporary]);
     rmSync(temporary, { recursive: true, force: true });

@@ -115,14 +115,14 @@ function readMember(file: string): Member {
 async function handle(
   request: IncomingMessage,
   response: ServerResponse,
-  find: () => Member,
+  getMember: () => Member,
 ): Promise<void> {
   if (request.method === "GET") {
     response.end(Object.keys(TRIGGERS).join("\n"));
     return;
   }
   const action = await text(request);
-  const member = find();
+  const member = getMember();
   if (request.method === "DELETE") process.kill(member.processId, "SIGCONT");
   else if (action.startsWith("sleep")) process.kill(member.processId, "SIGSTOP");
   else void killAt(member, TRIGGERS[request.url!.slice(1)]!, await scrape(member));

@@ -23,7 +23,7 @@ import { atIntervals, until } from "../support/until.ts";
 
 const KB = 1000;
 const MIB = 1 << 20;
-const START_MS = 120_000;
+const START_TIMEOUT_MS = 120_000;
 /** How long an alarm may last after the writes stop. */
 const ALARM_MS = 5000;
 /** How long the file may exceed the quota after the writes stop. */
@@ -40,7 +40,7 @@ interface Flood {
   readonly everyMs?: number;
 }
 
-const hundred = { members: 1, quotaBytes: 100 * MIB, clients: 10, keys: 100 };
+const defaults = { members: 1, quotaBytes: 100 * MIB, clients: 10, keys: 100 };
 const steady = {
   members: 1,
   quotaBytes: 2048 * MIB,
@@ -50,18 +50,18 @@ const steady = {
   everyMs: 5,
 };
 const FLOODS: Readonly<Record<string, Flood>> = {
-  one: { ...hundred, quotaBytes: 24 * MIB, clients: 1, keys: 1, valueBytes: 250 * KB, puts: 600 },
-  small: { ...hundred, valueBytes: 10 * KB, puts: 40_000 },
-  many: { ...hundred, valueBytes: 100 * KB, puts: 6000 },
-  tight: { ...hundred, quotaBytes: 24 * MIB, keys: 10, valueBytes: 250 * KB, puts: 6000 },
-  three: { ...hundred, members: 3, valueBytes: 100 * KB, puts: 6000 },
-  large: { ...hundred, members: 3, keys: 10, valueBytes: 1000 * KB, puts: 600 },
+  one: { ...defaults, quotaBytes: 24 * MIB, clients: 1, keys: 1, valueBytes: 250 * KB, puts: 600 },
+  small: { ...defaults, valueBytes: 10 * KB, puts: 40_000 },
+  many: { ...defaults, valueBytes: 100 * KB, puts: 6000 },
+  tight: { ...defaults, quotaBytes: 24 * MIB, keys: 10, valueBytes: 250 * KB, puts: 6000 },
+  three: { ...defaults, members: 3, valueBytes: 100 * KB, puts: 6000 },
+  large: { ...defaults, members: 3, keys: 10, valueBytes: 1000 * KB, puts: 600 },
   steady: { ...steady, puts: 60_000 },
   hour: { ...steady, puts: 720_000 },
 };
 
 /** Keeps two threads per core busy. */
-function makeBusy(): ChildProcess[] {
+function startBusyLoops(): ChildProcess[] {
   return Array.from({ length: 2 * availableParallelism() }, () => {
     const loop = spawn(process.execPath, ["-e", "for (;;);"], { stdio: "ignore" });
     endWithTest(loop);
@@ -119,7 +119,7 @@ async function probeDisk(
   await file.close();
 }
 
-const longestText = (latenciesMs: readonly number[]): string =>
+const formatMax = (latenciesMs: readonly number[]): string =>
   `${latenciesMs.reduce((a, b) => Math.max(a, b), 0).toFixed()} ms`;
 
 /** Prints the largest file size, put latency and disk latency once a minute. */
@@ -134,7 +134,7 @@ function reportMinutes(
       fileBytes = Math.max(fileBytes, statSync(join(config.dataDir, "member/snap/db")).size);
     }
     if (++seconds % 60 !== 0) return;
-    const [put, disk] = [latenciesMs.slice(reported), diskMs.splice(0)].map(longestText);
+    const [put, disk] = [latenciesMs.slice(reported), diskMs.splice(0)].map(formatMax);
     console.log(`  minute ${seconds / 60}: file ${toMib(fileBytes)} MiB, put ${put}, disk ${disk}`);
     [fileBytes, reported] = [0, latenciesMs.length];
   }, 1000);
@@ -148,7 +148,7 @@ async function flood(name: string, load: Flood): Promise<boolean> {
   }
   const client = new Client({ endpoints: cluster.endpoints });
   try {
-    await cluster.untilHealthy(START_MS);
+    await cluster.untilHealthy(START_TIMEOUT_MS);
     const startMs = performance.now();
     const latenciesMs: number[] = [];
     const diskMs: number[] = [];
@@ -220,7 +220,7 @@ const names =
     : Object.keys(FLOODS).filter((name) => name !== "hour");
 for (const name of names) {
   const load = FLOODS[name]!;
-  const loops = load.everyMs === undefined ? makeBusy() : [];
+  const loops = load.everyMs === undefined ? startBusyLoops() : [];
   if (!(await flood(name, load))) process.exitCode = 1;
   for (const loop of loops) loop.kill();
 }

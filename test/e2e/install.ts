@@ -36,7 +36,7 @@ function run(program: string, ...args: readonly string[]): string {
 }
 
 /** Returns a directory with a clean Debian system, which is cached between runs. */
-function cleanSystem(): string {
+function cachedDebianRoot(): string {
   const folder = join(tmpdir(), `quorate-debian-${suite}`);
   if (existsSync(folder)) return folder;
   const partial = `${folder}.${process.pid}`;
@@ -73,7 +73,7 @@ class Machine {
     const machine = new Machine(name, system);
     running.add(machine);
     const isUp = (): boolean =>
-      /running|degraded/.test(machine.#try("systemctl is-system-running"));
+      /running|degraded/.test(machine.#tryRun("systemctl is-system-running"));
     await until(isUp, { ...atIntervals, what: `${name} to boot` });
     return machine;
   }
@@ -88,25 +88,25 @@ class Machine {
     return output;
   }
 
-  #try(commands: string): string {
+  #tryRun(commands: string): string {
     return spawnSync("nsenter", this.#nsenterArgs(commands), { encoding: "utf8" }).stdout;
   }
 
   #nsenterArgs(commands: string): string[] {
     const path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     const shell = ["env", "-i", path, "DEBIAN_FRONTEND=noninteractive", "bash", "-c"];
-    return ["-t", this.#init(), "-a", ...shell, `cd /srv; ${commands}`];
+    return ["-t", this.#initPid(), "-a", ...shell, `cd /srv; ${commands}`];
   }
 
   /** Returns the PID of the container's init process. */
-  #init(): string {
+  #initPid(): string {
     const { pid } = this.#container;
     return readFileSync(`/proc/${pid}/task/${pid}/children`, "utf8").trim() || "0";
   }
 
   /** Kills the container, like a power failure. */
   stop(): void {
-    process.kill(Number(this.#init()), "SIGKILL");
+    process.kill(Number(this.#initPid()), "SIGKILL");
     run("umount", "--lazy", this.folder);
     running.delete(this);
   }
@@ -222,7 +222,7 @@ async function testImage(): Promise<void> {
   console.log("\nthe image runs with a read-only root and a noexec volume, and stops on SIGTERM");
 }
 
-const system = cleanSystem();
+const system = cachedDebianRoot();
 await testFreshInstall(system);
 await testReplaceDebianPackage(system);
 await testTarball(system);

@@ -18,13 +18,16 @@ const PACKAGES = ["etcd3", "cacher", "storagebackend/factory"];
 
 /** Copies the module out of Go's read-only cache, and replaces its test server with ours. */
 function copyModule(folder: string): void {
-  const own = join(findRoot(), "test/compat/kubernetes");
+  const compatDir = join(findRoot(), "test/compat/kubernetes");
   const download = ["mod", "download", "-json", "k8s.io/apiserver"];
-  const { stdout } = spawnSync("go", download, { cwd: own, encoding: "utf8" });
+  const { stdout } = spawnSync("go", download, { cwd: compatDir, encoding: "utf8" });
   cpSync((JSON.parse(stdout) as { Dir: string }).Dir, folder, { recursive: true });
   // The copies keep the cache's read-only mode.
   spawnSync("chmod", ["-R", "u+w", folder]);
-  copyFileSync(join(own, "server.go"), join(folder, "pkg/storage/etcd3/testserver/test_server.go"));
+  copyFileSync(
+    join(compatDir, "server.go"),
+    join(folder, "pkg/storage/etcd3/testserver/test_server.go"),
+  );
 }
 
 async function main(): Promise<void> {

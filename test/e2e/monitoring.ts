@@ -25,7 +25,7 @@ import { findRoot } from "../support/repository.ts";
 import { SEED } from "../support/seed.ts";
 import { atIntervals, until } from "../support/until.ts";
 
-const START_MS = 120_000;
+const START_TIMEOUT_MS = 120_000;
 /** How long the healthy cluster is scraped before checking that no alert fires. */
 const BASELINE_MS = 5000;
 const ALERT_TIMEOUT_MS = 20 * 60_000;
@@ -47,7 +47,7 @@ const tlsPort = await freePort();
 const cluster = await ProcessCluster.create(folder, Array(3).fill(OUR_ETCD));
 const client = new Client({ endpoints: cluster.endpoints });
 const ca = new Authority(folder, "authority");
-const seen = new Set<string>();
+const firedAlerts = new Set<string>();
 
 interface Sample {
   readonly metric: Readonly<Record<string, string>>;
@@ -77,7 +77,7 @@ async function untilFiring(alert: string, fault: string, worsen = () => sleep(20
     waitMs: ALERT_TIMEOUT_MS,
     what: `${alert} after ${fault}`,
   });
-  seen.add(alert);
+  firedAlerts.add(alert);
   console.log(`${fault}: ${alert}`);
 }
 
@@ -201,11 +201,11 @@ async function partitionFollower(): Promise<void> {
   await untilFiring("EtcdMemberWithoutLeader", "a member is partitioned from the leader");
   direct.close();
   cluster.heal();
-  await cluster.untilHealthy(START_MS);
+  await cluster.untilHealthy(START_TIMEOUT_MS);
 }
 
 /** These faults leave the cluster working. */
-async function warningFaults(): Promise<void> {
+async function injectWarningFaults(): Promise<void> {
   const growth = new AbortController();
   const grown = grow(growth.signal);
   await slowDisk(cluster.members[2]!);
@@ -228,7 +228,7 @@ async function warningFaults(): Promise<void> {
   await grown;
 }
 
-async function criticalFaults(): Promise<void> {
+async function injectCriticalFaults(): Promise<void> {
   // Live data must fill the quota. Otherwise the member clears the alarm before it is scraped.
   await assert.rejects(fillStore, { message: /database space exceeded/ });
   await untilFiring("EtcdNoSpace", "the store is full");
@@ -261,7 +261,7 @@ try {
   const secure = `--listen-metrics-urls=https://127.0.0.1:${tlsPort}`;
   cluster.members[0]!.start([QUOTA, secure, ...issueCertificate(100)]);
   for (const member of cluster.members.slice(1)) member.start([QUOTA]);
-  await cluster.untilHealthy(START_MS);
+  await cluster.untilHealthy(START_TIMEOUT_MS);
   startPrometheus();
   const isScraped = async (): Promise<boolean> => {
     return (await runQuery("sum(up)").catch(() => []))[0]?.value[1] === "3";
@@ -276,12 +276,12 @@ try {
   console.log("a healthy cluster: no alert");
   await checkDashboard();
 
-  await warningFaults();
-  await criticalFaults();
+  await injectWarningFaults();
+  await injectCriticalFaults();
   const rules = readFileSync(join(deploy, "alerts.yml"), "utf8").match(/(?<=alert: )\w+/g)!;
-  const unfired = rules.filter((rule) => !seen.has(rule));
+  const unfired = rules.filter((rule) => !firedAlerts.has(rule));
   assert.deepEqual(unfired.sort(), NOT_INJECTED, "each rule needs a fault in this test");
-  console.log(`${seen.size} of ${rules.length} rules have fired`);
+  console.log(`${firedAlerts.size} of ${rules.length} rules have fired`);
 } finally {
   client.close();
   await cluster.close();

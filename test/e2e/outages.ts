@@ -14,7 +14,12 @@
 
 import { monitorEventLoopDelay } from "node:perf_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
-import { DIRECT_PUT, OUTAGES, OutageWorld, type Progress } from "../integration/client/outages.ts";
+import {
+  DIRECT_PUT,
+  OUTAGES,
+  OutageFixture,
+  type WorkloadStats,
+} from "../integration/client/outages.ts";
 
 const SECONDS = Number(process.argv[3] ?? 60);
 const SELECTED = process.argv[4] ?? "";
@@ -28,60 +33,64 @@ const AFTER_ELECTION_MS = 750;
 let hasFailed = false;
 for (const [i, outage] of OUTAGES.filter(({ name }) => name.includes(SELECTED)).entries()) {
   // Use a new cluster per fault, because watches avoid a member that has failed before.
-  const world = await OutageWorld.start(FLAGS, process.argv[5]);
-  const names = [...new Set(world.parts.map((part) => part.name))];
-  const partsOf = (name: string) => world.parts.filter((part) => part.name === name);
+  const fixture = await OutageFixture.start(FLAGS, process.argv[5]);
+  const names = [...new Set(fixture.workloads.map((workload) => workload.name))];
+  const workloadsNamed = (name: string) =>
+    fixture.workloads.filter((workload) => workload.name === name);
   if (i === 0) {
     console.log(`| fault | ${names.join(" | ")} | reported | recovered | stall | result |`);
     console.log(`|---|${names.map(() => "---:|").join("")}---:|---:|---:|---|`);
   }
-  for (const part of world.parts) part.forget();
+  for (const workload of fixture.workloads) workload.reset();
   const stalls = monitorEventLoopDelay();
   stalls.enable();
   let reportedMs = Number.POSITIVE_INFINITY;
   const startMs = performance.now();
-  const forget = world.program.once("disconnected", () => {
+  const unsubscribe = fixture.client.once("disconnected", () => {
     reportedMs = performance.now() - startMs;
   });
-  await outage.strike(world);
+  await outage.inject(fixture);
   await sleep(SECONDS * 1000);
-  forget();
-  const cells = names.map((name) => cell(partsOf(name)));
-  const limitMs = Math.max(SILENCE_MS, worstMs(partsOf(DIRECT_PUT)) + AFTER_ELECTION_MS);
-  const misses = outage.leavesNoMember
+  unsubscribe();
+  const cells = names.map((name) => cell(workloadsNamed(name)));
+  const limitMs = Math.max(SILENCE_MS, worstMs(workloadsNamed(DIRECT_PUT)) + AFTER_ELECTION_MS);
+  const violations = outage.leavesNoMember
     ? ["disconnect report"].filter(() => reportedMs > SILENCE_MS)
-    : names.filter((name) => worstMs(partsOf(name)) > limitMs);
-  world.heal();
+    : names.filter((name) => worstMs(workloadsNamed(name)) > limitMs);
+  fixture.heal();
   const healedMs = performance.now();
-  for (const { name } of await deadParts(world)) misses.push(`${name} (dead)`);
+  for (const { name } of await unrecoveredWorkloads(fixture)) violations.push(`${name} (dead)`);
   stalls.disable();
   const times = [reportedMs, performance.now() - healedMs, stalls.max / 1e6].map(seconds);
-  const result = misses.length === 0 ? "ok" : `MISSED: ${misses.join(", ")}`;
+  const result = violations.length === 0 ? "ok" : `MISSED: ${violations.join(", ")}`;
   console.log(`| ${[outage.name, ...cells, ...times, result].join(" | ")} |`);
-  hasFailed ||= misses.length > 0;
-  await world.close();
+  hasFailed ||= violations.length > 0;
+  await fixture.close();
 }
 process.exit(hasFailed ? 1 : 0);
 
-function worstMs(parts: readonly Progress[]): number {
-  return Math.max(...parts.map(({ silentMs }) => silentMs));
+function worstMs(workloads: readonly WorkloadStats[]): number {
+  return Math.max(...workloads.map(({ silentMs }) => silentMs));
 }
 
 /** Formats the worst silence and the errors of a workload's instances. */
-function cell(parts: readonly Progress[]): string {
+function cell(workloads: readonly WorkloadStats[]): string {
   const errors = new Map<string, number>();
-  for (const part of parts) {
-    for (const [code, count] of part.errors) errors.set(code, (errors.get(code) ?? 0) + count);
-    if (part.end !== undefined) errors.set(part.end, (errors.get(part.end) ?? 0) + 1);
+  for (const workload of workloads) {
+    for (const [code, count] of workload.errors) errors.set(code, (errors.get(code) ?? 0) + count);
+    if (workload.stopReason !== undefined)
+      errors.set(workload.stopReason, (errors.get(workload.stopReason) ?? 0) + 1);
   }
-  return [seconds(worstMs(parts)), ...[...errors].map(([code, n]) => `${n} ${code}`)].join(", ");
+  return [seconds(worstMs(workloads)), ...[...errors].map(([code, n]) => `${n} ${code}`)].join(
+    ", ",
+  );
 }
 
 /** Waits for recovery after the network heals, and returns the workloads that do not recover. */
-async function deadParts(world: OutageWorld): Promise<Progress[]> {
+async function unrecoveredWorkloads(fixture: OutageFixture): Promise<WorkloadStats[]> {
   const startMs = performance.now();
-  const counts = world.parts.map(({ count }) => count);
-  const late = () => world.parts.filter(({ count }, i) => count < counts[i]! + 2);
+  const counts = fixture.workloads.map(({ count }) => count);
+  const late = () => fixture.workloads.filter(({ count }, i) => count < counts[i]! + 2);
   while (late().length > 0 && performance.now() - startMs < RECOVERY_MS) await sleep(50);
   return late();
 }

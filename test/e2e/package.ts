@@ -41,7 +41,7 @@ test("each test begins with an empty store", async () => {
 `;
 
 /** For Vitest and Jest, whose `vi` and `jest` have the same methods. */
-const FAKES = `
+const MOCK_TESTS = `
 timers.useFakeTimers();
 test("a member keeps working with fake timers", async () => {
   await store.put("a", "1");
@@ -122,11 +122,11 @@ try {
   writeFileSync(join(project, "package.json"), '{ "type": "module" }');
   for (const name of ["vitest", "jest", "node"]) mkdirSync(join(project, name));
   const imports = 'import { useEtcd } from "quorate/testing";\nimport { test } from';
-  const vitest = `${imports} "vitest";\nimport { vi as timers } from "vitest";${TESTS}${FAKES}`;
+  const vitest = `${imports} "vitest";\nimport { vi as timers } from "vitest";${TESTS}${MOCK_TESTS}`;
   writeFileSync(join(project, "vitest", "a.test.ts"), vitest);
   writeFileSync(join(project, "node", "a.test.js"), `${imports} "node:test";${TESTS}`);
   const required = 'const { useEtcd } = require("quorate/testing");';
-  const jest = `${required}\nconst timers = jest;${TESTS}${FAKES}`;
+  const jest = `${required}\nconst timers = jest;${TESTS}${MOCK_TESTS}`;
   writeFileSync(join(project, "jest", "a.test.cjs"), jest);
   writeFileSync(join(project, "types.ts"), TYPES);
   writeFileSync(join(project, "program.js"), PROGRAM);

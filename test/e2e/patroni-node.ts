@@ -15,7 +15,7 @@ import { join } from "node:path";
 import { parse } from "yaml";
 import { guideCode } from "../support/guide.ts";
 
-export interface Runner {
+export interface SpawnOptions {
   readonly uid: number;
   readonly gid: number;
   /** The directory of `patroni`. */
@@ -29,25 +29,30 @@ const PASSWORD = "secret";
 export class Postgres {
   readonly name: string;
   readonly #directory: string;
-  readonly #runner: Runner;
+  readonly #spawnOptions: SpawnOptions;
   readonly #sqlPort: number;
-  readonly #webPort: number;
+  readonly #restPort: number;
   #patroni: ChildProcess | undefined;
 
-  constructor(number: 1 | 2, parent: string, endpoints: readonly string[], runner: Runner) {
+  constructor(
+    number: 1 | 2,
+    parent: string,
+    endpoints: readonly string[],
+    spawnOptions: SpawnOptions,
+  ) {
     this.name = `pg${number}`;
-    this.#runner = runner;
+    this.#spawnOptions = spawnOptions;
     this.#sqlPort = FIRST_PORT + 2 * number;
-    this.#webPort = FIRST_PORT + 2 * number + 1;
+    this.#restPort = FIRST_PORT + 2 * number + 1;
     this.#directory = join(parent, this.name);
     mkdirSync(this.#directory, { mode: 0o700 });
-    chownSync(this.#directory, runner.uid, runner.gid);
+    chownSync(this.#directory, spawnOptions.uid, spawnOptions.gid);
     writeFileSync(this.#configFile, this.#config(endpoints));
   }
 
   start(): void {
     const log = openSync(join(this.#directory, "patroni.log"), "a");
-    const { uid, gid, bin } = this.#runner;
+    const { uid, gid, bin } = this.#spawnOptions;
     this.#patroni = spawn(join(bin, "patroni"), [this.#configFile], {
       uid,
       gid,
@@ -83,7 +88,7 @@ export class Postgres {
   }
 
   async switchover(to: Postgres): Promise<void> {
-    const response = await fetch(`${this.#web}/switchover`, {
+    const response = await fetch(`${this.#restUrl}/switchover`, {
       method: "POST",
       body: JSON.stringify({ leader: this.name, candidate: to.name }),
     });
@@ -105,8 +110,8 @@ export class Postgres {
     return existsSync(path) ? readFileSync(path, "utf8").slice(-LOG_TAIL_CHARACTERS) : "";
   }
 
-  get #web(): string {
-    return `http://127.0.0.1:${this.#webPort}`;
+  get #restUrl(): string {
+    return `http://127.0.0.1:${this.#restPort}`;
   }
 
   get #dataDir(): string {
@@ -119,27 +124,27 @@ export class Postgres {
 
   async #probe(path: string): Promise<boolean> {
     try {
-      return (await fetch(`${this.#web}/${path}`, { signal: AbortSignal.timeout(3000) })).ok;
+      return (await fetch(`${this.#restUrl}/${path}`, { signal: AbortSignal.timeout(3000) })).ok;
     } catch {
       return false;
     }
   }
 
   async #status(): Promise<Record<string, unknown>> {
-    return (await (await fetch(`${this.#web}/patroni`)).json()) as Record<string, unknown>;
+    return (await (await fetch(`${this.#restUrl}/patroni`)).json()) as Record<string, unknown>;
   }
 
   /** Returns the configuration as JSON, which is valid YAML. */
   #config(endpoints: readonly string[]): string {
     const sql = `127.0.0.1:${this.#sqlPort}`;
-    const web = `127.0.0.1:${this.#webPort}`;
+    const restAddress = `127.0.0.1:${this.#restPort}`;
     const user = (username: string) => ({ username, password: PASSWORD });
     const binDir = process.env["PG_BIN"] ?? debianBinDir();
     const documented = parse(guideCode("patroni", "Configure Patroni", "yaml"));
     return JSON.stringify({
       ...documented,
       name: this.name,
-      restapi: { listen: web, connect_address: web },
+      restapi: { listen: restAddress, connect_address: restAddress },
       etcd3: { ...documented.etcd3, hosts: endpoints },
       bootstrap: {
         // With a retry_timeout of 3 s, Patroni demotes the primary when the etcd leader is killed,

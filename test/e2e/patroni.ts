@@ -14,7 +14,7 @@ import { promisify } from "node:util";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { guideCode } from "../support/guide.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
-import { Postgres, type Runner } from "./patroni-node.ts";
+import { Postgres, type SpawnOptions } from "./patroni-node.ts";
 
 const PATRONI = "patroni[etcd3,psycopg2-binary]==4.1.5";
 const HEALTHY_WITHIN_MS = 30_000;
@@ -22,7 +22,7 @@ const CHANGE_WITHIN_MS = 90_000;
 /** The PostgreSQL primary must not change for this long after a Quorate member fails. */
 const STABLE_MS = 15_000;
 
-type StoreMember = ProcessCluster["members"][number];
+type DcsMember = ProcessCluster["members"][number];
 
 class Scenario {
   readonly #directory: string;
@@ -33,17 +33,17 @@ class Scenario {
   static async begin(): Promise<Scenario> {
     const directory = mkdtempSync(join(tmpdir(), "quorate-patroni-"));
     chmodSync(directory, 0o755);
-    const runner: Runner = { ...databaseUser(), bin: patroniBin(directory) };
+    const spawnOptions: SpawnOptions = { ...databaseUser(), bin: patroniBin(directory) };
     const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
     for (const member of cluster.members) member.start();
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
-    return new Scenario(directory, cluster, runner);
+    return new Scenario(directory, cluster, spawnOptions);
   }
 
-  private constructor(directory: string, cluster: ProcessCluster, runner: Runner) {
+  private constructor(directory: string, cluster: ProcessCluster, spawnOptions: SpawnOptions) {
     this.#directory = directory;
     this.#cluster = cluster;
-    const of = (number: 1 | 2) => new Postgres(number, directory, cluster.endpoints, runner);
+    const of = (number: 1 | 2) => new Postgres(number, directory, cluster.endpoints, spawnOptions);
     this.nodes = [of(1), of(2)];
   }
 
@@ -99,8 +99,8 @@ class Scenario {
   }
 
   /** Waits for a leader, because an election may be in progress on a busy host. */
-  async #leader(): Promise<StoreMember> {
-    let leader: StoreMember | undefined;
+  async #leader(): Promise<DcsMember> {
+    let leader: DcsMember | undefined;
     await until("Quorate has a leader", async () => {
       leader = await this.#findLeader();
       return leader !== undefined;
@@ -108,7 +108,7 @@ class Scenario {
     return leader!;
   }
 
-  async #findLeader(): Promise<StoreMember | undefined> {
+  async #findLeader(): Promise<DcsMember | undefined> {
     // The rows are in the order of the endpoints, and "is leader" is their first Boolean column.
     const rows = (await this.#shell("etcdctl endpoint status")).trim().split("\n");
     return this.#cluster.members[rows.findIndex((row) => /true|false/.exec(row)?.[0] === "true")];
@@ -139,7 +139,7 @@ class Scenario {
 }
 
 /** PostgreSQL refuses to run as root. */
-function databaseUser(): Pick<Runner, "uid" | "gid"> {
+function databaseUser(): Pick<SpawnOptions, "uid" | "gid"> {
   if (userInfo().uid !== 0) return { uid: userInfo().uid, gid: userInfo().gid };
   const id = (flag: string): number => Number(execFileSync("id", [flag, "postgres"]));
   return { uid: id("-u"), gid: id("-g") };

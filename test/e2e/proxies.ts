@@ -129,14 +129,14 @@ async function grpcCalls({ grpc }: Route): Promise<void> {
     (error: Error) => check(/key is not provided/.test(error.message), "errors keep their message"),
   );
   const watcher = client.watcher({ key });
-  const event = next(watcher);
+  const event = nextValue(watcher);
   await client.kv.put({ key, value: Buffer.from("new") });
   check((await event) === "new", "a watch sees a change");
   await watcher.close();
   client.close();
 }
 
-async function next(watcher: ReturnType<Client["watcher"]>): Promise<string> {
+async function nextValue(watcher: ReturnType<Client["watcher"]>): Promise<string> {
   for await (const { events } of watcher) {
     const last = events.at(-1);
     if (last?.kv !== undefined) return Buffer.from(last.kv.value).toString();

@@ -31,7 +31,7 @@ async function inParallel(count: number, work: (at: number) => Promise<unknown>)
 }
 
 /** Writes what Kubernetes stores: the object, and its EndpointSlice, which changes more often. */
-async function services({ kv }: Client): Promise<void> {
+async function churnServices({ kv }: Client): Promise<void> {
   const name = (at: number): string => `service-${at.toString().padStart(5, "0")}`;
   const put = (kind: string, at: number, sizeBytes: number): Promise<unknown> =>
     kv.put({
@@ -50,7 +50,7 @@ async function services({ kv }: Client): Promise<void> {
 }
 
 /** Does what TryLock of Go's concurrency.Mutex does while another client holds the lock. */
-async function polledLock({ kv, lease }: Client): Promise<void> {
+async function pollLock({ kv, lease }: Client): Promise<void> {
   const { id: holder } = await lease.leaseGrant({ ttl: 600 });
   const key = (id: bigint): Uint8Array => bytes(`jobs/lock/${id.toString(16)}`);
   await kv.put({ key: key(holder), lease: holder });
@@ -75,8 +75,8 @@ async function main(): Promise<void> {
   const flags = ["--auto-maintenance=observe", `--quota-backend-bytes=${256 * 1024 * 1024}`];
   const member = await MemberProcess.start(OUR_ETCD, dataDir, await freePorts(), flags);
   try {
-    await services(member.client);
-    await polledLock(member.client);
+    await churnServices(member.client);
+    await pollLock(member.client);
     const endpoints = `--endpoints=${member.endpoint}`;
     for (const command of ["du", "writers", "forecast", "auto-maintenance"])
       show("etcdctl", command, endpoints);

@@ -24,11 +24,11 @@ const HEADER_LIST_BYTES = 16_000;
  * Sends `chunks` over a new connection and disconnects. The server must not throw, must not log an
  * error, and must release all memory that it charged to the connection.
  */
-async function converse(chunks: readonly Uint8Array[], withGateway: boolean): Promise<void> {
+async function feedConnection(chunks: readonly Uint8Array[], withGateway: boolean): Promise<void> {
   const clock = new SteppedClock();
   const errors: string[] = [];
   const log = { ...silentLogger, error: (text: string) => void errors.push(text) };
-  const held = new SharedBudget(clock, 1 << 30);
+  const budget = new SharedBudget(clock, 1 << 30);
   const methods = new Map<string, Method>([
     [Paths.KV.Put, { kind: "unary", handle: (call) => answer(call, EMPTY, 0, 0) }],
     [
@@ -49,7 +49,7 @@ async function converse(chunks: readonly Uint8Array[], withGateway: boolean): Pr
         clock,
         methods,
         log,
-        budget: held,
+        budget,
         limits,
         metrics: new GrpcMetrics(methods),
       })
@@ -57,12 +57,12 @@ async function converse(chunks: readonly Uint8Array[], withGateway: boolean): Pr
   const { server } = new TestServer({
     clock,
     log,
-    budget: held,
+    budget,
     ...(gateway && { gateway, methods }),
   });
-  const door = new FakeListener("http://127.0.0.1:0");
-  server.serve([door.listener]);
-  const socket = door.connect();
+  const fakeListener = new FakeListener("http://127.0.0.1:0");
+  server.serve([fakeListener.listener]);
+  const socket = fakeListener.connect();
   for (const chunk of chunks) {
     if (socket.destroyed) break;
     socket.push(chunk);
@@ -72,7 +72,7 @@ async function converse(chunks: readonly Uint8Array[], withGateway: boolean): Pr
   socket.destroy();
   await setImmediate();
   assert.deepEqual(errors, []);
-  assert.equal(held.usedBytes, 0, "memory is still charged to a closed connection");
+  assert.equal(budget.usedBytes, 0, "memory is still charged to a closed connection");
 }
 
 function call(streamId: number, method: string, body: Uint8Array): Buffer {
@@ -100,7 +100,7 @@ export const http2: FuzzTarget = {
     });
   },
   run: (input) =>
-    converse(
+    feedConnection(
       [Buffer.from(PREFACE), ...chunksOf(input.subarray(1), input[0]!)],
       /* withGateway */ false,
     ),
@@ -118,7 +118,7 @@ export const http1: FuzzTarget = {
       "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
         "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n",
     ].map((text) => withSelector(0, text)),
-  run: (input) => converse(chunksOf(input.subarray(1), input[0]!), /* withGateway */ true),
+  run: (input) => feedConnection(chunksOf(input.subarray(1), input[0]!), /* withGateway */ true),
 };
 
 function decodeBlock(decoder: HpackDecoder, block: Uint8Array): [string, string][] {

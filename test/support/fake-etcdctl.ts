@@ -11,13 +11,13 @@ import {
   FakeConnection,
   type Responder,
   SkippingClock,
-  type StreamResponse,
+  type StreamResponder,
 } from "../integration/client/fake-cluster.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 
 export interface FakeSetup {
   readonly answer?: Responder;
-  readonly stream?: StreamResponse;
+  readonly stream?: StreamResponder;
   readonly stdin?: string | Uint8Array;
   readonly environment?: Readonly<Record<string, string>>;
   readonly isUp?: boolean;

@@ -54,7 +54,7 @@ test("a read fails over from a leaderless or unresponsive member to a healthy me
     const partitioned = member(health, () => never);
     const kv = connect(partitioned, member(healthy, found));
     assert.equal((await kv.range({ key })).count, 1);
-    assert.equal(partitioned.renewals.length, health === unresponsive ? 1 : 0);
+    assert.equal(partitioned.reconnectReasons.length, health === unresponsive ? 1 : 0);
     // Later calls avoid it.
     const before = partitioned.calls.length;
     for (let n = 0; n < 4; n++) await kv.range({ key });
@@ -103,8 +103,8 @@ test("a write fails over to another member only if it is idempotent", async () =
   const alternative = member(healthy, respond);
   const kv = connect(partitioned, alternative);
   void kv.put({ key });
-  while (partitioned.renewals.length === 0) await new Promise(setImmediate);
-  assert.deepEqual(partitioned.renewals, [Errors.NoLeader.message]);
+  while (partitioned.reconnectReasons.length === 0) await new Promise(setImmediate);
+  assert.deepEqual(partitioned.reconnectReasons, [Errors.NoLeader.message]);
   const isWrite = ({ path }: { readonly path: string }): boolean => path !== HealthPaths.Check;
   assert.equal(alternative.calls.filter(isWrite).length, 0);
   const again = connect(
@@ -158,7 +158,7 @@ test("a member is not considered unresponsive while its connection transfers dat
     slow.progress++;
     await new Promise(setImmediate);
   }
-  assert.deepEqual(slow.renewals, []);
-  while (slow.renewals.length === 0) await new Promise(setImmediate);
+  assert.deepEqual(slow.reconnectReasons, []);
+  while (slow.reconnectReasons.length === 0) await new Promise(setImmediate);
   assert.ok(clock.monotonicMs() < 22_000);
 });

@@ -53,9 +53,9 @@ const nested = (op: RequestOpInit): RequestOpInit => ({ requestTxn: { failure: [
 function unprotect(path: string): () => () => void {
   return () => {
     const table = METHOD_PERMISSIONS as Map<string, MethodPermission>;
-    const right = table.get(path)!;
+    const original = table.get(path)!;
     table.set(path, "anyone");
-    return () => void table.set(path, right);
+    return () => void table.set(path, original);
   };
 }
 

@@ -224,7 +224,7 @@ export class FakeCluster {
 
   #holds(compare: Compare): boolean {
     const { key, rangeEnd, target, result, createRevision, modRevision, value } = compare;
-    const found = this.#found(key, rangeEnd);
+    const found = this.#findKeys(key, rangeEnd);
     if (target === CompareTarget.VALUE) {
       return found.every((kv) => Buffer.compare(kv.value, value ?? new Uint8Array(0)) === 0);
     }
@@ -253,7 +253,7 @@ export class FakeCluster {
   /** Supports historical reads by replaying the change history. */
   #range(request: RangeRequest): RangeResponseInit {
     const { key, rangeEnd, sortOrder, maxCreateRevision, limit, revision } = request;
-    const found = this.#found(key, rangeEnd, revision === 0 ? this.revision : revision)
+    const found = this.#findKeys(key, rangeEnd, revision === 0 ? this.revision : revision)
       .filter((kv) => maxCreateRevision === 0 || kv.createRevision <= maxCreateRevision)
       .sort((a, b) => a.createRevision - b.createRevision);
     if (sortOrder === SortOrder.DESCEND) found.reverse();
@@ -261,7 +261,7 @@ export class FakeCluster {
     return { header: { revision: this.revision }, kvs, count: found.length };
   }
 
-  #found(key: Uint8Array, rangeEnd: Uint8Array, revision: number = this.revision): KeyValue[] {
+  #findKeys(key: Uint8Array, rangeEnd: Uint8Array, revision: number = this.revision): KeyValue[] {
     const last = new Map<string, Change>();
     for (const change of this.#history) {
       if (change.revision <= revision && isIn(change.key, key, rangeEnd)) {
@@ -370,11 +370,11 @@ export interface FakeCall {
 export type Responder = (call: FakeCall) => Uint8Array | Promise<Uint8Array>;
 
 /** Returns the server's responses to one client message on a stream. */
-export type StreamResponse = (call: FakeCall) => AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+export type StreamResponder = (call: FakeCall) => AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 
 interface FakeOptions {
   readonly isUp?: boolean;
-  readonly stream?: StreamResponse;
+  readonly stream?: StreamResponder;
   /** Enforces the deadlines of streams. */
   readonly clock?: Clock;
 }
@@ -382,9 +382,9 @@ interface FakeOptions {
 export class FakeConnection implements Connection {
   readonly calls: FakeCall[] = [];
   /** The reason for each reconnect. */
-  readonly renewals: string[] = [];
+  readonly reconnectReasons: string[] = [];
   readonly #respond: Responder;
-  readonly #streamResponse: StreamResponse;
+  readonly #streamResponder: StreamResponder;
   readonly #clock: Clock | undefined;
   readonly #listeners: (() => void)[] = [];
   #state: ChannelState = "idle";
@@ -397,7 +397,7 @@ export class FakeConnection implements Connection {
   constructor(respond: Responder, options: FakeOptions = {}) {
     this.#respond = respond;
     this.isUp = options.isUp ?? true;
-    this.#streamResponse = options.stream ?? (() => []);
+    this.#streamResponder = options.stream ?? (() => []);
     this.#clock = options.clock;
   }
 
@@ -456,7 +456,7 @@ export class FakeConnection implements Connection {
     // Each sent message has an iterator of responses, which maps to its pending `next()` call. The
     // stream ends when the first iterator does. Only a watch stream, which carries several
     // watchers, also delivers the responses to later messages.
-    const steps = new Map<
+    const iterators = new Map<
       Responses,
       Promise<[Responses, IteratorResult<Uint8Array>]> | undefined
     >();
@@ -475,10 +475,10 @@ export class FakeConnection implements Connection {
       send: (message) => {
         const call = { path, message, options };
         this.calls.push(call);
-        const responses = this.#streamResponse(call);
-        if (steps.size > 0 && path !== WatchPaths.Watch) return;
+        const responses = this.#streamResponder(call);
+        if (iterators.size > 0 && path !== WatchPaths.Watch) return;
         const isAsync = Symbol.asyncIterator in responses;
-        steps.set(
+        iterators.set(
           isAsync ? responses[Symbol.asyncIterator]() : responses[Symbol.iterator](),
           undefined,
         );
@@ -490,18 +490,18 @@ export class FakeConnection implements Connection {
         ended.abort();
       },
       next: async () => {
-        while (steps.size > 0) {
-          for (const [item, step] of steps) steps.set(item, step ?? stepOf(item));
+        while (iterators.size > 0) {
+          for (const [item, step] of iterators) iterators.set(item, step ?? stepOf(item));
           const sent = new Promise<undefined>((resolve) => {
             onSend = () => resolve(undefined);
           });
-          const step = await Promise.race([...steps.values(), sent, aborted(signal), timeout]);
+          const step = await Promise.race([...iterators.values(), sent, aborted(signal), timeout]);
           if (step === undefined) continue;
           const [item, { value, done }] = step;
-          steps.set(item, undefined);
+          iterators.set(item, undefined);
           if (done !== true) return value;
-          if (item === [...steps.keys()][0]) break;
-          steps.delete(item);
+          if (item === [...iterators.keys()][0]) break;
+          iterators.delete(item);
         }
         return undefined;
       },
@@ -509,7 +509,7 @@ export class FakeConnection implements Connection {
   }
 
   reconnect(reason: string): void {
-    this.renewals.push(reason);
+    this.reconnectReasons.push(reason);
   }
 
   close(): void {

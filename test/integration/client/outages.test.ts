@@ -4,11 +4,11 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { OUTAGES, OutageWorld } from "./outages.ts";
+import { OUTAGES, OutageFixture } from "./outages.ts";
 
-let world: OutageWorld;
+let world: OutageFixture;
 before(async () => {
-  world = await OutageWorld.start();
+  world = await OutageFixture.start();
 });
 after(() => world.close());
 
@@ -20,7 +20,7 @@ for (const [name, isPartial] of [
   ["cut: to all members", false],
 ] as const) {
   test(`watches, mirrors, locks, elections, reads and writes recover: ${name}`, async () => {
-    await OUTAGES.find((outage) => outage.name === name)!.strike(world);
+    await OUTAGES.find((outage) => outage.name === name)!.inject(world);
     // If another member is reachable, everything must recover during the fault. Otherwise there is
     // nothing to wait for, and the outage lasts longer than the client's liveness timeouts.
     if (isPartial) await world.untilAllProgress();
@@ -28,7 +28,7 @@ for (const [name, isPartial] of [
     world.heal();
     await world.untilAllProgress();
     assert.deepEqual(
-      world.parts.filter(({ end }) => end !== undefined),
+      world.workloads.filter(({ stopReason }) => stopReason !== undefined),
       [],
     );
   });

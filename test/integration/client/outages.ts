@@ -2,7 +2,7 @@
 // faults, and records each workload's errors and its longest stall.
 //
 //   client ─── link proxies ──► members ◄── peer proxies ──► members
-//   writers ───── directly ───► members          (write a key several times per second)
+//   direct clients ───────────► members          (write a key several times per second)
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -21,7 +21,7 @@ const MEMBERS = 3;
  * includes it.
  */
 const WORK_MS = 50;
-const START_MS = 60_000;
+const START_TIMEOUT_MS = 60_000;
 /** The control workload, which bypasses the client's faulty links. */
 export const DIRECT_PUT = "direct put";
 
@@ -29,19 +29,19 @@ interface Outage {
   readonly name: string;
   /** True if not even a new connection reaches a member. */
   readonly leavesNoMember?: boolean;
-  readonly strike: (world: OutageWorld) => Promise<void> | void;
+  readonly inject: (fixture: OutageFixture) => Promise<void> | void;
 }
 
-const linkTo = (name: string, fault: LinkFault, count: number): Outage => ({
+const linkOutage = (name: string, fault: LinkFault, count: number): Outage => ({
   name: `${fault}: ${name}`,
   leavesNoMember: count === MEMBERS && fault !== "half-open",
-  strike: ({ links }) => {
+  inject: ({ links }) => {
     for (const link of links.slice(0, count)) link.fail(fault);
   },
 });
 
-const isolate = async ({ cluster }: OutageWorld, isLeader: boolean): Promise<void> => {
-  const leader = await leaderOf(cluster);
+const isolate = async ({ cluster }: OutageFixture, isLeader: boolean): Promise<void> => {
+  const leader = await leaderIndexOf(cluster);
   const isolated = cluster.members.find((_, index) => (index === leader) === isLeader)!;
   for (const other of cluster.members) if (other !== isolated) cluster.cut(isolated, other);
 };
@@ -49,33 +49,33 @@ const isolate = async ({ cluster }: OutageWorld, isLeader: boolean): Promise<voi
 export const OUTAGES: readonly Outage[] = [
   {
     name: "a follower is cut off from its peers",
-    strike: (world) => isolate(world, /* isLeader */ false),
+    inject: (fixture) => isolate(fixture, /* isLeader */ false),
   },
   {
     name: "the leader is cut off from its peers",
-    strike: (world) => isolate(world, /* isLeader */ true),
+    inject: (fixture) => isolate(fixture, /* isLeader */ true),
   },
   {
     name: "a follower hears the leader, which does not hear it",
-    strike: async ({ cluster }) => {
-      const leader = await leaderOf(cluster);
-      const deaf = cluster.members[leader]!;
+    inject: async ({ cluster }) => {
+      const leader = await leaderIndexOf(cluster);
+      const leaderMember = cluster.members[leader]!;
       // A raft stream is dialed by its receiver, so this blocks only the follower's messages.
-      const mute = cluster.members[(leader + 1) % MEMBERS]!;
-      mute.blockDialsFrom(deaf);
+      const follower = cluster.members[(leader + 1) % MEMBERS]!;
+      follower.blockDialsFrom(leaderMember);
     },
   },
-  linkTo("to one member", "cut", 1),
-  linkTo("to one member", "black hole", 1),
-  linkTo("to one member", "half-open", 1),
-  linkTo("to one member", "drop requests", 1),
-  linkTo("to one member", "drop responses", 1),
-  linkTo("to all members", "cut", MEMBERS),
-  linkTo("to all members", "black hole", MEMBERS),
-  linkTo("to all members", "half-open", MEMBERS),
+  linkOutage("to one member", "cut", 1),
+  linkOutage("to one member", "black hole", 1),
+  linkOutage("to one member", "half-open", 1),
+  linkOutage("to one member", "drop requests", 1),
+  linkOutage("to one member", "drop responses", 1),
+  linkOutage("to all members", "cut", MEMBERS),
+  linkOutage("to all members", "black hole", MEMBERS),
+  linkOutage("to all members", "half-open", MEMBERS),
 ];
 
-async function leaderOf({ members }: ProcessCluster): Promise<number> {
+async function leaderIndexOf({ members }: ProcessCluster): Promise<number> {
   let found = -1;
   await until(async () => {
     const responses = await Promise.all(
@@ -92,11 +92,11 @@ async function leaderOf({ members }: ProcessCluster): Promise<number> {
 }
 
 /** Progress statistics for one workload. */
-export class Progress {
+export class WorkloadStats {
   readonly name: string;
   readonly errors: Map<string, number> = new Map();
   /** Why the workload ended unexpectedly, if it did. */
-  end: string | undefined;
+  stopReason: string | undefined;
   count = 0;
   #lastMs = performance.now();
   #longestMs = 0;
@@ -105,7 +105,7 @@ export class Progress {
     this.name = name;
   }
 
-  mark(): void {
+  recordSuccess(): void {
     this.#recordActivity();
     this.count++;
   }
@@ -126,54 +126,57 @@ export class Progress {
     return Math.max(this.#longestMs, performance.now() - this.#lastMs);
   }
 
-  forget(): void {
+  reset(): void {
     this.#longestMs = 0;
     this.#lastMs = performance.now();
     this.errors.clear();
   }
 }
 
-export class OutageWorld {
+export class OutageFixture {
   readonly cluster: ProcessCluster;
   readonly links: readonly LinkProxy[];
-  readonly parts: Progress[] = [];
+  readonly workloads: WorkloadStats[] = [];
   readonly #directory: string;
   /** The client under test, which all workloads share. */
-  readonly program: Etcd;
+  readonly client: Etcd;
   /** Clients that bypass the link proxies. There is one per member, so that one always succeeds. */
-  readonly #writers: readonly Etcd[];
-  #isOver = false;
+  readonly #directClients: readonly Etcd[];
+  #isClosed = false;
 
-  static async start(flags: readonly string[] = [], etcd: string = OUR_ETCD): Promise<OutageWorld> {
+  static async start(
+    flags: readonly string[] = [],
+    etcd: string = OUR_ETCD,
+  ): Promise<OutageFixture> {
     const directory = mkdtempSync(join(tmpdir(), "quorate-outages-"));
     const cluster = await ProcessCluster.create(directory, Array(MEMBERS).fill(etcd));
     for (const member of cluster.members) member.start(flags);
-    await cluster.untilHealthy(performance.now() + START_MS);
+    await cluster.untilHealthy(performance.now() + START_TIMEOUT_MS);
     const ports = await Promise.all(cluster.members.map(freePort));
     const links = await Promise.all(
-      cluster.members.map(({ config: place }, index) =>
-        LinkProxy.listen(ports[index]!, place.clientPort),
+      cluster.members.map(({ config }, index) =>
+        LinkProxy.listen(ports[index]!, config.clientPort),
       ),
     );
-    const program = await connect(ports.map((port) => `127.0.0.1:${port}`));
-    const writers = await Promise.all(cluster.endpoints.map((item) => connect(item)));
-    const world = new OutageWorld(directory, cluster, links, program, writers);
-    await world.#begin();
-    return world;
+    const client = await connect(ports.map((port) => `127.0.0.1:${port}`));
+    const directClients = await Promise.all(cluster.endpoints.map((item) => connect(item)));
+    const fixture = new OutageFixture(directory, cluster, links, client, directClients);
+    await fixture.#begin();
+    return fixture;
   }
 
   private constructor(
     directory: string,
     cluster: ProcessCluster,
     links: readonly LinkProxy[],
-    program: Etcd,
-    writers: readonly Etcd[],
+    client: Etcd,
+    directClients: readonly Etcd[],
   ) {
     this.#directory = directory;
     this.cluster = cluster;
     this.links = links;
-    this.program = program;
-    this.#writers = writers;
+    this.client = client;
+    this.#directClients = directClients;
   }
 
   heal(): void {
@@ -183,24 +186,24 @@ export class OutageWorld {
 
   /** Waits for two more results of each workload, because the first may have started earlier. */
   async untilAllProgress(): Promise<void> {
-    const counts = this.parts.map(({ count }) => count);
-    for (const [index, part] of this.parts.entries()) {
-      const what = `${part.name} to make progress`;
-      await until(() => part.count >= counts[index]! + 2, { ...atIntervals, what });
+    const counts = this.workloads.map(({ count }) => count);
+    for (const [index, workload] of this.workloads.entries()) {
+      const what = `${workload.name} to make progress`;
+      await until(() => workload.count >= counts[index]! + 2, { ...atIntervals, what });
     }
   }
 
   async close(): Promise<void> {
-    this.#isOver = true;
+    this.#isClosed = true;
     this.heal();
-    await Promise.all([this.program, ...this.#writers].map((etcd) => etcd.close()));
+    await Promise.all([this.client, ...this.#directClients].map((etcd) => etcd.close()));
     for (const link of this.links) link.close();
     await this.cluster.close();
     rmSync(this.#directory, { recursive: true, force: true });
   }
 
   async #begin(): Promise<void> {
-    const etcd = this.program;
+    const etcd = this.client;
     await etcd.put("count", "0");
     void this.#tick();
     for (let n = 0; n < 6; n++) {
@@ -231,54 +234,54 @@ export class OutageWorld {
 
   /** Generates changes for the watchers, without waiting for writes that may be lost. */
   async #tick(): Promise<void> {
-    const part = this.#part(DIRECT_PUT);
-    for (let n = 0; !this.#isOver; n++) {
+    const workload = this.#addWorkload(DIRECT_PUT);
+    for (let n = 0; !this.#isClosed; n++) {
       void this.#directly((item) => item.put("ticks/t", `${n}`)).then(
-        () => part.mark(),
-        (error: AggregateError) => part.fail(error.errors[0]),
+        () => workload.recordSuccess(),
+        (error: AggregateError) => workload.fail(error.errors[0]),
       );
       await sleep(WORK_MS);
     }
   }
 
   #directly<Result>(call: (etcd: Etcd) => Promise<Result>): Promise<Result> {
-    return Promise.any(this.#writers.map(call));
+    return Promise.any(this.#directClients.map(call));
   }
 
-  #part(name: string): Progress {
-    const part = new Progress(name);
-    this.parts.push(part);
-    return part;
+  #addWorkload(name: string): WorkloadStats {
+    const workload = new WorkloadStats(name);
+    this.workloads.push(workload);
+    return workload;
   }
 
   async #repeat(name: string, pauseMs: number, run: () => Promise<unknown>): Promise<void> {
-    const part = this.parts.find((item) => item.name === name) ?? this.#part(name);
-    while (!this.#isOver) {
+    const workload = this.workloads.find((item) => item.name === name) ?? this.#addWorkload(name);
+    while (!this.#isClosed) {
       try {
         await run();
-        part.mark();
+        workload.recordSuccess();
       } catch (error) {
-        part.fail(error);
+        workload.fail(error);
       }
       await sleep(pauseMs);
     }
   }
 
   async #follow(name: string, changes: AsyncIterable<unknown>): Promise<void> {
-    const part = this.#part(name);
+    const workload = this.#addWorkload(name);
     try {
-      for await (const _ of changes) part.mark();
-      if (!this.#isOver) part.end = "ended";
+      for await (const _ of changes) workload.recordSuccess();
+      if (!this.#isClosed) workload.stopReason = "ended";
     } catch (error) {
-      part.end = String(error);
+      workload.stopReason = String(error);
     }
   }
 
   #mirror(mirror: Mirror): void {
-    const part = this.#part("mirror");
-    mirror.on("change", () => part.mark());
+    const workload = this.#addWorkload("mirror");
+    mirror.on("change", () => workload.recordSuccess());
     mirror.on("error", (error) => {
-      part.end = String(error);
+      workload.stopReason = String(error);
     });
   }
 }

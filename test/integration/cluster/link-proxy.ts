@@ -17,7 +17,7 @@ export class LinkProxy {
   /** Maps each connection's client-side socket to its member-side socket. */
   readonly #links = new Map<Socket, Socket>();
   /** Connections that are stalled until the fault ends. */
-  readonly #waiting = new Set<Socket>();
+  readonly #stalled = new Set<Socket>();
   #fault: LinkFault | undefined;
 
   static async listen(port: number, targetPort: number): Promise<LinkProxy> {
@@ -40,7 +40,7 @@ export class LinkProxy {
       if (fault === "cut") client.destroy();
       else if (fault === "half-open") {
         this.#links.delete(client);
-        this.#waiting.add(client);
+        this.#stalled.add(client);
         member.destroy();
       } else {
         if (fault !== "drop responses") client.unpipe(member).pause();
@@ -57,11 +57,11 @@ export class LinkProxy {
       else join(client, member);
     }
     // Half-open connections are finally reset.
-    for (const client of this.#waiting) {
+    for (const client of this.#stalled) {
       if (fault === "half-open" || client.destroyed) client.destroy();
       else this.#connect(client);
     }
-    this.#waiting.clear();
+    this.#stalled.clear();
   }
 
   close(): void {
@@ -74,7 +74,7 @@ export class LinkProxy {
     client.on("error", () => {});
     if (this.#fault === "cut") client.destroy();
     else if (this.#fault === undefined || this.#fault === "half-open") this.#connect(client);
-    else this.#waiting.add(client);
+    else this.#stalled.add(client);
   }
 
   #connect(client: Socket): void {

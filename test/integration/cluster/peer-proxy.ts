@@ -5,7 +5,7 @@
 //
 //   m1 ── dials ──► m2's proxy ──► m2        cut(m1): m1's connections no longer reach m2
 //
-// A raft stream is dialed by its receiver, so this cut blocks only the streams from m2 to m1.
+// A raft stream is dialed by its receiver, so this cut is a one-way partition: m1 stops hearing m2.
 
 import { connect, createServer, type Server, type Socket } from "node:net";
 
@@ -24,7 +24,7 @@ export class PeerProxy {
   readonly #server: Server;
   readonly #targetPort: number;
   readonly #links = new Set<Link>();
-  readonly #waiting = new Set<Socket>();
+  readonly #stalled = new Set<Socket>();
   readonly #cutFrom = new Set<bigint>();
 
   static async listen(port: number, targetPort: number): Promise<PeerProxy> {
@@ -52,13 +52,13 @@ export class PeerProxy {
     link.upstream.destroy();
     link.downstream.unpipe();
     this.#links.delete(link);
-    this.#waiting.add(link.downstream);
+    this.#stalled.add(link.downstream);
   }
 
   heal(): void {
     this.#cutFrom.clear();
-    for (const socket of this.#waiting) socket.destroy();
-    this.#waiting.clear();
+    for (const socket of this.#stalled) socket.destroy();
+    this.#stalled.clear();
   }
 
   close(): void {
@@ -73,7 +73,7 @@ export class PeerProxy {
   #accept(downstream: Socket): void {
     let head = "";
     downstream.on("error", () => {});
-    downstream.on("close", () => this.#waiting.delete(downstream));
+    downstream.on("close", () => this.#stalled.delete(downstream));
     const onData = (bytes: Buffer): void => {
       head += bytes.toString("latin1");
       if (!head.includes("\r\n\r\n") && head.length < MAX_HEAD_BYTES) return;
@@ -86,7 +86,7 @@ export class PeerProxy {
 
   #connect(downstream: Socket, head: string, from: bigint | undefined): void {
     if (from !== undefined && this.#cutFrom.has(from)) {
-      this.#waiting.add(downstream);
+      this.#stalled.add(downstream);
       return;
     }
     const upstream = connect(this.#targetPort, "127.0.0.1");

@@ -27,15 +27,15 @@ interface Completion {
 export class Workload {
   readonly history: Operation[] = [];
   readonly #prefix: string;
-  readonly #keys: number;
+  readonly #keyCount: number;
   readonly #running: Promise<void>[] = [];
-  #values = 0;
+  #valueCount = 0;
   #isStopped = false;
 
   /** Uses keys that begin with `prefix`; no other client may write them. */
-  constructor(prefix: string, keys: number) {
+  constructor(prefix: string, keyCount: number) {
     this.#prefix = prefix;
-    this.#keys = keys;
+    this.#keyCount = keyCount;
   }
 
   get completedCount(): number {
@@ -43,7 +43,7 @@ export class Workload {
   }
 
   run(endpoint: string, random: Lcg): void {
-    this.#running.push(this.#client(endpoint, random));
+    this.#running.push(this.#runClient(endpoint, random));
   }
 
   async stop(): Promise<void> {
@@ -54,7 +54,7 @@ export class Workload {
   /** Reads all keys at the end and adds the reads to the history. */
   async readAll(endpoint: string): Promise<void> {
     const client = new Client({ endpoints: [endpoint] });
-    for (let index = 0; index < this.#keys; index++)
+    for (let index = 0; index < this.#keyCount; index++)
       await this.#finalRead(client, this.#keyAt(index));
     client.close();
   }
@@ -63,11 +63,11 @@ export class Workload {
     return `${this.#prefix}/${index}`;
   }
 
-  async #client(endpoint: string, random: Lcg): Promise<void> {
+  async #runClient(endpoint: string, random: Lcg): Promise<void> {
     const client = new Client({ endpoints: [endpoint] });
     const seen = new Map<string, Value>();
     while (!this.#isStopped) {
-      const key = this.#keyAt(random.below(this.#keys));
+      const key = this.#keyAt(random.below(this.#keyCount));
       const roll = random.below(10);
       let succeeded: boolean;
       if (roll < 4) succeeded = await this.#read(client, key, /* mustRespond */ false, seen);
@@ -88,7 +88,7 @@ export class Workload {
   }
 
   #read(client: Client, key: string, mustRespond: boolean, seen?: Map<string, Value>) {
-    const unknown: Action = { kind: "read", found: undefined, modRevision: 0 };
+    const actionIfFailed: Action = { kind: "read", found: undefined, modRevision: 0 };
     const call = async (): Promise<Completion> => {
       const { header, kvs } = await client.kv.range({ key: bytes(key) }, options);
       const kv = kvs[0];
@@ -97,7 +97,7 @@ export class Workload {
       const action: Action = { kind: "read", found, modRevision: kv?.modRevision ?? 0 };
       return { action, revision: header!.revision };
     };
-    return this.#record(key, unknown, call, mustRespond);
+    return this.#record(key, actionIfFailed, call, mustRespond);
   }
 
   #write(client: Client, key: string): Promise<boolean> {
@@ -129,7 +129,7 @@ export class Workload {
 
   async #record(
     key: string,
-    unknown: Action,
+    actionIfFailed: Action,
     call: () => Promise<Completion>,
     mustRespond = false,
   ): Promise<boolean> {
@@ -140,14 +140,20 @@ export class Workload {
       return true;
     } catch (error) {
       if (mustRespond) throw error;
-      this.history.push({ key, action: unknown, calledAt, returnedAt: Infinity, revision: 0 });
+      this.history.push({
+        key,
+        action: actionIfFailed,
+        calledAt,
+        returnedAt: Infinity,
+        revision: 0,
+      });
       return false;
     }
   }
 
   #newValue(): string {
-    this.#values++;
-    return `v${this.#values}`;
+    this.#valueCount++;
+    return `v${this.#valueCount}`;
   }
 }
 

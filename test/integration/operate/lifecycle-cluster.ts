@@ -28,7 +28,7 @@ const POLLING = { next: () => sleep(200), waitMs: 60_000 };
 const INCIDENTAL = /leader changed \d+ times|failed in the last minute|is stalling|disk is slow/;
 
 type Health = "HEALTHY" | "DEGRADED" | "CRITICAL" | "UNKNOWN";
-const EXIT_CODES: readonly Health[] = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
+const HEALTH_BY_EXIT_CODE: readonly Health[] = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
 
 interface Content {
   readonly revision: number;
@@ -152,9 +152,12 @@ export class LifecycleCluster {
     return this.#awaitStatus(`${health} with runbook ${runbook}`, (code, output) => {
       const isCited = output.includes(`etcdctl runbook ${runbook}\n`);
       // An incidental finding can make the overall health worse than the injected condition does.
-      const worst = findingsOf(output).some((line) => line.startsWith("CRITICAL"));
-      const actual = EXIT_CODES[code] === "CRITICAL" && !worst ? "DEGRADED" : EXIT_CODES[code];
-      return isCited && (actual === health || EXIT_CODES[code] === health);
+      const hasCritical = findingsOf(output).some((line) => line.startsWith("CRITICAL"));
+      const actual =
+        HEALTH_BY_EXIT_CODE[code] === "CRITICAL" && !hasCritical
+          ? "DEGRADED"
+          : HEALTH_BY_EXIT_CODE[code];
+      return isCited && (actual === health || HEALTH_BY_EXIT_CODE[code] === health);
     });
   }
 
@@ -177,8 +180,8 @@ export class LifecycleCluster {
     await this.#awaitStatus(
       "HEALTHY",
       (code, output) =>
-        output.startsWith(`${EXIT_CODES[code]}:`) &&
-        EXIT_CODES[code] !== "UNKNOWN" &&
+        output.startsWith(`${HEALTH_BY_EXIT_CODE[code]}:`) &&
+        HEALTH_BY_EXIT_CODE[code] !== "UNKNOWN" &&
         findingsOf(output).length === 0,
     );
   }

@@ -13,7 +13,7 @@ import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
-import { actionsOf } from "./growth-workload.ts";
+import { countActions } from "./growth-workload.ts";
 
 const MIB = 1024 ** 2;
 const HOUR_MS = 3600_000;
@@ -91,7 +91,7 @@ test("a member that was down is defragmented after it restarts", () => {
     cluster.world.runFor(HOUR_MS);
   }
   const others = cluster.running;
-  for (const member of others) assert.ok(actionsOf(member, "defragment") >= 1);
+  for (const member of others) assert.ok(countActions(member, "defragment") >= 1);
   cluster.start(node);
   assert.ok(cluster.awaitEqual());
   cluster.world.runFor(2 * HOUR_MS);
@@ -123,7 +123,7 @@ test("auto-maintenance and an operator's cron job do not interfere", () => {
   assert.deepEqual(cluster.failures, []);
   const failed = member.maintenance.auto.events.filter(({ result }) => result.startsWith("failed"));
   assert.deepEqual(failed, []);
-  assert.ok(actionsOf(member, "compact") >= 1);
+  assert.ok(countActions(member, "compact") >= 1);
   assertMaintained(cluster);
 });
 

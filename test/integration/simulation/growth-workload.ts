@@ -58,7 +58,7 @@ export class GrowthWorkload {
   }
 
   /** Simulates one day in which `services` are created, updated and deleted. */
-  day(services: number, steps = 144): void {
+  simulateDay(services: number, steps = 144): void {
     const { world } = this.cluster;
     // Each service is created, updated 50 times and deleted.
     const changes = services * 52;
@@ -145,7 +145,7 @@ function firstMs(member: Member): number {
   return member.maintenance.auto.events[0]?.unixMs ?? 0;
 }
 
-export function actionsOf(member: Member, action: string): number {
+export function countActions(member: Member, action: string): number {
   const { events } = member.maintenance.auto;
   return events.filter((event) => event.action === action && event.result === "done").length;
 }
