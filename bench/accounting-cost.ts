@@ -47,6 +47,7 @@ function putMicros(space: SpaceUsage, writers: Writers | undefined): number {
   const origin = new ClientInfo("10.0.0.1:50312", "", "bench");
   const putAll = (count: number): void => {
     for (let i = 0; i < count; i++) {
+      // A prime stride visits every key in scattered order.
       const key = keys[(i * 7919) % KEYS]!;
       writers?.record(origin, "", WriteKind.Put, 300, i);
       mvcc.begin();

@@ -1,5 +1,6 @@
 // Benchmarks one client library in a dedicated process. `node client-load.ts KIND ENDPOINT FOLDER`
-// prints the results as a JSON array, in the order of `LOADS` in measure-client.ts.
+// prints the results as a JSON array, in the order of `LOADS` in measure-client.ts. KIND is "stock"
+// for the npm package `etcd3`, which is installed in FOLDER, or "quorate" for our client.
 
 import { createRequire } from "node:module";
 import { join } from "node:path";
@@ -91,6 +92,7 @@ const [kind = "", endpoint = "", folder = ""] = process.argv.slice(2);
 const subject = await open(kind, endpoint, folder);
 const put = (n: number): Promise<unknown> => subject.put(`bench/${n % 1000}`, VALUE);
 const get = (n: number): Promise<unknown> => subject.get(`bench/${n % 1000}`);
+// Warm up.
 await measure(5_000, 50, put);
 await measure(5_000, 50, get);
 const measurements = [

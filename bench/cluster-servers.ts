@@ -100,6 +100,7 @@ export class BenchCluster {
     return `127.0.0.1:${this.#portOf(index)}`;
   }
 
+  /** Returns the member's client port. Its peer port is the next one. */
   #portOf(index: number): number {
     return this.#firstPort + 2 * index;
   }

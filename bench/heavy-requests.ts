@@ -96,6 +96,7 @@ export function rounds(keys: number): readonly (readonly HeavyRequest[])[] {
 const reads = (keys: number): readonly HeavyRequest[] => [
   range("all keys", {}),
   range("keys only", { keysOnly: true }),
+  // The store was filled at 100 keys per revision, so this revision has half of the keys.
   range("count at an old revision", { countOnly: true, revision: keys / 200 }),
   range("max_mod_revision filter", { maxModRevision: 5 }),
   range("all keys sorted by value", { sortTarget: SortTarget.VALUE }),
@@ -121,6 +122,7 @@ const reads = (keys: number): readonly HeavyRequest[] => [
     name: "Watch from revision 1 with prev_kv",
     run: (client) => {
       const createRequest = { ...all, startRevision: 1, prevKv: true };
+      // Reads the stream until it has delivered 100 bytes per key.
       return client.listen(Paths.Watch.Watch, encodeWatchRequest({ createRequest }), keys * 100);
     },
   },
@@ -129,6 +131,7 @@ const reads = (keys: number): readonly HeavyRequest[] => [
     run: (client) => {
       const request = encodeWatchRequest({ createRequest: { key: text("stalls") } });
       const change = encodeTxnRequest({ success: [put] });
+      // Creates the watchers, sends the put, and waits until each watcher has received its event.
       return client.watchers(request, WATCHERS, () => client.call(Paths.KV.Txn, change));
     },
   },
@@ -147,6 +150,7 @@ const reads = (keys: number): readonly HeavyRequest[] => [
   {
     name: "Lock with a million waiters",
     run: (client) => {
+      // Every key under PREFIX counts as an earlier waiter for this lock.
       const request = encodeLockRequest({ name: text("/registry/fill") });
       return client.callFor(Paths.Lock.Lock, request, LOCK_MS);
     },

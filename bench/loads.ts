@@ -17,6 +17,7 @@ export interface Result {
 export interface Load {
   readonly binary: string;
   readonly args: readonly string[];
+  /** Ignored if the load generator reports the count, as bench/load does. Then it can be 0. */
   readonly requests: number;
 }
 
@@ -98,6 +99,7 @@ function parseLoadJson(output: string): Parsed {
 
 /** Parses the output of etcd's `benchmark --precise`. The result is in the last summary. */
 function parseBenchmark(text: string): Parsed {
+  // Omitting the first letter matches both "Summary:" and "summary:".
   const output = text.slice(text.lastIndexOf("ummary:"));
   const number = (pattern: RegExp): number => {
     const found = pattern.exec(output);
@@ -162,6 +164,7 @@ export function startBackgroundLoad(
         const error = new Error(`${binary} ${args.join(" ")} exited with ${status}`);
         if (status === 0) resolveEnd(output.slice(output.indexOf("\n") + 1));
         else rejectEnd(error);
+        // Has an effect only if the generator exited before it printed its first line.
         reject(error);
       });
     });

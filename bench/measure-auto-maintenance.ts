@@ -67,7 +67,7 @@ async function defragmentationRows(bench: Bench): Promise<Row[]> {
     }).finally(() => {
       isDone = true;
     });
-    // Measure until it finishes, because the last step may block the longest.
+    // Measure until the defragmentation finishes, because its last step may block the longest.
     const spans: number[] = [];
     while (!isDone) {
       const during = await put(bench, server.endpoint, PUT_SECONDS);

@@ -47,7 +47,7 @@ export async function measureBackup(bench: Bench): Promise<Row[]> {
   });
 }
 
-/** The baseline also takes full backups, so that only the cost of the segments is measured. */
+/** The baseline also takes full backups, so that only the cost of continuous backup is measured. */
 async function measurePuts({ binaries, tools }: Bench, flags: readonly string[]): Promise<Result> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-backup-"));
   const allFlags = [`--backup-dir=${directory}`, ...flags];
@@ -59,6 +59,7 @@ async function measurePuts({ binaries, tools }: Bench, flags: readonly string[])
   try {
     await load(WARM_UP_REQUESTS);
     // A new cluster takes another full backup once it has keys. Keep that out of the measurement.
+    // The number after "-k" in a backup's file name is its key count.
     while (!readdirSync(directory).some((name) => /-k[1-9].*\.db(\.age)?$/.test(name)))
       await sleep(100);
     const result = await load(REQUESTS);

@@ -12,9 +12,9 @@ const KEYS = 100_000;
 const KILLS = 15;
 /**
  * A cluster needs a longer warm-up than a single member, because each member receives a third of
- * the requests and V8 is slow to optimize code that runs once per batch. Quorate used 4 times the
- * client's CPU time after 40,000 puts, 2.2 times after 120,000, and a steady 1.9 times after
- * 240,000.
+ * the requests and V8 is slow to optimize code that runs once per batch. Quorate used 4 times as
+ * much CPU as the load generator after 40,000 puts, 2.2 times after 120,000, and a steady 1.9 times
+ * after 240,000.
  */
 const WARM_UP_SECONDS = 15;
 /** The additional warm-up before each load. */

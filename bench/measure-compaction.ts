@@ -25,7 +25,7 @@ export async function measureCompaction(bench: Bench): Promise<Row[]> {
       requests: 0,
     };
     const p99Ms = async (): Promise<number> => (await runLoad(server, puts)).p99Ms;
-    await p99Ms();
+    await p99Ms(); // Warm up.
     const idleSpans: number[] = [];
     while (idleSpans.length < IDLE_SPANS) idleSpans.push(await p99Ms());
     idle[kind] = median(idleSpans);

@@ -25,7 +25,7 @@ const API_SERVERS = 3;
 const PAGE_OBJECTS = 500;
 /** The duration of each workload in the warm-up round. */
 const WARM_UP_SECONDS = 3;
-/** The size that Kubernetes recommends at most. It keeps both servers far from their quota. */
+/** The largest quota that Kubernetes recommends. Neither server comes close to it. */
 const QUOTA_BYTES = 8 * 2 ** 30;
 
 interface Workload {
@@ -151,11 +151,13 @@ async function measure(
 }
 
 /**
- * Returns the CPU microseconds per request of a server that only moves the workload's bytes: from
- * TLS to a synced file, and back to TLS in the amount that the watchers or the list would receive.
+ * Returns the CPU microseconds per request of a server that only moves the workload's bytes. It
+ * reads each value from a TLS connection, syncs it to a file, and sends back as many bytes as the
+ * watchers would receive. For a list, it only sends back one page of objects.
  */
 async function measureBare(bench: Bench, workload: Workload, tls: Certificate): Promise<number> {
   const { operation, valueBytes, clients, rate } = workload;
+  // An update event carries two values: the new one and prev_kv.
   const valuesSent = { update: 2 * API_SERVERS, create: API_SERVERS, list: PAGE_OBJECTS };
   const responseBytes = valuesSent[operation] * valueBytes;
   const isDurable = operation !== "list";

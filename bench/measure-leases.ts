@@ -9,6 +9,7 @@ const PORT = 25290;
 const LEASES = 10_000;
 const TTL_SECONDS = 20;
 
+/** In seconds: the p99 put latency before and during expiry, and the time to delete all keys. */
 interface Measured {
   readonly before: number;
   readonly during: number;

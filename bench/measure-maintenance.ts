@@ -23,6 +23,7 @@ const medianOf = (values: PerKind) => (kind: ServerKind) => median(values[kind])
 
 interface Data {
   readonly keys: number;
+  /** The number of writes per key. */
   readonly rounds: number;
   readonly valueBytes: number;
 }
@@ -84,7 +85,7 @@ export async function measureReads(bench: Bench): Promise<Row[]> {
   ];
 }
 
-/** Returns megabytes per second. */
+/** Returns megabytes per second. "drain" only counts bytes, and "range" uses etcd's Go client. */
 async function rangeAll(bench: Bench, server: Server, kind: "drain" | "range"): Promise<number> {
   const target = [`--endpoint=${server.endpoint}`, "--clients=1", "--conns=1", "--total=1"];
   const output = await capture(bench.tools.load, [kind, ...target]);

@@ -292,6 +292,7 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
       await sleep(50);
     }
     const firstResponseMs = hasFailed ? Number.NaN : performance.now() - lastByteMs;
+    // Bytes per millisecond, divided by 1,000, is MB/s.
     const megabytesPerSecond = receivedBytes / 1000 / (lastByteMs - startMs);
     return { megabytesPerSecond, diskMegabytesPerSecond, firstResponseMs };
   } finally {

@@ -1,7 +1,7 @@
 // Measures head-of-line blocking: how long the most expensive request for each RPC delays other
 // clients, on a store with a million keys. There are two metrics:
 //
-//   step   the longest event-loop task in CPU time, from the member's own histogram
+//   task   the longest event-loop task in CPU time, from the member's own histogram
 //   wait   the maximum latency seen by a second client that reads one key every 0.5 ms
 //
 // Both servers run on copies of the same data. Finally, a three-member cluster receives the
@@ -123,7 +123,7 @@ interface Terms {
   readonly after: number;
 }
 
-/** Sends the slowest requests to apply to a cluster. Returns the raft term before and after. */
+/** Sends a cluster the requests that take longest to apply. Returns the term before and after. */
 async function termsOfCluster(bench: Bench): Promise<Terms> {
   process.stderr.write(`filling three members with ${KEYS} keys …\n`);
   const cluster = await BenchCluster.start("quorate", bench.binaries, PORT, { flags: FLAGS });
@@ -156,7 +156,7 @@ async function measure(
   for (const { name, isQuorateOnly, run } of [idle, ...heavy]) {
     if (isQuorateOnly === true && server.kind === "stock") continue;
     const stepsBefore = await stepsOf(server);
-    await other.longestMs();
+    await other.longestMs(); // Resets the maximum.
     const startMs = performance.now();
     let failure = "";
     await run(client).catch((error: unknown) => {

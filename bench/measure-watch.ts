@@ -71,7 +71,7 @@ async function measureIdle(bench: Bench): Promise<Row[]> {
 }
 
 function openIdle(bench: Bench, server: Server): Promise<BackgroundLoad> {
-  // 100 streams per connection. etcd has no limit, but this is its client's default.
+  // Each of the ten connections carries 100 streams.
   const loadFlags = [`--streams=${STREAMS}`, `--total=${IDLE}`, "--conns=10"];
   return startBackgroundLoad(bench.tools.load, [
     "idle",

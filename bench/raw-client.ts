@@ -61,6 +61,7 @@ export class RawClient {
     const haveAll = (each: number): Promise<unknown> => {
       return Promise.all(streams.map(({ messages }) => messages.reach(each * WATCHERS_PER_STREAM)));
     };
+    // Each watcher receives two messages: the creation response, and then its event.
     await haveAll(1);
     await change();
     await haveAll(2);

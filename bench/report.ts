@@ -77,7 +77,9 @@ export function generateFiles(): Map<string, string> {
   return files;
 }
 
-/** Selects each workload's primary metric, and every metric that is behind etcd or its target. */
+/**
+ * Selects each workload's primary metric, and every metric that trails etcd or misses its target.
+ */
 export function selectRows(rows: readonly StoredRow[]): StoredRow[] {
   const compared = rows.filter(
     (row) =>

@@ -220,6 +220,7 @@ function stopped(child: ChildProcess): Promise<void> {
 export function cpuSeconds(pid: number): number {
   const stat = readFileSync(`/proc/${pid}/stat`, "utf8");
   const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
+  // utime and stime. See proc_pid_stat(5).
   return (Number(fields[11]) + Number(fields[12])) / CLOCK_TICKS_PER_SECOND;
 }
 

@@ -2,6 +2,8 @@
 // the pages in between are free. The result is a sparse file with the same logical contents.
 //
 //   before  │m│m│1│2│3│4│…            after  │m│m│1│ free … │2│ free … │3│ free … │4│ …
+//
+// `m` is a meta page, which stays in place. The digits are the pages of the tree.
 
 import { closeSync, ftruncateSync, openSync, readFileSync, writeSync } from "node:fs";
 import {
@@ -59,6 +61,7 @@ export function spreadPages(path: string, stride: number): number {
   const spread: Meta = { ...meta, root, pageCount, freelist: FREELIST_ABSENT };
   for (const page of [0, 1]) {
     // Both meta pages get the same root, because the older tree no longer exists.
+    // bbolt stores an even transaction ID in page 0, and an odd one in page 1.
     const txid = meta.txid + ((meta.txid + page) % 2);
     writeSync(
       output,
@@ -77,11 +80,13 @@ export function spreadPages(path: string, stride: number): number {
 function* childrenOf(page: Page): Generator<{ place: number; child: number }> {
   for (let index = 0; index < page.count; index++) {
     if (!page.isLeaf) {
+      // The page ID follows the element's 4-byte key offset and 4-byte key size.
       const place = PAGE_HEADER_BYTES + index * ELEMENT_BYTES + 8;
       yield { place, child: page.child(index) };
     } else if ((page.elementFlags(index) & BUCKET_ELEMENT) !== 0) {
       const place = page.keyStart(index) + page.keySize(index);
       const child = readUint64(page.view, place);
+      // An inline bucket has root page 0.
       if (child !== 0) yield { place, child };
     }
   }
