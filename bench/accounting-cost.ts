@@ -49,7 +49,7 @@ function putMicros(space: SpaceUsage, writers: Writers | undefined): number {
     for (let i = 0; i < count; i++) {
       // A prime stride visits every key in scattered order.
       const key = keys[(i * 7919) % KEYS]!;
-      writers?.record(origin, "", WriteKind.Put, 300, i);
+      writers?.record(origin, /* user */ "", WriteKind.Put, /* bytes */ 300, /* nowMs */ i);
       mvcc.begin();
       mvcc.put(key, 0, key.length, value, 0, value.length, 0n);
       mvcc.end();

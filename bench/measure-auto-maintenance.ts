@@ -85,7 +85,7 @@ async function defragmentationRows(bench: Bench): Promise<Row[]> {
     row("max latency", "ms", longest, { max: MAX_PUT_LATENCY_MS }),
     row("max latency when idle", "ms", longestIdle),
     row("p99 latency", "ms", p99.busy),
-    slowdownRow(workload, p99.idle, p99.busy, 2),
+    slowdownRow(workload, p99.idle, p99.busy, /* max */ 2),
   ];
 }
 

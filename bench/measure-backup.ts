@@ -53,7 +53,7 @@ async function measurePuts({ binaries, tools }: Bench, flags: readonly string[])
   const allFlags = [`--backup-dir=${directory}`, ...flags];
   const server = await startServer({ kind: "quorate", binaries, port: PORT, flags: allFlags });
   const load = (total: number): Promise<Result> => {
-    const puts = put(tools, server.endpoint, 1000, 100, total);
+    const puts = put(tools, server.endpoint, /* clients */ 1000, /* conns */ 100, total);
     return runLoad(server, { ...puts, args: [...puts.args, `--key-space-size=${KEYS}`] });
   };
   try {

@@ -215,7 +215,7 @@ export async function measureCatchUp(bench: Bench): Promise<Row[]> {
   return [
     row("duration", "s", seconds),
     row("p99 put latency", "ms", busy),
-    slowdownRow(workload, idle, busy, 3),
+    slowdownRow(workload, idle, busy, /* max */ 3),
   ];
 }
 

@@ -23,7 +23,10 @@ export async function measureFirstPuts(bench: Bench): Promise<Row[]> {
   const medianOf = await alternate(bench, workload, async (kind) => {
     const server = await startServer({ kind, binaries: bench.binaries, port: PORT[kind] });
     const startupMs = 1000 * server.cpuSeconds();
-    await runLoad(server, put(bench.tools, server.endpoint, 1, 1, SEQUENTIAL_PUTS));
+    await runLoad(
+      server,
+      put(bench.tools, server.endpoint, /* clients */ 1, /* conns */ 1, SEQUENTIAL_PUTS),
+    );
     const sample = [1000 * server.cpuSeconds(), startupMs, server.peakBytes() / 1e6];
     await server.stop();
     return sample;
@@ -40,7 +43,13 @@ export async function measureNewCluster(bench: Bench): Promise<Row[]> {
   const workload = "Put without warm-up, 3 members";
   const medianOf = await alternate(bench, workload, async (kind) => {
     const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
-    const load = put(bench.tools, cluster.endpoints.join(","), 100, 10, CLUSTER_PUTS);
+    const load = put(
+      bench.tools,
+      cluster.endpoints.join(","),
+      /* clients */ 100,
+      /* conns */ 10,
+      CLUSTER_PUTS,
+    );
     const rates: number[] = [];
     while (rates.length < CLUSTER_LOADS)
       rates.push((await runLoad(cluster, load)).requestsPerSecond);

@@ -45,7 +45,10 @@ export async function measureCompaction(bench: Bench): Promise<Row[]> {
     await server.stop();
   }
   const workload = "Puts during compaction of 1M revisions";
-  return [rowsFor(workload)("p99 latency", "ms", busy), slowdownRow(workload, idle, busy, 2)];
+  return [
+    rowsFor(workload)("p99 latency", "ms", busy),
+    slowdownRow(workload, idle, busy, /* max */ 2),
+  ];
 }
 
 async function currentRevision(endpoint: string): Promise<string> {

@@ -34,7 +34,7 @@ export async function measureFreelist(bench: Bench): Promise<Row[]> {
         flags: kind === "quorate" ? [...flags, "--auto-maintenance=off"] : flags,
       });
       started[type][kind].push(server.startedAfterMs);
-      const load = put(bench.tools, server.endpoint, 100, 10, PUTS);
+      const load = put(bench.tools, server.endpoint, /* clients */ 100, /* conns */ 10, PUTS);
       await runLoad(server, load);
       rates[type][kind].push((await runLoad(server, load)).requestsPerSecond);
       await server.stop();

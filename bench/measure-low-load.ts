@@ -53,7 +53,10 @@ async function measure(bench: Bench, kind: ServerKind): Promise<Measurements> {
   const put = async (n: number): Promise<void> => {
     await client.kv.put({ key: Buffer.from(`idle/${n % 100}`), value });
   };
-  await runLoad(server, putLoad(bench.tools, server.endpoint, 100, 10, WARM_UP_REQUESTS));
+  await runLoad(
+    server,
+    putLoad(bench.tools, server.endpoint, /* clients */ 100, /* conns */ 10, WARM_UP_REQUESTS),
+  );
   const measurements = await measureCpu(() => server.cpuSeconds(), put);
   client.close();
   await server.stop();

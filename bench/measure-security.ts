@@ -80,5 +80,8 @@ async function measureFlood(bench: Bench, flood: Flood, tls: Certificate): Promi
     await server.stop();
   }
   const workload = `Puts during ${flood.name}`;
-  return [rowsFor(workload)("p99 latency", "ms", busy), slowdownRow(workload, idle, busy, 3)];
+  return [
+    rowsFor(workload)("p99 latency", "ms", busy),
+    slowdownRow(workload, idle, busy, /* max */ 3),
+  ];
 }

@@ -169,7 +169,7 @@ async function measure(
     const took = `${tookMs.toFixed(0)} ms${failure}`;
     const what = `${server.kind}: ${name}`;
     process.stderr.write(
-      `${what}: took ${took}, wait ${waitMs.toFixed(1)} ms, step ${pause.stepMs} ms\n`,
+      `${what}: took ${took}, wait ${waitMs.toFixed(1)} ms, task ${pause.stepMs} ms\n`,
     );
     record(name, pause);
   }

@@ -26,7 +26,10 @@ async function measureBehind(bench: Bench): Promise<Row[]> {
   for (const kind of ["stock", "quorate"] as const) {
     process.stderr.write(`puts with a watcher ${REVISIONS} revisions behind, ${kind} …\n`);
     const server = await startServer({ kind, binaries: bench.binaries, port: PORT });
-    await runLoad(server, put(bench.tools, server.endpoint, 1000, 100, REVISIONS));
+    await runLoad(
+      server,
+      put(bench.tools, server.endpoint, /* clients */ 1000, /* conns */ 100, REVISIONS),
+    );
     const rates: Record<"without" | "behind", number[]> = { without: [], behind: [] };
     // Run for a fixed time, because a fixed number of puts could take very long when throttled.
     const args = ["put", `--endpoint=${server.endpoint}`, `--seconds=${SECONDS}`];
