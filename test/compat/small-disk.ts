@@ -72,7 +72,8 @@ export class SmallDisk {
   }
 
   #remount(option: string): void {
-    // With a source, mount(8) does not repeat the other options, which a namespace may reject.
+    // Name a source ("none"). Otherwise mount(8) also passes the existing mount options, and the
+    // kernel can reject those in a namespace.
     const mount = ["mount", "-o", `remount,${option}`, "none", this.path];
     const [program, ...args] = [...this.#enter(), ...mount];
     const result = spawnSync(program!, args, { encoding: "utf8" });

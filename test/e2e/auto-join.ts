@@ -32,7 +32,7 @@ const acknowledged: string[] = [];
 let failedCount = 0;
 let isLoadStopped = false;
 
-/** Makes the common name of the client certificate an administrator, and enables auth. */
+/** Grants the root role to "client", the client certificate's common name, and enables auth. */
 async function enableAuth(): Promise<void> {
   const { auth } = clients[0]!;
   for (const name of ["root", "client"]) {

@@ -104,6 +104,7 @@ async function isResponding(endpoint: string): Promise<boolean> {
 }
 
 // Test data: the objects of a small Kubernetes cluster, and some unusual keys.
+// In `fields`, the numeric keys are protobuf field numbers.
 
 function objects(): [key: string, object: KubernetesObject][] {
   const list: [string, KubernetesObject][] = [];
@@ -342,7 +343,7 @@ async function revertPrefix(page: Page, client: Client): Promise<void> {
   const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
   const { id } = await client.lease.leaseGrant({ ttl: 600 });
   await put("lock", "held", id);
-  // More keys than one page of a read holds.
+  // More keys than the console reads in one request.
   await Promise.all(Array.from({ length: 250 }, (_, i) => put(`stock/${i}`, "same")));
   for (const name of ["cart", "price", "contended"]) await put(name, "old");
   const { header } = await put("stock/last", "old");
@@ -502,7 +503,7 @@ async function renewSession(browser: Browser): Promise<void> {
   await member.stop();
 }
 
-/** The last of three members still serves its health report and its keys. */
+/** The only surviving member of three still serves its health report and its keys. */
 async function withoutQuorum(browser: Browser): Promise<void> {
   const cluster = await startEtcd({ members: 3, memory: true });
   const [last, ...others] = cluster.members;
@@ -620,11 +621,11 @@ async function timePuts({ kv }: Client, timesMs: number[]): Promise<void> {
 
 interface Recorded {
   readonly atMs: number;
-  /** In HTTP/1.1. */
+  /** The raw HTTP/1.1 request. */
   readonly request: string;
 }
 
-/** Returns the requests that an open page sends in one cycle. */
+/** Returns the requests that an open page sends in one polling cycle. */
 async function record(browser: Browser, endpoint: string, view: string): Promise<Recorded[]> {
   const page = await openPage(browser, endpoint);
   await show(page, view);

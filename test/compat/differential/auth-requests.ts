@@ -1,6 +1,6 @@
 // Generates random changes to users, roles and permissions. There are few names, so that requests
-// conflict. There are many ranges on few keys, because etcd finds only the first of several ranges
-// with the same start key.
+// conflict. Many permission ranges share a start key, to exercise a quirk of etcd: its lookup finds
+// only the first range with a given start key.
 
 import fc from "fast-check";
 import type { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
@@ -27,6 +27,7 @@ import type { Call } from "./requests.ts";
 export const USERS = ["root", "ann", "bo"] as const;
 
 const { Auth } = Paths;
+// Repeated values are drawn more often.
 const user = fc.constantFrom(...USERS, "ann", "bo", "cy", "dé", "");
 const role = fc.constantFrom(..."rrrrrrsssstt", "root", "tö", "");
 const key = fc.constantFrom(...KEYS).map(bytes);
@@ -67,7 +68,7 @@ const rare = [
   call(
     Auth.UserDelete,
     encodeAuthUserDeleteRequest,
-    // Excludes users whose password the test still needs.
+    // Omits "ann" and "bo", because the test must still be able to log in as them.
     fc.record({ name: fc.constantFrom("root", "cy", "dé", "") }),
   ),
 ];

@@ -6,7 +6,7 @@ import { encodeEvent } from "../../../src/wire/generated/messages/kv.ts";
 import type { WatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { hex } from "./responses.ts";
 
-/** All keys, and the keys before "b". */
+/** All keys, and the keys that start with "a". */
 const RANGES: readonly (readonly [string, string])[] = [
   ["\0", "\0"],
   ["a", "b"],

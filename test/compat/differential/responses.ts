@@ -33,6 +33,7 @@ export async function describeCall(caller: CallEngine, { path, message }: Call):
 }
 
 function responseText(response: Uint8Array): string {
+  // The header's length must be a one-byte varint.
   if (response[0] !== HEADER_TAG || response[1]! >= 128) return `no header: ${hex(response)}`;
   const end = 2 + response[1]!;
   const { revision } = decodeResponseHeader(response, 2, end);

@@ -15,7 +15,9 @@ import { SEED } from "../../support/seed.ts";
 interface ServerPair {
   readonly stock: MemberProcess;
   readonly ours: MemberProcess;
-  /** Records a difference. Returns false when enough were found and the round should stop. */
+  /**
+   * Records a difference, if any. Returns false once there are so many that the round should stop.
+   */
   readonly compare: (title: string, expected: string, actual: string) => boolean;
 }
 

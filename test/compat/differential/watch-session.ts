@@ -68,8 +68,8 @@ export class WatchSession {
   }
 
   /**
-   * Waits until the server has had time to serve slow watchers. This cannot be a condition, because
-   * the events that a watcher should receive are what the test is trying to find out.
+   * Waits until the server has had time to serve slow watchers. We cannot wait for specific events,
+   * because the test does not know which events to expect.
    */
   async #settle(): Promise<void> {
     for (let attempt = 0; attempt < SETTLE_ATTEMPTS; attempt++) {
@@ -84,7 +84,7 @@ export class WatchSession {
     try {
       this.#revision = (await call()).header!.revision;
     } catch (error) {
-      // Both servers reject the request. Other tests compare the errors.
+      // Some generated requests are invalid. Other tests compare the errors.
       if (!(error instanceof RpcError)) throw error;
     }
   }

@@ -2,8 +2,8 @@
 // available after `do: interrupt NAME` has stopped it, or `do: await NAME` has waited for its exit.
 
 /**
- * Runs the command and calls `ending` once it has started. `ending` resolves with the signal that
- * should stop the command.
+ * Runs the command and calls `untilSignal` once it has started. That call resolves with the signal
+ * to send to the command, or with undefined to let the command exit by itself.
  */
 type Run = (ending: () => Promise<string | undefined>) => Promise<string[]>;
 
@@ -34,7 +34,7 @@ export class Background {
   }
 
   /**
-   * Stops the named command.
+   * Sends `signal`, if given, to the named command, and waits for the command to exit.
    * @throws Error if there is no such command
    */
   async end(name: string, signal?: string): Promise<void> {

@@ -16,7 +16,9 @@ export interface KnownDifference {
   readonly transcript: string;
   readonly first: number;
   readonly last: number;
-  /** The Quorate binaries that show this difference. It must not occur with the stock ones. */
+  /**
+   * The Quorate binaries that cause this difference. It is not accepted unless one of them runs.
+   */
   readonly programs: readonly string[];
   readonly reason: string;
 }
@@ -59,7 +61,7 @@ function sameOutput(a: Step, b: Step): boolean {
   return comparable(a.output).join("\n") === comparable(b.output).join("\n");
 }
 
-/** Log lines are ignored, because their text, caller and number differ between implementations. */
+/** Log lines are ignored, because their text, caller and count differ between implementations. */
 const LOG_LINE = /^\| (?:\{"level":"|<TS><0x09>(?:debug|info|warn|error)<0x09>)/;
 
 /** Go prints one or two spaces between protobuf fields, depending on a hash of the binary. */
@@ -85,7 +87,9 @@ function withoutRandomSpaces(line: string): string {
   return text.replace(/("(?:[^"\\]|\\.)*")|\s+/g, (_, quoted?: string) => quoted ?? "");
 }
 
-/** ``- `ctl-put 041` or `ctl-put 041-043` (etcdctl, etcd): reason`` */
+/**
+ * Parses entries of the form ``- `ctl-put 041-043` (etcdctl, etcd): reason``. `-043` is optional.
+ */
 export function parseKnown(markdown: string): KnownDifference[] {
   const entry = /^- `([\w-]+) (\d+)(?:-(\d+))?` \(([^)]*)\): (.*(?:\n {2}.*)*)/gm;
   return [...markdown.matchAll(entry)].map((match) => ({

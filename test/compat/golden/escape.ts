@@ -55,7 +55,7 @@ function sequence(
       strict.decode(bytes.subarray(from, from + length));
       return length;
     } catch {
-      // Longer, or not UTF-8 at all.
+      // The character is longer, or the bytes are not UTF-8.
     }
   }
   return 0;

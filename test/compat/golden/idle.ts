@@ -20,6 +20,7 @@ export async function untilIdle(pid: number, minMs: number): Promise<void> {
     await sleep(POLL_MS);
     const now = activityOf(pid);
     if (now === undefined) return;
+    // "R" is the state of a running or runnable thread.
     if (now !== last || now.includes("R")) idleSince = performance.now();
     last = now;
   }
@@ -32,6 +33,7 @@ function activityOf(pid: number): string | undefined {
       const text = readFileSync(`/proc/${pid}/task/${thread}/stat`, "utf8");
       // The program's name comes first and may contain any character.
       const fields = text.slice(text.lastIndexOf(")") + 2).split(" ");
+      // state, utime and stime. See proc_pid_stat(5).
       return `${fields[0]} ${fields[11]} ${fields[12]}`;
     });
     return threads.join();

@@ -24,8 +24,8 @@ const FIRST_IDS_END = 3n << 60n;
 
 /**
  * Finds a cluster token for which all IDs have 16 hex and 19 decimal digits, so that tables keep
- * their widths. An added member's ID depends on the time, and about one second in three yields an
- * ID above the initial members' IDs.
+ * their widths. The member IDs are also low enough that a member added later can sort last: its ID
+ * depends on the time, and about one second in three yields a higher one.
  */
 export function chooseIdentity(...peerPorts: number[]): Identity {
   for (let attempt = 1; ; attempt++) {
@@ -51,7 +51,9 @@ export function isWide(id: bigint): boolean {
   return id >= 1n << 60n && id < 1n << 63n && id >= 10n ** 18n;
 }
 
-/** A lease ID starts with the last two bytes of the granting member's ID. */
+/**
+ * Checks the width of the member's lease IDs, which start with the last two bytes of its own ID.
+ */
 function hasWideLeases(memberId: bigint): boolean {
   return (memberId & 0x7fffn) > 0x1000n;
 }

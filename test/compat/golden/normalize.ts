@@ -102,7 +102,7 @@ const CELLS: Readonly<Record<string, string>> = {
 };
 
 export class Normalizer {
-  /** Hides hashes of files, which contain ids. Hashes of keys are compared. */
+  /** Hides hashes of whole database files, which contain IDs. Hashes of keys are still compared. */
   hidesHashes = false;
   /** Hides terms, which are random when there are elections. */
   hidesTerms = false;
@@ -150,7 +150,7 @@ export class Normalizer {
     return out;
   }
 
-  /** Encoded messages may appear in the middle of other output. */
+  /** Replaces varint-encoded IDs, because raw protobuf can appear in the middle of other output. */
   #withoutEncodedIds(bytes: Buffer): Buffer {
     let out = bytes;
     for (const [encoded, name] of this.#encoded) {
@@ -281,6 +281,7 @@ function withoutRepetitions(lines: readonly string[]): string[] {
     const last = out.at(-1) ?? "";
     const method = /"method":"[^"]*"/.exec(line)?.[0] ?? "";
     const repeats = last.startsWith('{"level":') && method !== "" && last.includes(method);
+    // Drop the final timeout if the previous line is a different failure of the same method.
     if (line.includes("code = DeadlineExceeded") && repeats && !last.includes("DeadlineExceeded")) {
       continue;
     }

@@ -15,7 +15,8 @@ function show(fields: readonly Field[], depth: number): string[] {
     if (!(value instanceof Buffer)) return [`${indent}${number}: ${value}`];
     if (wireType !== 2) return [`${indent}${number}: fixed ${value.toString("hex")}`];
     const text = printable(value);
-    // A string may happen to parse as a message, so only the header is treated as one.
+    // A string can parse as a message by accident, so printable bytes are shown as a string. The
+    // exception is top-level field 1, which is the response header.
     const nested =
       value.length > 0 && (text === undefined || (depth === 0 && number === 1))
         ? decode(value)
@@ -54,6 +55,7 @@ function decode(bytes: Buffer): Field[] | undefined {
     const number = Number(tag >> 3n);
     const wireType = Number(tag & 7n);
     if (number === 0 || number > 4000) return undefined;
+    // Wire types 1 and 5 have a fixed length. For type 0, the varint is the value, not a length.
     const length = wireType === 1 ? 8n : wireType === 5 ? 4n : wireType > 2 ? undefined : varint();
     if (length === undefined) return undefined;
     if (wireType === 0) {

@@ -35,7 +35,7 @@ export interface Hooks {
    * Called when a long-running program has started, before the step changes or signals anything.
    */
   readonly settled?: () => Promise<void>;
-  /** Replaces the step's `signal:`. Called after startup, and resolves with the signal to send. */
+  /** Overrides the step's `signal:`. Called after startup, and resolves with the signal to send. */
   readonly ending?: () => Promise<string | undefined>;
 }
 
@@ -142,7 +142,10 @@ interface Execution {
   readonly directory: string;
   readonly input: Buffer;
   readonly timeoutMs: number;
-  /** Called when the program is running; resolves with the signal to send. Its input stays open. */
+  /**
+   * Called once the program is running, and resolves with the signal to send. If this is set, the
+   * program's stdin stays open.
+   */
   readonly ending: ((pid: number) => Promise<string | undefined>) | undefined;
 }
 

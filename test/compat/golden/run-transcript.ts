@@ -146,7 +146,7 @@ class TranscriptRunner {
     // Look for the lease while the command runs, because a short one may expire before it exits.
     const registered = this.#registerGranted(step, before);
     registered.catch(() => {});
-    // A command that will be interrupted must have its lease before that.
+    // Register the lease before the signal is sent, while the lease still exists.
     if (option(step, "signal") !== undefined) return this.#run(step, { settled: () => registered });
     let failure: unknown;
     const lines = await this.#run(step, {

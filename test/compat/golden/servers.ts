@@ -73,8 +73,8 @@ export class Servers {
   }
 
   /**
-   * Waits until all members report this cluster and storage version, which they only check
-   * periodically.
+   * Waits until all members report `version` as both their cluster version and storage version.
+   * Members update these versions only periodically.
    */
   async untilVersion(version: string): Promise<void> {
     const deadline = performance.now() + VERSION_MS;

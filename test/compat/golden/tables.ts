@@ -4,6 +4,7 @@
 
 type ReplaceCell = (heading: string, text: string) => string;
 
+/** A horizontal border, in ASCII or box-drawing characters. */
 const RULE =
   /^[+\u251c\u250c\u2514][-+\u2500\u252c\u253c\u2534\u2524\u2510\u2518\u251c\u250c\u2514]+$/;
 

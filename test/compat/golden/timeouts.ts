@@ -16,8 +16,8 @@ export function reportsTimeout(output: readonly string[]): boolean {
 }
 
 /**
- * Returns whether a transcript's first difference is an unexpected timeout. Later differences say
- * nothing in that case, because their steps may depend on the one that timed out.
+ * Returns whether a transcript's first difference is an unexpected timeout. Later differences are
+ * then meaningless, because their steps may depend on the one that timed out.
  */
 export function startsWithTimeout([first]: readonly Difference[]): boolean {
   return first !== undefined && reportsTimeout(first.actual) && !reportsTimeout(first.expected);
