@@ -726,7 +726,13 @@ async function startCluster(): Promise<MemberProcess[]> {
       const name = `m${i + 1}`;
       const flags = [`--name=${name}`, `--initial-cluster=${peers.join()}`, "--console=write"];
       if (i === 0) flags.push(`--backup-dir=${join(folder, "backups")}`, "--backup-interval=1m");
-      return MemberProcess.start(OUR_ETCD, join(folder, name), memberPorts, flags, true);
+      return MemberProcess.start(
+        OUR_ETCD,
+        join(folder, name),
+        memberPorts,
+        flags,
+        /* discovers */ true,
+      );
     }),
   );
 }

@@ -54,7 +54,7 @@ export class Servers {
   /** Starts a member that was added as a learner. */
   async join(number: number): Promise<void> {
     const member = await this.#spawn(number, [...CLUSTER, number], "existing");
-    await member.ready(true);
+    await member.ready(/* isLearner */ true);
   }
 
   /** Moves leadership to this member. @throws Error when that fails */
