@@ -29,8 +29,8 @@ interface Etcd3 {
 }
 
 const VALUE = "x".repeat(256);
-const SEQUENTIAL = 3_000;
-const PARALLEL = 20_000;
+const SEQUENTIAL_REQUESTS = 3_000;
+const PARALLEL_REQUESTS = 20_000;
 const EVENTS = 100_000;
 
 async function open(kind: string, endpoint: string, folder: string): Promise<Subject> {
@@ -96,20 +96,20 @@ const get = (n: number): Promise<unknown> => subject.get(`bench/${n % 1000}`);
 await measure(5_000, 50, put);
 await measure(5_000, 50, get);
 const measurements = [
-  await measure(SEQUENTIAL, 1, put),
-  await measure(SEQUENTIAL, 1, get),
-  await measure(PARALLEL, 100, put),
-  await measure(PARALLEL, 100, get),
+  await measure(SEQUENTIAL_REQUESTS, 1, put),
+  await measure(SEQUENTIAL_REQUESTS, 1, get),
+  await measure(PARALLEL_REQUESTS, 100, put),
+  await measure(PARALLEL_REQUESTS, 100, get),
 ];
 // Write the events in advance, so that only the watcher is measured.
 const writer = await connect(endpoint);
-const before = await writer.put("watched", "");
+const revisionBefore = await writer.put("watched", "");
 await writer.putAll(Array.from({ length: EVENTS }, (_, n) => [`watched/${n}`, VALUE] as const));
 writer.close();
 let seen = 0;
 const watched = await measure(1, 1, async () => {
   const { promise, resolve } = withResolvers();
-  await subject.watch("watched/", before + 1, () => {
+  await subject.watch("watched/", revisionBefore + 1, () => {
     if (++seen === EVENTS) resolve();
   });
   await promise;

@@ -11,7 +11,7 @@ import { findRoot } from "../test/support/repository.ts";
 import { condaBinaries } from "../tools/conda.ts";
 
 const TOKEN = "bench";
-const START_MS = 120_000;
+const START_TIMEOUT_MS = 120_000;
 /** Raises the controllers' default rate limit of 20 QPS, which would dominate the run time. */
 const REQUESTS_PER_SECOND = 2000;
 
@@ -189,7 +189,7 @@ export class ControlPlane {
   }
 
   async #until(what: string, condition: () => Promise<boolean>): Promise<void> {
-    const endMs = performance.now() + START_MS;
+    const endMs = performance.now() + START_TIMEOUT_MS;
     while (!(await condition())) {
       const hasExited = this.#children.some(({ exitCode }) => exitCode !== null);
       if (hasExited || performance.now() > endMs) {

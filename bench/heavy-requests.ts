@@ -29,7 +29,7 @@ import type { RawClient } from "./raw-client.ts";
 
 export type HeavyClient = Pick<
   RawClient,
-  "call" | "callFor" | "listen" | "watchers" | "get" | "post"
+  "call" | "callWithTimeout" | "listen" | "watchers" | "get" | "post"
 >;
 
 export interface HeavyRequest {
@@ -89,7 +89,7 @@ function manyOps(): Uint8Array {
 export const slowestToApply = (): readonly HeavyRequest[] => [COMPARES, DELETE];
 
 /** Returns lists of requests in execution order. Each list needs a fresh copy of the store. */
-export function rounds(keys: number): readonly (readonly HeavyRequest[])[] {
+export function requestLists(keys: number): readonly (readonly HeavyRequest[])[] {
   return [[...reads(keys), DELETE, compact(keys)], [REVOKE]];
 }
 
@@ -152,7 +152,7 @@ const reads = (keys: number): readonly HeavyRequest[] => [
     run: (client) => {
       // Every key under PREFIX counts as an earlier waiter for this lock.
       const request = encodeLockRequest({ name: text("/registry/fill") });
-      return client.callFor(Paths.Lock.Lock, request, LOCK_MS);
+      return client.callWithTimeout(Paths.Lock.Lock, request, LOCK_MS);
     },
   },
   {

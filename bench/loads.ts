@@ -143,7 +143,7 @@ export function capture(
 /** A load generator that runs until `end` is called. */
 export interface BackgroundLoad {
   /** The first line of its output. */
-  readonly first: string;
+  readonly firstLine: string;
   /** Stops the load. Returns its output after the first line. */
   end(): Promise<string>;
 }
@@ -177,7 +177,7 @@ export function startBackgroundLoad(
         child.stdin.end("\n");
         return exited;
       };
-      resolve({ first: output.slice(0, line), end });
+      resolve({ firstLine: output.slice(0, line), end });
     });
   });
 }

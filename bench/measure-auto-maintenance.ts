@@ -68,15 +68,15 @@ async function defragmentationRows(bench: Bench): Promise<Row[]> {
       isDone = true;
     });
     // Measure until the defragmentation finishes, because its last step may block the longest.
-    const spans: number[] = [];
+    const busyP99s: number[] = [];
     while (!isDone) {
       const during = await put(bench, server.endpoint, PUT_SECONDS);
       if (kind === "quorate" && during.failed > 0) throw new Error(`${during.failed} puts failed`);
-      spans.push(during.p99Ms);
+      busyP99s.push(during.p99Ms);
       longest[kind] = Math.max(longest[kind], during.maxMs);
     }
     if (!(await defragmented).ok) throw new Error("the defragmentation failed");
-    p99.busy[kind] = median(spans);
+    p99.busy[kind] = median(busyP99s);
     await server.stop();
   });
   const workload = "Puts during defragmentation of 1 GB";

@@ -13,7 +13,7 @@ import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { type ServerKind, startServer } from "./servers.ts";
 
 const VERSION = "1.1.2";
-const MEMORY = "/dev/shm";
+const TMPFS = "/dev/shm";
 
 interface Measurements {
   readonly rate: number;
@@ -21,26 +21,24 @@ interface Measurements {
 }
 
 const LOADS = [
-  { name: "sequential puts", atLeast: 1.5 },
-  { name: "sequential gets", atLeast: 2 },
-  { name: "100 concurrent puts", atLeast: 2 },
-  { name: "100 concurrent gets", atLeast: 2 },
-  { name: "watch events", atLeast: 3 },
+  { name: "sequential puts", minRatio: 1.5 },
+  { name: "sequential gets", minRatio: 2 },
+  { name: "100 concurrent puts", minRatio: 2 },
+  { name: "100 concurrent gets", minRatio: 2 },
+  { name: "watch events", minRatio: 3 },
 ] as const;
 
 export async function measureClient(bench: Bench): Promise<Row[]> {
   const folder = installEtcd3();
-  const dataDir = mkdtempSync(
-    join(existsSync(MEMORY) ? MEMORY : tmpdir(), "quorate-bench-client-"),
-  );
+  const dataDir = mkdtempSync(join(existsSync(TMPFS) ? TMPFS : tmpdir(), "quorate-bench-client-"));
   const { binaries } = bench;
   const server = await startServer({ kind: "quorate", binaries, port: 26600, dataDir });
-  const binary = join(dirname(fileURLToPath(import.meta.url)), "client-load.ts");
+  const script = join(dirname(fileURLToPath(import.meta.url)), "client-load.ts");
   const results: Record<ServerKind, Measurements[][]> = { stock: [], quorate: [] };
   for (let round = 0; round < bench.rounds; round++) {
     for (const kind of ["stock", "quorate"] as const) {
       process.stderr.write(`${kind === "stock" ? "etcd3" : "our client"} …\n`);
-      const args = [binary, kind, server.endpoint, folder];
+      const args = [script, kind, server.endpoint, folder];
       results[kind].push(
         JSON.parse(
           await capture(process.execPath, [...TYPESCRIPT_ARGS, ...args]),
@@ -50,15 +48,15 @@ export async function measureClient(bench: Bench): Promise<Row[]> {
   }
   await server.stop();
   rmSync(dataDir, { recursive: true });
-  return LOADS.flatMap(({ name, atLeast }, at) => {
+  return LOADS.flatMap(({ name, minRatio }, at) => {
     const medianOf = (of: (measurements: Measurements) => number) => (kind: ServerKind) =>
       median(results[kind].map((measurements) => of(measurements[at]!)));
     const row = rowsFor(`Client library vs. etcd3, ${name}`);
     const rate = medianOf((measurements) => measurements.rate);
     const cpu = medianOf((measurements) => measurements.cpuMicros);
     return [
-      row("throughput", "ops/s", rate, { atLeast }),
-      row("CPU per request", "µs", cpu, { atMost: 0.4 }),
+      row("throughput", "ops/s", rate, { minRatio }),
+      row("CPU per request", "µs", cpu, { maxRatio: 0.4 }),
     ];
   });
 }

@@ -82,8 +82,8 @@ export function measureCluster(bench: Bench): Promise<Row[]> {
       const medianOf = await alternateLoads(bench, targetOf(load), LOAD_WARM_UP_SECONDS);
       const row = rowsFor(load.name);
       rows.push(
-        row("throughput", "ops/s", medianOf("requestsPerSecond"), { atLeast: load.rateAtLeast }),
-        row("CPU per request", "µs", medianOf("cpuMicros"), { atMost: load.cpuAtMost }),
+        row("throughput", "ops/s", medianOf("requestsPerSecond"), { minRatio: load.rateAtLeast }),
+        row("CPU per request", "µs", medianOf("cpuMicros"), { maxRatio: load.cpuAtMost }),
         row("p99 latency", "ms", medianOf("p99Ms")),
       );
     }
@@ -98,14 +98,16 @@ export async function measureFailover(bench: Bench): Promise<Row[]> {
     const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
     gapMs[kind] = median(await failoverTimes(cluster).finally(() => cluster.stop()));
   }
-  return [rowsFor("Leader killed with SIGKILL")("time to next write", "ms", gapMs, { atMost: 1 })];
+  return [
+    rowsFor("Leader killed with SIGKILL")("time to next write", "ms", gapMs, { maxRatio: 1 }),
+  ];
 }
 
 const RTT_MS = 20;
 const RENEWED_LEASES = 10_000;
 
 /** Exposes code paths that take one round trip per item, which loopback links would hide. */
-export async function measureLatency(bench: Bench): Promise<Row[]> {
+export async function measureHighRtt(bench: Bench): Promise<Row[]> {
   const loads = [LOADS[1]!, LOADS[3]!];
   const rates: Record<ServerKind, number[]> = { stock: [], quorate: [] };
   const lost: Record<ServerKind, number[]> = { stock: [], quorate: [] };
@@ -132,7 +134,7 @@ export async function measureLatency(bench: Bench): Promise<Row[]> {
   return [
     ...loads.map(({ name }, index) => {
       const row = rowsFor(`${name}, ${RTT_MS} ms RTT`);
-      return row("throughput", "ops/s", (kind) => rates[kind][index]!, { atLeast: 0.9 });
+      return row("throughput", "ops/s", (kind) => rates[kind][index]!, { minRatio: 0.9 });
     }),
     ...["the leader", "a follower"].map((member, index) =>
       renewal(`expired when connected to ${member}`, "leases", (kind) => lost[kind][index]!, {
@@ -193,17 +195,17 @@ export async function measureCatchUp(bench: Bench): Promise<Row[]> {
   for (const kind of KINDS) {
     process.stderr.write(`follower catch-up of 1 GB, ${kind} …\n`);
     const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
-    const absent = ((await cluster.leaderIndex()) + 1) % 3;
-    const present = cluster.endpoints.filter((_, index) => index !== absent);
-    await cluster.kill(absent);
-    const fill = [`--endpoint=${present[0]}`, `--keys=${GIGABYTE_KEYS}`, "--val-size=1000"];
+    const stoppedIndex = ((await cluster.leaderIndex()) + 1) % 3;
+    const liveEndpoints = cluster.endpoints.filter((_, index) => index !== stoppedIndex);
+    await cluster.kill(stoppedIndex);
+    const fill = [`--endpoint=${liveEndpoints[0]}`, `--keys=${GIGABYTE_KEYS}`, "--val-size=1000"];
     await capture(bench.tools.load, ["fill", ...fill, "--clients=20"]);
-    idle[kind] = (await runLoad(cluster, steadyPuts(bench, present, 10))).p99Ms;
+    idle[kind] = (await runLoad(cluster, steadyPuts(bench, liveEndpoints, 10))).p99Ms;
     const startedAt = performance.now();
-    cluster.startMember(absent);
+    cluster.startMember(stoppedIndex);
     const [result] = await Promise.all([
-      runLoad(cluster, steadyPuts(bench, present, 30)),
-      untilCaughtUp(cluster, absent).then(() => {
+      runLoad(cluster, steadyPuts(bench, liveEndpoints, 30)),
+      untilCaughtUp(cluster, stoppedIndex).then(() => {
         seconds[kind] = (performance.now() - startedAt) / 1000;
       }),
     ]);
@@ -227,15 +229,15 @@ function steadyPuts(bench: Bench, endpoints: readonly string[], seconds: number)
   return { binary: bench.tools.benchmark, args, requests: total };
 }
 
-async function untilCaughtUp(cluster: BenchCluster, late: number): Promise<void> {
+async function untilCaughtUp(cluster: BenchCluster, laggingIndex: number): Promise<void> {
   const deadline = performance.now() + CATCH_UP_TIMEOUT_MS;
   while (performance.now() < deadline) {
     try {
-      const [mine, other] = await Promise.all([
-        cluster.status(late),
-        cluster.status((late + 1) % 3),
+      const [lagging, other] = await Promise.all([
+        cluster.status(laggingIndex),
+        cluster.status((laggingIndex + 1) % 3),
       ]);
-      if (mine.appliedIndex >= other.appliedIndex - 100) return;
+      if (lagging.appliedIndex >= other.appliedIndex - 100) return;
     } catch {
       // Not listening yet.
     }

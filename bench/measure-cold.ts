@@ -33,7 +33,7 @@ export async function measureFirstPuts(bench: Bench): Promise<Row[]> {
   });
   const row = rowsFor(workload);
   return [
-    row("CPU time", "ms", medianOf(0), { atMost: 1.25 }),
+    row("CPU time", "ms", medianOf(0), { maxRatio: 1.25 }),
     row("CPU time of startup alone", "ms", medianOf(1)),
     row("peak RSS", "MB", medianOf(2)),
   ];
@@ -60,7 +60,7 @@ export async function measureNewCluster(bench: Bench): Promise<Row[]> {
     const row = rowsFor(
       `${workload}, requests ${n * CLUSTER_PUTS + 1} to ${(n + 1) * CLUSTER_PUTS}`,
     );
-    return row("throughput", "ops/s", medianOf(n), { atLeast: 1.5 });
+    return row("throughput", "ops/s", medianOf(n), { minRatio: 1.5 });
   });
 }
 
@@ -87,7 +87,7 @@ export async function measureIndexRebuild(bench: Bench): Promise<Row[]> {
   rmSync(dataDir, { recursive: true });
   const row = rowsFor(workload);
   return [
-    row("throughput", "records/s", medianOf(0), { atLeast: 3 }),
+    row("throughput", "records/s", medianOf(0), { minRatio: 3 }),
     row("CPU time", "ms", medianOf(1)),
   ];
 }

@@ -7,18 +7,23 @@ import { type ServerKind, startServer } from "./servers.ts";
 
 const PORT = 25090;
 const KEYS = 100_000;
-const ROUNDS = 10;
+const WRITES_PER_KEY = 10;
 const SECONDS = 5;
-const IDLE_SPANS = 3;
+const IDLE_INTERVALS = 3;
 
 export async function measureCompaction(bench: Bench): Promise<Row[]> {
   const idle = { stock: 0, quorate: 0 };
   const busy = { stock: 0, quorate: 0 };
   for (const kind of ["stock", "quorate"] as const satisfies ServerKind[]) {
-    process.stderr.write(`compaction of ${KEYS * ROUNDS} revisions, ${kind} …\n`);
+    process.stderr.write(`compaction of ${KEYS * WRITES_PER_KEY} revisions, ${kind} …\n`);
     const server = await startServer({ kind, binaries: bench.binaries, port: PORT });
     const target = `--endpoint=${server.endpoint}`;
-    await capture(bench.tools.load, ["fill", target, `--keys=${KEYS}`, `--rounds=${ROUNDS}`]);
+    await capture(bench.tools.load, [
+      "fill",
+      target,
+      `--keys=${KEYS}`,
+      `--rounds=${WRITES_PER_KEY}`,
+    ]);
     const puts = {
       binary: bench.tools.load,
       args: ["put", target, "--clients=10", "--conns=10", `--keys=${KEYS}`, `--seconds=${SECONDS}`],
@@ -26,9 +31,9 @@ export async function measureCompaction(bench: Bench): Promise<Row[]> {
     };
     const p99Ms = async (): Promise<number> => (await runLoad(server, puts)).p99Ms;
     await p99Ms(); // Warm up.
-    const idleSpans: number[] = [];
-    while (idleSpans.length < IDLE_SPANS) idleSpans.push(await p99Ms());
-    idle[kind] = median(idleSpans);
+    const idleP99s: number[] = [];
+    while (idleP99s.length < IDLE_INTERVALS) idleP99s.push(await p99Ms());
+    idle[kind] = median(idleP99s);
     let isOver = false;
     const compacted = fetch(`http://${server.endpoint}/v3/kv/compaction`, {
       method: "POST",
@@ -36,11 +41,11 @@ export async function measureCompaction(bench: Bench): Promise<Row[]> {
     }).finally(() => {
       isOver = true;
     });
-    const busySpans: number[] = [];
-    while (!isOver) busySpans.push(await p99Ms());
+    const busyP99s: number[] = [];
+    while (!isOver) busyP99s.push(await p99Ms());
     // Drop the last interval, because the compaction finished partway through it.
-    if (busySpans.length > 1) busySpans.pop();
-    busy[kind] = median(busySpans);
+    if (busyP99s.length > 1) busyP99s.pop();
+    busy[kind] = median(busyP99s);
     if (!(await compacted).ok) throw new Error("the compaction failed");
     await server.stop();
   }

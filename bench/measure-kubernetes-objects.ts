@@ -108,10 +108,12 @@ export async function measureKubernetesObjects(
     if (!isPaced) rows.push(row("throughput", "ops/s", medianOf("rate")));
     rows.push(
       row("CPU per request", "µs", medianOf("cpuMicros"), {
-        atMost: isSingle ? workload.cpuAtMost : undefined,
+        maxRatio: isSingle ? workload.cpuAtMost : undefined,
       }),
       row("main-thread CPU", "µs", onlyQuorate(medianOf("mainThreadMicros")("quorate"))),
-      row("p99 latency", "ms", medianOf("p99Ms"), { atMost: isSingle && isPaced ? 1 : undefined }),
+      row("p99 latency", "ms", medianOf("p99Ms"), {
+        maxRatio: isSingle && isPaced ? 1 : undefined,
+      }),
       row("peak RSS", "MB", medianOf("peakMegabytes")),
     );
     if (isSingle) {

@@ -13,12 +13,12 @@ import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { cpuSeconds, type ServerKind, startServer } from "./servers.ts";
 
 const PORT: Record<ServerKind, number> = { stock: 25390, quorate: 25490 };
-const PODS = "/api/v1/pods";
-const NAMESPACE = "/apis/apps/v1/namespaces/default/deployments";
+const PODS_PATH = "/api/v1/pods";
+const DEPLOYMENTS_PATH = "/apis/apps/v1/namespaces/default/deployments";
 const DEPLOYMENTS = 10;
 /** Padding per pod, in addition to the fields that Kubernetes sets. */
 const ANNOTATION_BYTES = 8000;
-const STEP_MS = 600_000;
+const STEP_TIMEOUT_MS = 600_000;
 
 /** The size of the cluster, and the minimum duration of the measurement. */
 interface Size {
@@ -31,7 +31,7 @@ const SMALL: Size = { nodes: 50, pods: 200, seconds: 40 };
 
 interface Measurements {
   readonly cpuSeconds: number;
-  readonly megabytes: number;
+  readonly anonymousMegabytes: number;
   readonly residentMegabytes: number;
   readonly peakMegabytes: number;
   readonly proxySeconds: number;
@@ -47,7 +47,7 @@ export async function measureKubernetes(bench: Bench, args: readonly string[]): 
       // With etcd's proxy, the API server's watch caches may never sync.
       if (kind === "quorate" || !hasProxy) throw error;
       process.stderr.write(`  ${error.message}\n`);
-      const memory = { megabytes: NaN, residentMegabytes: NaN, peakMegabytes: NaN };
+      const memory = { anonymousMegabytes: NaN, residentMegabytes: NaN, peakMegabytes: NaN };
       return { cpuSeconds: NaN, ...memory, proxySeconds: NaN };
     });
   }
@@ -55,7 +55,7 @@ export async function measureKubernetes(bench: Bench, args: readonly string[]): 
   const row = rowsFor(`Kubernetes, ${size.nodes} nodes and ${size.pods} pods${through}`);
   const rows = [
     row("CPU time", "s", (kind) => measurements[kind].cpuSeconds),
-    row("anonymous memory", "MB", (kind) => measurements[kind].megabytes),
+    row("anonymous memory", "MB", (kind) => measurements[kind].anonymousMegabytes),
     row("RSS", "MB", (kind) => measurements[kind].residentMegabytes),
     row("peak RSS", "MB", (kind) => measurements[kind].peakMegabytes),
   ];
@@ -93,7 +93,7 @@ async function measure(
     await pause(Math.max(0, endMs - performance.now()));
     return {
       cpuSeconds: server.cpuSeconds() - before,
-      megabytes: server.memoryBytes().anonymous / 1e6,
+      anonymousMegabytes: server.memoryBytes().anonymous / 1e6,
       residentMegabytes: server.memoryBytes().resident / 1e6,
       peakMegabytes: server.peakBytes() / 1e6,
       proxySeconds: proxy === undefined ? 0 : cpuSeconds(proxy.pid!),
@@ -118,14 +118,14 @@ function startProxy({ binaries }: Bench, kind: ServerKind, endpoint: string): Ch
 /** Creates the nodes and pods, waits until all pods are running, and then deletes the pods. */
 async function churnPods(plane: ControlPlane, { nodes, pods }: Size): Promise<void> {
   const running = new Set<string>();
-  void plane.watch(PODS, (line) => {
+  void plane.watch(PODS_PATH, (line) => {
     const [, type, name] = /^\{"type":"(\w+)".*?"name":"([^"]+)"/.exec(line) ?? [];
     if (type === undefined) throw new Error(`unexpected watch event: ${line}`);
     if (type === "DELETED") running.delete(name!);
     else if (line.includes('"phase":"Running"')) running.add(name!);
   });
   const until = async (what: string, count: number): Promise<void> => {
-    const endMs = performance.now() + STEP_MS;
+    const endMs = performance.now() + STEP_TIMEOUT_MS;
     while (running.size !== count) {
       if (performance.now() > endMs)
         throw new Error(`timed out waiting until ${what}; ${running.size} are running`);
@@ -136,11 +136,11 @@ async function churnPods(plane: ControlPlane, { nodes, pods }: Size): Promise<vo
   await inParallel(nodes, (index) => plane.call("POST", "/api/v1/nodes", node(index)));
   const perDeployment = pods / DEPLOYMENTS;
   await inParallel(DEPLOYMENTS, (index) =>
-    plane.call("POST", NAMESPACE, deployment(index, perDeployment)),
+    plane.call("POST", DEPLOYMENTS_PATH, deployment(index, perDeployment)),
   );
   await until(`${pods} pods are running`, pods);
   await inParallel(DEPLOYMENTS, (index) =>
-    plane.call("PATCH", `${NAMESPACE}/bench-${index}`, { spec: { replicas: 0 } }),
+    plane.call("PATCH", `${DEPLOYMENTS_PATH}/bench-${index}`, { spec: { replicas: 0 } }),
   );
   await until("all pods are deleted", 0);
 }

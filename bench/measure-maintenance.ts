@@ -34,22 +34,22 @@ export async function withDataCopies(
   data: Data,
   measure: (kind: ServerKind, dataDir: string) => Promise<void>,
 ): Promise<void> {
-  const full = mkdtempSync(join(tmpdir(), "quorate-bench-full-"));
+  const templateDir = mkdtempSync(join(tmpdir(), "quorate-bench-full-"));
   const { binaries, tools } = bench;
-  const server = await startServer({ kind: "quorate", binaries, port: PORT, dataDir: full });
+  const server = await startServer({ kind: "quorate", binaries, port: PORT, dataDir: templateDir });
   const { keys, rounds, valueBytes } = data;
   const loadFlags = [`--keys=${keys}`, `--rounds=${rounds}`, `--val-size=${valueBytes}`];
   const target = [`--endpoint=${server.endpoint}`, "--clients=10", "--conns=10"];
   await capture(tools.load, ["fill", ...target, ...loadFlags]);
   await server.stop();
   for (const kind of KINDS) {
-    const dataDir = `${full}-${kind}`;
-    cpSync(full, dataDir, { recursive: true });
+    const dataDir = `${templateDir}-${kind}`;
+    cpSync(templateDir, dataDir, { recursive: true });
     execFileSync("sync");
     await measure(kind, dataDir);
     rmSync(dataDir, { recursive: true });
   }
-  rmSync(full, { recursive: true });
+  rmSync(templateDir, { recursive: true });
 }
 
 /** Measures the throughput and memory usage of large ranges. The client only counts bytes. */
@@ -78,7 +78,7 @@ export async function measureReads(bench: Bench): Promise<Row[]> {
   );
   const row = rowsFor("Range of 100,000 keys of 1 KB");
   return [
-    row("throughput", "MB/s", medianOf(rates), { atLeast: 2 }),
+    row("throughput", "MB/s", medianOf(rates), { minRatio: 2 }),
     row("CPU per request", "ms", medianOf(cpu)),
     row("throughput with etcd's Go client", "MB/s", medianOf(withGrpcGo)),
     row("RSS after ten requests", "MB", medianOf(resident)),
@@ -120,7 +120,7 @@ export async function measureParallelReads(bench: Bench): Promise<Row[]> {
 }
 
 /** Measures startup time and count latency with a million keys. */
-export async function measureMillion(bench: Bench): Promise<Row[]> {
+export async function measureMillionKeys(bench: Bench): Promise<Row[]> {
   const started = emptySamples();
   const counted = emptySamples();
   await withDataCopies(
@@ -148,7 +148,7 @@ export async function measureMillion(bench: Bench): Promise<Row[]> {
   const row = rowsFor("1M keys of 64 B");
   return [
     row("count latency", "ms", medianOf(counted), { max: 1 }),
-    row("startup time", "ms", medianOf(started), { atMost: 1 }),
+    row("startup time", "ms", medianOf(started), { maxRatio: 1 }),
   ];
 }
 
@@ -167,7 +167,7 @@ export async function measureRevisions(bench: Bench): Promise<Row[]> {
     },
   );
   const row = rowsFor("1M revisions of 100,000 keys");
-  return [row("startup time", "ms", medianOf(started), { atMost: 1 })];
+  return [row("startup time", "ms", medianOf(started), { maxRatio: 1 })];
 }
 
 /** Defragments 1 GB offline with etcdutl, and then online with the Defragment RPC. */
@@ -197,7 +197,7 @@ export async function measureDefragmentation(bench: Bench): Promise<Row[]> {
   });
   const row = rowsFor("Defragmentation of 1 GB");
   return [
-    row("offline duration", "ms", medianOf(offline), { atMost: 1.2 }),
-    row("online duration", "ms", medianOf(online), { atMost: 1.2 }),
+    row("offline duration", "ms", medianOf(offline), { maxRatio: 1.2 }),
+    row("online duration", "ms", medianOf(online), { maxRatio: 1.2 }),
   ];
 }

@@ -32,5 +32,5 @@ export async function measureMemory(bench: Bench): Promise<Row[]> {
     rmSync(dataDir, { recursive: true, force: true });
   }
   const row = rowsFor("1M keys of 64 B");
-  return [row("RSS", "MB", (kind) => resident[kind] / 1e6, { atMost: 1.3 })];
+  return [row("RSS", "MB", (kind) => resident[kind] / 1e6, { maxRatio: 1.3 })];
 }

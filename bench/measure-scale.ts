@@ -26,8 +26,8 @@ const FLAGS = ["--quota-backend-bytes=100000000000"];
 /** Database bytes per object, including its share of the Lease objects. */
 const OBJECT_BYTES = 13_000;
 /** Database bytes per 10 KB value. */
-const SHRUNK_RECORD_BYTES = 10_300;
-const FULL_BYTES = 30e9;
+const RECORD_BYTES = 10_300;
+const MAX_DATA_BYTES = 30e9;
 /** Disk space needed per byte of data: two members' databases and their WALs. */
 const DISK_SPACE_FACTOR = 2.3;
 const RATE = 500;
@@ -57,7 +57,7 @@ export async function measureScale(bench: Bench, args: readonly string[]): Promi
   if (!parts.includes("--objects")) return rows;
   const { bavail, bsize } = statfsSync(tmpdir());
   const objects = Math.floor(
-    Math.min(FULL_BYTES, (bavail * bsize) / DISK_SPACE_FACTOR) / OBJECT_BYTES,
+    Math.min(MAX_DATA_BYTES, (bavail * bsize) / DISK_SPACE_FACTOR) / OBJECT_BYTES,
   );
   const size = isSmall ? { objects: 55_000, seconds: 20 } : { objects, seconds: 300 };
   return [...rows, ...(await objectRows(bench, size))];
@@ -65,21 +65,26 @@ export async function measureScale(bench: Bench, args: readonly string[]): Promi
 
 async function keyRows(bench: Bench, keys: number, valueBytes: number): Promise<Row[]> {
   const fill = ["fill", `--keys=${keys}`, `--val-size=${valueBytes}`, "--clients=10"];
-  const starts = await onBoth(bench, fill, (kind, dataDir) => measureStart(bench, kind, dataDir));
+  const starts = await measureBoth(bench, fill, (kind, dataDir) =>
+    measureStart(bench, kind, dataDir),
+  );
   const name = `${keys.toLocaleString("en")} keys of ${valueBytes.toLocaleString("en")} B`;
   return startRows(name, starts);
 }
 
 async function shrinkRows(bench: Bench, gigabytes: number): Promise<Row[]> {
-  const keys = Math.round((gigabytes * 1e9) / (2 * SHRUNK_RECORD_BYTES));
+  const keys = Math.round((gigabytes * 1e9) / (2 * RECORD_BYTES));
   const fill = ["fill", `--keys=${keys}`, "--rounds=2", "--val-size=10000", "--clients=10"];
   const measurements = {} as Both<DefragResult>;
   for (const kind of ["quorate", "stock"] as const) {
-    measurements[kind] = await onFilled(bench, fill, (dataDir) =>
+    measurements[kind] = await withFilledDir(bench, fill, (dataDir) =>
       measureDefrag(bench, kind, dataDir),
     );
   }
-  const row = rowOf(`Online defragmentation of ${gigabytes} GB, half of it free`, measurements);
+  const row = fieldRowsFor(
+    `Online defragmentation of ${gigabytes} GB, half of it free`,
+    measurements,
+  );
   return [
     row("max put latency", "ms", "maxMs"),
     row("duration", "ms", "tookMs"),
@@ -114,7 +119,7 @@ async function measureDefrag(
     const before = sizeBytes();
     const startMs = performance.now();
     let [peakBytes, maxMs, tookMs] = [before, 0, 0];
-    const exited = client.maintenance.defragment(longTimeout).finally(() => {
+    const defragmented = client.maintenance.defragment(longTimeout).finally(() => {
       tookMs = performance.now() - startMs;
     });
     const write = async (): Promise<void> => {
@@ -127,10 +132,10 @@ async function measureDefrag(
         maxMs = Math.max(maxMs, performance.now() - sentMs);
       }
     };
-    const look = async (): Promise<void> => {
+    const sampleSize = async (): Promise<void> => {
       for (; tookMs === 0; await sleep(50)) peakBytes = Math.max(peakBytes, sizeBytes());
     };
-    await Promise.all([exited, write(), look()]);
+    await Promise.all([defragmented, write(), sampleSize()]);
     const extraMegabytes = (peakBytes - before) / 1e6;
     return { tookMs, maxMs, extraMegabytes, megabytes: fileBytes(join(directory, "db")) / 1e6 };
   } finally {
@@ -145,7 +150,7 @@ function fileBytes(path: string): number {
 
 async function objectRows(bench: Bench, size: Size): Promise<Row[]> {
   const smallStore = { objects: 8000, seconds: Math.min(size.seconds, 40) };
-  const few = await onBoth(
+  const small = await measureBoth(
     bench,
     ["objects", `--keys=${smallStore.objects}`],
     async (kind, dataDir) => {
@@ -153,21 +158,25 @@ async function objectRows(bench: Bench, size: Size): Promise<Row[]> {
       return measureChurn(bench, server, smallStore).finally(server.stop);
     },
   );
-  const many = await onBoth(bench, ["objects", `--keys=${size.objects}`], async (kind, dataDir) => {
-    dropPageCache(dataDir);
-    const server = await start(bench, kind, dataDir);
-    try {
-      const churn = await measureChurn(bench, server, size);
-      const joining = await measureJoining(bench, server, size);
-      return { coldMs: server.startedAfterMs, ...churn, ...joining };
-    } finally {
-      await server.stop();
-    }
-  });
+  const large = await measureBoth(
+    bench,
+    ["objects", `--keys=${size.objects}`],
+    async (kind, dataDir) => {
+      dropPageCache(dataDir);
+      const server = await start(bench, kind, dataDir);
+      try {
+        const churn = await measureChurn(bench, server, size);
+        const joining = await measureJoining(bench, server, size);
+        return { coldMs: server.startedAfterMs, ...churn, ...joining };
+      } finally {
+        await server.stop();
+      }
+    },
+  );
   const gigabytes = ((size.objects * OBJECT_BYTES) / 1e9).toPrecision(2);
   const workload = `${gigabytes} GB of Kubernetes objects`;
-  const row = rowOf(workload, many);
-  const slowdown = (kind: ServerKind): number => many[kind].p99Ms / few[kind].p99Ms;
+  const row = fieldRowsFor(workload, large);
+  const slowdown = (kind: ServerKind): number => large[kind].p99Ms / small[kind].p99Ms;
   return [
     row("startup time, cold cache", "ms", "coldMs"),
     row("anonymous memory", "MB", "megabytes"),
@@ -180,18 +189,18 @@ async function objectRows(bench: Bench, size: Size): Promise<Row[]> {
   ];
 }
 
-function rowOf<Name extends string>(workload: string, both: Both<Record<Name, number>>) {
+function fieldRowsFor<Name extends string>(workload: string, both: Both<Record<Name, number>>) {
   return (metric: string, unit: string, field: Name): Row =>
     rowsFor(workload)(metric, unit, (kind) => both[kind][field]);
 }
 
 /** Fills a data directory, and measures first Quorate and then etcd on it. */
-function onBoth<Measurements>(
+function measureBoth<Measurements>(
   bench: Bench,
   fill: readonly string[],
   measure: (kind: ServerKind, dataDir: string) => Promise<Measurements>,
 ): Promise<Both<Measurements>> {
-  return onFilled(bench, fill, async (dataDir) => {
+  return withFilledDir(bench, fill, async (dataDir) => {
     const measurements = {} as Both<Measurements>;
     for (const kind of ["quorate", "stock"] as const) {
       measurements[kind] = await measure(kind, dataDir);
@@ -201,7 +210,7 @@ function onBoth<Measurements>(
   });
 }
 
-async function onFilled<Result>(
+async function withFilledDir<Result>(
   bench: Bench,
   fill: readonly string[],
   use: (dataDir: string) => Promise<Result>,
@@ -235,7 +244,7 @@ async function measureStart(bench: Bench, kind: ServerKind, dataDir: string): Pr
 }
 
 function startRows(name: string, starts: Both<Start>): Row[] {
-  const row = rowOf(name, starts);
+  const row = fieldRowsFor(name, starts);
   return [
     row("startup time", "ms", "warmMs"),
     row("startup time, cold cache", "ms", "coldMs"),
@@ -247,14 +256,14 @@ type ChurnResult = Record<"p99Ms" | "maxMs" | "megabytes", number>;
 
 async function measureChurn(bench: Bench, server: Server, size: Size): Promise<ChurnResult> {
   // Warm up the JIT compiler.
-  await load(bench, server, [...changes({ ...size, seconds: 10 }), "--lists"]);
-  const text = await load(bench, server, [...changes(size), "--lists", "--compact=5m"]);
+  await load(bench, server, [...churnArgs({ ...size, seconds: 10 }), "--lists"]);
+  const text = await load(bench, server, [...churnArgs(size), "--lists", "--compact=5m"]);
   const { failed, p99, max } = JSON.parse(text) as Record<"failed" | "p99" | "max", number>;
   if (server.kind === "quorate" && failed !== 0) throw new Error(`${failed} writes failed`);
   return { p99Ms: p99 * 1000, maxMs: max * 1000, megabytes: server.memoryBytes().anonymous / 1e6 };
 }
 
-function changes({ objects, seconds }: Size): string[] {
+function churnArgs({ objects, seconds }: Size): string[] {
   return ["churn", `--keys=${objects}`, "--clients=50", `--rate=${RATE}`, `--seconds=${seconds}`];
 }
 
@@ -266,7 +275,7 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
   const peer = `http://127.0.0.1:${port + 1}`;
   const client = new Client({ endpoints: [leader.endpoint] });
   const { member } = await client.cluster.memberAdd({ peerURLs: [peer], isLearner: true });
-  const writing = changes({ ...size, seconds: LOAD_TIMEOUT_MS / 1000 });
+  const writing = churnArgs({ ...size, seconds: LOAD_TIMEOUT_MS / 1000 });
   const writer = spawn(bench.tools.load, [...writing, `--endpoint=${leader.endpoint}`]);
   const flags = [
     ...FLAGS,

@@ -17,7 +17,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { encodeLeaseGrantRequest } from "../src/wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../src/wire/generated/services.ts";
 import { BenchCluster } from "./cluster-servers.ts";
-import { type HeavyRequest, LEASE, rounds, slowestToApply } from "./heavy-requests.ts";
+import { type HeavyRequest, LEASE, requestLists, slowestToApply } from "./heavy-requests.ts";
 import { capture } from "./loads.ts";
 import { RawClient } from "./raw-client.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
@@ -28,7 +28,7 @@ const PORT = 25690;
 const KEYS = Number(process.env["QUORATE_STALL_KEYS"] ?? 1_000_000);
 const VALUE_BYTES = 100;
 /** The target for the longest event-loop task. */
-const MAX_STEP_MS = 10;
+const MAX_TASK_MS = 10;
 /** Time allowed for background work that continues after the response. */
 const SETTLE_MS = 300;
 const FLAGS = ["--quota-backend-bytes=8589934592", "--max-request-bytes=1600000"];
@@ -36,19 +36,20 @@ const FLAGS = ["--quota-backend-bytes=8589934592", "--max-request-bytes=1600000"
 interface Pause {
   readonly waitMs: number;
   /** The upper bound of the longest task's histogram bucket. NaN for etcd. */
-  readonly stepMs: number;
+  readonly taskMs: number;
 }
 
 type Pauses = Map<string, Partial<Record<ServerKind, Pause>>>;
 
 export async function measureStalls(bench: Bench): Promise<Row[]> {
-  const full = mkdtempSync(join(tmpdir(), "quorate-bench-stalls-"));
-  await fill(bench, full);
+  const templateDir = mkdtempSync(join(tmpdir(), "quorate-bench-stalls-"));
+  await fill(bench, templateDir);
   const pauses: Pauses = new Map();
   for (const kind of ["quorate", "stock"] as const) {
-    for (const heavy of rounds(KEYS)) await measureCopy(bench, kind, full, heavy, pauses);
+    for (const heavy of requestLists(KEYS))
+      await measureCopy(bench, kind, templateDir, heavy, pauses);
   }
-  rmSync(full, { recursive: true });
+  rmSync(templateDir, { recursive: true });
   const terms = await termsOfCluster(bench);
   return [...rowsOf(pauses), leaderRow(terms)];
 }
@@ -56,12 +57,12 @@ export async function measureStalls(bench: Bench): Promise<Row[]> {
 async function measureCopy(
   bench: Bench,
   kind: ServerKind,
-  full: string,
+  templateDir: string,
   heavy: readonly HeavyRequest[],
   pauses: Pauses,
 ): Promise<void> {
-  const dataDir = `${full}-${kind}`;
-  cpSync(full, dataDir, { recursive: true });
+  const dataDir = `${templateDir}-${kind}`;
+  cpSync(templateDir, dataDir, { recursive: true });
   const { binaries } = bench;
   const preload = new URL("cpu-clock.ts", import.meta.url);
   const server = await startServer({ kind, binaries, port: PORT, dataDir, flags: FLAGS, preload });
@@ -76,10 +77,10 @@ function rowsOf(pauses: Pauses): Row[] {
   return [...pauses].flatMap(([name, { stock, quorate }]) => {
     const row = rowsFor(`${name} (${KEYS.toLocaleString("en")} keys)`);
     const waitMs = { stock: stock?.waitMs ?? Number.NaN, quorate: quorate!.waitMs };
-    const stepMs = { stock: Number.NaN, quorate: quorate!.stepMs };
+    const taskMs = { stock: Number.NaN, quorate: quorate!.taskMs };
     return [
       row("max latency of another client", "ms", waitMs),
-      row("longest event-loop task, upper bound", "ms", stepMs, { max: MAX_STEP_MS }),
+      row("longest event-loop task, upper bound", "ms", taskMs, { max: MAX_TASK_MS }),
     ];
   });
 }
@@ -149,14 +150,14 @@ async function measure(
   heavy: readonly HeavyRequest[],
   record: (name: string, pause: Pause) => void,
 ): Promise<void> {
-  const other = new LatencyProbe(bench.tools.load, server.endpoint);
+  const probe = new LatencyProbe(bench.tools.load, server.endpoint);
   const client = new RawClient(server.endpoint);
   const idle: HeavyRequest = { name: "No request", run: () => delay(1000) };
   await delay(1000);
   for (const { name, isQuorateOnly, run } of [idle, ...heavy]) {
     if (isQuorateOnly === true && server.kind === "stock") continue;
-    const stepsBefore = await stepsOf(server);
-    await other.longestMs(); // Resets the maximum.
+    const histogramBefore = await taskHistogram(server);
+    await probe.longestMs(); // Resets the maximum.
     const startMs = performance.now();
     let failure = "";
     await run(client).catch((error: unknown) => {
@@ -164,23 +165,23 @@ async function measure(
     });
     const tookMs = performance.now() - startMs;
     await delay(SETTLE_MS);
-    const waitMs = await other.longestMs();
-    const pause = { waitMs, stepMs: longestStepMs(stepsBefore, await stepsOf(server)) };
+    const waitMs = await probe.longestMs();
+    const pause = { waitMs, taskMs: longestTaskMs(histogramBefore, await taskHistogram(server)) };
     const took = `${tookMs.toFixed(0)} ms${failure}`;
     const what = `${server.kind}: ${name}`;
     process.stderr.write(
-      `${what}: took ${took}, wait ${waitMs.toFixed(1)} ms, task ${pause.stepMs} ms\n`,
+      `${what}: took ${took}, wait ${waitMs.toFixed(1)} ms, task ${pause.taskMs} ms\n`,
     );
     record(name, pause);
   }
   client.close();
-  other.close();
+  probe.close();
 }
 
 const BUCKET = /quorate_event_loop_task_duration_seconds_bucket\{le="([^"]+)"\} (\d+)/g;
 
 /** Returns the member's task duration histogram: upper bound in seconds → cumulative count. */
-async function stepsOf({ kind, endpoint }: Server): Promise<Map<number, number>> {
+async function taskHistogram({ kind, endpoint }: Server): Promise<Map<number, number>> {
   if (kind === "stock") return new Map();
   const text = await (await fetch(`http://${endpoint}/metrics`)).text();
   return new Map([...text.matchAll(BUCKET)].map(([, le, count]) => [boundOf(le!), Number(count)]));
@@ -191,7 +192,7 @@ function boundOf(le: string): number {
 }
 
 /** Returns the upper bound, in milliseconds, of the highest bucket that received new samples. */
-function longestStepMs(before: Map<number, number>, after: Map<number, number>): number {
+function longestTaskMs(before: Map<number, number>, after: Map<number, number>): number {
   const last = [...after.values()].at(-1);
   if (last === undefined) return Number.NaN;
   const grown = last - [...before.values()].at(-1)!;

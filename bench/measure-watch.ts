@@ -70,7 +70,7 @@ async function measureIdle(bench: Bench): Promise<Row[]> {
     await server.stop();
   }
   const row = rowsFor("100,000 idle watchers on 1,000 streams");
-  return [row("RSS", "MB", (kind) => resident[kind] / 1e6, { atMost: 1 })];
+  return [row("RSS", "MB", (kind) => resident[kind] / 1e6, { maxRatio: 1 })];
 }
 
 function openIdle(bench: Bench, server: Server): Promise<BackgroundLoad> {

@@ -31,7 +31,7 @@ export class RawClient {
   }
 
   /** Calls a method that may block indefinitely, and cancels the call after `timeoutMs`. */
-  async callFor(path: string, request: Uint8Array, timeoutMs: number): Promise<void> {
+  async callWithTimeout(path: string, request: Uint8Array, timeoutMs: number): Promise<void> {
     const signal = AbortSignal.timeout(timeoutMs);
     await this.#send(path, request, Number.POSITIVE_INFINITY, signal).catch((error: unknown) => {
       if (!signal.aborted) throw error;
@@ -58,13 +58,15 @@ export class RawClient {
       stream.write(frames);
       return { stream, messages: new MessageCounter(stream) };
     });
-    const haveAll = (each: number): Promise<unknown> => {
-      return Promise.all(streams.map(({ messages }) => messages.reach(each * WATCHERS_PER_STREAM)));
+    const untilEachHas = (each: number): Promise<unknown> => {
+      return Promise.all(
+        streams.map(({ messages }) => messages.untilCount(each * WATCHERS_PER_STREAM)),
+      );
     };
     // Each watcher receives two messages: the creation response, and then its event.
-    await haveAll(1);
+    await untilEachHas(1);
     await change();
-    await haveAll(2);
+    await untilEachHas(2);
     for (const { stream } of streams) stream.close();
   }
 
@@ -144,7 +146,7 @@ class MessageCounter {
     stream.on("data", (chunk: Buffer) => this.#consume(Buffer.concat([this.#rest, chunk])));
   }
 
-  reach(count: number): Promise<void> {
+  untilCount(count: number): Promise<void> {
     return new Promise((resolve) => {
       this.#wanted = count;
       this.#reached = resolve;

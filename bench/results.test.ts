@@ -33,7 +33,7 @@ test("results survive a round trip, including a missing baseline and a missed ta
 
 test("the table omits a secondary metric unless it is behind etcd or misses its target", () => {
   const behind = row("Put", "RSS", "MB", 2);
-  const missed = row("Put", "CPU per request", "µs", 0.5, { atMost: 0.4 });
+  const missed = row("Put", "CPU per request", "µs", 0.5, { maxRatio: 0.4 });
   assert.deepEqual(selectRows([PUT, PUT_P99, behind, missed, RANGE]), [PUT, behind, missed, RANGE]);
 });
 

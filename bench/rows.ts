@@ -27,8 +27,8 @@ export interface Bench {
 /** Set at most one field. */
 interface Target {
   /** Bounds for Quorate's result divided by the baseline. */
-  readonly atLeast?: number | undefined;
-  readonly atMost?: number | undefined;
+  readonly minRatio?: number | undefined;
+  readonly maxRatio?: number | undefined;
   /** An upper bound for Quorate's result itself, in the row's unit. */
   readonly max?: number;
 }
@@ -41,15 +41,15 @@ export function rowsFor(workload: string) {
     metric: string,
     unit: string,
     values: Values | ((kind: ServerKind) => number),
-    { atLeast, atMost, max }: Target = {},
+    { minRatio, maxRatio, max }: Target = {},
   ): Row => {
     const value = typeof values === "function" ? values : (kind: ServerKind) => values[kind];
     const [baseline, quorate] = [value("stock"), value("quorate")];
     const row = (target: string, isMet: boolean): Row => {
       return { workload, metric, unit, baseline, quorate, target, missesTarget: !isMet };
     };
-    if (atLeast !== undefined) return row(`≥ ${atLeast}×`, quorate / baseline >= atLeast);
-    if (atMost !== undefined) return row(`≤ ${atMost}×`, quorate / baseline <= atMost);
+    if (minRatio !== undefined) return row(`≥ ${minRatio}×`, quorate / baseline >= minRatio);
+    if (maxRatio !== undefined) return row(`≤ ${maxRatio}×`, quorate / baseline <= maxRatio);
     if (max !== undefined) return row(`≤ ${formatValue(max, unit)}`, quorate <= max);
     return row("", true);
   };

@@ -20,7 +20,7 @@ import {
   measureCatchUp,
   measureCluster,
   measureFailover,
-  measureLatency,
+  measureHighRtt,
 } from "./measure-cluster.ts";
 import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./measure-cold.ts";
 import { measureCompaction } from "./measure-compaction.ts";
@@ -31,7 +31,7 @@ import { measureLeases } from "./measure-leases.ts";
 import { measureLowLoad } from "./measure-low-load.ts";
 import {
   measureDefragmentation,
-  measureMillion,
+  measureMillionKeys,
   measureParallelReads,
   measureReads,
   measureRevisions,
@@ -101,7 +101,7 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ),
     ["failover", measureFailover],
     ["catch-up", measureCatchUp],
-    ["latency", measureLatency],
+    ["latency", measureHighRtt],
     ["low-load", measureLowLoad],
     ["first-puts", measureFirstPuts],
     ["new-cluster", measureNewCluster],
@@ -118,7 +118,7 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ["stalls", measureStalls],
     ["reads", measureReads],
     ["parallel-reads", measureParallelReads],
-    ["million", measureMillion],
+    ["million", measureMillionKeys],
     ["revisions", measureRevisions],
     ["defragmentation", measureDefragmentation],
     ["kubernetes", (bench) => measureKubernetes(bench, args)],
@@ -222,12 +222,12 @@ async function compare(bench: Bench, scenario: Scenario, certificate: Certificat
   const row = rowsFor(scenario.name);
   const rows: Row[] = [];
   if (p99AtMost === undefined) {
-    rows.push(row("throughput", "ops/s", medianOf("requestsPerSecond"), { atLeast: rateAtLeast }));
+    rows.push(row("throughput", "ops/s", medianOf("requestsPerSecond"), { minRatio: rateAtLeast }));
   }
   if (cpuAtMost !== undefined) {
-    rows.push(row("CPU per request", "µs", medianOf("cpuMicros"), { atMost: cpuAtMost }));
+    rows.push(row("CPU per request", "µs", medianOf("cpuMicros"), { maxRatio: cpuAtMost }));
   }
-  rows.push(row("p99 latency", "ms", medianOf("p99Ms"), { atMost: p99AtMost }));
+  rows.push(row("p99 latency", "ms", medianOf("p99Ms"), { maxRatio: p99AtMost }));
   return rows;
 }
 

@@ -82,7 +82,7 @@ export async function startServer(options: ServerOptions): Promise<Server> {
     preload === undefined ? {} : { NODE_OPTIONS: `--import=${register} --import=${preload}` };
   const stdio = ["ignore", "ignore", stderr] as const;
   const child = spawn(binary, args, { stdio: [...stdio], env: { ...process.env, ...env } });
-  await ready(options.port, child, options.tls !== undefined);
+  await untilReady(options.port, child, options.tls !== undefined);
   const pid = child.pid!;
   return {
     kind: options.kind,
@@ -94,7 +94,7 @@ export async function startServer(options: ServerOptions): Promise<Server> {
     memoryBytes: () => memoryBytes(pid),
     peakBytes: () => statusBytes(pid, "VmHWM"),
     stop: async () => {
-      await stopped(child);
+      await stopProcess(child);
       if (isTemporary) rmSync(dataDir, { recursive: true, force: true });
     },
   };
@@ -112,7 +112,7 @@ export async function startBareServer(
   return {
     cpuSeconds: () => cpuSeconds(child.pid!),
     stop: async () => {
-      await stopped(child);
+      await stopProcess(child);
       rmSync(directory, { recursive: true });
     },
   };
@@ -173,12 +173,12 @@ export function serverArguments(
   ];
 }
 
-async function ready(port: number, child: ChildProcess, isTls: boolean): Promise<void> {
+async function untilReady(port: number, child: ChildProcess, isTls: boolean): Promise<void> {
   const deadline = performance.now() + START_TIMEOUT_MS;
   while (performance.now() < deadline) {
     if (child.exitCode !== null) throw new Error(`the server exited with ${child.exitCode}`);
     // etcd listens before it is ready to serve, so prefer the health endpoint.
-    if (isTls ? await connects(port) : await isHealthy(port)) return;
+    if (isTls ? await acceptsConnections(port) : await isHealthy(port)) return;
     await sleep(5);
   }
   child.kill("SIGKILL");
@@ -197,7 +197,7 @@ export async function isHealthy(
   }
 }
 
-function connects(port: number): Promise<boolean> {
+function acceptsConnections(port: number): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = createConnection({ host: "127.0.0.1", port });
     socket.once("connect", () => {
@@ -208,7 +208,7 @@ function connects(port: number): Promise<boolean> {
   });
 }
 
-function stopped(child: ChildProcess): Promise<void> {
+function stopProcess(child: ChildProcess): Promise<void> {
   return new Promise((resolve) => {
     if (child.exitCode !== null) return resolve();
     child.once("exit", () => resolve());

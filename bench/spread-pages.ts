@@ -37,7 +37,7 @@ export function spreadPages(path: string, stride: number): number {
     },
     sizeBytes: () => bytes.length,
   });
-  const moved = (page: number): number => META_PAGES + (page - META_PAGES) * stride;
+  const newIdOf = (page: number): number => META_PAGES + (page - META_PAGES) * stride;
   const output = openSync(path, "w");
   let usedCount = META_PAGES;
   const move = (id: number): void => {
@@ -48,16 +48,16 @@ export function spreadPages(path: string, stride: number): number {
     usedCount += overflow + 1;
     const copy = bytes.slice(at, at + length);
     const page = parsePage(copy, viewOf(copy), 0, length, id);
-    for (const { place, child } of childrenOf(page)) {
+    for (const { offset, child } of childrenOf(page)) {
       move(child);
-      writeUint64(page.view, place, moved(child));
+      writeUint64(page.view, offset, newIdOf(child));
     }
-    writeUint64(page.view, 0, moved(id));
-    writeSync(output, copy, 0, length, moved(id) * meta.pageSize);
+    writeUint64(page.view, 0, newIdOf(id));
+    writeSync(output, copy, 0, length, newIdOf(id) * meta.pageSize);
   };
   move(meta.root);
-  const pageCount = moved(meta.pageCount);
-  const root = moved(meta.root);
+  const pageCount = newIdOf(meta.pageCount);
+  const root = newIdOf(meta.root);
   const spread: Meta = { ...meta, root, pageCount, freelist: FREELIST_ABSENT };
   for (const page of [0, 1]) {
     // Both meta pages get the same root, because the older tree no longer exists.
@@ -77,17 +77,17 @@ export function spreadPages(path: string, stride: number): number {
 }
 
 /** Yields each child's page ID, and the offset in `page` at which that ID is stored. */
-function* childrenOf(page: Page): Generator<{ place: number; child: number }> {
+function* childrenOf(page: Page): Generator<{ offset: number; child: number }> {
   for (let index = 0; index < page.count; index++) {
     if (!page.isLeaf) {
       // The page ID follows the element's 4-byte key offset and 4-byte key size.
-      const place = PAGE_HEADER_BYTES + index * ELEMENT_BYTES + 8;
-      yield { place, child: page.child(index) };
+      const offset = PAGE_HEADER_BYTES + index * ELEMENT_BYTES + 8;
+      yield { offset, child: page.child(index) };
     } else if ((page.elementFlags(index) & BUCKET_ELEMENT) !== 0) {
-      const place = page.keyStart(index) + page.keySize(index);
-      const child = readUint64(page.view, place);
+      const offset = page.keyStart(index) + page.keySize(index);
+      const child = readUint64(page.view, offset);
       // An inline bucket has root page 0.
-      if (child !== 0) yield { place, child };
+      if (child !== 0) yield { offset, child };
     }
   }
 }

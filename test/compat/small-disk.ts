@@ -46,7 +46,7 @@ export class SmallDisk {
 
   /** Writes a script that runs `program` on this file system, and returns its path. */
   wrap(program: string, script: string): string {
-    const words = [...this.#enter(), program].map((word) => `'${word}'`);
+    const words = [...this.#nsenterCommand(), program].map((word) => `'${word}'`);
     writeFileSync(script, `#!/bin/sh\nexec ${words.join(" ")} "$@"\n`);
     chmodSync(script, 0o755);
     return script;
@@ -75,12 +75,12 @@ export class SmallDisk {
     // Name a source ("none"). Otherwise mount(8) also passes the existing mount options, and the
     // kernel can reject those in a namespace.
     const mount = ["mount", "-o", `remount,${option}`, "none", this.path];
-    const [program, ...args] = [...this.#enter(), ...mount];
+    const [program, ...args] = [...this.#nsenterCommand(), ...mount];
     const result = spawnSync(program!, args, { encoding: "utf8" });
     assert.equal(result.status, 0, result.stderr);
   }
 
-  #enter(): string[] {
+  #nsenterCommand(): string[] {
     const isRoot = process.getuid?.() === 0;
     const how = isRoot ? ["-m"] : ["-U", "-m", "--preserve-credentials"];
     return ["nsenter", "-t", String(this.#holder.pid), ...how, "--"];

@@ -214,7 +214,7 @@ async function checkAccessibility(page: Page): Promise<void> {
 /** Calls `visit` on each page after it has loaded. */
 async function visitPages(page: Page, visit: (name: string) => Promise<void>): Promise<void> {
   for (const [name, route, text] of PAGES) {
-    await show(page, route);
+    await navigate(page, route);
     await page.locator(`header a[aria-current][href="#/${route.split("/")[0]}"]`).waitFor();
     await page.getByText(new RegExp(text)).first().waitFor();
     await page.getByText("Loading…").first().waitFor({ state: "detached" });
@@ -253,10 +253,10 @@ async function screenshotAllPages(browser: Browser, endpoint: string): Promise<v
   }
 }
 
-const at = (key: string): string => `keys/at/${encodeURIComponent(key)}`;
+const keyRoute = (key: string): string => `keys/at/${encodeURIComponent(key)}`;
 
 /** Navigates without reloading the page. */
-async function show(page: Page, address: string): Promise<void> {
+async function navigate(page: Page, address: string): Promise<void> {
   await page.evaluate(`location.hash = ${JSON.stringify(`#/${address}`)}`);
 }
 
@@ -278,7 +278,7 @@ async function readKeys(page: Page): Promise<void> {
   await page.getByLabel("Search keys").fill("/registry/se");
   await page.getByRole("button", { name: "Search anywhere in key names" }).click();
   await page.getByText("configmaps/shop/settings").waitFor();
-  await show(page, at("/registry/secrets/shop/token"));
+  await navigate(page, keyRoute("/registry/secrets/shop/token"));
   for (const tab of ["Value", "History"]) {
     await page.getByRole("button", { name: tab, exact: true }).click();
     if (tab === "History") await page.locator("summary", { hasText: "Revision" }).click();
@@ -291,9 +291,9 @@ async function readKeys(page: Page): Promise<void> {
   await page.getByText("<img src=x onerror=alert(1)>").click();
   await page.getByText('<script>document.title="broken"</script>').waitFor();
   assert.equal(await page.evaluate("document.title"), "Keys – Quorate");
-  await show(page, at("/odd/\xff\xfe\x01"));
+  await navigate(page, keyRoute("/odd/\xff\xfe\x01"));
   await page.getByText("000000  01 02 ff").waitFor();
-  await show(page, at("/odd/large"));
+  await navigate(page, keyRoute("/odd/large"));
   await page.getByText("Show all").click();
 }
 
@@ -316,7 +316,7 @@ async function restoreVersions(page: Page, client: Client): Promise<void> {
     await confirm(page, "Restore");
     await until(async () => /"keep":3/.test((await readValue(client, key)) ?? ""), atIntervals);
   };
-  await show(page, at(key));
+  await navigate(page, keyRoute(key));
   await page.getByText("Create revision").waitFor();
   await page.getByText('"keep": 7').waitFor();
   await page.getByRole("button", { name: "History" }).click();
@@ -326,7 +326,7 @@ async function restoreVersions(page: Page, client: Client): Promise<void> {
   await client.kv.put({ key: recreated });
   await client.kv.deleteRange({ key: recreated });
   await client.kv.put({ key: recreated });
-  await show(page, `keys/${encodeURIComponent(prefix)}`);
+  await navigate(page, `keys/${encodeURIComponent(prefix)}`);
   await page.getByRole("button", { name: "Deleted", exact: true }).click();
   await page.getByText("1 deleted key still in history").waitFor();
   await page.getByRole("link", { name: "nightly" }).click();
@@ -350,7 +350,7 @@ async function revertPrefix(page: Page, client: Client): Promise<void> {
   await client.lease.leaseRevoke({ id });
   await client.kv.deleteRange({ key: Buffer.from("/shop/cart") });
   for (const name of ["price", "contended", "stock/last", "<b>new</b>"]) await put(name, "new");
-  await show(page, `keys/${encodeURIComponent("/shop/")}`);
+  await navigate(page, `keys/${encodeURIComponent("/shop/")}`);
   await page.getByRole("link", { name: "price" }).waitFor();
   await click("Revert prefix");
   await page.getByLabel("Revert to local time").fill("2020-01-01T00:00");
@@ -418,7 +418,7 @@ async function editKey(page: Page, client: Client): Promise<void> {
 
 async function throttleClient(page: Page): Promise<void> {
   const limit = page.getByRole("cell", { name: "10 writes per second", exact: true });
-  await show(page, "clients");
+  await navigate(page, "clients");
   await confirm(page, "Throttle");
   await limit.waitFor();
   await confirm(page, "Remove");
@@ -430,15 +430,15 @@ const EXPENSIVE_RANGE_ROW = { name: /Range \/odd\/\* .* m2 1 / };
 /** The page is connected to m1, and the requests go to m2. */
 async function inspectOtherMember(page: Page, { kv }: Client): Promise<void> {
   await kv.range({ key: Buffer.from("/odd/"), rangeEnd: Buffer.from("/odd0") });
-  await show(page, "requests");
+  await navigate(page, "requests");
   await page.getByRole("row", EXPENSIVE_RANGE_ROW).waitFor();
-  await show(page, "events");
+  await navigate(page, "events");
   await page.getByRole("row", { name: /m3 Member started/ }).waitFor();
   await page
     .getByText(/^Saved a backup of revision/)
     .first()
     .waitFor();
-  await show(page, "");
+  await navigate(page, "");
   const chart = page.locator("figure", { hasText: "Database size" });
   await chart.getByRole("listitem").last().waitFor();
   assert.match((await chart.textContent())!, /m1 \d.*m2 \d.*m3 \d/);
@@ -450,7 +450,7 @@ async function keepLogin(browser: Browser, { client, endpoint }: MemberProcess):
   await client.auth.userGrantRole({ user: "root", role: "root" });
   await client.auth.authEnable();
   const page = await openPage(browser, endpoint);
-  await show(page, "requests");
+  await navigate(page, "requests");
   await logIn(page, "root", "words");
   await page.getByText("Log out root").waitFor();
   await page.reload();
@@ -487,7 +487,7 @@ async function renewSession(browser: Browser): Promise<void> {
   await auth.userGrantRole({ user: "root", role: "root" });
   await auth.authEnable();
   const page = await openPage(browser, member.endpoint);
-  await show(page, at("secret"));
+  await navigate(page, keyRoute("secret"));
   await logIn(page, "root", "wrong");
   await page.getByText("Authentication failed").waitFor();
   await checkAccessibility(page);
@@ -515,7 +515,7 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   await page.getByText(/^Connected to .*; no quorum$/).waitFor();
   await screenshot(page, "no-quorum");
   await checkAccessibility(page);
-  await show(page, at("known"));
+  await navigate(page, keyRoute("known"));
   await page.getByText("by all").waitFor();
   await page.close();
   await last!.stop();
@@ -553,13 +553,13 @@ async function lockedOut(browser: Browser): Promise<void> {
 
 /** The page reconnects after its member restarts. */
 async function reconnect(browser: Browser): Promise<void> {
-  const place = [OUR_ETCD, join(folder, "away"), await freePorts()] as const;
-  const member = await MemberProcess.start(...place);
+  const startArgs = [OUR_ETCD, join(folder, "away"), await freePorts()] as const;
+  const member = await MemberProcess.start(...startArgs);
   const page = await openPage(browser, member.endpoint);
   await page.getByText(/^Connected to m1/).waitFor();
   await member.stop();
   await page.getByText(/^No response from this member/).waitFor();
-  const again = await MemberProcess.start(...place);
+  const again = await MemberProcess.start(...startArgs);
   await page.getByText(/^Connected to m1/).waitFor();
   assert.ok(browserErrors.splice(0).every((text) => text.includes("ERR_CONNECTION")));
   await page.close();
@@ -594,7 +594,7 @@ async function outOfSpace(browser: Browser): Promise<void> {
   await page.getByText(/^CRITICAL: the backend quota is exhausted/).waitFor();
   await screenshot(page, "no-space");
   await checkAccessibility(page);
-  await show(page, at("/logs/0"));
+  await navigate(page, keyRoute("/logs/0"));
   await page.getByText("Show all").waitFor();
   await page.close();
   await member.stop();
@@ -604,7 +604,7 @@ const ROUNDS = 18;
 const ROUND_MS = 5000;
 /** The longest polling interval of any page. */
 const CYCLE_MS = 30_000;
-const PAGE_AFTER_MS = 1450;
+const PAGE_STAGGER_MS = 1450;
 const PUT_EVERY_MS = 5;
 
 /** Sends puts in an open loop, to avoid coordinated omission. */
@@ -626,9 +626,13 @@ interface Recorded {
 }
 
 /** Returns the requests that an open page sends in one polling cycle. */
-async function record(browser: Browser, endpoint: string, view: string): Promise<Recorded[]> {
+async function recordRequests(
+  browser: Browser,
+  endpoint: string,
+  view: string,
+): Promise<Recorded[]> {
   const page = await openPage(browser, endpoint);
-  await show(page, view);
+  await navigate(page, view);
   await sleep(ROUND_MS / 2);
   const recorded: Recorded[] = [];
   const began = performance.now();
@@ -647,8 +651,10 @@ async function record(browser: Browser, endpoint: string, view: string): Promise
  * Prints the effect of 20 open pages on put latency, alternating rounds with and without them.
  * Browsers would compete with the member for CPU, so plain sockets replay their requests.
  */
-async function twentyPages(browser: Browser, member: MemberProcess): Promise<void> {
-  const views = await Promise.all(VIEWS.map((view) => record(browser, member.endpoint, view)));
+async function measureOpenPages(browser: Browser, member: MemberProcess): Promise<void> {
+  const views = await Promise.all(
+    VIEWS.map((view) => recordRequests(browser, member.endpoint, view)),
+  );
   const { hostname, port } = new URL(`http://${member.endpoint}`);
   let [sent, answered] = [0, 0];
   const pages = Array.from({ length: 20 }, () =>
@@ -664,7 +670,7 @@ async function twentyPages(browser: Browser, member: MemberProcess): Promise<voi
     for (const [n, page] of pages.entries()) {
       for (const { atMs, request } of views[n % views.length]!) {
         // Stagger the pages, as independent browsers would be.
-        const dueMs = (atMs + n * PAGE_AFTER_MS + round * ROUND_MS) % CYCLE_MS;
+        const dueMs = (atMs + n * PAGE_STAGGER_MS + round * ROUND_MS) % CYCLE_MS;
         if (dueMs >= ROUND_MS) continue;
         sent++;
         setTimeout(() => page.write(request), dueMs);
@@ -675,10 +681,10 @@ async function twentyPages(browser: Browser, member: MemberProcess): Promise<voi
   }
   for (const page of pages) page.destroy();
   console.log(`  the pages have sent ${sent} requests`);
-  const of = (timesMs: number[], share: number): number =>
+  const quantile = (timesMs: number[], share: number): number =>
     timesMs.sort((a, b) => a - b)[Math.floor(timesMs.length * share)]!;
   for (const share of [0.5, 0.99]) {
-    const [idle, open] = [of(idleMs, share), of(openMs, share)];
+    const [idle, open] = [quantile(idleMs, share), quantile(openMs, share)];
     const times = `${idle.toFixed(2)} ms idle, ${open.toFixed(2)} ms with 20 pages`;
     console.log(
       `  p${100 * share} of ${openMs.length} puts: ${times}, ${(open / idle).toFixed(2)}×`,
@@ -703,7 +709,7 @@ async function millionKeys(browser: Browser): Promise<void> {
   }
   const page = await openPage(browser, member.endpoint);
   const began = performance.now();
-  await show(page, `keys/${encodeURIComponent("/many/")}`);
+  await navigate(page, `keys/${encodeURIComponent("/many/")}`);
   await page.getByText("key-0").waitFor();
   console.log(`  the first keys of a million after ${Math.round(performance.now() - began)} ms`);
   await page.getByLabel("Search keys").fill("/many/key-98765");
@@ -714,7 +720,7 @@ async function millionKeys(browser: Browser): Promise<void> {
   console.log(`  all names searched in ${Math.round(performance.now() - searchBegan)} ms`);
   await screenshot(page, "million");
   await page.close();
-  await twentyPages(browser, member);
+  await measureOpenPages(browser, member);
   await member.stop();
 }
 

@@ -246,13 +246,13 @@ export class MixedCluster {
   }
 
   async #createMember(flavor: Flavor): Promise<MixedMember> {
-    const name = `m${this.#count++}`;
+    const name = `m${this.#nextMemberNumber++}`;
     const isSecure = this.#flags.some((flag) => flag.startsWith("--peer-"));
     const scheme = isSecure ? "https" : "http";
     return new MixedMember(name, flavor, this.#directory, await freePorts(), scheme);
   }
 
-  #count = 1;
+  #nextMemberNumber = 1;
 }
 
 /** Retries until `isDone` returns true without throwing. */

@@ -13,7 +13,7 @@ const HEADER_TAG = 0x0a;
 const CALL_TIMEOUT_MS = 5_000;
 const TIME_TO_LIVE = "Lease/LeaseTimeToLive";
 /** For a request that cannot be decoded, each protobuf library words the reason differently. */
-const UNREADABLE = /error unmarshalling request/;
+const UNMARSHAL_ERROR = /error unmarshalling request/;
 
 export async function describeCall(caller: CallEngine, { path, message }: Call): Promise<string> {
   const method = {
@@ -27,7 +27,7 @@ export async function describeCall(caller: CallEngine, { path, message }: Call):
     return path.endsWith(TIME_TO_LIVE) ? timeToLiveText(response) : responseText(response);
   } catch (error) {
     if (!(error instanceof RpcError)) throw error;
-    const text = UNREADABLE.test(error.message) ? "unreadable" : error.message;
+    const text = UNMARSHAL_ERROR.test(error.message) ? "unreadable" : error.message;
     return `code ${error.code}: ${text}`;
   }
 }

@@ -39,8 +39,9 @@ export class WatchSession {
   async perform(step: WatchStep): Promise<void> {
     switch (step.kind) {
       case "create": {
-        const { back, request } = step;
-        const startRevision = back === undefined ? 0 : Math.max(0, this.#revision - back);
+        const { revisionsAgo, request } = step;
+        const startRevision =
+          revisionsAgo === undefined ? 0 : Math.max(0, this.#revision - revisionsAgo);
         this.#stream.send({ createRequest: { ...request, startRevision } });
         // Without this pause the next write would sometimes come first.
         return this.#settle();
@@ -51,7 +52,9 @@ export class WatchSession {
         return this.#settle();
       case "compact":
         await this.#settle();
-        return this.#write(() => this.#client.kv.compact({ revision: this.#revision - step.back }));
+        return this.#write(() =>
+          this.#client.kv.compact({ revision: this.#revision - step.revisionsAgo }),
+        );
       case "put":
         return this.#write(() => this.#client.kv.put(step.request));
       case "delete":

@@ -18,8 +18,12 @@ export type WatchStep =
   | { readonly kind: "put"; readonly request: PutRequestInit }
   | { readonly kind: "delete"; readonly request: DeleteRangeRequestInit }
   | { readonly kind: "txn"; readonly request: TxnRequestInit }
-  | { readonly kind: "compact"; readonly back: number }
-  | { readonly kind: "create"; readonly back: number | undefined; readonly request: CreateRequest }
+  | { readonly kind: "compact"; readonly revisionsAgo: number }
+  | {
+      readonly kind: "create";
+      readonly revisionsAgo: number | undefined;
+      readonly request: CreateRequest;
+    }
   | { readonly kind: "control"; readonly request: WatchRequestInit };
 type CreateRequest = Exclude<WatchRequestInit["createRequest"], Uint8Array | undefined>;
 
@@ -35,7 +39,7 @@ const create = fc.record({
   filters: fc.array(fc.constantFrom(0, 1, 7), { maxLength: 2 }) as fc.Arbitrary<FilterType[]>,
 });
 /** How many revisions back the watcher starts. A negative value is in the future. */
-const back = fc.oneof(
+const revisionsAgo = fc.oneof(
   { weight: 2, arbitrary: fc.constant(undefined) },
   { weight: 3, arbitrary: fc.integer({ min: -3, max: 40 }) },
 );
@@ -51,10 +55,17 @@ export const watchSteps: fc.Arbitrary<WatchStep> = fc.oneof(
     arbitrary: fc.record({ kind: fc.constant("delete" as const), request: deleteRange }),
   },
   { weight: 4, arbitrary: fc.record({ kind: fc.constant("txn" as const), request: txn }) },
-  { weight: 1, arbitrary: fc.record({ kind: fc.constant("compact" as const), back: fc.nat(20) }) },
+  {
+    weight: 1,
+    arbitrary: fc.record({ kind: fc.constant("compact" as const), revisionsAgo: fc.nat(20) }),
+  },
   {
     weight: 4,
-    arbitrary: fc.record({ kind: fc.constant("create" as const), back, request: create }),
+    arbitrary: fc.record({
+      kind: fc.constant("create" as const),
+      revisionsAgo,
+      request: create,
+    }),
   },
   { weight: 2, arbitrary: fc.record({ kind: fc.constant("control" as const), request: control }) },
 );

@@ -54,8 +54,8 @@ async function otherFlags(directory: string, given: readonly string[]): Promise<
   const valueGiven = (name: string): string | undefined =>
     given.find((flag) => flag.startsWith(`--${name}=`))?.slice(name.length + 3);
   const ownPeer = `http://127.0.0.1:${ports.peer}`;
-  const clustered = valueGiven("initial-cluster")?.split("=")[1];
-  const peer = valueGiven("initial-advertise-peer-urls") ?? clustered ?? ownPeer;
+  const initialClusterUrl = valueGiven("initial-cluster")?.split("=")[1];
+  const peer = valueGiven("initial-advertise-peer-urls") ?? initialClusterUrl ?? ownPeer;
   const all: Record<string, string> = {
     name: "m1",
     "data-dir": join(directory, "data"),

@@ -5,7 +5,7 @@
  * Runs the command and calls `untilSignal` once it has started. That call resolves with the signal
  * to send to the command, or with undefined to let the command exit by itself.
  */
-type Run = (ending: () => Promise<string | undefined>) => Promise<string[]>;
+type Run = (untilSignal: () => Promise<string | undefined>) => Promise<string[]>;
 
 interface Command {
   readonly end: (signal: string | undefined) => void;

@@ -9,7 +9,7 @@ export interface Difference {
   readonly expected: readonly string[];
   readonly actual: readonly string[];
   /** The reason why the difference is accepted, if it is. */
-  readonly known: string | undefined;
+  readonly knownReason: string | undefined;
 }
 
 export interface KnownDifference {
@@ -51,7 +51,7 @@ export function compareTranscripts(
         command,
         expected: output,
         actual: other?.output ?? ["not performed"],
-        known: entry?.reason,
+        knownReason: entry?.reason,
       },
     ];
   });
@@ -130,7 +130,7 @@ export function showDifference(difference: Difference): string {
   const order = lines.length === 0 ? ["  (the same lines in another order)"] : lines;
   return [
     head,
-    ...(difference.known === undefined ? [] : [`  known: ${difference.known}`]),
+    ...(difference.knownReason === undefined ? [] : [`  known: ${difference.knownReason}`]),
     ...order,
   ].join("\n");
 }

@@ -29,7 +29,7 @@ export function decodeLoosely(bytes: Uint8Array): string {
   const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
   let text = "";
   for (let at = 0; at < bytes.length; ) {
-    const length = sequence(bytes, at, strict);
+    const length = validPrefixLength(bytes, at, strict);
     if (length === 0) {
       text += String.fromCharCode(0xdc00 + bytes[at]!);
       at++;
@@ -42,7 +42,7 @@ export function decodeLoosely(bytes: Uint8Array): string {
 }
 
 /** Returns the length of the valid bytes that start here: a run of ASCII, or one character. */
-function sequence(
+function validPrefixLength(
   bytes: Uint8Array,
   from: number,
   strict: InstanceType<typeof TextDecoder>,
@@ -68,11 +68,13 @@ export function bytesOfBlock(lines: readonly string[]): Buffer {
   const parts = ended.replaceAll("<SP>", " ").split(/<0x([0-9a-f]{2})>/);
   return Buffer.concat(
     parts.map((part, at) =>
-      at % 2 === 1 ? Buffer.from(part, "hex") : Buffer.from(part.replace(/<U\+(\w+)>/g, point)),
+      at % 2 === 1
+        ? Buffer.from(part, "hex")
+        : Buffer.from(part.replace(/<U\+(\w+)>/g, unescapeCodePoint)),
     ),
   );
 }
 
-function point(_: string, digits: string): string {
+function unescapeCodePoint(_: string, digits: string): string {
   return String.fromCodePoint(Number.parseInt(digits, 16));
 }

@@ -31,7 +31,7 @@ async function replay(names: readonly string[], stock: string): Promise<Failure[
   const failures: Failure[] = [];
   const compare = (transcript: string, actual: readonly Item[]): void => {
     const all = compareTranscripts(transcript, readTranscript(transcript), actual, known);
-    const unknown = all.filter((difference) => difference.known === undefined);
+    const unknown = all.filter((difference) => difference.knownReason === undefined);
     if (unknown.length === 0) return;
     const report = unknown.map(showDifference).join("\n\n");
     failures.push({ transcript, report, isTimeout: startsWithTimeout(unknown) });

@@ -148,7 +148,9 @@ test("a lease's remaining TTL is masked unless too much time has elapsed", () =>
 
 test("a background command's output is available after it exits", async () => {
   const background = new Background();
-  const started = await background.begin("a", async (ending) => [`ended by ${await ending()}`]);
+  const started = await background.begin("a", async (untilSignal) => [
+    `ended by ${await untilSignal()}`,
+  ]);
   await background.end("a", "SIGINT");
   assert.deepEqual(await started.output, ["ended by SIGINT"]);
   const short = await background.begin("b", async () => ["ended before"]);
@@ -228,7 +230,7 @@ test("outputs are compared, except for log lines and random spaces", () => {
     [],
   );
   const [found] = compareTranscripts("t", expected, stepWith("stdout:", "| KO", "exit: 0"), []);
-  assert.equal(found!.known, undefined);
+  assert.equal(found!.knownReason, undefined);
   assert.match(showDifference(found!), /^t 007: \$ etcdctl put a b\n {2}- \| OK/);
   const spaced = stepWith("status: 200", "body:", '| {"a":"b, c", "d":1}');
   const tight = stepWith("status: 200", "body:", '| {"a":"b, c","d":1}');
@@ -249,7 +251,7 @@ test("known differences apply only to their steps", () => {
     ],
   );
   const [found] = compareTranscripts("t", stepWith("exit: 0"), stepWith("exit: 1"), known);
-  assert.equal(found!.known, "because of this");
+  assert.equal(found!.knownReason, "because of this");
   assert.deepEqual(staleKnown(known, [found!], ["t", "u"]), [known[1]]);
   assert.deepEqual(staleKnown(known, [], ["t"]), [known[0]]);
 });
@@ -261,7 +263,7 @@ test("a transcript is retried only if its first difference is an unexpected time
     command: "etcdctl put a 1",
     expected: [expected],
     actual: [actual],
-    known: undefined,
+    knownReason: undefined,
   });
   const deadline = "| Error: context deadline exceeded";
   const timeout = difference("| OK", deadline);

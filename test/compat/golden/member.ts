@@ -20,7 +20,7 @@ export interface Identity {
 }
 
 /** The initial members' IDs are below this, so that added members can get higher IDs. */
-const FIRST_IDS_END = 3n << 60n;
+const INITIAL_ID_LIMIT = 3n << 60n;
 
 /**
  * Finds a cluster token for which all IDs have 16 hex and 19 decimal digits, so that tables keep
@@ -34,27 +34,28 @@ export function chooseIdentity(...peerPorts: number[]): Identity {
       digest(Buffer.from(`http://127.0.0.1:${port}${token}`)),
     );
     const isOrdered = memberIds.every((id, at) => at === 0 || id > memberIds[at - 1]!);
-    const isGood = (id: bigint) => isWide(id) && id < FIRST_IDS_END && hasWideLeases(id);
+    const isGood = (id: bigint) =>
+      hasStandardWidth(id) && id < INITIAL_ID_LIMIT && hasStandardLeaseWidth(id);
     if (!isOrdered || !memberIds.every(isGood)) continue;
     const clusterId = digest(Buffer.concat(memberIds.map(bigEndian)));
-    if (isWide(clusterId)) return { token, memberIds, clusterId };
+    if (hasStandardWidth(clusterId)) return { token, memberIds, clusterId };
   }
 }
 
 /** Returns the id that a member gets if it is added in this second. */
-export function idOfAdded(peerUrls: readonly string[], token: string, second: number): bigint {
+export function addedMemberId(peerUrls: readonly string[], token: string, second: number): bigint {
   return digest(Buffer.from(`${[...peerUrls].sort().join("")}${token}${second}`));
 }
 
 /** Reports whether the id has 16 hex and 19 decimal digits. */
-export function isWide(id: bigint): boolean {
+export function hasStandardWidth(id: bigint): boolean {
   return id >= 1n << 60n && id < 1n << 63n && id >= 10n ** 18n;
 }
 
 /**
  * Checks the width of the member's lease IDs, which start with the last two bytes of its own ID.
  */
-function hasWideLeases(memberId: bigint): boolean {
+function hasStandardLeaseWidth(memberId: bigint): boolean {
   return (memberId & 0x7fffn) > 0x1000n;
 }
 

@@ -109,7 +109,7 @@ export class Normalizer {
   readonly #placeholders: (readonly [string, string])[];
   readonly #token: string;
   readonly #ids: (readonly [string, string])[] = [];
-  readonly #encoded: (readonly [Buffer, string])[] = [];
+  readonly #varintIds: (readonly [Buffer, string])[] = [];
 
   constructor(values: RunValues) {
     this.#placeholders = [
@@ -127,7 +127,7 @@ export class Normalizer {
   register(id: bigint, name: string): void {
     this.#placeholders.unshift(...idNames(id, name));
     this.#ids.push([id.toString(16), `<${name}>`]);
-    this.#encoded.push([varint(id), `<${name}:varint>`]);
+    this.#varintIds.push([varint(id), `<${name}:varint>`]);
   }
 
   /** Replaces the placeholders in a command or an input with their values. */
@@ -140,10 +140,10 @@ export class Normalizer {
   /** Returns an output as the lines that a transcript stores. */
   lines(bytes: Buffer): string[] {
     if (bytes.length === 0) return [];
-    const text = withoutElapsed(decodeLoosely(this.#withoutEncodedIds(bytes)));
+    const text = maskRemainingTtls(decodeLoosely(this.#maskVarintIds(bytes)));
     const hasNewline = text.endsWith("\n");
     const raw = (hasNewline ? text.slice(0, -1) : text).split("\n");
-    const { lines, cut } = cutRuntime(raw);
+    const { lines, cut } = maskGoRuntimeOutput(raw);
     const out = withoutRepetitions(this.#replaceAll(lines)).map(escapeLine);
     const usage = lines.indexOf("Usage:");
     if (!hasNewline && !cut && usage < 0) out[out.length - 1] += "<NO-NEWLINE>";
@@ -151,9 +151,9 @@ export class Normalizer {
   }
 
   /** Replaces varint-encoded IDs, because raw protobuf can appear in the middle of other output. */
-  #withoutEncodedIds(bytes: Buffer): Buffer {
+  #maskVarintIds(bytes: Buffer): Buffer {
     let out = bytes;
-    for (const [encoded, name] of this.#encoded) {
+    for (const [encoded, name] of this.#varintIds) {
       for (let at = out.indexOf(encoded); at >= 0; at = out.indexOf(encoded)) {
         const rest = out.subarray(at + encoded.length);
         out = Buffer.concat([out.subarray(0, at), Buffer.from(name), rest]);
@@ -163,7 +163,7 @@ export class Normalizer {
   }
 
   /** Shows encoded keys that contain ids, as in -w json and --hex, in decoded form. */
-  #withEncodedKeys(text: string): string {
+  #withDecodedKeys(text: string): string {
     return text
       .replace(/(?<=":")[A-Za-z0-9+/]{16,}={0,2}(?=")/g, (found) => this.#decoded(found, "base64"))
       .replace(/(?:\\x[0-9a-f]{2}){16,}/g, (found) => this.#decoded(found, "hex"));
@@ -178,7 +178,7 @@ export class Normalizer {
   }
 
   line(text: string): string {
-    let line = this.#withEncodedKeys(text);
+    let line = this.#withDecodedKeys(text);
     for (const [value, name] of this.#placeholders) {
       if (!line.includes(value)) continue;
       // A port's digits can also occur by chance inside a duration, a timestamp or a hash.
@@ -219,7 +219,7 @@ export class Normalizer {
   }
 }
 
-function withoutElapsed(text: string): string {
+function maskRemainingTtls(text: string): string {
   const replace = (left: string, ...rest: readonly unknown[]): string => {
     const { granted } = rest.at(-1) as { readonly granted: string };
     const elapsed = Number(granted) - Number(left);
@@ -249,7 +249,7 @@ function idNames(id: bigint, name: string): (readonly [string, string])[] {
  * Replaces Go's stack traces and the --debug log with placeholders. Output after a goroutine dump
  * or gRPC log line is dropped.
  */
-function cutRuntime(raw: readonly string[]): { lines: string[]; cut: boolean } {
+function maskGoRuntimeOutput(raw: readonly string[]): { lines: string[]; cut: boolean } {
   const lines: string[] = [];
   for (let at = 0; at < raw.length; at++) {
     const line = raw[at]!;

@@ -13,7 +13,7 @@ const TIMEOUT_MS = 5000;
 
 export async function performHttp(
   step: Step,
-  setting: StepContext,
+  context: StepContext,
   normalizer: Normalizer,
 ): Promise<string[]> {
   const [method = "", path = ""] = splitWords(step.command);
@@ -27,7 +27,7 @@ export async function performHttp(
   }
   const times = option(step, "body-times");
   if (times !== undefined) body = repeatedBody(times);
-  const port = option(step, "port") === "peer" ? setting.peerPort : setting.clientPort;
+  const port = option(step, "port") === "peer" ? context.peerPort : context.clientPort;
   try {
     const options = { port, method, path: normalizer.expand(path), headers, body };
     const timeoutSeconds = option(step, "timeout");

@@ -5,7 +5,7 @@ import { bytesOfBlock, unescapeWord } from "./escape.ts";
 import { untilIdle } from "./idle.ts";
 import type { Normalizer } from "./normalize.ts";
 import { protobufLines } from "./protobuf-text.ts";
-import { isRule } from "./tables.ts";
+import { isBorder } from "./tables.ts";
 import { type Step, splitWords } from "./transcript.ts";
 
 /** The command line of each program: its path and first arguments. */
@@ -25,18 +25,18 @@ export interface StepContext {
 const TIMEOUT_SECONDS = 40;
 /** Minimum waits for a long-running command: to start, and then to receive each change. */
 const SETTLE_MS = 1500;
-const ARRIVE_MS = 400;
+const DELIVERY_MS = 400;
 const PIPE_CLOSE_MS = 5000;
 
 export interface Hooks {
   /** Called when the command has exited, before its output is normalized. */
-  readonly beforeLines?: () => Promise<void>;
+  readonly onExited?: () => Promise<void>;
   /**
    * Called when a long-running program has started, before the step changes or signals anything.
    */
-  readonly settled?: () => Promise<void>;
+  readonly onStarted?: () => Promise<void>;
   /** Overrides the step's `signal:`. Called after startup, and resolves with the signal to send. */
-  readonly ending?: () => Promise<string | undefined>;
+  readonly untilSignal?: () => Promise<string | undefined>;
 }
 
 export async function runProgram(
@@ -66,12 +66,12 @@ export async function runProgram(
   }
   const signal = option(step, "signal");
   const runConcurrentSteps = async (pid: number) => {
-    await hooks.settled?.();
+    await hooks.onStarted?.();
     for (const other of concurrentStepsOf(step)) {
       await runProgram(other, programs, context, normalizer);
-      await untilIdle(pid, ARRIVE_MS);
+      await untilIdle(pid, DELIVERY_MS);
     }
-    await untilIdle(pid, ARRIVE_MS);
+    await untilIdle(pid, DELIVERY_MS);
     return signal;
   };
   const result = await execute({
@@ -80,9 +80,9 @@ export async function runProgram(
     directory: context.directory,
     input: inputOf(step, normalizer),
     timeoutMs: Number(option(step, "timeout") ?? TIMEOUT_SECONDS) * 1000,
-    ending: hooks.ending ?? (signal === undefined ? undefined : runConcurrentSteps),
+    untilSignal: hooks.untilSignal ?? (signal === undefined ? undefined : runConcurrentSteps),
   });
-  await hooks.beforeLines?.();
+  await hooks.onExited?.();
   return outputOf(result, step, words.includes("protobuf"), normalizer);
 }
 
@@ -146,7 +146,7 @@ interface Execution {
    * Called once the program is running, and resolves with the signal to send. If this is set, the
    * program's stdin stays open.
    */
-  readonly ending: ((pid: number) => Promise<string | undefined>) | undefined;
+  readonly untilSignal: ((pid: number) => Promise<string | undefined>) | undefined;
 }
 
 function execute(options: Execution): Promise<Result> {
@@ -161,10 +161,10 @@ function execute(options: Execution): Promise<Result> {
     // A program may close its input without reading it.
     child.stdin.on("error", () => {});
     let interrupted: Promise<void> | undefined;
-    if (options.ending === undefined) child.stdin.end(options.input);
+    if (options.untilSignal === undefined) child.stdin.end(options.input);
     else {
       child.stdin.write(options.input);
-      interrupted = interrupt(child, options.ending);
+      interrupted = interrupt(child, options.untilSignal);
     }
     child.on("error", reject);
     // Do not wait for the pipes to close, because an orphaned child may hold them open.
@@ -186,12 +186,12 @@ function execute(options: Execution): Promise<Result> {
 
 async function interrupt(
   child: ChildProcess,
-  ending: (pid: number) => Promise<string | undefined>,
+  untilSignal: (pid: number) => Promise<string | undefined>,
 ): Promise<void> {
   // The program could not be started; the "error" event reports that.
   if (child.pid === undefined) return;
   await untilIdle(child.pid, SETTLE_MS);
-  const signal = await ending(child.pid);
+  const signal = await untilSignal(child.pid);
   if (signal !== undefined) child.kill(signal as NodeJS.Signals);
 }
 
@@ -247,9 +247,9 @@ function sortEntries(lines: readonly string[]): string[] {
     const entries = first.slice(1, -1).split(/(?<=\}),(?=\{"[eE]ndpoint")/);
     return [`[${entries.sort().join(",")}]`, ...lines.slice(1)];
   }
-  if (isRule(first)) {
-    const second = lines.findIndex((line, at) => at >= 2 && isRule(line));
-    const last = lines.findIndex((line, at) => at > second && isRule(line));
+  if (isBorder(first)) {
+    const second = lines.findIndex((line, at) => at >= 2 && isBorder(line));
+    const last = lines.findIndex((line, at) => at > second && isBorder(line));
     const rows = lines.slice(second + 1, last).sort();
     return [...lines.slice(0, second + 1), ...rows, ...lines.slice(last)];
   }

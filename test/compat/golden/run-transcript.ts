@@ -10,7 +10,7 @@ import { Background } from "./background.ts";
 import { changeFile } from "./change-file.ts";
 import { Leases } from "./leases.ts";
 import { listFiles, listTree } from "./list-files.ts";
-import { chooseIdentity, idOfAdded, isWide } from "./member.ts";
+import { addedMemberId, chooseIdentity, hasStandardWidth } from "./member.ts";
 import { Normalizer } from "./normalize.ts";
 import { prepareHttp } from "./prepare-http.ts";
 import { performHttp } from "./run-http.ts";
@@ -96,7 +96,7 @@ class TranscriptRunner {
     else if (verb === "cluster") await this.#servers.startCluster();
     else if (verb === "join") await this.#servers.join(Number(words[0]));
     else if (verb === "version") await this.#servers.untilVersion(words[0] ?? "");
-    else if (verb === "lead") await this.#servers.lead(Number(words[0]));
+    else if (verb === "lead") await this.#servers.makeLeader(Number(words[0]));
     else if (verb === "stop") await this.#servers.stop(Number(words[0] ?? 1));
     else if (verb === "wait") await sleep(Number(words[0]) * 1000);
     else if (verb === "interrupt") await this.#background.end(words[0] ?? "", "SIGINT");
@@ -125,7 +125,9 @@ class TranscriptRunner {
       return { output: Promise.resolve(lines) };
     }
     const before = await this.#leases.ids();
-    const started = await this.#background.begin(name, (ending) => this.#run(step, { ending }));
+    const started = await this.#background.begin(name, (untilSignal) =>
+      this.#run(step, { untilSignal }),
+    );
     await this.#registerGranted(step, before);
     return started;
   }
@@ -147,10 +149,11 @@ class TranscriptRunner {
     const registered = this.#registerGranted(step, before);
     registered.catch(() => {});
     // Register the lease before the signal is sent, while the lease still exists.
-    if (option(step, "signal") !== undefined) return this.#run(step, { settled: () => registered });
+    if (option(step, "signal") !== undefined)
+      return this.#run(step, { onStarted: () => registered });
     let failure: unknown;
     const lines = await this.#run(step, {
-      beforeLines: () => registered.catch((error) => void (failure = error)),
+      onExited: () => registered.catch((error) => void (failure = error)),
     });
     if (failure !== undefined)
       throw new Error(`${failure}: ${lines.join("\n")}`, { cause: failure });
@@ -172,7 +175,7 @@ class TranscriptRunner {
   }
 
   #registerLease(id: bigint, name: string): void {
-    if (!isWide(id)) throw new Error(`lease ${id} does not print at the expected width`);
+    if (!hasStandardWidth(id)) throw new Error(`lease ${id} does not print at the expected width`);
     this.#normalizer.register(id, name);
   }
 
@@ -188,11 +191,11 @@ class TranscriptRunner {
     for (let attempt = 0; attempt < ADD_ATTEMPTS; attempt++) {
       const before = await this.#servers.memberIds();
       const isGood = (id: bigint): boolean =>
-        isWide(id) && before.every((memberId) => memberId < id);
-      await untilSecond((second) => isGood(idOfAdded(peerUrls, this.#token, second)));
+        hasStandardWidth(id) && before.every((memberId) => memberId < id);
+      await untilSecond((second) => isGood(addedMemberId(peerUrls, this.#token, second)));
       let id: bigint | undefined;
       output = await this.#run(step, {
-        beforeLines: async () => {
+        onExited: async () => {
           id = (await this.#servers.memberIds()).find((memberId) => !before.includes(memberId));
           if (id !== undefined) this.#normalizer.register(id, name);
         },

@@ -42,12 +42,12 @@ async function main(args: readonly string[]): Promise<void> {
   });
   const shown = args.includes("--known")
     ? found
-    : found.filter((entry) => entry.known === undefined);
+    : found.filter((entry) => entry.knownReason === undefined);
   for (const entry of shown) console.log(`\n${showDifference(entry)}`);
   for (const { transcript, first } of staleKnown(known, found, names)) {
     console.log(`\n${transcript} ${first}: a known difference that no longer occurs`);
   }
-  const unknown = found.filter((entry) => entry.known === undefined).length;
+  const unknown = found.filter((entry) => entry.knownReason === undefined).length;
   const equal = steps - found.length;
   console.log(`\n${equal} of ${steps} equal, ${found.length - unknown} known, ${unknown} unknown`);
   if (unknown > 0) process.exitCode = 1;

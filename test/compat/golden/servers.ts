@@ -48,7 +48,7 @@ export class Servers {
     const members: GoldenMember[] = [];
     for (const number of CLUSTER) members.push(await this.#spawn(number, CLUSTER, "new"));
     for (const member of members) await member.ready();
-    await this.lead(1);
+    await this.makeLeader(1);
   }
 
   /** Starts a member that was added as a learner. */
@@ -58,7 +58,7 @@ export class Servers {
   }
 
   /** Moves leadership to this member. @throws Error when that fails */
-  async lead(number: number): Promise<void> {
+  async makeLeader(number: number): Promise<void> {
     const { memberIds } = this.#options.identity;
     const targetId = memberIds[number - 1]!;
     for (let attempt = 0; attempt < LEAD_ATTEMPTS; attempt++) {

@@ -5,11 +5,11 @@
 type ReplaceCell = (heading: string, text: string) => string;
 
 /** A horizontal border, in ASCII or box-drawing characters. */
-const RULE =
+const BORDER =
   /^[+\u251c\u250c\u2514][-+\u2500\u252c\u253c\u2534\u2524\u2510\u2518\u251c\u250c\u2514]+$/;
 
-export function isRule(line: string): boolean {
-  return RULE.test(line);
+export function isBorder(line: string): boolean {
+  return BORDER.test(line);
 }
 
 function isRow(line: string): boolean {
@@ -18,9 +18,9 @@ function isRow(line: string): boolean {
 
 /** Returns how many lines from `from` on belong to a table; 0 for none. */
 export function tableLength(lines: readonly string[], from: number): number {
-  if (!isRule(lines[from] ?? "") || !isRow(lines[from + 1] ?? "")) return 0;
+  if (!isBorder(lines[from] ?? "") || !isRow(lines[from + 1] ?? "")) return 0;
   let end = from;
-  while (end < lines.length && (isRule(lines[end]!) || isRow(lines[end]!))) end++;
+  while (end < lines.length && (isBorder(lines[end]!) || isRow(lines[end]!))) end++;
   return end - from;
 }
 
@@ -33,13 +33,15 @@ export function replaceInTable(lines: readonly string[], replace: ReplaceCell): 
   const plain = rows.map((row) => row.map((cell) => cell.trim()));
   const widths = widthsOf(plain);
   const alignments = rows.map((row, at) =>
-    row.map((cell, column) => alignmentOf(cell, widths[column]!, at === 0 ? CENTERED : ALIGNED)),
+    row.map((cell, column) =>
+      alignmentOf(cell, widths[column]!, at === 0 ? HEADER_ALIGNMENTS : BODY_ALIGNMENTS),
+    ),
   );
   if (alignments.flat().includes(undefined)) return irregular;
-  const rules = lines
-    .filter(isRule)
+  const borders = lines
+    .filter(isBorder)
     .map((line) => line.slice(1, -1).split(/[+\u252c\u253c\u2534]/));
-  if (rules.some((rule) => rule.some((part, at) => part.length !== widths[at]! + 2))) {
+  if (borders.some((border) => border.some((part, at) => part.length !== widths[at]! + 2))) {
     return irregular;
   }
   const replaced = plain.map((row, at) =>
@@ -48,7 +50,7 @@ export function replaceInTable(lines: readonly string[], replace: ReplaceCell): 
   const newWidths = widthsOf(replaced);
   let row = 0;
   return lines.map((line) => {
-    if (isRule(line)) return drawRule(line, newWidths);
+    if (isBorder(line)) return drawBorder(line, newWidths);
     const cells = replaced[row]!.map(
       (text, at) => ` ${align(text, newWidths[at]!, columnAlignment(alignments, row, at))} `,
     );
@@ -60,8 +62,8 @@ export function replaceInTable(lines: readonly string[], replace: ReplaceCell): 
 type Alignment = "left" | "right" | "center" | "center-right";
 
 /** In the order in which they are tried: text that fills its cell matches every alignment. */
-const ALIGNED: readonly Alignment[] = ["left", "right", "center", "center-right"];
-const CENTERED: readonly Alignment[] = ["center", "center-right", "left", "right"];
+const BODY_ALIGNMENTS: readonly Alignment[] = ["left", "right", "center", "center-right"];
+const HEADER_ALIGNMENTS: readonly Alignment[] = ["center", "center-right", "left", "right"];
 
 function widthsOf(rows: readonly (readonly string[])[]): number[] {
   return rows[0]!.map((_, at) => Math.max(...rows.map((row) => [...row[at]!].length)));
@@ -98,7 +100,7 @@ function align(text: string, width: number, way: Alignment): string {
   return " ".repeat(before[way]) + text + " ".repeat(missing - before[way]);
 }
 
-function drawRule(line: string, widths: readonly number[]): string {
+function drawBorder(line: string, widths: readonly number[]): string {
   const joints = [...line.slice(1, -1).matchAll(/[+\u252c\u253c\u2534]/g)].map(([joint]) => joint);
   const stroke = line[1]!;
   const parts = widths.map((width, at) => stroke.repeat(width + 2) + (joints[at] ?? ""));

@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type HeavyClient, LEASE, PREFIX, rounds } from "../../../bench/heavy-requests.ts";
+import { type HeavyClient, LEASE, PREFIX, requestLists } from "../../../bench/heavy-requests.ts";
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
@@ -57,7 +57,7 @@ class CountingClient implements HeavyClient {
     return Promise.resolve(this.#invoke(path, request, Number.POSITIVE_INFINITY, TIMEOUT_MS));
   }
 
-  callFor(path: string, request: Uint8Array, timeoutMs: number): Promise<void> {
+  callWithTimeout(path: string, request: Uint8Array, timeoutMs: number): Promise<void> {
     this.#invoke(path, request, Number.POSITIVE_INFINITY, timeoutMs);
     return Promise.resolve();
   }
@@ -149,7 +149,7 @@ class CountingClient implements HeavyClient {
 }
 
 test("no request does unbounded work in one event-loop iteration", async () => {
-  for (const list of rounds(KEYS)) {
+  for (const list of requestLists(KEYS)) {
     const client = new CountingClient();
     for (const { name, isHttp, run } of list) {
       if (isHttp === true) continue;
@@ -161,7 +161,7 @@ test("no request does unbounded work in one event-loop iteration", async () => {
 });
 
 test("no request blocks the main thread on reads from a cold database", async () => {
-  for (const list of rounds(KEYS)) {
+  for (const list of requestLists(KEYS)) {
     const client = new CountingClient();
     for (const { name, isHttp, run } of list) {
       if (isHttp === true) continue;
