@@ -64,6 +64,7 @@ export const deleteRange: fc.Arbitrary<DeleteRangeRequestInit> = fc.record({
   prevKv: fc.boolean(),
 });
 
+/** A bound of a revision filter. 0 disables the filter. */
 const bound = fc.oneof({ weight: 4, arbitrary: fc.constant(0) }, fc.nat(40));
 
 export const range: fc.Arbitrary<RangeRequestInit> = fc.record({
@@ -92,6 +93,7 @@ const compare: fc.Arbitrary<CompareInit> = fc
   .map(({ operand, isUnset, ...rest }) => {
     if (isUnset) return rest;
     switch (rest.target) {
+      // The cases are the values of CompareTarget: VERSION, CREATE, MOD, VALUE and LEASE.
       case 0:
         return { ...rest, version: operand };
       case 1:

@@ -131,7 +131,8 @@ export class ModelChecker {
         this.range({ ...step.request, revision: this.#revision(step.back) });
         break;
       case "compact":
-        // Revision 0 is left out: after a restart neither we nor etcd remember a compaction at 0.
+        // Skip revision 0, because neither Quorate nor etcd remembers that compaction after a
+        // restart.
         this.#compact(Math.max(1, this.#revision(step.back)));
         break;
       case "compactStep":
@@ -193,8 +194,8 @@ export class ModelChecker {
     this.#checkRecords();
     this.hash(0);
     for (const { revision, previous } of this.#compactions) {
-      // The state has no hash for a compaction that finished after a restart, and keeps only the
-      // last ten.
+      // The state has no hash for a compaction that finished after a restart, and it keeps only the
+      // last ten hashes.
       const stored = state.hashes.find(revision);
       if (stored === undefined) continue;
       const { crc, isKeepEmpty } = modelHash(model, revision, previous, true);

@@ -122,6 +122,7 @@ export class ArchivedCluster extends SmallCluster {
         for (const { type, kv } of decodeWatchResponse(this.buffer).events) {
           const unixMs = member.clock.wallMs();
           const revision = history.get(kv!.modRevision) ?? { unixMs, changes: new Map() };
+          // Event type 0 is PUT.
           revision.changes.set(text(kv!.key), type === 0 ? describe(kv!) : undefined);
           history.set(kv!.modRevision, revision);
         }

@@ -203,6 +203,7 @@ export class SimDisk implements Disk {
       throw diskError("EEXIST", "rename", to);
     }
     if (replaced === node) return;
+    // Both updates share one object, which identifies them as a single change.
     const change = {};
     toParent.set(toName, node, change);
     fromParent.set(fromName, undefined, change);

@@ -42,8 +42,9 @@ export function findViolation(
 }
 
 /**
- * Removes operations without a response that prove nothing: all reads, and writes whose value no
- * client saw. Such a write is kept if a swap failed, because the write may have caused that.
+ * Drops the operations that got no response and that cannot have affected any response: reads, and
+ * writes whose value no client saw. If any swap failed, all writes are kept, because an unseen
+ * write may have caused the failure.
  */
 function withoutUnobserved(operations: readonly Operation[]): Operation[] {
   const seen = new Set<Value>();
@@ -99,6 +100,7 @@ function isLinearizable(operations: readonly Operation[], maxConfigurations: num
       event = event.next;
     }
   }
+  // Either every operation was linearized, or the search reached its limit and is undecided.
   return true;
 }
 

@@ -74,7 +74,8 @@ export class JoinSimulation {
     if (this.#keepsMajority) {
       const isHealed = cluster.awaitHealed();
       this.#recordReplacements();
-      // Delayed messages can still cause an election, which would drop the final writes.
+      // Try three times, because delayed messages can still cause an election that drops the
+      // writes.
       const isWritable = [1, 2, 3].some(() => cluster.checkWrites() === hosts.length);
       if (!isHealed || !isWritable) {
         violations.set(Rule.Heals, hosts.map(({ waitReason }) => waitReason).join(" | "));
@@ -128,7 +129,9 @@ export class JoinSimulation {
     const intactCount = this.#intact.size - Number(this.#intact.has(host));
     const wipedCount = this.#wiped.size + Number(!this.#wiped.has(host));
     if (this.#keepsMajority && wipedCount >= intactCount) return;
-    // A documented limit: empty founders form a second cluster if no other member can reach them.
+    // Spare the only founder that still has data if the cluster also has other hosts. Empty
+    // founders form a second cluster if no other member can reach them, which is a documented
+    // limitation.
     const isLastFounder = this.#founders.every((other) => (other === host) === !!other.clusterId);
     if (isLastFounder && this.cluster.hosts.length > this.#founders.length) return;
     const { snap, wal } = memberPaths(host.options);

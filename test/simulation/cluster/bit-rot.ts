@@ -41,9 +41,10 @@ export function flipSomeBit(node: SimNode, random: SimRandom, cluster: SimCluste
 }
 
 /**
- * Flips a bit or zeroes a page in the database. Between scrubs, a running member serves history and
- * large ranges without verifying checksums, which is a documented limitation that the oracle would
- * report. `isLive` therefore restricts the corruption to page headers, which every read validates.
+ * Flips a bit or zeroes a page in the database. If the member is running (`isLive`), only page
+ * headers are corrupted, because every read validates them. Other corruption could reach clients,
+ * and the oracle would report it: between scrubs, a member serves history and large ranges without
+ * verifying checksums, which is a documented limitation.
  */
 export function corruptDatabase(
   node: SimNode,

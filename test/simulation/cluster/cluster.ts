@@ -137,8 +137,8 @@ export class SimCluster implements NodeObserver {
   }
 
   /**
-   * Whether a majority remains intact if `node` is lost or corrupted too. A corrupted node counts
-   * as failed, because it cannot lead while quarantined, even if only it has the newest entries.
+   * Whether a majority remains intact if `node` fails too. A corrupted node counts as failed,
+   * because a quarantined member cannot lead, even if no other member has the newest entries.
    */
   toleratesFailureOf(node: SimNode): boolean {
     const failed = this.nodes.filter((other) => other.isLost || other === this.corrupted);

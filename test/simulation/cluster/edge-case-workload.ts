@@ -45,7 +45,7 @@ type Done = (result: Result) => void;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const NOTHING = new Uint8Array(0);
 const DISARM_MS = 200;
-/** Alarm types that block writes, and some unknown ones. */
+/** NOSPACE (1) and CORRUPT (2), which block writes, NONE (0), and two unknown alarm types. */
 const ALARMS = [1, 1, 2, 77, -1, 0] as readonly AlarmType[];
 const IDS: readonly bigint[] = [0n, 1n, 2n ** 64n - 1n];
 const VERSIONS = ["", "abc", "3.7", "3.6.0", "3.7.0", "x".repeat(5000)];
@@ -234,6 +234,7 @@ export class EdgeCaseWorkload {
   }
 }
 
+/** Reports whether the alarm is NOSPACE (1) or CORRUPT (2). */
 export function blocksWrites({ alarm }: { readonly alarm: number }): boolean {
   return alarm === 1 || alarm === 2;
 }

@@ -94,7 +94,10 @@ export class MembershipWorkload {
   }
 }
 
-/** Simulates an alarm that was in flight when its member was removed. It must not block writes. */
+/**
+ * Simulates a NOSPACE alarm that was in flight when its member was removed. The alarm must not
+ * block writes.
+ */
 function raiseAlarm(client: SimClient, memberID: bigint): void {
   const request = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm: 1 });
   client.send("late alarm", "/etcdserverpb.Maintenance/Alarm", request, () => {});

@@ -8,11 +8,13 @@ import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
 import type { FaultKind } from "./swarm.ts";
 
+/** Ranges for how long a stopped member stays down. */
 const DOWN_MS: readonly (readonly [number, number])[] = [
   [1, 50],
   [100, 2000],
   [2000, 15_000],
 ];
+/** Ranges for how long a partition or a pause lasts. */
 const CUT_MS: readonly (readonly [number, number])[] = [
   [10, 500],
   [500, 4000],
@@ -239,7 +241,8 @@ export class Nemesis {
     const cluster = this.#cluster;
     const { member } = node;
     if (cluster.plan.memberCount < 3 || !node.isReady || member!.status.isQuarantined) return;
-    // With membership changes there is no bit rot, and the lost nodes are not running members.
+    // In runs with membership changes, bit rot is disabled, and the nodes that stay down are not
+    // members. They do not count as failures, so the check is skipped.
     if (!cluster.plan.operations.includes("members") && !cluster.toleratesFailureOf(node)) return;
     cluster.corrupted = node;
     const isLive = this.#random.oneIn(2);

@@ -94,7 +94,7 @@ export function checkResponse(
   response: Uint8Array | RpcError,
 ): void {
   if (response instanceof RpcError && isTransient(response)) return;
-  // Rejected before being proposed, so the oracle has no expected response.
+  // A request that is rejected before it is proposed has no expected response in the oracle.
   const isEarly = sent.requestId === undefined && sent.username === "";
   if (isEarly && response === Errors.UserEmpty && oracle.authStore.isEnabled) return;
   if (response instanceof RpcError && response.message.startsWith(QUOTA_ERROR_PREFIX)) {
@@ -129,7 +129,7 @@ export function checkResponse(
     sent.name);
 }
 
-/** A prefix quota may reject a put only if it would be full counting all puts in flight. */
+/** A prefix quota may reject a put only if the usage plus all puts in flight reaches the limit. */
 function checkQuotaError({ name, requestId }: SentRequest, { message }: RpcError): void {
   const [, used, limit, unit] = /exceeded: (\d+) of (\d+) (keys|bytes)$/.exec(message) ?? [];
   const pending = MAX_PENDING_PUTS * (unit === "keys" ? 1 : MAX_PUT_BYTES);

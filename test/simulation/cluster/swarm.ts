@@ -88,8 +88,8 @@ const WEIGHTS: Readonly<Record<OperationKind, number>> = {
 };
 
 /**
- * The longest duration covers the slowest events: the 7 s request timeout and outages of up to 15
- * s. Beyond that, more seeds find more bugs per CPU second than longer runs.
+ * The longest duration covers the slowest events: the 7-second request timeout and outages of up to
+ * 15 seconds. Beyond that, more seeds find more bugs per CPU second than longer runs do.
  */
 const DURATIONS_MS: readonly number[] = [4000, 8000, 20_000];
 
@@ -115,6 +115,7 @@ export interface Plan {
   readonly options: Partial<MemberOptions>;
   readonly walSegmentBytes: number;
   readonly network: NetworkFaults;
+  /** The possible outcomes of an unsynced write on power loss. */
   readonly fates: readonly Fate[];
   /** True if database reads miss the OS page cache. */
   readonly isCold: boolean;
@@ -165,8 +166,8 @@ export function drawPlan(seed: number, changes: PlanOverrides = {}): Plan {
     restoredRevisions: root.fork("restored").pick([0, 0, 0, 1, 30]),
     options: {
       ...drawOptions(root.fork("options"), faults),
-      // Runs with only the edge-case workload add learners that never start. The strict check would
-      // reject the changes under test.
+      // Without the membership workload, the edge-case workload adds learners that never start. The
+      // strict check would then reject the changes under test.
       strictReconfigCheck: operations.includes("members") || !operations.includes("edgeCases"),
       keysPerStep: root.fork("slices").pick([1, 2, 512]),
       ...(quotaBytes > 0 ? { autoMaintenance: "on", quotaBackendBytes: quotaBytes } : {}),

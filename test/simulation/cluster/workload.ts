@@ -288,7 +288,8 @@ export class Workload {
         { requestRange: { key: bytes(key), rangeEnd: bytes(random.pick(["", "\0"])) } },
       ]);
     const compare: CompareInit[] = random.oneIn(2)
-      ? [{ key: bytes(first!), target: 0, result: 1, version: random.below(3) }]
+      ? // Target 0 is VERSION, and result 1 is GREATER.
+        [{ key: bytes(first!), target: 0, result: 1, version: random.below(3) }]
       : [];
     const request = encodeTxnRequest({
       compare,

@@ -58,6 +58,7 @@ const keepsNoTombstone = (): (() => void) =>
   replace(KeyHistory.prototype, "findKeptByCompaction", (search) => {
     return function (this: KeyHistory, slot, atMain) {
       const last = search.call(this, slot, atMain);
+      // A negative version marks a tombstone, and revision 0 means that nothing is kept.
       if (this.foundMainRevision === atMain && this.foundVersion < 0) {
         this.foundMainRevision = 0;
         this.foundVersion = 1;

@@ -64,6 +64,7 @@ export class Checker {
         const isSame =
           known.data.length === data.length && known.data.every((b, i) => b === data[i]);
         expect(isSame, "index and term identify an entry", () => `${term}/${index}`);
+        // The previous term is -1 if that entry has been compacted.
         const matches = previousTerm < 0 || known.previousTerm === previousTerm;
         expect(
           matches,

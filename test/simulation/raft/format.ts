@@ -23,6 +23,7 @@ export function typeNumber(name: string): number {
   return type;
 }
 
+/** Indexed by ConfChangeType. */
 const changeSigns = ["+", "-", "=", "~"];
 
 /** `+4` adds a voter, `~4` adds a learner, `-4` removes, `=4` updates. */

@@ -131,7 +131,7 @@ export class SimulatedMember {
     return ready.mustSync;
   }
 
-  /** Completes the write: applies entries, then sends a follower's messages. */
+  /** Completes the disk write of `ready`, then applies its committed entries. */
   finishWrite(ready: Ready): void {
     if (ready.snapshot?.metadata !== undefined) this.#install(ready);
     this.#persist(ready.entries, ready.hardState, ready.mustSync);

@@ -235,7 +235,9 @@ export class Simulation {
     }
   }
 
-  /** Chooses the member for a fault: usually the leader, where a fault has the most effect. */
+  /**
+   * Chooses the member for a fault, with a bias toward the leader, where it has the most effect.
+   */
   #victim(): SimulatedMember {
     const leader = this.#randomBelow(2) === 0 ? this.#newestLeader() : undefined;
     return leader ?? this.#members[this.#randomBelow(this.#members.length)]!;
@@ -295,11 +297,13 @@ export class Simulation {
       return;
     }
     const changes = [first];
+    // Add a second change only if the first adds a voter (type 0). Transition 1 is JointImplicit.
     if (first.type === 0) changes.push(this.#drawChange(leader.state.confState));
     leader.raft.proposeConfChange({ transition: 1, changes, context });
   }
 
   #drawChange({ voters, learners }: ConfState): ConfChangeSingle {
+    // The change types are 0 (AddNode), 1 (RemoveNode) and 3 (AddLearnerNode).
     const isLearnerWanted = this.#randomBelow(100) < this.#learnerPercent;
     const become = (isLearnerWanted ? 3 : 0) as ConfChangeType;
     if (this.#members.length < MAX_MEMBERS && this.#randomBelow(3) === 0) {
