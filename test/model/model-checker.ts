@@ -198,7 +198,7 @@ export class ModelChecker {
       // last ten hashes.
       const stored = state.hashes.find(revision);
       if (stored === undefined) continue;
-      const { crc, isKeepEmpty } = modelHash(model, revision, previous, true);
+      const { crc, isKeepEmpty } = modelHash(model, revision, previous, /* isCompaction */ true);
       if (isKeepEmpty && previous > 0) continue;
       assert.deepEqual(stored, { hash: crc, compactRevision: previous, revision });
     }
@@ -219,7 +219,7 @@ export class ModelChecker {
   /** Checks that compaction has left exactly the records that it should keep. */
   #checkRecords(): void {
     const { records, compactRevision } = this.model;
-    const keep = keepSet(this.model, compactRevision, true);
+    const keep = keepSet(this.model, compactRevision, /* withTombstones */ true);
     const expected: string[] = [];
     for (const { main, sub, keyValue } of records) {
       if (main <= compactRevision && !keep.has(`${main}.${sub}`)) continue;
@@ -293,9 +293,15 @@ export class ModelChecker {
     const job = new KeyValueHashJob(state.mvcc, revision);
     while (!job.step(2));
     const at = revision === 0 ? model.revision : revision;
-    // As in etcd, if the keep set is empty, the hash depends on which records have been deleted so
-    // far.
-    const { crc } = modelHash(model, at, model.compactRevision, false, this.#recordNames());
+    // As in etcd, if a compaction at this revision would keep no records, the hash depends on which
+    // records have been deleted so far.
+    const { crc } = modelHash(
+      model,
+      at,
+      model.compactRevision,
+      /* isCompaction */ false,
+      this.#recordNames(),
+    );
     assert.deepEqual(job.result(), {
       hash: crc,
       compactRevision: model.compactRevision,

@@ -121,9 +121,9 @@ export class ScriptCluster {
     ready: (command) => {
       const member = this.#of(command);
       if (!member.raft.hasReady()) this.#out.push(`${member.id} has nothing ready`);
-      else this.#process(member, false);
+      else this.#process(member, /* isQuiet */ false);
     },
-    take: (command) => this.#take(this.#of(command), false),
+    take: (command) => this.#take(this.#of(command), /* isQuiet */ false),
     advance: (command) => this.#advance(this.#of(command)),
     deliver: (command) => {
       for (const message of this.#pick(command)) {

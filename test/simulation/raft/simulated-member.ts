@@ -114,7 +114,11 @@ export class SimulatedMember {
     if (ready !== undefined && ready.snapshot === undefined) {
       const kept = below(ready.entries.length + 2);
       const isAll = kept > ready.entries.length;
-      this.#persist(ready.entries.slice(0, kept), isAll ? ready.hardState : undefined, true);
+      this.#persist(
+        ready.entries.slice(0, kept),
+        isAll ? ready.hardState : undefined,
+        /* isSynced */ true,
+      );
     }
     if (below(2) === 0) this.#hardState = this.#syncedHardState;
     this.ready = undefined;

@@ -355,7 +355,7 @@ export class Simulation {
     if (!isCut && this.#randomBelow(100) >= lossPercent) {
       this.#network.push({ dueAt: this.#round + 1 + this.#randomBelow(maxDelayRounds), message });
     } else if (message.type === MessageType.MsgSnap || this.#randomBelow(4) === 0) {
-      this.#report(message, false);
+      this.#report(message, /* isDelivered */ false);
     }
   }
 

@@ -98,7 +98,7 @@ export class Scenario {
         throw new Error(`line ${index + 1} (${line.trim()}): ${error}`, { cause: error });
       }
     }
-    recover(this.cluster, false);
+    recover(this.cluster, /* mayLoseMinority */ false);
     checkEnd(this.cluster, this.#workload!);
   }
 
