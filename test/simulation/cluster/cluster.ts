@@ -173,10 +173,10 @@ export class SimCluster implements NodeObserver {
 
   removed(node: SimNode): void {
     this.trace.add(`m${node.number} is removed`);
-    const { generation: life } = node;
+    const { generation } = node;
     node.isLost = true;
     this.world.schedule.after(0, () => {
-      if (node.generation === life && node.isUp) node.kill();
+      if (node.generation === generation && node.isUp) node.kill();
     });
   }
 
@@ -211,8 +211,8 @@ export class SimCluster implements NodeObserver {
     this.#thrown ??= end;
   }
 
-  #handleExit({ node, generation: life, cause }: ProcessExit): void {
-    if (node.generation !== life || !node.isUp) return;
+  #handleExit({ node, generation, cause }: ProcessExit): void {
+    if (node.generation !== generation || !node.isUp) return;
     this.trace.add(`m${node.number} exited: ${cause}`);
     node.lastError = cause as Error;
     // A member that is shutting down reports corruption by exiting, not by entering quarantine.

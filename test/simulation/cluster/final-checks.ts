@@ -268,10 +268,10 @@ function awaitFreeQuotas(cluster: SimCluster): void {
   const held = (): string[] =>
     cluster.upNodes.flatMap(({ number, member }) =>
       member!.prefixQuotas.states
-        .filter(({ tracker: room }) => room.pendingCount > 0)
+        .filter(({ tracker }) => tracker.pendingCount > 0)
         .map(
-          ({ prefix, tracker: room }) =>
-            `m${number} has ${room.pendingCount} pending puts under ${prefix}`,
+          ({ prefix, tracker }) =>
+            `m${number} has ${tracker.pendingCount} pending puts under ${prefix}`,
         ),
     );
   const areFree = cluster.runUntil(() => held().length === 0, RECOVERY_LIMIT_MS);

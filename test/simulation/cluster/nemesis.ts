@@ -216,10 +216,10 @@ export class Nemesis {
       kind === "diskFull" ? "ENOSPC" : "EIO",
     );
     this.#cluster.faultyDisks.add(node);
-    const { generation: life } = node;
+    const { generation } = node;
     // Act as the operator: restart the member after the disk error has made it exit.
     const poll = (): void => {
-      if (node.generation === life && node.isUp) this.#later(200, poll);
+      if (node.generation === generation && node.isUp) this.#later(200, poll);
       else if (!node.isUp) this.#restart(node);
     };
     this.#later(200, poll);

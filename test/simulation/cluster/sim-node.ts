@@ -86,7 +86,7 @@ export class SimNode {
     const io = this.machine.start();
     try {
       const member: Member = createMember({
-        io: io,
+        io,
         log: this.#logger(),
         options: { ...this.options, auth: AUTH },
         hasher: new SimHasher(io.clock),
@@ -128,11 +128,11 @@ export class SimNode {
 
   /** Shuts the member down gracefully, as on SIGTERM. */
   stop(done: () => void): void {
-    const { member, generation: life } = this;
+    const { member, generation } = this;
     if (member === undefined || this.isStopping) return;
     this.isStopping = true;
     member.stop(() => {
-      if (this.generation !== life || this.member === undefined) return;
+      if (this.generation !== generation || this.member === undefined) return;
       this.kill();
       done();
     });

@@ -170,8 +170,8 @@ export class SimWatchers {
 }
 
 /** A stream also fails if its user is missing or loses a permission. */
-function isAlive({ node, generation: life, client }: Stream): boolean {
-  return node.isUp && node.generation === life && client.call.error === undefined;
+function isAlive({ node, generation, client }: Stream): boolean {
+  return node.isUp && node.generation === generation && client.call.error === undefined;
 }
 
 function isAwake({ node }: Stream): boolean {
