@@ -154,7 +154,7 @@ function run(seed: number, wrap: (disk: Disk, clock: Clock) => Disk, tally: Tall
     const { clock, disk } = machine.start();
     let isFatal = false;
     let index = 0;
-    if (random.oneIn(3)) machine.disk.dieAt(1 + random.below(400));
+    if (random.oneIn(3)) machine.disk.losePowerAt(1 + random.below(400));
     if (random.oneIn(5)) machine.disk.failAt("sync", 1 + random.below(40), "EIO");
     try {
       const onFatal = () => {
@@ -172,7 +172,7 @@ function run(seed: number, wrap: (disk: Disk, clock: Clock) => Disk, tally: Tall
         });
       }
       const stopAt = index + random.below(250);
-      while (index < stopAt && !isFatal && !machine.disk.dead) {
+      while (index < stopAt && !isFatal && !machine.disk.hasLostPower) {
         index++;
         applyEntry(backend, index, log.entry(index));
         if (random.oneIn(10)) {

@@ -472,7 +472,7 @@ test("interrupted database creation completes at the next startup", () => {
       disk.makeDirectory("/data");
       disk.syncDirectory("/");
       const options = { ...new Harness().options, disk, clock };
-      machine.disk.dieAt(call);
+      machine.disk.losePowerAt(call);
       try {
         Backend.open(options);
       } catch {}

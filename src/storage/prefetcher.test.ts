@@ -7,7 +7,7 @@ import { Prefetcher } from "./prefetcher.ts";
 function cold() {
   const { disk } = new SimWorld(1).machine(1n);
   const file = disk.open("/db", { mode: "create" });
-  disk.isCold = true;
+  disk.hasColdCache = true;
   const fetches: (() => void)[] = [];
   const prefetcher = new Prefetcher(file, (_position, _length, done) => fetches.push(done));
   const read = (page: number) => prefetcher.read(new Uint8Array(8), page * 4096);

@@ -47,7 +47,10 @@ const lease = fc.oneof(
 const rarely = fc.nat(5).map((n) => n === 0);
 
 /** How many revisions to go back from the current one; -1 is a future revision. */
-const back: fc.Arbitrary<number> = fc.oneof(fc.constant(0), fc.integer({ min: -1, max: 30 }));
+const revisionsAgo: fc.Arbitrary<number> = fc.oneof(
+  fc.constant(0),
+  fc.integer({ min: -1, max: 30 }),
+);
 
 export const put: fc.Arbitrary<PutRequestInit> = fc.record({
   key,
@@ -65,7 +68,7 @@ export const deleteRange: fc.Arbitrary<DeleteRangeRequestInit> = fc.record({
 });
 
 /** A bound of a revision filter. 0 disables the filter. */
-const bound = fc.oneof({ weight: 4, arbitrary: fc.constant(0) }, fc.nat(40));
+const revisionBound = fc.oneof({ weight: 4, arbitrary: fc.constant(0) }, fc.nat(40));
 
 export const range: fc.Arbitrary<RangeRequestInit> = fc.record({
   key,
@@ -75,10 +78,10 @@ export const range: fc.Arbitrary<RangeRequestInit> = fc.record({
   sortTarget: fc.constantFrom(0, 0, 1, 2, 3, 4),
   keysOnly: rarely,
   countOnly: rarely,
-  minModRevision: bound,
-  maxModRevision: bound,
-  minCreateRevision: bound,
-  maxCreateRevision: bound,
+  minModRevision: revisionBound,
+  maxModRevision: revisionBound,
+  minCreateRevision: revisionBound,
+  maxCreateRevision: revisionBound,
 });
 
 const compare: fc.Arbitrary<CompareInit> = fc
@@ -88,10 +91,10 @@ const compare: fc.Arbitrary<CompareInit> = fc
     target: fc.constantFrom(0, 1, 2, 3, 4),
     result: fc.constantFrom(0, 1, 2, 3),
     operand: fc.nat(4),
-    isUnset: rarely,
+    omitsOperand: rarely,
   })
-  .map(({ operand, isUnset, ...rest }) => {
-    if (isUnset) return rest;
+  .map(({ operand, omitsOperand, ...rest }) => {
+    if (omitsOperand) return rest;
     switch (rest.target) {
       // The cases are the values of CompareTarget: VERSION, CREATE, MOD, VALUE and LEASE.
       case 0:
@@ -149,12 +152,12 @@ export type Step =
   | { readonly kind: "put"; readonly request: PutRequestInit }
   | { readonly kind: "delete"; readonly request: DeleteRangeRequestInit }
   | { readonly kind: "txn"; readonly request: TxnRequestInit }
-  | { readonly kind: "range"; readonly request: RangeRequestInit; readonly back: number }
-  | { readonly kind: "compact"; readonly back: number }
+  | { readonly kind: "range"; readonly request: RangeRequestInit; readonly revisionsAgo: number }
+  | { readonly kind: "compact"; readonly revisionsAgo: number }
   | { readonly kind: "compactStep"; readonly count: number }
   | { readonly kind: "grant"; readonly lease: bigint }
   | { readonly kind: "revoke"; readonly lease: bigint }
-  | { readonly kind: "hash"; readonly back: number }
+  | { readonly kind: "hash"; readonly revisionsAgo: number }
   | { readonly kind: "save" }
   | { readonly kind: "crash" };
 
@@ -167,9 +170,16 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   { weight: 5, arbitrary: fc.record({ kind: fc.constant("txn" as const), request: txn }) },
   {
     weight: 5,
-    arbitrary: fc.record({ kind: fc.constant("range" as const), request: range, back }),
+    arbitrary: fc.record({
+      kind: fc.constant("range" as const),
+      request: range,
+      revisionsAgo,
+    }),
   },
-  { weight: 2, arbitrary: fc.record({ kind: fc.constant("compact" as const), back }) },
+  {
+    weight: 2,
+    arbitrary: fc.record({ kind: fc.constant("compact" as const), revisionsAgo }),
+  },
   {
     weight: 3,
     arbitrary: fc.record({ kind: fc.constant("compactStep" as const), count: fc.nat(6) }),
@@ -188,7 +198,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
       lease: fc.constantFrom(...LEASES),
     }),
   },
-  { weight: 2, arbitrary: fc.record({ kind: fc.constant("hash" as const), back }) },
+  { weight: 2, arbitrary: fc.record({ kind: fc.constant("hash" as const), revisionsAgo }) },
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("save" as const) }) },
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("crash" as const) }) },
 );

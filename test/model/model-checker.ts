@@ -128,12 +128,12 @@ export class ModelChecker {
         this.#txn(step.request);
         break;
       case "range":
-        this.range({ ...step.request, revision: this.#revision(step.back) });
+        this.range({ ...step.request, revision: this.#revision(step.revisionsAgo) });
         break;
       case "compact":
         // Skip revision 0, because neither Quorate nor etcd remembers that compaction after a
         // restart.
-        this.#compact(Math.max(1, this.#revision(step.back)));
+        this.#compact(Math.max(1, this.#revision(step.revisionsAgo)));
         break;
       case "compactStep":
         for (let i = 0; i < step.count; i++) this.state.compaction.step();
@@ -145,7 +145,7 @@ export class ModelChecker {
         this.#revoke(step.lease);
         break;
       case "hash":
-        this.hash(this.#revision(step.back));
+        this.hash(this.#revision(step.revisionsAgo));
         break;
       case "save":
         this.#storage.save();
@@ -250,10 +250,10 @@ export class ModelChecker {
     const sliced = new RangeResult();
     const { pins } = this.state.mvcc;
     // A transaction between two slices may hold pins as well.
-    const others = pins.count;
+    const otherPinCount = pins.count;
     const cursor = openRange(this.state.mvcc, bytes, view, sliced);
-    while (!cursor.step(1)) assert.equal(pins.count, others + 1);
-    assert.equal(pins.count, others);
+    while (!cursor.step(1)) assert.equal(pins.count, otherPinCount + 1);
+    assert.equal(pins.count, otherPinCount);
     this.#compareRange(sliced, expected);
     if (!SizedRange.supports(view)) return;
     this.#compareSized(new SizedRange(this.state.mvcc, bytes, view, () => {}), expected);
@@ -264,12 +264,12 @@ export class ModelChecker {
     expected: { kvs: KeyValue[]; more: boolean; count: number; revision: number },
   ): void {
     const { pins } = this.state.mvcc;
-    const others = pins.count - 1;
-    while (!sized.measure(1)) assert.equal(pins.count, others + 1);
+    const otherPinCount = pins.count - 1;
+    while (!sized.measure(1)) assert.equal(pins.count, otherPinCount + 1);
     const parts: Uint8Array[] = [];
     while (!sized.areAllKeysSent) parts.push(sized.next(1 + ((parts.length * 37) % 200)).slice());
     sized.close();
-    assert.equal(pins.count, others);
+    assert.equal(pins.count, otherPinCount);
     const message = Buffer.concat(parts);
     assert.equal(message.length, sized.sizeBytes);
     const { kvs } = decodeRangeResponse(message);
@@ -353,7 +353,7 @@ export class ModelChecker {
     assert.equal(writeTxnBody(outcome.txn!, body, 0), body.length);
     Job.runSync(encoder);
     assert.deepEqual(new Uint8Array(Buffer.concat(encoder.chunks)), body);
-    assert.deepEqual(plain(decodeTxnResponse(body)), plain(expected.response));
+    assert.deepEqual(normalize(decodeTxnResponse(body)), normalize(expected.response));
     assert.equal(outcome.revision, expected.revision);
   }
 
@@ -379,8 +379,8 @@ export class ModelChecker {
     assert.equal(outcome.revision, this.model.revision);
   }
 
-  #revision(back: number): number {
-    return Math.max(0, this.model.revision - back);
+  #revision(revisionsAgo: number): number {
+    return Math.max(0, this.model.revision - revisionsAgo);
   }
 
   #apply(index: number, data: Uint8Array): ApplyOutcome {
@@ -404,7 +404,7 @@ export class ModelChecker {
       this.hash(revision);
     }
     this.range({ key: Buffer.from("a") });
-    assert.ok(isBlocked(state), "compaction ran during a partially applied entry");
+    assert.ok(isCompactionIdleOrBlocked(state), "compaction ran during a partially applied entry");
     this.#storage.save();
   }
 
@@ -419,23 +419,25 @@ export class ModelChecker {
   }
 }
 
-function isBlocked(state: State): boolean {
+function isCompactionIdleOrBlocked(state: State): boolean {
   return state.compaction.current === undefined || state.compaction.step() === "blocked";
 }
 
 const EVERYTHING = { key: new Uint8Array(0), rangeEnd: new Uint8Array([0]) };
 
 /** Converts views and buffers, so that they compare by content. */
-function plain<T>(value: T): T {
+function normalize<T>(value: T): T {
   if (value instanceof Uint8Array) return Uint8Array.from(value) as T;
-  if (Array.isArray(value)) return value.map(plain) as T;
+  if (Array.isArray(value)) return value.map(normalize) as T;
   if (typeof value !== "object" || value === null) return value;
-  return Object.fromEntries(Object.entries(value).map(([name, part]) => [name, plain(part)])) as T;
+  return Object.fromEntries(
+    Object.entries(value).map(([name, part]) => [name, normalize(part)]),
+  ) as T;
 }
 
 function decoded(list: KeyValueList | null): KeyValue[] {
   const kvs: KeyValue[] = [];
-  for (let i = 0; i < (list?.count ?? 0); i++) kvs.push(plain(decodeKeyValue(list!.at(i))));
+  for (let i = 0; i < (list?.count ?? 0); i++) kvs.push(normalize(decodeKeyValue(list!.at(i))));
   return kvs;
 }
 
@@ -458,14 +460,14 @@ function modelHash(
   at: number,
   compactRevision: number,
   isCompaction: boolean,
-  physical?: ReadonlySet<string>,
+  storedRecords?: ReadonlySet<string>,
 ): { crc: number; isKeepEmpty: boolean } {
   const keep = keepSet(model, at, isCompaction);
   let crc = crc32c(Buffer.from("key"));
   for (const { main, sub, key, keyValue } of model.records) {
     if (main > at) continue;
     const name = `${main}.${sub}${keyValue === undefined ? "t" : ""}`;
-    if (keep.size === 0 && physical !== undefined && !physical.has(name)) continue;
+    if (keep.size === 0 && storedRecords !== undefined && !storedRecords.has(name)) continue;
     if (main <= compactRevision && keep.size > 0 && !keep.has(`${main}.${sub}`)) continue;
     if (keyValue === undefined && main === compactRevision) continue;
     const revision = new Uint8Array(18);

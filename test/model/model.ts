@@ -54,14 +54,14 @@ export class Model {
   // -- reading
 
   range(request: RangeRequest): ModelRange | RpcError {
-    const now = this.#now();
-    if (request.revision > now) return Errors.FutureRev;
+    const current = this.#txnRevision();
+    if (request.revision > current) return Errors.FutureRev;
     if (request.revision > 0 && request.revision < this.compactRevision) return Errors.Compacted;
-    const at = request.revision > 0 ? request.revision : now;
-    const keys = at === now ? this.#keys : this.#byRevision.get(at)!;
+    const at = request.revision > 0 ? request.revision : current;
+    const keys = at === current ? this.#keys : this.#byRevision.get(at)!;
     const found = inRange(keys, request.key, request.rangeEnd);
     const count = found.length;
-    if (request.countOnly) return { kvs: [], more: false, count, revision: now };
+    if (request.countOnly) return { kvs: [], more: false, count, revision: current };
     const { sortOrder, sortTarget, limit } = request;
     const hasFilter =
       request.minModRevision !== 0 ||
@@ -70,7 +70,7 @@ export class Model {
       request.maxCreateRevision !== 0;
     let kvs = found;
     if (limit > 0 && sortOrder === SortOrder.NONE && !hasFilter) kvs = kvs.slice(0, limit + 1);
-    kvs = kvs.filter((kv) => passes(kv, request));
+    kvs = kvs.filter((kv) => matchesFilters(kv, request));
     if (sortTarget !== SortTarget.KEY || sortOrder !== SortOrder.NONE) {
       const sign = sortOrder === SortOrder.DESCEND ? -1 : 1;
       kvs = [...kvs].sort((a, b) => sign * compareBy(sortTarget, a, b));
@@ -81,7 +81,7 @@ export class Model {
       const lease = sortTarget === SortTarget.VALUE ? undefined : 0n;
       kvs = kvs.map((kv) => ({ ...kv, value: NOTHING, lease: lease ?? kv.lease }));
     }
-    return { kvs, more, count, revision: now };
+    return { kvs, more, count, revision: current };
   }
 
   // -- writing: each of these is a log entry
@@ -108,7 +108,7 @@ export class Model {
     const error = this.#check(plan);
     if (error !== null) return error;
     const response = this.#execute(plan);
-    const revision = this.#now();
+    const revision = this.#txnRevision();
     this.#end();
     return { response, revision };
   }
@@ -148,7 +148,7 @@ export class Model {
 
   // -- inside a transaction
 
-  #now(): number {
+  #txnRevision(): number {
     return this.revision + (this.#changes > 0 ? 1 : 0);
   }
 
@@ -241,11 +241,11 @@ export class Model {
     } else if (op.requestPut !== undefined) {
       const old = this.#put(op.requestPut);
       const prevKv = op.requestPut.prevKv ? old : undefined;
-      response.responsePut = { header: header(this.#now()), prevKv };
+      response.responsePut = { header: header(this.#txnRevision()), prevKv };
     } else if (op.requestDeleteRange !== undefined) {
       const old = this.#delete(op.requestDeleteRange);
       response.responseDeleteRange = {
-        header: header(this.#now()),
+        header: header(this.#txnRevision()),
         deleted: old.length,
         prevKvs: op.requestDeleteRange.prevKv ? old : [],
       };
@@ -291,7 +291,7 @@ function inRange(keys: Keys, key: Uint8Array, rangeEnd: Uint8Array): KeyValue[] 
     .sort((a, b) => Buffer.compare(a.key, b.key));
 }
 
-function passes(kv: KeyValue, request: RangeRequest): boolean {
+function matchesFilters(kv: KeyValue, request: RangeRequest): boolean {
   const { minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = request;
   if (minModRevision !== 0 && kv.modRevision < minModRevision) return false;
   if (maxModRevision !== 0 && kv.modRevision > maxModRevision) return false;

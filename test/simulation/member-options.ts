@@ -5,7 +5,7 @@ import type { MemberOptions } from "../../src/server/options.ts";
 
 const DEFAULTS = buildConfig(new FlagValues(), "flags");
 
-export function memberOptions(different: Partial<MemberOptions> = {}): MemberOptions {
+export function memberOptions(overrides: Partial<MemberOptions> = {}): MemberOptions {
   return {
     ...DEFAULTS,
     name: "m1",
@@ -23,7 +23,7 @@ export function memberOptions(different: Partial<MemberOptions> = {}): MemberOpt
     warningUnaryRequestMs: 1e9,
     leaseCheckpoint: false,
     compactHashCheckMs: 0,
-    ...different,
+    ...overrides,
   };
 }
 

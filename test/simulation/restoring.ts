@@ -21,17 +21,17 @@ interface Backup {
   readonly puts: readonly { readonly key: string; readonly value: string }[];
 }
 
-interface RestoreChanges {
+interface RestoreOverrides {
   readonly fileName?: string;
   readonly bumpRevision?: number;
 }
 
-const made = new Map<string, Backup>();
+const backupCache = new Map<string, Backup>();
 
 /** Returns a cached backup with `count` puts and, if `hasLease` is true, one lease. */
 export function backupOf(count: number, hasLease = false): Backup {
   const name = `${count} ${hasLease}`;
-  let backup = made.get(name);
+  let backup = backupCache.get(name);
   if (backup !== undefined) return backup;
   const source = new SmallCluster(1, 1);
   const member = source.start(1);
@@ -45,7 +45,7 @@ export function backupOf(count: number, hasLease = false): Backup {
   const bytes = new Uint8Array(file.sizeBytes());
   file.read(bytes, 0);
   backup = { bytes, puts };
-  made.set(name, backup);
+  backupCache.set(name, backup);
   return backup;
 }
 
@@ -55,7 +55,7 @@ export function restoreMember(
   machine: SimMachine,
   { bytes }: Backup,
   options: MemberOptions,
-  { fileName = "snapshot.db", bumpRevision = 0 }: RestoreChanges = {},
+  { fileName = "snapshot.db", bumpRevision = 0 }: RestoreOverrides = {},
 ): void {
   const { disk, clock } = machine.start();
   const path = `/${fileName}`;
@@ -88,7 +88,7 @@ export function restoreMember(
 }
 
 /** Applies --force-new-cluster to a stopped member's data directory. */
-export async function force(cluster: SmallCluster, at: number): Promise<void> {
+export async function runForceNewCluster(cluster: SmallCluster, at: number): Promise<void> {
   const { clock, disk } = cluster.world.machine(BigInt(at)).start();
   let isDone = false;
   const options = {

@@ -99,7 +99,7 @@ export class SimClock implements Clock {
   /** The offset of this machine's wall clock from the true time. */
   skewMs = 0;
   /** The duration of one event-loop iteration. If 0, sliced work takes no virtual time. */
-  turnMs = 0;
+  loopIterationMs = 0;
   #pausedUntilMs = 0;
   #alive = true;
 
@@ -124,7 +124,7 @@ export class SimClock implements Clock {
   /** Runs the task after the events that are already due. */
   setImmediate(task: () => void): void {
     const timer = new SimTimer(task);
-    this.#schedule.after(this.turnMs, () => this.#run(timer));
+    this.#schedule.after(this.loopIterationMs, () => this.#run(timer));
   }
 
   /** Suspends the process, like SIGSTOP or a long GC pause. Due events run when it resumes. */

@@ -269,7 +269,7 @@ describe("SimDisk with injected faults", () => {
   it("fails all operations after a power loss", () => {
     const { world, disk } = setUp(1);
     const file = durableFile(disk, "/d/a");
-    disk.dieAt(2);
+    disk.losePowerAt(2);
     file.write(fill(8, 1), 0, () => assert.fail("called after a power loss"));
     assert.throws(() => file.writeBlocking(fill(8, 1), 0), PowerLoss);
     assert.throws(() => disk.list("/d"), PowerLoss);

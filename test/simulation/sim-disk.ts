@@ -54,7 +54,7 @@ export interface SimDiskOptions {
   readonly syncMs?: readonly [number, number];
 }
 
-/** Thrown by every call after the power loss that `dieAt` scheduled. */
+/** Thrown by every call after the power loss that `losePowerAt` scheduled. */
 export class PowerLoss extends Error {
   override name = "PowerLoss";
 }
@@ -75,11 +75,11 @@ export class SimDisk implements Disk {
   readonly calls: Record<Operation | "any", number> = newCounts();
   #root = new SimDirectoryNode();
   #faults: Fault[] = [];
-  #callsUntilDeath = Infinity;
+  #callsUntilPowerLoss = Infinity;
   /** The result of `freeBytes`. Tests set it; writes do not reduce it. */
   availableBytes: number = Number.POSITIVE_INFINITY;
   /** If true, the OS page cache contains only pages that were prefetched. */
-  isCold = false;
+  hasColdCache = false;
   /** The prefetched page numbers. For simplicity, all files share this set. */
   readonly cachedPages: Set<number> = new Set();
   /** The number of reads that missed the page cache, and so would have blocked. */
@@ -104,16 +104,16 @@ export class SimDisk implements Disk {
 
   clearFaults(): void {
     this.#faults = [];
-    this.#callsUntilDeath = Infinity;
+    this.#callsUntilPowerLoss = Infinity;
   }
 
   /** Makes the nth and all later calls throw `PowerLoss`. The test should then call `crash`. */
-  dieAt(n: number): void {
-    this.#callsUntilDeath = n - 1;
+  losePowerAt(n: number): void {
+    this.#callsUntilPowerLoss = n - 1;
   }
 
-  get dead(): boolean {
-    return this.#callsUntilDeath < 0;
+  get hasLostPower(): boolean {
+    return this.#callsUntilPowerLoss < 0;
   }
 
   /** Simulates power loss: drops open files, locks and pending operations, and may lose data. */
@@ -203,7 +203,7 @@ export class SimDisk implements Disk {
       throw diskError("EEXIST", "rename", to);
     }
     if (replaced === node) return;
-    // Both updates share one object, which identifies them as a single change.
+    // The two halves of the rename share this object, so a crash keeps or undoes both.
     const change = {};
     toParent.set(toName, node, change);
     fromParent.set(fromName, undefined, change);
@@ -237,7 +237,7 @@ export class SimDisk implements Disk {
     const covered = node.unsynced();
     const epoch = this.epoch;
     this.clock.after(this.random.between(...this.syncMs), () => {
-      if (epoch !== this.epoch || this.dead) return;
+      if (epoch !== this.epoch || this.hasLostPower) return;
       if (error === null) node.settle(covered);
       done(error);
     });
@@ -250,8 +250,8 @@ export class SimDisk implements Disk {
   }
 
   countAndGetError(operation: Operation, path: string): Error | null {
-    if (this.#callsUntilDeath-- <= 0) {
-      this.#callsUntilDeath = -1;
+    if (this.#callsUntilPowerLoss-- <= 0) {
+      this.#callsUntilPowerLoss = -1;
       throw new PowerLoss(`power lost at ${operation} of ${path}`);
     }
     this.calls[operation]++;
@@ -340,9 +340,9 @@ class SimFile implements File {
   }
 
   prefetch(position: number, lengthBytes: number, done: () => void): void {
-    this.#check();
+    this.#assertOpen();
     this.#later(this.#drawMs(this.#disk.writeMs), () => {
-      if (this.#disk.isCold)
+      if (this.#disk.hasColdCache)
         for (const page of pagesOf(position, lengthBytes)) this.#disk.cachedPages.add(page);
       done();
     });
@@ -350,7 +350,7 @@ class SimFile implements File {
 
   #isCached(position: number, lengthBytes: number): boolean {
     return (
-      !this.#disk.isCold ||
+      !this.#disk.hasColdCache ||
       pagesOf(position, lengthBytes).every((page) => this.#disk.cachedPages.has(page))
     );
   }
@@ -358,7 +358,10 @@ class SimFile implements File {
   writeBlocking(bytes: Uint8Array, position: number): void {
     const node = this.#writable();
     const error = this.#disk.countAndGetError("write", this.path);
-    const change = newChange(position, error === null ? bytes : this.#partOf(bytes, position));
+    const change = newChange(
+      position,
+      error === null ? bytes : this.#tornPrefixOf(bytes, position),
+    );
     node.apply(change);
     if (error !== null) throw error;
     if (this.#options.durable === true) node.settle([change], null);
@@ -367,7 +370,10 @@ class SimFile implements File {
   write(bytes: Uint8Array, position: number, done: Done): void {
     const node = this.#writable();
     const error = this.#disk.countAndGetError("write", this.path);
-    const change = newChange(position, error === null ? bytes : this.#partOf(bytes, position));
+    const change = newChange(
+      position,
+      error === null ? bytes : this.#tornPrefixOf(bytes, position),
+    );
     for (const other of node.inFlight) {
       const apart =
         other.position + other.bytes!.length <= position ||
@@ -431,7 +437,7 @@ class SimFile implements File {
   }
 
   tryLock(kind: "exclusive" | "shared"): boolean {
-    this.#check();
+    this.#assertOpen();
     for (const [holder, held] of this.#node.locks) {
       if (holder !== this && (kind === "exclusive" || held === "exclusive")) return false;
     }
@@ -450,7 +456,7 @@ class SimFile implements File {
     this.#inFlight++;
     this.#disk.inFlightCount++;
     this.#disk.clock.after(delayMs, () => {
-      if (this.#epoch !== this.#disk.epoch || this.#disk.dead) return;
+      if (this.#epoch !== this.#disk.epoch || this.#disk.hasLostPower) return;
       this.#inFlight--;
       this.#disk.inFlightCount--;
       finish();
@@ -462,20 +468,20 @@ class SimFile implements File {
   }
 
   /** Returns the prefix that a failed write leaves on disk. It ends at a sector boundary. */
-  #partOf(bytes: Uint8Array, position: number): Uint8Array {
+  #tornPrefixOf(bytes: Uint8Array, position: number): Uint8Array {
     const before = position % SECTOR_BYTES;
     const sectors = Math.ceil((before + bytes.length) / SECTOR_BYTES);
     const end = this.#disk.random.below(sectors + 1) * SECTOR_BYTES - before;
     return bytes.slice(0, Math.max(0, end));
   }
 
-  #check(): void {
+  #assertOpen(): void {
     assert(this.#open, `${this.path} is closed`);
     assert(this.#epoch === this.#disk.epoch, `${this.path} was opened before the crash`);
   }
 
   #file(call: string): SimFileNode {
-    this.#check();
+    this.#assertOpen();
     if (this.#node.kind === "file") return this.#node;
     throw diskError("EISDIR", call, this.path);
   }

@@ -5,7 +5,7 @@ import {
   CONTINUOUS_BACKUP,
   keysOf,
 } from "../../../test/simulation/archived-cluster.ts";
-import { backupOf, force, restoreMember } from "../../../test/simulation/restoring.ts";
+import { backupOf, restoreMember, runForceNewCluster } from "../../../test/simulation/restoring.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -329,7 +329,7 @@ test("login tokens are not archived", () => {
 });
 
 const BRANCHES: Record<string, (cluster: ArchivedCluster) => Promise<void> | void> = {
-  "--force-new-cluster": (cluster) => force(cluster, 1),
+  "--force-new-cluster": (cluster) => runForceNewCluster(cluster, 1),
   "a restore": (cluster) => {
     const machine = cluster.world.machine(1n);
     machine.disk.remove("/data");

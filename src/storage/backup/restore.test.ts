@@ -267,7 +267,7 @@ describe("restoreDataDirAsync", () => {
       fixture.makeBackup("/b/backup");
       fixture.disk.syncDirectory("/");
       const machine = fixture.world.machine(1n);
-      if (seed % 3 > 0) fixture.disk.dieAt(1 + seed * 2);
+      if (seed % 3 > 0) fixture.disk.losePowerAt(1 + seed * 2);
       try {
         await fixture.restore();
       } catch (error) {

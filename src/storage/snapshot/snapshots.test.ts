@@ -217,7 +217,7 @@ describe(".snap files", () => {
     for (let seed = 0; seed < 60; seed++) {
       const fixture = new Fixture(seed);
       fixture.write(5);
-      fixture.disk.dieAt(1 + (seed % 6));
+      fixture.disk.losePowerAt(1 + (seed % 6));
       try {
         fixture.write(9);
         fixture.world.runFor(seed / 20);

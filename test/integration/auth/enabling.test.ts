@@ -5,9 +5,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Errors } from "../../../src/wire/errors.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
-import { ENABLING } from "../../simulation/cluster/auth-workload.ts";
+import { ENABLE_AUTH_REQUESTS } from "../../simulation/cluster/auth-workload.ts";
 import { SimCluster } from "../../simulation/cluster/cluster.ts";
-import { checkEnd, recover } from "../../simulation/cluster/final-checks.ts";
+import { recover, runFinalChecks } from "../../simulation/cluster/final-checks.ts";
 import { SimClient } from "../../simulation/cluster/sim-client.ts";
 import { drawPlan } from "../../simulation/cluster/swarm.ts";
 import { Workload } from "../../simulation/cluster/workload.ts";
@@ -52,7 +52,7 @@ test("no acknowledged write is lost while authentication is enabled", () => {
   cluster.runFor(80);
 
   const admin = new SimClient(0, cluster, cluster.world.random.fork("admin"));
-  for (const [name, request] of ENABLING) {
+  for (const [name, request] of ENABLE_AUTH_REQUESTS) {
     let isDone = false;
     admin.send(name, `/etcdserverpb.Auth/${name}`, request, (result) => {
       isDone = result instanceof Uint8Array;
@@ -91,5 +91,5 @@ test("no acknowledged write is lost while authentication is enabled", () => {
     for (const key of accepted) assert.notEqual(member!.mvcc.index.findLatin1(key), -1, key);
   }
   recover(cluster, false);
-  checkEnd(cluster, workload);
+  runFinalChecks(cluster, workload);
 });

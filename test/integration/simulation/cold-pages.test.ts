@@ -74,7 +74,7 @@ class Fixture {
     const { db } = pin.mock.calls[0]!.this as Store;
     pin.mock.restore();
     db.cache.invalidate(0, db.view.meta.pageCount);
-    this.machine.disk.isCold = isCold;
+    this.machine.disk.hasColdCache = isCold;
   }
 
   until(condition: () => boolean): void {

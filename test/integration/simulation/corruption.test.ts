@@ -13,7 +13,7 @@ import { Verification } from "../../../src/storage/verify.ts";
 import type { HttpRequest } from "../../../src/wire/rpc.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "../../simulation/corruption.ts";
-import { backupOf, force, restoreMember } from "../../simulation/restoring.ts";
+import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
 import type { SimDisk } from "../../simulation/sim-disk.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
@@ -202,7 +202,7 @@ test("the quarantine survives a power failure", () => {
 test("--force-new-cluster is rejected on a quarantined member, which stays repairable", async () => {
   const { cluster, node, allowRepair } = withQuarantined();
   cluster.stop(node);
-  await assert.rejects(force(cluster, node), /quarantined/);
+  await assert.rejects(runForceNewCluster(cluster, node), /quarantined/);
   assert.ok(cluster.start(node).status.isQuarantined);
   allowRepair();
   assertRepaired(cluster, node);

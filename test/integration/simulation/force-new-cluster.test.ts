@@ -4,13 +4,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { contentOf, replaceFile } from "../../simulation/content-of.ts";
-import { backupOf, force, restoreMember } from "../../simulation/restoring.ts";
+import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 /** Forces a new cluster, and checks that the member is alone and has the acknowledged write. */
 async function assertContinuesAlone(cluster: SmallCluster, node: number): Promise<void> {
-  await force(cluster, node);
+  await runForceNewCluster(cluster, node);
   const member = cluster.start(node);
   assert.ok(cluster.awaitReady());
   assert.equal(cluster.read(member, "k"), "v");
@@ -28,7 +28,7 @@ test("a single member keeps every acknowledged write, however often it is killed
     cluster.putMany(member, 10, `${kill}.`);
     assert.ok(cluster.awaitResponses());
     cluster.kill(1);
-    await force(cluster, 1);
+    await runForceNewCluster(cluster, 1);
     member = cluster.start(1);
     assert.ok(cluster.awaitReady());
     for (let i = 0; i < 10; i++) {
@@ -72,7 +72,7 @@ test("a WAL that is older than its database is rejected and left unchanged", asy
   assert.ok(cluster.awaitResponses());
   cluster.stop(1);
   replaceFile(disk, path, older);
-  await assert.rejects(force(cluster, 1), /the log is older than the database/);
+  await assert.rejects(runForceNewCluster(cluster, 1), /the log is older than the database/);
   assert.equal(Buffer.compare(contentOf(disk, path), older), 0, "the log has changed");
 });
 
@@ -100,7 +100,7 @@ test("a member that was killed while installing its first snapshot can force a n
     join(cluster, false);
     const joined = cluster.member(2);
     // Indexing the keys takes a quarter of a second.
-    cluster.world.machine(2n).clock.turnMs = 10;
+    cluster.world.machine(2n).clock.loopIterationMs = 10;
     assert.ok(cluster.until(() => cluster.snapshotsOf(joined).length > 0));
     cluster.world.runFor(seed * 20);
     if (joined.status.revision < 200) interruptedCount++;
@@ -134,7 +134,7 @@ test("a restored member whose peers never start can force a new cluster", async 
   cluster.world.runFor(5000);
   assert.equal(waiting.status.raftStatus().role, "follower");
   cluster.stop(1);
-  await force(cluster, 1);
+  await runForceNewCluster(cluster, 1);
   const member = cluster.start(1);
   assert.ok(cluster.awaitReady());
   assert.equal(cluster.read(member, "old0"), "18");
@@ -158,7 +158,7 @@ test("a forced cluster rejects an old member that joined while the survivor was 
   assert.ok(cluster.awaitResponses());
   for (const node of [2, 3, 4]) cluster.kill(node);
 
-  await force(cluster, 1);
+  await runForceNewCluster(cluster, 1);
   const survivor = cluster.start(1);
   assert.ok(cluster.awaitReady());
   cluster.put(survivor, "k", "new");

@@ -89,7 +89,7 @@ class Fixture {
       isStopped = true;
     });
     const { disk } = this.machine;
-    assert.ok(this.world.runUntil(() => isStopped || disk.dead, TIMEOUT_MS));
+    assert.ok(this.world.runUntil(() => isStopped || disk.hasLostPower, TIMEOUT_MS));
     return isStopped;
   }
 
@@ -115,12 +115,12 @@ function interrupted(atShutdown: boolean, n: number, how: "crash" | "kill") {
   fixture.write(40);
   const { disk } = fixture.machine;
   const before = disk.calls.any;
-  disk.dieAt(n);
+  disk.losePowerAt(n);
   try {
     if (atShutdown) fixture.stop();
     else fixture.world.runFor(30_000);
   } catch (error) {
-    if (!disk.dead) throw error;
+    if (!disk.hasLostPower) throw error;
   }
   const calls = disk.calls.any - before;
   fixture.machine[how]();
@@ -171,12 +171,12 @@ test("a compaction that is interrupted at any disk call leaves a usable checkpoi
   for (let n = 1; n <= Math.min(calls, 80); n++) {
     const fixture = createFixture();
     const { disk } = fixture.machine;
-    disk.dieAt(n);
+    disk.losePowerAt(n);
     try {
       compact(fixture);
       fixture.world.runFor(1000);
     } catch (error) {
-      if (!disk.dead) throw error;
+      if (!disk.hasLostPower) throw error;
     }
     fixture.machine[n % 2 === 0 ? "crash" : "kill"]();
     fixture.start();

@@ -103,7 +103,7 @@ function perform(world: SimWorld, member: Member, work: Work): void {
   }
   if (work !== "defragmentation") compact(world, member);
   const { disk } = world.machine(1n);
-  assert.ok(world.runUntil(() => disk.dead || (isDone && isIdle(member)), TIMEOUT_MS));
+  assert.ok(world.runUntil(() => disk.hasLostPower || (isDone && isIdle(member)), TIMEOUT_MS));
 }
 
 interface Run {
@@ -132,13 +132,13 @@ function run(work: Work, n: number, how: "crash" | "kill"): Run {
   }
   const start = work === "startup" ? machine.start() : undefined;
   const before = machine.disk.calls.any;
-  machine.disk.dieAt(n);
+  machine.disk.losePowerAt(n);
   try {
     if (start !== undefined) {
       startMember(world, start, options({ bootstrapDefragThresholdBytes: 1 }));
     } else perform(world, member, work);
   } catch (error) {
-    if (!machine.disk.dead) throw error;
+    if (!machine.disk.hasLostPower) throw error;
   }
   const calls = machine.disk.calls.any - before;
   machine[how]();

@@ -48,7 +48,7 @@ class CountingClient implements HeavyClient {
   /** Commits everything, then drops the simulated OS page cache. */
   dropCaches(): void {
     this.#member.world.runFor(10_000);
-    this.disk.isCold = true;
+    this.disk.hasColdCache = true;
     this.disk.cachedPages.clear();
     this.disk.blockedReadCount = 0;
   }

@@ -98,11 +98,11 @@ class Run {
   round(): void {
     let hasPower = true;
     try {
-      if (this.#random.oneIn(4)) this.#disk.dieAt(this.#random.below(60) + 1);
+      if (this.#random.oneIn(4)) this.#disk.losePowerAt(this.#random.below(60) + 1);
       this.#open();
       this.#work();
       const diesAtCall = this.#random.oneIn(3);
-      if (diesAtCall) this.#disk.dieAt(this.#random.below(40) + 1);
+      if (diesAtCall) this.#disk.losePowerAt(this.#random.below(40) + 1);
       this.#world.runFor(this.#random.between(0, 10));
       if (this.#random.oneIn(2)) this.#world.runUntil(() => this.#disk.inFlightCount > 0, 5);
     } catch (error) {

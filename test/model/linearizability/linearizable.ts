@@ -73,7 +73,7 @@ interface Event {
 
 function isLinearizable(operations: readonly Operation[], maxConfigurations: number): boolean {
   const { head, returns } = eventsOf(operations);
-  const done = new Uint32Array((operations.length + 31) >>> 5);
+  const linearized = new Uint32Array((operations.length + 31) >>> 5);
   const tried = new Set<string>();
   const placed: { call: Event; valueBefore: Value }[] = [];
   let value: Value = null;
@@ -84,16 +84,16 @@ function isLinearizable(operations: readonly Operation[], maxConfigurations: num
       const last = placed.pop();
       if (last === undefined) return false;
       value = last.valueBefore;
-      flip(done, last.call.operation);
+      flip(linearized, last.call.operation);
       relink(last.call, returns[last.call.operation]!);
       event = last.call.next;
       continue;
     }
     const next = step(value, operations[event.operation]!);
-    if (next !== undefined && isNew(tried, done, event.operation, next)) {
+    if (next !== undefined && tryVisit(tried, linearized, event.operation, next)) {
       placed.push({ call: event, valueBefore: value });
       value = next;
-      flip(done, event.operation);
+      flip(linearized, event.operation);
       unlink(event, returns[event.operation]!);
       event = head.next;
     } else {
@@ -119,17 +119,22 @@ function step(value: Value, { action }: Operation): Value | undefined {
   }
 }
 
-function isNew(tried: Set<string>, done: Uint32Array, operation: number, value: Value): boolean {
-  flip(done, operation);
-  const configuration = `${done.join(",")}=${value === null ? "-" : `"${value}`}`;
-  flip(done, operation);
+function tryVisit(
+  tried: Set<string>,
+  linearized: Uint32Array,
+  operation: number,
+  value: Value,
+): boolean {
+  flip(linearized, operation);
+  const configuration = `${linearized.join(",")}=${value === null ? "-" : `"${value}`}`;
+  flip(linearized, operation);
   if (tried.has(configuration)) return false;
   tried.add(configuration);
   return true;
 }
 
-function flip(done: Uint32Array, operation: number): void {
-  done[operation >>> 5]! ^= 1 << (operation & 31);
+function flip(linearized: Uint32Array, operation: number): void {
+  linearized[operation >>> 5]! ^= 1 << (operation & 31);
 }
 
 function eventsOf(operations: readonly Operation[]): { head: Event; returns: Event[] } {

@@ -6,7 +6,7 @@ import { describe, hasResponse, type Operation } from "./history.ts";
 
 /** Returns a description of the first violation, or undefined. */
 export function findRevisionViolation(history: readonly Operation[]): string | undefined {
-  return findRegression(history) ?? findDuplicate(history) ?? findUnknownVersion(history);
+  return findRegression(history) ?? findDuplicate(history) ?? findMismatchedRead(history);
 }
 
 /** A response must not have an older revision than any response received before its request. */
@@ -23,7 +23,7 @@ function findRegression(history: readonly Operation[]): string | undefined {
       at++;
     }
     if (newest === undefined) continue;
-    const isBehind = changes(operation)
+    const isBehind = createsRevision(operation)
       ? operation.revision <= newest.revision
       : operation.revision < newest.revision;
     if (isBehind) return `${describe(operation)} is older than ${describe(newest)} before it`;
@@ -35,7 +35,7 @@ function findRegression(history: readonly Operation[]): string | undefined {
 function findDuplicate(history: readonly Operation[]): string | undefined {
   const byRevision = new Map<number, Operation>();
   for (const operation of history) {
-    if (!hasResponse(operation) || !changes(operation)) continue;
+    if (!hasResponse(operation) || !createsRevision(operation)) continue;
     const other = byRevision.get(operation.revision);
     if (other !== undefined) return `${describe(operation)} has the revision of ${describe(other)}`;
     byRevision.set(operation.revision, operation);
@@ -44,10 +44,11 @@ function findDuplicate(history: readonly Operation[]): string | undefined {
 }
 
 /** A value read with a given mod revision must match the write at that revision, if it is known. */
-function findUnknownVersion(history: readonly Operation[]): string | undefined {
+function findMismatchedRead(history: readonly Operation[]): string | undefined {
   const writes = new Map<number, Operation>();
   for (const operation of history) {
-    if (hasResponse(operation) && changes(operation)) writes.set(operation.revision, operation);
+    if (hasResponse(operation) && createsRevision(operation))
+      writes.set(operation.revision, operation);
   }
   for (const operation of history) {
     const { action, key, revision } = operation;
@@ -63,7 +64,7 @@ function findUnknownVersion(history: readonly Operation[]): string | undefined {
 }
 
 /** Reports whether the operation definitely created a revision. Deleting a missing key does not. */
-function changes({ action }: Operation): boolean {
+function createsRevision({ action }: Operation): boolean {
   if (action.kind === "write") return action.value !== null;
   return action.kind === "swap" && action.succeeded === true && action.value !== null;
 }

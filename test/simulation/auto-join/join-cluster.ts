@@ -103,7 +103,7 @@ export class JoinCluster {
   readonly sentRequests: { readonly url: string; readonly request: PeerRequest }[] = [];
   loggerOf: (host: Host) => Logger = () => silentLogger;
   /** The log with which each member ID has sent a Raft message, as a host name and a wipe count. */
-  readonly #logs = new Map<bigint, string>();
+  readonly #logIdentities = new Map<bigint, string>();
   readonly #raftSafety = new Map<bigint, RaftSafety>();
   #writeCount = 0;
 
@@ -139,7 +139,7 @@ export class JoinCluster {
           host.kill();
         },
       });
-      this.#opened(host, member);
+      this.#onOpened(host, member);
       member.start();
     };
     host.isUp = true;
@@ -218,7 +218,7 @@ export class JoinCluster {
     return committed.length;
   }
 
-  #opened(host: Host, member: Member): void {
+  #onOpened(host: Host, member: Member): void {
     const { id, clusterId } = member;
     host.member = member;
     host.clusterId = clusterId;
@@ -234,8 +234,9 @@ export class JoinCluster {
     const host = this.hosts.find(({ member }) => member?.id === message.from);
     if (host === undefined) return;
     const log = `${host.options.name}/${host.wipeCount}`;
-    if ((this.#logs.get(message.from) ?? log) !== log) this.violations.set(Rule.OneLogPerId, log);
-    this.#logs.set(message.from, log);
+    if ((this.#logIdentities.get(message.from) ?? log) !== log)
+      this.violations.set(Rule.OneLogPerId, log);
+    this.#logIdentities.set(message.from, log);
     try {
       this.#raftSafety.get(host.clusterId!)!.sent(message);
     } catch (error) {

@@ -155,7 +155,7 @@ export class JoinSimulation {
       if (host.isUp) return;
       // Cut the power between two disk operations of the join or of the first startup.
       if (world.nowMs < FAULT_PHASE_MS && this.#random.oneIn(3)) {
-        host.machine.disk.dieAt(1 + this.#random.below(STARTUP_DISK_OPERATIONS));
+        host.machine.disk.losePowerAt(1 + this.#random.below(STARTUP_DISK_OPERATIONS));
       }
       this.cluster.start(host);
     });
@@ -163,7 +163,7 @@ export class JoinSimulation {
 
   #runFor(durationMs: number): void {
     const { world, hosts } = this.cluster;
-    const hasLostPower = (): boolean => hosts.some(({ machine }) => machine.disk.dead);
+    const hasLostPower = (): boolean => hosts.some(({ machine }) => machine.disk.hasLostPower);
     let isDone = false;
     world.schedule.after(durationMs, () => {
       isDone = true;
@@ -173,7 +173,8 @@ export class JoinSimulation {
 
   /** Runs `task`, and restarts the hosts that lose power in it. */
   #survivePowerLoss(task: () => void): void {
-    const deadHosts = (): Host[] => this.cluster.hosts.filter(({ machine }) => machine.disk.dead);
+    const deadHosts = (): Host[] =>
+      this.cluster.hosts.filter(({ machine }) => machine.disk.hasLostPower);
     try {
       task();
     } catch (error) {

@@ -14,7 +14,7 @@ import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import type { Model } from "../../model/model.ts";
 
-const changes = new Map(
+const changeByField = new Map(
   Object.entries(AUTH_CHANGES).map(([kind, change]) => [
     RequestField[kind as keyof typeof AUTH_CHANGES] as number,
     change,
@@ -66,7 +66,8 @@ export class AuthModel {
 
   /** Applies an auth request. Ignores all other request types. */
   apply(field: number, request: Uint8Array, index: number): RpcError | null {
-    const result = changes.get(field)?.(this.authStore, request, 0, request.length, index) ?? null;
+    const result =
+      changeByField.get(field)?.(this.authStore, request, 0, request.length, index) ?? null;
     if (result === null || result instanceof RpcError) return result;
     Job.runSync(result);
     return null;

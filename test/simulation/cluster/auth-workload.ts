@@ -25,7 +25,7 @@ type Request = readonly [string, Uint8Array];
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 /** The requests that enable authentication, in order. */
-export const ENABLING: readonly Request[] = [
+export const ENABLE_AUTH_REQUESTS: readonly Request[] = [
   ["UserAdd", encodeAuthUserAddRequest({ name: "root", password: "root" })],
   ["UserGrantRole", encodeAuthUserGrantRoleRequest({ user: "root", role: "root" })],
   ["AuthEnable", encodeAuthEnableRequest({})],
@@ -36,13 +36,13 @@ export class AuthWorkload {
 
   act(client: SimClient, done: (result: Result) => void): void {
     const { random } = client;
-    const next = ENABLING[this.#step++ % ENABLING.length]!;
-    const [name, request] = random.oneIn(2) ? next : draw(random);
+    const next = ENABLE_AUTH_REQUESTS[this.#step++ % ENABLE_AUTH_REQUESTS.length]!;
+    const [name, request] = random.oneIn(2) ? next : drawRequest(random);
     client.send(name, `/etcdserverpb.Auth/${name}`, request, done);
   }
 }
 
-function draw(random: SimRandom): Request {
+function drawRequest(random: SimRandom): Request {
   const [name, role] = [random.pick(["ann", "ben", "root"]), random.pick(["r", "s"])];
   const password = random.pick(["x", "y"]);
   const [key, rangeEnd] = [bytes(random.pick(["k1", "k3"])), bytes(random.pick(["", "k5", "\0"]))];

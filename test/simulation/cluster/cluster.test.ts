@@ -13,7 +13,7 @@ const DURATION_MS = 5000;
 test("random clusters pass all checks", () => {
   const total = new Map<string, number>();
   for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
-    const { failure, counts, table } = simulate(seed, { changes: { durationMs: DURATION_MS } });
+    const { failure, counts, table } = simulate(seed, { overrides: { durationMs: DURATION_MS } });
     if (failure !== undefined) {
       const replay = `npm run sim -- ${seed} --duration ${DURATION_MS}`;
       throw new Error(`${replay}\n${table}\n${failure.error}`, { cause: failure.error });
@@ -28,16 +28,16 @@ test("random clusters pass all checks", () => {
 });
 
 test("running the same seed twice produces the same events", () => {
-  const changes = { durationMs: DURATION_MS, members: 3 };
-  const first = simulate(FIRST_SEED, { changes });
-  const second = simulate(FIRST_SEED, { changes });
+  const overrides = { durationMs: DURATION_MS, members: 3 };
+  const first = simulate(FIRST_SEED, { overrides });
+  const second = simulate(FIRST_SEED, { overrides });
   assert.equal(second.hash, first.hash);
   assert.deepEqual(second.counts, first.counts);
   assert.equal(second.table, first.table);
 });
 
 test("untilEvent stops a run after that number of events", () => {
-  const run = simulate(FIRST_SEED, { changes: { members: 3 }, untilEvent: 500 });
+  const run = simulate(FIRST_SEED, { overrides: { members: 3 }, untilEvent: 500 });
   assert.equal(run.failure, undefined);
   assert.equal(run.events, 500);
 });

@@ -12,7 +12,7 @@ import { ErrorLogChecker } from "./error-log-checker.ts";
 import { Oracle } from "./oracle.ts";
 import { RaftSafety } from "./raft-safety.ts";
 import { type NodeObserver, ProcessExit, SimNode } from "./sim-node.ts";
-import { useSegments } from "./small-segments.ts";
+import { setWalSegmentBytes } from "./small-segments.ts";
 import type { Plan } from "./swarm.ts";
 import { Trace } from "./trace.ts";
 import { require } from "./violation.ts";
@@ -39,14 +39,14 @@ export class SimCluster implements NodeObserver {
   /** An error that fails the current event, even if production code catches it. */
   #thrown: Error | undefined;
 
-  constructor(plan: Plan, isFull = false) {
+  constructor(plan: Plan, isFullTrace = false) {
     this.plan = plan;
     this.world = new SimWorld(plan.seed);
-    this.trace = new Trace(this.world.schedule, isFull);
+    this.trace = new Trace(this.world.schedule, isFullTrace);
     const { network } = this.world;
     network.faults = { ...plan.network };
     network.onSent = (message) => this.safety.sent(message);
-    if (isFull) {
+    if (isFullTrace) {
       network.onDelivered = (to, { type, from, term, index, commit, entries, reject }) => {
         const label = `${type} ${term}/${index}+${entries.length} commit ${commit} ${reject}`;
         this.trace.add(`m${to} receives from ${(from & 0xffffn).toString(16)}: ${label}`);
@@ -64,10 +64,10 @@ export class SimCluster implements NodeObserver {
     const number = this.nodes.length + 1;
     const machine = this.world.machine(BigInt(number));
     machine.disk.fates = this.plan.fates;
-    machine.disk.isCold = this.plan.isCold;
+    machine.disk.hasColdCache = this.plan.hasColdCache;
     machine.disk.writeMs = this.plan.writeMs;
     machine.disk.syncMs = this.plan.syncMs;
-    useSegments(machine.disk, this.plan.walSegmentBytes);
+    setWalSegmentBytes(machine.disk, this.plan.walSegmentBytes);
     const node = new SimNode(number, machine, options, this);
     this.nodes.push(node);
     return node;
@@ -141,7 +141,7 @@ export class SimCluster implements NodeObserver {
    * because a quarantined member cannot lead, even if no other member has the newest entries.
    */
   toleratesFailureOf(node: SimNode): boolean {
-    const failed = this.nodes.filter((other) => other.isLost || other === this.corrupted);
+    const failed = this.nodes.filter((other) => other.staysDown || other === this.corrupted);
     return 2 * new Set([...failed, node]).size < this.nodes.length;
   }
 
@@ -174,7 +174,7 @@ export class SimCluster implements NodeObserver {
   removed(node: SimNode): void {
     this.trace.add(`m${node.number} is removed`);
     const { generation } = node;
-    node.isLost = true;
+    node.staysDown = true;
     this.world.schedule.after(0, () => {
       if (node.generation === generation && node.isUp) node.kill();
     });
@@ -183,7 +183,7 @@ export class SimCluster implements NodeObserver {
   restarting(node: SimNode): void {
     this.count(node.member!.repair === undefined ? "quarantines" : "repairs");
     node.stop(() => {
-      if (!node.isLost) this.start(node);
+      if (!node.staysDown) this.start(node);
     });
   }
 
@@ -207,7 +207,7 @@ export class SimCluster implements NodeObserver {
     );
   }
 
-  ended(end: ProcessExit): void {
+  exited(end: ProcessExit): void {
     this.#thrown ??= end;
   }
 
@@ -227,12 +227,12 @@ export class SimCluster implements NodeObserver {
   }
 
   #optionsFor(number: number): MemberOptions {
-    const names = Array.from({ length: this.plan.memberCount }, (_, id) => id + 1);
+    const numbers = Array.from({ length: this.plan.memberCount }, (_, id) => id + 1);
     return memberOptions({
       ...this.plan.options,
       name: `m${number}`,
       clientUrls: [`http://m${number}:2379`],
-      initialCluster: new Map(names.map((id) => [`m${id}`, [urlOf(BigInt(id))]])),
+      initialCluster: new Map(numbers.map((id) => [`m${id}`, [urlOf(BigInt(id))]])),
     });
   }
 }

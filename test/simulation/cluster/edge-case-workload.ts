@@ -61,7 +61,7 @@ const URLS: readonly (readonly string[])[] = [
   ["bad"],
   ["http://a:1/path"],
 ];
-const QUOTAS = ["", "/", "k", "a/", "quorate.io/quotas/", "\xff/", "a\0/"];
+const PREFIXES = ["", "/", "k", "a/", "quorate.io/quotas/", "\xff/", "a\0/"];
 const LIMITS = ["", "0", "1K:1", ":0", "999999999999999G", "-1", "\xff", "x".repeat(2000)];
 
 export class EdgeCaseWorkload {
@@ -83,7 +83,7 @@ export class EdgeCaseWorkload {
     done(NOTHING);
     const names = ["", "a", "a", "b", "\u65e5\0", "x".repeat(40_000)];
     const [name, role] = [random.pick(names), random.pick(names)];
-    const [key, rangeEnd] = [bytes(random.pick(QUOTAS)), bytes(random.pick(["", "\0", "a"]))];
+    const [key, rangeEnd] = [bytes(random.pick(PREFIXES)), bytes(random.pick(["", "\0", "a"]))];
     const perm = { permType: random.pick([0, 1, 2, 9]) as 0, key, rangeEnd };
     this.#propose(
       random.pick([
@@ -144,7 +144,7 @@ export class EdgeCaseWorkload {
       client.send(`compact ${revision}`, "/etcdserverpb.KV/Compact", compaction, done);
       return;
     }
-    const key = bytes(`quorate.io/quotas/${random.pick(QUOTAS)}`);
+    const key = bytes(`quorate.io/quotas/${random.pick(PREFIXES)}`);
     const request = encodePutRequest({ key, value: bytes(random.pick(LIMITS)) });
     client.send("put a quota", "/etcdserverpb.KV/Put", request, done);
   }
@@ -185,8 +185,8 @@ export class EdgeCaseWorkload {
         return;
       }
       default: {
-        const last = this.#cluster.nodes.length === 1 && random.oneIn(2) ? id : 7n;
-        const request = encodeMemberRemoveRequest({ id: learner ?? last });
+        const fallbackId = this.#cluster.nodes.length === 1 && random.oneIn(2) ? id : 7n;
+        const request = encodeMemberRemoveRequest({ id: learner ?? fallbackId });
         client.send("remove an unknown member", `${service}MemberRemove`, request, done);
       }
     }

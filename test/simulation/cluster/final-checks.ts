@@ -14,7 +14,7 @@ import { alarmTexts } from "./alarm-model.ts";
 import { authSnapshot } from "./auth-model.ts";
 import type { SimCluster } from "./cluster.ts";
 import { blocksWrites, disarm } from "./edge-case-workload.ts";
-import { joinAdded } from "./membership-workload.ts";
+import { startAddedMembers } from "./membership-workload.ts";
 import { SLOWEST_WRITE_MS } from "./nemesis.ts";
 import { SimClient } from "./sim-client.ts";
 import type { SimNode } from "./sim-node.ts";
@@ -45,15 +45,15 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): void {
   for (const { machine } of cluster.nodes) {
     machine.disk.clearFaults();
     machine.disk.syncMs = plan.syncMs;
-    machine.clock.turnMs = 0;
+    machine.clock.loopIterationMs = 0;
   }
   // A write that is still in flight may fail and make its member exit.
   const wasSlow = plan.faults.has("slowDisk") || plan.faults.has("slowDisks");
   cluster.runFor(wasSlow ? SLOWEST_WRITE_MS : DISK_FAILURE_WAIT_MS);
-  for (const node of cluster.nodes) if (!node.isLost && !node.isUp) cluster.start(node);
+  for (const node of cluster.nodes) if (!node.staysDown && !node.isUp) cluster.start(node);
   // Let the members apply what they know to be committed.
   cluster.runFor(RETRY_MS);
-  joinAdded(cluster);
+  startAddedMembers(cluster);
   cluster.trace.add(`recovery of ${cluster.upNodes.map(({ number }) => `m${number}`)}`);
   awaitRemoved(cluster);
   awaitRepair(cluster);
@@ -71,8 +71,8 @@ function awaitRepair(cluster: SimCluster): void {
   const sinceMs = node.machine.clock.wallMs();
   const before = node.member;
   const isHealthy = (): boolean => {
-    const { member, isLost, isReady } = node;
-    if (isLost) return true;
+    const { member, staysDown, isReady } = node;
+    if (staysDown) return true;
     if (member === undefined || member.status.isQuarantined || !isReady) return false;
     return member.scrubber.lastCompletedMs >= (member === before ? sinceMs : 1);
   };
@@ -110,9 +110,9 @@ function failMinority(cluster: SimCluster): void {
   const random = cluster.world.random.fork("recovery");
   if (!random.oneIn(3)) return;
   for (const node of cluster.nodes) {
-    if (node.isLost || !cluster.toleratesFailureOf(node) || !random.oneIn(2)) continue;
+    if (node.staysDown || !cluster.toleratesFailureOf(node) || !random.oneIn(2)) continue;
     if (node.isUp) node.crash();
-    node.isLost = true;
+    node.staysDown = true;
   }
 }
 
@@ -135,7 +135,7 @@ function awaitRemoved(cluster: SimCluster): void {
   for (const node of removedNodes()) {
     if (node.member!.status.term > 0) continue;
     node.kill();
-    node.isLost = true;
+    node.staysDown = true;
   }
   const isSettled = (): boolean => hasLeader() && removedNodes().length === 0;
   require(cluster.runUntil(isSettled, RECOVERY_LIMIT_MS), "removed members shut down", () =>
@@ -161,7 +161,7 @@ function checkLiveness(cluster: SimCluster): void {
     };
     attempt();
     // A delayed request may still remove one of the members.
-    const isOver = (): boolean => isWritten || node.isLost;
+    const isOver = (): boolean => isWritten || node.staysDown;
     require(cluster.runUntil(
       isOver,
       RECOVERY_LIMIT_MS,
@@ -169,14 +169,16 @@ function checkLiveness(cluster: SimCluster): void {
       return `m${node.number} does not accept writes`;
     });
   }
-  awaitEqual(cluster, running);
+  awaitCaughtUp(cluster, running);
 }
 
 /** Waits until all members have applied the latest index, which lease expiry keeps advancing. */
-function awaitEqual(cluster: SimCluster, running: readonly SimNode[]): void {
+function awaitCaughtUp(cluster: SimCluster, running: readonly SimNode[]): void {
   const areEqual = (): boolean => {
     const { index } = cluster.oracle;
-    return running.every(({ member, isLost }) => isLost || member?.status.appliedIndex === index);
+    return running.every(
+      ({ member, staysDown }) => staysDown || member?.status.appliedIndex === index,
+    );
   };
   require(cluster.runUntil(areEqual, RECOVERY_LIMIT_MS), "members catch up", () =>
     running.map(({ number, member }) => `m${number} ${member?.status.appliedIndex}`).join(", "));
@@ -187,10 +189,10 @@ function isLearner(cluster: SimCluster, { memberId }: SimNode): boolean {
   return cluster.leader?.member?.members.find(memberId!)?.isLearner === true;
 }
 
-export function checkEnd(cluster: SimCluster, workload: Workload): void {
+export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
   workload.watchers.finish();
   readAll(cluster);
-  awaitEqual(cluster, cluster.upNodes);
+  awaitCaughtUp(cluster, cluster.upNodes);
   awaitFreeQuotas(cluster);
   compareStates(cluster);
   compareHashes(cluster);

@@ -63,8 +63,8 @@ function show(run: Run, isFull: boolean): void {
 
 function runSeed(seed: number): void {
   const isFull = values.log === "full";
-  const changes = parseOverrides();
-  const options: RunOptions = { changes, isFull };
+  const overrides = parseOverrides();
+  const options: RunOptions = { overrides, isFullTrace: isFull };
   const until = values.until;
   const run = simulate(seed, until === undefined ? options : { ...options, untilEvent: +until });
   show(run, isFull || run.failure !== undefined);
@@ -74,27 +74,27 @@ function runSeed(seed: number): void {
     return;
   }
   process.exitCode = 1;
-  if (values.shrink === true) print(shrink(seed, changes, run, print));
+  if (values.shrink === true) print(shrink(seed, overrides, run, print));
 }
 
 function runSeeds(from: number, count: number): void {
-  const changes = parseOverrides();
-  const tally = new RunStats();
+  const overrides = parseOverrides();
+  const stats = new RunStats();
   for (let seed = from; seed < from + count; seed++) {
-    const run = simulate(seed, { changes });
-    const isNew = tally.add(run);
+    const run = simulate(seed, { overrides });
+    const isNew = stats.add(run);
     if (run.failure !== undefined) {
       if (values.quiet === true) print(`seed ${seed}: ${firstLine(run.failure.error)}`);
       else if (isNew) show(run, true);
     }
     const done = seed - from + 1;
-    if (done % SEEDS_PER_LINE === 0 && done < count) print(`up to seed ${seed}: ${tally.text()}`);
+    if (done % SEEDS_PER_LINE === 0 && done < count) print(`up to seed ${seed}: ${stats.text()}`);
   }
-  for (const [rule, seeds] of tally.failures) {
+  for (const [rule, seeds] of stats.failures) {
     print(`${seeds.length} × ${rule}: ${seeds.slice(0, 10).join(" ")}`);
   }
-  print(`${count} seeds from ${from}: ${tally.text()}`);
-  if (tally.failures.size > 0) process.exitCode = 1;
+  print(`${count} seeds from ${from}: ${stats.text()}`);
+  if (stats.failures.size > 0) process.exitCode = 1;
 }
 
 /** Prints the first seed that detects each mutant. */

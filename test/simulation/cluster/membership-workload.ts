@@ -54,10 +54,10 @@ export class MembershipWorkload {
     const cluster = this.#cluster;
     const number = cluster.nodes.length + 1;
     const node = cluster.addNode(memberOptions({ ...cluster.plan.options, name: `m${number}` }));
-    node.isLost = true;
+    node.staysDown = true;
     const url = urlOf(node.machine.id);
     // Adding a voter that never starts can cause quorum loss. Adding a learner cannot.
-    const isSafe = cluster.nodes.every(({ isLost, isUp }) => isLost || isUp);
+    const isSafe = cluster.nodes.every(({ staysDown, isUp }) => staysDown || isUp);
     const isLearner = !isSafe || !client.random.oneIn(4);
     const request = encodeMemberAddRequest({ peerURLs: [url], isLearner });
     client.send(`add m${number}`, `${SERVICE}MemberAdd`, request, (result) => {
@@ -107,9 +107,9 @@ function raiseAlarm(client: SimClient, memberID: bigint): void {
  * Starts members whose `member add` was committed but whose response was lost. A single-member
  * cluster that has added a second voter has no quorum until that voter starts.
  */
-export function joinAdded(cluster: SimCluster): void {
+export function startAddedMembers(cluster: SimCluster): void {
   for (const node of cluster.nodes) {
-    if (!node.isLost || node.memberId !== undefined) continue;
+    if (!node.staysDown || node.memberId !== undefined) continue;
     const url = urlOf(node.machine.id);
     for (const { member } of cluster.upNodes) {
       const known = member!.members.all();
@@ -131,11 +131,11 @@ function join(
   const existing = cluster.upNodes[0]?.member;
   if (existing === undefined) return;
   const joined = { memberId, clusterId: existing.clusterId, members };
-  const names = members.map(({ id, name, peerUrls }) => {
+  const peers = members.map(({ id, name, peerUrls }) => {
     return [id === memberId ? node.options.name : name || `${id}`, peerUrls] as const;
   });
-  node.options = { ...node.options, joined, initialCluster: new Map(names) };
-  node.isLost = false;
+  node.options = { ...node.options, joined, initialCluster: new Map(peers) };
+  node.staysDown = false;
   cluster.count("joined");
   cluster.start(node);
 }

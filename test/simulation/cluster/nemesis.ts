@@ -15,14 +15,14 @@ const DOWN_MS: readonly (readonly [number, number])[] = [
   [2000, 15_000],
 ];
 /** Ranges for how long a partition or a pause lasts. */
-const CUT_MS: readonly (readonly [number, number])[] = [
+const OUTAGE_MS: readonly (readonly [number, number])[] = [
   [10, 500],
   [500, 4000],
   [4000, 12_000],
 ];
 /** Choices for a slow disk's maximum fsync latency. The last exceeds every election timeout. */
 const SLOW_SYNC_MS: readonly number[] = [100, 400, 1500, 15_000];
-const SLOW_TURN_MS: readonly number[] = [1, 10, 60];
+const SLOW_ITERATION_MS: readonly number[] = [1, 10, 60];
 /** An upper bound for any write or fsync that started while its disk was slow. */
 export const SLOWEST_WRITE_MS = 16_000;
 /** An injected disk error occurs within this number of calls. */
@@ -97,7 +97,7 @@ export class Nemesis {
         node.stop(() => this.#restartLater(node));
         break;
       case "pause":
-        node.machine.pause(random.between(...random.pick(CUT_MS)));
+        node.machine.pause(random.between(...random.pick(OUTAGE_MS)));
         break;
       case "pauseIsolated":
         this.#pauseIsolated(node);
@@ -143,7 +143,7 @@ export class Nemesis {
 
   #restart(node: SimNode): void {
     const cluster = this.#cluster;
-    if (node.isUp || node.isLost) return;
+    if (node.isUp || node.staysDown) return;
     if (cluster.start(node)) return;
     // Startup hit an injected disk error. Clear the remaining faults and retry.
     node.machine.disk.clearFaults();
@@ -180,9 +180,9 @@ export class Nemesis {
   /** Simulates CPU starvation by making each event-loop iteration slow. */
   #starveCpu({ machine }: SimNode): void {
     const { clock } = machine;
-    clock.turnMs = this.#random.pick(SLOW_TURN_MS);
+    clock.loopIterationMs = this.#random.pick(SLOW_ITERATION_MS);
     this.#later(this.#random.between(500, 8000), () => {
-      clock.turnMs = 0;
+      clock.loopIterationMs = 0;
     });
   }
 
@@ -233,7 +233,7 @@ export class Nemesis {
     node.crash();
     const canRestart = flipSomeBit(node, this.#random, cluster);
     if (canRestart) this.#restartLater(node);
-    else node.isLost = true;
+    else node.staysDown = true;
   }
 
   /** Corrupts the database. Always targets the same member, so that intact replicas remain. */
@@ -284,7 +284,7 @@ export class Nemesis {
         }
         return;
     }
-    this.#later(random.between(...random.pick(CUT_MS)), () => {
+    this.#later(random.between(...random.pick(OUTAGE_MS)), () => {
       this.#cluster.trace.add("heal");
       network.heal();
     });

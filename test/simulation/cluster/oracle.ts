@@ -149,7 +149,7 @@ export class Oracle {
    * Initializes the oracle for members that were restored from a backup. `puts` produce the
    * backup's contents, and the members' logs begin after `index`.
    */
-  restored(index: number, puts: readonly PutRequest[]): void {
+  initFromBackup(index: number, puts: readonly PutRequest[]): void {
     for (const put of puts) {
       const records = this.model.records.length;
       this.model.put(put);
@@ -262,9 +262,9 @@ export class Oracle {
   }: ReturnType<typeof decodeCompactionEntry>): RpcError | null {
     const { model } = this;
     const requested = this.#clientCompactRevision ?? model.compactRevision;
-    const isRepeated =
+    const isAutoCompacted =
       !autoMaintenance && revision > requested && revision <= model.compactRevision;
-    const error = isRepeated ? null : model.compact(revision);
+    const error = isAutoCompacted ? null : model.compact(revision);
     if (error !== null) return error;
     const newest = autoMaintenance ? Math.max(0, requested) : revision;
     this.#clientCompactRevision = newest < model.compactRevision ? newest : undefined;

@@ -26,17 +26,17 @@ function rowOf(node: SimNode, workload: Workload | undefined): string[] {
   const { member } = node;
   const name = `m${node.number}`;
   if (member === undefined) {
-    const state = node.isLost ? "lost" : "down";
+    const state = node.staysDown ? "lost" : "down";
     return [name, state, "-", "-", walOf(node), "-", "-"];
   }
   const { role, term, commit } = member.status.raftStatus();
   const paused = node.machine.clock.isPaused ? " (paused)" : "";
-  const isLearner = member.status.isLearner ? "learner" : role;
+  const roleText = member.status.isLearner ? "learner" : role;
   const indexes = `${commit}/${member.status.appliedIndex}/${member.backend.durableAppliedIndex}`;
   const watchers = workload?.watchers.countAt(node) ?? 0;
   return [
     name,
-    isLearner + paused,
+    roleText + paused,
     `${term}`,
     indexes,
     walOf(node),

@@ -42,7 +42,7 @@ export interface SentRequest {
   /** The highest revision that any member had applied when the request was sent. */
   readonly revisionBefore: number;
   readonly indexBefore: number;
-  readonly compactBefore: number;
+  readonly compactRevisionBefore: number;
   /** The id of its log entry; undefined if the request was not proposed. */
   requestId: string | undefined;
 }
@@ -95,8 +95,9 @@ export function checkResponse(
 ): void {
   if (response instanceof RpcError && isTransient(response)) return;
   // A request that is rejected before it is proposed has no expected response in the oracle.
-  const isEarly = sent.requestId === undefined && sent.username === "";
-  if (isEarly && response === Errors.UserEmpty && oracle.authStore.isEnabled) return;
+  const isAnonymousAndUnproposed = sent.requestId === undefined && sent.username === "";
+  if (isAnonymousAndUnproposed && response === Errors.UserEmpty && oracle.authStore.isEnabled)
+    return;
   if (response instanceof RpcError && response.message.startsWith(QUOTA_ERROR_PREFIX)) {
     checkQuotaError(sent, response);
     return;
@@ -222,7 +223,7 @@ function checkRange(
     require(readRevision >= sent.revisionBefore, "a read sees all earlier writes", () => {
       return `${name} returned revision ${readRevision}, but ${sent.revisionBefore} was applied before it was sent`;
     });
-    const isCompacted = request.revision > 0 && request.revision < sent.compactBefore;
+    const isCompacted = request.revision > 0 && request.revision < sent.compactRevisionBefore;
     require(!isCompacted, "compacted revisions cannot be read", () =>
       `${name} at revision ${request.revision}`);
   }

@@ -12,29 +12,29 @@ export function shrink(
   print: (text: string) => void,
 ): string {
   const rule = failed.failure!.rule;
-  let changes: PlanOverrides = given;
+  let overrides: PlanOverrides = given;
   let events = failed.events;
   const attempt = (candidate: PlanOverrides, what: string): boolean => {
-    const run = simulate(seed, { changes: candidate });
+    const run = simulate(seed, { overrides: candidate });
     if (run.failure?.rule !== rule) return false;
     print(`still fails ${what}, after ${run.events} events`);
-    changes = candidate;
+    overrides = candidate;
     events = run.events;
     return true;
   };
   for (let durationMs = failed.plan.durationMs / 2; durationMs >= 500; durationMs /= 2) {
-    if (!attempt({ ...changes, durationMs }, `in ${durationMs} ms`)) break;
+    if (!attempt({ ...overrides, durationMs }, `in ${durationMs} ms`)) break;
   }
   for (const kind of [...FAULTS, ...OPERATIONS]) {
     const { faults, operations } = failed.plan;
     const isEnabled = [...faults, ...operations].some((enabled) => enabled === kind);
-    if (!isEnabled || changes.without?.includes(kind) === true) continue;
-    const without = [...(changes.without ?? []), kind];
-    attempt({ ...changes, without }, `without ${kind}`);
+    if (!isEnabled || overrides.without?.includes(kind) === true) continue;
+    const without = [...(overrides.without ?? []), kind];
+    attempt({ ...overrides, without }, `without ${kind}`);
   }
   const parts = [`npm run sim -- ${seed}`];
-  if (changes.without !== undefined) parts.push(`--without ${changes.without.join(",")}`);
-  if (changes.durationMs !== undefined) parts.push(`--duration ${changes.durationMs}`);
-  if (changes.members !== undefined) parts.push(`--members ${changes.members}`);
+  if (overrides.without !== undefined) parts.push(`--without ${overrides.without.join(",")}`);
+  if (overrides.durationMs !== undefined) parts.push(`--duration ${overrides.durationMs}`);
+  if (overrides.members !== undefined) parts.push(`--members ${overrides.members}`);
   return `${events} events: ${parts.join(" ")}`;
 }

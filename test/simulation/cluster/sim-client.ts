@@ -50,7 +50,7 @@ export class SimClient {
       sentAtMs: schedule.nowMs,
       revisionBefore: oracle.revision,
       indexBefore: oracle.index,
-      compactBefore: oracle.model.compactRevision,
+      compactRevisionBefore: oracle.model.compactRevision,
       requestId: undefined,
     };
     let isDone = false;
@@ -76,7 +76,7 @@ export class SimClient {
     const method = node.methods?.get(sent.path);
     if (member === undefined || method?.kind !== "unary") return;
     let isSynchronous = true;
-    let early: Uint8Array | RpcError | undefined;
+    let syncResponse: Uint8Array | RpcError | undefined;
     const onResponse = (response: Uint8Array | RpcError): void => {
       checkResponse(cluster.oracle, member, sent, response);
       const isResponse = response instanceof Uint8Array;
@@ -85,12 +85,12 @@ export class SimClient {
       cluster.world.schedule.after(this.random.between(...LATENCY_MS), () => end(response, text));
     };
     const call = new SimCall((response) => {
-      if (isSynchronous) early = response;
+      if (isSynchronous) syncResponse = response;
       else onResponse(response);
     }, this.username);
     const { request } = sent;
     sent.requestId = captureRequestId(() => method.handle(call, request, 0, request.length));
     isSynchronous = false;
-    if (early !== undefined) onResponse(early);
+    if (syncResponse !== undefined) onResponse(syncResponse);
   }
 }

@@ -41,7 +41,7 @@ export interface NodeObserver {
   restarting(node: SimNode): void;
   logged(node: SimNode, level: string, message: string, fields: object | undefined): void;
   /** Called on a fatal error. The error is also thrown, but production code may catch it. */
-  ended(end: ProcessExit): void;
+  exited(end: ProcessExit): void;
 }
 
 export class SimNode {
@@ -59,7 +59,7 @@ export class SimNode {
   /** The number of times a process has been started on this node. */
   generation = 0;
   /** True if the node must stay down, for example because it is corrupted or was removed. */
-  isLost = false;
+  staysDown = false;
   /** The fatal error of the most recent process that exited on its own. */
   lastError: Error | undefined;
 
@@ -92,7 +92,7 @@ export class SimNode {
         hasher: new SimHasher(io.clock),
         onFatal: (error) => {
           const end = new ProcessExit(this, error);
-          this.observer.ended(end);
+          this.observer.exited(end);
           throw end;
         },
         flushResponses: () => {},

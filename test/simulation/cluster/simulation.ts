@@ -6,7 +6,7 @@
 import { decodePutRequest, encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { backupOf, restoreMember } from "../restoring.ts";
 import { SimCluster } from "./cluster.ts";
-import { checkEnd, recover } from "./final-checks.ts";
+import { recover, runFinalChecks } from "./final-checks.ts";
 import { Nemesis } from "./nemesis.ts";
 import { tableOf } from "./report.ts";
 import { drawPlan, type Plan, type PlanOverrides } from "./swarm.ts";
@@ -26,9 +26,9 @@ export interface Run {
 }
 
 export interface RunOptions {
-  readonly changes?: PlanOverrides;
+  readonly overrides?: PlanOverrides;
   /** Records every message and log line in the trace. */
-  readonly isFull?: boolean;
+  readonly isFullTrace?: boolean;
   /** Stops the run before this event. */
   readonly untilEvent?: number;
   readonly prepare?: (cluster: SimCluster) => void;
@@ -38,13 +38,13 @@ export interface RunOptions {
 class EventLimitReached extends Error {}
 
 export function simulate(seed: number, options: RunOptions = {}): Run {
-  const plan = drawPlan(seed, options.changes);
-  const cluster = new SimCluster(plan, options.isFull);
+  const plan = drawPlan(seed, options.overrides);
+  const cluster = new SimCluster(plan, options.isFullTrace);
   const { schedule } = cluster.world;
   let workload: Workload | undefined;
   let failure: Run["failure"];
   try {
-    limit(cluster, options.untilEvent);
+    stopAtEvent(cluster, options.untilEvent);
     options.prepare?.(cluster);
     if (plan.restoredRevisions > 0) restore(cluster);
     workload = new Workload(cluster);
@@ -54,9 +54,9 @@ export function simulate(seed: number, options: RunOptions = {}): Run {
     nemesis.end();
     workload.end();
     recover(cluster);
-    checkEnd(cluster, workload);
+    runFinalChecks(cluster, workload);
   } catch (error) {
-    if (!(error instanceof EventLimitReached)) failure = describe(error as Error);
+    if (!(error instanceof EventLimitReached)) failure = failureOf(error as Error);
   }
   return {
     plan,
@@ -75,7 +75,7 @@ function restore({ nodes, oracle, plan, world }: SimCluster): void {
   const backup = backupOf(plan.restoredRevisions);
   const bytes = (text: string): Uint8Array => Buffer.from(text);
   const puts = backup.puts.map(({ key, value }) => ({ key: bytes(key), value: bytes(value) }));
-  oracle.restored(
+  oracle.initFromBackup(
     nodes.length,
     puts.map((put) => decodePutRequest(encodePutRequest(put))),
   );
@@ -84,7 +84,7 @@ function restore({ nodes, oracle, plan, world }: SimCluster): void {
   }
 }
 
-function limit(cluster: SimCluster, untilEvent: number | undefined): void {
+function stopAtEvent(cluster: SimCluster, untilEvent: number | undefined): void {
   if (untilEvent === undefined) return;
   const step = cluster.step.bind(cluster);
   cluster.step = () => {
@@ -93,7 +93,7 @@ function limit(cluster: SimCluster, untilEvent: number | undefined): void {
   };
 }
 
-function describe(error: Error): NonNullable<Run["failure"]> {
+function failureOf(error: Error): NonNullable<Run["failure"]> {
   const rule = error instanceof Violation ? error.rule : firstLineOf(error);
   return { rule, error };
 }

@@ -15,6 +15,6 @@ Wal.create = (options, metadata) => create(withSize(options), metadata);
 // `Wal.open` calls `openSteps`, so this covers both.
 Wal.openSteps = (options, from, readOptions) => openSteps(withSize(options), from, readOptions);
 
-export function useSegments(disk: Disk, segmentBytes: number): void {
+export function setWalSegmentBytes(disk: Disk, segmentBytes: number): void {
   sizes.set(disk, segmentBytes);
 }

@@ -118,7 +118,7 @@ export interface Plan {
   /** The possible outcomes of an unsynced write on power loss. */
   readonly fates: readonly Fate[];
   /** True if database reads miss the OS page cache. */
-  readonly isCold: boolean;
+  readonly hasColdCache: boolean;
   readonly writeMs: readonly [number, number];
   readonly syncMs: readonly [number, number];
   /** The range of fsync latencies on the lagging member, if the run has one. */
@@ -136,10 +136,10 @@ export interface PlanOverrides {
   readonly options?: Partial<MemberOptions>;
 }
 
-export function drawPlan(seed: number, changes: PlanOverrides = {}): Plan {
+export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
   const root = new SimRandom(seed).fork("swarm");
-  const without = new Set(changes.without ?? []);
-  const faults = new Set(changes.faults ?? drawFaults(root.fork("faults"), without));
+  const without = new Set(overrides.without ?? []);
+  const faults = new Set(overrides.faults ?? drawFaults(root.fork("faults"), without));
   const operations = drawOperations(root.fork("operations"), without);
   const random = root.fork("shape");
   const memberCount = random.pick([1, 3, 3, 3, 3, 5]);
@@ -148,11 +148,11 @@ export function drawPlan(seed: number, changes: PlanOverrides = {}): Plan {
   const keyCount = random.pick([1, 3, 8, 20]);
   const thinkMs = random.pick([1, 20, 100, 500]);
   const quotaBytes = root.fork("quota").pick([0, 0, 0, ...QUOTAS_BYTES]);
-  const faultEveryMs = changes.faultEveryMs ?? random.pick([500, 1500, 4000]);
+  const faultEveryMs = overrides.faultEveryMs ?? random.pick([500, 1500, 4000]);
   return {
     seed,
-    memberCount: changes.members ?? memberCount,
-    durationMs: changes.durationMs ?? durationMs,
+    memberCount: overrides.members ?? memberCount,
+    durationMs: overrides.durationMs ?? durationMs,
     clientCount,
     keyCount,
     thinkMs,
@@ -173,13 +173,13 @@ export function drawPlan(seed: number, changes: PlanOverrides = {}): Plan {
       ...(quotaBytes > 0 ? { autoMaintenance: "on", quotaBackendBytes: quotaBytes } : {}),
       consistencyCheckMs: root.fork("agreement").pick([50, 1000, 10_000]),
       scrubIntervalMs: root.fork("scrub").pick([100, 2000, 3_600_000]),
-      ...changes.options,
+      ...overrides.options,
     },
     walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),
     network: drawNetwork(root.fork("network"), faults),
     // Garbled writes are excluded: they count as corruption, and the member would fail to start.
     fates: root.fork("fates").pick([["kept", "lost", "torn"], ["lost"], ["torn", "kept"]]),
-    isCold: root.fork("cold").pick([false, true]),
+    hasColdCache: root.fork("cold").pick([false, true]),
     writeMs: root.fork("write").pick([
       [0.01, 0.1],
       [0.1, 2],
@@ -214,13 +214,13 @@ function drawOperations(random: SimRandom, without: ReadonlySet<string>): Operat
 function drawOptions(random: SimRandom, faults: ReadonlySet<FaultKind>): Partial<MemberOptions> {
   const tickMs = random.pick([10, 100, 100]);
   // With a lagging member, retain few entries, so that it repeatedly needs snapshots.
-  const isShort = faults.has("laggard");
+  const isLogShort = faults.has("laggard");
   return {
     tickMs,
     electionMs: tickMs * random.pick([5, 10, 10, 20]),
     preVote: !random.oneIn(4),
-    snapshotCount: random.pick(isShort ? [1, 5, 20] : [5, 20, 100, 10_000]),
-    snapshotCatchupEntries: random.pick(isShort ? [1, 5] : [1, 5, 50, 5000]),
+    snapshotCount: random.pick(isLogShort ? [1, 5, 20] : [5, 20, 100, 10_000]),
+    snapshotCatchupEntries: random.pick(isLogShort ? [1, 5] : [1, 5, 50, 5000]),
     snapshotBytes: random.pick([undefined, undefined, 2000, 20_000]),
     catchupBytes: random.pick([undefined, undefined, 2000, 20_000]),
     maxStartupReadBytes: random.pick([undefined, 1, 10_000]),

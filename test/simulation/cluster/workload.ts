@@ -62,7 +62,7 @@ export class Workload {
   readonly #auth = new AuthWorkload();
   readonly #clients: SimClient[] = [];
   #isStopped = false;
-  #values = 0;
+  #valueCount = 0;
   #requestCount = 0;
 
   constructor(cluster: SimCluster) {
@@ -100,8 +100,8 @@ export class Workload {
     const kind = random.pick(this.cluster.plan.weightedOperations);
     this.cluster.count(kind);
     this.#perform(client, kind, (result) => {
-      const isLost = !(result instanceof Uint8Array);
-      if (isLost && random.oneIn(2)) client.switchMember();
+      const hasFailed = !(result instanceof Uint8Array);
+      if (hasFailed && random.oneIn(2)) client.switchMember();
       this.#think(client, result === undefined ? random.below(RETRY_MS) : 0);
     });
   }
@@ -215,7 +215,7 @@ export class Workload {
     const { random } = client;
     const isLarge = random.oneIn(this.cluster.plan.hasLargeValues ? 2 : 20);
     const length = isLarge ? random.below(6000) : random.below(40);
-    return `c${client.number}.${this.#values++}${"x".repeat(length)}`;
+    return `c${client.number}.${this.#valueCount++}${"x".repeat(length)}`;
   }
 
   #pastRevision(random: SimRandom, ahead: number): number {
@@ -225,7 +225,7 @@ export class Workload {
   #put(client: SimClient, done: (result: Result) => void): void {
     const { random } = client;
     const key = this.#key(random);
-    const lease = random.oneIn(4) ? this.leases.some(random) : 0n;
+    const lease = random.oneIn(4) ? this.leases.pickRecentId(random) : 0n;
     const prevKv = random.oneIn(2);
     const value = this.#value(client);
     const request = encodePutRequest({ key: bytes(key), value: bytes(value), lease, prevKv });
@@ -300,14 +300,14 @@ export class Workload {
   }
 
   #grant(client: SimClient, done: (result: Result) => void): void {
-    const { id, ttl } = this.leases.draw(client.random);
+    const { id, ttl } = this.leases.drawGrant(client.random);
     const request = encodeLeaseGrantRequest({ id, ttl });
     client.send(`grant ${id} ${ttl}`, "/etcdserverpb.Lease/LeaseGrant", request, done);
   }
 
   #revoke(client: SimClient, done: (result: Result) => void): void {
-    const id = this.leases.some(client.random);
-    this.leases.willBeRevoked(id);
+    const id = this.leases.pickRecentId(client.random);
+    this.leases.expectRevoke(id);
     const request = encodeLeaseRevokeRequest({ id });
     client.send(`revoke ${id}`, "/etcdserverpb.Lease/LeaseRevoke", request, done);
   }
@@ -339,13 +339,13 @@ class LeaseTracker {
     };
   }
 
-  draw(random: SimRandom): Pick<LeaseGrantRequest, "id" | "ttl"> {
+  drawGrant(random: SimRandom): Pick<LeaseGrantRequest, "id" | "ttl"> {
     // Occasionally request an ID that is already in use.
-    const id = random.oneIn(10) ? this.some(random) : this.#next++;
+    const id = random.oneIn(10) ? this.pickRecentId(random) : this.#next++;
     return { id, ttl: random.pick([1, 2, 5, 10, 60]) };
   }
 
-  some(random: SimRandom): bigint {
+  pickRecentId(random: SimRandom): bigint {
     const newest = this.#next - 1n - BigInt(random.below(LEASES));
     return newest > 0n ? newest : 1n;
   }
@@ -355,7 +355,7 @@ class LeaseTracker {
     return this.#endedMs.get(id);
   }
 
-  willBeRevoked(id: bigint): void {
+  expectRevoke(id: bigint): void {
     this.#mayBeRevoked.add(id);
   }
 
@@ -363,7 +363,7 @@ class LeaseTracker {
     const cluster = this.#cluster;
     const { schedule } = cluster.world;
     const { node } = client;
-    const id = this.some(client.random);
+    const id = this.pickRecentId(client.random);
     const sentAtMs = schedule.nowMs;
     let isDone = false;
     const end = (result: Result): void => {
@@ -433,7 +433,7 @@ class LockWorkload {
   /** Requests the lock asynchronously, so that the client continues with other requests. */
   act(client: SimClient): void {
     const { node, random, number } = client;
-    const lease = this.#leases.some(random);
+    const lease = this.#leases.pickRecentId(random);
     const [path, request] = random.oneIn(2)
       ? [Paths.Lock.Lock, encodeLockRequest({ name: NAME, lease })]
       : [Paths.Election.Campaign, encodeCampaignRequest({ name: NAME, lease, value: NAME })];

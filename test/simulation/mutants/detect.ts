@@ -14,7 +14,7 @@ function runWith(mutant: Mutant, seed: number): Run {
   let restore: (() => void) | undefined;
   try {
     return simulate(seed, {
-      ...(mutant.changes === undefined ? {} : { changes: mutant.changes }),
+      ...(mutant.overrides === undefined ? {} : { overrides: mutant.overrides }),
       prepare: (cluster) => {
         restore = mutant.inject(cluster);
       },

@@ -31,7 +31,7 @@ export interface Mutant {
   /** The corresponding etcd issue, if any. */
   readonly issue?: string;
   /** Plan overrides. A replication bug, for example, needs more than one member. */
-  readonly changes?: PlanOverrides;
+  readonly overrides?: PlanOverrides;
   /** Injects the bug, and returns a function that removes it. */
   readonly inject: (cluster: SimCluster) => () => void;
 }
@@ -39,14 +39,14 @@ export interface Mutant {
 type Method = (...given: never[]) => unknown;
 
 /** Replaces a getter. */
-function redefine(owner: object, name: string, make: (original: () => unknown) => Method) {
+function replaceGetter(owner: object, name: string, make: (original: () => unknown) => Method) {
   const original = Object.getOwnPropertyDescriptor(owner, name)!;
   const get = make(original.get!) as () => unknown;
   Object.defineProperty(owner, name, { ...original, get });
   return () => void Object.defineProperty(owner, name, original);
 }
 
-function all(...restores: (() => void)[]): () => void {
+function combine(...restores: (() => void)[]): () => void {
   return () => {
     for (const restore of restores) restore();
   };
@@ -54,7 +54,7 @@ function all(...restores: (() => void)[]): () => void {
 
 const store = WatchableStore.prototype;
 
-const keepsNoTombstone = (): (() => void) =>
+const injectTombstoneLoss = (): (() => void) =>
   replace(KeyHistory.prototype, "findKeptByCompaction", (search) => {
     return function (this: KeyHistory, slot, atMain) {
       const last = search.call(this, slot, atMain);
@@ -70,7 +70,7 @@ const keepsNoTombstone = (): (() => void) =>
 export const mutants: readonly Mutant[] = [
   {
     name: "responds before a quorum has the entry",
-    changes: { members: 3 },
+    overrides: { members: 3 },
     inject: () =>
       replace(Tracker.prototype, "committed", (committed) => {
         return function (this: Tracker) {
@@ -81,13 +81,13 @@ export const mutants: readonly Mutant[] = [
   {
     name: "responds before its WAL is synced",
     issue: "#14370",
-    changes: { members: 1 },
+    overrides: { members: 1 },
     inject: () => replace(Wal.prototype, "append", ackBeforeWritten),
   },
   {
     name: "loses its vote in a crash",
     // Requires overlapping elections with crashes during them.
-    changes: {
+    overrides: {
       members: 3,
       faults: ["crash", "loss", "isolate", "halves"],
       faultEveryMs: 60,
@@ -97,22 +97,22 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "acknowledges entries before they are durable",
-    changes: { members: 3 },
+    overrides: { members: 3 },
     inject() {
       // Followers pose as leaders for the `isLeader` check that directly follows `ready`, so they
       // send their messages before the WAL write completes.
-      let isTaken = false;
-      return all(
+      let isAfterReady = false;
+      return combine(
         replace(Raft.prototype, "ready", (ready) => {
           return function (this: Raft) {
-            isTaken = true;
+            isAfterReady = true;
             return ready.call(this);
           };
         }),
-        redefine(Raft.prototype, "isLeader", (isLeader) => {
+        replaceGetter(Raft.prototype, "isLeader", (isLeader) => {
           return function (this: Raft) {
-            const response = isTaken || isLeader.call(this);
-            isTaken = false;
+            const response = isAfterReady || isLeader.call(this);
+            isAfterReady = false;
             return response;
           };
         }),
@@ -144,20 +144,20 @@ export const mutants: readonly Mutant[] = [
         });
         state.mvcc.currentRevision = newest;
       };
-      return keepsNoTombstone();
+      return injectTombstoneLoss();
     },
   },
   {
     name: "removes a tombstone at the compact revision",
     issue: "#18089",
-    inject: keepsNoTombstone,
+    inject: injectTombstoneLoss,
   },
   {
     name: "drops a delete event at the compact revision",
     issue: "#19179",
     inject() {
       let compacted = 0;
-      return all(
+      return combine(
         replace(Compaction.prototype, "schedule", (schedule) => {
           return function (this: Compaction, revision, by) {
             compacted = revision;
@@ -194,7 +194,7 @@ export const mutants: readonly Mutant[] = [
     name: "commits a stale applied index during defragmentation",
     issue: "#14685",
     // Requires a crash before the next entry is committed.
-    changes: {
+    overrides: {
       members: 1,
       faults: ["crash", "slowDisk"],
       faultEveryMs: 200,
@@ -205,7 +205,7 @@ export const mutants: readonly Mutant[] = [
       cluster.onStarted = () => {
         isDefragmenting = false;
       };
-      return all(
+      return combine(
         replace(Backend.prototype, "defragment", (defragment) => {
           return function (this: Backend, done) {
             isDefragmenting = true;
@@ -226,9 +226,9 @@ export const mutants: readonly Mutant[] = [
   {
     name: "serves reads without confirming leadership",
     issue: "#20418",
-    changes: { members: 3 },
+    overrides: { members: 3 },
     inject: () =>
-      redefine(Raft.prototype, "isOnlyVoterAndLeader", () => {
+      replaceGetter(Raft.prototype, "isOnlyVoterAndLeader", () => {
         return function (this: Raft) {
           return this.isLeader;
         };
@@ -236,12 +236,12 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "records a local snapshot after a newer one from the leader",
-    changes: { members: 3 },
+    overrides: { members: 3 },
     inject: () => replace(SnapshotRecords.prototype, "isOutdated", () => () => false),
   },
   {
     name: "loses a received snapshot if killed during installation",
-    changes: {
+    overrides: {
       members: 3,
       without: ["members"],
       faults: ["crash", "kill", "isolate", "slowMember", "laggard"],
@@ -256,14 +256,14 @@ export const mutants: readonly Mutant[] = [
   {
     name: "reuses a page while it is being read",
     inject: () =>
-      all(
+      combine(
         replace(Freelist.prototype, "pin", () => () => {}),
         replace(Freelist.prototype, "unpin", () => () => {}),
       ),
   },
   {
     name: "commits entries from earlier terms by counting replicas",
-    changes: {
+    overrides: {
       members: 5,
       without: ["members"],
       faults: ["crash", "loss", "isolate", "halves", "slowDisk"],
@@ -273,7 +273,7 @@ export const mutants: readonly Mutant[] = [
     inject() {
       // The commit rule reads the index first, then the term at that index.
       let isCommitRule = false;
-      return all(
+      return combine(
         replace(Tracker.prototype, "committed", (committed) => {
           return function (this: Tracker) {
             isCommitRule = true;
@@ -293,17 +293,17 @@ export const mutants: readonly Mutant[] = [
   {
     name: "keeps stale auth state after installing a snapshot",
     issue: "#14571",
-    changes: { members: 3 },
+    overrides: { members: 3 },
     inject: () => replace(AuthStore.prototype, "adopt", () => () => {}),
   },
   {
     name: "votes for a candidate whose log is behind",
-    changes: { members: 3 },
+    overrides: { members: 3 },
     inject: () => replace(RaftLog.prototype, "isUpToDate", () => () => true),
   },
   {
     name: "crashes on an invalid peer URL",
-    changes: { members: 3, without: ["members"] },
+    overrides: { members: 3, without: ["members"] },
     inject: () =>
       replace(SimNetwork.prototype, "addPeer", (addPeer) => {
         return function (this: SimNetwork, id, urls) {
@@ -317,7 +317,7 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "allows removing the last voter",
-    changes: { members: 1, without: ["members"] },
+    overrides: { members: 1, without: ["members"] },
     inject: () => replace(Members.prototype, "isLastVoter", () => () => false),
   },
   {

@@ -31,7 +31,7 @@ export class Checker {
   readonly #leaders = new Map<number, bigint>();
   /** Each entry's payload and its predecessor's term, keyed by index and term. */
   readonly #entries = new Map<number, { previousTerm: number; data: Uint8Array }>();
-  readonly #texts = new WeakMap<ConfState, string>();
+  readonly #confStateTexts = new WeakMap<ConfState, string>();
   readonly #committed = new Map<number, Committed>();
   /** The highest index that any member has applied. */
   committedIndex = 0;
@@ -96,8 +96,8 @@ export class Checker {
       return `${raft.id} applies ${entry.term}/${entry.index}, not term ${known.entry.term}`;
     });
     // The first entries add members that the initial configuration already contains.
-    const isFirst = entry.index <= MAX_BOOTSTRAP_ENTRIES;
-    const isSame = isFirst || known.configuration === configuration;
+    const isBootstrapEntry = entry.index <= MAX_BOOTSTRAP_ENTRIES;
+    const isSame = isBootstrapEntry || known.configuration === configuration;
     const isEqual = known.state === state && isSame;
     expect(isEqual, "state machines and configurations are equal", () => {
       const difference = `${configuration}, not ${known.configuration}`;
@@ -106,10 +106,10 @@ export class Checker {
   }
 
   #textOf(confState: ConfState): string {
-    let text = this.#texts.get(confState);
+    let text = this.#confStateTexts.get(confState);
     if (text === undefined) {
       text = textOf(confState);
-      this.#texts.set(confState, text);
+      this.#confStateTexts.set(confState, text);
     }
     return text;
   }

@@ -62,7 +62,7 @@ interface Member {
   state: string[];
   confState: ConfState;
   applied: number;
-  taken: Ready | undefined;
+  pendingReady: Ready | undefined;
 }
 
 const encoder = new TextEncoder();
@@ -100,31 +100,32 @@ export class ScriptCluster {
       }
       this.#out = before;
     },
-    campaign: (command) => this.#of(command).raft.campaign(),
+    campaign: (command) => this.#memberOf(command).raft.campaign(),
     tick: (command) => {
-      const { raft } = this.#of(command);
+      const { raft } = this.#memberOf(command);
       for (let left = Number(command.args[1] ?? 1); left > 0; left--) raft.tick();
     },
     propose: (command) => {
       for (const data of command.args.slice(1)) {
-        const result = this.#of(command).raft.propose(encoder.encode(data));
+        const result = this.#memberOf(command).raft.propose(encoder.encode(data));
         if (result !== "ok") this.#out.push(`${data}: ${result}`);
       }
     },
     change: (command) => {
-      const result = this.#of(command).raft.proposeConfChange(changeOf(command));
+      const result = this.#memberOf(command).raft.proposeConfChange(changeOf(command));
       if (result !== "ok") this.#out.push(result);
     },
-    read: (command) => this.#of(command).raft.readIndex(encoder.encode(command.args[1]!)),
-    transfer: (command) => this.#of(command).raft.transferLeadership(BigInt(command.args[1]!)),
+    read: (command) => this.#memberOf(command).raft.readIndex(encoder.encode(command.args[1]!)),
+    transfer: (command) =>
+      this.#memberOf(command).raft.transferLeadership(BigInt(command.args[1]!)),
     run: (command) => this.#run(command),
     ready: (command) => {
-      const member = this.#of(command);
+      const member = this.#memberOf(command);
       if (!member.raft.hasReady()) this.#out.push(`${member.id} has nothing ready`);
       else this.#process(member, /* isQuiet */ false);
     },
-    take: (command) => this.#take(this.#of(command), /* isQuiet */ false),
-    advance: (command) => this.#advance(this.#of(command)),
+    take: (command) => this.#take(this.#memberOf(command), /* isQuiet */ false),
+    advance: (command) => this.#advance(this.#memberOf(command)),
     deliver: (command) => {
       for (const message of this.#pick(command)) {
         this.#out.push(messageText(message));
@@ -146,12 +147,12 @@ export class ScriptCluster {
     },
     heal: () => this.#cuts.clear(),
     hold: (command) => {
-      this.#of(command).raft.defersCommitUpdates = command.args[1] === "on";
+      this.#memberOf(command).raft.defersCommitUpdates = command.args[1] === "on";
     },
-    release: (command) => this.#of(command).raft.flushCommitUpdates(),
-    step: (command) => this.#of(command).raft.step(messageOf(command)),
+    release: (command) => this.#memberOf(command).raft.flushCommitUpdates(),
+    step: (command) => this.#memberOf(command).raft.step(messageOf(command)),
     snapshot: (command) => {
-      const member = this.#of(command);
+      const member = this.#memberOf(command);
       const { applied: index, confState, state } = member;
       const term = member.raft.termAt(index);
       member.raft.createSnapshot(index, confState);
@@ -159,18 +160,18 @@ export class ScriptCluster {
       this.#out.push(`${member.id} has snapshot ${term}/${index} ${confStateText(confState)}`);
     },
     compact: (command) => {
-      this.#of(command).raft.compact(Number(command.args[1]));
+      this.#memberOf(command).raft.compact(Number(command.args[1]));
     },
     report: (command) => {
-      const { raft } = this.#of(command);
+      const { raft } = this.#memberOf(command);
       const [, about, event] = command.args;
       if (event === "unreachable") raft.reportUnreachable(BigInt(about!));
       else if (event === "refused") raft.reportGone(BigInt(about!));
       else raft.reportSnapshot(BigInt(about!), event === "arrived");
     },
-    restart: (command) => this.#restart(this.#of(command)),
+    restart: (command) => this.#restart(this.#memberOf(command)),
     random: (command) => {
-      this.#of(command).random = Number(command.args[1]);
+      this.#memberOf(command).random = Number(command.args[1]);
     },
     status: (command) => {
       for (const id of command.args) {
@@ -195,7 +196,7 @@ export class ScriptCluster {
     },
   };
 
-  #of(command: Command): Member {
+  #memberOf(command: Command): Member {
     const member = this.#members.get(BigInt(command.args[0]!));
     if (member === undefined) throw new Error(`no member ${command.args[0]}`);
     return member;
@@ -244,7 +245,7 @@ export class ScriptCluster {
       state: [],
       confState,
       applied: 0,
-      taken: undefined,
+      pendingReady: undefined,
       raft: undefined as unknown as Raft,
     };
     this.#members.set(id, member);
@@ -267,7 +268,7 @@ export class ScriptCluster {
     member.state = [...snapshot.state];
     member.confState = snapshot.confState;
     member.applied = snapshot.index;
-    member.taken = undefined;
+    member.pendingReady = undefined;
     const raft = new Raft({
       id: member.id,
       electionTicks: number("election", 10),
@@ -312,17 +313,17 @@ export class ScriptCluster {
     );
     const before = [...this.#out];
     for (let rounds = 0; rounds < 200; rounds++) {
-      let isQuietRound = true;
+      let isIdleRound = true;
       for (const member of members) {
-        while (member.taken === undefined && member.raft.hasReady()) {
-          isQuietRound = false;
+        while (member.pendingReady === undefined && member.raft.hasReady()) {
+          isIdleRound = false;
           this.#process(member, isQuiet);
         }
       }
       const messages = this.#network.filter(({ to }) => members.some(({ id }) => id === to));
       this.#network = this.#network.filter((message) => !messages.includes(message));
       for (const message of messages) this.#members.get(message.to)!.raft.step(message);
-      if (isQuietRound && messages.length === 0) {
+      if (isIdleRound && messages.length === 0) {
         if (isQuiet) this.#out = before;
         return;
       }
@@ -337,7 +338,7 @@ export class ScriptCluster {
 
   #take(member: Member, isQuiet: boolean): void {
     const ready = member.raft.ready();
-    member.taken = ready;
+    member.pendingReady = ready;
     if (!isQuiet) this.#out.push(...indent(`${member.id} `, readyLines(ready)));
     persist(member, ready);
     for (const message of ready.messages) {
@@ -351,9 +352,9 @@ export class ScriptCluster {
   }
 
   #advance(member: Member): void {
-    if (member.taken === undefined) throw new Error(`${member.id} has no Ready outstanding`);
-    const ready = member.taken;
-    member.taken = undefined;
+    if (member.pendingReady === undefined) throw new Error(`${member.id} has no Ready outstanding`);
+    const ready = member.pendingReady;
+    member.pendingReady = undefined;
     member.raft.advance(ready);
     const index = ready.snapshot?.metadata?.index;
     if (index !== undefined) member.raft.snapshotApplied(index);

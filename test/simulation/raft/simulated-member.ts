@@ -69,7 +69,7 @@ export class SimulatedMember {
   #logSnapshot = { index: 0, term: 0 };
   #savedState: AppliedState;
   /** A snapshot that is durable, but has not replaced the state machine yet. */
-  #arrived: AppliedState | undefined;
+  #pendingSnapshot: AppliedState | undefined;
 
   constructor(id: bigint, settings: MemberSettings, confState: ConfState) {
     this.id = id;
@@ -104,7 +104,7 @@ export class SimulatedMember {
     this.isUp = true;
     this.removedAt = 0;
     this.state = this.#savedState;
-    this.#arrived = undefined;
+    this.#pendingSnapshot = undefined;
     this.raft = this.#open();
   }
 
@@ -127,7 +127,7 @@ export class SimulatedMember {
   }
 
   /** Takes the next Ready. Returns true if it has something to write to disk. */
-  take(): boolean {
+  takeReady(): boolean {
     const ready = this.raft.ready();
     this.ready = ready;
     this.isSent = false;
@@ -145,12 +145,12 @@ export class SimulatedMember {
   advance(ready: Ready): void {
     this.ready = undefined;
     this.raft.advance(ready);
-    this.#trim();
+    this.#maybeSnapshot();
   }
 
   /** Saves the state machine to its disk. */
   saveState(): void {
-    this.#savedState = this.#arrived ?? this.state;
+    this.#savedState = this.#pendingSnapshot ?? this.state;
   }
 
   #persist(entries: readonly Entry[], hardState: HardState | undefined, isSynced: boolean): void {
@@ -179,7 +179,7 @@ export class SimulatedMember {
     const value = mix(this.state.value, entry);
     let confState = this.state.confState;
     if (entry.type === EntryType.ConfChange) {
-      confState = this.raft.applyConfChange(admitted(decodeConfChange(entry.data), index));
+      confState = this.raft.applyConfChange(maybeReject(decodeConfChange(entry.data), index));
     } else if (entry.type === EntryType.ConfChangeV2) {
       confState = this.raft.applyConfChange(decodeConfChangeV2(entry.data));
     }
@@ -191,27 +191,27 @@ export class SimulatedMember {
     const { index, term, confState } = ready.snapshot!.metadata!;
     const value = numberOf(ready.snapshot!.data);
     this.#settings.checker.installed(this.id, index, value);
-    this.replaceState();
+    this.applyPendingSnapshot();
     if (index <= this.state.index)
       throw new RaftViolation("a snapshot is older than the applied state");
-    this.#arrived = this.#savedState = { index, term, value, confState: confState! };
+    this.#pendingSnapshot = this.#savedState = { index, term, value, confState: confState! };
     this.#logSnapshot = { index, term };
     this.#entries = [];
   }
 
   /** Applies the pending snapshot, if any. */
-  replaceState(): void {
-    if (this.#arrived === undefined) return;
-    this.state = this.#arrived;
-    this.#arrived = undefined;
+  applyPendingSnapshot(): void {
+    if (this.#pendingSnapshot === undefined) return;
+    this.state = this.#pendingSnapshot;
+    this.#pendingSnapshot = undefined;
     this.raft.snapshotApplied(this.state.index);
   }
 
   /** Periodically takes a snapshot and compacts the log. */
-  #trim(): void {
+  #maybeSnapshot(): void {
     const { raft, state } = this;
     const { compactEvery, keepEntries } = this.#settings;
-    if (this.#arrived !== undefined) return;
+    if (this.#pendingSnapshot !== undefined) return;
     if (state.index < this.#logSnapshot.index + compactEvery || raft.applied < state.index) return;
     this.saveState();
     raft.createSnapshot(state.index, state.confState);
@@ -224,7 +224,7 @@ export class SimulatedMember {
 }
 
 /** Occasionally rejects a conf change at apply time by zeroing its node ID, as etcd does. */
-function admitted(change: ConfChange, index: number): ConfChange {
+function maybeReject(change: ConfChange, index: number): ConfChange {
   return index % 5 === 0 && index > 10 ? { ...change, nodeId: 0n } : change;
 }
 

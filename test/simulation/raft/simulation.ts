@@ -120,8 +120,8 @@ export class Simulation {
     const member = this.#add(id);
     member.raft.bootstrap(ids.map((peer) => ({ id: peer, context: new Uint8Array(0) })));
     // Servers start only after these entries are on disk.
-    this.#take(member);
-    this.#finish(member);
+    this.#takeReady(member);
+    this.#finishReady(member);
   }
 
   /** @throws RaftViolation, or an InvariantError from raft itself */
@@ -162,8 +162,8 @@ export class Simulation {
       const { raft } = leader;
       // Entries of an earlier leader may be lost, so this leader must commit an entry of its own.
       if (marker.term !== raft.term) {
-        const isIn = raft.propose(bytesOf(this.#nextValue++)) === "ok";
-        if (isIn) marker = { index: raft.lastIndex, term: raft.term };
+        const isProposed = raft.propose(bytesOf(this.#nextValue++)) === "ok";
+        if (isProposed) marker = { index: raft.lastIndex, term: raft.term };
         continue;
       }
       const { voters, learners, votersOutgoing } = leader.state.confState;
@@ -210,11 +210,11 @@ export class Simulation {
     if (this.#randomBelow(10) > 0) raft.tick();
     if (this.#hasClients) this.#submitRequests(member);
     // Applying a snapshot takes time, during which raft keeps running.
-    if (this.#randomBelow(10) === 0) member.replaceState();
-    if (member.ready !== undefined && this.#round >= member.writeDoneAt) this.#finish(member);
+    if (this.#randomBelow(10) === 0) member.applyPendingSnapshot();
+    if (member.ready !== undefined && this.#round >= member.writeDoneAt) this.#finishReady(member);
     while (member.ready === undefined && raft.hasReady()) {
-      this.#take(member);
-      if (this.#round >= member.writeDoneAt) this.#finish(member);
+      this.#takeReady(member);
+      if (this.#round >= member.writeDoneAt) this.#finishReady(member);
     }
     this.#checker.afterStep(raft);
     if (member.isInConfiguration || !raft.isLeader) member.removedAt = 0;
@@ -268,11 +268,11 @@ export class Simulation {
         raft.propose(bytesOf(this.#nextValue++));
       }
     } else if (dice < 32) {
-      const name = this.#nextValue++;
-      this.#reads.set(name, this.#checker.committedIndex);
-      const isWrong = this.#mutation.skipReadConfirmation === true && raft.isLeader;
-      if (isWrong) this.#onRead(member, name, raft.commit);
-      else raft.readIndex(bytesOf(name));
+      const readId = this.#nextValue++;
+      this.#reads.set(readId, this.#checker.committedIndex);
+      const skipsConfirmation = this.#mutation.skipReadConfirmation === true && raft.isLeader;
+      if (skipsConfirmation) this.#onRead(member, readId, raft.commit);
+      else raft.readIndex(bytesOf(readId));
     } else if (dice === 33 && this.#randomBelow(10) === 0) {
       raft.transferLeadership(BigInt(this.#randomBelow(this.#members.length) + 1));
     } else if (dice === 34) {
@@ -305,15 +305,15 @@ export class Simulation {
   #drawChange({ voters, learners }: ConfState): ConfChangeSingle {
     // The change types are 0 (AddNode), 1 (RemoveNode) and 3 (AddLearnerNode).
     const isLearnerWanted = this.#randomBelow(100) < this.#learnerPercent;
-    const become = (isLearnerWanted ? 3 : 0) as ConfChangeType;
+    const addType = (isLearnerWanted ? 3 : 0) as ConfChangeType;
     if (this.#members.length < MAX_MEMBERS && this.#randomBelow(3) === 0) {
       const nodeId = BigInt(this.#members.length + 1);
       this.#add(nodeId);
-      return { type: become, nodeId };
+      return { type: addType, nodeId };
     }
     const known = [...voters, ...learners];
     const nodeId = known[this.#randomBelow(known.length)] ?? 1n;
-    if (learners.includes(nodeId)) return { type: become, nodeId };
+    if (learners.includes(nodeId)) return { type: addType, nodeId };
     const mayLeave = voters.length > 3 || (voters.length === 3 && this.#randomBelow(4) === 0);
     // Removed ids are never used again.
     const type = mayLeave ? ([1, 3, 1] as const)[this.#randomBelow(3)]! : 0;
@@ -321,14 +321,14 @@ export class Simulation {
   }
 
   /** Takes a Ready from raft: a leader sends its messages, and the disk starts to write. */
-  #take(member: SimulatedMember): void {
-    const mustWait = member.take();
+  #takeReady(member: SimulatedMember): void {
+    const mustWait = member.takeReady();
     const delay = mustWait ? this.#randomBelow(this.#faults.maxWriteRounds + 1) : 0;
     member.writeDoneAt = this.#round + delay;
     if (member.raft.isLeader || this.#mutation.sendBeforeDurable === true) this.#send(member);
   }
 
-  #finish(member: SimulatedMember): void {
+  #finishReady(member: SimulatedMember): void {
     const ready = member.ready!;
     if (ready.softState?.role === "leader") this.leaderCount++;
     member.finishWrite(ready);
@@ -387,9 +387,9 @@ export class Simulation {
     }
   }
 
-  #onRead(member: SimulatedMember, name: number, index: number): void {
-    const committedBefore = this.#reads.get(name);
-    if (committedBefore === undefined) throw new RaftViolation(`unknown read ID ${name}`);
+  #onRead(member: SimulatedMember, readId: number, index: number): void {
+    const committedBefore = this.#reads.get(readId);
+    if (committedBefore === undefined) throw new RaftViolation(`unknown read ID ${readId}`);
     this.readCount++;
     this.#checker.read(member.id, index, committedBefore);
   }

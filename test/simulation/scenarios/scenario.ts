@@ -37,7 +37,7 @@ import {
   encodeRangeRequest,
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { SimCluster } from "../cluster/cluster.ts";
-import { checkEnd, recover } from "../cluster/final-checks.ts";
+import { recover, runFinalChecks } from "../cluster/final-checks.ts";
 import { SimCall } from "../cluster/sim-call.ts";
 import type { Result } from "../cluster/sim-client.ts";
 import { SimClient } from "../cluster/sim-client.ts";
@@ -99,7 +99,7 @@ export class Scenario {
       }
     }
     recover(this.cluster, /* mayLoseMinority */ false);
-    checkEnd(this.cluster, this.#workload!);
+    runFinalChecks(this.cluster, this.#workload!);
   }
 
   get cluster(): SimCluster {
@@ -293,7 +293,7 @@ export class Scenario {
         node.machine.pause(Number(args[1]));
         break;
       case "starve":
-        node.machine.clock.turnMs = Number(args[1]);
+        node.machine.clock.loopIterationMs = Number(args[1]);
         break;
       case "slow":
         disk.syncMs = [Number(args[1]), Number(args[1])];
@@ -316,9 +316,9 @@ export class Scenario {
   #campaign(node: SimNode): void {
     const { id } = node.member!;
     const { term } = node.member!.status;
-    const chosen = { type: MessageType.MsgTimeoutNow, from: id, to: id, term };
+    const timeoutNow = { type: MessageType.MsgTimeoutNow, from: id, to: id, term };
     const port = this.cluster.world.network.port(node.machine.id);
-    port!.handlers!.onMessage({ ...newMessage(), ...chosen });
+    port!.handlers!.onMessage({ ...newMessage(), ...timeoutNow });
   }
 
   #watch({ args, options }: Command): void {

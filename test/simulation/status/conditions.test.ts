@@ -14,7 +14,7 @@ import {
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { ClientInfo } from "../../../src/wire/rpc.ts";
 import { flipBitIn } from "../corruption.ts";
-import { backupOf, force, restoreMember } from "../restoring.ts";
+import { backupOf, restoreMember, runForceNewCluster } from "../restoring.ts";
 import { urlOf } from "../sim-network.ts";
 import { assertGolden } from "./golden.ts";
 import { DAY_MS, MINUTE_MS, StatusCluster } from "./status-cluster.ts";
@@ -73,7 +73,7 @@ async function forceM1(cluster: StatusCluster): Promise<void> {
   cluster.elect(2);
   after(cluster, 130, () => cluster.kill(1));
   cluster.world.network.isolate(1n);
-  await force(cluster, 1);
+  await runForceNewCluster(cluster, 1);
   cluster.start(1);
   assert.ok(cluster.awaitReady());
 }

@@ -115,7 +115,7 @@ export class WatchSimulation {
     machine.disk.fates = ["kept", "lost", "torn"];
     for (let incarnation = 0; incarnation < INCARNATIONS; incarnation++) {
       const io = machine.start();
-      machine.clock.turnMs = this.#turnMs;
+      machine.clock.loopIterationMs = this.#turnMs;
       this.#start(io);
       this.#resume();
       for (let step = 0; step < STEPS; step++) {
