@@ -91,7 +91,7 @@ tests:
               summary: Prometheus cannot scrape a majority of the members, so quorum may be lost.
               runbook_url: docs/runbooks/quorum-loss.md
 
-  - name: two leaders in one scrape are an election, and for longer a split brain
+  - name: two leaders are a split brain only if they persist beyond one scrape
     interval: 1m
     input_series:
       - series: 'etcd_server_is_leader{job="etcd", instance="n1"}'

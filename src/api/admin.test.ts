@@ -222,6 +222,7 @@ test("the time series reports the requests in each interval", () => {
   const { series, stepMs } = timeSeries("hour");
   const values = (name: string) => series.find((entry) => entry.name === name)!.values;
   assert.equal(stepMs, 10_000);
+  // -1 marks an interval without data.
   assert.deepEqual(values("puts").slice(0, 7), [-1, 1, 1, 1, 1, 0, 0]);
   assert.ok(values("put_p99_us")[1]! > 0 && values("put_p99_us")[6] === -1);
   assert.ok(values("live_bytes").at(-1)! > 0);
@@ -284,7 +285,9 @@ test("a write that exceeds a prefix quota fails with an error that names the pre
 test("usage metrics have bounded cardinality and aggregate the remainder", () => {
   const harness = new Harness();
   for (let i = 0; i < 50; i++) harness.put(`/dir-${i}/key`, "x".repeat(i));
-  const lines = [...renderMetrics(usageMetrics(harness.served.member), true)].join("").split("\n");
+  const lines = [...renderMetrics(usageMetrics(harness.served.member), /* includeNames */ true)]
+    .join("")
+    .split("\n");
   const keys = lines.filter((line) => line.startsWith("quorate_prefix_keys{"));
   assert.equal(keys.length, 21);
   const sum = keys.reduce((total, line) => total + Number(line.split(" ").at(-1)), 0);

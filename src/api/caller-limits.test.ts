@@ -70,6 +70,7 @@ test("in-flight requests are limited per connection, except for requests that fr
   assert.equal(limited.call("", first), TOO_MANY);
   assert.equal(limited.call("", first, 1, Paths.KV.DeleteRange), "");
   assert.equal(limited.call("", second), "");
+  // Responding twice must free only one slot.
   limited.calls[0]!.send();
   limited.calls[0]!.send();
   assert.deepEqual([limited.call("", first), limited.call("", first)], ["", TOO_MANY]);

@@ -24,7 +24,7 @@ import { Api } from "./api.ts";
 
 /** Starts three members and returns a function that calls a unary method on one of them. */
 function startCluster() {
-  const cluster = new SmallCluster(1, 3);
+  const cluster = new SmallCluster(/* seed */ 1, /* size */ 3);
   cluster.startAll();
   assert.ok(cluster.awaitReady());
   const methodsOf = (number: number) => new Api(cluster.member(number), silentLogger).methods;

@@ -49,7 +49,7 @@ class Harness extends ManualClock {
   }
 }
 
-test("streams that require a leader are closed in batches after a grace period without one", () => {
+test("streams that require a leader are closed in batches after a leaderless grace period", () => {
   const harness = new Harness();
   harness.open(10_000, "true");
   harness.open(10, "false");

@@ -43,7 +43,7 @@ class Harness {
   readonly cluster: SmallCluster;
 
   constructor(size: number) {
-    this.cluster = SmallCluster.started(1, size);
+    this.cluster = SmallCluster.started(/* seed */ 1, size);
   }
 
   call(path: string, request: Uint8Array, clientInfo = OPERATOR, memberId = 1): FakeUnary {
@@ -55,7 +55,7 @@ class Harness {
     return call;
   }
 
-  /** These three return the error message, or "" on success. */
+  /** `put`, `add` and `remove` return the error message, or "" on success. */
   put(clientInfo: ClientInfo, memberId = 1): string {
     return this.call(Paths.KV.Put, PUT, clientInfo, memberId).error?.message ?? "";
   }

@@ -115,6 +115,7 @@ test("an unambiguous prefix of a name runs the command", async () => {
   const ambiguous = await run("comp", "5");
   assert.deepEqual([ambiguous.code, ambiguous.calls], [1, []]);
   assert.equal((await run("h", "get")).out, (await run("help", "get")).out);
+  // "dump" sets `noAbbreviation`.
   const own = await run("du");
   assert.deepEqual([own.code, own.calls], [1, []]);
 });

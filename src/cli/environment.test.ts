@@ -11,7 +11,7 @@ function define(words: string[] = []): FlagSet {
   return set;
 }
 
-test("a variable has the prefix and the flag's name in upper case", () => {
+test("a variable's name is the prefix followed by the flag's name in upper case", () => {
   assert.equal(envNameOf("ETCDCTL", "command-timeout"), "ETCDCTL_COMMAND_TIMEOUT");
 });
 

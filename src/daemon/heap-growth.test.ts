@@ -19,6 +19,7 @@ test("heap growth is limited to half of the free memory", () => {
 
 test("the heap may grow less while collections are rare, and more when they are frequent", () => {
   const growth = new HeapGrowth();
+  /** Simulates a full collection every `collectsEvery` periods. Returns the allowed growth. */
   const after = (periods: number, collectsEvery: number): number => {
     for (let n = 1; n <= periods; n++) growth.observe(n % collectsEvery === 0);
     return growth.percent(16 * mebibyte, Infinity);

@@ -786,6 +786,7 @@ test("each TLS flag sets the option of its port", async () => {
   // The peer TLS files must exist, because they are read at startup.
   const authority = new Authority(root);
   const { certFile, keyFile } = authority.issue("m1");
+  // Revoking nothing writes an empty CRL.
   authority.revoke();
   const pathOf = (name: string): string => {
     if (!name.startsWith("peer-")) return `/${name}`;
@@ -858,6 +859,7 @@ test("invalid backup flags are rejected without repeating a secret", async () =>
 test("access restrictions that have no effect cause a warning", async () => {
   const authority = new Authority(root, "ineffective");
   const { certFile, keyFile } = authority.issue("member");
+  // Revoking nothing writes an empty CRL.
   authority.revoke();
   const url = "https://127.0.0.1:21310";
   const secure = [

@@ -105,6 +105,7 @@ test("forbidden reads, locks and alarm changes are rejected before they reach th
     [KV.Txn, encodeTxnRequest({ success: [{ requestRange: { key } }] })],
     [KV.Put, encodePutRequest({ key })],
     [Paths.Lock.Lock, encodeLockRequest({ name: bytes("w"), lease: LEASE })],
+    // Activates the NOSPACE alarm.
     [Paths.Maintenance.Alarm, encodeAlarmRequest({ action: 1, alarm: 1 })],
   ] as const) {
     assert.equal(guarded.callForError("ann", path, request), DENIED, path);

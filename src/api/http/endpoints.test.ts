@@ -74,7 +74,7 @@ test("metrics omit key and client names with authentication or possible DNS rebi
   const all = await scrape(open.member);
   assert.match(all, /^quorate_prefix_keys\{prefix="api\/"\} 1$/m);
   assert.match(all, /^quorate_client_writes_total\{[^}]*address="(?!\(other)[^}]*\} 1$/m);
-  const rebound = await fetchPath("/metrics", "", "GET", open.member, true);
+  const rebound = await fetchPath("/metrics", "", "GET", open.member, /* mayBeDnsRebinding */ true);
   assert.doesNotMatch(String(rebound.body), /api|address="(?!\(other)/);
   const guarded = new AuthMember();
   guarded.mustCall("ann", Paths.KV.Put, request);

@@ -34,7 +34,7 @@ test("counters, labeled families and histograms are printed in the text format",
       { name: "a_by_type", kind: "gauge", help: "By type.", source: family },
       { name: "n_none", kind: "gauge", help: "Nothing yet.", source: () => [] },
     ],
-    true,
+    /* includeNames */ true,
   );
   assert.equal(
     [...texts].join(""),

@@ -43,7 +43,7 @@ test("a branch may not put and delete the same key", () => {
   assert.equal(check([put("a\0"), remove("a")]), null);
 });
 
-test("nested transactions count as part of the branch, but only one of their two branches", () => {
+test("a nested transaction conflicts with its parent, but its two branches do not conflict", () => {
   assert.equal(check([nested([put("a")], [put("a")])]), null);
   assert.equal(check([nested([put("a")]), put("a")]), Errors.DuplicateKey);
   assert.equal(check([nested([put("a")]), nested([], [put("a")])]), Errors.DuplicateKey);

@@ -15,7 +15,7 @@ import {
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { fastPathTxnCost, TxnCheck } from "./txn-method.ts";
 
-/** Returns the cost according to the decoding path, -1 if it proposes nothing, or "unreadable". */
+/** Returns the cost via decoding, -1 for an invalid or read-only request, or "unreadable". */
 function decodedCost(bytes: Uint8Array, maxOps: number): number | "unreadable" {
   try {
     const request = decodeTxnRequest(bytes, 0, bytes.length);
@@ -106,6 +106,7 @@ test("other transactions are left to the decoder", () => {
     success: [put, { requestRange: { key: bytes("k"), sortOrder: 9 as SortOrder } }],
   });
   assertSlowPath(update, 0);
+  // One operation with a repeated field: success { put { key: "AB" } put { key: "AB" } }
   const twoInOne = Buffer.concat([
     Uint8Array.of(0x12, 12),
     ...Array(2)

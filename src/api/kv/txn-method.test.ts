@@ -24,7 +24,7 @@ const COUNT = 3000;
 const GROUP = 50;
 const keyOf = (at: number): Uint8Array => bytes(`key ${at}`);
 
-/** Puts, reads and deletes `COUNT` keys in nested transactions. */
+/** Puts `COUNT` keys in nested transactions, each of which also reads the whole key range. */
 function large(): TxnRequestInit {
   const groups: RequestOpInit[] = [];
   for (let from = 0; from < COUNT; from += GROUP) {

@@ -12,7 +12,7 @@ import { Paths } from "../../wire/generated/services.ts";
 
 const KEYS = 5000;
 
-// `readable` history reads succeed before one fails. The second read starts in mid-revision.
+// Fail either the first history read or the second, which starts in the middle of a revision.
 for (const readable of [0, 1]) {
   test(`a history read error after ${readable} slices fails only the affected stream`, () => {
     const member = served({ maxTxnOps: KEYS });

@@ -10,6 +10,8 @@ import { Candidate, firstInQueue, observeElection, type QueueHead } from "./cand
 import type { Client } from "./client.ts";
 import { Session } from "./session.ts";
 
+// FakeCluster grants lease IDs from 0x10 upward, so the first session's key ends in "/10".
+
 const UNAVAILABLE = new RpcError(Code.Unavailable, "error reading from server: EOF");
 
 /** Opens a session that is orphaned when the test ends. */

@@ -103,8 +103,14 @@ test("each isolation level determines what a function sees and whether it runs a
 });
 
 test("a read-only transaction on a snapshot is never retried", async () => {
-  assert.deepEqual(await sum("serializable snapshot", true), { sums: [10], runs: 1 });
-  assert.deepEqual(await sum("repeatable reads", true), { sums: [13, 10], runs: 2 });
+  assert.deepEqual(await sum("serializable snapshot", /* isReadOnly */ true), {
+    sums: [10],
+    runs: 1,
+  });
+  assert.deepEqual(await sum("repeatable reads", /* isReadOnly */ true), {
+    sums: [13, 10],
+    runs: 2,
+  });
 });
 
 test("a blind write conflicts only under serializable snapshot isolation", async () => {

@@ -115,6 +115,7 @@ test("a historical watcher resumes at its start revision or last progress notifi
 });
 
 test("fragments are merged into one response, and a partial revision is requested again", async () => {
+  /** `fragment` is true if more parts of the same response follow. */
   const part = (modRevision: number, fragment: boolean): WatchResponseInit => ({
     ...event(modRevision),
     fragment,
@@ -187,7 +188,7 @@ test("a closed watcher ends", async () => {
   assert.equal(await watch.next(), undefined);
 });
 
-test("a watcher that resumes into compacted history is stale since its last stream", async () => {
+test("if a watcher resumes into compacted history, staleMs counts from its last stream", async () => {
   const compacted = { canceled: true, compactRevision: 15 };
   const watch = serve([[created(7), LOST], [LOST], [created(20), compacted]]).watcher();
   await watch.next();

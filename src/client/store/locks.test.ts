@@ -4,6 +4,8 @@ import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
 import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
 import { Errors } from "../../wire/errors.ts";
 
+// FakeCluster grants lease IDs from 0x10 upward, and a lock key ends in its hexadecimal lease ID.
+
 test("an observer resumes after an outage that exhausts the retries of a call", async () => {
   const cluster = new FakeCluster();
   cluster.put("e/a", "1");

@@ -15,7 +15,7 @@ test("text is escaped, while bytes and our own controls are written as they are"
   assert.equal(written(`é😀\t\n${HOSTILE}`), `é😀\t\n${ESCAPED}`);
   assert.equal(written(Buffer.from(HOSTILE)), HOSTILE);
   assert.equal(written(`${CARRIAGE_RETURN}${ESCAPE}[0m`), "\r\x1b[0m");
-  // The second half of this character's surrogate pair equals ESCAPE.
+  // ESCAPE is a lone surrogate that equals the second half of this character's surrogate pair.
   assert.equal(written("\u{1f41b}"), "\u{1f41b}");
   assert.equal(JSON.parse(written(JSON.stringify(HOSTILE))), HOSTILE);
 });

@@ -20,7 +20,7 @@ function terminal(isStderrTerminal: boolean): { console: Console; text: () => st
 }
 
 test("on a terminal, progress is redrawn at intervals and erased at the end", () => {
-  const { console, text } = terminal(true);
+  const { console, text } = terminal(/* isStderrTerminal */ true);
   let nowMs = 0;
   const progress = new ProgressLine(console, () => nowMs);
   progress.update(1, 4, "1 of 4");
@@ -36,7 +36,7 @@ test("on a terminal, progress is redrawn at intervals and erased at the end", ()
 });
 
 test("the ETA is shown after two seconds", () => {
-  const { console, text } = terminal(true);
+  const { console, text } = terminal(/* isStderrTerminal */ true);
   let nowMs = 0;
   const progress = new ProgressLine(console, () => nowMs);
   progress.update(10, 1000, "a");
@@ -52,7 +52,7 @@ test("the ETA is shown after two seconds", () => {
 });
 
 test("without a terminal nothing is written", () => {
-  const { console, text } = terminal(false);
+  const { console, text } = terminal(/* isStderrTerminal */ false);
   const progress = new ProgressLine(console, () => 0);
   progress.update(1, 2, "x");
   progress.end();

@@ -183,7 +183,7 @@ function startupError(disk: SimDisk): string | undefined {
   }
 }
 
-test("doctor finds every flipped bit that prevents startup, and both suggest a fix", async () => {
+test("doctor finds every flipped bit that prevents startup, and both errors suggest a fix", async () => {
   const cluster = SmallCluster.started(1, 3, { snapshotCount: 100, snapshotCatchupEntries: 20 });
   cluster.grant(cluster.leader!, 7n, 1000);
   for (let at = 0; at < 200; at++) cluster.put(cluster.leader!, `key${at % 20}`, `${at}`);

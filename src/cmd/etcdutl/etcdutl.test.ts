@@ -42,7 +42,7 @@ class Bench {
     await new Promise<void>((resolve) => backend.close(resolve));
   }
 
-  /** Puts key k, which creates revisions 2 and 3. */
+  /** Puts the key k twice, at revisions 2 and 3. */
   async fill(): Promise<void> {
     await this.edit((backend) => {
       for (const main of [2, 3]) {
@@ -50,7 +50,7 @@ class Bench {
         const value = bytesOf(`v${main}`);
         const key = bytesOf("k");
         const end = writeKeyValueOf(room, 0, key, 0, 1, 2, main, main - 1, value, 0, 2, 0n);
-        const at = backend.reserveRecord(main, 0, false, end);
+        const at = backend.reserveRecord(main, /* sub */ 0, /* tombstone */ false, end);
         backend.recordBuffer.set(room.subarray(0, end), at);
       }
       backend.put(Bucket.meta, MetaKey.storageVersion, bytesOf("3.7.0"));
@@ -212,7 +212,7 @@ describe("etcdutl", () => {
     const state = { term: 1, vote: 1n, commit: 1 };
     const append = (index: number, data: Uint8Array): Promise<unknown> => {
       const entry = { type: 0 as const, term: 1, index, data };
-      return new Promise((resolve) => wal.append([entry], state, true, resolve));
+      return new Promise((resolve) => wal.append([entry], state, /* mustSync */ true, resolve));
     };
     // etcd 3.5 logs the cluster version as a v2 request, not as an InternalRaftRequest.
     await append(1, Buffer.from("\x08\x07\x12\x03PUT\x1a\x0a/0/version\x22\x053.5.0"));

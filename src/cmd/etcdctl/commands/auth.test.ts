@@ -59,5 +59,5 @@ test("auth can prints which role allows a request, or what is missing", async ()
   };
   for (const [words, response] of Object.entries(responses))
     assert.equal(await can(words), response);
-  assert.equal(await can("bo put a", false), "0 yes: authentication is not enabled");
+  assert.equal(await can("bo put a", /* enabled */ false), "0 yes: authentication is not enabled");
 });

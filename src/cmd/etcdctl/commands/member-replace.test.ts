@@ -48,7 +48,7 @@ test("member replace removes, adds a learner, and promotes it once it is ready",
   }
 });
 
-test("member replace changes nothing without consent, a match and another endpoint", async () => {
+test("member replace changes nothing if it is unconfirmed or its arguments are invalid", async () => {
   for (const [args, error] of [
     [["m2"], /Remove member b2 \(m2\).*confirmation required/s],
     [["m9", "--yes"], /no member has the name or ID m9/],

@@ -1,4 +1,4 @@
-// Tests of the admin commands: their requests, their output, and failover past etcd servers.
+// Tests of the admin commands: their requests, their output, and endpoint failover.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -209,7 +209,7 @@ const READ_COMMANDS = [
   "throttle list",
 ];
 
-/** Runs a command on two endpoints, of which the second works. */
+/** Runs a command on two endpoints. `first` fakes the first, and the second always works. */
 function withFirst(first: FakeSetup, command: string): Promise<RunResult> {
   return run([...command.split(" "), "--endpoints=a:1,b:2"], {
     byEndpoint: (endpoint) => (endpoint === "a:1" ? first : usage),
@@ -294,7 +294,7 @@ test("top shows the changes between two samples", async () => {
   assert.match(out, /polled-lock/);
 });
 
-test("an etcd server and an unreachable server produce different errors", async () => {
+test("against an etcd server, every command reports that it requires Quorate", async () => {
   for (const command of READ_COMMANDS) {
     const ran = await run(command.split(" "), byMethod({}));
     assert.equal(ran.code, 4, command);

@@ -61,7 +61,7 @@ test("quota set puts a key and warns of members that do not enforce it", async (
   const ours = await run(["quota", "set", "/a/", "2K:10"], cluster());
   assert.deepEqual([ours.out, ours.err, ours.code], ["OK\n", "", 0]);
   assert.equal(ours.calls.filter(isPut).length, 1);
-  const mixed = await run(["quota", "set", "/a/", ":10"], cluster(true));
+  const mixed = await run(["quota", "set", "/a/", ":10"], cluster(/* isOtherEtcd */ true));
   assert.equal(mixed.out, "OK\n");
   assert.match(mixed.err, /^warning: member m2: it is not Quorate and does not enforce quotas\n$/m);
   assert.doesNotMatch(mixed.err, /member m1/);

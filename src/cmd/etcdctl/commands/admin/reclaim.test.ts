@@ -67,15 +67,15 @@ test("reclaim requires confirmation from a terminal", async () => {
   const answer = (stdin: string, isInputTerminal: boolean): Promise<RunResult> =>
     run(["reclaim", "--snapshot="], { ...cluster(), stdin, isInputTerminal });
   for (const ran of [
-    await answer("\n", true),
-    await answer("", true),
-    await answer("y\n", false),
+    await answer("\n", /* isInputTerminal */ true),
+    await answer("", /* isInputTerminal */ true),
+    await answer("y\n", /* isInputTerminal */ false),
   ]) {
     assert.equal(ran.code, 1);
     assert.match(ran.out, /^Plan:$/m);
     assert.deepEqual(methodsOf(ran), READ_ONLY);
   }
-  assert.equal((await answer("y\n", true)).code, 0);
+  assert.equal((await answer("y\n", /* isInputTerminal */ true)).code, 0);
 });
 
 test("reclaim runs its steps in order, and touches no key", async () => {

@@ -33,6 +33,7 @@ function callForError(guarded: AuthMember, user: string, path: string): RpcError
 test("anonymous callers cannot call user methods, and users cannot call admin methods", () => {
   const guarded = new AuthMember();
   for (const [path, right] of METHOD_PERMISSIONS) {
+    // These streams are authorized per message, which the last test covers.
     if (right === "messages") continue;
     const [anonymous, user] = ["", "ann"].map((name) => callForError(guarded, name, path));
     assert.equal(anonymous?.message === Errors.UserEmpty.message, right !== "anyone", path);
