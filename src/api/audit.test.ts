@@ -16,8 +16,8 @@ import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { Audit, withAudit } from "./audit.ts";
 
-const guarded = new AuthMember();
-const { member, methods, world } = guarded.served;
+const authMember = new AuthMember();
+const { member, methods, world } = authMember.served;
 let logged: string[] = [];
 const audit = new Audit({ add: (line) => void logged.push(line) }, () => 0);
 const audited = withAudit(methods, audit, member.auth);
@@ -25,7 +25,7 @@ const audited = withAudit(methods, audit, member.auth);
 /** Calls a method and returns its audit lines, which are also left in `logged`. */
 function auditLines(user: string, path: string, request: Uint8Array) {
   logged = [];
-  const call = new FakeUnary(guarded.metadata(user));
+  const call = new FakeUnary(authMember.metadata(user));
   const method = audited.get(path);
   assert.ok(method?.kind === "unary");
   const buffer = Buffer.from(request);
@@ -41,14 +41,14 @@ function repeat(count: number, message: Uint8Array): Uint8Array[] {
 }
 
 test("if a field is sent repeatedly, the log shows the value that the server used", () => {
-  guarded.put("ann", "a-salaries");
+  authMember.put("ann", "a-salaries");
   const deletion = (key: string): Uint8Array => encodeDeleteRangeRequest({ key: bytes(key) });
   const request = Buffer.concat([...repeat(5000, deletion("a-decoy")), deletion("a-salaries")]);
   const [line] = auditLines("ann", Paths.KV.DeleteRange, request);
   assert.deepEqual([line.request, line.code], [{ key: "a-salaries" }, "OK"]);
 
   const decoy = encodeAuthUserGrantRoleRequest({ user: "root", role: "root" });
-  guarded.addUser("eve", "password", undefined, "root");
+  authMember.addUser("eve", "password", undefined, "root");
   const real = encodeAuthUserGrantRoleRequest({ user: "eve", role: "ann" });
   const grant = Buffer.concat([...repeat(5000, decoy), real]);
   const [granted] = auditLines("root", Paths.Auth.UserGrantRole, grant);

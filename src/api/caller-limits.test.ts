@@ -22,13 +22,13 @@ const TOO_MANY = "etcdserver: too many requests";
 class Harness {
   nowMs = 0;
   readonly calls: UnaryCall[] = [];
-  readonly limited: CallerLimiter;
+  readonly limiter: CallerLimiter;
   readonly methods: ReadonlyMap<string, Method>;
 
   constructor(perConnection: Partial<CallerLimits> = {}, perUser: Partial<CallerLimits> = {}) {
     const handle = (call: UnaryCall): void => void this.calls.push(call);
     const method = { kind: "unary", handle } as const;
-    this.limited = new CallerLimiter({
+    this.limiter = new CallerLimiter({
       options: {
         connectionLimits: { ...NONE, ...perConnection },
         userLimits: { ...NONE, ...perUser },
@@ -40,7 +40,7 @@ class Harness {
     });
     // All other checks pass.
     const admission = new Admission({
-      callerLimiter: this.limited,
+      callerLimiter: this.limiter,
       writers: new Writers(),
       availability: { hasLeader: true },
       auth: { isEnabled: false },
@@ -64,35 +64,35 @@ class Harness {
 const newConnection = (): ClientInfo => new ClientInfo("127.0.0.1:1");
 
 test("in-flight requests are limited per connection, except for requests that free space", () => {
-  const limited = new Harness({ requests: 2 });
+  const harness = new Harness({ requests: 2 });
   const [first, second] = [newConnection(), newConnection()];
-  assert.deepEqual([limited.call("", first), limited.call("", first)], ["", ""]);
-  assert.equal(limited.call("", first), TOO_MANY);
-  assert.equal(limited.call("", first, 1, Paths.KV.DeleteRange), "");
-  assert.equal(limited.call("", second), "");
+  assert.deepEqual([harness.call("", first), harness.call("", first)], ["", ""]);
+  assert.equal(harness.call("", first), TOO_MANY);
+  assert.equal(harness.call("", first, 1, Paths.KV.DeleteRange), "");
+  assert.equal(harness.call("", second), "");
   // Responding twice must free only one slot.
-  limited.calls[0]!.send();
-  limited.calls[0]!.send();
-  assert.deepEqual([limited.call("", first), limited.call("", first)], ["", TOO_MANY]);
+  harness.calls[0]!.send();
+  harness.calls[0]!.send();
+  assert.deepEqual([harness.call("", first), harness.call("", first)], ["", TOO_MANY]);
 });
 
 test("a user's in-flight bytes are limited across connections", () => {
-  const limited = new Harness({}, { bytes: 10 });
-  assert.equal(limited.call("ann", newConnection(), 50), "");
-  assert.equal(limited.call("ann", newConnection(), 1), TOO_MANY);
-  assert.equal(limited.call("ben", newConnection(), 5), "");
-  assert.equal(limited.call("ben", newConnection(), 5), "");
-  assert.equal(limited.call("", newConnection(), 50), "");
+  const harness = new Harness({}, { bytes: 10 });
+  assert.equal(harness.call("ann", newConnection(), 50), "");
+  assert.equal(harness.call("ann", newConnection(), 1), TOO_MANY);
+  assert.equal(harness.call("ben", newConnection(), 5), "");
+  assert.equal(harness.call("ben", newConnection(), 5), "");
+  assert.equal(harness.call("", newConnection(), 50), "");
 });
 
 test("a rate limit allows a one-second burst and refills over time", () => {
-  const limited = new Harness({}, { rate: 3 });
+  const harness = new Harness({}, { rate: 3 });
   const burst = (): string[] =>
-    Array.from({ length: 4 }, () => limited.call("ann", newConnection()));
+    Array.from({ length: 4 }, () => harness.call("ann", newConnection()));
   assert.deepEqual(burst(), ["", "", "", TOO_MANY]);
-  limited.nowMs = 400;
+  harness.nowMs = 400;
   assert.deepEqual(burst(), ["", TOO_MANY, TOO_MANY, TOO_MANY]);
-  limited.nowMs = 5000;
+  harness.nowMs = 5000;
   assert.deepEqual(burst(), ["", "", "", TOO_MANY]);
 });
 

@@ -101,10 +101,10 @@ test("a time series request fails if the member is down or unknown", () => {
 });
 
 test("events and activity require an administrator on both the client and the peer port", () => {
-  const guarded = new AuthMember();
-  const { id, peerRequests } = guarded.served.member;
+  const authMember = new AuthMember();
+  const { id, peerRequests } = authMember.served.member;
   for (const path of [Paths.Admin.Events, Paths.Admin.Activity]) {
-    assert.equal(guarded.callForError("ann", path), Errors.PermissionDenied.message);
+    assert.equal(authMember.callForError("ann", path), Errors.PermissionDenied.message);
   }
   const statusOf = (report: string, memberId: bigint): number | undefined => {
     let status: number | undefined;

@@ -11,27 +11,27 @@ const { KV, Maintenance } = Paths;
 const KEYS = 30_000;
 
 test("a hash stops when its client disconnects, so that it does not block compaction", () => {
-  const member = served();
-  const { mvcc, backend } = member.member;
+  const server = served();
+  const { mvcc, backend } = server.member;
   const calls = Array.from({ length: KEYS }, (_, at) =>
-    member.call(KV.Put, encodePutRequest({ key: Buffer.from(`k${at}`) })),
+    server.call(KV.Put, encodePutRequest({ key: Buffer.from(`k${at}`) })),
   );
-  assert.ok(member.world.runUntil(() => calls.every(({ isDone }) => isDone), 60_000));
+  assert.ok(server.world.runUntil(() => calls.every(({ isDone }) => isDone), 60_000));
   const before = backend.readTxCount;
   const isHeld = (): boolean => mvcc.pins.count > 0 || backend.readTxCount > before;
   for (const path of [Maintenance.HashKV, Maintenance.Hash]) {
-    const call = member.call(path, new Uint8Array(0), new FakeUnary());
-    assert.ok(member.world.runUntil(isHeld, 1000));
+    const call = server.call(path, new Uint8Array(0), new FakeUnary());
+    assert.ok(server.world.runUntil(isHeld, 1000));
     call.isCanceled = true;
     let events = 0;
-    assert.ok(member.world.runUntil(() => !isHeld() || ++events > 3, 1000));
+    assert.ok(server.world.runUntil(() => !isHeld() || ++events > 3, 1000));
     assert.equal(isHeld(), false, path);
   }
 });
 
 test("a read error while hashing the store fails only that call", (t) => {
-  const member = served();
-  const { mvcc, backend } = member.member;
+  const server = served();
+  const { mvcc, backend } = server.member;
   const before = backend.readTxCount;
   for (const job of [KeyValueHashJob, HashJob]) {
     let steps = 0;
@@ -41,9 +41,9 @@ test("a read error while hashing the store fails only that call", (t) => {
     });
   }
   for (const path of [Maintenance.HashKV, Maintenance.Hash]) {
-    const call = member.call(path, new Uint8Array(0), new FakeUnary());
+    const call = server.call(path, new Uint8Array(0), new FakeUnary());
     assert.ok(
-      member.world.runUntil(() => call.isDone, 60_000),
+      server.world.runUntil(() => call.isDone, 60_000),
       path,
     );
     assert.match(call.error!.message, /because of an internal error/);

@@ -22,7 +22,7 @@ const DEFRAGMENT = "/etcdserverpb.Maintenance/Defragment";
 const EMPTY = new Uint8Array(0);
 
 /** Creates a member with `count` revisions of a large key. */
-function filled(count: number) {
+function serverWithHistory(count: number) {
   const server = served();
   const value = Buffer.alloc(4000, "v");
   for (let i = 0; i < count; i++) {
@@ -33,7 +33,7 @@ function filled(count: number) {
 }
 
 function compactAsAutoMaintenance(
-  { member, world }: ReturnType<typeof filled>,
+  { member, world }: ReturnType<typeof serverWithHistory>,
   revision: number,
 ): void {
   const body = encodeCompactionEntry({ revision, autoMaintenance: true });
@@ -50,7 +50,7 @@ function compactAsAutoMaintenance(
 
 for (const physical of [false, true]) {
   test(`compact succeeds once at a revision already compacted by auto-maintenance (physical: ${physical})`, () => {
-    const server = filled(50);
+    const server = serverWithHistory(50);
     const { revision } = server.member.status;
     compactAsAutoMaintenance(server, revision);
     const request = encodeCompactionRequest({ revision, physical });
@@ -65,7 +65,7 @@ for (const physical of [false, true]) {
 }
 
 test("defrag reclaims compacted space even when the disk is full", () => {
-  const server = filled(500);
+  const server = serverWithHistory(500);
   const { member } = server;
   server.world.machine(1n).disk.availableBytes = 1000;
   const request = encodeCompactionRequest({ revision: member.status.revision, physical: true });

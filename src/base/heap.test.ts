@@ -5,10 +5,10 @@ import { Heap } from "./heap.ts";
 
 test("elements are popped in order for any sequence of pushes and pops", () => {
   const steps = fc.array(fc.oneof(fc.nat(50), fc.constant("pop" as const)), { maxLength: 200 });
-  const property = fc.property(steps, (taken) => {
+  const property = fc.property(steps, (operations) => {
     const heap = new Heap<number>((left, right) => left < right);
     const sorted: number[] = [];
-    for (const step of taken) {
+    for (const step of operations) {
       if (step === "pop") {
         assert.equal(heap.peek(), sorted[0]);
         assert.equal(heap.pop(), sorted.shift());

@@ -29,15 +29,15 @@ test("inputs that collide under one key do not collide under another", () => {
   const key = { low: 1, high: 2 };
   const other = { low: 3, high: 2 };
   const seen = new Map<number, number>();
-  let both = 0;
+  let doubleCollisions = 0;
   for (let n = 0; n < 200_000; n++) {
     words.setUint32(0, n);
-    const twin = seen.get(keyedHash(key, bytes, 0, 8));
+    const collidingInput = seen.get(keyedHash(key, bytes, 0, 8));
     seen.set(keyedHash(key, bytes, 0, 8), n);
-    if (twin === undefined) continue;
+    if (collidingInput === undefined) continue;
     const hash = keyedHash(other, bytes, 0, 8);
-    words.setUint32(0, twin);
-    if (keyedHash(other, bytes, 0, 8) === hash) both++;
+    words.setUint32(0, collidingInput);
+    if (keyedHash(other, bytes, 0, 8) === hash) doubleCollisions++;
   }
-  assert.equal(both, 0);
+  assert.equal(doubleCollisions, 0);
 });

@@ -116,8 +116,8 @@ test("an unambiguous prefix of a name runs the command", async () => {
   assert.deepEqual([ambiguous.code, ambiguous.calls], [1, []]);
   assert.equal((await run("h", "get")).out, (await run("help", "get")).out);
   // "dump" sets `noAbbreviation`.
-  const own = await run("du");
-  assert.deepEqual([own.code, own.calls], [1, []]);
+  const notAbbreviable = await run("du");
+  assert.deepEqual([notAbbreviable.code, notAbbreviable.calls], [1, []]);
 });
 
 test("aliases, nested and hidden commands run", async () => {

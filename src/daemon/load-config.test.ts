@@ -46,7 +46,7 @@ after(() => rmSync(root, { recursive: true }));
 let directories = 0;
 
 /** Returns a minimal valid command line plus the options under test. */
-function valid(...more: string[]): string[] {
+function validArgs(...more: string[]): string[] {
   const client = "http://127.0.0.1:21310";
   const peer = "http://127.0.0.1:21311";
   return [
@@ -159,7 +159,7 @@ test("every flag of etcd is in the flag table", () => {
 });
 
 test("a flag and its environment variable have the same effect", async () => {
-  const common = valid();
+  const common = validArgs();
   const given = new Set(
     common.filter((word) => word.startsWith("--")).map((word) => word.slice(2)),
   );
@@ -181,13 +181,13 @@ test("a flag and its environment variable have the same effect", async () => {
 });
 
 test("ignored flags need no value and change nothing", async () => {
-  const { loaded } = await load(valid(...IGNORED_FLAGS.map((name) => `--${name}`), "--v=3"));
+  const { loaded } = await load(validArgs(...IGNORED_FLAGS.map((name) => `--${name}`), "--v=3"));
   assert.notEqual(loaded, undefined);
 });
 
 test("flags accept one or two dashes, and a value after a space or =", async () => {
   const { loaded } = await load(
-    valid("-max-wals=0x10", "--max-txn-ops", "1_0", "-pre-vote=F", "-socket-reuse-port"),
+    validArgs("-max-wals=0x10", "--max-txn-ops", "1_0", "-pre-vote=F", "-socket-reuse-port"),
   );
   const { maxWals, maxTxnOps, preVote, socketReusePort } = loaded!.config;
   assert.deepEqual([maxWals, maxTxnOps, preVote, socketReusePort], [16, 10, false, true]);
@@ -195,7 +195,7 @@ test("flags accept one or two dashes, and a value after a space or =", async () 
 
 test("the last value of a repeated flag wins, but feature gates accumulate", async () => {
   const { loaded } = await load(
-    valid(
+    validArgs(
       "--max-wals=1",
       "--max-wals=2",
       "--cors=http://a:1",
@@ -211,7 +211,7 @@ test("the last value of a repeated flag wins, but feature gates accumulate", asy
 
 test("durations, lists and URLs are parsed as in Go", async () => {
   const { loaded } = await load(
-    valid(
+    validArgs(
       "--backend-batch-interval",
       "1m1.5s",
       "--host-whitelist",
@@ -429,7 +429,7 @@ const fatal: readonly (readonly [readonly string[], string])[] = [
 
 for (const [args, message] of fatal) {
   test(`fatal: ${args.join(" ")}`, async () => {
-    const result = await load(valid(...args));
+    const result = await load(validArgs(...args));
     assert.equal(result.code, 1);
     assert.deepEqual(result.lines.at(-1)?.message, "discovery failed");
     assert.equal(reason(result), message);
@@ -438,12 +438,12 @@ for (const [args, message] of fatal) {
 
 for (const kind of ["simple", "simple,x=1", ""]) {
   test(`--auth-token=${kind} is accepted`, async () => {
-    assert.equal((await load(valid(`--auth-token=${kind}`))).code, undefined);
+    assert.equal((await load(validArgs(`--auth-token=${kind}`))).code, undefined);
   });
 }
 
 test("a member with data ignores the bootstrap flags", async () => {
-  const args = valid(
+  const args = validArgs(
     "--initial-cluster-state=existing",
     "--initial-cluster=a=http://h:1,b=http://h:2",
   );
@@ -522,7 +522,7 @@ test("an invalid certificate file is reported before any port is opened", async 
   writeFileSync(path, "garbage");
   const url = "https://127.0.0.1:21310";
   const result = await load(
-    valid("--listen-client-urls", url, "--cert-file", path, "--key-file", path),
+    validArgs("--listen-client-urls", url, "--cert-file", path, "--key-file", path),
   );
   assert.match(
     String(reason(result)),
@@ -532,7 +532,7 @@ test("an invalid certificate file is reported before any port is opened", async 
 
 test("the peer certificate is validated even if no URL uses TLS", async () => {
   const path = join(root, "missing.pem");
-  const result = await load(valid("--peer-cert-file", path, "--peer-key-file", path));
+  const result = await load(validArgs("--peer-cert-file", path, "--peer-key-file", path));
   assert.equal(reason(result), `open ${path}: no such file or directory`);
 });
 
@@ -544,7 +544,7 @@ test("with only --name set, the initial cluster has one member of that name", as
 
 test("URLs with different spellings are compared by address", async () => {
   const { loaded } = await load(
-    valid("--initial-cluster", "default=http://one.test:21311").concat(
+    validArgs("--initial-cluster", "default=http://one.test:21311").concat(
       "--initial-advertise-peer-urls",
       "http://192.0.2.1:21311",
     ),
@@ -553,7 +553,7 @@ test("URLs with different spellings are compared by address", async () => {
 });
 
 async function loggedStart(...flags: string[]): Promise<Fields> {
-  const { loaded } = await load(valid(...flags));
+  const { loaded } = await load(validArgs(...flags));
   const lines: Line[] = [];
   logStart(loaded!, recorder(lines));
   return lines.find((line) => line.message === "starting an etcd server")!.fields;
@@ -595,7 +595,7 @@ test("startup logs the discovery settings and --force-new-cluster", async () => 
 });
 
 test("memberOptions extracts the member's options from the configuration", async () => {
-  const { loaded } = await load(valid("--bootstrap-defrag-threshold-megabytes", "3"));
+  const { loaded } = await load(validArgs("--bootstrap-defrag-threshold-megabytes", "3"));
   const { initialCluster } = loaded!;
   const options = memberOptions(loaded!, { initialCluster, joined: undefined });
   assert.deepEqual(options.initialCluster.get("default"), ["http://127.0.0.1:21311"]);
@@ -773,7 +773,7 @@ test("some client TLS settings exist only in configuration files", async () => {
   );
   const { allowedCns, skipClientSanVerification } = result.loaded!.config.tls;
   assert.deepEqual([allowedCns, skipClientSanVerification], [["root"], true]);
-  const flag = await load(valid("--client-cert-allowed-cn=root"));
+  const flag = await load(validArgs("--client-cert-allowed-cn=root"));
   assert.equal(flag.code, 2);
 });
 
@@ -784,18 +784,18 @@ test("each TLS flag sets the option of its port", async () => {
     (n) => `peer-${n}`,
   );
   // The peer TLS files must exist, because they are read at startup.
-  const authority = new Authority(root);
-  const { certFile, keyFile } = authority.issue("m1");
+  const testCa = new Authority(root);
+  const { certFile, keyFile } = testCa.issue("m1");
   // Revoking nothing writes an empty CRL.
-  authority.revoke();
+  testCa.revoke();
   const pathOf = (name: string): string => {
     if (!name.startsWith("peer-")) return `/${name}`;
-    if (name.endsWith("crl-file")) return authority.crlFile;
-    if (name.endsWith("ca-file")) return authority.certFile;
+    if (name.endsWith("crl-file")) return testCa.crlFile;
+    if (name.endsWith("ca-file")) return testCa.certFile;
     return name.endsWith("key-file") ? keyFile : certFile;
   };
   const { loaded } = await load(
-    valid(
+    validArgs(
       ...[...client, ...peer].map((name) => `--${name}=${pathOf(name)}`),
       "--client-cert-auth",
       "--client-cert-allowed-hostname=a,b",
@@ -834,9 +834,9 @@ test("the interface of the default route is found in the routing table", () => {
 });
 
 test("a backup setting of 0 never deletes backups", async () => {
-  const keepAll = await load(valid("--backup-dir=/backups", "--backup-keep=0"));
+  const keepAll = await load(validArgs("--backup-dir=/backups", "--backup-keep=0"));
   assert.equal(keepAll.loaded?.config.backup?.keepCount, 0);
-  const noInterval = await load(valid("--backup-dir=/backups", "--backup-interval=0"));
+  const noInterval = await load(validArgs("--backup-dir=/backups", "--backup-interval=0"));
   assert.equal(noInterval.loaded, undefined);
   assert.match(JSON.stringify(noInterval.lines), /--backup-interval must be at least 1s/);
 });
@@ -849,7 +849,7 @@ test("invalid backup flags are rejected without repeating a secret", async () =>
     [["--backup-dir=s3://bucket?endpont=http://host"], /invalid S3 location/],
     [["--backup-dir=/b", "--backup-age-recipients=AGE-SECRET-KEY-1hunter2"], /expects public keys/],
   ] as const) {
-    const { loaded, lines } = await load(valid(...flags));
+    const { loaded, lines } = await load(validArgs(...flags));
     assert.equal(loaded, undefined);
     assert.match(JSON.stringify(lines), message);
     assert.doesNotMatch(JSON.stringify(lines.at(-1)), /hunter2/);
@@ -857,10 +857,10 @@ test("invalid backup flags are rejected without repeating a secret", async () =>
 });
 
 test("access restrictions that have no effect cause a warning", async () => {
-  const authority = new Authority(root, "ineffective");
-  const { certFile, keyFile } = authority.issue("member");
+  const testCa = new Authority(root, "ineffective");
+  const { certFile, keyFile } = testCa.issue("member");
   // Revoking nothing writes an empty CRL.
-  authority.revoke();
+  testCa.revoke();
   const url = "https://127.0.0.1:21310";
   const secure = [
     "--listen-client-urls",
@@ -873,7 +873,7 @@ test("access restrictions that have no effect cause a warning", async () => {
     keyFile,
   ];
   const warnings = async (...flags: string[]): Promise<string[]> => {
-    const { lines, loaded } = await load(valid(...flags));
+    const { lines, loaded } = await load(validArgs(...flags));
     assert.ok(loaded !== undefined);
     return lines
       .filter(({ level, message }) => level === "warn" && /restrictions|system CAs/.test(message))
@@ -881,11 +881,11 @@ test("access restrictions that have no effect cause a warning", async () => {
   };
   const noTls = "access restrictions are ignored on a URL without TLS";
   for (const [flag, value] of [
-    ["--trusted-ca-file", authority.certFile],
-    ["--client-crl-file", authority.crlFile],
+    ["--trusted-ca-file", testCa.certFile],
+    ["--client-crl-file", testCa.crlFile],
     ["--client-cert-allowed-hostname", "a"],
-    ["--peer-trusted-ca-file", authority.certFile],
-    ["--peer-crl-file", authority.crlFile],
+    ["--peer-trusted-ca-file", testCa.certFile],
+    ["--peer-crl-file", testCa.crlFile],
     ["--peer-cert-allowed-cn", "a"],
     ["--peer-cert-allowed-hostname", "a"],
   ] as const) {
@@ -896,7 +896,7 @@ test("access restrictions that have no effect cause a warning", async () => {
     "access restrictions are ignored without --trusted-ca-file: --client-cert-allowed-hostname",
   ]);
   assert.match(String(await warnings(...secure, "--client-cert-auth")), /all system CAs/);
-  const trusted = ["--trusted-ca-file", authority.certFile];
+  const trusted = ["--trusted-ca-file", testCa.certFile];
   assert.deepEqual(await warnings(...secure, ...names, ...trusted), []);
 });
 
@@ -907,17 +907,15 @@ test("a discovery key without its certificate is rejected instead of connecting 
 });
 
 test("a member without a peer certificate verifies https peers with the peer flags", async (t) => {
-  const authority = new Authority(root, "dial-only");
-  const peer = createServer(authority.issue("peer"), (socket) =>
-    socket.on("error", () => {}).end(),
-  );
+  const testCa = new Authority(root, "dial-only");
+  const peer = createServer(testCa.issue("peer"), (socket) => socket.on("error", () => {}).end());
   await once(peer.listen(0, "127.0.0.1"), "listening");
   t.after(() => peer.close());
   const address = peerAddress(`https://127.0.0.1:${(peer.address() as AddressInfo).port}`);
   const dialWith = async (...flags: string[]): Promise<string> => {
-    const { loaded } = await load(valid("--peer-trusted-ca-file", authority.certFile, ...flags));
-    const parts = { clock: new NodeClock(), log: silentLogger, expiry: undefined as never };
-    const { tls } = await peerTransportOptions(loaded!.config, parts);
+    const { loaded } = await load(validArgs("--peer-trusted-ca-file", testCa.certFile, ...flags));
+    const deps = { clock: new NodeClock(), log: silentLogger, expiry: undefined as never };
+    const { tls } = await peerTransportOptions(loaded!.config, deps);
     return new Promise((resolve) => {
       const socket = dial(address, { tls, localAddress: undefined }, () => resolve("connected"));
       socket.on("error", ({ message }) => resolve(message)).resume();
@@ -933,12 +931,12 @@ test("a removed flag or variable names its replacement", async () => {
     ["experimental-watch-progress-notify-interval", "to --watch-progress-notify-interval"],
     ["enable-v2", "removed together with the v2 API"],
   ] as const) {
-    const { code, stderr } = await load(valid(`--${flag}=1`));
+    const { code, stderr } = await load(validArgs(`--${flag}=1`));
     const [first, second] = stderr.split("\n");
     assert.deepEqual([code, first], [2, `flag provided but not defined: -${flag}`]);
     assert.ok(second?.includes(advice), second);
   }
-  const { lines } = await load(valid(), { ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME: "1m" });
+  const { lines } = await load(validArgs(), { ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME: "1m" });
   assert.ok(JSON.stringify(lines).includes("was renamed to --corrupt-check-time"));
 });
 
@@ -946,28 +944,28 @@ test("--auto-join requires authenticated peers and an explicit initial cluster",
   const secretFile = join(root, "join-secret");
   const withSecret = ["--auto-join", `--auto-join-secret-file=${secretFile}`];
   const errorOf = async (args: string[]): Promise<string> => String(reason(await load(args)));
-  assert.match(await errorOf(valid(...withSecret)), /--auto-join-secret-file: open /);
+  assert.match(await errorOf(validArgs(...withSecret)), /--auto-join-secret-file: open /);
   writeFileSync(secretFile, "too short\n");
-  assert.match(await errorOf(valid(...withSecret)), /at least 16 bytes/);
+  assert.match(await errorOf(validArgs(...withSecret)), /at least 16 bytes/);
   writeFileSync(secretFile, "0123456789abcdef\n");
   assert.match(await errorOf(withSecret), /requires --initial-cluster/);
-  const { loaded } = await load(valid(...withSecret, "--name=not-a-founder"));
+  const { loaded } = await load(validArgs(...withSecret, "--name=not-a-founder"));
   assert.deepEqual(loaded?.autoJoin, { secret: "0123456789abcdef" });
-  assert.equal((await load(valid())).loaded?.autoJoin, undefined);
+  assert.equal((await load(validArgs())).loaded?.autoJoin, undefined);
 
   const https = "--listen-peer-urls=https://127.0.0.1:21311";
-  const authority = new Authority(root, "join-ca");
-  const { certFile, keyFile } = authority.issue("peer");
+  const testCa = new Authority(root, "join-ca");
+  const { certFile, keyFile } = testCa.issue("peer");
   const pair = [`--peer-cert-file=${certFile}`, `--peer-key-file=${keyFile}`];
-  const ca = `--peer-trusted-ca-file=${authority.certFile}`;
+  const ca = `--peer-trusted-ca-file=${testCa.certFile}`;
   for (const flags of [
     [],
     [https, ...pair],
     [https, "--peer-auto-tls", ca],
     [`${https},http://127.0.0.1:21312`, ...pair, ca],
   ]) {
-    assert.match(await errorOf(valid("--auto-join", ...flags)), /requires authenticated peers/);
+    assert.match(await errorOf(validArgs("--auto-join", ...flags)), /requires authenticated peers/);
   }
-  const secured = await load(valid("--auto-join", https, ...pair, ca));
+  const secured = await load(validArgs("--auto-join", https, ...pair, ca));
   assert.deepEqual(secured.loaded?.autoJoin, { secret: undefined });
 });

@@ -40,18 +40,18 @@ test("a watch is canceled by every kind of permission revocation", () => {
     [Auth.RoleDelete, encodeAuthRoleDeleteRequest({ role: "ann" })],
     [Auth.RoleRevokePermission, revokePermission("a", "b")],
   ] as const) {
-    const guarded = new AuthMember();
-    const { call, responses } = guarded.watch("ann", { key: bytes("a") });
+    const authMember = new AuthMember();
+    const { call, responses } = authMember.watch("ann", { key: bytes("a") });
     assert.equal(responses[0]?.canceled, false);
-    guarded.mustCall("root", path, request);
+    authMember.mustCall("root", path, request);
     assert.match(String(call.error?.message), /the user's permissions have changed/, path);
   }
 });
 
 test("installing a snapshot invalidates all tokens and cancels unauthorized watches", () => {
-  const guarded = new AuthMember();
-  const { call } = guarded.watch("ann", { key: bytes("a") });
-  const { authStore } = guarded.served.member.state;
+  const authMember = new AuthMember();
+  const { call } = authMember.watch("ann", { key: bytes("a") });
+  const { authStore } = authMember.served.member.state;
   const records = { get: () => undefined, put() {}, delete() {}, forEach() {} };
   const installed = new AuthStore(records as never);
   installed.isEnabled = true;
@@ -59,7 +59,7 @@ test("installing a snapshot invalidates all tokens and cancels unauthorized watc
   authStore.adopt(installed);
   authStore.finishRestore();
   assert.notEqual(call.error, undefined);
-  assert.equal(guarded.put("ann", "a"), Errors.InvalidAuthToken.message);
+  assert.equal(authMember.put("ann", "a"), Errors.InvalidAuthToken.message);
 });
 
 test("an administrator's token with an outdated auth revision is rejected", () => {
@@ -84,23 +84,23 @@ test("a login fails if the password changes before its log entry is applied", ()
 });
 
 test("a lagging or leaderless member still rejects calls without the required role", (t) => {
-  const guarded = new AuthMember();
-  const { member } = guarded.served;
+  const authMember = new AuthMember();
+  const { member } = authMember.served;
   t.mock.getter(member.reads, "isReady", () => false);
   t.mock.method(member.reads, "wait", (waiter: { ready(): void }) => waiter.ready());
-  assert.equal(guarded.callForError("ann", Paths.Admin.Writers), DENIED);
+  assert.equal(authMember.callForError("ann", Paths.Admin.Writers), DENIED);
   t.mock.getter(member.status, "hasLeader", () => false);
   t.mock.getter(member.reads, "mayBeStale", () => false);
-  assert.equal(guarded.callForError("ann", Paths.Admin.Writers), DENIED);
-  assert.equal(guarded.callForError("", Paths.Admin.Writers), Errors.UserEmpty.message);
+  assert.equal(authMember.callForError("ann", Paths.Admin.Writers), DENIED);
+  assert.equal(authMember.callForError("", Paths.Admin.Writers), Errors.UserEmpty.message);
 });
 
 test("forbidden reads, locks and alarm changes are rejected before they reach the log", () => {
-  const guarded = new AuthMember();
-  guarded.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
-  guarded.permit("ann", PermissionType.WRITE, ["w", "x"]);
+  const authMember = new AuthMember();
+  authMember.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+  authMember.permit("ann", PermissionType.WRITE, ["w", "x"]);
   const key = bytes("z");
-  const entryCount = guarded.entries.length;
+  const entryCount = authMember.entries.length;
   for (const [path, request] of [
     [KV.Txn, encodeTxnRequest({ success: [{ requestRange: { key } }] })],
     [KV.Put, encodePutRequest({ key })],
@@ -108,35 +108,35 @@ test("forbidden reads, locks and alarm changes are rejected before they reach th
     // Activates the NOSPACE alarm.
     [Paths.Maintenance.Alarm, encodeAlarmRequest({ action: 1, alarm: 1 })],
   ] as const) {
-    assert.equal(guarded.callForError("ann", path, request), DENIED, path);
+    assert.equal(authMember.callForError("ann", path, request), DENIED, path);
   }
-  assert.equal(guarded.entries.length, entryCount);
+  assert.equal(authMember.entries.length, entryCount);
 
-  const stream = new FakeStream(() => assert.fail("keys were sent"), guarded.metadata("ann"));
-  guarded.served.listen(KV.RangeStream, encodeRangeRequest({ key }), stream);
-  guarded.run(100);
+  const stream = new FakeStream(() => assert.fail("keys were sent"), authMember.metadata("ann"));
+  authMember.served.listen(KV.RangeStream, encodeRangeRequest({ key }), stream);
+  authMember.run(100);
   assert.equal(stream.error?.message, DENIED);
 });
 
 /** Returns a member whose lease has `count` keys that ann may write, and then the key "z". */
-function withLease(count: number): AuthMember {
-  const guarded = new AuthMember();
-  guarded.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+function memberWithLease(count: number): AuthMember {
+  const authMember = new AuthMember();
+  authMember.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
   for (let from = 0; from < count; from += 100) {
     const success = Array.from({ length: Math.min(100, count - from) }, (_, at) => ({
       requestPut: { key: bytes(`a/${from + at}`), lease: LEASE },
     }));
-    guarded.mustCall("root", KV.Txn, encodeTxnRequest({ success }));
+    authMember.mustCall("root", KV.Txn, encodeTxnRequest({ success }));
   }
-  assert.equal(guarded.put("root", "z", { lease: LEASE }), "");
-  return guarded;
+  assert.equal(authMember.put("root", "z", { lease: LEASE }), "");
+  return authMember;
 }
 
 test("a lease cannot be revoked without permission on its last key, regardless of key count", () => {
   for (const count of [2, 1500]) {
     const request = encodeLeaseRevokeRequest({ id: LEASE });
     assert.equal(
-      withLease(count).callForError("ann", Lease.LeaseRevoke, request),
+      memberWithLease(count).callForError("ann", Lease.LeaseRevoke, request),
       DENIED,
       `${count}`,
     );
@@ -144,9 +144,9 @@ test("a lease cannot be revoked without permission on its last key, regardless o
 });
 
 test("revoking a permission invalidates the cached check of a lease's keys", () => {
-  const guarded = withLease(100);
-  guarded.permit("ann", PermissionType.READWRITE, ["z", "zz"]);
-  assert.equal(guarded.put("ann", "a", { lease: LEASE }), "");
-  guarded.mustCall("root", Auth.RoleRevokePermission, revokePermission("z", "zz"));
-  assert.equal(guarded.put("ann", "a", { lease: LEASE }), DENIED);
+  const authMember = memberWithLease(100);
+  authMember.permit("ann", PermissionType.READWRITE, ["z", "zz"]);
+  assert.equal(authMember.put("ann", "a", { lease: LEASE }), "");
+  authMember.mustCall("root", Auth.RoleRevokePermission, revokePermission("z", "zz"));
+  assert.equal(authMember.put("ann", "a", { lease: LEASE }), DENIED);
 });

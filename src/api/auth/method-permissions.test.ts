@@ -22,46 +22,46 @@ test("every method has a handler in its service in src/api/", () => {
 const SELF_ONLY_METHODS: ReadonlySet<string> = new Set([Paths.Auth.UserGet, Paths.Auth.RoleGet]);
 
 /** Calls a method with an empty request and returns its error. */
-function callForError(guarded: AuthMember, user: string, path: string): RpcError | undefined {
-  if (METHODS.get(path)!.kind === "unary") return guarded.call(user, path).error;
-  const call = new FakeStream(() => {}, guarded.metadata(user));
-  guarded.served.listen(path, new Uint8Array(0), call);
-  guarded.run(100);
+function callForError(authMember: AuthMember, user: string, path: string): RpcError | undefined {
+  if (METHODS.get(path)!.kind === "unary") return authMember.call(user, path).error;
+  const call = new FakeStream(() => {}, authMember.metadata(user));
+  authMember.served.listen(path, new Uint8Array(0), call);
+  authMember.run(100);
   return call.error;
 }
 
 test("anonymous callers cannot call user methods, and users cannot call admin methods", () => {
-  const guarded = new AuthMember();
-  for (const [path, right] of METHOD_PERMISSIONS) {
+  const authMember = new AuthMember();
+  for (const [path, permission] of METHOD_PERMISSIONS) {
     // These streams are authorized per message, which the last test covers.
-    if (right === "messages") continue;
-    const [anonymous, user] = ["", "ann"].map((name) => callForError(guarded, name, path));
-    assert.equal(anonymous?.message === Errors.UserEmpty.message, right !== "anyone", path);
+    if (permission === "messages") continue;
+    const [anonymous, user] = ["", "ann"].map((name) => callForError(authMember, name, path));
+    assert.equal(anonymous?.message === Errors.UserEmpty.message, permission !== "anyone", path);
     assert.equal(
       user === Errors.PermissionDenied,
-      right === "admin" || SELF_ONLY_METHODS.has(path),
+      permission === "admin" || SELF_ONLY_METHODS.has(path),
       path,
     );
   }
 });
 
 test("an invalid token is rejected by all methods that require authentication", () => {
-  const guarded = new AuthMember();
-  guarded.metadata = () => ({ authorization: "Bearer abcdefghijklmnop.12" });
-  for (const [path, right] of METHOD_PERMISSIONS) {
-    if (right === "messages") continue;
-    const error = callForError(guarded, "", path);
-    assert.equal(error?.message === Errors.InvalidAuthToken.message, right !== "anyone", path);
+  const authMember = new AuthMember();
+  authMember.metadata = () => ({ authorization: "Bearer abcdefghijklmnop.12" });
+  for (const [path, permission] of METHOD_PERMISSIONS) {
+    if (permission === "messages") continue;
+    const error = callForError(authMember, "", path);
+    assert.equal(error?.message === Errors.InvalidAuthToken.message, permission !== "anyone", path);
   }
 });
 
 test("streams that open without authentication check permissions on each message", () => {
-  const guarded = new AuthMember();
-  const { responses } = guarded.watch("", { key: Buffer.from("a") });
+  const authMember = new AuthMember();
+  const { responses } = authMember.watch("", { key: Buffer.from("a") });
   assert.equal(responses[0]!.canceled, true);
   assert.match(responses[0]!.cancelReason, /code = InvalidArgument desc = .* user name is empty$/);
   const call = new FakeStream(() => {});
-  guarded.served.open(Paths.Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, 1), 0, 2);
-  guarded.run(100);
+  authMember.served.open(Paths.Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, 1), 0, 2);
+  authMember.run(100);
   assert.equal(call.error, Errors.UserEmpty);
 });

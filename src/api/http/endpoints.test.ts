@@ -11,13 +11,13 @@ import { usageMetrics } from "../metrics/metrics.ts";
 import { clientHttpHandler, startingHttpHandler } from "./endpoints.ts";
 import type { Metric } from "./exposition.ts";
 
-const { member: idle } = served();
+const { member: idleMember } = served();
 
 function fetchPath(
   path: string,
   query = "",
   method = "GET",
-  member: Member = idle,
+  member: Member = idleMember,
   mayBeDnsRebinding = false,
 ): HttpResponse {
   const handler = clientHttpHandler({
@@ -74,11 +74,17 @@ test("metrics omit key and client names with authentication or possible DNS rebi
   const all = await scrape(open.member);
   assert.match(all, /^quorate_prefix_keys\{prefix="api\/"\} 1$/m);
   assert.match(all, /^quorate_client_writes_total\{[^}]*address="(?!\(other)[^}]*\} 1$/m);
-  const rebound = await fetchPath("/metrics", "", "GET", open.member, /* mayBeDnsRebinding */ true);
-  assert.doesNotMatch(String(rebound.body), /api|address="(?!\(other)/);
-  const guarded = new AuthMember();
-  guarded.mustCall("ann", Paths.KV.Put, request);
-  const redacted = await scrape(guarded.served.member);
+  const rebindingResponse = await fetchPath(
+    "/metrics",
+    "",
+    "GET",
+    open.member,
+    /* mayBeDnsRebinding */ true,
+  );
+  assert.doesNotMatch(String(rebindingResponse.body), /api|address="(?!\(other)/);
+  const authMember = new AuthMember();
+  authMember.mustCall("ann", Paths.KV.Put, request);
+  const redacted = await scrape(authMember.served.member);
   assert.match(redacted, /^quorate_prefix_keys\{prefix="\(other\)"\} 1$/m);
   assert.doesNotMatch(redacted, /api|address="(?!\(other)/);
 });

@@ -102,21 +102,23 @@ const Reference = {
   changes(ops: readonly RequestOp[]): { puts: string[]; deletes: DeleteRangeRequest[] } | null {
     const deletes = ops.flatMap((op) => op.requestDeleteRange ?? []);
     const puts: string[] = [];
-    const isTaken = (key: string): boolean =>
+    const conflicts = (key: string): boolean =>
       puts.includes(key) || deletes.some((operation) => covers(operation, key));
     for (const { requestTxn } of ops) {
       if (requestTxn === undefined) continue;
-      const [taken, other] = [requestTxn.success, requestTxn.failure].map(Reference.changes);
-      if (!taken || !other) return null;
-      const both = [...taken.puts, ...other.puts];
-      if (both.some(isTaken)) return null;
+      const [successChanges, failureChanges] = [requestTxn.success, requestTxn.failure].map(
+        Reference.changes,
+      );
+      if (!successChanges || !failureChanges) return null;
+      const both = [...successChanges.puts, ...failureChanges.puts];
+      if (both.some(conflicts)) return null;
       puts.push(...both);
-      deletes.push(...taken.deletes, ...other.deletes);
+      deletes.push(...successChanges.deletes, ...failureChanges.deletes);
     }
     for (const { requestPut } of ops) {
       if (requestPut === undefined) continue;
       const key = Buffer.from(requestPut.key).toString("latin1");
-      if (isTaken(key)) return null;
+      if (conflicts(key)) return null;
       puts.push(key);
     }
     return { puts, deletes };

@@ -30,7 +30,7 @@ function decodedCost(bytes: Uint8Array, maxOps: number): number | "unreadable" {
 }
 
 /** Asserts that both paths agree. Returns false if the fast path deferred to the decoder. */
-function agrees(bytes: Uint8Array, maxOps: number): boolean {
+function checkFastPath(bytes: Uint8Array, maxOps: number): boolean {
   let cost: number;
   try {
     cost = fastPathTxnCost(bytes, 0, bytes.length, maxOps);
@@ -68,12 +68,15 @@ test("the fast path agrees with decoding for random valid and corrupted transact
         const whole = encodeTxnRequest(init);
         const offset = whole.length === 0 ? 0 : at % whole.length;
         const rest = whole.subarray(offset);
-        if (kind === "none") agrees(whole, max);
-        else if (kind === "cut") agrees(whole.subarray(0, offset), max);
-        else if (kind === "twice") agrees(Buffer.concat([whole, whole]), max);
+        if (kind === "none") checkFastPath(whole, max);
+        else if (kind === "cut") checkFastPath(whole.subarray(0, offset), max);
+        else if (kind === "twice") checkFastPath(Buffer.concat([whole, whole]), max);
         else {
           const suffix = kind === "set" ? rest.subarray(1) : rest;
-          agrees(Buffer.concat([whole.subarray(0, offset), Uint8Array.of(byte), suffix]), max);
+          checkFastPath(
+            Buffer.concat([whole.subarray(0, offset), Uint8Array.of(byte), suffix]),
+            max,
+          );
         }
       },
     ),
@@ -82,9 +85,9 @@ test("the fast path agrees with decoding for random valid and corrupted transact
 });
 
 test("Kubernetes transactions take the fast path", () => {
-  assert.ok(agrees(encodeTxnRequest(update), 128));
-  assert.ok(agrees(encodeTxnRequest({ ...update, failure: [] }), 128));
-  assert.ok(agrees(encodeTxnRequest({ success: [get, put] }), 128));
+  assert.ok(checkFastPath(encodeTxnRequest(update), 128));
+  assert.ok(checkFastPath(encodeTxnRequest({ ...update, failure: [] }), 128));
+  assert.ok(checkFastPath(encodeTxnRequest({ success: [get, put] }), 128));
 });
 
 test("other transactions are left to the decoder", () => {
@@ -107,11 +110,11 @@ test("other transactions are left to the decoder", () => {
   });
   assertSlowPath(update, 0);
   // One operation with a repeated field: success { put { key: "AB" } put { key: "AB" } }
-  const twoInOne = Buffer.concat([
+  const repeatedPut = Buffer.concat([
     Uint8Array.of(0x12, 12),
     ...Array(2)
       .fill([0x12, 4, 10, 2, 65, 66])
       .map((b) => Uint8Array.from(b)),
   ]);
-  assert.equal(fastPathTxnCost(...whole(twoInOne), 128), -1);
+  assert.equal(fastPathTxnCost(...whole(repeatedPut), 128), -1);
 });

@@ -25,7 +25,7 @@ const GROUP = 50;
 const keyOf = (at: number): Uint8Array => bytes(`key ${at}`);
 
 /** Puts `COUNT` keys in nested transactions, each of which also reads the whole key range. */
-function large(): TxnRequestInit {
+function largeTxn(): TxnRequestInit {
   const groups: RequestOpInit[] = [];
   for (let from = 0; from < COUNT; from += GROUP) {
     const success: RequestOpInit[] = [];
@@ -41,14 +41,14 @@ function large(): TxnRequestInit {
 const nestedOf = ({ responseTxn }: ResponseOp): ResponseOp[] => responseTxn!.responses;
 
 test("a large transaction returns the correct result for each nested transaction", () => {
-  const member = served();
+  const server = served();
   const old = encodePutRequest({ key: keyOf(7), value: bytes("old") });
-  const putCall = member.call(Paths.KV.Put, old);
-  member.world.runUntil(() => putCall.isDone, 10_000);
-  const request = encodeTxnRequest(large());
-  const calls = [1, 2].map(() => member.call(Paths.KV.Txn, request));
+  const putCall = server.call(Paths.KV.Put, old);
+  server.world.runUntil(() => putCall.isDone, 10_000);
+  const request = encodeTxnRequest(largeTxn());
+  const calls = [1, 2].map(() => server.call(Paths.KV.Txn, request));
   assert.ok(calls.every((call) => !call.isDone));
-  member.world.runUntil(() => calls.every((call) => call.isDone), 60_000);
+  server.world.runUntil(() => calls.every((call) => call.isDone), 60_000);
   const [first, second] = calls.map((call) => decodeTxnResponse(call.response!));
   assert.equal(first!.responses.length, COUNT / GROUP);
   assert.ok(first!.succeeded && first!.responses.every((op) => op.responseTxn!.succeeded));
@@ -66,35 +66,35 @@ test("a large transaction returns the correct result for each nested transaction
 });
 
 test("a transaction with duplicated protobuf fields is normalized before it is proposed", () => {
-  const member = served();
+  const server = served();
   const part = (key: string): Uint8Array =>
     encodeTxnRequest({ success: [{ requestPut: { key: bytes(key), value: bytes("1") } }] });
   const failure = encodeTxnRequest({ failure: [{ requestPut: { key: bytes("c") } }] });
   // RequestOp { put { key: "d" } put { value: "2" } }
   const twice = Uint8Array.of(0x12, 10, 0x12, 3, 0x0a, 1, 100, 0x12, 3, 0x12, 1, 50);
   const request = Buffer.concat([part("a"), failure, part("b"), twice]);
-  const call = member.call(Paths.KV.Txn, request);
-  member.world.runUntil(() => call.isDone, 10_000);
+  const call = server.call(Paths.KV.Txn, request);
+  server.world.runUntil(() => call.isDone, 10_000);
   assert.equal(decodeTxnResponse(call.response!).responses.length, 3);
   const range = encodeRangeRequest({ key: bytes("d") });
-  const [found] = member.invoke(Paths.KV.Range, range, decodeRangeResponse).kvs;
+  const [found] = server.invoke(Paths.KV.Range, range, decodeRangeResponse).kvs;
   assert.deepEqual(found!.value, bytes("2"));
 });
 
 test("oversized transactions are rejected without affecting concurrent ones", () => {
-  const member = served();
+  const server = served();
   const put = (at: number): RequestOpInit => ({ requestPut: { key: keyOf(at) } });
   const group = (from: number): RequestOpInit => ({
     requestTxn: { success: Array.from({ length: 120 }, (_, at) => put(from + at)) },
   });
   const success = Array.from({ length: 100 }, (_, at) => group(120 * at));
   const request = encodeTxnRequest({ success });
-  const tooMany = Array.from({ length: 100 }, () => member.call(Paths.KV.Txn, request));
-  const good = member.call(Paths.KV.Txn, encodeTxnRequest(large()));
+  const tooMany = Array.from({ length: 100 }, () => server.call(Paths.KV.Txn, request));
+  const good = server.call(Paths.KV.Txn, encodeTxnRequest(largeTxn()));
   assert.ok(tooMany.every(({ error }) => error === Errors.TooManyOps));
-  member.world.runUntil(() => good.isDone, 60_000);
+  server.world.runUntil(() => good.isDone, 60_000);
   assert.equal(decodeTxnResponse(good.response!).responses.length, COUNT / GROUP);
-  const encoded = encodeTxnRequest(large());
-  const torn = member.call(Paths.KV.Txn, encoded.subarray(0, encoded.length - 1));
+  const encoded = encodeTxnRequest(largeTxn());
+  const torn = server.call(Paths.KV.Txn, encoded.subarray(0, encoded.length - 1));
   assert.equal(torn.error!.code, Code.Internal);
 });

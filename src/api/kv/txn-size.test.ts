@@ -9,17 +9,17 @@ const KEYS = 8;
 const RANGES = 100;
 
 test("a transaction stops reading once its response exceeds the message size limit", () => {
-  const member = served();
+  const server = served();
   const value = Buffer.alloc(1_000_000, "x");
   for (let at = 0; at < KEYS; at++) {
-    const call = member.call(Paths.KV.Put, encodePutRequest({ key: Buffer.from(`k${at}`), value }));
-    member.world.runUntil(() => call.isDone, 60_000);
+    const call = server.call(Paths.KV.Put, encodePutRequest({ key: Buffer.from(`k${at}`), value }));
+    server.world.runUntil(() => call.isDone, 60_000);
   }
   const all = { requestRange: { key: Buffer.from("k"), rangeEnd: Buffer.from("l") } };
   const put = { requestPut: { key: Buffer.from("other") } };
-  const before = member.member.status.revision;
+  const before = server.member.status.revision;
   let reads = 0;
-  const { mvcc } = member.member;
+  const { mvcc } = server.member;
   const load = mvcc.loadRecord.bind(mvcc);
   mvcc.loadRecord = (main, sub) => {
     reads++;
@@ -28,10 +28,10 @@ test("a transaction stops reading once its response exceeds the message size lim
   for (const last of [[], [put]]) {
     reads = 0;
     const success = [...new Array<typeof all>(RANGES).fill(all), ...last];
-    const call = member.call(Paths.KV.Txn, encodeTxnRequest({ success }));
-    member.world.runUntil(() => call.isDone, 600_000);
+    const call = server.call(Paths.KV.Txn, encodeTxnRequest({ success }));
+    server.world.runUntil(() => call.isDone, 600_000);
     assert.match(call.error?.message ?? "", /larger than max/);
     assert.ok(reads <= 300, `${reads} values read`);
   }
-  assert.equal(member.member.status.revision, before + 1, "the write must still be applied");
+  assert.equal(server.member.status.revision, before + 1, "the write must still be applied");
 });

@@ -18,29 +18,39 @@ const { LeaseGrant, LeaseRevoke } = Paths.Lease;
 const grantOf = (id: number): Uint8Array => encodeLeaseGrantRequest({ id: BigInt(id), ttl: 9e9 });
 
 test("a user who hoards empty leases is rejected, and other users are not", () => {
-  const guarded = new AuthMember();
-  const { member, world } = guarded.served;
-  guarded.addUser("mallory", "password", undefined, "root");
-  guarded.logIn("mallory", "password");
+  const authMember = new AuthMember();
+  const { member, world } = authMember.served;
+  authMember.addUser("mallory", "password", undefined, "root");
+  authMember.logIn("mallory", "password");
   member.memory.maxEmptyLeases = 10;
-  for (let id = 1; id <= 10; id++) guarded.mustCall("mallory", LeaseGrant, grantOf(id));
+  for (let id = 1; id <= 10; id++) authMember.mustCall("mallory", LeaseGrant, grantOf(id));
 
   // Grants that are still in flight count too.
   const calls = Array.from({ length: 1000 }, (_, at) =>
-    guarded.served.call(LeaseGrant, grantOf(100 + at), new FakeUnary(guarded.metadata("mallory"))),
+    authMember.served.call(
+      LeaseGrant,
+      grantOf(100 + at),
+      new FakeUnary(authMember.metadata("mallory")),
+    ),
   );
   assert.ok(world.runUntil(() => calls.every(({ isDone }) => isDone), 60_000));
   assert.equal(member.state.leases.count, 10 + EMPTY_LEASE_ALLOWANCE);
-  assert.equal(guarded.callForError("mallory", LeaseGrant, grantOf(0)), tooManyEmptyLeases.message);
+  assert.equal(
+    authMember.callForError("mallory", LeaseGrant, grantOf(0)),
+    tooManyEmptyLeases.message,
+  );
 
   for (let id = 2000; id < 2010 + EMPTY_LEASE_ALLOWANCE; id++) {
-    guarded.mustCall("ann", LeaseGrant, grantOf(id));
-    assert.equal(guarded.put("ann", `a${id}`, { lease: BigInt(id) }), "");
+    authMember.mustCall("ann", LeaseGrant, grantOf(id));
+    assert.equal(authMember.put("ann", `a${id}`, { lease: BigInt(id) }), "");
   }
 
-  guarded.mustCall("mallory", LeaseRevoke, encodeLeaseRevokeRequest({ id: 100n }));
-  guarded.mustCall("mallory", LeaseGrant, grantOf(0));
-  assert.equal(guarded.callForError("mallory", LeaseGrant, grantOf(0)), tooManyEmptyLeases.message);
+  authMember.mustCall("mallory", LeaseRevoke, encodeLeaseRevokeRequest({ id: 100n }));
+  authMember.mustCall("mallory", LeaseGrant, grantOf(0));
+  assert.equal(
+    authMember.callForError("mallory", LeaseGrant, grantOf(0)),
+    tooManyEmptyLeases.message,
+  );
 });
 
 test("the estimated size of an empty lease matches the measured heap", () => {

@@ -21,55 +21,55 @@ const name = Buffer.from("queue");
 const keyOf = (at: number): Buffer => Buffer.from(`queue/${String(at).padStart(6, "0")}`);
 
 /** Creates the keys in descending batches, one revision per transaction. */
-function filled() {
-  const member = served({ maxTxnOps: KEYS_PER_TXN });
+function serverWithQueue() {
+  const server = served({ maxTxnOps: KEYS_PER_TXN });
   for (let first = KEYS - KEYS_PER_TXN; first >= 0; first -= KEYS_PER_TXN) {
     const success = Array.from({ length: KEYS_PER_TXN }, (_, at) => ({
       requestPut: { key: keyOf(first + at) },
     }));
-    const call = member.call(Paths.KV.Txn, encodeTxnRequest({ success }));
-    member.world.runUntil(() => call.isDone, 60_000);
+    const call = server.call(Paths.KV.Txn, encodeTxnRequest({ success }));
+    server.world.runUntil(() => call.isDone, 60_000);
   }
-  return member;
+  return server;
 }
 
 test("a long queue is searched in slices, even if the holder leaves during the search", () => {
-  const member = filled();
+  const server = serverWithQueue();
   const oldest = KEYS - KEYS_PER_TXN;
-  const call = member.call(Paths.Election.Leader, encodeLeaderRequest({ name }));
-  assert.equal(member.member.mvcc.pins.count, 1, "the search must still be running");
+  const call = server.call(Paths.Election.Leader, encodeLeaderRequest({ name }));
+  assert.equal(server.member.mvcc.pins.count, 1, "the search must still be running");
   const deletion = encodeDeleteRangeRequest({ key: keyOf(oldest) });
-  const gone = member.call(Paths.KV.DeleteRange, deletion);
-  member.world.runUntil(() => call.isDone && gone.isDone, 60_000);
+  const gone = server.call(Paths.KV.DeleteRange, deletion);
+  server.world.runUntil(() => call.isDone && gone.isDone, 60_000);
   assert.deepEqual(Buffer.from(decodeLeaderResponse(call.response!).kv!.key), keyOf(oldest));
   const later = new FakeUnary();
   let found: string | undefined;
-  const headers = new ResponseHeaders(member.member.header, member.member.status);
-  searchQueue({ ...member.member, headers }, later, { prefix: "queue/" }, (first) => {
+  const headers = new ResponseHeaders(server.member.header, server.member.status);
+  searchQueue({ ...server.member, headers }, later, { prefix: "queue/" }, (first) => {
     found = first?.key;
   });
-  member.world.runFor(1000);
+  server.world.runFor(1000);
   assert.equal(found, String(keyOf(oldest + 1)));
-  assert.equal(member.member.mvcc.pins.count, 0);
+  assert.equal(server.member.mvcc.pins.count, 0);
 });
 
 test("a lock is acquired even if its predecessor's key is deleted during the search", () => {
-  const member = filled();
-  const call = member.call(Paths.Lock.Lock, encodeLockRequest({ name }));
-  member.world.runUntil(() => member.member.mvcc.pins.count === 1, 60_000);
+  const server = serverWithQueue();
+  const call = server.call(Paths.Lock.Lock, encodeLockRequest({ name }));
+  server.world.runUntil(() => server.member.mvcc.pins.count === 1, 60_000);
   const all = { key: keyOf(0), rangeEnd: keyOf(KEYS) };
-  member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest(all));
-  member.world.runUntil(() => call.isDone, 10_000);
+  server.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest(all));
+  server.world.runUntil(() => call.isDone, 10_000);
   assert.ok(call.response !== undefined, call.error?.message ?? "still waiting for a deleted key");
 });
 
 test("a client that disconnects during the search leaves the queue", () => {
-  const member = filled();
-  const call = member.call(Paths.Lock.Lock, encodeLockRequest({ name }));
-  member.world.runUntil(() => member.member.mvcc.pins.count === 1, 60_000);
-  const before = member.member.mvcc.index.liveCount;
+  const server = serverWithQueue();
+  const call = server.call(Paths.Lock.Lock, encodeLockRequest({ name }));
+  server.world.runUntil(() => server.member.mvcc.pins.count === 1, 60_000);
+  const before = server.member.mvcc.index.liveCount;
   call.isCanceled = true;
-  member.world.runFor(1000);
-  assert.equal(member.member.mvcc.pins.count, 0);
-  assert.equal(member.member.mvcc.index.liveCount, before - 1);
+  server.world.runFor(1000);
+  assert.equal(server.member.mvcc.pins.count, 0);
+  assert.equal(server.member.mvcc.index.liveCount, before - 1);
 });

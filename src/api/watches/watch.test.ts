@@ -13,37 +13,37 @@ import { Paths } from "../../wire/generated/services.ts";
 const KEYS = 5000;
 
 // Fail either the first history read or the second, which starts in the middle of a revision.
-for (const readable of [0, 1]) {
-  test(`a history read error after ${readable} slices fails only the affected stream`, () => {
-    const member = served({ maxTxnOps: KEYS });
-    const { mvcc, watch } = member.member;
+for (const readsBeforeError of [0, 1]) {
+  test(`a history read error after ${readsBeforeError} slices fails only the affected stream`, () => {
+    const server = served({ maxTxnOps: KEYS });
+    const { mvcc, watch } = server.member;
     const success = Array.from({ length: KEYS }, (_, at) => {
       return { requestPut: { key: Buffer.from(`key ${at}`) } };
     });
-    member.invoke(Paths.KV.Txn, encodeTxnRequest({ success }), decodeTxnResponse);
+    server.invoke(Paths.KV.Txn, encodeTxnRequest({ success }), decodeTxnResponse);
     const events: number[] = [];
-    const begin = (startRevision: number): FakeStream => {
+    const openWatch = (startRevision: number): FakeStream => {
       const call = new FakeStream((bytes) => events.push(decodeWatchResponse(bytes).events.length));
       const createRequest = { key: Buffer.of(0), rangeEnd: Buffer.of(0), startRevision };
       const bytes = encodeWatchRequest({ createRequest });
-      member.open(Paths.Watch.Watch, call).onMessage(bytes, 0, bytes.length);
+      server.open(Paths.Watch.Watch, call).onMessage(bytes, 0, bytes.length);
       return call;
     };
     const { records } = mvcc;
     const { scanRecords } = records;
-    let remaining = readable;
+    let remaining = readsBeforeError;
     records.scanRecords = (...args) => {
       if (remaining-- === 0) throw new Error("read db: input/output error");
       scanRecords.apply(records, args);
     };
-    const other = begin(0);
-    const failing = begin(2);
-    assert.ok(member.world.runUntil(() => failing.error !== undefined, 10_000));
+    const other = openWatch(0);
+    const failing = openWatch(2);
+    assert.ok(server.world.runUntil(() => failing.error !== undefined, 10_000));
     assert.match(failing.error!.message, /because of an internal error/);
-    const again = begin(2);
-    assert.ok(member.world.runUntil(() => events.includes(KEYS), 10_000));
-    const put = member.call(Paths.KV.Put, encodePutRequest({ key: Buffer.from("key") }));
-    assert.ok(member.world.runUntil(() => put.isDone && watch.lag().watchers === 0, 10_000));
+    const again = openWatch(2);
+    assert.ok(server.world.runUntil(() => events.includes(KEYS), 10_000));
+    const put = server.call(Paths.KV.Put, encodePutRequest({ key: Buffer.from("key") }));
+    assert.ok(server.world.runUntil(() => put.isDone && watch.lag().watchers === 0, 10_000));
     assert.equal(events.filter((count) => count === 1).length, 2);
     assert.deepEqual([other.error, again.error, mvcc.pins.count], [undefined, undefined, 0]);
   });

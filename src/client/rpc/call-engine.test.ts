@@ -112,8 +112,8 @@ test("a call that a learner rejects is retried on another member, if there is on
   const voter = new FakeConnection(inSequence(encodePutResponse({})));
   await connect([learner, voter]).kv.put({ key });
   assert.deepEqual([learner.calls.length, voter.calls.length], [1, 1]);
-  const refused = connect([learner]).kv.put({ key });
-  await assert.rejects(refused, (error) => error === Errors.NotSupportedForLearner);
+  const rejected = connect([learner]).kv.put({ key });
+  await assert.rejects(rejected, (error) => error === Errors.NotSupportedForLearner);
   assert.equal(learner.calls.length, 2);
 });
 

@@ -115,13 +115,13 @@ test("a session that stops waiting leaves the queue", async (t) => {
 });
 
 test("a waiter whose session expires or whose key is deleted does not get the lock", async (t) => {
-  for (const isOver of [false, true]) {
+  for (const isOrphaned of [false, true]) {
     const cluster = new FakeCluster();
     cluster.put("lock/x", "");
     const session = await open(t, cluster.client());
     const locked = new Candidate(session, "lock").enter();
     await cluster.until(() => cluster.watched.length === 1);
-    if (isOver) session.orphan();
+    if (isOrphaned) session.orphan();
     cluster.delete("lock/10");
     cluster.delete("lock/x");
     await assert.rejects(locked, (error) => error === SESSION_EXPIRED);
@@ -131,9 +131,9 @@ test("a waiter whose session expires or whose key is deleted does not get the lo
 test("joining with unknown outcome is not retried and leaves no key behind", async (t) => {
   const cluster = new FakeCluster();
   const lock = new Candidate(await open(t, cluster.client()), "lock");
-  for (const take of [() => lock.enter(), () => lock.tryEnter()]) {
+  for (const acquire of [() => lock.enter(), () => lock.tryEnter()]) {
     cluster.fail("Txn", UNAVAILABLE, { isApplied: true });
-    await assert.rejects(take(), (error) => error === UNAVAILABLE);
+    await assert.rejects(acquire(), (error) => error === UNAVAILABLE);
     assert.equal(cluster.keys.size, 0);
   }
 });

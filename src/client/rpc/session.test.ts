@@ -73,8 +73,8 @@ test("a session whose lease was revoked is lost at the next renewal", async () =
 test("a renewal without a response times out early enough for another attempt", async () => {
   const cluster = new FakeCluster();
   const session = await Session.open(cluster.client(), TTL);
-  let silent = 2;
-  cluster.onStream = () => (silent-- > 0 ? new Promise(() => {}) : undefined);
+  let unansweredCount = 2;
+  cluster.onStream = () => (unansweredCount-- > 0 ? new Promise(() => {}) : undefined);
   await cluster.until(() => renewals(cluster) >= 4);
   assert.equal(session.signal.aborted, false);
   session.orphan();

@@ -8,13 +8,13 @@ import { type Isolation, type Stm, transact } from "./stm.ts";
 
 const UNAVAILABLE = new RpcError(Code.Unavailable, "error reading from server: EOF");
 
-async function number(stm: Stm, key: string): Promise<number> {
+async function getNumber(stm: Stm, key: string): Promise<number> {
   const value = await stm.get(key);
   return value === undefined ? 0 : Number(text(value));
 }
 
 async function increment(stm: Stm): Promise<void> {
-  stm.put("n", String((await number(stm, "n")) + 1));
+  stm.put("n", String((await getNumber(stm, "n")) + 1));
 }
 
 test("writes commit atomically and are visible to the transaction's later reads", async () => {
@@ -29,7 +29,7 @@ test("writes commit atomically and are visible to the transaction's later reads"
       (await stm.getMany(["a", "c"])).map((v) => v && text(v)),
       ["1", undefined],
     );
-    return number(stm, "b");
+    return getNumber(stm, "b");
   });
   assert.equal(result, 2);
   assert.equal(header.revision, cluster.revision);
@@ -49,7 +49,7 @@ test("a conflict costs two calls, because the failed commit returns the new valu
   const cluster = new FakeCluster();
   let runs = 0;
   await transact(cluster.client(), async (stm) => {
-    const seen = await number(stm, "n");
+    const seen = await getNumber(stm, "n");
     if (runs++ === 0) cluster.put("n", "5");
     stm.put("n", String(seen + 1));
   });
@@ -63,7 +63,7 @@ test("prefetching reads all keys with one call", async () => {
   const prefetch = ["a", "b"];
   const { result } = await transact(
     cluster.client(),
-    async (stm) => [await number(stm, "a"), await number(stm, "b"), await stm.revision("a")],
+    async (stm) => [await getNumber(stm, "a"), await getNumber(stm, "b"), await stm.revision("a")],
     { prefetch },
   );
   assert.deepEqual(result, [1, 0, 2]);
@@ -81,14 +81,14 @@ async function sum(
   const client = cluster.client();
   const sums: number[] = [];
   const apply = async (stm: Stm): Promise<void> => {
-    const a = await number(stm, "a");
+    const a = await getNumber(stm, "a");
     if (sums.length === 0) {
       await transact(client, (other) => {
         other.put("a", "2");
         other.put("b", "8");
       });
     }
-    sums.push(a + (await number(stm, "b")));
+    sums.push(a + (await getNumber(stm, "b")));
     if (!isReadOnly) stm.put("sum", "10");
   };
   await transact(client, apply, { isolation });
@@ -149,7 +149,7 @@ test("a commit with unknown outcome is sent again if it cannot be applied twice"
     const cluster = new FakeCluster();
     cluster.put("n", "1");
     const attempt = transact(cluster.client(), async (stm) => {
-      stm.put("n", String((await number(stm, "n")) + 1));
+      stm.put("n", String((await getNumber(stm, "n")) + 1));
       cluster.fail("Txn", UNAVAILABLE, { isApplied });
     });
     if (isUnknown) await assert.rejects(attempt, (error) => error === UNAVAILABLE);
@@ -172,12 +172,12 @@ test("a transaction whose read revision was compacted starts again", async () =>
   const cluster = new FakeCluster();
   let runs = 0;
   const { result } = await transact(cluster.client(), async (stm) => {
-    const a = await number(stm, "a");
+    const a = await getNumber(stm, "a");
     if (runs++ === 0) {
       cluster.put("a", "1");
       cluster.fail("Txn", Errors.Compacted, { isApplied: false });
     }
-    return a + (await number(stm, "b"));
+    return a + (await getNumber(stm, "b"));
   });
   assert.deepEqual([runs, result], [2, 1]);
 });
@@ -189,7 +189,7 @@ test("concurrent reads in one transaction see the same revision", async () => {
     for (const key of ["a", "b"]) cluster.put(key, value);
   };
   const { result } = await transact(cluster.client(), (stm) =>
-    Promise.all([number(stm, "a"), number(stm, "b")]),
+    Promise.all([getNumber(stm, "a"), getNumber(stm, "b")]),
   );
   assert.equal(result[0], result[1]);
 });

@@ -31,16 +31,16 @@ function serve(
   overrides: Partial<ClientOptions> = {},
 ): {
   watcher: (startRevision?: number, options?: CallOptions) => Watcher;
-  starts: number[];
+  startRevisions: number[];
 } {
-  const starts: number[] = [];
+  const startRevisions: number[] = [];
   let index = 0;
   const connection = new FakeConnection(() => encodeAuthenticateResponse({ token: "t" }), {
     async *stream({ message }) {
       const { createRequest } = decodeWatchRequest(message);
       // The fake also receives messages other than create requests.
       if (createRequest === undefined) return;
-      starts.push(createRequest.startRevision);
+      startRevisions.push(createRequest.startRevision);
       for (const response of streams[index++] ?? []) {
         if (response instanceof RpcError) throw response;
         yield encodeWatchResponse(response);
@@ -57,11 +57,11 @@ function serve(
   });
   const watcher = (startRevision = 0, options?: CallOptions): Watcher =>
     new Watcher(engine, { key: bytes("k"), startRevision }, options);
-  return { watcher, starts };
+  return { watcher, startRevisions };
 }
 
 test("after a lost stream the watcher resumes after the last revision it delivered", async () => {
-  const { watcher, starts } = serve([
+  const { watcher, startRevisions: starts } = serve([
     [created(7), event(8), event(9), LOST],
     [created(20), event(15), LOST],
     [created(20), event(21)],
@@ -74,7 +74,11 @@ test("after a lost stream the watcher resumes after the last revision it deliver
 });
 
 test("after a stream lost before any event the watcher resumes where it began", async () => {
-  const { watcher, starts } = serve([[created(7), LOST], [LOST], [created(9), event(10)]]);
+  const { watcher, startRevisions: starts } = serve([
+    [created(7), LOST],
+    [LOST],
+    [created(9), event(10)],
+  ]);
   await watcher().next();
   assert.deepEqual(starts, [0, 8, 8]);
 });
@@ -88,7 +92,7 @@ test("a watcher renews an expired token, up to a limit", async () => {
   };
   const streams = [[created(7), event(8), LOST], [rejected], [created(9), event(9)]];
   const root = { username: "root", password: "pw" };
-  const { watcher, starts } = serve(streams, root);
+  const { watcher, startRevisions: starts } = serve(streams, root);
   const watch = watcher();
   await watch.next();
   assert.equal((await watch.next())?.events.length, 1);
@@ -103,7 +107,7 @@ test("a watcher renews an expired token, up to a limit", async () => {
 });
 
 test("a historical watcher resumes at its start revision or last progress notification", async () => {
-  const { watcher, starts } = serve([
+  const { watcher, startRevisions: starts } = serve([
     [created(30), LOST],
     [created(30), { header: { revision: 30 } }, LOST],
     [created(31), event(31)],
@@ -120,7 +124,7 @@ test("fragments are merged into one response, and a partial revision is requeste
     ...event(modRevision),
     fragment,
   });
-  const { watcher, starts } = serve([
+  const { watcher, startRevisions: starts } = serve([
     [created(7), part(8, true), part(8, false), part(9, true), LOST],
     [created(20), part(9, true), part(9, true), part(9, false)],
   ]);
@@ -165,7 +169,7 @@ test("a cancellation by the server is reported once, then the watcher ends", asy
 
 test("permanent stream errors are reported as a cancellation", async () => {
   for (const error of [Errors.PermissionDenied, Errors.NoLeader]) {
-    const { watcher, starts } = serve([[error], [created(1), event(2)]]);
+    const { watcher, startRevisions: starts } = serve([[error], [created(1), event(2)]]);
     const watch = watcher(0, { requireLeader: true });
     const response = await watch.next();
     assert.deepEqual([response?.canceled, response?.cancelReason], [true, error.message]);

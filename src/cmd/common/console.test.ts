@@ -9,7 +9,7 @@ import { CARRIAGE_RETURN, ESCAPE, type OutputChunk, toBytes } from "./console.ts
 const HOSTILE = "\x1b]52;c;ZQ==\x07\r\x9b2K\x7f";
 const ESCAPED = "\\u001b]52;c;ZQ==\\u0007\\u000d\\u009b2K\\u007f";
 
-const written = (piece: OutputChunk): string => Buffer.from(toBytes(piece)).toString();
+const written = (chunk: OutputChunk): string => Buffer.from(toBytes(chunk)).toString();
 
 test("text is escaped, while bytes and our own controls are written as they are", () => {
   assert.equal(written(`é😀\t\n${HOSTILE}`), `é😀\t\n${ESCAPED}`);

@@ -31,7 +31,7 @@ import {
 import { rootCommand } from "./root.ts";
 
 /** The commands in upstream etcdctl. */
-const OF_ETCD: Readonly<Record<string, string>> = {
+const ETCD_COMMANDS: Readonly<Record<string, string>> = {
   etcdctl:
     "alarm auth check compaction completion defrag del downgrade elect endpoint get lease lock " +
     "make-mirror member move-leader options put role snapshot txn user version watch",
@@ -49,9 +49,9 @@ const OF_ETCD: Readonly<Record<string, string>> = {
 
 test("Quorate's commands do not make etcd's abbreviations ambiguous", () => {
   const { root } = rootCommand();
-  const groups = [root, ...root.commands!.filter(({ name }) => Object.hasOwn(OF_ETCD, name))];
+  const groups = [root, ...root.commands!.filter(({ name }) => Object.hasOwn(ETCD_COMMANDS, name))];
   for (const { name: group, commands = [] } of groups) {
-    const known = OF_ETCD[group]!.split(" ");
+    const known = ETCD_COMMANDS[group]!.split(" ");
     for (const { name, noAbbreviation = false } of commands) {
       const isOurs = !known.includes(name);
       const why = `etcd has ${isOurs ? "no" : "a"} command \`${group} ${name}\``;
@@ -61,13 +61,13 @@ test("Quorate's commands do not make etcd's abbreviations ambiguous", () => {
 });
 
 const header = { clusterId: 0xc1n, memberId: 0xa1n, revision: 8, raftTerm: 2 };
-const never = (): never => {
+const failWithNoLeader = (): never => {
   throw Errors.NoLeader;
 };
 
 /** Fakes responses by method name: `Status`, `Range`, … */
 function byMethod(responses: Record<string, () => Uint8Array>): FakeSetup {
-  return { answer: ({ path }) => (responses[path.split("/").at(-1)!] ?? never)() };
+  return { answer: ({ path }) => (responses[path.split("/").at(-1)!] ?? failWithNoLeader)() };
 }
 
 const status = byMethod({
@@ -380,7 +380,7 @@ test("global flags become the options of the client", async () => {
       "auth",
       "status",
     ],
-    byMethod({ Authenticate: never }),
+    byMethod({ Authenticate: failWithNoLeader }),
   );
   const [given] = options;
   assert.deepEqual(given?.endpoints, ["a:1", "b:2"]);
@@ -419,13 +419,13 @@ test("abbreviations resolve to the same commands as in upstream etcdctl", async 
 test("a failure to create the client exits with code 2", async () => {
   const none = await run(["--endpoints=", "get", "k"]);
   assert.deepEqual([none.code, none.err], [2, "Error: etcdclient: no available endpoints\n"]);
-  const refused = await run(["--user=root:bad", "get", "k"], {
+  const rejected = await run(["--user=root:bad", "get", "k"], {
     answer: () => {
       throw Errors.AuthFailed;
     },
   });
-  assert.equal(refused.code, 2);
-  assert.equal(plainErrors(refused), `Error: ${Errors.AuthFailed.message}\n`);
+  assert.equal(rejected.code, 2);
+  assert.equal(plainErrors(rejected), `Error: ${Errors.AuthFailed.message}\n`);
 });
 
 test("the help lists every flag with its default", async () => {

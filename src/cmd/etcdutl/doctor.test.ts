@@ -95,17 +95,17 @@ test("doctor reports a WAL and a database that do not match", async () => {
   other.put(member, "k", "v");
   assert.ok(other.awaitResponses());
   other.stop(1);
-  const young = other.world.machine(1n).disk;
+  const newDisk = other.world.machine(1n).disk;
   const copy = new Uint8Array(disk.open(DATABASE, { mode: "read" }).sizeBytes());
   disk.open(DATABASE, { mode: "read" }).read(copy, 0);
-  young.remove(DATABASE);
-  const file = young.open(DATABASE, { mode: "create" });
+  newDisk.remove(DATABASE);
+  const file = newDisk.open(DATABASE, { mode: "create" });
   file.truncate(copy.length);
   await new Promise<void>((resolve) => {
     file.write(copy, 0, () => resolve());
     other.world.runFor(1000);
   });
-  const { code, out } = await doctor(young, "/data");
+  const { code, out } = await doctor(newDisk, "/data");
   assert.equal(code, 1);
   assert.match(out, /the WAL is older than the database/);
 });
@@ -169,14 +169,14 @@ test("doctor reports missing files", async () => {
 
 /** Returns the error with which startup fails, if any. The directory is not modified. */
 function startupError(disk: SimDisk): string | undefined {
-  const draft = new MemoryDisk();
-  draft.overlay(disk, "/data");
+  const overlayDisk = new MemoryDisk();
+  overlayDisk.overlay(disk, "/data");
   const onFatal = (error: Error): never => {
     throw error;
   };
-  const world = { clock: new NodeClock(), disk: draft, random: new SimRandom(1) };
+  const io = { clock: new NodeClock(), disk: overlayDisk, random: new SimRandom(1) };
   try {
-    Job.runSync(boot({ io: world, log: silentLogger, options: memberOptions(), onFatal }));
+    Job.runSync(boot({ io, log: silentLogger, options: memberOptions(), onFatal }));
     return undefined;
   } catch (error) {
     return (error as Error).message;

@@ -17,7 +17,7 @@ import { runEtcdutl } from "./root.ts";
 
 const bytesOf = (value: string): Uint8Array => new TextEncoder().encode(value);
 
-class Bench {
+class Harness {
   readonly clock: Clock = new NodeClock();
   readonly disk = new SimDisk({ clock: this.clock, random: new SimRandom(1) });
   out = "";
@@ -46,12 +46,12 @@ class Bench {
   async fill(): Promise<void> {
     await this.edit((backend) => {
       for (const main of [2, 3]) {
-        const room = new Uint8Array(50);
+        const buffer = new Uint8Array(50);
         const value = bytesOf(`v${main}`);
         const key = bytesOf("k");
-        const end = writeKeyValueOf(room, 0, key, 0, 1, 2, main, main - 1, value, 0, 2, 0n);
+        const end = writeKeyValueOf(buffer, 0, key, 0, 1, 2, main, main - 1, value, 0, 2, 0n);
         const at = backend.reserveRecord(main, /* sub */ 0, /* tombstone */ false, end);
-        backend.recordBuffer.set(room.subarray(0, end), at);
+        backend.recordBuffer.set(buffer.subarray(0, end), at);
       }
       backend.put(Bucket.meta, MetaKey.storageVersion, bytesOf("3.7.0"));
       backend.setApplied(5, 2);
@@ -75,138 +75,138 @@ class Bench {
 
 describe("etcdutl", () => {
   it("prints its version, its help and an error for unknown commands", async () => {
-    const bench = new Bench();
-    assert.equal(await bench.run("version"), 0);
-    assert.equal(bench.out, `etcdutl version: ${ETCD_VERSION}\nAPI version: 3.7\n`);
-    assert.equal(await bench.run("snapshot"), 0);
-    assert.match(bench.out, /restore .*\n.*status /);
-    assert.equal(await bench.run("nosuch"), 1);
+    const harness = new Harness();
+    assert.equal(await harness.run("version"), 0);
+    assert.equal(harness.out, `etcdutl version: ${ETCD_VERSION}\nAPI version: 3.7\n`);
+    assert.equal(await harness.run("snapshot"), 0);
+    assert.match(harness.out, /restore .*\n.*status /);
+    assert.equal(await harness.run("nosuch"), 1);
     const line = 'Error: unknown command "nosuch" for "etcdutl"\n';
-    assert.equal(bench.err, `${line}Run 'etcdutl --help' for usage.\n${line}`);
+    assert.equal(harness.err, `${line}Run 'etcdutl --help' for usage.\n${line}`);
   });
 
   it("repeats an error about the flags after the usage", async () => {
-    const bench = new Bench();
-    assert.equal(await bench.run("defrag"), 1);
+    const harness = new Harness();
+    assert.equal(await harness.run("defrag"), 1);
     const line = 'Error: required flag(s) "data-dir" not set\n';
-    assert.ok(bench.err.startsWith(`${line}Usage:\n`));
-    assert.ok(bench.err.endsWith(`\n\n${line}`));
+    assert.ok(harness.err.startsWith(`${line}Usage:\n`));
+    assert.ok(harness.err.endsWith(`\n\n${line}`));
   });
 
   it("prints the status in every format", async () => {
-    const bench = new Bench();
-    await bench.fill();
+    const harness = new Harness();
+    await harness.fill();
     const path = "/d/member/snap/db";
-    assert.equal(await bench.run("snapshot", "status", path), 0);
-    assert.match(bench.out, /^[0-9a-f]{1,8}, 3, 1, 20 kB, 3\.7\.0\n$/);
-    assert.equal(await bench.run("snapshot", "status", path, "-w", "json"), 0);
-    const { hash, ...rest } = JSON.parse(bench.out);
+    assert.equal(await harness.run("snapshot", "status", path), 0);
+    assert.match(harness.out, /^[0-9a-f]{1,8}, 3, 1, 20 kB, 3\.7\.0\n$/);
+    assert.equal(await harness.run("snapshot", "status", path, "-w", "json"), 0);
+    const { hash, ...rest } = JSON.parse(harness.out);
     assert.deepEqual(rest, { revision: 3, totalKey: 1, totalSize: 20480, version: "3.7.0" });
-    assert.equal(await bench.run("-w", "fields", "snapshot", "status", path), 0);
-    assert.match(bench.out, new RegExp(`^"Hash" : ${hash}\n"Revision" : 3\n"Keys" : 1\n`));
-    assert.equal(await bench.run("-w", "table", "snapshot", "status", path), 0);
-    assert.match(bench.out, /│ +HASH +│ REVISION │ TOTAL KEYS │ TOTAL SIZE │ VERSION │/);
-    assert.equal(await bench.run("-w", "protobuf", "snapshot", "status", path), 4);
-    assert.equal(bench.err, "Error: protobuf not supported as output format\n");
-    assert.equal(await bench.run("snapshot", "status", "/none"), 1);
-    assert.equal(bench.err, "Error: stat /none: no such file or directory\n");
-    assert.equal(await bench.run("snapshot", "status"), 128);
+    assert.equal(await harness.run("-w", "fields", "snapshot", "status", path), 0);
+    assert.match(harness.out, new RegExp(`^"Hash" : ${hash}\n"Revision" : 3\n"Keys" : 1\n`));
+    assert.equal(await harness.run("-w", "table", "snapshot", "status", path), 0);
+    assert.match(harness.out, /│ +HASH +│ REVISION │ TOTAL KEYS │ TOTAL SIZE │ VERSION │/);
+    assert.equal(await harness.run("-w", "protobuf", "snapshot", "status", path), 4);
+    assert.equal(harness.err, "Error: protobuf not supported as output format\n");
+    assert.equal(await harness.run("snapshot", "status", "/none"), 1);
+    assert.equal(harness.err, "Error: stat /none: no such file or directory\n");
+    assert.equal(await harness.run("snapshot", "status"), 128);
   });
 
   it("hashes a file without changing it and applies a pending compaction", async () => {
-    const bench = new Bench();
-    await bench.fill();
+    const harness = new Harness();
+    await harness.fill();
     const path = "/d/member/snap/db";
-    const file = bench.disk.open(path, { mode: "read" });
+    const file = harness.disk.open(path, { mode: "read" });
     const before = new Uint8Array(file.sizeBytes());
     file.read(before, 0);
-    assert.equal(await bench.run("hashkv", path), 0);
-    assert.match(bench.out, /^\d+, 3, -1\n$/);
-    assert.equal(await bench.run("hashkv", path, "--rev", "9"), 1);
-    assert.equal(bench.err, "Error: mvcc: required revision is a future revision\n");
+    assert.equal(await harness.run("hashkv", path), 0);
+    assert.match(harness.out, /^\d+, 3, -1\n$/);
+    assert.equal(await harness.run("hashkv", path, "--rev", "9"), 1);
+    assert.equal(harness.err, "Error: mvcc: required revision is a future revision\n");
     const after = new Uint8Array(file.sizeBytes());
     file.read(after, 0);
     assert.deepEqual(after, before);
     file.close();
-    assert.equal(await bench.run("hashkv"), 1);
-    assert.match(bench.err, /^Error: accepts 1 arg\(s\), received 0\nUsage:/);
+    assert.equal(await harness.run("hashkv"), 1);
+    assert.match(harness.err, /^Error: accepts 1 arg\(s\), received 0\nUsage:/);
   });
 
   it("restores a backup and marks earlier revisions as compacted", async () => {
-    const bench = new Bench();
-    await bench.fill();
+    const harness = new Harness();
+    await harness.fill();
     const restore = ["snapshot", "restore", "/d/member/snap/db", "--skip-hash-check"];
     const more = ["--data-dir", "/r", "--bump-revision", "100", "--mark-compacted"];
-    assert.equal(await bench.run(...restore, ...more), 0, bench.err);
-    assert.match(bench.err, /\trestored snapshot\t{"path": "\/d\/member\/snap\/db", /);
-    assert.equal(await bench.run("hashkv", "/r/member/snap/db"), 0);
-    assert.match(bench.out, /^\d+, 103, 103\n$/);
-    assert.equal(await bench.run("hashkv", "/r/member/snap/db", "--rev", "3"), 1);
-    assert.equal(bench.err, "Error: mvcc: required revision has been compacted\n");
-    assert.equal(await bench.run(...restore, "--data-dir", "/r"), 1);
-    assert.equal(bench.err, 'Error: data-dir "/r" not empty or could not be read\n');
-    assert.equal(await bench.run(...restore, "--mark-compacted"), 128);
-    assert.equal(await bench.run(...restore, "--name", "zz"), 1);
-    assert.match(bench.err, /couldn't find local name "zz" in the initial cluster/);
+    assert.equal(await harness.run(...restore, ...more), 0, harness.err);
+    assert.match(harness.err, /\trestored snapshot\t{"path": "\/d\/member\/snap\/db", /);
+    assert.equal(await harness.run("hashkv", "/r/member/snap/db"), 0);
+    assert.match(harness.out, /^\d+, 103, 103\n$/);
+    assert.equal(await harness.run("hashkv", "/r/member/snap/db", "--rev", "3"), 1);
+    assert.equal(harness.err, "Error: mvcc: required revision has been compacted\n");
+    assert.equal(await harness.run(...restore, "--data-dir", "/r"), 1);
+    assert.equal(harness.err, 'Error: data-dir "/r" not empty or could not be read\n');
+    assert.equal(await harness.run(...restore, "--mark-compacted"), 128);
+    assert.equal(await harness.run(...restore, "--name", "zz"), 1);
+    assert.match(harness.err, /couldn't find local name "zz" in the initial cluster/);
   });
 
   it("restores the same revisions regardless of the file name", async () => {
-    const bench = new Bench();
-    await bench.fill();
+    const harness = new Harness();
+    await harness.fill();
     const names = ["snapshot.db", "cdf818194e3a8c32-8e9e05c52164694d-20261128T031500Z-r3.db"];
     for (const [at, name] of names.entries()) {
-      bench.disk.link("/d/member/snap/db", `/d/${name}`);
+      harness.disk.link("/d/member/snap/db", `/d/${name}`);
       const restore = ["snapshot", "restore", `/d/${name}`, "--skip-hash-check", "--data-dir"];
-      assert.equal(await bench.run(...restore, `/r${at}`), 0, bench.err);
-      assert.equal(await bench.run("hashkv", `/r${at}/member/snap/db`), 0);
-      assert.match(bench.out, /^\d+, 3, -1\n$/);
-      assert.equal(await bench.run(...restore, "/r", "--bump-revision", "5"), 128);
+      assert.equal(await harness.run(...restore, `/r${at}`), 0, harness.err);
+      assert.equal(await harness.run("hashkv", `/r${at}/member/snap/db`), 0);
+      assert.match(harness.out, /^\d+, 3, -1\n$/);
+      assert.equal(await harness.run(...restore, "/r", "--bump-revision", "5"), 128);
     }
   });
 
   it("defragments a database that is not in use", async () => {
-    const bench = new Bench();
-    await bench.fill();
-    assert.equal(await bench.run("defrag", "--data-dir", "/d"), 0, bench.err);
-    assert.equal(await bench.run("defrag"), 1);
-    assert.match(bench.err, /^Error: required flag\(s\) "data-dir" not set\nUsage:/);
-    assert.equal(await bench.run("defrag", "--data-dir", "/x"), 1);
+    const harness = new Harness();
+    await harness.fill();
+    assert.equal(await harness.run("defrag", "--data-dir", "/d"), 0, harness.err);
+    assert.equal(await harness.run("defrag"), 1);
+    assert.match(harness.err, /^Error: required flag\(s\) "data-dir" not set\nUsage:/);
+    assert.equal(await harness.run("defrag", "--data-dir", "/x"), 1);
     const reason = "stat /x/member/snap/db: no such file or directory";
-    assert.equal(bench.err, `Error: Failed to defragment etcd data[/x] (${reason})\n`);
-    const backend = bench.open();
-    assert.equal(await bench.run("--timeout", "1ms", "defrag", "--data-dir", "/d"), 2);
-    assert.match(bench.err, /failed to open database: timeout: cannot lock/);
+    assert.equal(harness.err, `Error: Failed to defragment etcd data[/x] (${reason})\n`);
+    const backend = harness.open();
+    assert.equal(await harness.run("--timeout", "1ms", "defrag", "--data-dir", "/d"), 2);
+    assert.match(harness.err, /failed to open database: timeout: cannot lock/);
     await new Promise<void>((resolve) => backend.close(resolve));
   });
 
   it("migrates the storage version, but not below the version that the WAL requires", async () => {
-    const bench = new Bench();
-    await bench.fill();
-    const { clock, disk } = bench;
+    const harness = new Harness();
+    await harness.fill();
+    const { clock, disk } = harness;
     const options = { clock, disk, log: silentLogger, directory: "/d/member/wal" };
     const wal = Wal.create({ ...options, segmentBytes: 4096 }, new Uint8Array(1));
     const migrate = (...more: string[]): Promise<number> =>
-      bench.run("migrate", "--data-dir", "/d", ...more);
+      harness.run("migrate", "--data-dir", "/d", ...more);
     for (const version of ["3.6", "3.5", "3.7"]) {
-      assert.equal(await migrate("--target-version", version), 0, bench.err);
+      assert.equal(await migrate("--target-version", version), 0, harness.err);
       const expected = version === "3.5" ? undefined : `${version}.0`;
-      assert.equal(bench.storageVersion(), expected);
+      assert.equal(harness.storageVersion(), expected);
       assert.equal(await migrate("--target-version", version), 0);
-      assert.match(bench.err, /storage version up-to-date/);
+      assert.match(harness.err, /storage version up-to-date/);
     }
     assert.equal(await migrate("--target-version", "3.9"), 1);
-    assert.match(bench.err, /cannot create migration plan: version "3\.8\.0" is not supported/);
+    assert.match(harness.err, /cannot create migration plan: version "3\.8\.0" is not supported/);
     assert.equal(await migrate("--target-version", "3.4"), 128);
-    const refusals = [
+    const rejections = [
       ["x", 'wrong target version format, expected "X.Y", got "x"'],
       ["3.6.0", 'wrong target version format, expected "X.Y", got "3.6.0"'],
       ["3.a", 'failed to parse target version: strconv.ParseInt: parsing "a": invalid syntax'],
       ["+3.6", "failed to parse target version:  is not in dotted-tri format"],
       ["3.-1", "failed to parse target version: 3. is not in dotted-tri format"],
     ] as const;
-    for (const [version, words] of refusals) {
+    for (const [version, message] of rejections) {
       assert.equal(await migrate("--target-version", version, "--force"), 128);
-      assert.ok(bench.err.endsWith(`Error: ${words}\n`), bench.err);
+      assert.ok(harness.err.endsWith(`Error: ${message}\n`), harness.err);
     }
     assert.equal(await migrate(), 1);
     const state = { term: 1, vote: 1n, commit: 1 };
@@ -216,24 +216,24 @@ describe("etcdutl", () => {
     };
     // etcd 3.5 logs the cluster version as a v2 request, not as an InternalRaftRequest.
     await append(1, Buffer.from("\x08\x07\x12\x03PUT\x1a\x0a/0/version\x22\x053.5.0"));
-    assert.equal(await migrate("--target-version", "3.6"), 0, bench.err);
-    assert.equal(await migrate("--target-version", "3.7"), 0, bench.err);
+    assert.equal(await migrate("--target-version", "3.6"), 0, harness.err);
+    assert.equal(await migrate("--target-version", "3.7"), 0, harness.err);
     await append(2, encodeInternalRaftRequest({ downgradeVersionTest: { ver: "3.7.0" } }));
     wal.close();
     assert.equal(await migrate("--target-version", "3.6"), 1);
-    assert.match(bench.err, /cannot downgrade storage, WAL contains newer entries/);
-    assert.equal(bench.storageVersion(), "3.7.0");
+    assert.match(harness.err, /cannot downgrade storage, WAL contains newer entries/);
+    assert.equal(harness.storageVersion(), "3.7.0");
     for (const [version, written] of [
       ["3.6", "3.6.0"],
       ["4.0", "4.0.0"],
     ] as const) {
       assert.equal(await migrate("--target-version", version, "--force"), 0);
-      assert.equal(bench.storageVersion(), written);
-      assert.match(bench.err, /normal migrate failed, trying with force/);
-      assert.match(bench.err, new RegExp(`forcefully set storage version.*"${version}"`));
+      assert.equal(harness.storageVersion(), written);
+      assert.match(harness.err, /normal migrate failed, trying with force/);
+      assert.match(harness.err, new RegExp(`forcefully set storage version.*"${version}"`));
     }
     assert.equal(await migrate("--target-version", "3.5", "--force"), 0);
-    assert.equal(bench.storageVersion(), undefined);
-    assert.match(bench.err, /forcefully cleared storage version/);
+    assert.equal(harness.storageVersion(), undefined);
+    assert.match(harness.err, /forcefully cleared storage version/);
   });
 });

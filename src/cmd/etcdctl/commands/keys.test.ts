@@ -48,18 +48,18 @@ const HEADER_FIELDS = `"ClusterID" : 17237436991929493444
 `;
 
 const found = encodeRangeResponse({ header, kvs: [keyValue("k1", "v4")], count: 1 });
-const answerFound = { answer: () => found };
+const respondFound = { answer: () => found };
 
 test("get prints keys in each format", async () => {
-  assert.equal((await run(["get", "k1"], answerFound)).out, "k1\nv4\n");
-  assert.equal((await run(["get", "k1", "--hex"], answerFound)).out, "\\x6b\\x31\n\\x76\\x34\n");
+  assert.equal((await run(["get", "k1"], respondFound)).out, "k1\nv4\n");
+  assert.equal((await run(["get", "k1", "--hex"], respondFound)).out, "\\x6b\\x31\n\\x76\\x34\n");
   assert.equal(
-    (await run(["get", "k1", "-w", "json"], answerFound)).out,
+    (await run(["get", "k1", "-w", "json"], respondFound)).out,
     `{${HEADER_JSON},"kvs":[{"key":"azE=","create_revision":2,"mod_revision":5,` +
       `"version":2,"value":"djQ=","lease":${lease}}],"count":1}\n`,
   );
   assert.equal(
-    (await run(["get", "k1", "-w", "fields"], answerFound)).out,
+    (await run(["get", "k1", "-w", "fields"], respondFound)).out,
     `${HEADER_FIELDS}"Key" : "k1"
 "CreateRevision" : 2
 "ModRevision" : 5
@@ -70,12 +70,12 @@ test("get prints keys in each format", async () => {
 "Count" : 1
 `,
   );
-  const { outBytes } = await run(["-w", "protobuf", "get", "k1"], answerFound);
+  const { outBytes } = await run(["-w", "protobuf", "get", "k1"], respondFound);
   assert.deepEqual(outBytes, Buffer.from(found));
 });
 
 test("with --hex, the fields format has hexadecimal ids", async () => {
-  const { out } = await run(["--hex", "-w", "fields", "get", "k1"], answerFound);
+  const { out } = await run(["--hex", "-w", "fields", "get", "k1"], respondFound);
   assert.match(out, /^"ClusterID" : ef37ad9dc622a7c4\n"MemberID" : 8211f1d0f64f3269\n/);
   assert.match(out, /\n"Lease" : 694d7a4b4fe70201\n/);
 });
@@ -98,10 +98,10 @@ test("get prints any number of keys", async () => {
 });
 
 test("get reports an unsupported format after the call", async () => {
-  const table = await run(["get", "k1", "-w", "table"], answerFound);
+  const table = await run(["get", "k1", "-w", "table"], respondFound);
   assert.deepEqual([table.code, table.calls.length], [4, 1]);
   assert.equal(table.err, "Error: table not supported as output format\n");
-  const yaml = await run(["get", "k1", "-w", "yaml"], answerFound);
+  const yaml = await run(["get", "k1", "-w", "yaml"], respondFound);
   assert.deepEqual([yaml.code, yaml.calls.length], [4, 0]);
   assert.equal(yaml.err, "Error: unsupported output format\n");
 });
@@ -122,7 +122,7 @@ test("get: the flags set the fields of the request", async () => {
     [["a", "--min-mod-rev=3", "--max-create-rev=4"], { minModRevision: 3, maxCreateRevision: 4 }],
   ];
   for (const [words, expected] of cases) {
-    const { calls } = await run(["get", ...words], answerFound);
+    const { calls } = await run(["get", ...words], respondFound);
     assert.equal(calls[0]?.path, "/etcdserverpb.KV/Range");
     const request = decodeRangeRequest(calls[0].message) as unknown as Record<string, unknown>;
     for (const [name, value] of Object.entries(expected)) {
@@ -162,18 +162,18 @@ test("get: invalid arguments are rejected with etcdctl's exit codes", async () =
     [["get", "a", "--sort-by=bogus"], 4, "bad sort target bogus"],
   ];
   for (const [words, code, message] of cases) {
-    const ran = await run(words, answerFound);
+    const ran = await run(words, respondFound);
     assert.deepEqual([ran.code, ran.err, ran.out], [code, `Error: ${message}\n`, ""]);
   }
 });
 
 test("get --stream joins the parts of the response", async () => {
-  const pieces = [
+  const chunks = [
     { kvs: [keyValue("a", "1")] },
     { kvs: [keyValue("b", "2")] },
     { header, more: true, count: 7 },
   ].map((rangeResponse) => encodeRangeStreamResponse({ rangeResponse }));
-  const ran = await run(["get", "a", "--stream", "-w", "fields"], { stream: () => pieces });
+  const ran = await run(["get", "a", "--stream", "-w", "fields"], { stream: () => chunks });
   assert.match(ran.out, /^"ClusterID" : 17237436991929493444\n/);
   assert.match(ran.out, /"Key" : "a"\n[\s\S]*"Key" : "b"\n[\s\S]*"More" : true\n"Count" : 7\n$/);
   assert.equal(ran.calls[0]?.path, "/etcdserverpb.KV/RangeStream");

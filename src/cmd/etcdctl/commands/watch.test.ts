@@ -30,18 +30,18 @@ const compacted: WatchResponseInit = {
 };
 
 /** Fakes a watch with these responses. */
-function answers(...responses: WatchResponseInit[]): FakeSetup {
+function fakeWatch(...responses: WatchResponseInit[]): FakeSetup {
   return { stream: () => responses.map(encodeWatchResponse) };
 }
 
-function createOf({ calls }: RunResult): WatchCreateRequest {
+function createRequestOf({ calls }: RunResult): WatchCreateRequest {
   const request = decodeWatchRequest(calls[0]!.message).createRequest;
   assert.ok(request);
   return request;
 }
 
 test("events are printed in each format until the watch ends", async () => {
-  const setup = answers({ created: true, header }, put, deletion, compacted);
+  const setup = fakeWatch({ created: true, header }, put, deletion, compacted);
   const simple = await run(["watch", "w1"], setup);
   assert.equal(simple.out, "PUT\nw1\na\nw1\nb\nDELETE\nw1\n\n");
   assert.equal(simple.code, 5);
@@ -70,7 +70,7 @@ test("events are printed in each format until the watch ends", async () => {
 });
 
 test("progress notifications are announced in each format", async () => {
-  const setup = answers({ created: true, header }, { header }, compacted);
+  const setup = fakeWatch({ created: true, header }, { header }, compacted);
   for (const format of ["simple", "json", "fields"]) {
     const { out } = await run(["-w", format, "watch", "w1"], setup);
     assert.match(out, /^progress notify: 9\n/, format);
@@ -78,7 +78,7 @@ test("progress notifications are announced in each format", async () => {
 });
 
 test("the arguments select a key or a range", async () => {
-  const setup = answers(compacted);
+  const setup = fakeWatch(compacted);
   const cases: [string[], string, string][] = [
     [["a"], "a", ""],
     [["a", "c"], "a", "c"],
@@ -88,18 +88,18 @@ test("the arguments select a key or a range", async () => {
     [["a", "b", "c"], "a", ""],
   ];
   for (const [words, key, rangeEnd] of cases) {
-    const create = createOf(await run(["watch", ...words], setup));
+    const create = createRequestOf(await run(["watch", ...words], setup));
     assert.deepEqual([text(create.key), text(create.rangeEnd)], [key, rangeEnd]);
   }
   const flags = ["--rev=7", "--prev-kv", "--progress-notify"];
-  const create = createOf(await run(["watch", "a", ...flags], setup));
+  const create = createRequestOf(await run(["watch", "a", ...flags], setup));
   assert.deepEqual([create.startRevision, create.prevKv, create.progressNotify], [7, true, true]);
 });
 
 test("the key may come from the environment", async () => {
   const environment = { ETCDCTL_WATCH_KEY: "a", ETCDCTL_WATCH_RANGE_END: "c" };
-  const ran = await run(["watch"], { ...answers(compacted), environment });
-  const create = createOf(ran);
+  const ran = await run(["watch"], { ...fakeWatch(compacted), environment });
+  const create = createRequestOf(ran);
   assert.deepEqual([text(create.key), text(create.rangeEnd)], ["a", "c"]);
   assert.doesNotMatch(ran.err, /unrecognized/);
 });

@@ -210,7 +210,7 @@ const READ_COMMANDS = [
 ];
 
 /** Runs a command on two endpoints. `first` fakes the first, and the second always works. */
-function withFirst(first: FakeSetup, command: string): Promise<RunResult> {
+function runWithFirstEndpoint(first: FakeSetup, command: string): Promise<RunResult> {
   return run([...command.split(" "), "--endpoints=a:1,b:2"], {
     byEndpoint: (endpoint) => (endpoint === "a:1" ? first : usage),
   });
@@ -219,7 +219,7 @@ function withFirst(first: FakeSetup, command: string): Promise<RunResult> {
 test("every command fails over if the first endpoint is down or is not Quorate", async () => {
   for (const first of [{ isUp: false }, byMethod({})]) {
     for (const command of [...READ_COMMANDS, "throttle remove user=a"]) {
-      const { code, out, err } = await withFirst(first, command);
+      const { code, out, err } = await runWithFirstEndpoint(first, command);
       assert.equal(code, 0, `${command}: ${err}`);
       assert.notEqual(out, "");
       assert.match(err, /^warning: .*a:1.*: (connection refused|not a Quorate server)$/m);
@@ -228,7 +228,7 @@ test("every command fails over if the first endpoint is down or is not Quorate",
 });
 
 test("an endpoint that hangs does not hold up the next one", async () => {
-  const { code, err } = await withFirst({ answer: () => new Promise(() => {}) }, "du");
+  const { code, err } = await runWithFirstEndpoint({ answer: () => new Promise(() => {}) }, "du");
   assert.deepEqual([code, err], [0, "warning: using b:2 instead of a:1: no response\n"]);
 });
 
@@ -239,7 +239,7 @@ test("a write whose outcome is unknown is not repeated on another endpoint", asy
       throw new RpcError(Code.Unavailable, "etcdserver: request timed out");
     },
   });
-  const { code, err, calls } = await withFirst(timesOut, "throttle remove user=a");
+  const { code, err, calls } = await runWithFirstEndpoint(timesOut, "throttle remove user=a");
   assert.notEqual(code, 0);
   assert.match(err, /request timed out/);
   assert.equal(calls.filter(({ path }) => path.endsWith("ThrottleRemove")).length, 1);

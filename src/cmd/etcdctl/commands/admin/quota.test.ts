@@ -14,7 +14,7 @@ const header = { clusterId: 1n, memberId: 1n, revision: 5, raftTerm: 2 };
 
 /** Fakes two members. With `isOtherEtcd`, the second runs etcd and so lacks the admin API. */
 function cluster(isOtherEtcd = false): FakeSetup {
-  let asked = 0;
+  let quotaCalls = 0;
   const responses: Record<string, () => Uint8Array> = {
     Usage: () => encodeUsageResponse({ prefixes: [{ keys: 3, liveBytes: 500 }] }),
     Put: () => new Uint8Array(0),
@@ -29,7 +29,8 @@ function cluster(isOtherEtcd = false): FakeSetup {
         ],
       }),
     Quotas: () => {
-      if (isOtherEtcd && asked++ === 1) throw new RpcError(Code.Unimplemented, "unknown service");
+      if (isOtherEtcd && quotaCalls++ === 1)
+        throw new RpcError(Code.Unimplemented, "unknown service");
       return encodeQuotasResponse({
         header,
         quotas: [

@@ -19,14 +19,19 @@ function failing(code: Code): FakeSetup {
 }
 
 /** Returns the report of a member that can reach all of `memberIds`. */
-function reporting(clusterId: bigint, reporterId: bigint, leaderId: bigint, memberIds: bigint[]) {
+function healthReport(
+  clusterId: bigint,
+  reporterId: bigint,
+  leaderId: bigint,
+  memberIds: bigint[],
+) {
   const members = memberIds.map((id) => ({ id, name: `n${id}`, reachable: true }));
   const header = { clusterId };
   return encodeHealthReport({ header, reporterId, leaderId, members, faultTolerance: 1 });
 }
 
 /** Runs status on two endpoints. Each returns its reports in order, then repeats the last. */
-function compare(first: Uint8Array[], second: Uint8Array[]) {
+function runStatus(first: Uint8Array[], second: Uint8Array[]) {
   return run(["status", "--endpoints=a:1,b:1"], {
     byEndpoint: (endpoint) => {
       const reports = endpoint === "a:1" ? first : second;
@@ -70,17 +75,20 @@ test("usage errors do not exit with the codes of DEGRADED or CRITICAL", async ()
 });
 
 test("an election or the leader's removal between two reports is not a split brain", async () => {
-  const before = reporting(7n, 1n, 1n, [1n, 2n, 3n]);
-  const elected = await compare([before], [reporting(7n, 2n, 2n, [1n, 2n, 3n])]);
+  const before = healthReport(7n, 1n, 1n, [1n, 2n, 3n]);
+  const elected = await runStatus([before], [healthReport(7n, 2n, 2n, [1n, 2n, 3n])]);
   assert.equal(elected.code, 0);
-  const after = reporting(7n, 2n, 2n, [2n, 3n]);
-  const removed = await compare([before, reporting(7n, 3n, 2n, [2n, 3n])], [after]);
+  const after = healthReport(7n, 2n, 2n, [2n, 3n]);
+  const removed = await runStatus([before, healthReport(7n, 3n, 2n, [2n, 3n])], [after]);
   assert.equal(removed.code, 0);
-  assert.match((await compare([before], [after])).out, /^CRITICAL: split brain: n1 and n2 /);
+  assert.match((await runStatus([before], [after])).out, /^CRITICAL: split brain: n1 and n2 /);
 });
 
 test("endpoints of unrelated clusters are UNKNOWN", async () => {
-  const { out, code } = await compare([reporting(7n, 1n, 1n, [1n])], [reporting(8n, 2n, 2n, [2n])]);
+  const { out, code } = await runStatus(
+    [healthReport(7n, 1n, 1n, [1n])],
+    [healthReport(8n, 2n, 2n, [2n])],
+  );
   assert.equal(code, UNKNOWN);
   assert.match(out, /^UNKNOWN: the endpoints belong to different clusters\./);
 });
