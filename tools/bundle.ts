@@ -149,8 +149,9 @@ async function bundleBinaries(outdir: string): Promise<void> {
 }
 
 /**
- * Writes each bundle followed by its line table, unless `sourcemap` is false, and a digest.
- * bin/load.cjs compares the digest, because V8 accepts cached code for any source of equal length.
+ * Writes each bundle, followed by its line table (unless `sourcemap` is false) and a digest.
+ * bin/load.cjs uses the digest to detect a stale code cache, because V8 accepts cached code for any
+ * source of equal length.
  */
 async function bundleScripts(options: BuildOptions): Promise<Metafile> {
   const { outputFiles, metafile } = await build({

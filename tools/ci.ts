@@ -22,7 +22,7 @@ const background = (name: string, command: string) =>
 
 installPackages([CONSOLE]);
 const stockBuilt = background("build-stock", "npm run stock -- --compat");
-// This runs before the build, to prove that it needs none.
+// The unit tests run before the build, to prove that they do not depend on it.
 await foreground("unit", "npm test");
 await foreground("build", "npm run build");
 

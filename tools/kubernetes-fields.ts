@@ -24,7 +24,7 @@ const API_VERSIONS = [
   "scheduling.k8s.io/v1",
   "certificates.k8s.io/v1",
 ];
-/** Types that src/console/kubernetes-object.ts formats itself, with its name for each format. */
+/** Maps each type that src/console/kubernetes-object.ts formats itself to the format's name. */
 const FORMATS: Readonly<Record<string, string>> = {
   string: "",
   bytes: "",

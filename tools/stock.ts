@@ -109,7 +109,8 @@ export function stockBinaries(set: StockSet): Record<string, string> {
   const partial = join(dirname(paths[missing[0]!]!), `.${process.pid}`);
   mkdirSync(partial, { recursive: true });
   const command = testTags === undefined ? ["build"] : ["test", "-c", `-tags=${testTags}`];
-  // The test module may be a patch release behind, and its tests expect their own version.
+  // etcd's test module can be one patch release behind ETCD_VERSION. Its tests expect the server to
+  // report the version that they were compiled with, so override that version.
   const version = `-X go.etcd.io/etcd/api/v3/version.Version=${ETCD_VERSION}`;
   const ldflags = `-ldflags=-s -w${testTags === undefined ? "" : ` ${version}`}`;
   // Like etcd's releases, omit cgo and debug symbols, which also saves time.

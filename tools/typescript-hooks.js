@@ -2,8 +2,8 @@
 // Node.js do natively (with the same library). Lines and columns do not move, so stack traces,
 // assertion messages, debuggers and coverage tools need no source maps.
 //
-// Every test file runs in its own process and imports hundreds of modules, so the results are
-// cached by content hash, and the transformer is loaded only on a cache miss.
+// Every test process imports hundreds of modules, so the results are cached by content hash, and
+// the transformer is loaded only on a cache miss.
 
 import { createHash, randomUUID } from "node:crypto";
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";

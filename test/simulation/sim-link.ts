@@ -14,7 +14,9 @@ export class SimLink {
   readonly port: SimNetwork;
   readonly memberId: bigint;
   readonly urls: readonly string[];
+  /** False for a remote, rafthttp's term for a send-only link to a member that is not yet known. */
   readonly #isPeer: boolean;
+  /** When the link came up; undefined while it is down. */
   activeSinceMs: number | undefined;
   #inFlight = 0;
   #lastArrivalMs = 0;

@@ -3,7 +3,7 @@
 // heal each direction between two machines. Sockets are not simulated, but like the real transport,
 // the network eventually reports an unreachable peer.
 //
-//   send ─ encode ─► in flight ─► partitioned? dead? paused? ─ decode ─► handlers.message
+//   send ─ encode ─► in flight ─► partitioned? dead? paused? ─ decode ─► handlers.onMessage
 //
 // A machine has a number and a URL (`urlOf`), whereas a member has an ID. As in production, a
 // member reaches a peer through the URL in the cluster membership.
@@ -59,6 +59,7 @@ export const urlOf = (machine: bigint): string => `http://m${machine}:2380`;
 
 const REQUEST_TIMEOUT_MS = 5000;
 
+/** The network that connects all machines. Each process attaches to it through a `SimNetwork`. */
 export class SimNetworkFabric {
   faults: NetworkFaults;
   readonly schedule: Schedule;
@@ -101,6 +102,7 @@ export class SimNetworkFabric {
     this.#refresh();
   }
 
+  /** Returns the network interface of the process on `machine`; undefined if none is running. */
   port(machine: bigint): SimNetwork | undefined {
     return this.#ports.get(machine);
   }
@@ -187,7 +189,7 @@ export class SimNetwork implements Network, RequestNetwork {
   readonly #links = new Map<bigint, SimLink>();
   readonly #transfers = new Set<SnapshotTransfer>();
   handlers: PeerHandlers | undefined;
-  /** Handles requests, from `serveRequests` or `listen` until the port closes. */
+  /** Handles peer requests. Set by `serveRequests` or `listen`, and cleared by `close` or `die`. */
   #handleRequest: PeerHandlers["onRequest"] | undefined;
 
   constructor(fabric: SimNetworkFabric, machine: bigint, clock: SimClock) {

@@ -48,6 +48,7 @@ export class SimFileNode {
     return this.#atRisk.filter((change) => !change.synced && !change.orphaned);
   }
 
+  /** Records the result of a sync that covered `changes`. */
   settle(changes: readonly Change[], error: Error | null): void {
     for (const change of changes) {
       if (error === null) change.synced = true;
@@ -128,8 +129,8 @@ export class SimDirectoryNode {
   }
 
   /**
-   * Returns a post-crash copy. `done` maps nodes to their copies, because a node can end up with
-   * two names when only some renames survive.
+   * Returns a post-crash copy. `copies` maps nodes to their copies, because a node can end up with
+   * two names when only some renames survive. `decided` records whether each change survived.
    */
   afterCrash(
     random: SimRandom,

@@ -1,4 +1,5 @@
 // A simulated cluster for scripted tests. Unlike cluster/, it has no random workload or faults.
+// Members are numbered from 1, and a parameter named `at` is such a number.
 
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../src/base/log.ts";

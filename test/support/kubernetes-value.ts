@@ -40,6 +40,7 @@ const CREATED_SECONDS = 1_798_000_000;
 
 export function kubernetesValue(object: KubernetesObject): Uint8Array {
   const { apiVersion, kind, name, namespace, labels = {}, fields } = object;
+  // ObjectMeta: 1 name, 3 namespace, 5 uid, 8 creationTimestamp, 11 labels, 17 managedFields.
   const metadata: Message = {
     1: name,
     ...(namespace === undefined ? {} : { 3: namespace }),
@@ -49,6 +50,7 @@ export function kubernetesValue(object: KubernetesObject): Uint8Array {
     17: [{ 1: "kubelet", 2: "Update", 7: { 1: '{"f:status":{}}' } }],
   };
   const raw = encodeMessage({ 1: metadata, ...fields });
+  // runtime.Unknown: 1 typeMeta, 2 raw.
   const envelope = encodeMessage({ 1: { 1: apiVersion, 2: kind }, 2: raw });
   return Buffer.concat([Buffer.from("k8s\0"), envelope]);
 }

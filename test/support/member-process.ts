@@ -22,7 +22,7 @@ export const BARE_ENVIRONMENT: Readonly<Record<string, string | undefined>> = {
   PATH: process.env["PATH"],
 };
 
-/** Returns the flags for member m1. If `discovers` is true, --initial-cluster is omitted. */
+/** Returns the flags for member m1. With `usesDiscovery`, --initial-cluster is omitted. */
 export function memberFlags(dataDir: string, ports: Ports, discovers = false): string[] {
   const client = `http://127.0.0.1:${ports.client}`;
   const peer = `http://127.0.0.1:${ports.peer}`;

@@ -33,6 +33,7 @@ export class MembershipFixture {
   /** The time at which each peer connected. Peers without an entry are down. */
   readonly activeSinceMs: Map<bigint, number> = new Map();
   readonly asked: (PeerRequest & { readonly url: string })[] = [];
+  /** Each member's match index, as the leader sees it. */
   readonly match: Map<bigint, number> = new Map();
   responses: ((url: string) => PeerResponse | Error)[] = [];
   proposeResult: "ok" | "dropped" | "unavailable" = "ok";
@@ -101,6 +102,7 @@ export class MembershipFixture {
     const context = Buffer.from(
       `{"id":${id},"peerURLs":["${url}"]${isLearner ? ',"isLearner":true' : ""}}`,
     );
+    // 3 is ConfChangeAddLearnerNode, and 0 is ConfChangeAddNode.
     this.apply({ type: isLearner ? 3 : 0, nodeId: id, context, id: 1n });
     if (name !== "") {
       const memberAttributes = { name, clientUrls: [] };

@@ -14,7 +14,7 @@ import { Bucket, MetaKey } from "../../src/storage/schema.ts";
 import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "./member-process.ts";
 import type { Ports } from "./ports.ts";
 
-/** Kills a process that unexpectedly keeps running. */
+/** A process that unexpectedly keeps running is killed after this time. */
 const END_TIMEOUT_MS = 300_000;
 
 interface LogLine {

@@ -16,7 +16,7 @@ interface Wait {
   readonly waitMs?: number;
 }
 
-/** Polls every 20 ms, for conditions that depend on another process. */
+/** Options for `until` that poll every 20 ms, for conditions that depend on another process. */
 export const atIntervals: Pick<Wait, "next"> = {
   next: () => sleep(20),
 };

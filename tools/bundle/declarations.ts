@@ -12,7 +12,7 @@ const EMITTED = join(ROOT, "dist", "declarations");
 
 /** The specifier of a relative import or re-export, including `import("./a.ts").B`. */
 const RELATIVE_SPECIFIER = /(?<=(?:\bfrom|\bimport\()\s*")\.{1,2}\/[^"]+\.ts(?=")/g;
-/** The functions of generated codecs, which no package exports. */
+/** Matches the declarations of generated codec functions, which no package exports. */
 const CODEC_FUNCTION = /^(?:\/\*\* [^\n]* \*\/\n)?export declare function [^;]*;\n/gm;
 /** This marker makes a class nominally typed, which would keep users from faking it in tests. */
 const PRIVATE_MARKER = /^ *#private;\n/gm;

@@ -74,6 +74,7 @@ async function commandBlocks<Context>(path: CommandPath<Context>): Promise<strin
   const blocks = [
     `${"#".repeat(path.length)} ${name}`,
     prose(command.short.replace(/\.?$/, ".")) +
+      // Only the commands that Quorate adds set `noAbbreviation`.
       (command.noAbbreviation ? " **Quorate only.**" : ""),
     fenced([`${name} ${usage}`.trim(), ...details.filter(Boolean)].join("\n\n")),
     table(

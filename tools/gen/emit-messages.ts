@@ -219,6 +219,7 @@ function emitCase(message: MessageModel, field: FieldModel): string {
     .map((other) => `        m.${other.property} = undefined;\n`)
     .join("");
   const { type } = field;
+  // Protobuf wire types: 2 is length-delimited, and 0 is varint.
   const wireType = isDelimited(field) ? 2 : 0;
   const open = (wire: number): string => `      case ${field.number * 8 + wire}: {\n`;
   const close = "        break;\n      }\n";
@@ -266,7 +267,10 @@ function emitSize({ name }: MessageModel, fields: readonly FieldModel[]): string
   );
 }
 
-/** Returns the suffix of the functions in writer.ts that handle a whole field of this kind. */
+/**
+ * Returns X if `sizeXField` and `writeXField` in writer.ts can handle both the tag and the value of
+ * this field. They require a one-byte tag. "Bool" has only the write function.
+ */
 function kindOf(field: FieldModel): "Number" | "Bool" | "Bytes" | undefined {
   const { type } = field;
   if (field.repeated || field.hasPresence || field.number > 15 || field.isBig) return undefined;

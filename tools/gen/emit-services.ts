@@ -86,13 +86,14 @@ export function emitServices(model: Model): string {
   );
 }
 
-/** The linter's order for imported names: natural sorting that ignores case. */
+/** Sorts imported names without regard to case, as the linter does. */
 function compareNames(a: string, b: string): number {
   return a.toLowerCase() < b.toLowerCase() ? -1 : 1;
 }
 
 function importLine(path: string, names: readonly string[]): string {
   const line = `import { ${names.join(", ")} } from "${path}";\n`;
+  // 100 columns plus the newline.
   if (line.length <= 101) return line;
   return `import {\n${names.map((name) => `  ${name},\n`).join("")}} from "${path}";\n`;
 }

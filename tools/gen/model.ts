@@ -33,6 +33,7 @@ export interface FieldModel {
   readonly number: number;
   readonly repeated: boolean;
   readonly type: ScalarType | EnumModel | MessageModel;
+  /** True if the field is a `bigint`; see `ID_FIELDS`. */
   readonly isBig: boolean;
   readonly oneof: string | undefined;
   /**

@@ -1,7 +1,7 @@
 // Builds the single-file binaries, each of which contains its JavaScript runtime.
 //
-// The server uses Node.js, on which it is tested. etcdctl uses Bun, which starts in a tenth of the
-// time, because scripts and probes call it thousands of times. etcdutl is a hard link to etcdctl.
+// The server uses Node.js, on which it is tested. Scripts and probes call etcdctl thousands of
+// times, so it uses Bun, which starts in a tenth of the time. etcdutl is a hard link to etcdctl.
 // package-lock.json in this folder pins the runtimes, which are cached outside the checkout.
 
 import {
@@ -95,7 +95,8 @@ export function buildBinaries(arch: Architecture, bundleDir: string, outdir: str
   rmSync(join(outdir, "etcdutl"), { force: true });
   linkSync(join(outdir, "etcdctl"), join(outdir, "etcdutl"));
   for (const name of ["etcd", "etcdctl"]) {
-    // The binary would resolve packages from that path, which another user may own on the target.
+    // A binary that contains the build path would resolve packages from there. On the host where it
+    // runs, another user may own that path.
     if (readFileSync(join(outdir, name)).includes(bundleDir)) {
       throw new Error(`${name} contains the path of this checkout`);
     }
@@ -114,7 +115,7 @@ function buildEtcdctl(arch: Architecture, bundleDir: string, outfile: string): v
     "--compile",
     "--minify",
     "--bytecode",
-    // Bun rewrites the bundle. This maps stack frames back to it, where its line table applies.
+    // Bun rewrites the bundle. The source map leads back to our bundle, whose line table we use.
     "--sourcemap",
     "--format=cjs",
     "--external=koffi",

@@ -6,7 +6,8 @@ import { join } from "node:path";
 import { findRoot } from "../../support/repository.ts";
 
 /**
- * Compares the output and exit code with `testdata/<name>.txt`, which also states the condition.
+ * Compares the output and exit code with `testdata/<name>.txt`. `condition` describes the state of
+ * the cluster, and is the first line of that file.
  */
 export function assertGolden(
   name: string,

@@ -41,7 +41,7 @@ export class FakeStream implements StreamCall {
   reserve(sizeBytes: number): number {
     assert.ok(!this.#isReserved, "reserve was called before the previous message was sent");
     this.#isReserved = true;
-    // Place the message inside a larger buffer, as the transport does.
+    // Place the message inside a larger buffer, as the transport does: 3 bytes before, 4 after.
     this.buffer = new Uint8Array(sizeBytes + 7);
     return 3;
   }

@@ -24,7 +24,7 @@ export interface WatchRecord {
   /** The store's revision when the request was sent. */
   readonly revisionAtCreate: number;
   readonly compactRevisionAtCreate: number;
-  /** The watcher had enough time to receive all events up to this revision; 0 if it had not. */
+  /** The watcher had enough time to receive all events up to this revision. 0 skips that check. */
   completeThrough: number;
 }
 

@@ -79,13 +79,14 @@ export class ServedMember {
     return `${call.error.code} ${call.error.message}`;
   }
 
+  /** Opens a bidirectional stream. */
   open(path: string, call: FakeStream): StreamHandler {
     const method = this.methods.get(path);
     assert.ok(method?.kind === "bidi-stream", path);
     return method.open(call);
   }
 
-  /** Calls a streaming method. */
+  /** Calls a server-streaming method. */
   listen(path: string, request: Uint8Array, call: FakeStream): { onCancel(): void } {
     const method = this.methods.get(path);
     assert.ok(method?.kind === "server-stream", path);

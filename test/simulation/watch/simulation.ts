@@ -59,7 +59,7 @@ export interface Tally {
   blocked: number;
   fragments: number;
   progress: number;
-  /** How often a delivery was not complete after a step. */
+  /** How often an action ended while the member had served only some of the watchers. */
   steps: number;
 }
 
@@ -93,7 +93,7 @@ export class WatchSimulation {
     const delivery = random.fork("deliveries");
     this.#turnMs = delivery.pick([0, 0.5, 3]);
     this.#limits = {
-      // Each simulated response costs about 40, because it has its own buffer.
+      // A simulated response uses about 40 units of this budget, because it has its own buffer.
       stepBudget: delivery.pick([1, 50, 200, 4000]),
       maxQueuedEvents: delivery.pick([1, 5, 50, 50_000]),
       maxQueuedBytes: delivery.pick([200, 64_000_000]),
@@ -258,7 +258,7 @@ export class WatchSimulation {
     this.#propose(RequestField.Compaction, encodeCompactionRequest({ revision }));
   }
 
-  /** All keys of a lease are deleted at one revision. */
+  /** Attaches three keys to a new lease and revokes it, which deletes them at one revision. */
   #expire(): void {
     const id = ++this.#leases;
     this.#propose(RequestField.LeaseGrant, encodeLeaseGrantRequest({ id, ttl: 1000 }));

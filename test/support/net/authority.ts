@@ -30,9 +30,7 @@ export class Authority {
   readonly #directory: string;
   readonly #revoked: string[] = [];
 
-  /**
-   * Writes the CA's files to `<directory>/<name>.…`. It is signed by `above`, or else self-signed.
-   */
+  /** Writes the certificate to `<directory>/<name>.crt`. It is self-signed by default. */
   constructor(directory: string, name = "ca", above?: Authority, days = 300) {
     const { cert, key } = generateCert({
       hosts: [],

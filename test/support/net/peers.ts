@@ -37,7 +37,7 @@ export interface NodeOptions {
   readonly change?: (handlers: RecordingHandlers) => void;
 }
 
-/** `port` reuses the port of an earlier node; by default any free one is taken. */
+/** Starts a transport. Pass `port` to reuse an earlier node's port; the default is a free one. */
 export async function startNode(id: bigint, options: NodeOptions = {}, port = 0): Promise<Node> {
   const scheme = options.tls === undefined ? "http" : "https";
   const log = options.log ?? silentLogger;
@@ -58,7 +58,7 @@ export async function startNode(id: bigint, options: NodeOptions = {}, port = 0)
   return { id, url, transport, handlers };
 }
 
-/** Makes the two nodes know each other. */
+/** Adds each node as a peer of the other. */
 export function introduce(a: Node, b: Node): void {
   a.transport.addPeer(b.id, [b.url]);
   b.transport.addPeer(a.id, [a.url]);
@@ -117,11 +117,10 @@ export function portOf({ url }: Node): number {
   return Number(new URL(url).port);
 }
 
-// Fake `PeerHandlers` for transport tests. It records its calls, and tests can wait for them.
-
 /** Timeout for waiting on a condition. */
 const WAIT_MS = 180_000;
 
+/** Fake `PeerHandlers` that record their calls, so that tests can wait for them. */
 export class RecordingHandlers implements PeerHandlers {
   readonly memberId: bigint;
   readonly clusterId: bigint;
@@ -164,7 +163,7 @@ export class RecordingHandlers implements PeerHandlers {
     return this.sink;
   }
 
-  /** For `sendSnapshot`. */
+  /** The completion callback to pass to `sendSnapshot`. */
   readonly onSent = (isOk: boolean): void => {
     this.sent.push(isOk);
     this.#look();
@@ -292,7 +291,7 @@ export function raw(to: Node, path: string, options: RawRequest = {}): Promise<R
   });
 }
 
-/** Sends raw bytes, then closes the connection or leaves it open. */
+/** Sends raw bytes, then disconnects if `isCut`. Resolves with a function that disconnects. */
 export function sendBytes(
   to: Node,
   bytes: Uint8Array | string,

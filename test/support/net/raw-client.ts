@@ -57,7 +57,7 @@ export function headerBlock(fields: readonly (readonly [string, string])[]): Buf
   return Buffer.concat(parts);
 }
 
-/** Returns one gRPC message with its prefix. */
+/** Returns one gRPC message with its prefix. `format` is the compression flag. */
 export function message(body: Uint8Array, format = 0): Buffer {
   return Buffer.concat([Buffer.from([format]), uint32(body.length), body]);
 }
@@ -190,6 +190,7 @@ export class RawClient {
       (one) =>
         one.streamId === streamId &&
         (one.type === FrameType.RstStream ||
+          // DATA (0) or HEADERS (1).
           (one.type <= FrameType.Headers && (one.flags & Flag.EndStream) !== 0)),
     );
   }
