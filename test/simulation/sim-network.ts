@@ -209,11 +209,11 @@ export class SimNetwork implements Network, RequestNetwork {
   }
 
   addPeer(id: bigint, urls: readonly string[]): void {
-    this.#links.set(id, new SimLink(this, id, urls, true));
+    this.#links.set(id, new SimLink(this, id, urls, /* isPeer */ true));
   }
 
   addRemote(id: bigint, urls: readonly string[]): void {
-    if (!this.#links.has(id)) this.#links.set(id, new SimLink(this, id, urls, false));
+    if (!this.#links.has(id)) this.#links.set(id, new SimLink(this, id, urls, /* isPeer */ false));
   }
 
   updatePeer(id: bigint, urls: readonly string[]): void {

@@ -75,8 +75,8 @@ function emitImports(model: Model, file: string, body: string): string {
     lines.push(`import ${isTypeOnly ? "type " : ""}{ ${used.join(", ")} } from "${path}";\n`);
   };
   if (!HOT_FILES.has(file)) add("../../protobuf/message-codec.ts", GENERAL_NAMES, false);
-  add("../../protobuf/reader.ts", READER_NAMES, false);
-  add("../../protobuf/writer.ts", WRITER_NAMES, false);
+  add("../../protobuf/reader.ts", READER_NAMES, /* isTypeOnly */ false);
+  add("../../protobuf/writer.ts", WRITER_NAMES, /* isTypeOnly */ false);
 
   const foreign = new Map<string, { types: Set<string>; values: Set<string> }>();
   const enums = new Map<string, Set<string>>();
@@ -97,8 +97,8 @@ function emitImports(model: Model, file: string, body: string): string {
   if (!HOT_FILES.has(file)) enums.delete(file);
   for (const [path, names] of enums) add(`../enums/${path}`, [...names].sort(), true);
   for (const [path, { types, values }] of [...foreign].sort(([a], [b]) => (a < b ? -1 : 1))) {
-    add(`./${path}`, [...types].sort(), true);
-    add(`./${path}`, [...values].sort(), false);
+    add(`./${path}`, [...types].sort(), /* isTypeOnly */ true);
+    add(`./${path}`, [...values].sort(), /* isTypeOnly */ false);
   }
   return lines.join("");
 }
