@@ -79,7 +79,7 @@ test("the event log has the startup, membership changes, elections and compactio
   cluster.putMany(cluster.member(1), 5);
   assert.ok(cluster.awaitResponses());
   call(1, Paths.KV.Compact, encodeCompactionRequest({ revision: 4 }));
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   const request = encodeEventsRequest({ memberId: cluster.member(3).id });
   const { events } = decodeEventsResponse(call(1, Paths.Admin.Events, request).response!);
   const log = events.map(({ text }) => text).join("\n");

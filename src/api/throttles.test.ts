@@ -97,7 +97,7 @@ test("a throttle applies on all members, survives a restart, and is removed thro
   }
   // An operator who matches the throttle is not locked out.
   assert.equal(harness.remove(selector, RUNAWAY, 2), "");
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   for (const memberId of [1, 2, 3]) assert.equal(harness.put(RUNAWAY, memberId), "");
 });
 

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { createServer } from "node:tls";
 import { FLAG_CASES } from "../../test/compat/flags/table.ts";
-import { Authority } from "../../test/support/net/authority.ts";
+import { CertificateAuthority } from "../../test/support/net/authority.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { type Fields, type Level, silentLogger } from "../base/log.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -784,7 +784,7 @@ test("each TLS flag sets the option of its port", async () => {
     (n) => `peer-${n}`,
   );
   // The peer TLS files must exist, because they are read at startup.
-  const testCa = new Authority(root);
+  const testCa = new CertificateAuthority(root);
   const { certFile, keyFile } = testCa.issue("m1");
   // Revoking nothing writes an empty CRL.
   testCa.revoke();
@@ -857,7 +857,7 @@ test("invalid backup flags are rejected without repeating a secret", async () =>
 });
 
 test("access restrictions that have no effect cause a warning", async () => {
-  const testCa = new Authority(root, "ineffective");
+  const testCa = new CertificateAuthority(root, "ineffective");
   const { certFile, keyFile } = testCa.issue("member");
   // Revoking nothing writes an empty CRL.
   testCa.revoke();
@@ -907,7 +907,7 @@ test("a discovery key without its certificate is rejected instead of connecting 
 });
 
 test("a member without a peer certificate verifies https peers with the peer flags", async (t) => {
-  const testCa = new Authority(root, "dial-only");
+  const testCa = new CertificateAuthority(root, "dial-only");
   const peer = createServer(testCa.issue("peer"), (socket) => socket.on("error", () => {}).end());
   await once(peer.listen(0, "127.0.0.1"), "listening");
   t.after(() => peer.close());
@@ -954,7 +954,7 @@ test("--auto-join requires authenticated peers and an explicit initial cluster",
   assert.equal((await load(validArgs())).loaded?.autoJoin, undefined);
 
   const https = "--listen-peer-urls=https://127.0.0.1:21311";
-  const testCa = new Authority(root, "join-ca");
+  const testCa = new CertificateAuthority(root, "join-ca");
   const { certFile, keyFile } = testCa.issue("peer");
   const pair = [`--peer-cert-file=${certFile}`, `--peer-key-file=${keyFile}`];
   const ca = `--peer-trusted-ca-file=${testCa.certFile}`;

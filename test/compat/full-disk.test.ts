@@ -101,10 +101,10 @@ async function verify(client: Client, acknowledged: ReadonlySet<string>): Promis
 
 /** Waits until a member that cannot continue has exited. Returns its last log lines. */
 async function fatalErrorOf(member: MemberProcess, dataDir: string): Promise<string> {
-  await member.ended();
+  await member.waitForExit();
   const how = member.child.exitCode ?? member.child.signalCode!;
   const text = readFileSync(`${dataDir}.log`, "utf8");
-  return assertFatalError({ how, text });
+  return assertFatalError({ exitStatus: how, text });
 }
 
 function removeLog(dataDir: string): void {
@@ -307,7 +307,7 @@ test("no write is lost if a file reaches the size limit", { timeout: 600_000 }, 
 test("the log check accepts exactly one fatal line", () => {
   const text = '{"level":"info","msg":"x"}\n{"level":"fatal","msg":"y","error":"z"}\n';
   assert.equal(logLines(text).length, 2);
-  assert.equal(assertFatalError({ how: 1, text }), "z");
-  assert.throws(() => assertFatalError({ how: 0, text }));
-  assert.throws(() => assertFatalError({ how: 1, text: text + text }));
+  assert.equal(assertFatalError({ exitStatus: 1, text }), "z");
+  assert.throws(() => assertFatalError({ exitStatus: 0, text }));
+  assert.throws(() => assertFatalError({ exitStatus: 1, text: text + text }));
 });

@@ -253,7 +253,7 @@ test("a database or snapshot from a newer version is rejected", async () => {
   assert.match(await assertStartupFails(dataDir, ports), expected);
   const restored = join(root, "restored");
   const args = ["snapshot", "restore", join(dataDir, "member/snap/db"), "--skip-hash-check"];
-  const { how, text } = await runUntilExit(join(dirname(OUR_ETCD), "etcdutl"), [
+  const { exitStatus: how, text } = await runUntilExit(join(dirname(OUR_ETCD), "etcdutl"), [
     ...args,
     "--data-dir",
     restored,

@@ -12,7 +12,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { SecureCluster, type SecureMember } from "../integration/cluster/secure-cluster.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
-import { Authority } from "../support/net/authority.ts";
+import { CertificateAuthority } from "../support/net/authority.ts";
 import { until } from "../support/until.ts";
 
 const CALL = { timeoutMs: 5000 };
@@ -23,7 +23,7 @@ console.log(`logs are in ${directory}`);
 const cluster = await SecureCluster.start(
   directory,
   [OUR_ETCD, OUR_ETCD, OUR_ETCD],
-  new Authority(directory),
+  new CertificateAuthority(directory),
   // With a short log, the replacements catch up from a snapshot.
   ["--auto-join", "--snapshot-count=200", "--snapshot-catchup-entries=50"],
 );

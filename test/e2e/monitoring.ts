@@ -16,10 +16,10 @@ import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
 import { AlarmAction, AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
-import { endWithTest } from "../support/end-with-test.ts";
+import { killOnExit } from "../support/end-with-test.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { Lcg } from "../support/mixed-load.ts";
-import { Authority } from "../support/net/authority.ts";
+import { CertificateAuthority } from "../support/net/authority.ts";
 import { freePort } from "../support/ports.ts";
 import { findRoot } from "../support/repository.ts";
 import { SEED } from "../support/seed.ts";
@@ -46,7 +46,7 @@ const port = await freePort();
 const tlsPort = await freePort();
 const cluster = await ProcessCluster.create(folder, Array(3).fill(OUR_ETCD));
 const client = new Client({ endpoints: cluster.endpoints });
-const ca = new Authority(folder, "authority");
+const ca = new CertificateAuthority(folder, "authority");
 const firedAlerts = new Set<string>();
 
 interface Sample {
@@ -98,7 +98,7 @@ function startPrometheus(): void {
     `--web.listen-address=127.0.0.1:${port}`,
     "--log.level=warn",
   ];
-  endWithTest(spawn("prometheus", flags, { stdio: ["ignore", "inherit", "inherit"] }));
+  killOnExit(spawn("prometheus", flags, { stdio: ["ignore", "inherit", "inherit"] }));
 }
 
 /** Runs every dashboard query. Some return nothing on a healthy cluster. */

@@ -21,7 +21,7 @@ import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { stockBinaries } from "../../tools/stock.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
-import { Authority } from "../support/net/authority.ts";
+import { CertificateAuthority } from "../support/net/authority.ts";
 import { failpointScript, serveFailpoints } from "./failpoints.ts";
 
 /** The log lines that report a test's result and the reason for a failure. */
@@ -87,7 +87,9 @@ async function run(pattern: string): Promise<number> {
 
 /** Writes the members' peer certificate under the file names that the tests expect. */
 function writeCertificates(folder: string): void {
-  const { certFile, keyFile } = new Authority(folder).issue("server", { hosts: ["localhost"] });
+  const { certFile, keyFile } = new CertificateAuthority(folder).issue("server", {
+    hosts: ["localhost"],
+  });
   copyFileSync(certFile, join(folder, "server.crt"));
   copyFileSync(keyFile, join(folder, "server.key.insecure"));
 }

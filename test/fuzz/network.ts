@@ -14,7 +14,7 @@ import type { Method } from "../../src/wire/rpc.ts";
 import { SteppedClock } from "../support/manual-clock.ts";
 import { FakeListener } from "../support/net/fake-socket.ts";
 import { frame, grpcHeaders, headerBlock, message, uint32 } from "../support/net/raw-client.ts";
-import { answer, sendBytes, TestServer } from "../support/net/test-server.ts";
+import { echo, sendBytes, TestServer } from "../support/net/test-server.ts";
 import { chunksOf, type FuzzTarget, tryParse, withSelector } from "./target.ts";
 
 const EMPTY = new Uint8Array(0);
@@ -30,7 +30,7 @@ async function feedConnection(chunks: readonly Uint8Array[], withGateway: boolea
   const log = { ...silentLogger, error: (text: string) => void errors.push(text) };
   const budget = new SharedBudget(clock, 1 << 30);
   const methods = new Map<string, Method>([
-    [Paths.KV.Put, { kind: "unary", handle: (call) => answer(call, EMPTY, 0, 0) }],
+    [Paths.KV.Put, { kind: "unary", handle: (call) => echo(call, EMPTY, 0, 0) }],
     [
       Paths.Watch.Watch,
       {

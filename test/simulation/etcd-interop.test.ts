@@ -59,7 +59,7 @@ test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
   const cluster = SmallCluster.started(1, 3, options);
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(follower));
-  const handlers = cluster.world.network.port(machine)!.handlers!;
+  const handlers = cluster.world.network.networkOf(machine)!.handlers!;
   const receive = handlers.onSnapshot.bind(handlers);
   const received: Message[] = [];
   handlers.onSnapshot = (message) => {
@@ -70,7 +70,7 @@ test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
   cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
   cluster.world.network.heal();
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   const { data, metadata } = received[0]!.snapshot!;
   assert.ok(metadata!.index > 0);
   const tree = new TextDecoder().decode(data);

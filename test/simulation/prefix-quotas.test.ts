@@ -26,7 +26,7 @@ function started(seed: number): SmallCluster {
 
 function settle(cluster: SmallCluster): void {
   assert.ok(cluster.awaitResponses());
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
 }
 
 test("all members enforce a quota until it is removed or raised", () => {

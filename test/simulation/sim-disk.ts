@@ -126,7 +126,7 @@ export class SimDisk implements Disk {
 
   /** Simulates process death: releases open files and locks, but keeps unsynced data. */
   kill(): void {
-    this.#root.abandon(this.random);
+    this.#root.onProcessDeath(this.random);
     this.epoch++;
     this.inFlightCount = 0;
     this.clearFaults();
@@ -230,7 +230,7 @@ export class SimDisk implements Disk {
     const node = this.#directoryNode(directory, "fsync");
     if (done === undefined) {
       this.count("syncDirectory", directory);
-      node.settle(node.unsynced());
+      node.completeSync(node.unsynced());
       return;
     }
     const error = this.countAndGetError("syncDirectory", directory);
@@ -238,7 +238,7 @@ export class SimDisk implements Disk {
     const epoch = this.epoch;
     this.clock.after(this.random.between(...this.syncMs), () => {
       if (epoch !== this.epoch || this.hasLostPower) return;
-      if (error === null) node.settle(covered);
+      if (error === null) node.completeSync(covered);
       done(error);
     });
   }
@@ -364,7 +364,7 @@ class SimFile implements File {
     );
     node.apply(change);
     if (error !== null) throw error;
-    if (this.#options.durable === true) node.settle([change], null);
+    if (this.#options.durable === true) node.completeSync([change], null);
   }
 
   write(bytes: Uint8Array, position: number, done: Done): void {
@@ -388,7 +388,7 @@ class SimFile implements File {
       assert(unchanged, `bytes changed while they were written to ${this.path}`);
       node.inFlight.delete(change);
       node.apply(change);
-      if (durable && error === null) node.settle([change], null);
+      if (durable && error === null) node.completeSync([change], null);
       done(error);
     });
   }
@@ -398,7 +398,7 @@ class SimFile implements File {
     const error = this.#disk.countAndGetError("sync", this.path);
     const covered = node.unsynced();
     this.#later(this.#drawMs(this.#disk.syncMs), () => {
-      node.settle(covered, error);
+      node.completeSync(covered, error);
       done(error);
     });
   }
@@ -406,7 +406,7 @@ class SimFile implements File {
   syncBlocking(): void {
     const node = this.#file("fdatasync");
     const error = this.#disk.countAndGetError("sync", this.path);
-    node.settle(node.unsynced(), error);
+    node.completeSync(node.unsynced(), error);
     if (error !== null) throw error;
   }
 

@@ -11,7 +11,7 @@ const SILENCE_MS: readonly [number, number] = [500, 5500];
 const MAX_IN_FLIGHT = 4096;
 
 export class SimLink {
-  readonly port: SimNetwork;
+  readonly network: SimNetwork;
   readonly memberId: bigint;
   readonly urls: readonly string[];
   /** False for a remote, rafthttp's term for a send-only link to a member that is not yet known. */
@@ -20,10 +20,10 @@ export class SimLink {
   activeSinceMs: number | undefined;
   #inFlight = 0;
   #lastArrivalMs = 0;
-  #isChecking = false;
+  #isCheckScheduled = false;
 
-  constructor(port: SimNetwork, memberId: bigint, urls: readonly string[], isPeer: boolean) {
-    this.port = port;
+  constructor(network: SimNetwork, memberId: bigint, urls: readonly string[], isPeer: boolean) {
+    this.network = network;
     this.memberId = memberId;
     this.urls = urls;
     this.#isPeer = isPeer;
@@ -37,9 +37,10 @@ export class SimLink {
   get target(): bigint | undefined {
     let first: bigint | undefined;
     for (const url of this.urls) {
-      const machine = this.port.fabric.machineAt(url);
+      const machine = this.network.fabric.machineAt(url);
       if (machine === undefined) continue;
-      if (this.port.fabric.port(machine)?.handlers?.memberId === this.memberId) return machine;
+      if (this.network.fabric.networkOf(machine)?.handlers?.memberId === this.memberId)
+        return machine;
       first ??= machine;
     }
     return first;
@@ -47,84 +48,84 @@ export class SimLink {
 
   /** Whether packets reach the process at the other end, and it is the expected member. */
   get #isReachable(): boolean {
-    return this.#isListening && this.port.fabric.passes(this.port.machine, this.target!);
+    return this.#isListening && this.network.fabric.canReach(this.network.machine, this.target!);
   }
 
   get #isListening(): boolean {
     const { target } = this;
     if (target === undefined) return false;
-    return this.port.fabric.port(target)?.handlers?.memberId === this.memberId;
+    return this.network.fabric.networkOf(target)?.handlers?.memberId === this.memberId;
   }
 
   /** Whether the machine is up but no process listens on the port. */
   get #isRefusing(): boolean {
-    const { fabric, machine } = this.port;
+    const { fabric, machine } = this.network;
     const { target } = this;
-    if (target === undefined || fabric.port(target)?.handlers !== undefined) return false;
-    return fabric.passes(machine, target) && fabric.passes(target, machine);
+    if (target === undefined || fabric.networkOf(target)?.handlers !== undefined) return false;
+    return fabric.canReach(machine, target) && fabric.canReach(target, machine);
   }
 
   /** Whether the other end reports that this member was removed from the cluster. */
   get #isRemovedByPeer(): boolean {
-    const { fabric, machine, handlers } = this.port;
+    const { fabric, machine, handlers } = this.network;
     if (handlers === undefined || !this.#isReachable) return false;
     const { target } = this;
-    const other = fabric.port(target!)?.handlers;
-    return other?.isRemoved(handlers.memberId) === true && fabric.passes(target!, machine);
+    const other = fabric.networkOf(target!)?.handlers;
+    return other?.isRemoved(handlers.memberId) === true && fabric.canReach(target!, machine);
   }
 
   /** Called after any network change. Schedules the event at which the sender detects it. */
   refresh(): void {
-    if (!this.#isPeer || this.#isChecking) return;
+    if (!this.#isPeer || this.#isCheckScheduled) return;
     const isUp = this.activeSinceMs !== undefined;
     if (isUp === this.#isReachable && !this.#isRemovedByPeer) return;
-    this.#isChecking = true;
-    const { fabric, clock } = this.port;
-    const isRefused = isUp && !this.#isListening;
+    this.#isCheckScheduled = true;
+    const { fabric, clock } = this.network;
+    const isReset = isUp && !this.#isListening;
     const [low, high] = isUp ? SILENCE_MS : REDIAL_MS;
-    clock.after(isRefused ? 1 : fabric.random.between(low, high), () => {
-      this.#isChecking = false;
+    clock.after(isReset ? 1 : fabric.random.between(low, high), () => {
+      this.#isCheckScheduled = false;
       if (this.#isRemovedByPeer) {
-        this.port.handlers?.onRemoved();
+        this.network.handlers?.onRemoved();
         return;
       }
       if (this.#isReachable) this.activeSinceMs ??= clock.monotonicMs();
-      else if (isUp) this.#broken();
-      if (this.#isRefusing) this.port.handlers?.onRefused(this.memberId);
+      else if (isUp) this.#markDown();
+      if (this.#isRefusing) this.network.handlers?.onRefused(this.memberId);
       this.refresh();
     });
   }
 
-  #broken(): void {
+  #markDown(): void {
     this.activeSinceMs = undefined;
-    this.unreachable();
+    this.reportUnreachable();
   }
 
-  unreachable(): void {
-    this.port.later(() => this.port.handlers?.onUnreachable(this.memberId));
+  reportUnreachable(): void {
+    this.network.later(() => this.network.handlers?.onUnreachable(this.memberId));
   }
 
   send(bytes: Uint8Array, mayDuplicate: boolean): void {
-    const { fabric } = this.port;
+    const { fabric } = this.network;
     const { target } = this;
     const isDown = this.#isPeer && this.activeSinceMs === undefined;
     if (target === undefined || isDown || this.#inFlight >= MAX_IN_FLIGHT) {
-      this.unreachable();
+      this.reportUnreachable();
       return;
     }
-    const { lossOneIn, duplicateOneIn: doubleOneIn } = fabric.faults;
+    const { lossOneIn, duplicateOneIn: duplicateOneIn } = fabric.faults;
     if (lossOneIn !== Infinity && fabric.random.oneIn(lossOneIn)) {
-      if (fabric.random.oneIn(2)) this.unreachable();
+      if (fabric.random.oneIn(2)) this.reportUnreachable();
       return;
     }
     this.#transmit(target, bytes);
-    if (mayDuplicate && doubleOneIn !== Infinity && fabric.random.oneIn(doubleOneIn)) {
+    if (mayDuplicate && duplicateOneIn !== Infinity && fabric.random.oneIn(duplicateOneIn)) {
       this.#transmit(target, bytes.slice());
     }
   }
 
   #transmit(target: bigint, bytes: Uint8Array): void {
-    const { port } = this;
+    const { network: port } = this;
     const { fabric } = port;
     const nowMs = fabric.schedule.nowMs;
     let atMs = nowMs + fabric.delayMs(port.machine, target);
@@ -133,8 +134,8 @@ export class SimLink {
     this.#inFlight++;
     fabric.schedule.after(atMs - nowMs, () => {
       this.#inFlight--;
-      if (!fabric.passes(port.machine, target)) return;
-      const receiver = fabric.port(target);
+      if (!fabric.canReach(port.machine, target)) return;
+      const receiver = fabric.networkOf(target);
       receiver?.clock.whenAwake(() => receiver.deliver(port, this.memberId, bytes));
     });
   }

@@ -64,7 +64,7 @@ export class SimNetworkFabric {
   faults: NetworkFaults;
   readonly schedule: Schedule;
   readonly random: SimRandom;
-  readonly #ports = new Map<bigint, SimNetwork>();
+  readonly #networks = new Map<bigint, SimNetwork>();
   readonly #machines = new Set<bigint>();
   /** Machines by host and port. */
   readonly #byAddress = new Map<string, bigint>();
@@ -89,22 +89,22 @@ export class SimNetworkFabric {
     this.detach(machine);
     this.#machines.add(machine);
     this.#byAddress.set(this.#addressOf(urlOf(machine)), machine);
-    const port = new SimNetwork(this, machine, clock);
-    this.#ports.set(machine, port);
-    return port;
+    const network = new SimNetwork(this, machine, clock);
+    this.#networks.set(machine, network);
+    return network;
   }
 
   /** Removes the process; connected peers will notice. */
   detach(machine: bigint): void {
-    const port = this.#ports.get(machine);
-    this.#ports.delete(machine);
-    port?.die();
+    const network = this.#networks.get(machine);
+    this.#networks.delete(machine);
+    network?.die();
     this.#refresh();
   }
 
   /** Returns the network interface of the process on `machine`; undefined if none is running. */
-  port(machine: bigint): SimNetwork | undefined {
-    return this.#ports.get(machine);
+  networkOf(machine: bigint): SimNetwork | undefined {
+    return this.#networks.get(machine);
   }
 
   /** Returns the machine at a URL; undefined if there is none. */
@@ -157,7 +157,7 @@ export class SimNetworkFabric {
     this.#clogs.set(`${from}>${to}`, { extraMs, untilMs: this.schedule.nowMs + durationMs });
   }
 
-  passes(from: bigint, to: bigint): boolean {
+  canReach(from: bigint, to: bigint): boolean {
     return this.#cuts.size === 0 || !this.#cuts.has(`${from}>${to}`);
   }
 
@@ -172,10 +172,10 @@ export class SimNetworkFabric {
   }
 
   #refresh(): void {
-    for (const port of this.#ports.values()) port.refreshLinks();
+    for (const network of this.#networks.values()) network.refreshLinks();
   }
 
-  listening(): void {
+  onListenersChanged(): void {
     this.#refresh();
   }
 }
@@ -201,7 +201,7 @@ export class SimNetwork implements Network, RequestNetwork {
   listen(handlers: PeerHandlers): void {
     this.handlers = handlers;
     this.serveRequests((request, respond) => handlers.onRequest(request, respond));
-    this.fabric.listening();
+    this.fabric.onListenersChanged();
   }
 
   serveRequests(handle: PeerHandlers["onRequest"]): void {
@@ -223,7 +223,7 @@ export class SimNetwork implements Network, RequestNetwork {
   removePeer(id: bigint): void {
     this.#links.delete(id);
     // The removed member's streams close. It learns of its removal when it redials.
-    this.fabric.listening();
+    this.fabric.onListenersChanged();
   }
 
   send(messages: readonly Message[]): void {
@@ -262,25 +262,25 @@ export class SimNetwork implements Network, RequestNetwork {
     };
     const timeoutMs = request.timeoutMs ?? REQUEST_TIMEOUT_MS;
     const timer = this.clock.after(timeoutMs, () => once(new Error("context deadline exceeded")));
-    const back = (response: PeerResponse | Error): void => {
+    const finish = (response: PeerResponse | Error): void => {
       timer.cancel();
       once(response);
     };
     const target = fabric.machineAt(url);
     if (target === undefined) {
-      this.later(() => back(new Error(`dial tcp: lookup ${url}: no such host`)));
+      this.later(() => finish(new Error(`dial tcp: lookup ${url}: no such host`)));
       return;
     }
     fabric.schedule.after(fabric.delayMs(machine, target), () => {
-      if (!fabric.passes(machine, target)) return;
-      const port = fabric.port(target);
-      const respond = (given: PeerResponse | Error): void =>
+      if (!fabric.canReach(machine, target)) return;
+      const network = fabric.networkOf(target);
+      const respond = (response: PeerResponse | Error): void =>
         fabric.schedule.after(fabric.delayMs(target, machine), () => {
-          if (fabric.passes(target, machine)) this.clock.whenAwake(() => back(given));
+          if (fabric.canReach(target, machine)) this.clock.whenAwake(() => finish(response));
         });
-      if (port === undefined || port.#handleRequest === undefined)
+      if (network === undefined || network.#handleRequest === undefined)
         respond(new Error("connect: connection refused"));
-      else port.clock.whenAwake(() => port.#handleRequest?.(request, respond));
+      else network.clock.whenAwake(() => network.#handleRequest?.(request, respond));
     });
   }
 
@@ -293,7 +293,7 @@ export class SimNetwork implements Network, RequestNetwork {
     this.#handleRequest = undefined;
     this.#links.clear();
     for (const transfer of [...this.#transfers]) transfer.abort("the sender has closed");
-    this.fabric.listening();
+    this.fabric.onListenersChanged();
   }
 
   // --- called by the fabric and its links
@@ -345,7 +345,7 @@ export class SimNetwork implements Network, RequestNetwork {
   #notifyRemoved(sender: SimNetwork): void {
     const { fabric, machine } = this;
     fabric.schedule.after(fabric.delayMs(machine, sender.machine), () => {
-      if (!fabric.passes(machine, sender.machine)) return;
+      if (!fabric.canReach(machine, sender.machine)) return;
       sender.clock.whenAwake(() => sender.handlers?.onRemoved());
     });
   }

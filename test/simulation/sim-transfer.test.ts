@@ -43,7 +43,7 @@ class Transfer {
         this.isClosed = true;
       },
     };
-    world.network.port(1n)!.sendSnapshot(message, database, (isOk) => {
+    world.network.networkOf(1n)!.sendSnapshot(message, database, (isOk) => {
       this.sent = isOk;
     });
   }

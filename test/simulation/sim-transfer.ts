@@ -24,7 +24,7 @@ export class SnapshotTransfer {
   #sink: SnapshotSink | undefined;
   #position = 0;
   #isFinished = false;
-  #progress = 0;
+  #chunksWritten = 0;
 
   constructor(
     link: SimLink,
@@ -38,7 +38,7 @@ export class SnapshotTransfer {
     this.#database = database;
     this.#done = done;
     this.#onEnd = onEnd;
-    const { random, faults } = link.port.fabric;
+    const { random, faults } = link.network.fabric;
     const { snapshotCutOneIn } = faults;
     const breaks = snapshotCutOneIn !== Infinity && random.oneIn(snapshotCutOneIn);
     this.#breaksAt = breaks ? random.below(database.sizeBytes + 1) : Infinity;
@@ -69,7 +69,7 @@ export class SnapshotTransfer {
     this.#finish();
     this.#database.close();
     this.#notifyReceiver(reason);
-    const { port, memberId } = this.#link;
+    const { network: port, memberId } = this.#link;
     port.later(() => {
       port.handlers?.onUnreachable(memberId);
       this.#done(false);
@@ -77,7 +77,7 @@ export class SnapshotTransfer {
   }
 
   get #sender(): SimNetwork {
-    return this.#link.port;
+    return this.#link.network;
   }
 
   #notifyReceiver(reason: string): void {
@@ -90,7 +90,7 @@ export class SnapshotTransfer {
 
   get #isReceiverAlive(): boolean {
     const receiver = this.#receiver;
-    return receiver !== undefined && receiver === receiver.fabric.port(receiver.machine);
+    return receiver !== undefined && receiver === receiver.fabric.networkOf(receiver.machine);
   }
 
   #finish(): void {
@@ -108,11 +108,11 @@ export class SnapshotTransfer {
     }
     fabric.schedule.after(fabric.delayMs(machine, target), () => {
       if (this.#isFinished) return;
-      if (!fabric.passes(machine, target)) {
+      if (!fabric.canReach(machine, target)) {
         this.#sender.clock.after(RESEND_MS, () => this.#isFinished || this.#runOnReceiver(task));
         return;
       }
-      const receiver = fabric.port(target);
+      const receiver = fabric.networkOf(target);
       this.#receiver ??= receiver;
       if (receiver === undefined || receiver !== this.#receiver) this.abort("connection reset");
       else receiver.clock.whenAwake(() => this.#isFinished || task());
@@ -126,7 +126,7 @@ export class SnapshotTransfer {
       return;
     }
     if (this.#position >= this.#database.sizeBytes) {
-      this.#runOnReceiver(() => this.#sink?.end((error) => this.#ended(error)));
+      this.#runOnReceiver(() => this.#sink?.end((error) => this.#onSinkEnded(error)));
       return;
     }
     const chunk = new Uint8Array(fabric.faults.snapshotChunkBytes);
@@ -139,20 +139,20 @@ export class SnapshotTransfer {
     this.#runOnReceiver(() => {
       this.#sink?.write(chunk.subarray(0, length), (error) => {
         if (this.#isFinished) return;
-        this.#progress++;
+        this.#chunksWritten++;
         if (error === null) this.#sender.clock.whenAwake(() => this.#sendChunk());
-        else this.#refused();
+        else this.#onWriteFailed();
       });
     });
   }
 
   /** Called when the receiver has aborted the transfer. */
-  #refused(): void {
+  #onWriteFailed(): void {
     this.#sink = undefined;
     this.abort("refused");
   }
 
-  #ended(error: Error | null): void {
+  #onSinkEnded(error: Error | null): void {
     if (this.#isFinished) return;
     this.#sink = undefined;
     if (error !== null) {
@@ -164,7 +164,7 @@ export class SnapshotTransfer {
     const { fabric, machine } = this.#sender;
     const { target } = this.#link;
     fabric.schedule.after(fabric.delayMs(target!, machine), () => {
-      const isAcknowledged = fabric.passes(target!, machine);
+      const isAcknowledged = fabric.canReach(target!, machine);
       this.#sender.clock.whenAwake(() => this.#done(isAcknowledged));
     });
   }
@@ -173,18 +173,18 @@ export class SnapshotTransfer {
    * Aborts the transfer if the receiver is unreachable and nothing has progressed in `SILENCE_MS`.
    */
   #startWatchdog(): void {
-    const before = this.#progress;
+    const before = this.#chunksWritten;
     this.#sender.clock.after(SILENCE_MS, () => {
       if (this.#isFinished) return;
-      const isCut = !this.#isReceiverAlive || !this.#passes;
-      if (this.#progress === before && isCut) this.abort("timed out");
+      const isCut = !this.#isReceiverAlive || !this.#canReachReceiver;
+      if (this.#chunksWritten === before && isCut) this.abort("timed out");
       else this.#startWatchdog();
     });
   }
 
-  get #passes(): boolean {
+  get #canReachReceiver(): boolean {
     const { fabric, machine } = this.#sender;
     const { target } = this.#link;
-    return target !== undefined && fabric.passes(machine, target);
+    return target !== undefined && fabric.canReach(machine, target);
   }
 }

@@ -49,7 +49,7 @@ export class SimFileNode {
   }
 
   /** Records the result of a sync that covered `changes`. */
-  settle(changes: readonly Change[], error: Error | null): void {
+  completeSync(changes: readonly Change[], error: Error | null): void {
     for (const change of changes) {
       if (error === null) change.synced = true;
       else change.orphaned = true;
@@ -71,7 +71,7 @@ export class SimFileNode {
   }
 
   /** Handles process death: each in-flight write either completes or is dropped. */
-  abandon(random: SimRandom): void {
+  onProcessDeath(random: SimRandom): void {
     for (const change of this.inFlight) if (random.oneIn(2)) this.apply(change);
     this.inFlight.clear();
     this.locks.clear();
@@ -110,8 +110,8 @@ export class SimDirectoryNode {
     this.#atRisk.push({ name, node, change });
   }
 
-  abandon(random: SimRandom): void {
-    for (const node of this.entries.values()) node.abandon(random);
+  onProcessDeath(random: SimRandom): void {
+    for (const node of this.entries.values()) node.onProcessDeath(random);
     this.locks.clear();
   }
 
@@ -120,7 +120,7 @@ export class SimDirectoryNode {
     return this.#atRisk.slice();
   }
 
-  settle(covered: readonly EntryChange[]): void {
+  completeSync(covered: readonly EntryChange[]): void {
     const last = covered.at(-1);
     // Another sync may have covered some or all of the changes in the meantime.
     const count = last === undefined ? 0 : this.#atRisk.indexOf(last) + 1;
@@ -135,7 +135,7 @@ export class SimDirectoryNode {
   afterCrash(
     random: SimRandom,
     fates: readonly Fate[],
-    done: Map<SimNode, SimNode> = new Map(),
+    copies: Map<SimNode, SimNode> = new Map(),
     decided: Map<NameChange, boolean> = new Map(),
   ): SimDirectoryNode {
     const surviving = new Map(this.#durable);
@@ -148,13 +148,13 @@ export class SimDirectoryNode {
       if (survives) setEntry(surviving, name, node);
     }
     const copy = new SimDirectoryNode();
-    done.set(this, copy);
+    copies.set(this, copy);
     for (const [name, node] of surviving) {
-      let next = done.get(node);
+      let next = copies.get(node);
       if (next === undefined) {
         if (node.kind === "file") next = node.afterCrash(random, fates);
-        else next = node.afterCrash(random, fates, done, decided);
-        done.set(node, next);
+        else next = node.afterCrash(random, fates, copies, decided);
+        copies.set(node, next);
       }
       copy.entries.set(name, next);
       copy.#durable.set(name, next);

@@ -26,7 +26,7 @@ import { memberOptions } from "./member-options.ts";
 import { urlOf } from "./sim-network.ts";
 import { SimWorld } from "./world.ts";
 
-const LIMIT_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 
 export class SmallCluster {
   readonly world: SimWorld;
@@ -41,7 +41,7 @@ export class SmallCluster {
   #responseCount = 0;
   log: Logger = silentLogger;
   /** Returns the process statistics of a member, given its wall clock and number. */
-  program: ((wallMs: number, at: number) => ProcessStats) | undefined;
+  processStats: ((wallMs: number, at: number) => ProcessStats) | undefined;
   /** Returns the memory of a member's process. If unset, memory has no limit. */
   memory: ((at: number) => ProcessMemory) | undefined;
   /** Returns the backup destination, as the process with this clock and disk sees it. */
@@ -103,13 +103,15 @@ export class SmallCluster {
     const machine = this.world.machine(BigInt(at));
     // Garbled writes are excluded: they count as corruption, and the member would fail to start.
     machine.disk.fates = ["kept", "lost", "torn"];
-    const world = machine.start();
-    const { program } = this;
+    const io = machine.start();
+    const { processStats } = this;
     const member: Member = createMember({
-      ...(program === undefined ? {} : { processStats: () => program(world.clock.wallMs(), at) }),
+      ...(processStats === undefined
+        ? {}
+        : { processStats: () => processStats(io.clock.wallMs(), at) }),
       ...(this.memory === undefined ? {} : { memory: this.memory(at) }),
-      backupStore: this.backupStore?.(world),
-      io: world,
+      backupStore: this.backupStore?.(io),
+      io: io,
       log: this.log,
       options: this.optionsOf(at, options),
       onFatal: (error) => this.onFatal(at, error),
@@ -144,7 +146,7 @@ export class SmallCluster {
     member.stop(() => {
       isStopped = true;
     });
-    assert.ok(this.world.runUntil(() => isStopped, LIMIT_MS));
+    assert.ok(this.world.runUntil(() => isStopped, TIMEOUT_MS));
     this.#members.delete(at);
   }
 
@@ -227,7 +229,7 @@ export class SmallCluster {
   }
 
   /** Waits until all members have applied the highest commit index. */
-  awaitEqual(): boolean {
+  awaitApplied(): boolean {
     const isEqual = (): boolean => {
       const commit = Math.max(...this.running.map((member) => member.status.commitIndex));
       return this.running.every((member) => member.status.appliedIndex === commit);
@@ -236,7 +238,7 @@ export class SmallCluster {
   }
 
   until(condition: () => boolean): boolean {
-    return this.world.runUntil(condition, LIMIT_MS);
+    return this.world.runUntil(condition, TIMEOUT_MS);
   }
 
   /** Reads a value from the member's local state, like a serializable read. */

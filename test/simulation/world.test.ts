@@ -34,7 +34,7 @@ function connect(world: SimWorld, id: bigint, overrides: Partial<PeerHandlers>):
   const io = world.machine(id).start();
   io.network.listen(handlersFor(id, overrides));
   io.network.addPeer(3n - id, [urlOf(3n - id)]);
-  return world.network.port(id)!;
+  return world.network.networkOf(id)!;
 }
 
 /**
@@ -224,7 +224,7 @@ describe("SimWorld", () => {
       void Promise.all([worker("a"), worker("b")]).then(() => {
         done = true;
       });
-      assert.ok(await world.settleUntil(() => done));
+      assert.ok(await world.runUntilAsync(() => done));
       return seen;
     };
     assert.deepEqual(await run(), ["a0", "b0", "a1", "b1", "a2", "b2"]);

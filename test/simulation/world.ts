@@ -66,7 +66,7 @@ export class SimWorld {
   }
 
   /** Like `runUntil`, but runs pending promise callbacks between events. */
-  async settleUntil(condition: () => boolean, limitMs: number = Infinity): Promise<boolean> {
+  async runUntilAsync(condition: () => boolean, limitMs: number = Infinity): Promise<boolean> {
     const endMs = this.nowMs + limitMs;
     for (;;) {
       await new Promise((resolve) => setImmediate(resolve));

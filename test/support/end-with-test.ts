@@ -12,7 +12,7 @@ process.once("exit", () => {
  * Kills `child` when this process exits, and unrefs it. A test that waits only for the child's exit
  * therefore needs a timer to keep the event loop alive, such as the timeout of `within`.
  */
-export function endWithTest(child: ChildProcess): void {
+export function killOnExit(child: ChildProcess): void {
   child.unref();
   started.add(child);
   child.once("exit", () => started.delete(child));

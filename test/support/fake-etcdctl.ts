@@ -56,7 +56,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     connections.push(connection);
     return connection;
   };
-  const world: CtlDeps = {
+  const deps: CtlDeps = {
     console,
     environment: setup.environment ?? {},
     open: async (given) => {
@@ -72,7 +72,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     onStarted: () => {},
     nowMs: () => clock.monotonicMs(),
   };
-  const code = await runEtcdctl(rootCommand(), words, world);
+  const code = await runEtcdctl(rootCommand(), words, deps);
   const outBytes = console.output;
   return {
     code,

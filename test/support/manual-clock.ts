@@ -12,7 +12,7 @@ export class ManualClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
   readonly #wallAheadMs: number;
   #nowMs: number;
-  #due: PendingTimer[] = [];
+  #timers: PendingTimer[] = [];
 
   constructor(startMs = 1_000_000, startWallMs = 1_700_000_000_000) {
     this.#nowMs = startMs;
@@ -29,10 +29,10 @@ export class ManualClock implements Clock {
 
   after(delayMs: number, task: () => void): Timer {
     const due = { atMs: this.#nowMs + delayMs, task };
-    this.#due.push(due);
+    this.#timers.push(due);
     return {
       cancel: () => {
-        this.#due = this.#due.filter((timer) => timer !== due);
+        this.#timers = this.#timers.filter((timer) => timer !== due);
       },
     };
   }
@@ -45,12 +45,12 @@ export class ManualClock implements Clock {
   pass(durationMs: number): void {
     const untilMs = this.#nowMs + durationMs;
     for (;;) {
-      const next = this.#due.reduce<PendingTimer | undefined>(
+      const next = this.#timers.reduce<PendingTimer | undefined>(
         (first, timer) => (first === undefined || timer.atMs < first.atMs ? timer : first),
         undefined,
       );
       if (next === undefined || next.atMs > untilMs) break;
-      this.#due = this.#due.filter((timer) => timer !== next);
+      this.#timers = this.#timers.filter((timer) => timer !== next);
       this.#nowMs = Math.max(this.#nowMs, next.atMs);
       next.task();
     }

@@ -4,7 +4,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, openSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
-import { endWithTest } from "./end-with-test.ts";
+import { killOnExit } from "./end-with-test.ts";
 import type { Ports } from "./ports.ts";
 import { programPath } from "./programs.ts";
 import { within } from "./until.ts";
@@ -23,7 +23,7 @@ export const BARE_ENVIRONMENT: Readonly<Record<string, string | undefined>> = {
 };
 
 /** Returns the flags for member m1. With `usesDiscovery`, --initial-cluster is omitted. */
-export function memberFlags(dataDir: string, ports: Ports, discovers = false): string[] {
+export function memberFlags(dataDir: string, ports: Ports, usesDiscovery = false): string[] {
   const client = `http://127.0.0.1:${ports.client}`;
   const peer = `http://127.0.0.1:${ports.peer}`;
   return [
@@ -39,7 +39,7 @@ export function memberFlags(dataDir: string, ports: Ports, discovers = false): s
     peer,
     "--initial-advertise-peer-urls",
     peer,
-    ...(discovers ? [] : ["--initial-cluster", `m1=${peer}`]),
+    ...(usesDiscovery ? [] : ["--initial-cluster", `m1=${peer}`]),
     "--initial-cluster-state",
     "new",
   ];
@@ -49,13 +49,13 @@ export class MemberProcess {
   readonly endpoint: string;
   readonly client: Client;
   readonly child: ChildProcess;
-  readonly #ended: Promise<void>;
+  readonly #exited: Promise<void>;
 
   private constructor(child: ChildProcess, endpoint: string) {
     this.child = child;
     this.endpoint = endpoint;
     this.client = new Client({ endpoints: [endpoint] });
-    this.#ended = new Promise((resolve) => child.once("exit", () => resolve()));
+    this.#exited = new Promise((resolve) => child.once("exit", () => resolve()));
   }
 
   /** Starts a member that logs to `<dataDir>.log`. Resolves once it is healthy. */
@@ -64,15 +64,15 @@ export class MemberProcess {
     dataDir: string,
     ports: Ports,
     flags: readonly string[] = [],
-    discovers = false,
+    usesDiscovery = false,
   ): Promise<MemberProcess> {
     const log = openSync(`${dataDir}.log`, "a");
-    const child = spawn(program, [...memberFlags(dataDir, ports, discovers), ...flags], {
+    const child = spawn(program, [...memberFlags(dataDir, ports, usesDiscovery), ...flags], {
       stdio: ["ignore", log, log],
       env: BARE_ENVIRONMENT,
     });
     closeSync(log);
-    endWithTest(child);
+    killOnExit(child);
     const member = new MemberProcess(child, `127.0.0.1:${ports.client}`);
     await member.#untilReady(dataDir);
     return member;
@@ -100,24 +100,24 @@ export class MemberProcess {
   async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
     this.client.close();
     this.child.kill(signal);
-    await within(this.#ended, `the member to exit after ${signal}`, EXIT_TIMEOUT_MS);
+    await within(this.#exited, `the member to exit after ${signal}`, EXIT_TIMEOUT_MS);
   }
 
   /** Sends `signal`, and returns the signal that terminated the process, or null if it exited. */
-  async endedBy(signal: NodeJS.Signals): Promise<string | null> {
+  async stopAndGetSignal(signal: NodeJS.Signals): Promise<string | null> {
     await this.stop(signal);
     return this.child.signalCode;
   }
 
   /** Resolves when the process has exited on its own. */
-  async ended(): Promise<void> {
-    await within(this.#ended, "the member to exit", EXIT_TIMEOUT_MS);
+  async waitForExit(): Promise<void> {
+    await within(this.#exited, "the member to exit", EXIT_TIMEOUT_MS);
     this.client.close();
   }
 
   async kill(): Promise<void> {
     this.client.close();
     this.child.kill("SIGKILL");
-    await within(this.#ended, "the member to exit after SIGKILL");
+    await within(this.#exited, "the member to exit after SIGKILL");
   }
 }

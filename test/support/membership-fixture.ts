@@ -16,8 +16,8 @@ import { RpcError } from "../../src/wire/status.ts";
 import { AppliedState } from "../model/applied-state.ts";
 import { ManualClock } from "./manual-clock.ts";
 
-export const OWN = 0x11n;
-export const CLUSTER = 0xccn;
+export const LOCAL_ID = 0x11n;
+export const CLUSTER_ID = 0xccn;
 
 /** The result of a change: the members' peer URLs, or the error message. */
 type ResponseValue = string[] | string;
@@ -32,12 +32,12 @@ export class MembershipFixture {
   readonly proposed: ConfChange[] = [];
   /** The time at which each peer connected. Peers without an entry are down. */
   readonly activeSinceMs: Map<bigint, number> = new Map();
-  readonly asked: (PeerRequest & { readonly url: string })[] = [];
+  readonly peerRequests: (PeerRequest & { readonly url: string })[] = [];
   /** Each member's match index, as the leader sees it. */
   readonly match: Map<bigint, number> = new Map();
   responses: ((url: string) => PeerResponse | Error)[] = [];
   proposeResult: "ok" | "dropped" | "unavailable" = "ok";
-  lead: bigint = OWN;
+  lead: bigint = LOCAL_ID;
   commitIndex = 0;
 
   constructor(isStrict = true) {
@@ -51,11 +51,11 @@ export class MembershipFixture {
         request: PeerRequest,
         done: (response: PeerResponse | Error) => void,
       ) => {
-        this.asked.push({ ...request, url });
+        this.peerRequests.push({ ...request, url });
         done(this.responses.shift()?.(url) ?? new Error("connection refused"));
       },
     };
-    const ids = { memberId: OWN, clusterId: CLUSTER };
+    const ids = { memberId: LOCAL_ID, clusterId: CLUSTER_ID };
     const check = isStrict
       ? new ReconfigCheck({ clock, log, members, network, ...ids })
       : undefined;
@@ -66,7 +66,7 @@ export class MembershipFixture {
       members,
       check,
       options,
-      memberId: OWN,
+      memberId: LOCAL_ID,
       raft: {
         proposeConfChange: (change) => {
           if (this.proposeResult === "ok") this.proposed.push(change as ConfChange);
@@ -90,14 +90,14 @@ export class MembershipFixture {
       options,
       network,
       raft,
-      memberId: OWN,
+      memberId: LOCAL_ID,
       membership: this.membership,
       applied: this.appliedWait,
     });
   }
 
   /** Adds a member without proposing a change. */
-  has(id: bigint, url: string, given: { name?: string; isLearner?: boolean } = {}): this {
+  withMember(id: bigint, url: string, given: { name?: string; isLearner?: boolean } = {}): this {
     const { name = `m${id}`, isLearner = false } = given;
     const context = Buffer.from(
       `{"id":${id},"peerURLs":["${url}"]${isLearner ? ',"isLearner":true' : ""}}`,
@@ -142,7 +142,7 @@ export class MembershipFixture {
     const cluster = this;
     return {
       get isLeader() {
-        return cluster.lead === OWN;
+        return cluster.lead === LOCAL_ID;
       },
       get lead() {
         return cluster.lead;
@@ -151,14 +151,14 @@ export class MembershipFixture {
         const progress = new Map(
           [...cluster.match].map(([id, match]) => [id, { match } as ProgressStatus]),
         );
-        return { id: OWN, progress } as unknown as RaftStatus;
+        return { id: LOCAL_ID, progress } as unknown as RaftStatus;
       },
     };
   }
 }
 
 /** Records the response of a request. */
-class Outcome {
+class ResponseRecorder {
   value: ResponseValue | undefined;
 
   readonly done = (result: readonly MemberRecord[] | RpcError): void => {
@@ -169,6 +169,6 @@ class Outcome {
   };
 }
 
-export function newResponse(): Outcome {
-  return new Outcome();
+export function recordResponse(): ResponseRecorder {
+  return new ResponseRecorder();
 }

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { CreateBucketCommand, PutObjectCommand, S3Client } from "@aws-sdk/client-s3";
 import { condaBinaries } from "../../tools/conda.ts";
-import { endWithTest } from "./end-with-test.ts";
+import { killOnExit } from "./end-with-test.ts";
 import { consecutivePorts } from "./ports.ts";
 import { until } from "./until.ts";
 
@@ -46,7 +46,7 @@ export async function startS3Server(directory: string): Promise<S3Server> {
   const weed = join(condaBinaries("seaweedfs"), "weed");
   const child = spawn(weed, args, { cwd: dataDir, stdio: ["ignore", log, log] });
   closeSync(log);
-  endWithTest(child);
+  killOnExit(child);
   const exited = once(child, "exit");
   const endpoint = `http://127.0.0.1:${port}`;
   const options = { endpoint, region: "us-east-1", credentials: CREDENTIALS, forcePathStyle: true };

@@ -15,7 +15,7 @@ import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "./member-process.ts";
 import type { Ports } from "./ports.ts";
 
 /** A process that unexpectedly keeps running is killed after this time. */
-const END_TIMEOUT_MS = 300_000;
+const EXIT_TIMEOUT_MS = 300_000;
 
 interface LogLine {
   readonly level: string;
@@ -27,7 +27,7 @@ interface LogLine {
 
 /** A process's exit code or signal, and its combined stdout and stderr. */
 interface ProcessResult {
-  readonly how: number | NodeJS.Signals;
+  readonly exitStatus: number | NodeJS.Signals;
   readonly text: string;
 }
 
@@ -40,18 +40,18 @@ export function runUntilExit(
     const child = spawn(program, args, {
       stdio: ["ignore", "pipe", "pipe"],
       env: BARE_ENVIRONMENT,
-      timeout: END_TIMEOUT_MS,
+      timeout: EXIT_TIMEOUT_MS,
       killSignal: "SIGKILL",
       ...options,
     });
     let text = "";
     for (const stream of [child.stdout, child.stderr]) {
-      stream.setEncoding("utf8").on("data", (piece: string) => {
-        text += piece;
+      stream.setEncoding("utf8").on("data", (chunk: string) => {
+        text += chunk;
       });
     }
     child.once("error", reject);
-    child.once("close", (code, signal) => resolve({ how: code ?? signal!, text }));
+    child.once("close", (code, signal) => resolve({ exitStatus: code ?? signal!, text }));
   });
 }
 
@@ -65,7 +65,7 @@ export function logLines(text: string): LogLine[] {
 /**
  * Asserts exit code 1 and exactly one error log line, which is the last. Returns its error text.
  */
-export function assertFatalError({ how, text }: ProcessResult): string {
+export function assertFatalError({ exitStatus: how, text }: ProcessResult): string {
   assert.equal(how, 1, `the process exited with ${how}: ${text}`);
   const lines = logLines(text);
   const errors = lines.filter(({ level }) => ["error", "panic", "fatal"].includes(level));

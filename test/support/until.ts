@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 /** Long enough for a heavily loaded host, but shorter than the runner's timeout per file. */
 export const WAIT_MS = 180_000;
 
-const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
+const nextIteration = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
 interface Wait {
   /** Resolves when the condition should be polled again. Default: the next event-loop iteration. */
@@ -24,7 +24,7 @@ export const atIntervals: Pick<Wait, "next"> = {
 /** Polls until `isTrue` returns true. Rejects after `waitMs`, three minutes by default. */
 export async function until(
   isTrue: () => boolean | Promise<boolean>,
-  { next = nextTurn, what = `${isTrue}`, waitMs = WAIT_MS }: Wait = {},
+  { next = nextIteration, what = `${isTrue}`, waitMs = WAIT_MS }: Wait = {},
 ): Promise<void> {
   let isLate = false;
   const check = async (): Promise<void> => {

@@ -109,8 +109,8 @@ function metricsPage(): string[] {
     for (const file of readdirSync(join(ROOT, folder))) {
       if (file.endsWith(".test.ts") || !file.endsWith(".ts")) continue;
       let type = "";
-      for (const [, opened, name, help] of read(`${folder}/${file}`).matchAll(tableOrRow)) {
-        if (opened !== undefined) type = opened;
+      for (const [, tableType, name, help] of read(`${folder}/${file}`).matchAll(tableOrRow)) {
+        if (tableType !== undefined) type = tableType;
         else rows.push([name!, type, JSON.parse(`"${help}"`)]);
       }
     }

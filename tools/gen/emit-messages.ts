@@ -7,7 +7,13 @@
 import { emitDescriptorImports, emitDescriptors } from "./emit-descriptors.ts";
 import type { FieldModel, MessageModel, Model } from "./model.ts";
 
-const GENERAL_NAMES = ["encodeMessage", "newMessage", "readMessage", "sizeMessage", "writeMessage"];
+const GENERIC_CODEC_NAMES = [
+  "encodeMessage",
+  "newMessage",
+  "readMessage",
+  "sizeMessage",
+  "writeMessage",
+];
 const READER_NAMES = ["EMPTY_BYTES", "Reader"];
 const WRITER_NAMES = [
   "sizeBig",
@@ -41,7 +47,7 @@ export const HOT_FILES: ReadonlySet<string> = new Set(
 export function emitCodecFile(model: Model, file: string): string {
   const messages = model.messages.filter((message) => message.file === file);
   if (!HOT_FILES.has(file)) {
-    const body = messages.map(emitRareMessage).join("\n");
+    const body = messages.map(emitGenericMessage).join("\n");
     const imports = emitDescriptorImports(model, file) + emitImports(model, file, body);
     return `${headOf(model, file)}${imports}\n${emitDescriptors(model, file)}\n${body}`;
   }
@@ -74,7 +80,7 @@ function emitImports(model: Model, file: string, body: string): string {
     if (used.length === 0) return;
     lines.push(`import ${isTypeOnly ? "type " : ""}{ ${used.join(", ")} } from "${path}";\n`);
   };
-  if (!HOT_FILES.has(file)) add("../../protobuf/message-codec.ts", GENERAL_NAMES, false);
+  if (!HOT_FILES.has(file)) add("../../protobuf/message-codec.ts", GENERIC_CODEC_NAMES, false);
   add("../../protobuf/reader.ts", READER_NAMES, /* isTypeOnly */ false);
   add("../../protobuf/writer.ts", WRITER_NAMES, /* isTypeOnly */ false);
 
@@ -116,7 +122,7 @@ function emitMessage(message: MessageModel): string {
 }
 
 /** Emits wrappers around the generic codec for a message outside the hot path. */
-function emitRareMessage(message: MessageModel): string {
+function emitGenericMessage(message: MessageModel): string {
   const { name } = message;
   const descriptor = `${name}_DESCRIPTOR`;
   return [
@@ -137,8 +143,8 @@ function emitRareMessage(message: MessageModel): string {
 
 /** Go's order on the wire: by number, but the members of a oneof come after all other fields. */
 function compareFields(a: FieldModel, b: FieldModel): number {
-  const behind = Number(a.oneof !== undefined) - Number(b.oneof !== undefined);
-  return behind === 0 ? a.number - b.number : behind;
+  const oneofOrder = Number(a.oneof !== undefined) - Number(b.oneof !== undefined);
+  return oneofOrder === 0 ? a.number - b.number : oneofOrder;
 }
 
 function emitTypes({ name, fields }: MessageModel): string {
@@ -271,7 +277,7 @@ function emitSize({ name }: MessageModel, fields: readonly FieldModel[]): string
  * Returns X if `sizeXField` and `writeXField` in writer.ts can handle both the tag and the value of
  * this field. They require a one-byte tag. "Bool" has only the write function.
  */
-function kindOf(field: FieldModel): "Number" | "Bool" | "Bytes" | undefined {
+function fieldHelperOf(field: FieldModel): "Number" | "Bool" | "Bytes" | undefined {
   const { type } = field;
   if (field.repeated || field.hasPresence || field.number > 15 || field.isBig) return undefined;
   if (typeof type !== "string") return type.kind === "enum" ? "Number" : undefined;
@@ -281,7 +287,7 @@ function kindOf(field: FieldModel): "Number" | "Bool" | "Bytes" | undefined {
 }
 
 function emitFieldSize(field: FieldModel): string {
-  const [kind, value] = [kindOf(field), `m.${field.property}`];
+  const [kind, value] = [fieldHelperOf(field), `m.${field.property}`];
   if (kind === "Bool") return `  if (${value}) size += 2;\n`;
   if (kind !== undefined) return `  size += size${kind}Field(${value});\n`;
   const f = `f${field.number}`;
@@ -338,7 +344,7 @@ function emitWrite({ name }: MessageModel, fields: readonly FieldModel[]): strin
 }
 
 function emitFieldWrite(field: FieldModel): string {
-  const kind = kindOf(field);
+  const kind = fieldHelperOf(field);
   if (kind !== undefined) {
     const args = `target, offset, ${tagBytes(field)[0]}, m.${field.property}`;
     return `  offset = write${kind}Field(${args});\n`;

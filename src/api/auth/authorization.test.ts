@@ -113,7 +113,7 @@ test("forbidden reads, locks and alarm changes are rejected before they reach th
   assert.equal(authMember.entries.length, entryCount);
 
   const stream = new FakeStream(() => assert.fail("keys were sent"), authMember.metadata("ann"));
-  authMember.served.listen(KV.RangeStream, encodeRangeRequest({ key }), stream);
+  authMember.served.callServerStream(KV.RangeStream, encodeRangeRequest({ key }), stream);
   authMember.run(100);
   assert.equal(stream.error?.message, DENIED);
 });

@@ -25,7 +25,7 @@ const SELF_ONLY_METHODS: ReadonlySet<string> = new Set([Paths.Auth.UserGet, Path
 function callForError(authMember: AuthMember, user: string, path: string): RpcError | undefined {
   if (METHODS.get(path)!.kind === "unary") return authMember.call(user, path).error;
   const call = new FakeStream(() => {}, authMember.metadata(user));
-  authMember.served.listen(path, new Uint8Array(0), call);
+  authMember.served.callServerStream(path, new Uint8Array(0), call);
   authMember.run(100);
   return call.error;
 }

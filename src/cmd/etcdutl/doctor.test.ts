@@ -187,7 +187,7 @@ test("doctor finds every flipped bit that prevents startup, and both errors sugg
   const cluster = SmallCluster.started(1, 3, { snapshotCount: 100, snapshotCatchupEntries: 20 });
   cluster.grant(cluster.leader!, 7n, 1000);
   for (let at = 0; at < 200; at++) cluster.put(cluster.leader!, `key${at % 20}`, `${at}`);
-  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   const { id } = cluster.member(1);
   cluster.stop(1);
   const { disk } = cluster.world.machine(1n);

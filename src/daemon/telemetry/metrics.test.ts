@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
-import { Authority } from "../../../test/support/net/authority.ts";
+import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { renderMetrics } from "../../api/http/exposition.ts";
 import { silentLogger } from "../../base/log.ts";
 import { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
@@ -17,7 +17,7 @@ test("each certificate's expiry time is exported as a metric", (t) => {
   const clock = new SteppedClock(Date.now());
   const expiry = new ExpiryWatch(clock, silentLogger);
   t.after(() => expiry.close());
-  const member = new Authority(root).issue("member", { days: 50 });
+  const member = new CertificateAuthority(root).issue("member", { days: 50 });
   expiry.add("client", member);
   const text = [...renderMetrics(tlsMetrics(expiry, new HandshakeQueue(clock)), false)].join("");
   const found =

@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { createServer, type TLSSocket } from "node:tls";
-import { Authority } from "../../../test/support/net/authority.ts";
+import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
 import { dialErrorText } from "./client.ts";
 import { cachedSecureContext, TlsDialer } from "./client-tls.ts";
@@ -17,7 +17,10 @@ after(() => rmSync(root, { recursive: true }));
 const YEAR_MS = 365 * 24 * 3600 * 1000;
 
 test("certificates given as functions are read for each connection, and parsed only if changed", () => {
-  const [old, next] = [new Authority(root, "old"), new Authority(root, "next")];
+  const [old, next] = [
+    new CertificateAuthority(root, "old"),
+    new CertificateAuthority(root, "next"),
+  ];
   let ca = old.cert;
   let reads = 0;
   const tls = {
@@ -35,7 +38,7 @@ test("certificates given as functions are read for each connection, and parsed o
 });
 
 test("a reconnect resumes the session, and another server's certificate is rejected", async (t) => {
-  const authority = new Authority(root);
+  const authority = new CertificateAuthority(root);
   const target = new TestServer({ tls: authority.issue("server", { hosts: ["127.0.0.1"] }) });
   t.after(() => target.close());
   const address = await target.listen("https://127.0.0.1:0");
@@ -65,7 +68,7 @@ test("a reconnect resumes the session, and another server's certificate is rejec
 });
 
 test("the error for an expired certificate says when it expired", async (t) => {
-  const authority = new Authority(root);
+  const authority = new CertificateAuthority(root);
   const target = new TestServer({ tls: authority.issue("late", { days: -1 }) });
   t.after(() => target.close());
   const address = await target.listen("https://127.0.0.1:0");
@@ -77,7 +80,7 @@ test("the error for an expired certificate says when it expired", async (t) => {
 });
 
 test("the host name is sent as SNI; on a Unix socket it is the file name", async (t) => {
-  const authority = new Authority(root, "sni");
+  const authority = new CertificateAuthority(root, "sni");
   const sniFor = async (name: string, listen: object): Promise<unknown> => {
     const { certFile, keyFile } = authority.issue(name, { hosts: [name] });
     const server = createServer({ cert: readFileSync(certFile), key: readFileSync(keyFile) });

@@ -302,7 +302,7 @@ test("a bidirectional stream can carry more than its first window", async () => 
 test("RST_STREAM cancels streams and unary calls", async () => {
   target.events.length = 0;
   const held = target.held.length;
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.call(1, "/test.T/Hold", Buffer.from("x"));
   client.send(client.headers(3, grpcHeaders("/test.T/Bidi")));
   client.send(client.data(3, message(Buffer.from("x"))));
@@ -317,7 +317,7 @@ test("RST_STREAM cancels streams and unary calls", async () => {
 });
 
 test("a lost connection cancels its calls", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const held = target.held.length;
   client.call(1, "/test.T/Hold", Buffer.from("x"));
   await target.until(() => target.held.length > held);
@@ -326,7 +326,7 @@ test("a lost connection cancels its calls", async () => {
 });
 
 test("responses from one iteration are sent in order in one write", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const requests: Buffer[] = [];
   for (let id = 1; id < 20; id += 2) {
     requests.push(client.headers(id, grpcHeaders("/test.T/Echo")));

@@ -495,7 +495,7 @@ test("the socket stays paused while input is pending, even after resume or the n
     let aheadBytes = 0;
     const read = (bytes: number): void => {
       readBytes += bytes;
-      aheadBytes = Math.max(aheadBytes, attacker.takenBytes - readBytes);
+      aheadBytes = Math.max(aheadBytes, attacker.consumedBytes - readBytes);
       clock.pass(SLICE_MS);
     };
     const server = new Http1Server(clock, held, (exchange) => {

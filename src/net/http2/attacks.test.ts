@@ -40,9 +40,9 @@ before(async () => {
 after(() => target.close());
 
 afterEach(async () => {
-  const honest = new RawClient(address).hello();
+  const honest = new RawClient(address).handshake();
   honest.call(1, "/test.T/Echo", Buffer.from("still there"));
-  assert.deepEqual((await honest.answer(1)).body, message(Buffer.from("still there")));
+  assert.deepEqual((await honest.response(1)).body, message(Buffer.from("still there")));
   honest.destroy();
   await target.until(() => target.server.connectionCount === 0);
   assert.equal(target.server.budget.usedBytes, 0);
@@ -60,11 +60,11 @@ async function flood(
     if (client.socket.writableLength > 1 << 20) await client.until(() => true);
     if (round % 100 === 0) await new Promise((resolve) => setImmediate(resolve));
   }
-  return client.goAway();
+  return client.goAwayCode();
 }
 
 test("rapid reset (CVE-2023-44487) ends the connection", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const code = await flood(client, 2 * MAX_RESET_BURST, (round) => {
     const id = 2 * round + 1;
     return Buffer.concat([client.headers(id, grpcHeaders("/test.T/Hold")), client.reset(id, 8)]);
@@ -73,18 +73,18 @@ test("rapid reset (CVE-2023-44487) ends the connection", async () => {
 });
 
 test("a client may cancel thousands of open calls at the same time", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const ids = Array.from({ length: 5 * MAX_RESETS_PER_SECOND }, (_, at) => 2 * at + 1);
   for (const id of ids) client.send(client.headers(id, grpcHeaders("/test.T/Hold")));
   for (const id of ids) client.send(client.reset(id, ErrorCode.Cancel));
   const last = ids.at(-1)! + 2;
   client.call(last, "/test.T/Echo", Buffer.from("x"));
-  assert.deepEqual((await client.answer(last)).body, message(Buffer.from("x")));
+  assert.deepEqual((await client.response(last)).body, message(Buffer.from("x")));
   client.destroy();
 });
 
 test("a client may cancel many calls if others succeed", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 1 << 20]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 1 << 20]]);
   client.send(client.windowUpdate(0, 1 << 20));
   let id = 1;
   for (let round = 0; round < 3 * MAX_RESETS_PER_SECOND; round++) {
@@ -96,13 +96,13 @@ test("a client may cancel many calls if others succeed", async () => {
   }
   client.call(id, "/test.T/Echo", Buffer.from("x"));
   await client.frame(FrameType.Data, id);
-  assert.equal(client.of(FrameType.GoAway, 0).length, 0);
+  assert.equal(client.framesOf(FrameType.GoAway, 0).length, 0);
   client.destroy();
 });
 
 test("endless CONTINUATION frames (CVE-2024-27316) end the connection, empty or full", async () => {
   for (const size of [0, 1000]) {
-    const client = new RawClient(address).hello();
+    const client = new RawClient(address).handshake();
     client.send(frame(FrameType.Headers, 0, 1, headerBlock(grpcHeaders("/test.T/Echo"))));
     const more = headerBlock([["a", "b".repeat(size)]]).subarray(0, size);
     const code = await flood(client, 10_000, () => frame(FrameType.Continuation, 0, 1, more));
@@ -111,14 +111,14 @@ test("endless CONTINUATION frames (CVE-2024-27316) end the connection, empty or 
 });
 
 test("an HPACK bomb, one large entry referenced thousands of times, ends the connection", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const entry = Buffer.concat([Buffer.from([0x40, 1, 0x61]), stringOf(3000)]);
   const references = Buffer.alloc(15_000 - entry.length, 0xbe);
   for (let id = 1; id < 100; id += 2) {
     const block = Buffer.concat([headerBlock(grpcHeaders("/test.T/Echo")), entry, references]);
     client.send(frame(FrameType.Headers, Flag.EndHeaders | Flag.EndStream, id, block));
   }
-  const { fields } = await client.answer(1);
+  const { fields } = await client.response(1);
   assert.equal(fields.get(":status"), "431");
   assert.equal(fields.get("grpc-status"), "8");
   client.destroy();
@@ -139,7 +139,7 @@ test("a flood of control frames ends the connection", async () => {
     "WINDOW_UPDATE of 1": frame(FrameType.WindowUpdate, 0, 0, uint32(1)),
   };
   for (const [name, one] of Object.entries(floods)) {
-    const client = new RawClient(address).hello();
+    const client = new RawClient(address).handshake();
     const many = Buffer.concat(Array.from({ length: 100 }, () => one));
     const times = (2 * MAX_CONTROL_FRAMES_PER_SECOND) / 100;
     assert.equal(await flood(client, times, () => many), ErrorCode.EnhanceYourCalm, name);
@@ -147,7 +147,7 @@ test("a flood of control frames ends the connection", async () => {
 });
 
 test("endless empty DATA frames (CVE-2019-9518) end the connection", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.send(client.headers(1, grpcHeaders("/test.T/Hold")));
   const many = Buffer.concat(Array.from({ length: 100 }, () => client.data(1, Buffer.alloc(0))));
   const times = (2 * MAX_CONTROL_FRAMES_PER_SECOND) / 100;
@@ -155,7 +155,7 @@ test("endless empty DATA frames (CVE-2019-9518) end the connection", async () =>
 });
 
 test("a client may send a ping for every response", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.send(client.windowUpdate(0, 1 << 24));
   const ping = frame(FrameType.Ping, 0, 0, Buffer.alloc(8));
   const update = client.windowUpdate(0, 10);
@@ -166,16 +166,16 @@ test("a client may send a ping for every response", async () => {
   }
   const last = 2 * MAX_CONTROL_FRAMES_PER_SECOND - 1;
   await client.frame(FrameType.Data, last);
-  assert.equal(client.of(FrameType.GoAway, 0).length, 0);
+  assert.equal(client.framesOf(FrameType.GoAway, 0).length, 0);
   client.destroy();
 });
 
 test("more than two early pings end the connection (keepalive enforcement)", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const ping = frame(FrameType.Ping, 0, 0, Buffer.alloc(8));
   client.send(ping, ping, ping, ping);
-  assert.equal(await client.goAway(), ErrorCode.EnhanceYourCalm);
-  const reason = client.of(FrameType.GoAway, 0)[0]!.payload.toString("latin1", 8);
+  assert.equal(await client.goAwayCode(), ErrorCode.EnhanceYourCalm);
+  const reason = client.framesOf(FrameType.GoAway, 0)[0]!.payload.toString("latin1", 8);
   assert.equal(reason, "too_many_pings");
 });
 
@@ -184,7 +184,7 @@ function initialWindow(bytes: number): Buffer {
 }
 
 test("repeated SETTINGS that enlarge all windows end the connection", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const code = await flood(client, 10 * MAX_WINDOW_GROWTHS_PER_SECOND, (round) =>
     frame(FrameType.Settings, 0, 0, initialWindow(round % 2)),
   );
@@ -192,29 +192,29 @@ test("repeated SETTINGS that enlarge all windows end the connection", async () =
 });
 
 test("a window that overflows is a protocol error", async () => {
-  const connection = new RawClient(address).hello();
+  const connection = new RawClient(address).handshake();
   connection.send(connection.windowUpdate(0, 0x7fff_ffff));
-  assert.equal(await connection.goAway(), ErrorCode.FlowControlError);
+  assert.equal(await connection.goAwayCode(), ErrorCode.FlowControlError);
 
-  const stream = new RawClient(address).hello();
+  const stream = new RawClient(address).handshake();
   stream.send(stream.headers(1, grpcHeaders("/test.T/Hold")), stream.windowUpdate(1, 0x7fff_ffff));
   assert.equal(await stream.resetCode(1), ErrorCode.FlowControlError);
   stream.destroy();
 
-  const settings = new RawClient(address).hello([[Setting.InitialWindowSize, 0x8000_0000]]);
-  assert.equal(await settings.goAway(), ErrorCode.FlowControlError);
+  const settings = new RawClient(address).handshake([[Setting.InitialWindowSize, 0x8000_0000]]);
+  assert.equal(await settings.goAwayCode(), ErrorCode.FlowControlError);
 
   // SETTINGS may overflow a window undetected, because the server does not visit every stream.
-  const both = new RawClient(address).hello();
+  const both = new RawClient(address).handshake();
   both.send(both.headers(1, grpcHeaders("/test.T/Echo")), both.windowUpdate(1, 0x7fff_0000));
   both.send(frame(FrameType.Settings, 0, 0, initialWindow(0x7fff_ffff)));
   both.send(both.data(1, message(Buffer.from("x")), true));
-  assert.deepEqual((await both.answer(1)).body, message(Buffer.from("x")));
+  assert.deepEqual((await both.response(1)).body, message(Buffer.from("x")));
   both.destroy();
 });
 
 test("with closed windows, new streams are refused at the soft limit", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0]]);
   const holds = Math.ceil(QUEUED_BYTES_SOFT_LIMIT / (255 * 1024)) + 1;
   for (let count = 0; count < holds; count++) {
     client.call(2 * count + 1, "/test.T/Big", Buffer.from([255]));
@@ -242,7 +242,7 @@ test("one client's unread responses and partial requests cannot block large mess
   const to = await narrow.listen();
   const begun = message(Buffer.alloc(1_000_000)).subarray(0, 60_000);
   const attackers = Array.from({ length: 8 }, () => {
-    const attacker = new RawClient(to).hello([[Setting.InitialWindowSize, 0]]);
+    const attacker = new RawClient(to).handshake([[Setting.InitialWindowSize, 0]]);
     for (let id = 1; id < 20; id += 2) {
       sendPart(attacker, id, begun, false);
     }
@@ -250,11 +250,11 @@ test("one client's unread responses and partial requests cannot block large mess
     return attacker;
   });
   await narrow.until(() => narrow.server.budget.evictionCount > 0);
-  const honest = new RawClient(to).hello([[Setting.InitialWindowSize, 1 << 20]]);
+  const honest = new RawClient(to).handshake([[Setting.InitialWindowSize, 1 << 20]]);
   honest.send(honest.windowUpdate(0, 1 << 24));
   for (let id = 1; id < 20; id += 2) {
     sendPart(honest, id, message(Buffer.alloc(60_000, "honest")), true);
-    assert.equal((await honest.answer(id)).body.length, 60_005);
+    assert.equal((await honest.response(id)).body.length, 60_005);
   }
   await narrow.until(() => narrow.server.budget.usedBytes <= NARROW_BYTES);
   const resets = attackers.flatMap((one) =>
@@ -276,10 +276,10 @@ test("an attacker's idle streams are evicted, and older streams of other clients
       client.send(client.headers(2 * at + 1, grpcHeaders("/test.T/Bidi")));
     }
   };
-  const honest = new RawClient(to).hello();
+  const honest = new RawClient(to).handshake();
   open(honest, 100);
   await narrow.until(() => narrow.streams.length === 100);
-  const attackers = [1, 2, 3].map(() => new RawClient(to).hello());
+  const attackers = [1, 2, 3].map(() => new RawClient(to).handshake());
   for (const one of attackers) open(one, 900);
   await narrow.until(() => narrow.streams.length === 2800);
   narrow.clock.pass(TICK_MS);
@@ -295,7 +295,7 @@ test("an attacker's idle streams are evicted, and older streams of other clients
 
 test("streams above the announced limit are refused", async () => {
   const few = new TestServer({ limits: { maxConcurrentStreams: 3 } });
-  const client = new RawClient(await few.listen()).hello();
+  const client = new RawClient(await few.listen()).handshake();
   const settings = await client.frame(FrameType.Settings, 0);
   assert.equal(settings!.payload.readUInt32BE(2), 3);
   for (let id = 1; id <= 7; id += 2) client.send(client.headers(id, grpcHeaders("/test.T/Hold")));
@@ -309,7 +309,7 @@ test("streams above the announced limit are refused", async () => {
 });
 
 test("a client that stops reading its socket is disconnected, and its queue stays bounded", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0x7fff_ffff]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0x7fff_ffff]]);
   client.send(client.windowUpdate(0, 0x7fff_0000));
   await client.frame(FrameType.Settings, 0);
   client.socket.pause();
@@ -324,7 +324,7 @@ test("a client that stops reading its socket is disconnected, and its queue stay
 });
 
 test("a client that reads slowly gets everything", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0x7fff_ffff]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0x7fff_ffff]]);
   client.send(client.windowUpdate(0, 0x7fff_0000));
   await client.frame(FrameType.Settings, 0);
   client.socket.pause();
@@ -342,7 +342,7 @@ test("a client that reads slowly gets everything", async () => {
 });
 
 test("padding in DATA frames is counted against the window and refunded", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.send(client.headers(1, grpcHeaders("/test.T/Bidi")));
   const padded = Buffer.alloc(256);
   padded[0] = 254;
@@ -350,13 +350,13 @@ test("padding in DATA frames is counted against the window and refunded", async 
   // Each frame carries one byte, and every five bytes form an empty message.
   for (let sent = 0; sent < 1000; sent++)
     client.send(frame(FrameType.Data, Flag.Padded, 1, padded));
-  await client.until(() => client.of(FrameType.Data, 1).length === 200);
-  assert.ok(client.of(FrameType.WindowUpdate, 1).length > 0);
+  await client.until(() => client.framesOf(FrameType.Data, 1).length === 200);
+  assert.ok(client.framesOf(FrameType.WindowUpdate, 1).length > 0);
   client.destroy();
 });
 
 test("a stalled partial message is aborted after a timeout", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   for (let id = 1; id < 20; id += 2) {
     const begun = message(Buffer.alloc(1_000_000)).subarray(0, 1000);
     client.send(client.headers(id, grpcHeaders("/test.T/Echo")), client.data(id, begun));
@@ -367,7 +367,7 @@ test("a stalled partial message is aborted after a timeout", async () => {
     "what has arrived, not what was announced",
   );
   for (let at = 0; at <= REQUEST_STALL_MS + 2000; at += 1000) target.clock.pass(1000);
-  const { fields } = await client.answer(19);
+  const { fields } = await client.response(19);
   assert.equal(fields.get("grpc-status"), "1");
   assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();
@@ -392,23 +392,23 @@ test("a client that never acknowledges SETTINGS is disconnected", async () => {
   client.send(PREFACE, frame(FrameType.Settings, 0, 0));
   await client.frame(FrameType.Settings, 0);
   target.clock.pass(SETTINGS_ACK_TIMEOUT_MS + 1000);
-  assert.equal(await client.goAway(), ErrorCode.SettingsTimeout);
+  assert.equal(await client.goAwayCode(), ErrorCode.SettingsTimeout);
 });
 
 test("a client that stays after GOAWAY is disconnected", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.socket.allowHalfOpen = true;
   client.send(frame(FrameType.Data, 0, 0));
-  assert.equal(await client.goAway(), ErrorCode.ProtocolError);
+  assert.equal(await client.goAwayCode(), ErrorCode.ProtocolError);
   target.clock.pass(LINGER_MS + 2 * TICK_MS);
   await target.until(() => target.server.connectionCount === 0);
   client.destroy();
 });
 
 test("a connection above the limit is closed, unless it comes from another network", async () => {
-  const clients = Array.from({ length: MAX_CONNECTIONS }, () => new RawClient(address).hello());
+  const clients = Array.from({ length: MAX_CONNECTIONS }, () => new RawClient(address).handshake());
   await Promise.all(clients.map((client) => client.frame(FrameType.Settings, 0)));
-  const refused = new RawClient(address).hello();
+  const refused = new RawClient(address).handshake();
   await refused.closed();
   assert.equal(refused.frames.length, 0);
   assert.equal(target.server.refusedConnections.value, 1);
@@ -437,15 +437,15 @@ test("bytes that are not frames end the connection", async () => {
     frame(FrameType.GoAway, 0, 3, Buffer.alloc(8)),
   ];
   for (const bytes of nonsense) {
-    const client = new RawClient(address).hello();
+    const client = new RawClient(address).handshake();
     client.send(bytes);
-    assert.ok((await client.goAway()) > 0, bytes.toString("hex", 0, 20));
+    assert.ok((await client.goAwayCode()) > 0, bytes.toString("hex", 0, 20));
   }
 });
 
 test("one frame that changes the windows of thousands of streams thousands of times is handled fast", async () => {
   const streams = 20_000;
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const held = target.streams.length;
   for (let at = 0; at < streams; at++) {
     client.send(client.headers(2 * at + 1, grpcHeaders("/test.T/Bidi")));
@@ -456,7 +456,7 @@ test("one frame that changes the windows of thousands of streams thousands of ti
   });
   const before = process.cpuUsage().user;
   client.send(frame(FrameType.Settings, 0, 0, Buffer.concat(settings)));
-  await client.until(() => client.of(FrameType.Settings, 0).length === 2);
+  await client.until(() => client.framesOf(FrameType.Settings, 0).length === 2);
   // Visiting every stream each time took several seconds.
   assert.ok(process.cpuUsage().user - before < 1e6);
   client.destroy();

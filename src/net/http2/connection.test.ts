@@ -13,7 +13,7 @@ import {
   message,
   uint32,
 } from "../../../test/support/net/raw-client.ts";
-import { answer, sendBytes } from "../../../test/support/net/test-server.ts";
+import { echo, sendBytes } from "../../../test/support/net/test-server.ts";
 import { silentLogger } from "../../base/log.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
@@ -58,7 +58,7 @@ class FakeSocket extends EventEmitter {
 }
 
 const methods = new Map<string, Method>([
-  ["/test.T/Echo", { kind: "unary", handle: (call, ...view) => answer(call, ...view) }],
+  ["/test.T/Echo", { kind: "unary", handle: (call, ...view) => echo(call, ...view) }],
   ["/test.T/Hold", { kind: "unary", handle() {} }],
   [
     "/test.T/Bidi",

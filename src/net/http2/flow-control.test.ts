@@ -22,20 +22,22 @@ before(async () => {
 after(() => target.close());
 
 function receivedBytes(client: RawClient, streamId: number): number {
-  return client.of(FrameType.Data, streamId).reduce((sum, one) => sum + one.payload.length, 0);
+  return client
+    .framesOf(FrameType.Data, streamId)
+    .reduce((sum, one) => sum + one.payload.length, 0);
 }
 
 /** Waits until everything in flight has arrived: the response to a PING comes after it. */
 async function settle(client: RawClient): Promise<void> {
-  const count = client.of(FrameType.Ping, 0).length;
+  const count = client.framesOf(FrameType.Ping, 0).length;
   client.send(frame(FrameType.Ping, 0, 0, Buffer.alloc(8)));
   const time = setInterval(() => target.clock.pass(5), 1);
-  await client.until(() => client.of(FrameType.Ping, 0).length > count);
+  await client.until(() => client.framesOf(FrameType.Ping, 0).length > count);
   clearInterval(time);
 }
 
 test("a response stops at the window and continues after updates of stream and connection", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.call(1, "/test.T/Big", Buffer.from([200]));
   await settle(client);
   assert.equal(receivedBytes(client, 1), 65_535);
@@ -47,7 +49,7 @@ test("a response stops at the window and continues after updates of stream and c
   await settle(client);
   assert.equal(receivedBytes(client, 1), 115_535);
   client.send(client.windowUpdate(0, 1 << 20), client.windowUpdate(1, 1 << 20));
-  const { fields, body } = await client.answer(1);
+  const { fields, body } = await client.response(1);
   assert.equal(body.length, 200 * 1024 + 5);
   assert.equal(fields.get("grpc-status"), "0");
   assert.equal(target.server.budget.usedBytes, 0);
@@ -55,35 +57,35 @@ test("a response stops at the window and continues after updates of stream and c
 });
 
 test("frames never exceed 16 KiB", async () => {
-  const client = new RawClient(address).hello([[Setting.MaxFrameSize, 1 << 20]]);
+  const client = new RawClient(address).handshake([[Setting.MaxFrameSize, 1 << 20]]);
   client.call(1, "/test.T/Big", Buffer.from([60]));
-  await client.answer(1);
-  const sizes = client.of(FrameType.Data, 1).map(({ payload }) => payload.length);
+  await client.response(1);
+  const sizes = client.framesOf(FrameType.Data, 1).map(({ payload }) => payload.length);
   assert.deepEqual(sizes, [16_384, 16_384, 16_384, 60 * 1024 + 5 - 3 * 16_384]);
   client.destroy();
 });
 
 test("with an initial window of 0, headers arrive, and data follows byte by byte", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0]]);
   client.call(1, "/test.T/Echo", Buffer.from("abc"));
   await settle(client);
-  assert.equal(client.of(FrameType.Headers, 1).length, 1);
+  assert.equal(client.framesOf(FrameType.Headers, 1).length, 1);
   assert.equal(receivedBytes(client, 1), 0);
   for (let count = 1; count < 8; count++) {
     client.send(client.windowUpdate(1, 1));
     await settle(client);
     assert.equal(receivedBytes(client, 1), count);
-    assert.equal(client.of(FrameType.Headers, 1).length, 1);
+    assert.equal(client.framesOf(FrameType.Headers, 1).length, 1);
   }
   client.send(client.windowUpdate(1, 1));
-  const { fields, body } = await client.answer(1);
+  const { fields, body } = await client.response(1);
   assert.deepEqual(body, message(Buffer.from("abc")));
   assert.equal(fields.get("grpc-status"), "0");
   client.destroy();
 });
 
 test("a smaller initial window may make the window of an open stream negative", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.send(client.headers(1, grpcHeaders("/test.T/Bidi")));
   client.send(client.data(1, message(Buffer.alloc(995))));
   await settle(client);
@@ -101,7 +103,7 @@ test("a smaller initial window may make the window of an open stream negative", 
 });
 
 test("new settings are acknowledged before the data that they allow", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0]]);
   client.call(1, "/test.T/Echo", Buffer.from("abc"));
   await settle(client);
   const before = client.frames.length;
@@ -114,7 +116,7 @@ test("new settings are acknowledged before the data that they allow", async () =
 });
 
 test("streams share the connection window round-robin", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 1 << 20]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 1 << 20]]);
   client.call(1, "/test.T/Big", Buffer.from([100]));
   client.call(3, "/test.T/Big", Buffer.from([100]));
   client.call(5, "/test.T/Echo", Buffer.from("small"));
@@ -125,13 +127,13 @@ test("streams share the connection window round-robin", async () => {
   const large = receivedBytes(client, 3);
   assert.ok(large >= 16_384 && large <= 3 * 16_384, `stream 3 has got ${large}`);
   client.send(client.windowUpdate(0, 1 << 20));
-  await client.answer(3);
+  await client.response(3);
   assert.equal(receivedBytes(client, 1) + receivedBytes(client, 3), 2 * (100 * 1024 + 5));
   client.destroy();
 });
 
 test("messages queued on a stream keep their order, and the status comes last", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 3]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 3]]);
   client.send(client.headers(1, grpcHeaders("/test.T/Count")));
   client.send(client.data(1, message(Buffer.from([5])), true));
   await settle(client);
@@ -139,7 +141,7 @@ test("messages queued on a stream keep their order, and the status comes last", 
   client.send(client.windowUpdate(1, 20));
   await settle(client);
   client.send(client.windowUpdate(1, 1000));
-  const { fields, body } = await client.answer(1);
+  const { fields, body } = await client.response(1);
   const expected = [0, 1, 2, 3, 4].map((one) => message(Buffer.from([one])));
   assert.deepEqual(body, Buffer.concat(expected));
   assert.equal(fields.get("grpc-status"), "0");
@@ -147,7 +149,7 @@ test("messages queued on a stream keep their order, and the status comes last", 
 });
 
 test("a handler is called when its stream has drained", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.send(client.headers(1, grpcHeaders("/test.T/Bidi")));
   const streams = target.streams.length;
   await target.until(() => target.streams.length > streams);
@@ -173,7 +175,7 @@ test("a handler is called when its stream has drained", async () => {
   await target.until(() => drained === 3);
   assert.equal(call.queuedBytes, 0);
   await settle(client);
-  const body = Buffer.concat(client.of(FrameType.Data, 1).map(({ payload }) => payload));
+  const body = Buffer.concat(client.framesOf(FrameType.Data, 1).map(({ payload }) => payload));
   const lengths: number[] = [];
   for (let at = 0; at < body.length; at += 5 + body.readUInt32BE(at + 1)) {
     lengths.push(body.readUInt32BE(at + 1));
@@ -183,7 +185,7 @@ test("a handler is called when its stream has drained", async () => {
 });
 
 test("a canceled stream leaves no queued data behind", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0]]);
   client.call(1, "/test.T/Big", Buffer.from([200]));
   client.call(3, "/test.T/Big", Buffer.from([200]));
   await settle(client);
@@ -196,7 +198,7 @@ test("a canceled stream leaves no queued data behind", async () => {
 });
 
 test("a blocked response is dropped at its deadline", async () => {
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 0]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0]]);
   client.send(client.headers(1, grpcHeaders("/test.T/Echo", ["grpc-timeout", "1S"])));
   client.send(client.data(1, message(Buffer.from("x")), true));
   await settle(client);
@@ -207,7 +209,7 @@ test("a blocked response is dropped at its deadline", async () => {
 });
 
 test("a large request gets the window that it needs", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const body = message(Buffer.alloc(1_000_000, 0x64));
   client.send(client.headers(1, grpcHeaders("/test.T/Echo")));
   client.send(client.windowUpdate(0, 1 << 21), client.windowUpdate(1, 1 << 21));
@@ -217,8 +219,8 @@ test("a large request gets the window that it needs", async () => {
   while (sent < body.length) {
     const count = Math.min(16_384, windowBytes, body.length - sent);
     if (count === 0) {
-      await client.until(() => client.of(FrameType.WindowUpdate, 1).length > updates);
-      windowBytes += readUint32(client.of(FrameType.WindowUpdate, 1)[updates++]!.payload, 0);
+      await client.until(() => client.framesOf(FrameType.WindowUpdate, 1).length > updates);
+      windowBytes += readUint32(client.framesOf(FrameType.WindowUpdate, 1)[updates++]!.payload, 0);
       continue;
     }
     const isEnd = sent + count === body.length;
@@ -226,7 +228,7 @@ test("a large request gets the window that it needs", async () => {
     sent += count;
     windowBytes -= count;
   }
-  const response = await client.answer(1);
+  const response = await client.response(1);
   assert.ok(response.body.equals(body));
   assert.equal(updates, 1, "one update grants the whole remainder");
   assert.equal(target.server.budget.usedBytes, 0);
@@ -234,7 +236,7 @@ test("a large request gets the window that it needs", async () => {
 });
 
 test("DATA beyond a stream's window ends the stream", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.send(client.headers(1, grpcHeaders("/test.T/Bidi")));
   // A prefix of a short message, which adds no window; then too much padding.
   client.send(client.data(1, Buffer.from([0, 0, 0, 0, 100])));
@@ -246,7 +248,7 @@ test("DATA beyond a stream's window ends the stream", async () => {
 });
 
 test("the connection window is replenished as it is used", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const data = Buffer.alloc(16_384);
   const frames: Buffer[] = [];
   for (let id = 1; id < 1200; id += 2) {
@@ -254,7 +256,7 @@ test("the connection window is replenished as it is used", async () => {
   }
   client.send(...frames);
   await settle(client);
-  const updates = client.of(FrameType.WindowUpdate, 0);
+  const updates = client.framesOf(FrameType.WindowUpdate, 0);
   const granted = updates.reduce((sum, one) => sum + readUint32(one.payload, 0), 65_535);
   assert.ok(granted > 600 * 16_384);
   assert.ok(updates.length < 5, "window updates are batched");
@@ -262,7 +264,7 @@ test("the connection window is replenished as it is used", async () => {
 });
 
 test("a chunked response stops at the window, frees sent chunks, and can be canceled", async () => {
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const body = Buffer.alloc(10_000, 0x64);
   body[0] = 50;
   client.call(1, "/test.T/Pieces", body);
@@ -273,7 +275,7 @@ test("a chunked response stops at the window, frees sent chunks, and can be canc
   assert.ok(before > 900_000);
   client.send(frame(FrameType.RstStream, 0, 3, uint32(ErrorCode.Cancel)));
   client.send(client.windowUpdate(0, 1 << 20), client.windowUpdate(1, 1 << 20));
-  const { fields, body: received } = await client.answer(1);
+  const { fields, body: received } = await client.response(1);
   assert.equal(received.length, 500_000 + 5);
   assert.equal(fields.get("grpc-status"), "0");
   assert.equal(target.server.budget.usedBytes, 0);

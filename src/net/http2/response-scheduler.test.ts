@@ -83,7 +83,7 @@ test("large responses of all connections arrive complete for any windows", async
   await fc.assert(
     fc.asyncProperty(scenario, async ({ calls, initialWindow, shares }) => {
       const clients = [0, 1, 2, 3].map(() =>
-        new RawClient(address).hello([[Setting.InitialWindowSize, initialWindow]]),
+        new RawClient(address).handshake([[Setting.InitialWindowSize, initialWindow]]),
       );
       const streams = calls.map(({ connection, size, piece }, at) => {
         const client = clients[connection]!;
@@ -101,7 +101,7 @@ test("large responses of all connections arrive complete for any windows", async
         client.send(client.windowUpdate(id, 1 << 24), client.windowUpdate(0, 1 << 24));
       }
       for (const { client, id, sizeBytes } of streams) {
-        const { body } = await client.answer(id);
+        const { body } = await client.response(id);
         assert.equal(body.length, sizeBytes + 5);
         assert.ok(isCounting(body.subarray(5)));
         const frames = client.frames.filter(({ streamId }) => streamId === id);
@@ -123,7 +123,7 @@ test("clients that do not read hold one small chunk each and delay no other clie
   const address = await server.listen();
   const windows: [number, number][] = [[Setting.InitialWindowSize, 1 << 24]];
   const stuck = Array.from({ length: 20 }, () => {
-    const client = new RawClient(address).hello(windows);
+    const client = new RawClient(address).handshake(windows);
     client.send(client.windowUpdate(0, 1 << 24));
     client.socket.pause();
     for (let id = 1; id < 80; id += 2) {
@@ -132,10 +132,10 @@ test("clients that do not read hold one small chunk each and delay no other clie
     return client;
   });
   await server.until(() => server.server.largeResponses.count === 20 * 40);
-  const reader = new RawClient(address).hello(windows);
+  const reader = new RawClient(address).handshake(windows);
   reader.send(reader.windowUpdate(0, 1 << 24));
   reader.call(1, "/test.T/Flow", Buffer.from([255, 255, 10]));
-  const { body } = await reader.answer(1);
+  const { body } = await reader.response(1);
   assert.equal(body.length, 255 * 1024 + 255 * 256 + 5);
   const perClientBytes = LARGE_RESPONSE_CHUNK_BYTES / 2;
   // A sweep charges each socket's backlog to the budget.
@@ -152,7 +152,7 @@ test("clients that do not read hold one small chunk each and delay no other clie
 test("a response whose window stays closed is aborted after a minute", async () => {
   const server = newServer();
   const address = await server.listen();
-  const client = new RawClient(address).hello([[Setting.InitialWindowSize, 1000]]);
+  const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 1000]]);
   client.call(1, "/test.T/Flow", Buffer.from([100, 0, 10]));
   await client.frame(FrameType.Data, 1);
   assert.equal(server.server.largeResponses.count, 1);
@@ -172,9 +172,9 @@ test("a response above the maximum message size is rejected before any chunk is 
   const server = new TestServer({
     methods: new Map([["/test.T/Huge", { kind: "unary" as const, handle: huge }]]),
   });
-  const client = new RawClient(await server.listen()).hello();
+  const client = new RawClient(await server.listen()).handshake();
   client.call(1, "/test.T/Huge", Buffer.alloc(1));
-  const { fields } = await client.answer(1);
+  const { fields } = await client.response(1);
   assert.equal(fields.get("grpc-status"), "8");
   assert.match(fields.get("grpc-message")!, /trying to send message larger than max/);
   assert.equal(Counting.open, 0);

@@ -86,10 +86,10 @@ test("a URL resolves to the address that Go's dialer would use", () => {
 test("a member whose own URLs are unusual still reaches the others", async () => {
   const urls = ["unix:\u65e5\u672c", "http://a:1\r\nX: y", "\u010a"];
   const log = new RecordingLog();
-  const change: NodeOptions["change"] = (handlers) => {
+  const change: NodeOptions["configureHandlers"] = (handlers) => {
     handlers.urls = urls;
   };
-  const a = await startNode(A, { log, timeouts: SOON, change });
+  const a = await startNode(A, { log, timeouts: SOON, configureHandlers: change });
   const b = await startNode(B, { timeouts: SOON });
   nodes.push(a, b);
   a.transport.addPeer(B, [b.url]);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { type Node, peerHeaders, raw, startNode } from "../../../test/support/net/peers.ts";
+import { type Node, peerHeaders, rawRequest, startNode } from "../../../test/support/net/peers.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { encodeRaftMessage } from "./raft-message.ts";
 
@@ -13,7 +13,7 @@ const REMOVED = 0xf3n;
 let node: Node;
 before(async () => {
   node = await startNode(SELF, {
-    change: ({ removedIds }) => removedIds.add(REMOVED),
+    configureHandlers: ({ removedIds }) => removedIds.add(REMOVED),
   });
 });
 after(() => node.transport.close());
@@ -29,11 +29,11 @@ function message(fields: Partial<Message>): Uint8Array {
 }
 
 function post(body: Uint8Array, changes: Record<string, string> = {}) {
-  return raw(node, "/raft", { method: "POST", headers: peerHeaders(OTHER, changes), body });
+  return rawRequest(node, "/raft", { method: "POST", headers: peerHeaders(OTHER, changes), body });
 }
 
 const stream = (path: string, changes: Record<string, string> = {}) =>
-  raw(node, path, { headers: peerHeaders(OTHER, { "X-Raft-To": "f1", ...changes }) });
+  rawRequest(node, path, { headers: peerHeaders(OTHER, { "X-Raft-To": "f1", ...changes }) });
 
 test("a message by POST is accepted with 204 and the cluster's id", async () => {
   const before = node.handlers.messages.length;
@@ -56,7 +56,7 @@ test("a message from a removed member gets 403, one for another member 412", asy
 test("the peer port rejects browser requests", async () => {
   const headers = { Origin: "http://evil.example" };
   for (const path of ["/members", "/members/promote/f1", "/raft", "/version"]) {
-    assert.equal((await raw(node, path, { method: "POST", headers })).status, 403);
+    assert.equal((await rawRequest(node, path, { method: "POST", headers })).status, 403);
   }
 });
 
@@ -66,17 +66,17 @@ test("a body that is not a message gets 400", async () => {
 });
 
 test("a wrong HTTP method gets 405 with an Allow header", async () => {
-  const get = await raw(node, "/raft", { headers: peerHeaders(OTHER) });
+  const get = await rawRequest(node, "/raft", { headers: peerHeaders(OTHER) });
   assert.deepEqual(
     [get.status, get.headers.allow, get.body],
     [405, "POST", "Method Not Allowed\n"],
   );
-  const put = await raw(node, "/raft/stream/message/f2", { method: "POST" });
+  const put = await rawRequest(node, "/raft/stream/message/f2", { method: "POST" });
   assert.deepEqual([put.status, put.headers.allow], [405, "GET"]);
-  const snapshot = await raw(node, "/raft/snapshot");
+  const snapshot = await rawRequest(node, "/raft/snapshot");
   assert.deepEqual([snapshot.status, snapshot.headers.allow], [405, "POST"]);
   // The server checks the method of all other requests.
-  await raw(node, "/leases", { method: "PUT" });
+  await rawRequest(node, "/leases", { method: "PUT" });
   assert.equal(node.handlers.requests.at(-1)!.method, "PUT");
 });
 
@@ -86,7 +86,7 @@ test("a request from another cluster gets 412 on all paths", async () => {
   for (const response of [
     await post(message({}), wrong),
     await stream("/raft/stream/msgapp/f2", wrong),
-    await raw(node, "/raft/snapshot", snapshot),
+    await rawRequest(node, "/raft/snapshot", snapshot),
   ]) {
     assert.deepEqual([response.status, response.body], [412, "cluster ID mismatch\n"]);
     assert.equal(response.headers["x-etcd-cluster-id"], "abcdef0123456789");
@@ -138,7 +138,7 @@ test("a stream that was requested from another member gets 412", async () => {
 });
 
 test("a probe returns the health and the time", async () => {
-  const response = await raw(node, "/raft/probing");
+  const response = await rawRequest(node, "/raft/probing");
   const { OK: isOk, Now: now } = JSON.parse(response.body) as { OK: boolean; Now: string };
   assert.equal(isOk, true);
   assert.ok(Math.abs(Date.parse(now) - Date.now()) < 60_000);
@@ -151,7 +151,7 @@ test("other paths are passed to the server with body and headers", async () => {
     body: Buffer.from("yes"),
   };
   const path = "/members/promote/1?x=1";
-  const response = await raw(node, path, {
+  const response = await rawRequest(node, path, {
     method: "POST",
     body: "abc",
     headers: { Authorization: "t" },
@@ -164,6 +164,6 @@ test("other paths are passed to the server with body and headers", async () => {
 });
 
 test("unknown paths under /raft get 404", async () => {
-  const response = await raw(node, "/raft/else");
+  const response = await rawRequest(node, "/raft/else");
   assert.deepEqual([response.status, response.body], [404, "404 page not found\n"]);
 });

@@ -7,7 +7,7 @@ import {
   type Node,
   type NodeOptions,
   peerHeaders,
-  raw,
+  rawRequest,
   sendBytes,
   startNode,
 } from "../../../test/support/net/peers.ts";
@@ -104,7 +104,7 @@ function body(message: Message, database: Uint8Array): Uint8Array {
 }
 
 const post = (to: Node, bytes: Uint8Array) =>
-  raw(to, "/raft/snapshot", { method: "POST", headers: peerHeaders(A), body: bytes });
+  rawRequest(to, "/raft/snapshot", { method: "POST", headers: peerHeaders(A), body: bytes });
 
 test("a database is streamed in chunks and arrives intact", async () => {
   const [a, b] = [await start(A), await start(B)];
@@ -114,7 +114,7 @@ test("a database is streamed in chunks and arrives intact", async () => {
   await a.handlers.until(() => a.handlers.sent.length > 0);
   assert.deepEqual(a.handlers.sent, [true]);
   const { sink } = b.handlers;
-  assert.deepEqual([sink.bytes, sink.sum, sink.hasEnded], [5_000_003, database.sum, true]);
+  assert.deepEqual([sink.bytes, sink.checksum, sink.hasEnded], [5_000_003, database.sum, true]);
   assert.equal(sink.message?.snapshot?.metadata?.index, 77);
   assert.deepEqual(sink.message?.snapshot?.metadata?.confState?.voters, [A, B]);
   assert.equal(Buffer.from(sink.message!.snapshot!.data).toString(), '{"version":2}');
@@ -201,7 +201,7 @@ test("a snapshot without a message, or with one of another type, gets 400", asyn
 });
 
 test("a snapshot from a removed member or addressed to another member is rejected", async () => {
-  const b = await start(B, { change: ({ removedIds }) => removedIds.add(0xcn) });
+  const b = await start(B, { configureHandlers: ({ removedIds }) => removedIds.add(0xcn) });
   const database = new Uint8Array(300_000);
   const removed = await post(b, body(snapshot(0xcn, B), database));
   assert.equal(removed.status, 403);

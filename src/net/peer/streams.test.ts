@@ -103,7 +103,7 @@ test("the request for a stream has etcd's headers", async () => {
 });
 
 test("status 410 notifies this member once of its removal", async () => {
-  const b = await start(B, { change: ({ removedIds }) => removedIds.add(A) });
+  const b = await start(B, { configureHandlers: ({ removedIds }) => removedIds.add(A) });
   const a = await start(A);
   a.transport.addPeer(B, [b.url]);
   await a.handlers.until(() => a.handlers.removedCount > 0);
@@ -111,7 +111,7 @@ test("status 410 notifies this member once of its removal", async () => {
 });
 
 test("status 403 for a POST notifies this member of its removal", async () => {
-  const b = await start(B, { change: ({ removedIds }) => removedIds.add(A) });
+  const b = await start(B, { configureHandlers: ({ removedIds }) => removedIds.add(A) });
   const a = await start(A);
   a.transport.addRemote(B, [b.url]);
   a.transport.send([message(a, B)]);
@@ -126,7 +126,7 @@ test("a stream from an incompatible cluster or version is not read, and the reas
   introduce(a, b);
   await log.until("request sent was ignored by remote peer due to cluster ID mismatch");
   await log.until("request cluster ID mismatch");
-  const old = await start(0xcn, { change: (handlers) => (handlers.version = "2.3.0") });
+  const old = await start(0xcn, { configureHandlers: (handlers) => (handlers.version = "2.3.0") });
   introduce(a, old);
   await log.until("failed version compatibility check");
   a.transport.send([message(a, B), message(a, old.id)]);

@@ -6,7 +6,7 @@ import {
   introduce,
   type Node,
   type NodeOptions,
-  raw,
+  rawRequest,
   startNode,
 } from "../../../test/support/net/peers.ts";
 import { until } from "../../../test/support/until.ts";
@@ -78,7 +78,7 @@ test("idle connections are evicted above the limit without affecting member stre
   });
   await until(() => callers.every(({ connecting }) => !connecting) && openCount <= 64);
   assert.equal(callers.at(-1)!.destroyed, false, "the newest connection is kept");
-  const response = await raw(b, "/raft/probing");
+  const response = await rawRequest(b, "/raft/probing");
   assert.equal(response.status, 200);
   const { length } = b.handlers.messages;
   a.transport.send([message(MessageType.MsgVote, a, b)]);

@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, type TestContext, test } from "node:test";
 import { connect as connectTls } from "node:tls";
-import { Authority } from "../../../test/support/net/authority.ts";
+import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import {
   frame,
   grpcHeaders,
@@ -190,7 +190,7 @@ test("the gateway gets requests first, can stream, and gets upgrades", async (t)
 
 test("a request that HTTP/1.1 cannot express resets its stream", async (t) => {
   const target = serve(t);
-  const client = new RawClient(await target.listen()).hello();
+  const client = new RawClient(await target.listen()).handshake();
   const get = (...more: [string, string][]): [string, string][] => [
     [":method", "GET"],
     [":scheme", "http"],
@@ -212,14 +212,14 @@ test("a request that HTTP/1.1 cannot express resets its stream", async (t) => {
   for (const id of [1, 3, 5]) assert.equal(await client.resetCode(id), ErrorCode.ProtocolError);
   assert.equal(await client.resetCode(7), ErrorCode.ProtocolError);
   client.send(client.headers(9, get([":path", "/health"]), true));
-  const { body, fields } = await client.answer(9);
+  const { body, fields } = await client.response(9);
   assert.equal(body.toString(), '{"health":"true"}');
   assert.equal(fields.get("content-length"), "17");
 });
 
 test("a page cannot hide its Origin behind the limit of a header list", async (t) => {
   const target = serve(t, { access: { cors: [], hostWhitelist: [] } });
-  const client = new RawClient(await target.listen()).hello();
+  const client = new RawClient(await target.listen()).handshake();
   const ask = async (id: number, path: string, accept: string): Promise<string | undefined> => {
     const block = headerBlock([
       [":method", "POST"],
@@ -232,7 +232,7 @@ test("a page cannot hide its Origin behind the limit of a header list", async (t
     const half = block.length >> 1;
     client.send(frame(FrameType.Headers, Flag.EndStream, id, block.subarray(0, half)));
     client.send(frame(FrameType.Continuation, Flag.EndHeaders, id, block.subarray(half)));
-    return (await client.answer(id)).fields.get(":status");
+    return (await client.response(id)).fields.get(":status");
   };
   assert.equal(await ask(1, "/health", "*"), "403");
   const half = MAX_HEADER_LIST_BYTES / 2 - 130;
@@ -249,7 +249,7 @@ test("pending requests on one connection do not block other clients", async (t) 
   };
   const target = serve(t, { gateway });
   const address = await target.listen();
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   const fields: [string, string][] = [
     [":method", "GET"],
     [":scheme", "http"],
@@ -305,7 +305,7 @@ test("the preface may arrive byte by byte", async (t) => {
     await new Promise((resolve) => setImmediate(resolve));
   }
   client.call(1, "/test.T/Echo", Buffer.from("x"));
-  assert.deepEqual((await client.answer(1)).body, message(Buffer.from("x")));
+  assert.deepEqual((await client.response(1)).body, message(Buffer.from("x")));
 });
 
 test("TLS works with and without ALPN, and plaintext is rejected with Go's error", async (t) => {
@@ -447,7 +447,7 @@ test("a Unix socket is served, and a stale socket file is replaced", async (t) =
 });
 
 test("unixs: Unix socket clients present certificates", async (t) => {
-  const authority = new Authority(directory);
+  const authority = new CertificateAuthority(directory);
   const tls = { ...authority.issue("server"), trustedCaFile: authority.certFile };
   const target = serve(t, { tls });
   const path = await target.listen(`unixs://${directory}/secure.sock`);
@@ -492,21 +492,21 @@ test("a port can serve only gRPC or only HTTP", async (t) => {
   assert.equal((await get2(`http://${grpcAddress}`, "/health")).status, 415);
   await grpc.close();
   const http = serve(t, { traffic: "http" });
-  const client = new RawClient(await http.listen()).hello();
+  const client = new RawClient(await http.listen()).handshake();
   client.call(1, "/test.T/Echo", Buffer.from("x"));
-  const { fields } = await client.answer(1);
+  const { fields } = await client.response(1);
   assert.equal(fields.get("grpc-status"), "14", "Unavailable lets the client try another endpoint");
   assert.match(fields.get("grpc-message")!, /^this address serves HTTP only/);
 });
 
 function lastStreamIds(client: RawClient): number[] {
-  return client.of(FrameType.GoAway, 0).map(({ payload }) => readUint32(payload, 0));
+  return client.framesOf(FrameType.GoAway, 0).map(({ payload }) => readUint32(payload, 0));
 }
 
 test("closing sends two GOAWAYs, lets calls finish, and then closes the connections", async (t) => {
   const target = serve(t);
   const address = await target.listen();
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.call(1, "/test.T/Hold", Buffer.from("x"));
   await target.until(() => target.held.length === 1);
   const closed = target.server.close(60_000);
@@ -525,8 +525,8 @@ test("closing sends two GOAWAYs, lets calls finish, and then closes the connecti
     call.send();
   }
   await client.closed();
-  assert.equal(client.of(FrameType.Headers, 1).length, 2);
-  assert.equal(client.of(FrameType.Headers, 3).length, 2);
+  assert.equal(client.framesOf(FrameType.Headers, 1).length, 2);
+  assert.equal(client.framesOf(FrameType.Headers, 3).length, 2);
   await target.until(() => target.server.connectionCount === 0);
   target.clock.pass(100);
   await closed;
@@ -536,7 +536,7 @@ test("closing sends two GOAWAYs, lets calls finish, and then closes the connecti
 test("closing does not wait longer than the grace period", async (t) => {
   const target = serve(t);
   const address = await target.listen();
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   client.call(1, "/test.T/Hold", Buffer.from("x"));
   const idle = connect(Number(address.split(":")[1]), "127.0.0.1");
   idle.on("error", () => {});
@@ -566,13 +566,13 @@ test("the server pings an idle client and closes the connection if it stays sile
     limits: { keepaliveIntervalMs: 10_000, keepaliveTimeoutMs: 3000 },
   });
   const address = await target.listen();
-  const client = new RawClient(address).hello();
+  const client = new RawClient(address).handshake();
   await client.frame(FrameType.Settings, 0);
   const step = (ms: number): void => {
     for (let at = 0; at < ms; at += TICK_MS) target.clock.pass(TICK_MS);
   };
   step(9000);
-  assert.equal(client.of(FrameType.Ping, 0).length, 0);
+  assert.equal(client.framesOf(FrameType.Ping, 0).length, 0);
   step(2000);
   const ping = await client.frame(FrameType.Ping, 0);
   client.send(frame(FrameType.Ping, Flag.Ack, 0, ping!.payload));

@@ -3,14 +3,14 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { Authority } from "../../../test/support/net/authority.ts";
+import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { checkTlsFiles } from "./context.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-context-"));
 after(() => rmSync(root, { recursive: true }));
 
 test("a mismatched certificate and key are rejected with Go's error", () => {
-  const authority = new Authority(root, "ca");
+  const authority = new CertificateAuthority(root, "ca");
   const one = authority.issue("one");
   const other = authority.issue("other");
   checkTlsFiles({ ...one, trustedCaFile: authority.certFile, clientCertAuth: true });
@@ -21,7 +21,7 @@ test("a mismatched certificate and key are rejected with Go's error", () => {
 });
 
 test("a CA bundle without certificates is rejected", () => {
-  const authority = new Authority(root, "ca2");
+  const authority = new CertificateAuthority(root, "ca2");
   const one = authority.issue("one2");
   assert.throws(
     () => checkTlsFiles({ ...one, trustedCaFile: one.keyFile, clientCertAuth: true }),

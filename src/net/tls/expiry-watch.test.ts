@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
-import { Authority } from "../../../test/support/net/authority.ts";
+import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { silentLogger } from "../../base/log.ts";
 import { ExpiryWatch } from "./expiry-watch.ts";
 
@@ -26,7 +26,7 @@ test("a warning is logged from 30 days ahead, once a day, until the file is repl
     },
   };
   const watch = new ExpiryWatch(clock, log);
-  const authority = new Authority(root, "ca", undefined, 300);
+  const authority = new CertificateAuthority(root, "ca", undefined, 300);
   const member = authority.issue("member", { days: 32.5 });
   watch.add("client", { ...member, trustedCaFile: authority.certFile });
   clock.pass(2 * DAY_MS);
@@ -55,8 +55,11 @@ function daysLeft(watch: ExpiryWatch): string[] {
 }
 
 /** Returns an old CA, its successor, and a bundle of both. */
-function rotation(): [Authority, Authority, string] {
-  const [old, next] = [new Authority(root, "old", undefined, 40), new Authority(root, "next")];
+function rotation(): [CertificateAuthority, CertificateAuthority, string] {
+  const [old, next] = [
+    new CertificateAuthority(root, "old", undefined, 40),
+    new CertificateAuthority(root, "next"),
+  ];
   const bundle = join(root, "bundle.crt");
   writeFileSync(bundle, old.cert + next.cert);
   return [old, next, bundle];
@@ -65,7 +68,12 @@ function rotation(): [Authority, Authority, string] {
 test("the first expiry in a certificate chain counts", (t) => {
   const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
   t.after(() => watch.close());
-  const intermediate = new Authority(root, "intermediate", new Authority(root, "root"), 40);
+  const intermediate = new CertificateAuthority(
+    root,
+    "intermediate",
+    new CertificateAuthority(root, "root"),
+    40,
+  );
   const member = intermediate.issue("member");
   writeFileSync(member.certFile, member.cert + intermediate.cert);
   watch.add("peer", member);
@@ -100,7 +108,7 @@ test("a client's certificate and its CA count until its last connection closes",
 
 test("of many clients, those that expire first are reported", () => {
   const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
-  const authority = new Authority(root, "clients");
+  const authority = new CertificateAuthority(root, "clients");
   for (const days of [9, 5, 7, 8, 3, 6]) {
     watch.trackClient(new Socket(), new X509Certificate(authority.issue("app", { days }).cert));
   }

@@ -18,7 +18,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { type ConnectionOptions, connect, type TLSSocket } from "node:tls";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
-import { Authority, type Identity } from "../../../test/support/net/authority.ts";
+import { CertificateAuthority, type Identity } from "../../../test/support/net/authority.ts";
 import { findRoot } from "../../../test/support/repository.ts";
 import { until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
@@ -32,7 +32,7 @@ import { generateCert } from "./self-cert.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-secured-"));
 after(() => rmSync(root, { recursive: true }));
 
-const authority = new Authority(root);
+const authority = new CertificateAuthority(root);
 const server = authority.issue("server");
 const client = authority.issue("client", { hosts: [] });
 
@@ -128,7 +128,7 @@ test("a session is resumed, but not after the trusted CAs change", async () => {
   assert.match(testPort.refusals.at(-1)!, /^transport: certificate serial [0-9a-f]+ revoked$/);
   assert.equal(first!.socket.destroyed, false);
 
-  const next = new Authority(root, "next");
+  const next = new CertificateAuthority(root, "next");
   const newcomer = next.issue("newcomer", { hosts: [] });
   const known = authority.issue("known", { hosts: [] });
   const admitted = await testPort.connect(known);
@@ -154,7 +154,7 @@ test("a client whose certificate has expired cannot resume its session", async (
 test("without a CA file, the system CAs are loaded in time slices", async (t) => {
   const certFile = join(root, "replaced.crt");
   const bundle = join(root, "system.crt");
-  const others = ["one", "two", "three"].map((name) => new Authority(root, name));
+  const others = ["one", "two", "three"].map((name) => new CertificateAuthority(root, name));
   writeFileSync(certFile, server.cert);
   writeFileSync(bundle, [authority, ...others].map(({ cert }) => cert).join("\n"));
   const before = process.env["SSL_CERT_FILE"];
@@ -165,7 +165,7 @@ test("without a CA file, the system CAs are loaded in time slices", async (t) =>
   });
   const testPort = await new TestPort({ certFile, clientCertAuth: true }).open();
   const clients = others.map((one) => one.issue("friend", { hosts: [] }));
-  const newcomer = new Authority(root, "newest").issue("friend", { hosts: [] });
+  const newcomer = new CertificateAuthority(root, "newest").issue("friend", { hosts: [] });
   const areAdmitted = async (): Promise<boolean[]> =>
     Promise.all(
       [...clients, newcomer].map(async (one) => (await testPort.connect(one)) !== undefined),
@@ -222,7 +222,7 @@ test("a new certificate is not used until its key is written, even if the key ty
 });
 
 test("an intermediate CA in the bundle is a trust anchor", async () => {
-  const middle = new Authority(root, "middle", authority);
+  const middle = new CertificateAuthority(root, "middle", authority);
   const member = middle.issue("member", { hosts: [] });
   const testPort = await new TestPort({ trustedCaFile: middle.certFile }).open();
   assert.ok(await testPort.connect(member));
@@ -246,7 +246,7 @@ test("a certificate that fails OpenSSL's key usage check is rejected", async () 
 
 test("a certificate that names a trusted CA but was signed with another key is rejected", async () => {
   const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
-  const impostor = new Authority(mkdtempSync(join(root, "impostor-")));
+  const impostor = new CertificateAuthority(mkdtempSync(join(root, "impostor-")));
   const forged = impostor.issue("root", { hosts: [] });
   assert.equal(await testPort.connect(forged), undefined);
   assert.equal(await testPort.connect({ ...forged, cert: forged.cert + impostor.cert }), undefined);
@@ -308,8 +308,8 @@ test("a client's source address must match an IP address or DNS name in its cert
 });
 
 test("revoking an intermediate CA rejects its clients", async () => {
-  const top = new Authority(root, "top");
-  const middle = new Authority(root, "revoked-middle", top);
+  const top = new CertificateAuthority(root, "top");
+  const middle = new CertificateAuthority(root, "revoked-middle", top);
   const leaf = middle.issue("leaf", { hosts: [] });
   const chain = { ...leaf, cert: leaf.cert + middle.cert };
   top.revoke();

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MembershipFixture, OWN } from "../../../test/support/membership-fixture.ts";
+import { LOCAL_ID, MembershipFixture } from "../../../test/support/membership-fixture.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { Leadership } from "./leadership.ts";
@@ -11,13 +11,16 @@ const THREE = 0x33n;
 /** Returns a leader that is shutting down, in a connected three-member cluster. */
 function stoppingLeader() {
   const cluster = new MembershipFixture();
-  cluster.has(OWN, "http://1:1").has(TWO, "http://2:2").has(THREE, "http://3:3");
+  cluster
+    .withMember(LOCAL_ID, "http://1:1")
+    .withMember(TWO, "http://2:2")
+    .withMember(THREE, "http://3:3");
   cluster.connected(TWO).clock.pass(1);
   cluster.connected(THREE);
   const targets: bigint[] = [];
   const raft = {
     isLeader: true,
-    lead: OWN,
+    lead: LOCAL_ID,
     transferLeadership: (to: bigint) => targets.push(to),
   };
   const leadership = new Leadership({
@@ -27,7 +30,7 @@ function stoppingLeader() {
     network: { activeSinceMs: (id) => cluster.activeSinceMs.get(id) },
     raft: raft as unknown as Raft,
     members: cluster.applied.state.members,
-    memberId: OWN,
+    memberId: LOCAL_ID,
     options: { electionMs: 1000, tickMs: 100, initialElectionTickAdvance: true, name: "m1" },
     wake() {},
   });

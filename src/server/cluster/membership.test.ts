@@ -1,6 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MembershipFixture, newResponse, OWN } from "../../../test/support/membership-fixture.ts";
+import {
+  LOCAL_ID,
+  MembershipFixture,
+  recordResponse,
+} from "../../../test/support/membership-fixture.ts";
 import { decodeMember } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { ConfChangeType } from "../../wire/generated/messages/raft.ts";
@@ -12,16 +16,16 @@ const FOUR = 0x44n;
 
 function three(isStrict = true): MembershipFixture {
   return new MembershipFixture(isStrict)
-    .has(OWN, "http://1:1")
-    .has(TWO, "http://2:2")
-    .has(THREE, "http://3:3")
+    .withMember(LOCAL_ID, "http://1:1")
+    .withMember(TWO, "http://2:2")
+    .withMember(THREE, "http://3:3")
     .connected(TWO, THREE);
 }
 
 test("an added member's ID comes from its URLs and the time; the response waits for raft", () => {
   const cluster = three();
   const { membership, clock } = cluster;
-  const response = newResponse();
+  const response = recordResponse();
   membership.add(["http://5:5", "http://4:4"], true, response.done);
   const [change] = cluster.proposed;
   const second = Math.floor(clock.wallMs() / 1000);
@@ -42,16 +46,16 @@ test("an added member's ID comes from its URLs and the time; the response waits 
 });
 
 test("the last voter cannot be removed, strict check or not", () => {
-  const cluster = new MembershipFixture(false).has(OWN, "http://1:1");
-  const response = newResponse();
-  cluster.membership.remove(OWN, response.done);
+  const cluster = new MembershipFixture(false).withMember(LOCAL_ID, "http://1:1");
+  const response = recordResponse();
+  cluster.membership.remove(LOCAL_ID, response.done);
   assert.equal(response.value, Errors.MemberNotEnoughStarted.message);
   assert.deepEqual(cluster.proposed, []);
 });
 
 test("a change that fails validation at apply time returns that error", () => {
   const cluster = three();
-  const response = newResponse();
+  const response = recordResponse();
   cluster.membership.update(TWO, ["http://3:3"], response.done);
   cluster.settle();
   assert.equal(response.value, Errors.PeerURLExist.message);
@@ -62,7 +66,7 @@ test("a change that fails validation at apply time returns that error", () => {
 
 test("without a leader a change waits for one until it times out", () => {
   const cluster = three();
-  const response = newResponse();
+  const response = recordResponse();
   cluster.proposeResult = "unavailable";
   cluster.membership.update(TWO, ["http://2:9"], response.done);
   cluster.clock.pass(100);
@@ -81,7 +85,7 @@ test("without a leader a change waits for one until it times out", () => {
 
 test("a stopping member fails all pending changes", () => {
   const cluster = three();
-  const [before, after] = [newResponse(), newResponse()];
+  const [before, after] = [recordResponse(), recordResponse()];
   cluster.membership.update(TWO, ["http://2:9"], before.done);
   cluster.membership.stop();
   cluster.membership.update(TWO, ["http://2:9"], after.done);
@@ -91,7 +95,7 @@ test("a stopping member fails all pending changes", () => {
 test("strict check: an addition needs a connected quorum of the new configuration", () => {
   const cluster = three();
   const add = (isLearner = false) => {
-    const response = newResponse();
+    const response = recordResponse();
     cluster.membership.add(["http://4:4"], isLearner, response.done);
     return response.value ?? "proposed";
   };
@@ -106,15 +110,15 @@ test("strict check: an addition needs a connected quorum of the new configuratio
 });
 
 test("strict check: no addition while earlier added members have not started", () => {
-  const cluster = new MembershipFixture().has(OWN, "http://1:1");
+  const cluster = new MembershipFixture().withMember(LOCAL_ID, "http://1:1");
   const add = (isLearner = false) => {
-    const response = newResponse();
+    const response = recordResponse();
     cluster.membership.add(["http://9:9"], isLearner, response.done);
     return response.value ?? "proposed";
   };
   // A cluster of one may always add a member, although it has no connections.
   assert.equal(add(), "proposed");
-  cluster.has(TWO, "http://2:2", { name: "" }).connected(TWO);
+  cluster.withMember(TWO, "http://2:2", { name: "" }).connected(TWO);
   assert.equal(add(), Errors.MemberNotEnoughStarted.message);
   assert.equal(add(true), "proposed");
 });
@@ -122,7 +126,7 @@ test("strict check: no addition while earlier added members have not started", (
 test("strict check: a removal must leave a healthy quorum", () => {
   const cluster = three();
   const remove = (id: bigint) => {
-    const response = newResponse();
+    const response = recordResponse();
     cluster.membership.remove(id, response.done);
     return response.value ?? "proposed";
   };
@@ -130,35 +134,35 @@ test("strict check: a removal must leave a healthy quorum", () => {
   cluster.activeSinceMs.delete(THREE);
   // Two of three members are up: only the one that is down may be removed.
   assert.equal(remove(TWO), Errors.Unhealthy.message);
-  assert.equal(remove(OWN), Errors.Unhealthy.message);
+  assert.equal(remove(LOCAL_ID), Errors.Unhealthy.message);
   assert.equal(remove(THREE), "proposed");
-  cluster.has(FOUR, "http://4:4", { isLearner: true, name: "" });
+  cluster.withMember(FOUR, "http://4:4", { isLearner: true, name: "" });
   assert.equal(remove(FOUR), "proposed");
-  const alone = new MembershipFixture().has(OWN, "http://1:1");
-  const response = newResponse();
-  alone.membership.remove(OWN, response.done);
+  const alone = new MembershipFixture().withMember(LOCAL_ID, "http://1:1");
+  const response = recordResponse();
+  alone.membership.remove(LOCAL_ID, response.done);
   assert.equal(response.value, Errors.MemberNotEnoughStarted.message);
 });
 
 test("without the strict check every change is proposed", () => {
   const cluster = three(false);
   cluster.activeSinceMs.clear();
-  cluster.membership.add(["http://4:4"], false, newResponse().done);
-  cluster.membership.remove(TWO, newResponse().done);
+  cluster.membership.add(["http://4:4"], false, recordResponse().done);
+  cluster.membership.remove(TWO, recordResponse().done);
   assert.equal(cluster.proposed.length, 2);
 });
 
 // --- promotion
 
 function withLearner(match: number): MembershipFixture {
-  const cluster = three().has(FOUR, "http://4:4", { isLearner: true });
-  cluster.match.set(OWN, 1000).set(TWO, 1000).set(THREE, 990).set(FOUR, match);
+  const cluster = three().withMember(FOUR, "http://4:4", { isLearner: true });
+  cluster.match.set(LOCAL_ID, 1000).set(TWO, 1000).set(THREE, 990).set(FOUR, match);
   return cluster;
 }
 
 test("a learner with 90% of the leader's log is promoted", () => {
   const cluster = withLearner(899);
-  const response = newResponse();
+  const response = recordResponse();
   cluster.promotion.promote(FOUR, response.done);
   assert.equal(response.value, Errors.LearnerNotReady.message);
   cluster.match.set(FOUR, 900);
@@ -180,7 +184,7 @@ test("a learner with 90% of the leader's log is promoted", () => {
 
 test("the leader checks a learner only after applying all committed entries", () => {
   const cluster = withLearner(1000);
-  const response = newResponse();
+  const response = recordResponse();
   cluster.commitIndex = cluster.applied.state.appliedIndex + 1;
   cluster.promotion.promote(FOUR, response.done);
   assert.equal(cluster.proposed.length, 0);
@@ -197,13 +201,13 @@ test("a follower forwards to the leader, and retries when the response is not us
     () => ({ status: 500, headers: {}, body: Buffer.from("Internal Server Error") }),
     () => ({ status: 200, headers: {}, body }),
   ];
-  const response = newResponse();
+  const response = recordResponse();
   cluster.promotion.promote(FOUR, response.done);
   cluster.clock.pass(1000);
   assert.deepEqual(response.value, ["http://x:1"]);
-  assert.equal(cluster.asked.length, 3);
-  assert.equal(cluster.asked[0]!.url, "http://2:2");
-  assert.equal(cluster.asked[0]!.path, `/members/promote/${FOUR}`);
+  assert.equal(cluster.peerRequests.length, 3);
+  assert.equal(cluster.peerRequests[0]!.url, "http://2:2");
+  assert.equal(cluster.peerRequests[0]!.path, `/members/promote/${FOUR}`);
 });
 
 test("a promotion whose response was lost succeeds and happens once", () => {
@@ -212,13 +216,13 @@ test("a promotion whose response was lost succeeds and happens once", () => {
   const rejectionBody = Buffer.from("membership: can only promote a learner member\n");
   const rejected = () => ({ status: 412, headers: {}, body: rejectionBody });
   cluster.responses = [() => new Error("read: connection reset by peer"), rejected, rejected];
-  const response = newResponse();
+  const response = recordResponse();
   cluster.promotion.promote(FOUR, response.done);
   cluster.clock.pass(100);
-  assert.equal(cluster.asked.length, 2);
+  assert.equal(cluster.peerRequests.length, 2);
   // This member has not applied the promotion yet.
   assert.deepEqual([response.value], [undefined]);
-  cluster.membership.promote(FOUR, newResponse().done);
+  cluster.membership.promote(FOUR, recordResponse().done);
   cluster.settle();
   cluster.clock.pass(100);
   assert.equal(response.value?.length, 4);
@@ -234,7 +238,7 @@ test("the leader's rejection of a promotion is final", () => {
     const cluster = withLearner(1000);
     cluster.lead = THREE;
     cluster.responses = [() => ({ status, headers: {}, body: Buffer.from(text) })];
-    const response = newResponse();
+    const response = recordResponse();
     cluster.promotion.promote(FOUR, response.done);
     assert.equal(response.value, error.message);
   }
@@ -243,7 +247,7 @@ test("the leader's rejection of a promotion is final", () => {
 test("a promotion on a follower without a leader times out", () => {
   const cluster = withLearner(1000);
   cluster.lead = 0n;
-  const response = newResponse();
+  const response = recordResponse();
   cluster.promotion.promote(FOUR, response.done);
   cluster.clock.pass(6999);
   assert.equal(response.value, undefined);

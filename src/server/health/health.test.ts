@@ -81,7 +81,7 @@ test("only administrators see clients, and only authenticated users see addresse
   const client = { subject: "CN=payroll", source: "10.0.0.21", expiresUnixMs: cluster.wallMs };
   cluster.setStats({ certificates: [{ kind: "client", ...client }] });
   cluster.put(cluster.member(1), `${THROTTLE_PREFIX}user=payroll`, "rate=0");
-  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   cluster.failProbes(1, 3, "dial tcp 10.0.0.13:2380: connect: connection refused");
   const visible = (audience: "admin" | "user" | "unauthenticated"): boolean[] => {
     const text = JSON.stringify(cluster.report(1, audience), (_, value) =>

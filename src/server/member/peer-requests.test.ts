@@ -1,7 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { hashOf } from "../../../test/model/hash-of.ts";
-import { CLUSTER, MembershipFixture, OWN } from "../../../test/support/membership-fixture.ts";
+import {
+  CLUSTER_ID,
+  LOCAL_ID,
+  MembershipFixture,
+} from "../../../test/support/membership-fixture.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
@@ -34,7 +38,7 @@ class Peer {
   denial: RpcError | null = null;
 
   constructor() {
-    this.cluster = new MembershipFixture().has(OWN, "http://1:1");
+    this.cluster = new MembershipFixture().withMember(LOCAL_ID, "http://1:1");
     const { clock, applied, promotion, appliedWait } = this.cluster;
     const { state } = applied;
     const confirmRead = (waiter: ReadWaiter): boolean => {
@@ -49,7 +53,7 @@ class Peer {
       electionMs: 1000,
       retryMs: 500,
       sharesCheckpoints: false,
-      memberId: OWN,
+      memberId: LOCAL_ID,
       options: { name: "m1", clientUrls: [] },
       term: () => 1,
       propose() {},
@@ -59,8 +63,8 @@ class Peer {
     this.requests = new PeerRequests({
       clock,
       log: silentLogger,
-      memberId: OWN,
-      clusterId: CLUSTER,
+      memberId: LOCAL_ID,
+      clusterId: CLUSTER_ID,
       state,
       members: state.members,
       promotion,
@@ -142,8 +146,8 @@ test("GET /downgrade/enabled needs a linearizable read", () => {
 test("promotion: errors have the status codes that etcd's members expect", () => {
   const peer = new Peer();
   const { cluster } = peer;
-  cluster.has(LEARNER, "http://4:4", { isLearner: true });
-  cluster.match.set(OWN, 100).set(LEARNER, 50);
+  cluster.withMember(LEARNER, "http://4:4", { isLearner: true });
+  cluster.match.set(LOCAL_ID, 100).set(LEARNER, 50);
   const promote = (id: bigint | string) => peer.statusAndText("POST", `/members/promote/${id}`);
   assert.deepEqual(promote("x1"), [404, "member x1 not found in cluster\n"]);
   assert.deepEqual(promote(2n ** 64n), [404, `member ${2n ** 64n} not found in cluster\n`]);

@@ -50,7 +50,7 @@ function stopped(snapshotCount: number): [SmallCluster, readonly MemberRecord[]]
   const cluster = SmallCluster.started(1, 2, { snapshotCount });
   cluster.putMany(cluster.leader!, 30);
   assert.ok(cluster.awaitResponses());
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   const members = cluster.member(1).members.all();
   for (const at of [1, 2]) cluster.kill(at);
   return [cluster, members];
@@ -112,7 +112,7 @@ test("a follower corrects the membership in a snapshot that another program wrot
     cluster.putMany(leader, 400);
     assert.ok(cluster.awaitResponses());
     cluster.world.network.heal();
-    assert.ok(cluster.awaitEqual());
+    assert.ok(cluster.awaitApplied());
     assert.ok(cluster.snapshotsOf(follower).length > 0);
     assert.deepEqual(follower.members.all(), members);
     assert.ok(follower.members.isRemoved(7n), "the database was not the leader's");

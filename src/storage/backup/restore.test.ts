@@ -105,7 +105,7 @@ class Fixture {
       () => (outcome = true),
       (error: Error) => (outcome = error),
     );
-    await this.world.settleUntil(() => outcome !== undefined);
+    await this.world.runUntilAsync(() => outcome !== undefined);
     if (outcome !== true) throw outcome;
   }
 }

@@ -92,7 +92,7 @@ export class MixedMember {
   async exited(): Promise<void> {
     const running = this.#process;
     this.#process = null;
-    await running?.ended();
+    await running?.waitForExit();
   }
 
   async metric(name: string): Promise<number> {

@@ -11,7 +11,7 @@ import { SecureCluster, type SecureMember } from "../../integration/cluster/secu
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { runMixedLoad } from "../../support/mixed-load.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
-import { Authority, type Identity } from "../../support/net/authority.ts";
+import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { eventually } from "./mixed-cluster.ts";
 
 const OPERATIONS = 200;
@@ -19,11 +19,11 @@ const OPERATIONS = 200;
 const root = mkdtempSync(join(tmpdir(), "quorate-secure-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const ca = new Authority(root);
+const ca = new CertificateAuthority(root);
 const clients: Readonly<Record<string, Identity | undefined>> = {
   known: ca.issue("known", { hosts: [] }),
   anonymous: undefined,
-  foreign: new Authority(root, "foreign").issue("foreign", { hosts: [] }),
+  foreign: new CertificateAuthority(root, "foreign").issue("foreign", { hosts: [] }),
   expired: ca.issue("late", { hosts: [], days: -1 }),
   serverOnly: ca.issue("servers", { hosts: [], usages: ["serverAuth"] }),
   wrongAddress: ca.issue("elsewhere", { hosts: ["10.1.2.3"] }),

@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { closeSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { endWithTest } from "../../support/end-with-test.ts";
+import { killOnExit } from "../../support/end-with-test.ts";
 import { request } from "./raw-http.ts";
 import { TimeoutError } from "./timeouts.ts";
 
@@ -123,7 +123,7 @@ export class GoldenMember {
       this.#exit = error.message;
     });
     // A leaked server could respond to the next run's requests.
-    endWithTest(this.#process);
+    killOnExit(this.#process);
   }
 
   /** Resolves when the cluster version is set and the member, unless a learner, is healthy. */

@@ -132,7 +132,11 @@ test("Observe and a waiting Lock call fail when their user is deleted", () => {
   const { leader } = decodeCampaignResponse(won.response!);
   const seen: Uint8Array[] = [];
   const observer = new FakeStream((message) => seen.push(message), fixture.metadata("ann"));
-  fixture.served.listen(Election.Observe, encodeLeaderRequest({ name: bytes("a") }), observer);
+  fixture.served.callServerStream(
+    Election.Observe,
+    encodeLeaderRequest({ name: bytes("a") }),
+    observer,
+  );
   const contender = new FakeUnary(fixture.metadata("ann"));
   fixture.served.call(Lock.Lock, encodeLockRequest({ name: bytes("a") }), contender);
   fixture.run(100);
@@ -252,7 +256,7 @@ test("locks and elections need permission for their keys", () => {
   assert.equal(leader("a"), "");
   const call = new FakeStream(() => {}, fixture.metadata("ann"));
   const request = encodeLeaderRequest({ name: bytes("b") });
-  fixture.served.listen(Election.Observe, request, call);
+  fixture.served.callServerStream(Election.Observe, request, call);
   fixture.run(100);
   assert.equal(call.error?.message, DENIED);
 });

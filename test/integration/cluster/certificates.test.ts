@@ -9,7 +9,7 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
-import { Authority } from "../../support/net/authority.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { SecureCluster, type SecureMember } from "./secure-cluster.ts";
 
@@ -85,7 +85,10 @@ class Writers {
 }
 
 test("no request fails during a CA rotation, and the old CA is rejected afterward", async () => {
-  const [old, next] = [new Authority(root, "old"), new Authority(root, "next")];
+  const [old, next] = [
+    new CertificateAuthority(root, "old"),
+    new CertificateAuthority(root, "next"),
+  ];
   const cluster = await SecureCluster.start(root, [OUR_ETCD, OUR_ETCD, OUR_ETCD], old);
   const writers = new Writers(cluster);
   try {

@@ -9,7 +9,7 @@ import { text } from "node:stream/consumers";
 import { Client } from "../../../src/client/rpc/client.ts";
 import type { ClientTls } from "../../../src/net/grpc/client-tls.ts";
 import { BARE_ENVIRONMENT } from "../../support/member-process.ts";
-import type { Authority, Identity } from "../../support/net/authority.ts";
+import type { CertificateAuthority, Identity } from "../../support/net/authority.ts";
 import { freePort } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";
 import { RELAXED_TIMEOUT_FLAGS } from "./process-cluster.ts";
@@ -101,7 +101,7 @@ export class SecureCluster {
   static async start(
     directory: string,
     programs: readonly string[],
-    ca: Authority,
+    ca: CertificateAuthority,
     flags: readonly string[] = [],
   ): Promise<SecureCluster> {
     const members: SecureMember[] = [];
@@ -141,7 +141,7 @@ export class SecureCluster {
   }
 
   /** Replaces all member and client certificates with new ones from this CA. */
-  installCertificates(ca: Authority): void {
+  installCertificates(ca: CertificateAuthority): void {
     const install = (identity: Identity, certFiles: CertFiles): void => {
       copyFileSync(identity.certFile, certFiles.certFile);
       copyFileSync(identity.keyFile, certFiles.keyFile);

@@ -19,7 +19,7 @@ test("a SIGHUP that was ignored at startup stays ignored, as nohup expects", asy
   member.child.kill("SIGHUP");
   await member.client.kv.put({ key: bytes("after"), value: bytes("SIGHUP") });
   // SIGINT and SIGTERM stop etcd even if the shell ignores them, as for "etcd &" in a script.
-  assert.equal(await member.endedBy("SIGINT"), "SIGINT");
+  assert.equal(await member.stopAndGetSignal("SIGINT"), "SIGINT");
   assert.match(log(), /closed etcd server/);
 });
 

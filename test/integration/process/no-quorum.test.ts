@@ -10,7 +10,7 @@ import { after, test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { STATUS_PING_PAYLOAD } from "../../../src/wire/rpc.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
-import { Authority } from "../../support/net/authority.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
 import { programPath } from "../../support/programs.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { ProcessCluster } from "../cluster/process-cluster.ts";
@@ -77,7 +77,7 @@ test("a member that starts without a quorum serves only its status, and other cl
 
 test("with TLS and authentication, a leaderless member reports its status without addresses", async (t) => {
   const folder = mkdtempSync(join(root, "secure-"));
-  const issuer = new Authority(folder, "authority");
+  const issuer = new CertificateAuthority(folder, "authority");
   const cluster = await SecureCluster.start(folder, [OUR_ETCD, OUR_ETCD], issuer);
   t.after(() => cluster.close());
   const [last, other] = [cluster.members[0]!, cluster.members[1]!];

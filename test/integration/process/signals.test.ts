@@ -21,7 +21,7 @@ test("signals that etcd ignores have no effect", async () => {
     member.child.kill(signal);
     await member.client.kv.put({ key: bytes("after"), value: bytes(signal) });
   }
-  assert.equal(await member.endedBy("SIGTERM"), "SIGTERM");
+  assert.equal(await member.stopAndGetSignal("SIGTERM"), "SIGTERM");
   assert.doesNotMatch(log(), /debugger|inspector/i);
 });
 
@@ -49,6 +49,6 @@ test("signals that etcdctl ignores do not end a watch", async () => {
 
 test("SIGHUP shuts the member down gracefully", async () => {
   const { member, log } = await startLogged(OUR_ETCD);
-  assert.equal(await member.endedBy("SIGHUP"), "SIGHUP");
+  assert.equal(await member.stopAndGetSignal("SIGHUP"), "SIGHUP");
   assert.match(log(), /"hangup"[\s\S]*closed etcd server/);
 });

@@ -5,12 +5,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { OUR_ETCD } from "../../support/member-process.ts";
-import { Authority } from "../../support/net/authority.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
 import { SecureCluster } from "../cluster/secure-cluster.ts";
 
 test("a throttle on a certificate name also covers the JSON gateway", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "quorate-throttles-"));
-  const issuer = new Authority(folder, "authority");
+  const issuer = new CertificateAuthority(folder, "authority");
   const cluster = await SecureCluster.start(folder, [OUR_ETCD], issuer);
   t.after(async () => {
     await cluster.close();

@@ -24,7 +24,7 @@ import { METHODS, Paths } from "../../../src/wire/generated/services.ts";
 import { Code } from "../../../src/wire/status.ts";
 import { FakeStream } from "../../simulation/watch/fake-call.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
-import { Authority } from "../../support/net/authority.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
 import { atIntervals, until, WAIT_MS } from "../../support/until.ts";
 import { LinkProxy } from "../cluster/link-proxy.ts";
@@ -213,7 +213,7 @@ test("a slow watcher is detached from its group and misses no events", async () 
   await until(() => seenBy(fast, 1).length === 20);
   assert.ok(slowCall.queuedBytes < 2 << 20);
   await until(() => {
-    slowCall.take(1);
+    slowCall.read(1);
     return seenBy(slow, 0).length === 20 && seenBy(slow, 1).length === 20;
   });
   for (const received of [fast, slow]) {
@@ -374,7 +374,7 @@ test("a namespace hides its prefix and all keys outside it", async () => {
 });
 
 test("the proxy's client certificate must not have a common name", () => {
-  const { certFile, keyFile } = new Authority(root).issue("ann");
+  const { certFile, keyFile } = new CertificateAuthority(root).issue("ann");
   const flags = ["--cert", certFile, "--key", keyFile];
   const { status, stderr } = spawnSync(OUR_ETCD, ["grpc-proxy", "start", ...flags]);
   assert.equal(`${status} ${stderr}`, `1 cert has non empty Common Name (ann): ${certFile}\n`);
@@ -572,7 +572,7 @@ test("a namespace rejects snapshots and the admin API, which cover all keys", as
 });
 
 test("incomplete TLS flags are an error, not a plaintext proxy", async () => {
-  const { certFile, keyFile } = new Authority(root).issue("");
+  const { certFile, keyFile } = new CertificateAuthority(root).issue("");
   const listen = ["grpc-proxy", "start", "--listen-addr", `127.0.0.1:${await freePort()}`];
   for (const [flags, message] of [
     [["--trusted-ca-file", certFile], /KeyFile and CertFile are not presented/],

@@ -10,7 +10,7 @@ import { Client } from "../../../src/client/rpc/client.ts";
 import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
-import { Authority, type Identity } from "../../support/net/authority.ts";
+import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { freePorts } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";
 import { InProcessMember } from "./in-process-member.ts";
@@ -18,7 +18,7 @@ import { InProcessMember } from "./in-process-member.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-audit-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const ca = new Authority(root);
+const ca = new CertificateAuthority(root);
 const admin = ca.issue("root", { hosts: [] });
 const SECRET = "secret-7";
 
@@ -101,7 +101,7 @@ test("audit records have the caller, keys and result, but no values or passwords
     await kv.put({ key: Buffer.from([0xff]), value });
     watcher.close();
     await within(response, "the end of the watch");
-    const foreign = new Authority(root, "foreign").issue("eve", { hosts: [] });
+    const foreign = new CertificateAuthority(root, "foreign").issue("eve", { hosts: [] });
     assert.equal(await isAdmitted({ kind: "http", number: port }, ca.cert, foreign), false);
   });
 

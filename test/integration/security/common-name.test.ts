@@ -7,14 +7,14 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
-import { Authority, type Identity } from "../../support/net/authority.ts";
+import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { freePorts } from "../../support/ports.ts";
 import { InProcessMember } from "./in-process-member.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-names-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const ca = new Authority(root);
+const ca = new CertificateAuthority(root);
 
 function connect(port: number, { cert, key }: Identity): Client {
   const tls = { ca: ca.cert, cert, key };

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { after, type TestContext, test } from "node:test";
 import { type Handshake, HandshakeQueue } from "../../../src/net/tls/handshake-queue.ts";
 import { SteppedClock } from "../../support/manual-clock.ts";
-import { Authority } from "../../support/net/authority.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
 import { TestServer } from "../../support/net/test-server.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-handshakes-"));
@@ -37,7 +37,7 @@ async function longestBurst(): Promise<number> {
 
 /** Returns how many silent connections are still open after an hour. */
 async function silentAfterAnHour(t: TestContext): Promise<number> {
-  const target = new TestServer({ tls: new Authority(root).issue("server") });
+  const target = new TestServer({ tls: new CertificateAuthority(root).issue("server") });
   const address = await target.listen("https://127.0.0.1:0");
   const sockets = Array.from({ length: FLOOD }, () =>
     connect(Number(address.split(":")[1]), "127.0.0.1"),

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { connect } from "node:net";
 import { after, before, test } from "node:test";
 import { MAX_PEER_REQUEST_BYTES, RequestBodies } from "../../../src/net/peer/http-bodies.ts";
-import { type Node, portOf, raw, startNode } from "../../support/net/peers.ts";
+import { type Node, portOf, rawRequest, startNode } from "../../support/net/peers.ts";
 
 const MIB = 1024 * 1024;
 /** Far above what any request needs, and quick to send. */
@@ -40,7 +40,7 @@ function flood(path: string): Promise<number> {
 
 test("an oversized body is rejected, and an endless one is disconnected", async () => {
   const body = "x".repeat(MAX_PEER_REQUEST_BYTES + 1);
-  const response = await raw(node, "/leases", { method: "POST", body });
+  const response = await rawRequest(node, "/leases", { method: "POST", body });
   assert.deepEqual([response.status, response.headers.connection], [400, "close"]);
   for (const path of ["/leases", "/leases/internal", "/members/hashkv"]) {
     const sentBytes = await flood(path);

@@ -8,15 +8,15 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { TlsAcceptor } from "../../../src/net/tls/acceptor.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
-import { Authority, type Identity } from "../../support/net/authority.ts";
+import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { freePort } from "../../support/ports.ts";
 import { InProcessMember } from "./in-process-member.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-ports-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const ca = new Authority(root);
-const foreign = new Authority(root, "foreign");
+const ca = new CertificateAuthority(root);
+const foreign = new CertificateAuthority(root, "foreign");
 const server = ca.issue("node1");
 /** Issued like kubeadm's: for client use only, without host names. */
 const healthcheck = ca.issue("healthcheck", { hosts: [], usages: ["clientAuth"] });

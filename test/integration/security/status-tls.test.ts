@@ -8,12 +8,12 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { assertGolden } from "../../simulation/status/golden.ts";
 import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
-import { Authority, type Identity } from "../../support/net/authority.ts";
+import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
 import { programPath } from "../../support/programs.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-status-"));
-const ca = new Authority(root, "etcd-ca");
+const ca = new CertificateAuthority(root, "etcd-ca");
 const server = ca.issue("m1");
 const admin = ca.issue("admin");
 const [ports, tlsPort] = [await freePorts(), await freePort()];

@@ -18,7 +18,7 @@ import { PeerTransport } from "../../../src/net/peer/transport.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { Method } from "../../../src/wire/rpc.ts";
 import { SteppedClock } from "../../support/manual-clock.ts";
-import { Authority } from "../../support/net/authority.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
 import { type FakeClientSocket, FakeListener } from "../../support/net/fake-socket.ts";
 import { RecordingHandlers } from "../../support/net/peers.ts";
 import { frame, grpcHeaders, headerBlock, uint32 } from "../../support/net/raw-client.ts";
@@ -54,12 +54,12 @@ interface Costs {
 
 async function costsOf(client: FakeClientSocket, { begin = [], packets }: Attack): Promise<Costs> {
   await client.send(begin);
-  const setupBytes = client.takenBytes;
+  const setupBytes = client.consumedBytes;
   let packetCount = 0;
   const { steps, copiedBytes } = await workOf(async () => {
     packetCount = await client.send(packets);
   });
-  const bytes = client.takenBytes - setupBytes;
+  const bytes = client.consumedBytes - setupBytes;
   const freeSteps = CONNECTION_STEPS + packetCount * PACKET_STEPS;
   return { bytes, steps: Math.max(0, steps - freeSteps) / bytes, copies: copiedBytes / bytes };
 }
@@ -86,7 +86,7 @@ const gateway: Gateway = {
 };
 
 function clientPort(url = "http://127.0.0.1:0"): FakeListener {
-  const tls = url.startsWith("https") ? new Authority(root).issue("server") : undefined;
+  const tls = url.startsWith("https") ? new CertificateAuthority(root).issue("server") : undefined;
   const port = new FakeListener(url);
   new TestServer({ tls, gateway }).server.serve([port.listener]);
   return port;
@@ -287,7 +287,7 @@ test("unauthenticated input causes constant work and retains constant memory per
     ([, { steps, copies }]) => steps > MAX_STEPS_PER_BYTE || copies > MAX_COPIES_PER_BYTE,
   );
   assert.deepEqual(overBudget, []);
-  const takenBytes = clients.reduce((sum, client) => sum + client.takenBytes, 0);
+  const takenBytes = clients.reduce((sum, client) => sum + client.consumedBytes, 0);
   const maxHeld = takenBytes * MAX_RETAINED_PER_BYTE + clients.length * CONNECTION_BYTES;
   assert.ok(held < maxHeld, `${held} bytes held for ${takenBytes}`);
   for (const client of clients) client.destroy();

@@ -67,7 +67,7 @@ test("if the leader fails during an action, the next leader continues auto-maint
     assert.notEqual(next, leader);
     fill(cluster, next, 200);
     cluster.start(node);
-    assert.ok(cluster.awaitEqual());
+    assert.ok(cluster.awaitApplied());
     cluster.world.runFor(HOUR_MS / 10);
   }
   assert.ok(caught >= 3, `only ${caught} crashes hit an action`);
@@ -93,7 +93,7 @@ test("a member that was down is defragmented after it restarts", () => {
   const others = cluster.running;
   for (const member of others) assert.ok(countActions(member, "defragment") >= 1);
   cluster.start(node);
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   cluster.world.runFor(2 * HOUR_MS);
   assert.deepEqual(cluster.failures, []);
   assertMaintained(cluster);

@@ -98,7 +98,7 @@ class Fixture {
   stream(request: kv.RangeRequestInit): unknown {
     const messages: Uint8Array[] = [];
     const call = new FakeStream((item) => messages.push(item));
-    this.served.listen(Paths.KV.RangeStream, kv.encodeRangeRequest(request), call);
+    this.served.callServerStream(Paths.KV.RangeStream, kv.encodeRangeRequest(request), call);
     this.until(() => call.hasEnded);
     const chunks = messages.map((item) => txn.decodeRangeStreamResponse(item).rangeResponse!);
     return [

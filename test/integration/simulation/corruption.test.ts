@@ -29,7 +29,7 @@ function filledCluster(size: number, options: Partial<MemberOptions> = {}): Smal
   cluster.put(cluster.leader!, "old", "new");
   cluster.grant(cluster.leader!, 0x4c454153455f4944n, 1000);
   for (let n = 0; n < KEYS; n++) cluster.put(cluster.leader!, `key${n}`, valueFor(n));
-  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   cluster.world.runFor(1000);
   return cluster;
 }
@@ -47,7 +47,7 @@ function assertRepaired(cluster: SmallCluster, node: number): void {
   assert.ok(cluster.until(isRepaired), "the member was not repaired");
   assert.ok(cluster.awaitReady());
   cluster.put(cluster.member(node), "after", "repair");
-  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   assert.deepEqual(cluster.failures, []);
   assert.equal(cluster.read(cluster.member(node), "key100"), valueFor(100));
   assert.equal(new Set(cluster.running.map(({ state }) => hashOf(state, 0).hash)).size, 1);

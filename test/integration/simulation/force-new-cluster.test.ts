@@ -118,7 +118,7 @@ test("a surviving learner becomes the voter of the new cluster", async () => {
   join(cluster, true);
   cluster.put(cluster.member(1), "k", "v");
   assert.ok(cluster.awaitResponses());
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   cluster.kill(1);
   for (let start = 1; start <= 2; start++) {
     cluster.kill(2);

@@ -120,6 +120,6 @@ test("a member that is restored late joins, even while another member is down", 
     put(cluster, "new");
   }
   cluster.start(1);
-  assert.ok(cluster.awaitReady() && cluster.awaitEqual());
+  assert.ok(cluster.awaitReady() && cluster.awaitApplied());
   assert.equal(cluster.read(cluster.member(1), "k"), "new");
 });

@@ -70,7 +70,7 @@ function openKeepAlive(member: Member) {
 /** Records the lease requests that a member receives. With `isEtcd` it has only etcd's paths. */
 function interceptLeaseRequests(cluster: SmallCluster, member: Member, isEtcd: boolean): string[] {
   const paths: string[] = [];
-  const handlers = cluster.world.network.port(BigInt(cluster.numberOf(member)))!.handlers!;
+  const handlers = cluster.world.network.networkOf(BigInt(cluster.numberOf(member)))!.handlers!;
   const handle = handlers.onRequest.bind(handlers);
   handlers.onRequest = (request, respond) => {
     if (request.path.endsWith("/leases")) paths.push(request.path);

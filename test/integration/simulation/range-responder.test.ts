@@ -329,7 +329,7 @@ class StreamedRange {
 
   constructor(member: Fixture, request: RangeRequestInit, isFast = true) {
     this.call.isFast = isFast;
-    member.listen(Paths.KV.RangeStream, encodeRangeRequest(request), this.call);
+    member.callServerStream(Paths.KV.RangeStream, encodeRangeRequest(request), this.call);
     member.world.runFor(1000);
   }
 }
@@ -390,14 +390,14 @@ test("a stream whose client does not read delays neither compaction nor a snapsh
   member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key }));
   member.world.runFor(1000);
   resumed!.call.isFast = true;
-  resumed!.call.take(Number.POSITIVE_INFINITY);
+  resumed!.call.read(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
   assert.deepEqual(resumed!.kvs, before.kvs, "the stream did not resume at its revision");
   const revision = member.member.mvcc.currentRevision;
   member.call(Paths.KV.Compact, encodeCompactionRequest({ revision }));
   member.world.runFor(5000);
   assert.equal(member.member.state.compaction.current, undefined, "compaction did not finish");
-  compacted!.call.take(Number.POSITIVE_INFINITY);
+  compacted!.call.read(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
   assert.equal(compacted!.call.error, Errors.Compacted);
 });

@@ -52,7 +52,7 @@ test("members restored from the same backup under different names form a cluster
   cluster.startAll();
   assert.ok(cluster.awaitReady());
   cluster.putAndWait("a");
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   cluster.world.runFor(60_000);
   assert.deepEqual(new Set(cluster.running.map(({ status }) => status.revision)), new Set([22]));
   assert.deepEqual([...cluster.startupErrors, ...cluster.errors, ...corruptMembers(cluster)], []);
@@ -124,7 +124,7 @@ test("a new member that was killed before the first election is not mistaken for
   cluster.put(cluster.leader!, "a", "1");
   assert.ok(cluster.awaitResponses());
   cluster.start(2);
-  assert.ok(cluster.awaitReady() && cluster.awaitEqual());
+  assert.ok(cluster.awaitReady() && cluster.awaitApplied());
 });
 
 test("a backup restored on only one member of a running cluster is rejected", () => {
@@ -149,7 +149,7 @@ test("a backup restored on only one member of a running cluster is rejected", ()
 function withOneKey(seed: number): SmallCluster {
   const cluster = SmallCluster.started(seed, 3);
   cluster.put(cluster.leader!, "a", "1");
-  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   return cluster;
 }
 
@@ -208,7 +208,7 @@ test("a member of another cluster at a failed member's address raises no alarm",
     created.startAll();
     assert.ok(created.awaitReady());
     created.put(created.leader!, "a", "1");
-    assert.ok(created.awaitResponses() && created.awaitEqual());
+    assert.ok(created.awaitResponses() && created.awaitApplied());
     return created;
   }) as [SmallCluster, SmallCluster];
   const [foreign] = other.running as [Member];

@@ -103,7 +103,7 @@ class CountingClient implements HeavyClient {
     const method = member.methods.get(path)!;
     this.#work = 0;
     if (method.kind === "unary") member.call(path, request, unary);
-    else if (method.kind === "server-stream") member.listen(path, request, stream);
+    else if (method.kind === "server-stream") member.callServerStream(path, request, stream);
     else member.open(path, stream).onMessage(request, 0, request.length);
     const call = method.kind === "unary" ? unary : stream;
     const isDone = (): boolean => {

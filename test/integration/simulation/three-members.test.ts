@@ -25,7 +25,7 @@ test("three members elect one leader and converge", () => {
     for (const member of cluster.running) cluster.put(member, "k", `of ${member.id}`);
     assert.ok(cluster.awaitResponses());
     assert.deepEqual(cluster.failures, []);
-    assert.ok(cluster.awaitEqual(), "the members did not converge");
+    assert.ok(cluster.awaitApplied(), "the members did not converge");
     assert.equal(new Set(cluster.running.map((member) => cluster.read(member, "k"))).size, 1);
   }
 });
@@ -46,7 +46,7 @@ test("any member can crash and recover", () => {
       assert.ok(cluster.awaitResponses(), "the remaining members do not accept writes");
       assert.deepEqual(cluster.failures, []);
       cluster.start(node);
-      assert.ok(cluster.awaitEqual(), `seed ${seed}: member ${node} did not catch up`);
+      assert.ok(cluster.awaitApplied(), `seed ${seed}: member ${node} did not catch up`);
       assert.equal(cluster.read(cluster.member(node), "k"), `${node}`);
     }
   }
@@ -70,7 +70,7 @@ test("if the leader's disk hangs, another member becomes the leader", () => {
     assert.ok(cluster.until(() => cluster.read(rest[1]!, "k") === "new leader"));
     disk.syncMs = syncMs;
     cluster.world.runFor(61_000);
-    assert.ok(cluster.awaitEqual(), `seed ${seed}: the members did not converge`);
+    assert.ok(cluster.awaitApplied(), `seed ${seed}: the members did not converge`);
     assert.equal(cluster.read(stuck, "k"), "new leader");
   }
 });
@@ -150,7 +150,7 @@ test("a follower that is far behind gets a few megabytes at a time", () => {
     cluster.put(leader, "k", "v".repeat(1e6));
     assert.ok(cluster.awaitResponses());
   }
-  const port = network.port(BigInt(cluster.numberOf(leader)))!;
+  const port = network.networkOf(BigInt(cluster.numberOf(leader)))!;
   const send = port.send.bind(port);
   let maxEntries = 0;
   port.send = (messages) => {
@@ -158,7 +158,7 @@ test("a follower that is far behind gets a few megabytes at a time", () => {
     send(messages);
   };
   network.heal();
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   assert.ok(maxEntries > 1 && maxEntries < 20, `${maxEntries} MB in one step`);
 });
 
@@ -177,7 +177,7 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
     const { revision } = cluster.leader!.status;
     const before = member.status.appliedIndex;
     cluster.world.network.heal();
-    assert.ok(cluster.awaitEqual(), `seed ${seed}: did not catch up`);
+    assert.ok(cluster.awaitApplied(), `seed ${seed}: did not catch up`);
     assert.ok(before > 0 && cluster.snapshotsOf(member).length > 0, "no snapshot was needed");
     assert.equal(cluster.read(member, "key399"), "value 399");
     assert.ok(cluster.until(() => revisions.at(-1) === revision));
@@ -188,11 +188,11 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
     cluster.world.runFor(6000);
     cluster.putMany(member, 100, "more");
     assert.ok(cluster.awaitResponses());
-    assert.ok(cluster.awaitEqual());
+    assert.ok(cluster.awaitApplied());
     const node = cluster.numberOf(member);
     cluster.crash(node);
     assert.equal(cluster.read(cluster.start(node), "key0"), "value 0");
-    assert.ok(cluster.awaitEqual());
+    assert.ok(cluster.awaitApplied());
     assert.deepEqual(cluster.failures, []);
   }
 });
@@ -210,7 +210,7 @@ test("the leader sends a fresh index checkpoint with its snapshot", () => {
   assert.ok(cluster.awaitResponses());
   const older = backend.checkpointId;
   cluster.world.network.heal();
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   assert.ok(cluster.snapshotsOf(member).length > 0);
   const { checkpointId } = backend;
   assert.notEqual(checkpointId, older);
@@ -220,7 +220,7 @@ test("the leader sends a fresh index checkpoint with its snapshot", () => {
   assert.ok(cluster.awaitResponses());
   cluster.crash(node);
   assert.equal(cluster.start(node).backend.checkpointId, checkpointId);
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   assert.deepEqual(cluster.failures, []);
 });
 
@@ -245,7 +245,7 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
     };
     return file;
   };
-  const handlers = network.port(machine)!.handlers!;
+  const handlers = network.networkOf(machine)!.handlers!;
   const receive = handlers.onSnapshot.bind(handlers);
   handlers.onSnapshot = (message) => {
     const sink = receive(message);
@@ -258,7 +258,7 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
     return { write: sink.write.bind(sink), end, abort: sink.abort.bind(sink) };
   };
   network.heal();
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   assert.ok(reads.before > 0 && reads.after === 0, JSON.stringify(reads));
   assert.equal(member.backend.checkpointId, cluster.leader!.backend.checkpointId);
   assert.equal(cluster.read(member, "key399"), "value 399");
@@ -275,14 +275,14 @@ test("an interrupted snapshot transfer resumes instead of restarting", () => {
   faults.snapshotCutOneIn = 1;
   faults.snapshotChunkBytes = 1000;
   let sentCount = 0;
-  const handlers = cluster.world.network.port(machine)!.handlers!;
+  const handlers = cluster.world.network.networkOf(machine)!.handlers!;
   const receive = handlers.onSnapshot.bind(handlers);
   handlers.onSnapshot = (message) => {
     sentCount++;
     return receive(message);
   };
   cluster.world.network.heal();
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   assert.equal(sentCount, 1, "the snapshot was sent again");
   assert.equal(cluster.read(member, "key599"), "value 599");
   assert.deepEqual(cluster.failures, []);
@@ -298,13 +298,13 @@ test("the end of a snapshot transfer from an earlier term does not end the curre
   cluster.putMany(leader, 600);
   assert.ok(cluster.awaitResponses());
   network.faults.snapshotChunkBytes = 1000;
-  const handlers = network.port(machine)!.handlers!;
+  const handlers = network.networkOf(machine)!.handlers!;
   const receive = handlers.onSnapshot.bind(handlers);
   let sentCount = 0;
   handlers.onSnapshot = (message) => {
     if (message.from === leader.id) sentCount++;
     const sink = receive(message);
-    const { clock } = network.port(machine)!;
+    const { clock } = network.networkOf(machine)!;
     const write = (bytes: Uint8Array, done: Done): void =>
       sink.write(bytes, (error) => void clock.after(100, () => done(error)));
     return { write, end: sink.end.bind(sink), abort: sink.abort.bind(sink) };
@@ -316,7 +316,7 @@ test("the end of a snapshot transfer from an earlier term does not end the curre
     cluster.leader!.leadership.move(next.id, () => {});
     assert.ok(cluster.until(() => cluster.leader === next));
   }
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   assert.equal(sentCount, 2);
   assert.equal(cluster.read(member, "key599"), "value 599");
   assert.deepEqual(cluster.failures, []);
@@ -330,7 +330,7 @@ test("a duplicate snapshot that arrives during the install is ignored", () => {
   network.isolate(BigInt(node));
   cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
-  const handlers = network.port(BigInt(node))!.handlers!;
+  const handlers = network.networkOf(BigInt(node))!.handlers!;
   const receive = handlers.onSnapshot.bind(handlers);
   const chunks: Uint8Array[] = [];
   let again: (() => SnapshotSink) | undefined;
@@ -362,14 +362,14 @@ test("a duplicate snapshot that arrives during the install is ignored", () => {
   next();
   assert.ok(cluster.until(() => isDone));
   member.mvcc.pins.remove(1);
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   cluster.putMany(cluster.leader!, 400, "later");
   assert.ok(cluster.awaitResponses());
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   cluster.world.runFor(6000);
   cluster.crash(node);
   assert.equal(cluster.read(cluster.start(node), "later0"), "value 0");
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   assert.deepEqual(cluster.failures, []);
 });
 
@@ -379,7 +379,7 @@ test("a follower that misses more than the catch-up entries gets a snapshot", ()
   const cluster = SmallCluster.started(1, 3, options);
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
-  const handlers = cluster.world.network.port(machine)!.handlers!;
+  const handlers = cluster.world.network.networkOf(machine)!.handlers!;
   const receive = handlers.onSnapshot.bind(handlers);
   let receivedCount = 0;
   handlers.onSnapshot = (message) => {
@@ -392,7 +392,7 @@ test("a follower that misses more than the catch-up entries gets a snapshot", ()
     assert.ok(cluster.awaitResponses());
   }
   cluster.world.network.heal();
-  assert.ok(cluster.awaitEqual());
+  assert.ok(cluster.awaitApplied());
   assert.equal(receivedCount, 1);
 });
 
@@ -409,7 +409,7 @@ test("a snapshot install survives a crash at any point", () => {
       cluster.crash(behind);
     }
     const member = cluster.start(behind);
-    assert.ok(cluster.awaitEqual(), `seed ${seed}: did not catch up`);
+    assert.ok(cluster.awaitApplied(), `seed ${seed}: did not catch up`);
     assert.equal(cluster.read(member, "key299"), "value 299");
   }
 });
@@ -588,7 +588,7 @@ test("a follower stores entries and votes while it installs a snapshot", () => {
       cluster.crash(node);
       cluster.start(node);
     } else returned.mvcc.pins.remove(1);
-    assert.ok(cluster.awaitEqual(), `seed ${seed}: did not catch up`);
+    assert.ok(cluster.awaitApplied(), `seed ${seed}: did not catch up`);
     assert.equal(cluster.read(cluster.member(node), "meanwhile49"), "value 49");
     assert.equal(
       cluster.snapshotsOf(cluster.member(node)).length,

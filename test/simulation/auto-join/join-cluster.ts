@@ -147,7 +147,7 @@ export class JoinCluster {
       open();
       return;
     }
-    const port = this.world.network.port(machine.id)!;
+    const port = this.world.network.networkOf(machine.id)!;
     const network: RequestNetwork = {
       serveRequests: (handle) => port.serveRequests(handle),
       request: (url, request, done) => {

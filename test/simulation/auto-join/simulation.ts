@@ -121,7 +121,7 @@ export class JoinSimulation {
     const { world, sentRequests } = this.cluster;
     for (let count = Math.min(5, sentRequests.length); count > 0; count--) {
       const { url, request } = this.#pick(sentRequests);
-      world.network.port(sender.machine.id)?.request(url, request, () => {});
+      world.network.networkOf(sender.machine.id)?.request(url, request, () => {});
     }
   }
 

@@ -54,12 +54,12 @@ export class SimWatchers {
     }
     const { client } = random.pick(streams);
     if (draw < 6 && this.#liveCount < MAX_WATCHERS) this.#watch(client, this.#drawRequest(client));
-    else if (draw < 7) client.progress();
+    else if (draw < 7) client.requestProgress();
     else if (draw < 8) this.#cancelSome(client);
     else {
       const { call } = client;
       call.isFast = random.oneIn(2);
-      call.take(call.isFast ? TAKE_ALL : 1 + random.below(5));
+      call.read(call.isFast ? TAKE_ALL : 1 + random.below(5));
     }
   }
 
@@ -80,7 +80,7 @@ export class SimWatchers {
     const isCaughtUp = (): boolean => {
       for (const { client } of live) {
         client.call.isFast = true;
-        client.call.take(TAKE_ALL);
+        client.call.read(TAKE_ALL);
       }
       return live.every(({ node }) => node.member!.watch.lag().watchers === 0);
     };

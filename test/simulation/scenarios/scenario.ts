@@ -317,7 +317,7 @@ export class Scenario {
     const { id } = node.member!;
     const { term } = node.member!.status;
     const timeoutNow = { type: MessageType.MsgTimeoutNow, from: id, to: id, term };
-    const port = this.cluster.world.network.port(node.machine.id);
+    const port = this.cluster.world.network.networkOf(node.machine.id);
     port!.handlers!.onMessage({ ...newMessage(), ...timeoutNow });
   }
 
@@ -327,7 +327,7 @@ export class Scenario {
       key: bytes(args[1]!),
       startRevision: Number(options["from"] ?? 0),
     });
-    if (args.includes("progress")) client.progress();
+    if (args.includes("progress")) client.requestProgress();
   }
 
   /** Polls each member's local state with serializable reads until it matches. */

@@ -61,7 +61,7 @@ function corrupt(cluster: StatusCluster, at: number): void {
 
 function throttle(cluster: StatusCluster, selector: string, limit: string): void {
   cluster.put(cluster.member(1), THROTTLE_PREFIX + selector, limit);
-  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
 }
 
 function partitionM1(cluster: StatusCluster): void {
@@ -113,7 +113,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "HEALTHY",
     inject: (cluster) => {
       cluster.goMembers.add(3);
-      const { handlers } = cluster.world.network.port(3n)!;
+      const { handlers } = cluster.world.network.networkOf(3n)!;
       const handle = handlers!.onRequest.bind(handlers);
       handlers!.onRequest = (request, respond) => {
         if (!request.path.startsWith("/quorate/")) handle(request, respond);
@@ -356,7 +356,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) => {
       cluster.put(cluster.member(1), "quorate.io/quotas//jobs/", ":2");
       cluster.putMany(cluster.member(1), 2, "/jobs/");
-      assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+      assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
     },
   },
   "writes-failing": {

@@ -32,7 +32,7 @@ export class StatusCluster extends SmallCluster {
   constructor(size: number, options: Partial<MemberOptions> = {}) {
     super(1, size, options);
     this.#endpoints = Array.from({ length: size }, (_, at) => `http://m${at + 1}:2379`).join();
-    this.program = (_, at) => this.#statsOf(at);
+    this.processStats = (_, at) => this.#statsOf(at);
     this.memory = (at) => ({
       read: () => {
         const usedBytes = this.#statsOf(at).rssBytes;
@@ -44,7 +44,7 @@ export class StatusCluster extends SmallCluster {
     assert.ok(this.awaitReady());
     this.elect(1);
     this.put(this.member(1), "a", "1");
-    assert.ok(this.awaitResponses() && this.awaitEqual());
+    assert.ok(this.awaitResponses() && this.awaitApplied());
   }
 
   get wallMs(): number {
@@ -64,11 +64,11 @@ export class StatusCluster extends SmallCluster {
 
   /** Makes new peer requests from one member to another fail, while Raft streams stay open. */
   failProbes(from: number, to: number, error: string): void {
-    const network = this.world.network.port(BigInt(from))!;
-    const ask = network.request.bind(network);
+    const network = this.world.network.networkOf(BigInt(from))!;
+    const sendRequest = network.request.bind(network);
     network.request = (url, request, done) => {
       if (url.includes(`m${to}:`)) network.later(() => done(new Error(error)));
-      else ask(url, request, done);
+      else sendRequest(url, request, done);
     };
   }
 
@@ -96,12 +96,13 @@ export class StatusCluster extends SmallCluster {
       answer: () => {
         if (this.goMembers.has(at)) throw new RpcError(Code.Unimplemented, "unknown service");
         const report = structuredClone(this.report(at, this.audience));
-        for (const { report: own } of report.members) {
-          if (own === undefined) continue;
-          own.version = "0.1.0";
-          if (own.dbSize > SMALL_DB_BYTES) continue;
-          own.dbSize = SMALL_DB_BYTES;
-          own.resources.find(({ kind }) => kind === "backend-quota")!.used = SMALL_DB_BYTES;
+        for (const { report: memberReport } of report.members) {
+          if (memberReport === undefined) continue;
+          memberReport.version = "0.1.0";
+          if (memberReport.dbSize > SMALL_DB_BYTES) continue;
+          memberReport.dbSize = SMALL_DB_BYTES;
+          memberReport.resources.find(({ kind }) => kind === "backend-quota")!.used =
+            SMALL_DB_BYTES;
         }
         const { header, status } = this.member(at);
         return encodeHealthReport({

@@ -53,7 +53,7 @@ export class FakeStream implements StreamCall {
     const message = this.buffer.subarray(3, this.buffer.length - 4);
     this.#queue.push(message);
     this.queuedBytes += message.length;
-    if (this.isFast) this.take(Number.POSITIVE_INFINITY);
+    if (this.isFast) this.read(Number.POSITIVE_INFINITY);
   }
 
   end(): void {
@@ -76,7 +76,7 @@ export class FakeStream implements StreamCall {
   }
 
   /** Lets the client read up to `count` messages. */
-  take(count: number): void {
+  read(count: number): void {
     for (let left = count; left > 0 && this.#queue.length > 0; left--) {
       const message = this.#queue.shift()!;
       this.queuedBytes -= message.length;

@@ -8,7 +8,7 @@ import type {
   WatchCreateRequest,
   WatchResponse,
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
-import { type KnownChanges, nameOf, passes, rangeOf, text } from "./known-changes.ts";
+import { type KnownChanges, nameOf, passesFilters, rangeMatcher, text } from "./known-changes.ts";
 
 interface Received {
   readonly response: WatchResponse;
@@ -47,7 +47,7 @@ interface Event {
   readonly kv: KeyValue;
   readonly prevKv: KeyValue | undefined;
   /** The index of its response. */
-  readonly at: number;
+  readonly responseIndex: number;
 }
 
 function eventsOf(record: WatchRecord): Event[] {
@@ -56,7 +56,7 @@ function eventsOf(record: WatchRecord): Event[] {
     response.events.map(({ type, kv, prevKv }) => {
       if (kv === undefined) throw new Error("an event without a KeyValue");
       const isDelete = type === EventType.DELETE;
-      return { revision: kv.modRevision, key: text(kv.key), isDelete, kv, prevKv, at };
+      return { revision: kv.modRevision, key: text(kv.key), isDelete, kv, prevKv, responseIndex: at };
     }),
   );
 }
@@ -84,8 +84,9 @@ const unique: Check = ({ events }) => {
 const atomic: Check = ({ record, events }) => {
   for (let i = 1; i < events.length; i++) {
     const [before, event] = [events[i - 1]!, events[i]!];
-    if (before.at === event.at || before.revision !== event.revision) continue;
-    const between = record.received.slice(before.at, event.at);
+    if (before.responseIndex === event.responseIndex || before.revision !== event.revision)
+      continue;
+    const between = record.received.slice(before.responseIndex, event.responseIndex);
     if (!between.every(({ response }) => response.fragment && record.request.fragment)) {
       return `revision ${event.revision} is split`;
     }
@@ -127,7 +128,7 @@ const resumable: Check = ({ record, events, start, known }) => {
 const bookmarkable: Check = ({ record, events, start, known }) => {
   let sent = 0;
   for (const [at, { response }] of record.received.entries()) {
-    while (sent < events.length && events[sent]!.at <= at) sent++;
+    while (sent < events.length && events[sent]!.responseIndex <= at) sent++;
     if (response.created || response.canceled || response.fragment) continue;
     const { revision } = response.header!;
     const last = response.events.at(-1)?.kv?.modRevision;
@@ -142,11 +143,11 @@ const bookmarkable: Check = ({ record, events, start, known }) => {
 };
 
 const prevKvCorrect: Check = ({ record, events, known }) => {
-  for (const { revision, key, prevKv, at } of events) {
+  for (const { revision, key, prevKv, responseIndex } of events) {
     const name = nameOf(revision, key);
     const wanted = record.request.prevKv ? known.find(name)?.previous : undefined;
     if (prevKv === undefined) {
-      const isCompacted = revision - 1 < record.received[at]!.compactRevision;
+      const isCompacted = revision - 1 < record.received[responseIndex]!.compactRevision;
       if (wanted !== undefined && !isCompacted) return `${name} lacks its previous value`;
     } else if (wanted === undefined || !isEqual(prevKv, wanted)) {
       return `${name} has a wrong previous value`;
@@ -156,8 +157,10 @@ const prevKvCorrect: Check = ({ record, events, known }) => {
 };
 
 const filterCorrect: Check = ({ record: { request }, events }) => {
-  const isInRange = rangeOf(request);
-  const wrong = events.find(({ key, isDelete }) => !isInRange(key) || !passes(request, isDelete));
+  const isInRange = rangeMatcher(request);
+  const wrong = events.find(
+    ({ key, isDelete }) => !isInRange(key) || !passesFilters(request, isDelete),
+  );
   return wrong && `${nameOf(wrong.revision, wrong.key)} does not match the range or filters`;
 };
 

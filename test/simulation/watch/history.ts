@@ -24,12 +24,16 @@ export class History {
   observe(records: RecordStore, currentRevision: number): void {
     assert.ok(currentRevision >= this.revision, `the revision regressed from ${this.revision}`);
     if (currentRevision === this.revision) return;
-    let main = 0;
+    let lastRevision = 0;
     records.scanRecords(this.revision + 1, 0, (revision, _sub, tombstone, bytes, start, end) => {
       if (revision > currentRevision) return false;
-      if (revision !== main) {
-        assert.equal(revision, main === 0 ? this.revision + 1 : main + 1, "gap in revisions");
-        main = revision;
+      if (revision !== lastRevision) {
+        assert.equal(
+          revision,
+          lastRevision === 0 ? this.revision + 1 : lastRevision + 1,
+          "gap in revisions",
+        );
+        lastRevision = revision;
         this.#before = new Map(this.#keys);
       }
       const kv = decodeKeyValue(bytes.slice(), start, end);
@@ -46,7 +50,7 @@ export class History {
       else this.#keys.set(key, kv);
       return true;
     });
-    assert.equal(main, currentRevision, "the newest revision has no record");
+    assert.equal(lastRevision, currentRevision, "the newest revision has no record");
     this.revision = currentRevision;
   }
 }

@@ -11,14 +11,14 @@ export const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString("
 
 export const nameOf = (revision: number, key: string): string => `${key}@${revision}`;
 
-export function rangeOf(request: WatchCreateRequest): (key: string) => boolean {
+export function rangeMatcher(request: WatchCreateRequest): (key: string) => boolean {
   const from = request.key.length === 0 ? "\0" : text(request.key);
   if (request.rangeEnd.length === 0) return (key) => key === from;
   const to = text(request.rangeEnd);
   return (key) => key >= from && (to === "\0" || key < to);
 }
 
-export function passes(request: WatchCreateRequest, isDelete: boolean): boolean {
+export function passesFilters(request: WatchCreateRequest, isDelete: boolean): boolean {
   return !request.filters.includes(isDelete ? FilterType.NODELETE : FilterType.NOPUT);
 }
 
@@ -53,9 +53,9 @@ export class KnownChanges {
     const name = [text(request.key), text(request.rangeEnd), request.filters].join("\n");
     let wanted = this.#wanted.get(name);
     if (wanted === undefined) {
-      const isInRange = rangeOf(request);
+      const isInRange = rangeMatcher(request);
       wanted = this.#changes.filter(
-        ({ key, kv }) => isInRange(key) && passes(request, kv === undefined),
+        ({ key, kv }) => isInRange(key) && passesFilters(request, kv === undefined),
       );
       this.#wanted.set(name, wanted);
     }

@@ -13,7 +13,7 @@ import { SimHasher } from "../sim-hasher.ts";
 import { SimWorld } from "../world.ts";
 import { type FakeStream, FakeUnary } from "./fake-call.ts";
 
-const LIMIT_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 
 /** A member and its methods. Call `start` before using it. */
 export class ServedMember {
@@ -47,7 +47,7 @@ export class ServedMember {
       observe();
       return this.#isReady;
     };
-    assert.ok(this.#world.runUntil(isReady, LIMIT_MS), "the member did not become ready");
+    assert.ok(this.#world.runUntil(isReady, TIMEOUT_MS), "the member did not become ready");
     return this;
   }
 
@@ -66,7 +66,7 @@ export class ServedMember {
     decode: (bytes: Uint8Array) => Response,
   ): Response {
     const call = this.call(path, request);
-    this.#world.runUntil(() => call.isDone, LIMIT_MS);
+    this.#world.runUntil(() => call.isDone, TIMEOUT_MS);
     assert.ok(call.response !== undefined, call.error?.message ?? `${path} did not respond`);
     return decode(call.response);
   }
@@ -74,7 +74,7 @@ export class ServedMember {
   /** Makes a call that must fail and returns the text of its error. */
   invokeForError(path: string, request: Uint8Array): string {
     const call = this.call(path, request);
-    this.#world.runUntil(() => call.isDone, LIMIT_MS);
+    this.#world.runUntil(() => call.isDone, TIMEOUT_MS);
     assert.ok(call.error !== undefined, `${path} did not fail`);
     return `${call.error.code} ${call.error.message}`;
   }
@@ -87,7 +87,7 @@ export class ServedMember {
   }
 
   /** Calls a server-streaming method. */
-  listen(path: string, request: Uint8Array, call: FakeStream): { onCancel(): void } {
+  callServerStream(path: string, request: Uint8Array, call: FakeStream): { onCancel(): void } {
     const method = this.methods.get(path);
     assert.ok(method?.kind === "server-stream", path);
     return method.handle(call, request, 0, request.length);

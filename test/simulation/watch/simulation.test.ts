@@ -15,7 +15,7 @@ test("all guarantees hold under slow readers, compactions and crashes", () => {
     blocked: 0,
     fragments: 0,
     progress: 0,
-    steps: 0,
+    partialDeliveries: 0,
   };
   for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
     const run = new WatchSimulation(seed);

@@ -39,7 +39,7 @@ import { type ClientWatch, WatchClient } from "./watch-client.ts";
 
 const INCARNATIONS = 3;
 const STEPS = 120;
-const LIMIT_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 const KEYS = ["a/1", "a/2", "a/3", "b/1", "b/2", "c"];
@@ -60,7 +60,7 @@ export interface Tally {
   fragments: number;
   progress: number;
   /** How often an action ended while the member had served only some of the watchers. */
-  steps: number;
+  partialDeliveries: number;
 }
 
 export class WatchSimulation {
@@ -71,7 +71,7 @@ export class WatchSimulation {
     blocked: 0,
     fragments: 0,
     progress: 0,
-    steps: 0,
+    partialDeliveries: 0,
   };
   member!: Member;
   readonly #random: SimRandom;
@@ -82,8 +82,8 @@ export class WatchSimulation {
   #methods!: MethodTable;
   #clients: WatchClient[] = [];
   #watches: ClientWatch[] = [];
-  #leases = 0n;
-  #values = 0;
+  #lastLeaseId = 0n;
+  #valueCount = 0;
 
   constructor(seed: number) {
     this.world = new SimWorld(seed);
@@ -180,16 +180,16 @@ export class WatchSimulation {
     else if (draw < 40) this.#delete();
     else if (draw < 48) this.#txn();
     else if (draw < 53) this.#compact();
-    else if (draw < 56) this.#expire();
+    else if (draw < 56) this.#revokeLease();
     else if (draw < 70) this.#watchSome();
-    else if (draw < 74) this.#pickClient().progress();
+    else if (draw < 74) this.#pickClient().requestProgress();
     else if (draw < 77) this.#cancelSome();
     else if (draw < 82) this.#changeSpeed();
-    else if (draw < 96) this.#pickClient().call.take(1 + this.#random.below(4));
+    else if (draw < 96) this.#pickClient().call.read(1 + this.#random.below(4));
     else if (draw < 98) this.#replaceClient();
     else this.#run(this.#random.below(300));
     if (this.member.watch.isDelivering) {
-      this.tally.steps++;
+      this.tally.partialDeliveries++;
       this.#interrupt();
     }
     this.tally.blocked += this.#clients.filter((client) => client.call.queuedBytes > 0).length;
@@ -198,7 +198,7 @@ export class WatchSimulation {
   /** Sends requests to a member that has served only some of the watchers. */
   #interrupt(): void {
     if (this.#random.oneIn(3)) this.#cancelSome();
-    if (this.#random.oneIn(3)) for (const client of this.#clients) client.progress();
+    if (this.#random.oneIn(3)) for (const client of this.#clients) client.requestProgress();
   }
 
   #pickClient(): WatchClient {
@@ -215,7 +215,7 @@ export class WatchSimulation {
   }
 
   #putOf(key: string, lease = 0n): RequestOpInit["requestPut"] {
-    const value = `${this.#values++}${"x".repeat(this.#random.below(60))}`;
+    const value = `${this.#valueCount++}${"x".repeat(this.#random.below(60))}`;
     return encodePutRequest({ key: bytes(key), value: bytes(value), lease });
   }
 
@@ -259,8 +259,8 @@ export class WatchSimulation {
   }
 
   /** Attaches three keys to a new lease and revokes it, which deletes them at one revision. */
-  #expire(): void {
-    const id = ++this.#leases;
+  #revokeLease(): void {
+    const id = ++this.#lastLeaseId;
     this.#propose(RequestField.LeaseGrant, encodeLeaseGrantRequest({ id, ttl: 1000 }));
     for (const key of KEYS.slice(0, 3)) {
       this.#propose(RequestField.Put, this.#putOf(key, id) as Uint8Array);
@@ -309,7 +309,7 @@ export class WatchSimulation {
   #changeSpeed(): void {
     const { call } = this.#pickClient();
     call.isFast = !call.isFast;
-    if (call.isFast) call.take(Number.POSITIVE_INFINITY);
+    if (call.isFast) call.read(Number.POSITIVE_INFINITY);
   }
 
   /** Replaces a client that disappears without closing its watchers. */
@@ -325,12 +325,12 @@ export class WatchSimulation {
       this.#observe();
       for (const { call } of this.#clients) {
         call.isFast = true;
-        call.take(Number.POSITIVE_INFINITY);
+        call.read(Number.POSITIVE_INFINITY);
       }
       const { proposals, watch } = this.member;
       return proposals.pendingCount === 0 && !watch.isDelivering && watch.lag().watchers === 0;
     };
-    assert.ok(this.world.runUntil(isCaughtUp, LIMIT_MS), "a watcher never catches up");
+    assert.ok(this.world.runUntil(isCaughtUp, TIMEOUT_MS), "a watcher never catches up");
     // Compaction cancellations are also sent incrementally.
     this.#run(100);
     assert.ok(isCaughtUp(), "a watcher is behind again");

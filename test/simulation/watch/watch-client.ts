@@ -78,7 +78,7 @@ export class WatchClient {
     this.send({ cancelRequest: { watchId: id } });
   }
 
-  progress(): void {
+  requestProgress(): void {
     this.send({ progressRequest: {} });
   }
 

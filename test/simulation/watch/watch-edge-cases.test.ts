@@ -51,7 +51,7 @@ test("a watcher that never reads uses bounded memory, and delays no other watche
   const { maxStreamBytes, responseBytes } = defaultWatchLimits(0);
   assert.ok(stuck.call.queuedBytes <= maxStreamBytes + responseBytes, `${stuck.call.queuedBytes}`);
   stuck.call.isFast = true;
-  stuck.call.take(Number.POSITIVE_INFINITY);
+  stuck.call.read(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
   assert.deepEqual(revisions(late.received), written);
 });
@@ -89,7 +89,7 @@ test("a stream reports progress only once all its watchers have reached their st
   const stream = client(member);
   const [now, later] = [stream.watch({ key }), stream.watch({ key, startRevision: 2 })];
   const isNotified = (): boolean => {
-    stream.progress();
+    stream.requestProgress();
     member.world.runFor(100);
     const last = now.received.at(-1)!.response;
     return last.watchId === -1 && last.events.length === 0;
@@ -105,7 +105,7 @@ test("a stream with many watchers coalesces simultaneous progress requests", () 
   const stream = client(member);
   const watches = Array.from({ length: 1000 }, () => stream.watch({ key }));
   member.world.runFor(100);
-  for (let i = 0; i < 1000; i++) stream.progress();
+  for (let i = 0; i < 1000; i++) stream.requestProgress();
   member.world.runFor(100);
   for (const { received } of watches) assert.equal(received.length, 2);
 });

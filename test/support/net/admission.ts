@@ -15,8 +15,10 @@ export function isAdmitted(
   ca: string,
   identity: Identity | undefined,
 ): Promise<boolean> {
-  const own = identity === undefined ? {} : { cert: identity.cert, key: identity.key };
-  return kind === "grpc" ? isServed(number, { ca, ...own }) : isAnswered(number, { ca, ...own });
+  const clientCert = identity === undefined ? {} : { cert: identity.cert, key: identity.key };
+  return kind === "grpc"
+    ? isGrpcAdmitted(number, { ca, ...clientCert })
+    : isHttpAdmitted(number, { ca, ...clientCert });
 }
 
 interface ClientCredentials {
@@ -25,7 +27,7 @@ interface ClientCredentials {
   readonly key?: string;
 }
 
-function isServed(port: number, tls: ClientCredentials): Promise<boolean> {
+function isGrpcAdmitted(port: number, tls: ClientCredentials): Promise<boolean> {
   return new Promise((resolve) => {
     const client = new Client({
       endpoints: [`https://127.0.0.1:${port}`],
@@ -34,8 +36,8 @@ function isServed(port: number, tls: ClientCredentials): Promise<boolean> {
         if (state === "failed") finish(false);
       },
     });
-    const finish = (isIn: boolean): void => {
-      resolve(isIn);
+    const finish = (isAccepted: boolean): void => {
+      resolve(isAccepted);
       client.close();
     };
     client.maintenance.status().then(
@@ -46,16 +48,16 @@ function isServed(port: number, tls: ClientCredentials): Promise<boolean> {
 }
 
 /** Reports whether the server responds at all, with any status. */
-function isAnswered(port: number, tls: ClientCredentials): Promise<boolean> {
+function isHttpAdmitted(port: number, tls: ClientCredentials): Promise<boolean> {
   return new Promise((resolve) => {
-    const asked = request(
+    const outgoing = request(
       { port, host: "127.0.0.1", path: "/metrics", agent: false, ...tls },
       (response) => {
         response.resume();
         resolve(true);
       },
     );
-    asked.on("error", () => resolve(false));
-    asked.end();
+    outgoing.on("error", () => resolve(false));
+    outgoing.end();
   });
 }

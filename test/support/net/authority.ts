@@ -22,7 +22,7 @@ interface IdentityOptions {
   readonly days?: number;
 }
 
-export class Authority {
+export class CertificateAuthority {
   readonly certFile: string;
   readonly cert: string;
   readonly #name: string;
@@ -31,12 +31,12 @@ export class Authority {
   readonly #revoked: string[] = [];
 
   /** Writes the certificate to `<directory>/<name>.crt`. It is self-signed by default. */
-  constructor(directory: string, name = "ca", above?: Authority, days = 300) {
+  constructor(directory: string, name = "ca", parent?: CertificateAuthority, days = 300) {
     const { cert, key } = generateCert({
       hosts: [],
       commonName: name,
       isCa: true,
-      issuer: above === undefined ? undefined : { commonName: above.#name, key: above.#key },
+      issuer: parent === undefined ? undefined : { commonName: parent.#name, key: parent.#key },
       ...validity(days),
     });
     this.#directory = directory;

@@ -11,17 +11,17 @@ import {
 /** The server is considered paused after this many event-loop iterations without a read. */
 const MAX_IDLE_ITERATIONS = 50;
 
-const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
+const nextIteration = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
 export class FakeClientSocket extends Duplex {
   readonly remoteAddress: string = "192.0.2.1";
   readonly remotePort: number = 4711;
   readonly remoteFamily: string = "IPv4";
   /** Bytes that the server has read. */
-  takenBytes = 0;
+  consumedBytes = 0;
   /** Bytes that the server has sent. */
   responseBytes = 0;
-  #isWanted = false;
+  #isReadPending = false;
 
   constructor() {
     super();
@@ -32,19 +32,20 @@ export class FakeClientSocket extends Duplex {
   async send(packets: Iterable<Uint8Array>): Promise<number> {
     let count = 0;
     for (const packet of packets) {
-      for (let turn = 0; !this.#isWanted && turn < MAX_IDLE_ITERATIONS; turn++) await nextTurn();
-      if (!this.#isWanted || this.destroyed) break;
-      this.#isWanted = false;
-      this.takenBytes += packet.length;
+      for (let iteration = 0; !this.#isReadPending && iteration < MAX_IDLE_ITERATIONS; iteration++)
+        await nextIteration();
+      if (!this.#isReadPending || this.destroyed) break;
+      this.#isReadPending = false;
+      this.consumedBytes += packet.length;
       this.push(packet);
       count++;
     }
-    for (let turn = 0; turn < MAX_IDLE_ITERATIONS; turn++) await nextTurn();
+    for (let iteration = 0; iteration < MAX_IDLE_ITERATIONS; iteration++) await nextIteration();
     return count;
   }
 
   override _read(): void {
-    this.#isWanted = true;
+    this.#isReadPending = true;
   }
 
   override _write(chunk: Buffer, _encoding: BufferEncoding, done: () => void): void {

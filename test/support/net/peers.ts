@@ -34,7 +34,7 @@ export interface NodeOptions {
   /** The URL to listen on and advertise, instead of a free TCP port. */
   readonly url?: string;
   readonly log?: Logger;
-  readonly change?: (handlers: RecordingHandlers) => void;
+  readonly configureHandlers?: (handlers: RecordingHandlers) => void;
 }
 
 /** Starts a transport. Pass `port` to reuse an earlier node's port; the default is a free one. */
@@ -53,7 +53,7 @@ export async function startNode(id: bigint, options: NodeOptions = {}, port = 0)
   });
   const handlers = new RecordingHandlers(id, options.clusterId ?? CLUSTER_ID);
   handlers.urls = [url];
-  options.change?.(handlers);
+  options.configureHandlers?.(handlers);
   transport.listen(handlers);
   return { id, url, transport, handlers };
 }
@@ -67,7 +67,7 @@ export function introduce(a: Node, b: Node): void {
 /** A log that tests can read and wait for. */
 export class RecordingLog implements Logger {
   readonly lines: { level: string; message: string; fields: Record<string, unknown> }[] = [];
-  readonly #waiting: { text: string; go: () => void }[] = [];
+  readonly #waiting: { text: string; resolve: () => void }[] = [];
 
   debug(message: string, fields = {}): void {
     this.#add("debug", message, fields);
@@ -95,13 +95,13 @@ export class RecordingLog implements Logger {
 
   until(text: string): Promise<void> {
     if (this.has(text)) return Promise.resolve();
-    return new Promise((go, give) => {
-      const timer = setTimeout(() => give(new Error(`not logged: ${text}`)), WAIT_MS);
+    return new Promise((resolve, reject) => {
+      const timer = setTimeout(() => reject(new Error(`not logged: ${text}`)), WAIT_MS);
       this.#waiting.push({
         text,
-        go: () => {
+        resolve: () => {
           clearTimeout(timer);
-          go();
+          resolve();
         },
       });
     });
@@ -109,7 +109,7 @@ export class RecordingLog implements Logger {
 
   #add(level: string, message: string, fields: Record<string, unknown>): void {
     this.lines.push({ level, message, fields });
-    for (const { text, go } of this.#waiting) if (message.includes(text)) go();
+    for (const { text, resolve } of this.#waiting) if (message.includes(text)) resolve();
   }
 }
 
@@ -136,7 +136,7 @@ export class RecordingHandlers implements PeerHandlers {
   removedCount = 0;
   response: PeerResponse = { status: 404, headers: {}, body: new Uint8Array(0) };
   sink: RecordingSink = new RecordingSink();
-  readonly #waiting: { isThere: () => boolean; go: () => void }[] = [];
+  readonly #waiting: { condition: () => boolean; resolve: () => void }[] = [];
 
   constructor(memberId: bigint, clusterId: bigint) {
     this.memberId = memberId;
@@ -153,62 +153,65 @@ export class RecordingHandlers implements PeerHandlers {
 
   onMessage(message: Message): void {
     if (message.to === this.memberId && !this.isRemoved(message.from)) this.messages.push(message);
-    this.#look();
+    this.#wakeWaiters();
   }
 
   onSnapshot(message: Message): SnapshotSink {
     this.sink.message = message;
-    this.sink.look = () => this.#look();
-    this.#look();
+    this.sink.onChange = () => this.#wakeWaiters();
+    this.#wakeWaiters();
     return this.sink;
   }
 
   /** The completion callback to pass to `sendSnapshot`. */
   readonly onSent = (isOk: boolean): void => {
     this.sent.push(isOk);
-    this.#look();
+    this.#wakeWaiters();
   };
 
   onUnreachable(id: bigint): void {
     this.unreachableIds.push(id);
-    this.#look();
+    this.#wakeWaiters();
   }
 
   onRefused(id: bigint): void {
     this.refusedIds.push(id);
-    this.#look();
+    this.#wakeWaiters();
   }
 
   onRemoved(): void {
     this.removedCount++;
-    this.#look();
+    this.#wakeWaiters();
   }
 
-  onRequest(request: PeerRequest, answer: (response: PeerResponse) => void): void {
+  onRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void {
     this.requests.push(request);
-    answer(this.response);
+    respond(this.response);
   }
 
   /** Resolves when a recorded call makes the condition true. */
-  until(isThere: () => boolean): Promise<void> {
-    if (isThere()) return Promise.resolve();
-    return new Promise((go, give) => {
-      const timer = setTimeout(() => give(new Error(`timed out waiting for ${isThere}`)), WAIT_MS);
+  until(condition: () => boolean): Promise<void> {
+    if (condition()) return Promise.resolve();
+    return new Promise((resolve, reject) => {
+      const timer = setTimeout(
+        () => reject(new Error(`timed out waiting for ${condition}`)),
+        WAIT_MS,
+      );
       this.#waiting.push({
-        isThere,
-        go: () => {
+        condition,
+        resolve: () => {
           clearTimeout(timer);
-          go();
+          resolve();
         },
       });
     });
   }
 
-  #look(): void {
+  #wakeWaiters(): void {
     for (const one of [...this.#waiting]) {
-      if (!one.isThere()) continue;
+      if (!one.condition()) continue;
       this.#waiting.splice(this.#waiting.indexOf(one), 1);
-      one.go();
+      one.resolve();
     }
   }
 }
@@ -216,30 +219,30 @@ export class RecordingHandlers implements PeerHandlers {
 class RecordingSink implements SnapshotSink {
   message: Message | undefined;
   bytes = 0;
-  sum = 0;
+  checksum = 0;
   hasEnded = false;
   aborted: Error | undefined;
   /** Errors to return. */
   writeError: Error | null = null;
   endError: Error | null = null;
-  look: () => void = () => {};
+  onChange: () => void = () => {};
 
   write(bytes: Uint8Array, done: Done): void {
     this.bytes += bytes.length;
-    for (const byte of bytes) this.sum = (this.sum * 31 + byte) >>> 0;
+    for (const byte of bytes) this.checksum = (this.checksum * 31 + byte) >>> 0;
     // Asynchronously, like a disk.
     setImmediate(() => done(this.writeError));
   }
 
   end(done: Done): void {
     this.hasEnded = true;
-    this.look();
+    this.onChange();
     setImmediate(() => done(this.endError));
   }
 
   abort(error: Error): void {
     this.aborted = error;
-    this.look();
+    this.onChange();
   }
 }
 
@@ -271,7 +274,7 @@ export function peerHeaders(
 }
 
 /** Sends a request and resolves with the complete response. */
-export function raw(to: Node, path: string, options: RawRequest = {}): Promise<RawResponse> {
+export function rawRequest(to: Node, path: string, options: RawRequest = {}): Promise<RawResponse> {
   const { method = "GET", headers = {}, body } = options;
   return new Promise((resolve, reject) => {
     const outgoing = request(`${to.url}${path}`, { method, headers, agent: false }, (response) => {

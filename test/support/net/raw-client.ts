@@ -98,7 +98,7 @@ export class RawClient {
   }
 
   /** Sends the preface and SETTINGS, and acknowledges the server's SETTINGS before they arrive. */
-  hello(settings: readonly (readonly [id: number, value: number])[] = []): this {
+  handshake(settings: readonly (readonly [id: number, value: number])[] = []): this {
     const payload = settings.map(([id, value]) =>
       Buffer.concat([Buffer.from([0, id]), uint32(value)]),
     );
@@ -144,20 +144,20 @@ export class RawClient {
     await this.until(() => false);
   }
 
-  of(type: number, streamId: number): Frame[] {
+  framesOf(type: number, streamId: number): Frame[] {
     return this.frames.filter((one) => one.type === type && one.streamId === streamId);
   }
 
   /** Waits for the first frame with this type and stream. */
   async frame(type: number, streamId: number): Promise<Frame | undefined> {
-    await this.until(() => this.of(type, streamId).length > 0);
-    return this.of(type, streamId)[0];
+    await this.until(() => this.framesOf(type, streamId).length > 0);
+    return this.framesOf(type, streamId)[0];
   }
 
   /** Returns the error code of the GOAWAY that ended the connection, or -1 without one. */
-  async goAway(): Promise<number> {
+  async goAwayCode(): Promise<number> {
     await this.closed();
-    const last = this.of(FrameType.GoAway, 0).at(-1);
+    const last = this.framesOf(FrameType.GoAway, 0).at(-1);
     return last === undefined ? -1 : readUint32(last.payload, 4);
   }
 
@@ -167,7 +167,7 @@ export class RawClient {
   }
 
   /** Waits for the end of a stream; decodes all header blocks, so call it once per connection. */
-  async answer(streamId: number): Promise<{ fields: Map<string, string>; body: Buffer }> {
+  async response(streamId: number): Promise<{ fields: Map<string, string>; body: Buffer }> {
     await this.until(() => this.#isEnded(streamId));
     const fields = new Map<string, string>();
     for (const one of this.frames.filter(({ type }) => type === FrameType.Headers)) {
@@ -177,7 +177,9 @@ export class RawClient {
         },
       });
     }
-    const body = Buffer.concat(this.of(FrameType.Data, streamId).map(({ payload }) => payload));
+    const body = Buffer.concat(
+      this.framesOf(FrameType.Data, streamId).map(({ payload }) => payload),
+    );
     return { fields, body };
   }
 

@@ -66,11 +66,11 @@ export class TestServer {
 
   #methods(): Map<string, Method> {
     return new Map<string, Method>([
-      ["/test.T/Echo", { kind: "unary", handle: (call, ...view) => answer(call, ...view) }],
+      ["/test.T/Echo", { kind: "unary", handle: (call, ...view) => echo(call, ...view) }],
       ["/test.T/Hold", { kind: "unary", handle: (call) => this.held.push(call) }],
       ["/test.T/Fail", { kind: "unary", handle: (call) => call.fail(failure) }],
       ["/test.T/Big", { kind: "unary", handle: (call, bytes, start) => big(call, bytes, start) }],
-      ["/test.T/Pieces", { kind: "unary", handle: (call, ...view) => pieces(call, ...view) }],
+      ["/test.T/Pieces", { kind: "unary", handle: (call, ...view) => echoChunks(call, ...view) }],
       [
         "/test.T/Count",
         { kind: "server-stream", handle: (call, bytes, start) => this.#count(call, bytes[start]!) },
@@ -109,14 +109,14 @@ export class TestServer {
 const failure: RpcError = new RpcError(Code.NotFound, "etcdserver: nö 100%");
 
 /** Responds to a unary call with a copy of its request. */
-export function answer(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
+export function echo(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
   const at = call.reserve(end - start);
   call.buffer.set(bytes.subarray(start, end), at);
   call.send();
 }
 
 /** Responds with N copies of the request, one chunk each, where N is the request's first byte. */
-function pieces(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
+function echoChunks(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
   const all = Array.from({ length: bytes[start]! }, () => bytes.slice(start, end));
   call.sendChunks?.(all, all.length * (end - start));
 }

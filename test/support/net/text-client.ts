@@ -39,7 +39,7 @@ export class TextClient {
         return found;
       }
       assert.ok(!this.#isClosed, `closed before ${JSON.stringify(end)}: ${this.#text}`);
-      await this.#change();
+      await this.#waitForInput();
     }
   }
 
@@ -49,7 +49,7 @@ export class TextClient {
   }
 
   async untilClosed(): Promise<string> {
-    while (!this.#isClosed) await this.#change();
+    while (!this.#isClosed) await this.#waitForInput();
     return this.#text;
   }
 
@@ -57,7 +57,7 @@ export class TextClient {
     this.#socket.destroy();
   }
 
-  #change(): Promise<void> {
+  #waitForInput(): Promise<void> {
     const change = new Promise<void>((resolve) => {
       this.#wake = resolve;
     });

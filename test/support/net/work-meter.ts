@@ -23,7 +23,7 @@ interface Coverage {
 }
 
 /** Our source, and the `ws` package. */
-const OURS = ["src", "node_modules/ws"].map(
+const MEASURED_FOLDERS = ["src", "node_modules/ws"].map(
   (path) => new URL(`../../../${path}/`, import.meta.url),
 );
 
@@ -50,7 +50,7 @@ function takeSteps(): number {
   let steps = 0;
   session.post("Profiler.takePreciseCoverage", (_error, coverage) => {
     for (const { url, functions } of (coverage as unknown as Coverage).result) {
-      if (!OURS.some(({ href }) => url.startsWith(href))) continue;
+      if (!MEASURED_FOLDERS.some(({ href }) => url.startsWith(href))) continue;
       for (const { ranges } of functions) for (const { count } of ranges) steps += count;
     }
   });
