@@ -57,7 +57,7 @@ export class SimLink {
     return this.network.fabric.networkOf(target)?.handlers?.memberId === this.memberId;
   }
 
-  /** Whether the machine is up but no process listens on the port. */
+  /** Whether the machine is up but no process listens on the network. */
   get #isRefusing(): boolean {
     const { fabric, machine } = this.network;
     const { target } = this;
@@ -113,7 +113,7 @@ export class SimLink {
       this.reportUnreachable();
       return;
     }
-    const { lossOneIn, duplicateOneIn: duplicateOneIn } = fabric.faults;
+    const { lossOneIn, duplicateOneIn } = fabric.faults;
     if (lossOneIn !== Infinity && fabric.random.oneIn(lossOneIn)) {
       if (fabric.random.oneIn(2)) this.reportUnreachable();
       return;
@@ -125,18 +125,18 @@ export class SimLink {
   }
 
   #transmit(target: bigint, bytes: Uint8Array): void {
-    const { network: port } = this;
-    const { fabric } = port;
+    const { network } = this;
+    const { fabric } = network;
     const nowMs = fabric.schedule.nowMs;
-    let atMs = nowMs + fabric.delayMs(port.machine, target);
+    let atMs = nowMs + fabric.delayMs(network.machine, target);
     if (!fabric.faults.reorders) atMs = Math.max(atMs, this.#lastArrivalMs);
     this.#lastArrivalMs = atMs;
     this.#inFlight++;
     fabric.schedule.after(atMs - nowMs, () => {
       this.#inFlight--;
-      if (!fabric.canReach(port.machine, target)) return;
+      if (!fabric.canReach(network.machine, target)) return;
       const receiver = fabric.networkOf(target);
-      receiver?.clock.whenAwake(() => receiver.deliver(port, this.memberId, bytes));
+      receiver?.clock.whenAwake(() => receiver.deliver(network, this.memberId, bytes));
     });
   }
 }

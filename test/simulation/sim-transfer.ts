@@ -69,9 +69,9 @@ export class SnapshotTransfer {
     this.#finish();
     this.#database.close();
     this.#notifyReceiver(reason);
-    const { network: port, memberId } = this.#link;
-    port.later(() => {
-      port.handlers?.onUnreachable(memberId);
+    const { network, memberId } = this.#link;
+    network.later(() => {
+      network.handlers?.onUnreachable(memberId);
       this.#done(false);
     });
   }

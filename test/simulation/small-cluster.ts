@@ -111,7 +111,7 @@ export class SmallCluster {
         : { processStats: () => processStats(io.clock.wallMs(), at) }),
       ...(this.memory === undefined ? {} : { memory: this.memory(at) }),
       backupStore: this.backupStore?.(io),
-      io: io,
+      io,
       log: this.log,
       options: this.optionsOf(at, options),
       onFatal: (error) => this.onFatal(at, error),

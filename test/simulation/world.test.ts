@@ -208,7 +208,7 @@ describe("SimWorld", () => {
     ]);
   });
 
-  it("settleUntil runs pending promise callbacks between events", async () => {
+  it("runUntilAsync runs pending promise callbacks between events", async () => {
     const run = async (): Promise<string[]> => {
       const world = new SimWorld(1);
       const { clock } = world.machine(1n).start();

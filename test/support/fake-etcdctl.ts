@@ -16,13 +16,13 @@ import {
 import { SimRandom } from "../simulation/sim-random.ts";
 
 export interface FakeSetup {
-  readonly answer?: Responder;
+  readonly respond?: Responder;
   readonly stream?: StreamResponder;
   readonly stdin?: string | Uint8Array;
   readonly environment?: Readonly<Record<string, string>>;
   readonly isUp?: boolean;
-  /** Overrides `answer` and `isUp` for an endpoint. */
-  readonly byEndpoint?: (endpoint: string) => Pick<FakeSetup, "answer" | "isUp">;
+  /** Overrides `respond` and `isUp` for an endpoint. */
+  readonly byEndpoint?: (endpoint: string) => Pick<FakeSetup, "respond" | "isUp">;
   readonly interrupted?: () => Promise<void>;
   readonly isInputTerminal?: boolean;
   readonly isStderrTerminal?: boolean;
@@ -48,8 +48,8 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
   const options: ClientOptions[] = [];
   let sleptMs = 0;
   const connect = ({ text }: { readonly text: string }): FakeConnection => {
-    const { answer, isUp } = { ...setup, ...setup.byEndpoint?.(text) };
-    const connection = new FakeConnection(answer ?? (() => new Uint8Array(0)), {
+    const { respond, isUp } = { ...setup, ...setup.byEndpoint?.(text) };
+    const connection = new FakeConnection(respond ?? (() => new Uint8Array(0)), {
       isUp: isUp ?? true,
       ...(setup.stream === undefined ? {} : { stream: setup.stream }),
     });

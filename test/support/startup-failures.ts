@@ -65,8 +65,8 @@ export function logLines(text: string): LogLine[] {
 /**
  * Asserts exit code 1 and exactly one error log line, which is the last. Returns its error text.
  */
-export function assertFatalError({ exitStatus: how, text }: ProcessResult): string {
-  assert.equal(how, 1, `the process exited with ${how}: ${text}`);
+export function assertFatalError({ exitStatus, text }: ProcessResult): string {
+  assert.equal(exitStatus, 1, `the process exited with ${exitStatus}: ${text}`);
   const lines = logLines(text);
   const errors = lines.filter(({ level }) => ["error", "panic", "fatal"].includes(level));
   assert.equal(errors.length, 1, `expected one error line: ${JSON.stringify(errors)}`);

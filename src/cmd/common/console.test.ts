@@ -22,9 +22,9 @@ test("text is escaped, while bytes and our own controls are written as they are"
 
 test("user agents, certificate names and server errors cannot control the terminal", async () => {
   const writers = [{ certificateName: HOSTILE, address: "10.0.0.1", agent: HOSTILE, puts: 1 }];
-  const answer = (): Uint8Array => encodeWritersResponse({ header: {}, uptimeMs: 1000, writers });
+  const respond = (): Uint8Array => encodeWritersResponse({ header: {}, uptimeMs: 1000, writers });
   for (const format of ["simple", "json"]) {
-    const { out } = await run(["writers", "-w", format], { answer });
+    const { out } = await run(["writers", "-w", format], { respond });
     assert.equal(out.split("]52;c;ZQ==").length, 3, out);
     assert.doesNotMatch(out, /[^\P{Cc}\n]/u);
   }
@@ -32,6 +32,6 @@ test("user agents, certificate names and server errors cannot control the termin
   const fail = (): never => {
     throw new RpcError(Code.FailedPrecondition, HOSTILE);
   };
-  const { err } = await run(["put", "a", "b"], { answer: fail });
+  const { err } = await run(["put", "a", "b"], { respond: fail });
   assert.ok(err.includes(ESCAPED) && !err.includes("\x1b"), err);
 });

@@ -67,7 +67,7 @@ const failWithNoLeader = (): never => {
 
 /** Fakes responses by method name: `Status`, `Range`, … */
 function byMethod(responses: Record<string, () => Uint8Array>): FakeSetup {
-  return { answer: ({ path }) => (responses[path.split("/").at(-1)!] ?? failWithNoLeader)() };
+  return { respond: ({ path }) => (responses[path.split("/").at(-1)!] ?? failWithNoLeader)() };
 }
 
 const status = byMethod({
@@ -420,7 +420,7 @@ test("a failure to create the client exits with code 2", async () => {
   const none = await run(["--endpoints=", "get", "k"]);
   assert.deepEqual([none.code, none.err], [2, "Error: etcdclient: no available endpoints\n"]);
   const rejected = await run(["--user=root:bad", "get", "k"], {
-    answer: () => {
+    respond: () => {
       throw Errors.AuthFailed;
     },
   });

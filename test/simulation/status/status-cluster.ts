@@ -93,7 +93,7 @@ export class StatusCluster extends SmallCluster {
   #serve(at: number): FakeSetup {
     return {
       isUp: this.running.some((member) => this.numberOf(member) === at),
-      answer: () => {
+      respond: () => {
         if (this.goMembers.has(at)) throw new RpcError(Code.Unimplemented, "unknown service");
         const report = structuredClone(this.report(at, this.audience));
         for (const { report: memberReport } of report.members) {

@@ -56,7 +56,14 @@ function eventsOf(record: WatchRecord): Event[] {
     response.events.map(({ type, kv, prevKv }) => {
       if (kv === undefined) throw new Error("an event without a KeyValue");
       const isDelete = type === EventType.DELETE;
-      return { revision: kv.modRevision, key: text(kv.key), isDelete, kv, prevKv, responseIndex: at };
+      return {
+        revision: kv.modRevision,
+        key: text(kv.key),
+        isDelete,
+        kv,
+        prevKv,
+        responseIndex: at,
+      };
     }),
   );
 }

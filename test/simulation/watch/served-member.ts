@@ -25,7 +25,7 @@ export class ServedMember {
   constructor(world: SimWorld, io: Io, options: MemberOptions, log: Logger = silentLogger) {
     this.#world = world;
     this.member = createMember({
-      io: io,
+      io,
       log,
       options,
       hasher: new SimHasher(io.clock),

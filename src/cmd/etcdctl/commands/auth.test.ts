@@ -26,7 +26,7 @@ const USERS: Readonly<Record<string, string[]>> = { ann: ["app", "more"], op: ["
 
 async function can(words: string, enabled = true): Promise<string> {
   const { code, out, err } = await run(["auth", "can", ...words.split(" ")], {
-    answer({ path, message }) {
+    respond({ path, message }) {
       if (path.endsWith("/AuthStatus")) return encodeAuthStatusResponse({ enabled });
       if (path.endsWith("/RoleGet")) {
         return encodeAuthRoleGetResponse({ perm: ROLES[decodeAuthRoleGetRequest(message).role]! });

@@ -48,7 +48,7 @@ const HEADER_FIELDS = `"ClusterID" : 17237436991929493444
 `;
 
 const found = encodeRangeResponse({ header, kvs: [keyValue("k1", "v4")], count: 1 });
-const respondFound = { answer: () => found };
+const respondFound = { respond: () => found };
 
 test("get prints keys in each format", async () => {
   assert.equal((await run(["get", "k1"], respondFound)).out, "k1\nv4\n");
@@ -82,18 +82,20 @@ test("with --hex, the fields format has hexadecimal ids", async () => {
 
 test("get prints binary values unchanged", async () => {
   const raw = Uint8Array.of(0, 1, 0xff, 0xfe);
-  const answer = (): Uint8Array => encodeRangeResponse({ kvs: [keyValue(raw, raw)] });
-  const { outBytes } = await run(["get", "x"], { answer });
+  const respond = (): Uint8Array => encodeRangeResponse({ kvs: [keyValue(raw, raw)] });
+  const { outBytes } = await run(["get", "x"], { respond });
   assert.deepEqual(outBytes, Buffer.concat([raw, Buffer.from("\n"), raw, Buffer.from("\n")]));
-  const fields = await run(["get", "x", "-w", "fields"], { answer });
+  const fields = await run(["get", "x", "-w", "fields"], { respond });
   assert.match(fields.out, /"Value" : "\\x00\\x01\\xff\\xfe"/);
 });
 
 test("get prints any number of keys", async () => {
   const count = 60_000;
   const kvs = Array.from({ length: count }, (_, at) => keyValue(`/registry/${at}`, ""));
-  const answer = (): Uint8Array => encodeRangeResponse({ kvs, count });
-  const { code, out, err } = await run(["get", "/", "--prefix", "--keys-only"], { answer });
+  const respond = (): Uint8Array => encodeRangeResponse({ kvs, count });
+  const { code, out, err } = await run(["get", "/", "--prefix", "--keys-only"], {
+    respond,
+  });
   assert.deepEqual([code, err, out.split("\n").length], [0, "", 2 * count + 1]);
 });
 
@@ -180,14 +182,14 @@ test("get --stream joins the parts of the response", async () => {
 });
 
 test("put reads the value from an argument or from standard input", async () => {
-  const answer = (): Uint8Array => encodePutResponse({ header });
-  const given = await run(["put", "k", "v", "--lease=1F"], { answer });
+  const respond = (): Uint8Array => encodePutResponse({ header });
+  const given = await run(["put", "k", "v", "--lease=1F"], { respond });
   assert.equal(given.out, "OK\n");
   const request = decodePutRequest(given.calls[0]!.message);
   assert.deepEqual([text(request.key), text(request.value), request.lease], ["k", "v", 31n]);
-  const read = await run(["put", "k"], { answer, stdin: "line1\nline2\n" });
+  const read = await run(["put", "k"], { respond, stdin: "line1\nline2\n" });
   assert.equal(text(decodePutRequest(read.calls[0]!.message).value), "line1\nline2\n");
-  const dashes = await run(["put", "--", "-k", "-v"], { answer });
+  const dashes = await run(["put", "--", "-k", "-v"], { respond });
   assert.equal(text(decodePutRequest(dashes.calls[0]!.message).key), "-k");
 });
 
@@ -213,32 +215,32 @@ test("put: invalid arguments are rejected", async () => {
 });
 
 test("put --prev-kv prints the previous value in each format", async () => {
-  const answer = (): Uint8Array => encodePutResponse({ header, prevKv: keyValue("k", "old") });
-  assert.equal((await run(["put", "k", "v", "--prev-kv"], { answer })).out, "OK\nk\nold\n");
-  const json = await run(["put", "k", "v", "--prev-kv", "-w", "json"], { answer });
+  const respond = (): Uint8Array => encodePutResponse({ header, prevKv: keyValue("k", "old") });
+  assert.equal((await run(["put", "k", "v", "--prev-kv"], { respond })).out, "OK\nk\nold\n");
+  const json = await run(["put", "k", "v", "--prev-kv", "-w", "json"], { respond });
   assert.match(json.out, /,"prev_kv":\{"key":"aw==",/);
-  const fields = await run(["put", "k", "v", "--prev-kv", "-w", "fields"], { answer });
+  const fields = await run(["put", "k", "v", "--prev-kv", "-w", "fields"], { respond });
   assert.match(fields.out, /"RaftTerm" : 2\n"PrevKey" : "k"\n[\s\S]*"PrevLease" : 7587/);
 });
 
 test("del waits before it deletes a range, unless a flag disables that", async () => {
-  const answer = (): Uint8Array =>
+  const respond = (): Uint8Array =>
     encodeDeleteRangeResponse({ header, deleted: 2, prevKvs: [keyValue("a", "1")] });
-  const slow = await run(["del", "a", "c", "--prev-kv"], { answer });
+  const slow = await run(["del", "a", "c", "--prev-kv"], { respond });
   assert.equal(slow.out, "2\na\n1\n");
   assert.equal(slow.sleptMs, 2000);
   assert.match(slow.err, /^Warning: Keys between "a" and "c" will be deleted\. Please interrupt/);
-  const quick = await run(["del", "a", "c", "--range", "-w", "json"], { answer });
+  const quick = await run(["del", "a", "c", "--range", "-w", "json"], { respond });
   assert.deepEqual([quick.sleptMs, quick.err], [0, ""]);
   assert.match(quick.out, /,"deleted":2,"prev_kvs":\[\{"key":"YQ=="/);
   assert.equal(text(decodeDeleteRangeRequest(quick.calls[0]!.message).rangeEnd), "c");
 });
 
 test("a server error is printed and exits with code 1", async () => {
-  const answer = (): Uint8Array => {
+  const respond = (): Uint8Array => {
     throw Errors.FutureRev;
   };
-  const ran = await run(["get", "k", "--rev=99"], { answer });
+  const ran = await run(["get", "k", "--rev=99"], { respond });
   assert.equal(ran.code, 1);
   assert.equal(
     plainErrors(ran),

@@ -47,31 +47,34 @@ for (const [prefix, lines] of [
 ] as const) {
   test(`ls ${prefix} lists one level`, async () => {
     const { out, code } = await run(["ls", ...(prefix === "" ? [] : [prefix])], {
-      answer: store(keys),
+      respond: store(keys),
     });
     assert.deepEqual([out, code], [lines.map((line) => `${line}\n`).join(""), 0]);
   });
 }
 
 test("ls prints the other formats like get", async () => {
-  const answer = store(["/a/b/c", "/a/d"]);
-  const { kvs, count } = JSON.parse((await run(["ls", "/a/", "-w", "json"], { answer })).out);
+  const respond = store(["/a/b/c", "/a/d"]);
+  const { kvs, count } = JSON.parse((await run(["ls", "/a/", "-w", "json"], { respond })).out);
   const directory = { key: Buffer.from("/a/b/").toString("base64") };
   const key = { key: Buffer.from("/a/d").toString("base64"), create_revision: 2 };
   assert.deepEqual([kvs, count], [[directory, { ...key, mod_revision: 3, version: 2 }], 2]);
-  assert.match((await run(["ls", "/a/", "-w", "fields"], { answer })).out, /^"Key" : "\/a\/b\/"$/m);
-  assert.equal((await run(["ls", "a", "b"], { answer })).code, 128);
+  assert.match(
+    (await run(["ls", "/a/", "-w", "fields"], { respond })).out,
+    /^"Key" : "\/a\/b\/"$/m,
+  );
+  assert.equal((await run(["ls", "a", "b"], { respond })).code, 128);
 });
 
 test("ls skips directory contents, and uses larger pages when there is nothing to skip", async () => {
   const many = (count: number, name: (at: number) => string): string[] =>
     Array.from({ length: count }, (_, at) => name(at));
   const few = await run(["ls", "/r/"], {
-    answer: store(many(20_000, (at) => `/r/${at % 4}/${at}`)),
+    respond: store(many(20_000, (at) => `/r/${at % 4}/${at}`)),
   });
   assert.equal(few.out, "/r/0/\n/r/1/\n/r/2/\n/r/3/\n");
   assert.ok(few.calls.length <= 5, `${few.calls.length} calls`);
-  const flat = await run(["ls", "/r"], { answer: store(many(20_000, (at) => `/r/${at}`)) });
+  const flat = await run(["ls", "/r"], { respond: store(many(20_000, (at) => `/r/${at}`)) });
   assert.equal(flat.out.split("\n").length, 20_001);
   assert.ok(flat.calls.length <= 14, `${flat.calls.length} calls`);
 });

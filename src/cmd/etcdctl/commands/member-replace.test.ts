@@ -22,7 +22,7 @@ function endpoint(failures: Record<string, RpcError[]> = {}): FakeSetup {
     MemberAdd: encodeMemberAddResponse({ header, member: learner, members: [m1, learner] }),
   };
   return {
-    answer: ({ path }) => {
+    respond: ({ path }) => {
       const method = path.split("/").at(-1)!;
       const failure = failures[method]?.shift();
       if (failure !== undefined) throw failure;

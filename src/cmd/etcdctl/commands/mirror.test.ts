@@ -22,7 +22,7 @@ const changes = [
 
 /** Fakes two pages at revision 10, then changes, then the end of the watch. */
 const source: FakeSetup = {
-  answer: ({ path, message }) => {
+  respond: ({ path, message }) => {
     if (path.endsWith("/Put")) return encodePutResponse({});
     if (path.endsWith("/Txn")) return encodeTxnResponse({ succeeded: true });
     const isFirst = decodeRangeRequest(message).revision === 0;

@@ -32,7 +32,7 @@ const done = encodeTxnResponse({
 });
 
 function txn(stdin: string, ...words: string[]): Promise<RunResult> {
-  return run(["txn", ...words], { stdin, answer: () => done });
+  return run(["txn", ...words], { stdin, respond: () => done });
 }
 
 async function requestOf(stdin: string): Promise<TxnRequest> {

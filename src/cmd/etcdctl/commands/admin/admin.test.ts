@@ -25,7 +25,7 @@ function byMethod(responses: Record<string, () => Uint8Array>): FakeSetup {
   const unknown = (): never => {
     throw new RpcError(Code.Unimplemented, "unknown service quoratepb.Admin");
   };
-  return { answer: ({ path }) => (responses[path.split("/").at(-1)!] ?? unknown)() };
+  return { respond: ({ path }) => (responses[path.split("/").at(-1)!] ?? unknown)() };
 }
 
 const usage = byMethod({
@@ -228,7 +228,7 @@ test("every command fails over if the first endpoint is down or is not Quorate",
 });
 
 test("an endpoint that hangs does not hold up the next one", async () => {
-  const { code, err } = await runWithFirstEndpoint({ answer: () => new Promise(() => {}) }, "du");
+  const { code, err } = await runWithFirstEndpoint({ respond: () => new Promise(() => {}) }, "du");
   assert.deepEqual([code, err], [0, "warning: using b:2 instead of a:1: no response\n"]);
 });
 
@@ -277,12 +277,12 @@ test("top computes rates only between samples of the same member", async () => {
 
 test("writers names the member that is not Quorate, and counts the others", async () => {
   let calls = 0;
-  const answer = (): Uint8Array => {
+  const respond = (): Uint8Array => {
     calls++;
     if (calls === 2) throw new RpcError(Code.Unimplemented, "unknown service quoratepb.Admin");
     return encodeWritersResponse({});
   };
-  const ran = await run(["writers", "--endpoints=a:1,b:2"], { answer });
+  const ran = await run(["writers", "--endpoints=a:1,b:2"], { respond });
   assert.equal(ran.code, 0);
   assert.match(ran.err, /^warning: b:2 is not included: not a Quorate server\n$/);
 });

@@ -40,7 +40,7 @@ function cluster(isOtherEtcd = false): FakeSetup {
       });
     },
   };
-  return { answer: ({ path }) => responses[path.split("/").at(-1)!]!() };
+  return { respond: ({ path }) => responses[path.split("/").at(-1)!]!() };
 }
 
 const isPut = ({ path }: { path: string }): boolean => path === "/etcdserverpb.KV/Put";

@@ -28,7 +28,7 @@ function cluster({ hasAlarm = true, errors = [] as string[], sizeAfter = 1000 } 
   ];
   const alarms = hasAlarm ? [{ memberID: 0xa2n, alarm: AlarmType.NOSPACE }] : [];
   return {
-    answer: ({ path }) => {
+    respond: ({ path }) => {
       if (path.endsWith("/MemberList")) return encodeMemberListResponse({ header, members });
       if (path.endsWith("/Alarm")) return encodeAlarmResponse({ header, alarms });
       if (path.endsWith("/Defragment")) dbSize = sizeAfter;
@@ -99,14 +99,14 @@ test("reclaim waits for every voter to finish compacting before it defragments",
     { id: 0xa1n, name: "m1", clientURLs: ["http://c:1"] },
     { id: 0xa2n, name: "m2", clientURLs: ["http://c:2"] },
   ];
-  const { answer } = cluster();
+  const { respond } = cluster();
   const methods: string[] = [];
   await run(["reclaim", "--snapshot=", "--yes"], {
-    answer(call) {
+    respond(call) {
       const method = call.path.split("/").at(-1)!;
       methods.push(method);
       if (method === "MemberList") return encodeMemberListResponse({ header, members });
-      return answer!(call);
+      return respond!(call);
     },
   });
   const steps = methods.filter((method) => method === "Compact" || method === "Defragment");

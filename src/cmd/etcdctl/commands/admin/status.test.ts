@@ -12,7 +12,7 @@ const UNKNOWN = 3;
 
 function failing(code: Code): FakeSetup {
   return {
-    answer: () => {
+    respond: () => {
       throw new RpcError(code, "no");
     },
   };
@@ -35,7 +35,7 @@ function runStatus(first: Uint8Array[], second: Uint8Array[]) {
   return run(["status", "--endpoints=a:1,b:1"], {
     byEndpoint: (endpoint) => {
       const reports = endpoint === "a:1" ? first : second;
-      return { answer: () => (reports.length > 1 ? reports.shift()! : reports[0]!) };
+      return { respond: () => (reports.length > 1 ? reports.shift()! : reports[0]!) };
     },
   });
 }

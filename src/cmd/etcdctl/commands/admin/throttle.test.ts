@@ -12,7 +12,7 @@ const throttles = [
   { selector: { address: "10.0.0.7", agent: "it's $(evil)\x1b" }, expiresInMs: -1 },
 ];
 const cluster: FakeSetup = {
-  answer: ({ path }) =>
+  respond: ({ path }) =>
     path.includes("/Throttle") ? encodeThrottleResponse({ throttles }) : new Uint8Array(0),
 };
 
@@ -73,10 +73,10 @@ test("throttle commands work when the first endpoint is down", async () => {
 });
 
 test("throttle remove fails if the server has no such throttle", async () => {
-  const answer = (): never => {
+  const respond = (): never => {
     throw new RpcError(Code.NotFound, "etcdserver: no throttle has the selector cn=x");
   };
-  const ran = await run(["throttle", "remove", "cn=x"], { answer });
+  const ran = await run(["throttle", "remove", "cn=x"], { respond });
   assert.equal(ran.code, 1);
   assert.match(plainErrors(ran), /no throttle has the selector cn=x/);
 });
