@@ -61,7 +61,7 @@ function serve(
 }
 
 test("after a lost stream the watcher resumes after the last revision it delivered", async () => {
-  const { watcher, startRevisions: starts } = serve([
+  const { watcher, startRevisions } = serve([
     [created(7), event(8), event(9), LOST],
     [created(20), event(15), LOST],
     [created(20), event(21)],
@@ -70,17 +70,13 @@ test("after a lost stream the watcher resumes after the last revision it deliver
   const seen: (number | undefined)[] = [];
   for (let i = 0; i < 4; i++) seen.push((await watch.next())?.events[0]?.kv?.modRevision);
   assert.deepEqual(seen, [8, 9, 15, 21]);
-  assert.deepEqual(starts, [0, 10, 16]);
+  assert.deepEqual(startRevisions, [0, 10, 16]);
 });
 
 test("after a stream lost before any event the watcher resumes where it began", async () => {
-  const { watcher, startRevisions: starts } = serve([
-    [created(7), LOST],
-    [LOST],
-    [created(9), event(10)],
-  ]);
+  const { watcher, startRevisions } = serve([[created(7), LOST], [LOST], [created(9), event(10)]]);
   await watcher().next();
-  assert.deepEqual(starts, [0, 8, 8]);
+  assert.deepEqual(startRevisions, [0, 8, 8]);
 });
 
 test("a watcher renews an expired token, up to a limit", async () => {
@@ -92,11 +88,11 @@ test("a watcher renews an expired token, up to a limit", async () => {
   };
   const streams = [[created(7), event(8), LOST], [rejected], [created(9), event(9)]];
   const root = { username: "root", password: "pw" };
-  const { watcher, startRevisions: starts } = serve(streams, root);
+  const { watcher, startRevisions } = serve(streams, root);
   const watch = watcher();
   await watch.next();
   assert.equal((await watch.next())?.events.length, 1);
-  assert.deepEqual(starts, [0, 9, 9]);
+  assert.deepEqual(startRevisions, [0, 9, 9]);
   const always = serve(
     Array.from({ length: 50 }, () => [rejected]),
     root,
@@ -107,7 +103,7 @@ test("a watcher renews an expired token, up to a limit", async () => {
 });
 
 test("a historical watcher resumes at its start revision or last progress notification", async () => {
-  const { watcher, startRevisions: starts } = serve([
+  const { watcher, startRevisions } = serve([
     [created(30), LOST],
     [created(30), { header: { revision: 30 } }, LOST],
     [created(31), event(31)],
@@ -115,7 +111,7 @@ test("a historical watcher resumes at its start revision or last progress notifi
   const watch = watcher(5);
   assert.equal((await watch.next())?.header?.revision, 30);
   await watch.next();
-  assert.deepEqual(starts, [5, 5, 31]);
+  assert.deepEqual(startRevisions, [5, 5, 31]);
 });
 
 test("fragments are merged into one response, and a partial revision is requested again", async () => {
@@ -124,14 +120,14 @@ test("fragments are merged into one response, and a partial revision is requeste
     ...event(modRevision),
     fragment,
   });
-  const { watcher, startRevisions: starts } = serve([
+  const { watcher, startRevisions } = serve([
     [created(7), part(8, true), part(8, false), part(9, true), LOST],
     [created(20), part(9, true), part(9, true), part(9, false)],
   ]);
   const watch = watcher();
   const counts = [(await watch.next())?.events.length, (await watch.next())?.events.length];
   assert.deepEqual(counts, [2, 3]);
-  assert.deepEqual(starts, [0, 9]);
+  assert.deepEqual(startRevisions, [0, 9]);
 });
 
 test("a revision may have more events than the limit on function arguments", async () => {
@@ -169,12 +165,12 @@ test("a cancellation by the server is reported once, then the watcher ends", asy
 
 test("permanent stream errors are reported as a cancellation", async () => {
   for (const error of [Errors.PermissionDenied, Errors.NoLeader]) {
-    const { watcher, startRevisions: starts } = serve([[error], [created(1), event(2)]]);
+    const { watcher, startRevisions } = serve([[error], [created(1), event(2)]]);
     const watch = watcher(0, { requireLeader: true });
     const response = await watch.next();
     assert.deepEqual([response?.canceled, response?.cancelReason], [true, error.message]);
     assert.equal(await watch.next(), undefined);
-    assert.equal(starts.length, 1);
+    assert.equal(startRevisions.length, 1);
   }
 });
 
