@@ -46,11 +46,12 @@ test("new members that start together do not wait for each other", async (t) => 
       });
     }),
   );
+  // Each of the three members sends a request to the other two, which must fail fast.
   assert.equal(failures.length, 6);
   assert.ok(!failures.includes("i/o timeout"), failures.join("\n"));
 });
 
-test("a restarted --auto-join member that is not a founder still knows the founders", async (t) => {
+test("a restarted --auto-join member keeps an --initial-cluster that does not list it", async (t) => {
   const config = { name: "b", autoJoin: true, initialCluster: "a=http://a:2380" };
   const loaded = { config, log: silentLogger, memberInitialized: true };
   const { initialCluster } = await prepareStart(loaded as unknown as LoadedConfig, {

@@ -48,7 +48,7 @@ test("100 long jobs share one slice per iteration, and a short job is not starve
   assert.equal(harness.turn(), 0);
 });
 
-test("beginsNow runs a job's first step ahead of queued jobs", () => {
+test("the `beginsNow` option runs a job's first step ahead of queued jobs", () => {
   const harness = new Harness();
   harness.begin("long", 100);
   let steps = 0;
@@ -56,7 +56,7 @@ test("beginsNow runs a job's first step ahead of queued jobs", () => {
     { step: () => ++steps === 3 },
     { operation: "urgent", peer: null },
     () => {},
-    true,
+    /* beginsNow */ true,
   );
   assert.deepEqual([steps, harness.queue.waitingCount], [1, 2]);
   const tookMs = harness.turn() + harness.turn();
@@ -84,12 +84,12 @@ test("short work runs inline until it has used up the iteration's slice", () => 
     if (queue.canRunInline(harness.nowMs)) work(one);
     else queue.enqueue(() => work(one));
   }
-  assert.ok(done.length > 0 && done.length <= 2 * SLICE_MS + 1, `${done.length} at once`);
+  assert.ok(done.length > 0 && done.length <= 2 * SLICE_MS + 1, `${done.length} ran inline`);
   while (done.length < count) {
     const before = done.length;
     harness.turn();
     const now = done.length - before;
-    assert.ok(now > 0 && now <= SLICE_MS, `${now} in one turn`);
+    assert.ok(now > 0 && now <= SLICE_MS, `${now} in one iteration`);
     if (done.length < count)
       assert.ok(!queue.canRunInline(harness.nowMs), "new work must not overtake queued work");
   }

@@ -42,7 +42,7 @@ test("syncs are skipped only on a temporary disk", async (t) => {
 
 const LARGE = Buffer.alloc(10 << 20, "large");
 
-/** Returns the path of a large file, and the calls that free its space. */
+/** Returns the path of a large file, and mocks that record the calls to `ftruncate` and `close`. */
 function largeFile(t: TestContext) {
   const folder = fs.mkdtempSync(join(tmpdir(), "quorate-disk-"));
   const path = join(folder, "a");

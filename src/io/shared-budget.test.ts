@@ -103,7 +103,7 @@ test("eviction runs before queued jobs", () => {
   for (let at = 0; at < 100; at++) {
     queue.enqueue(() => {
       slices++;
-      // Only the first jobs run before the budget is exceeded and the next iteration ends.
+      // The first job exceeds the budget. Eviction must not wait for all the remaining jobs.
       if (slices === 1) harness.hold("large", "a", 2 * LIMIT_BYTES);
       if (slices > 20) assert.deepEqual(harness.ended, ["large"]);
     });
@@ -138,6 +138,7 @@ test("lowering the limit evicts charged memory but not long-lived memory", () =>
   const harness = new Harness();
   harness.hold("watch", "a", 0).setLongLivedBytes(100);
   harness.hold("attacker", "b", 800);
+  // `setHeadroom` returns true while eviction is in progress.
   assert.ok(!harness.budget.setHeadroom(100));
   assert.ok(harness.budget.setHeadroom(-100));
   harness.clock.pass(1);

@@ -32,7 +32,7 @@ test("a long step is reported with its longest part", () => {
   assert.deepEqual(harness.meter.takeLongest(), stall);
   assert.equal(harness.meter.takeLongest().tookMs, 0, "takeLongest resets the value");
   harness.step(["compaction", 7]);
-  assert.deepEqual(harness.meter.takeLongest().remoteAddress, "", "the member's own work");
+  assert.deepEqual(harness.meter.takeLongest().remoteAddress, "", "background work has no client");
 });
 
 test("a nested call is part of the outer step, and an exception ends a step", () => {

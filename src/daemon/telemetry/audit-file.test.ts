@@ -17,7 +17,7 @@ async function untilWritten(file: AuditFile, count: number): Promise<void> {
 
 test("lines dropped because of a slow disk are counted in the log itself", async () => {
   const path = join(root, "slow.log");
-  const file = new AuditFile(path, new SteppedClock(), silentLogger, 10);
+  const file = new AuditFile(path, new SteppedClock(), silentLogger, /* maxQueueCharacters */ 10);
   for (const line of ["one\n", "two\n", "three\n", "4\n"]) file.add(line);
   await untilWritten(file, 3);
   file.add("five\n");

@@ -19,7 +19,9 @@ test("each certificate's expiry time is exported as a metric", (t) => {
   t.after(() => expiry.close());
   const member = new CertificateAuthority(root).issue("member", { days: 50 });
   expiry.add("client", member);
-  const text = [...renderMetrics(tlsMetrics(expiry, new HandshakeQueue(clock)), false)].join("");
+  const text = [
+    ...renderMetrics(tlsMetrics(expiry, new HandshakeQueue(clock)), /* includeNames */ false),
+  ].join("");
   const found =
     /^quorate_certificate_expiry_timestamp_seconds\{port="client",file="(.+)"\} (\S+)$/m.exec(text);
   assert.equal(found?.[1], member.certFile);

@@ -26,7 +26,7 @@ async function profile(path: string): Promise<Profile> {
   return Profile.decode(gunzipSync(response.body));
 }
 
-/** Sums the last value of all samples per function on their stacks. */
+/** Returns each function's cumulative total of the last sample type, such as CPU time. */
 function sumsOf({ sample, location, function: functions, stringTable }: Profile) {
   const sums = new Map<string, number>();
   const names = new Map(functions.map(({ id, name }) => [id, stringTable.strings[Number(name)]!]));

@@ -92,7 +92,7 @@ function note(text: string): void {
   onLog();
 }
 
-/** Resolves when the methods have noted `text`. */
+/** Resolves when a stub method has passed `text` to `note`. */
 function noted(text: string): Promise<void> {
   return new Promise((resolve) => {
     onLog = () => {
@@ -307,7 +307,7 @@ function failure(status: string, json: string, more: readonly string[] = []): st
   return response(status, [JSON_TYPE, ...more, ...tail(Buffer.byteLength(json))], json);
 }
 
-/** Encodes the lines as chunks of HTTP/1.1, with the end. */
+/** Encodes the lines as HTTP/1.1 chunks, followed by the terminating chunk. */
 function chunks(...lines: string[]): string {
   const parts = lines.map(
     (line) => `${(Buffer.byteLength(line) + 1).toString(16)}\r\n${line}\n\r\n`,
@@ -610,6 +610,7 @@ test("calls are counted like gRPC calls", async () => {
 
 // ---- WebSocket --------------------------------------------------------------------------------
 
+/** Encodes a masked frame. Opcodes: 0 continuation, 1 text, 8 close, 9 ping, 10 pong. */
 function clientFrame(opcode: number, payload: string | Uint8Array, isFinal = true): Buffer {
   const body = Buffer.from(payload as string);
   const mask = Uint8Array.of(1, 2, 3, 4);
@@ -629,7 +630,7 @@ async function openSocket(path: string, headers = ""): Promise<[RawClient, strin
   return [client, await client.untilText("\r\n\r\n")];
 }
 
-/** Decodes the server's frames as [opcode, text]. */
+/** Decodes the server's frames as [opcode, payload]. Only text frames are not hex-encoded. */
 function framesOf(received: Buffer): [number, string][] {
   const frames: [number, string][] = [];
   let at = received.indexOf("\r\n\r\n") + 4;
@@ -657,7 +658,7 @@ test("WebSocket: a watch sends each message in a frame, and pings are answered",
     .digest("base64");
   assert.ok(head.startsWith("HTTP/1.1 101 Switching Protocols\r\n"));
   assert.ok(head.includes(`\r\nSec-WebSocket-Accept: ${accept}\r\n`));
-  client.send(clientFrame(1, '{"create_request":', false));
+  client.send(clientFrame(1, '{"create_request":', /* isFinal */ false));
   client.send(clientFrame(9, "hi"));
   client.send(clientFrame(0, `{"watch_id":3,"key":"${"A".repeat(200)}"}}`));
   const created = `{"result":{"header":${HEADER_COMPACT},"watch_id":"3","created":true}}`;
@@ -666,7 +667,7 @@ test("WebSocket: a watch sends each message in a frame, and pings are answered",
     [10, "6869"],
     [1, created],
   ]);
-  client.send(clientFrame(8, Uint8Array.of(3, 232)));
+  client.send(clientFrame(8, Uint8Array.of(3, 232))); // close code 1000
   await noted("watch cancelled true");
   await client.untilClosed();
 });
@@ -681,7 +682,7 @@ test("WebSocket: a unary call ends with its response, and the sub-protocol may c
   await client.untilClosed();
   assert.deepEqual(framesOf(await client.until(() => true)), [
     [1, `{"header":${HEADER_JSON}}`],
-    [8, "03e8"],
+    [8, "03e8"], // close code 1000: normal closure
   ]);
   assert.equal(lastMetadata.authorization, "Bearer tok.1");
 });
@@ -697,7 +698,7 @@ test("WebSocket: invalid JSON, malformed frames and bad handshakes are rejected"
     Uint8Array.of(0x81, 0x01, 0x61), // not masked
     clientFrame(3, "x"), // unknown opcode
     clientFrame(0, "x"), // continuation without a first fragment
-    clientFrame(9, "x", false), // a fragmented ping
+    clientFrame(9, "x", /* isFinal */ false), // a fragmented ping
     Uint8Array.of(0xc1, 0x80, 0, 0, 0, 0), // a reserved bit
   ];
   for (const bytes of broken) {
@@ -706,7 +707,7 @@ test("WebSocket: invalid JSON, malformed frames and bad handshakes are rejected"
     bad.send(bytes);
     await noted("watch cancelled true");
     await bad.untilClosed();
-    assert.deepEqual(framesOf(await bad.until(() => true)), [[8, "03ea"]]);
+    assert.deepEqual(framesOf(await bad.until(() => true)), [[8, "03ea"]]); // 1002: protocol error
   }
   const [lost] = await openSocket("/v3/nosuch");
   await lost.untilClosed();
@@ -733,14 +734,14 @@ test("WebSocket: each message in a packet is handled in its own event-loop itera
   look();
   client.send(Buffer.concat(Array.from({ length: 300 }, () => clientFrame(1, '{"ID":7}'))));
   await client.until((received) => framesOf(received).length === 300);
-  assert.ok(mostInTurn <= 2, `${mostInTurn} in one turn`);
+  assert.ok(mostInTurn <= 2, `${mostInTurn} in one iteration`);
   client.socket.destroy();
 });
 
 test("WebSocket: a partial message is charged to the budget until it is parsed", async () => {
   await until(() => budget.usedBytes === 0, { ...atIntervals, what: "the end of other calls" });
   const [client] = await openSocket("/v3/lease/keepalive");
-  client.send(clientFrame(1, " ".repeat(1000), false));
+  client.send(clientFrame(1, " ".repeat(1000), /* isFinal */ false));
   // The open call itself counts as long-lived memory.
   const chargedBytes = (): number => budget.usedBytes - budget.longLivedBytes;
   await until(() => chargedBytes() > 1000, { ...atIntervals, what: "a charge" });
@@ -771,14 +772,16 @@ test("WebSocket: a message with many values is parsed in time slices", async (t)
     client.send(clientFrame(part === 0 ? 1 : 0, "{}".repeat(25_000), part === 3));
   }
   await until(() => handled() === end, { ...atIntervals, what: "all values" });
-  assert.ok(mostInTurn < 80_000, `${mostInTurn} in one turn`);
+  assert.ok(mostInTurn < 80_000, `${mostInTurn} in one iteration`);
   client.socket.destroy();
 });
 
 test("WebSocket: a message with thousands of fragments closes the connection", async () => {
   const [client] = await openSocket("/v3/watch");
-  client.send(clientFrame(1, "{", false));
-  client.send(Buffer.concat(Array.from({ length: 5000 }, () => clientFrame(0, "", false))));
+  client.send(clientFrame(1, "{", /* isFinal */ false));
+  client.send(
+    Buffer.concat(Array.from({ length: 5000 }, () => clientFrame(0, "", /* isFinal */ false))),
+  );
   await client.untilClosed();
-  assert.deepEqual(framesOf(await client.until(() => true)), [[8, "03f0"]]);
+  assert.deepEqual(framesOf(await client.until(() => true)), [[8, "03f0"]]); // 1008: policy violation
 });

@@ -37,7 +37,7 @@ class FakeOutput implements GatewayOutput {
   }
 
   respond(json: string): void {
-    this.responseChunk(json, true);
+    this.responseChunk(json, /* isLast */ true);
   }
 
   responseChunk(text: string, isLast: boolean): void {
@@ -184,8 +184,8 @@ test("a response above the maximum message size is rejected", () => {
 test("a large message does not change the order of a stream's messages", async () => {
   const harness = new Harness();
   const output = new FakeOutput();
-  const call = harness.call(output, false);
-  for (const message of [small, large, small]) reserveAndSend(call, message, false);
+  const call = harness.call(output, /* isUnary */ false);
+  for (const message of [small, large, small]) reserveAndSend(call, message, /* isUnary */ false);
   assert.ok(call.queuedBytes > large.length);
   let isDrained = false;
   call.whenDrained(0, () => {
@@ -204,10 +204,11 @@ test("a stream with a stalled client is evicted when the budget is full", async 
   const harness = new Harness();
   const output = new FakeOutput();
   output.isReading = false;
-  const call = harness.call(output, false);
+  const call = harness.call(output, /* isUnary */ false);
   const message = encodeRangeResponse({ kvs: [{ value: new Uint8Array(200_000) }] });
-  reserveAndSend(call, large, false);
-  while (harness.budget.usedBytes <= MAX_HELD_BYTES) reserveAndSend(call, message, false);
+  reserveAndSend(call, large, /* isUnary */ false);
+  while (harness.budget.usedBytes <= MAX_HELD_BYTES)
+    reserveAndSend(call, message, /* isUnary */ false);
   const other = new FakeOutput();
   reserveAndSend(harness.call(other), large);
   await until(() => output.ending !== undefined && other.ending !== undefined);

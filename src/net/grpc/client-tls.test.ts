@@ -75,7 +75,7 @@ test("the error for an expired certificate says when it expired", async (t) => {
   const where = { host: "127.0.0.1", port: Number(address.split(":")[1]) };
   const dialer = new TlsDialer({ ca: authority.cert });
   const error = await new Promise((resolve) => dialer.connect(where).on("error", resolve));
-  const text = dialErrorText(error as Error, { kind: "tcp", ...where }, true);
+  const text = dialErrorText(error as Error, { kind: "tcp", ...where }, /* isConnecting */ true);
   assert.match(text, /has expired or is not yet valid: current time \S+Z is after \S+Z$/);
 });
 

@@ -225,17 +225,17 @@ test("messages arrive complete, however they are split into chunks", async () =>
 });
 
 test("a refused stream is reported as unprocessed, but a reset stream is not", async () => {
-  let reset = 7;
+  let reset: number = ErrorCode.RefusedStream;
   const channel = await ready((stream) => stream.close(reset));
   await assert.rejects(channel.unary("/x", hello, {}), (error) => error instanceof Unprocessed);
-  reset = 2;
+  reset = ErrorCode.InternalError;
   const error = await failure(channel.unary("/x", hello, {}));
   assert.equal(error.code, Code.Internal);
   assert.match(error.message, /RST_STREAM with error code: INTERNAL_ERROR/);
 });
 
 test("a stream that the server resets at the deadline fails with DeadlineExceeded", async () => {
-  const channel = await ready((stream) => stream.close(8));
+  const channel = await ready((stream) => stream.close(ErrorCode.Cancel));
   assert.equal(
     await failure(channel.unary("/x", hello, { timeoutMs: 15 })),
     CONTEXT_DEADLINE_EXCEEDED,
@@ -277,14 +277,14 @@ test("after GOAWAY, calls in progress finish, and new ones use a new connection"
   assert.deepEqual(Buffer.from(await call), hello);
 });
 
-test("renew reconnects and gives calls in flight a grace period", async () => {
+test("reconnect opens a new connection and gives calls in flight a grace period", async () => {
   const held: ServerHttp2Stream[] = [];
   const peer = await serve((stream) => held.push(stream));
   const channel = open(peer.port);
   await reach(channel, "ready");
   const calls = [channel.unary("/x", hello, {}), channel.unary("/x", hello, {})] as const;
   while (held.length < 2) await new Promise(setImmediate);
-  channel.reconnect("of no use", 100);
+  channel.reconnect("of no use", /* graceMs */ 100);
   assert.equal(channel.lastError, "of no use");
   answer([hello])(held[0]!, {});
   assert.deepEqual(Buffer.from(await calls[0]), hello);
@@ -294,19 +294,19 @@ test("renew reconnects and gives calls in flight a grace period", async () => {
   while (held.length < 3) await new Promise(setImmediate);
   assert.equal(peer.sessions.length, 2);
   // Closing the channel also fails the calls on draining connections.
-  channel.reconnect("again", 3_600_000);
+  channel.reconnect("again", /* graceMs */ 3_600_000);
   channel.close();
   assert.equal((await failure(last)).code, Code.Unavailable);
 });
 
-test("calls on a renewed connection continue if it was only slow", async () => {
+test("calls on a replaced connection continue if that connection was only slow", async () => {
   const held: ServerHttp2Stream[] = [];
   const peer = await serve((stream) => held.push(stream));
   const channel = open(peer.port);
   await reach(channel, "ready");
   const slow = channel.unary("/x", hello, {});
   while (held.length < 1) await new Promise(setImmediate);
-  channel.reconnect("silent", 3_600_000);
+  channel.reconnect("silent", /* graceMs */ 3_600_000);
   await until(() => channel.state === "ready");
   const next = channel.unary("/x", hello, {});
   while (held.length < 2) await new Promise(setImmediate);

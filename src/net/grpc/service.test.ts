@@ -4,6 +4,8 @@ import { after, before, test } from "node:test";
 import { gzipSync } from "node:zlib";
 import { grpcHeaders, message, RawClient } from "../../../test/support/net/raw-client.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
+import { Code } from "../../wire/status.ts";
+import { ErrorCode, FrameType } from "../http2/frames.ts";
 import { CODE_COUNT } from "./metrics.ts";
 
 const MAX_MESSAGE_BYTES = 100_000;
@@ -104,11 +106,11 @@ test("a response sent in chunks arrives as one message", async () => {
     [200, 90_000],
   ] as const) {
     const body = Buffer.alloc(sizeBytes, 0x63);
-    body[0] = count;
+    body[0] = count; // The handler repeats the body this many times.
     const response = await call({ path: "/test.T/Pieces", chunks: [message(body)] });
     const whole = Buffer.concat(Array.from({ length: count }, () => body));
     assert.equal(response.trailers["grpc-status"], "0");
-    assert.ok(response.body.equals(message(whole)), `${count} pieces of ${sizeBytes}`);
+    assert.ok(response.body.equals(message(whole)), `${count} chunks of ${sizeBytes}`);
   }
 });
 
@@ -166,6 +168,7 @@ test("gzip is the only supported compression of requests", async () => {
   const body = Buffer.from("squeeze ".repeat(100));
   const gzip = { "grpc-encoding": "gzip" };
   const path = "/test.T/Echo";
+  // The second argument of `message` is gRPC's compressed flag.
   const good = await call({ path, headers: gzip, chunks: [message(gzipSync(body), 1)] });
   assert.deepEqual(good.body, message(body));
   // A client that announces an encoding may still send plain messages.
@@ -307,9 +310,10 @@ test("RST_STREAM cancels streams and unary calls", async () => {
   client.send(client.headers(3, grpcHeaders("/test.T/Bidi")));
   client.send(client.data(3, message(Buffer.from("x"))));
   await target.until(() => target.held.length > held && target.events.length === 2);
-  client.send(client.reset(1, 8), client.reset(3, 8));
+  client.send(client.reset(1, ErrorCode.Cancel), client.reset(3, ErrorCode.Cancel));
   await target.until(() => target.held.at(-1)!.isCanceled && target.events.length === 3);
   assert.deepEqual(target.events, ["open", "message 1", "cancel"]);
+  // Output on a canceled stream is dropped.
   target.streams.at(-1)!.reserve(1);
   target.streams.at(-1)!.sendMessage();
   target.streams.at(-1)!.end();
@@ -330,11 +334,15 @@ test("responses from one iteration are sent in order in one write", async () => 
   const requests: Buffer[] = [];
   for (let id = 1; id < 20; id += 2) {
     requests.push(client.headers(id, grpcHeaders("/test.T/Echo")));
-    requests.push(client.data(id, message(Buffer.from([id])), true));
+    requests.push(client.data(id, message(Buffer.from([id])), /* isEnd */ true));
   }
   client.send(...requests);
-  await client.until(() => client.frames.filter(({ type }) => type === 0).length === 10);
-  const order = client.frames.filter(({ type }) => type === 0).map(({ streamId }) => streamId);
+  await client.until(
+    () => client.frames.filter(({ type }) => type === FrameType.Data).length === 10,
+  );
+  const order = client.frames
+    .filter(({ type }) => type === FrameType.Data)
+    .map(({ streamId }) => streamId);
   assert.deepEqual(order, [1, 3, 5, 7, 9, 11, 13, 15, 17, 19]);
   client.destroy();
 });
@@ -347,12 +355,12 @@ test("messages and status codes are counted by method", () => {
   assert.equal(metrics.started[index], 1);
   assert.equal(metrics.messagesReceived[index], 1);
   assert.equal(metrics.messagesSent[index], 0);
-  assert.equal(metrics.handled[index * CODE_COUNT + 5], 1);
+  assert.equal(metrics.handled[index * CODE_COUNT + Code.NotFound], 1);
   const bidi = metrics.methods.findIndex(({ method }) => method === "Bidi");
   assert.equal(metrics.methods[bidi]!.type, "bidi_stream");
   assert.equal(metrics.messagesReceived[bidi], 39);
   assert.equal(metrics.messagesSent[bidi], 39);
-  assert.equal(metrics.handled[bidi * CODE_COUNT + 1], 1, "one call was canceled");
+  assert.equal(metrics.handled[bidi * CODE_COUNT + Code.Canceled], 1, "one call was canceled");
   assert.ok(metrics.receivedBytes.value > MAX_MESSAGE_BYTES);
   assert.ok(metrics.sentBytes.value > MAX_MESSAGE_BYTES);
 });

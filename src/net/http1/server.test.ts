@@ -16,10 +16,10 @@ import type { HttpExchange } from "./exchange.ts";
 import { Http1Server } from "./server.ts";
 import { type AccessRules, WebRequests } from "./web-requests.ts";
 
-/** The server's sides of all connections. */
+/** The server-side sockets of all connections. */
 const accepted: Socket[] = [];
 
-/** The paths of all plain requests. */
+/** The paths of all "plain" requests, which are those that the gateway does not handle. */
 const handled: string[] = [];
 /** Input received by /v3/slow, which takes a whole time slice per chunk. */
 let slowBytes = 0;
@@ -233,7 +233,7 @@ test("the Origin of a WebSocket counts only if a browser sent it", async (t) => 
   }
 });
 
-test("a GET that a rebound page may have sent is served, but marked for redaction", async (t) => {
+test("a GET that might be a DNS rebinding attack is served, but marked for redaction", async (t) => {
   const isRedacted = async (host: string, headers: string): Promise<boolean> => {
     const client = await connect(t);
     client.send(`GET /metrics HTTP/1.1\r\nHost: ${host}\r\nConnection: close\r\n${headers}\r\n`);
@@ -397,7 +397,7 @@ test("expensive input is parsed one chunk per event-loop iteration", async (t) =
   look();
   client.send("x".repeat(64_000));
   await client.until("HTTP/1.1 200 OK");
-  assert.ok(mostInTurn < 40_000, `${mostInTurn} bytes in one turn`);
+  assert.ok(mostInTurn < 40_000, `${mostInTurn} bytes in one iteration`);
 });
 
 test("pipelined requests are handled in order, one per event-loop iteration", async (t) => {
@@ -415,7 +415,7 @@ test("pipelined requests are handled in order, one per event-loop iteration", as
   client.send(paths.map((path) => `GET ${path} HTTP/1.1\r\nHost: x\r\n\r\n`).join(""));
   await client.until(`plain ${paths.at(-1)}`);
   assert.deepEqual(handled, paths);
-  assert.ok(mostInTurn <= 2, `${mostInTurn} in one turn`);
+  assert.ok(mostInTurn <= 2, `${mostInTurn} in one iteration`);
 });
 
 test("1,000 requests from one network do not delay a request from another", async () => {
@@ -441,7 +441,7 @@ test("1,000 requests from one network do not delay a request from another", asyn
   ask("10.0.0.2");
   await until(() => order.length > 1);
   assert.deepEqual(order.slice(0, 2), ["10.0.0.1", "10.0.0.2"]);
-  assert.ok(order.length < 20, `${order.length} answers in one turn`);
+  assert.ok(order.length < 20, `${order.length} responses in one iteration`);
 });
 
 test("thousands of simultaneous requests block the thread for only one slice", async (t) => {
@@ -510,7 +510,7 @@ test("the socket stays paused while input is pending, even after resume or the n
     server.accept(attacker as unknown as Socket);
     await attacker.send([Buffer.from(first), ...Array(100).fill(Buffer.from(repeated.repeat(8)))]);
     attacker.destroy();
-    assert.ok(aheadBytes < 300_000, `${aheadBytes} bytes have waited`);
+    assert.ok(aheadBytes < 300_000, `${aheadBytes} bytes were buffered`);
     assert.ok(readBytes > 2_000_000, `${readBytes} bytes were read`);
   }
 });

@@ -49,7 +49,7 @@ afterEach(async () => {
   assert.equal(target.server.budget.usedBytes, 0);
 });
 
-/** Sends `parts` over and over until the server ends the connection. */
+/** Sends `part` up to `times` times or until disconnected. Returns the GOAWAY error code. */
 async function flood(
   client: RawClient,
   times: number,
@@ -67,7 +67,10 @@ test("rapid reset (CVE-2023-44487) ends the connection", async () => {
   const client = new RawClient(address).handshake();
   const code = await flood(client, 2 * MAX_RESET_BURST, (round) => {
     const id = 2 * round + 1;
-    return Buffer.concat([client.headers(id, grpcHeaders("/test.T/Hold")), client.reset(id, 8)]);
+    return Buffer.concat([
+      client.headers(id, grpcHeaders("/test.T/Hold")),
+      client.reset(id, ErrorCode.Cancel),
+    ]);
   });
   assert.equal(code, ErrorCode.EnhanceYourCalm);
 });
@@ -90,7 +93,10 @@ test("a client may cancel many calls if others succeed", async () => {
   for (let round = 0; round < 3 * MAX_RESETS_PER_SECOND; round++) {
     client.call(id, "/test.T/Echo", Buffer.from("x"));
     id += 2;
-    client.send(client.headers(id, grpcHeaders("/test.T/Hold")), client.reset(id, 8));
+    client.send(
+      client.headers(id, grpcHeaders("/test.T/Hold")),
+      client.reset(id, ErrorCode.Cancel),
+    );
     id += 2;
     if (round % 200 === 0) await client.until(() => true);
   }
@@ -110,7 +116,7 @@ test("endless CONTINUATION frames (CVE-2024-27316) end the connection, empty or 
   }
 });
 
-test("an HPACK bomb, one large entry referenced thousands of times, ends the connection", async () => {
+test("an HPACK bomb, one large entry referenced thousands of times, gets status 431", async () => {
   const client = new RawClient(address).handshake();
   const entry = Buffer.concat([Buffer.from([0x40, 1, 0x61]), stringOf(3000)]);
   const references = Buffer.alloc(15_000 - entry.length, 0xbe);
@@ -124,6 +130,7 @@ test("an HPACK bomb, one large entry referenced thousands of times, ends the con
   client.destroy();
 });
 
+/** Returns an HPACK string literal of `length` bytes, for lengths of 127 and above. */
 function stringOf(length: number): Buffer {
   const rest = length - 127;
   const prefix = Buffer.from([127, 0x80 | (rest & 127), rest >>> 7]);
@@ -208,7 +215,7 @@ test("a window that overflows is a protocol error", async () => {
   const both = new RawClient(address).handshake();
   both.send(both.headers(1, grpcHeaders("/test.T/Echo")), both.windowUpdate(1, 0x7fff_0000));
   both.send(frame(FrameType.Settings, 0, 0, initialWindow(0x7fff_ffff)));
-  both.send(both.data(1, message(Buffer.from("x")), true));
+  both.send(both.data(1, message(Buffer.from("x")), /* isEnd */ true));
   assert.deepEqual((await both.response(1)).body, message(Buffer.from("x")));
   both.destroy();
 });
@@ -217,6 +224,7 @@ test("with closed windows, new streams are refused at the soft limit", async () 
   const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0]]);
   const holds = Math.ceil(QUEUED_BYTES_SOFT_LIMIT / (255 * 1024)) + 1;
   for (let count = 0; count < holds; count++) {
+    // The request byte is the size of the response in KiB.
     client.call(2 * count + 1, "/test.T/Big", Buffer.from([255]));
   }
   await target.until(() => target.server.budget.usedBytes > QUEUED_BYTES_SOFT_LIMIT);
@@ -228,7 +236,7 @@ test("with closed windows, new streams are refused at the soft limit", async () 
 
 const NARROW_BYTES = 4 << 20;
 
-/** Sends the first bytes of a message, in frames of the usual size. */
+/** Opens a stream and sends `bytes`, which may be a partial message, in 16 KiB frames. */
 function sendPart(client: RawClient, id: number, bytes: Buffer, isEnd: boolean): void {
   client.send(client.headers(id, grpcHeaders("/test.T/Echo")));
   for (let at = 0; at < bytes.length; at += 16_384) {
@@ -244,7 +252,7 @@ test("one client's unread responses and partial requests cannot block large mess
   const attackers = Array.from({ length: 8 }, () => {
     const attacker = new RawClient(to).handshake([[Setting.InitialWindowSize, 0]]);
     for (let id = 1; id < 20; id += 2) {
-      sendPart(attacker, id, begun, false);
+      sendPart(attacker, id, begun, /* isEnd */ false);
     }
     for (let id = 21; id < 60; id += 2) attacker.call(id, "/test.T/Big", Buffer.from([255]));
     return attacker;
@@ -253,7 +261,7 @@ test("one client's unread responses and partial requests cannot block large mess
   const honest = new RawClient(to).handshake([[Setting.InitialWindowSize, 1 << 20]]);
   honest.send(honest.windowUpdate(0, 1 << 24));
   for (let id = 1; id < 20; id += 2) {
-    sendPart(honest, id, message(Buffer.alloc(60_000, "honest")), true);
+    sendPart(honest, id, message(Buffer.alloc(60_000, "honest")), /* isEnd */ true);
     assert.equal((await honest.response(id)).body.length, 60_005);
   }
   await narrow.until(() => narrow.server.budget.usedBytes <= NARROW_BYTES);
@@ -300,8 +308,8 @@ test("streams above the announced limit are refused", async () => {
   assert.equal(settings!.payload.readUInt32BE(2), 3);
   for (let id = 1; id <= 7; id += 2) client.send(client.headers(id, grpcHeaders("/test.T/Hold")));
   assert.equal(await client.resetCode(7), ErrorCode.RefusedStream);
-  client.send(client.reset(1, 8), client.headers(9, grpcHeaders("/test.T/Echo")));
-  client.send(client.data(9, message(Buffer.from("x")), true));
+  client.send(client.reset(1, ErrorCode.Cancel), client.headers(9, grpcHeaders("/test.T/Echo")));
+  client.send(client.data(9, message(Buffer.from("x")), /* isEnd */ true));
   assert.ok(await client.frame(FrameType.Data, 9));
   client.destroy();
   await few.close();
@@ -332,7 +340,9 @@ test("a client that reads slowly gets everything", async () => {
   await target.until(() => target.server.budget.usedBytes > 1 << 20);
   client.socket.resume();
   const ended = (): number =>
-    client.frames.filter((one) => (one.flags & Flag.EndStream) !== 0 && one.type === 1).length;
+    client.frames.filter(
+      (one) => (one.flags & Flag.EndStream) !== 0 && one.type === FrameType.Headers,
+    ).length;
   await client.until(() => ended() === 100);
   const bytes = client.frames
     .filter(({ type }) => type === FrameType.Data)
@@ -364,7 +374,7 @@ test("a stalled partial message is aborted after a timeout", async () => {
   await target.until(() => target.server.budget.usedBytes > 0);
   assert.ok(
     target.server.budget.usedBytes <= 10 * 4096,
-    "what has arrived, not what was announced",
+    "only received bytes are charged, not the announced length",
   );
   for (let at = 0; at <= REQUEST_STALL_MS + 2000; at += 1000) target.clock.pass(1000);
   const { fields } = await client.response(19);
@@ -425,10 +435,10 @@ test("a connection above the limit is closed, unless it comes from another netwo
 test("bytes that are not frames end the connection", async () => {
   const nonsense = [
     Buffer.alloc(1000, 0xff),
-    frame(FrameType.PushPromise, 4, 1, Buffer.alloc(10)),
-    frame(FrameType.Headers, 4, 2, headerBlock(grpcHeaders("/x"))),
-    frame(FrameType.Headers, 4, 1, Buffer.from([0x80])),
-    frame(FrameType.Continuation, 4, 1),
+    frame(FrameType.PushPromise, Flag.EndHeaders, 1, Buffer.alloc(10)),
+    frame(FrameType.Headers, Flag.EndHeaders, 2, headerBlock(grpcHeaders("/x"))),
+    frame(FrameType.Headers, Flag.EndHeaders, 1, Buffer.from([0x80])),
+    frame(FrameType.Continuation, Flag.EndHeaders, 1),
     frame(FrameType.Data, 0, 1, Buffer.alloc(1)),
     frame(FrameType.RstStream, 0, 1, uint32(1)),
     frame(FrameType.WindowUpdate, 0, 0, uint32(0)),
@@ -443,7 +453,7 @@ test("bytes that are not frames end the connection", async () => {
   }
 });
 
-test("one frame that changes the windows of thousands of streams thousands of times is handled fast", async () => {
+test("a SETTINGS frame with thousands of window changes is cheap, even with 20,000 open streams", async () => {
   const streams = 20_000;
   const client = new RawClient(address).handshake();
   const held = target.streams.length;
@@ -457,7 +467,7 @@ test("one frame that changes the windows of thousands of streams thousands of ti
   const before = process.cpuUsage().user;
   client.send(frame(FrameType.Settings, 0, 0, Buffer.concat(settings)));
   await client.until(() => client.framesOf(FrameType.Settings, 0).length === 2);
-  // Visiting every stream each time took several seconds.
+  // Updating every stream for each change would take several seconds.
   assert.ok(process.cpuUsage().user - before < 1e6);
   client.destroy();
 });

@@ -103,7 +103,7 @@ class Harness {
     return Buffer.concat(this.socket.written);
   }
 
-  /** Advances the clock within one iteration, so that further input must be deferred. */
+  /** Makes the connection handle all input inline, even if the test advances the clock. */
   neverLetInputWait(): this {
     this.context.inputJobs.canRunInline = () => true;
     return this;
@@ -128,11 +128,16 @@ const path = fc.constantFrom("/test.T/Echo", "/test.T/Hold", "/test.T/Bidi", "/n
 const goodHeaders = fc
   .tuple(streamId, path, fc.boolean())
   .map(([id, name, isEnd]) =>
-    frame(FrameType.Headers, isEnd ? 5 : 4, id, headerBlock(grpcHeaders(name))),
+    frame(
+      FrameType.Headers,
+      Flag.EndHeaders | (isEnd ? Flag.EndStream : 0),
+      id,
+      headerBlock(grpcHeaders(name)),
+    ),
   );
 const goodData = fc
   .tuple(streamId, fc.uint8Array({ maxLength: 50 }), fc.boolean())
-  .map(([id, body, isEnd]) => frame(FrameType.Data, isEnd ? 1 : 0, id, message(body)));
+  .map(([id, body, isEnd]) => frame(FrameType.Data, isEnd ? Flag.EndStream : 0, id, message(body)));
 const window = fc
   .tuple(streamId, fc.integer({ min: 1, max: 100 }))
   .map(([id, bytes]) => frame(FrameType.WindowUpdate, 0, id, uint32(bytes)));
@@ -192,8 +197,8 @@ function session(): Buffer {
     frame(FrameType.Continuation, Flag.EndHeaders, 3, block.subarray(21)),
     frame(FrameType.Data, 0, 3, message(Buffer.from("one"))),
     frame(FrameType.Settings, 0, 0, large),
-    frame(FrameType.Data, 1, 1, message(Buffer.alloc(3000, 1)).subarray(2000)),
-    frame(FrameType.Data, 1, 3, message(Buffer.from("two"))),
+    frame(FrameType.Data, Flag.EndStream, 1, message(Buffer.alloc(3000, 1)).subarray(2000)),
+    frame(FrameType.Data, Flag.EndStream, 3, message(Buffer.from("two"))),
     frame(FrameType.WindowUpdate, 0, 1, uint32(5000)),
     frame(FrameType.Ping, 0, 0, Buffer.from("12345678")),
   ]);
@@ -233,7 +238,7 @@ test("1,000 requests in one read are handled in order over several iterations", 
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const calls = Array.from({ length: 1000 }, (_, at) => [
     frame(FrameType.Headers, Flag.EndHeaders, 2 * at + 1, block),
-    frame(FrameType.Data, 1, 2 * at + 1, message(Buffer.from(`answer ${at}.`))),
+    frame(FrameType.Data, Flag.EndStream, 2 * at + 1, message(Buffer.from(`answer ${at}.`))),
   ]);
   harness.connection.receive(Buffer.concat(calls.slice(0, 999).flat()));
   assert.equal(harness.output.includes("answer 998."), false);
@@ -259,7 +264,7 @@ test("above the socket's backlog limit, responses are queued and reading stops",
   const call = (id: number): Buffer =>
     Buffer.concat([
       frame(FrameType.Headers, Flag.EndHeaders, id, block),
-      frame(FrameType.Data, 1, id, message(Buffer.from(`answer ${id}`))),
+      frame(FrameType.Data, Flag.EndStream, id, message(Buffer.from(`answer ${id}`))),
     ]);
   harness.socket.writableLength = 2 << 20;
   harness.connection.receive(call(1));
@@ -320,17 +325,19 @@ function dataOf(output: Buffer): Buffer {
 test("after the last response of a drain, further frames get no response", () => {
   const harness = new Harness();
   const block = headerBlock(grpcHeaders("/test.T/Bidi"));
-  harness.connection.receive(Buffer.concat([hello, frame(FrameType.Headers, 4, 1, block)]));
+  harness.connection.receive(
+    Buffer.concat([hello, frame(FrameType.Headers, Flag.EndHeaders, 1, block)]),
+  );
   harness.connection.drain();
   for (let at = 0; at < 30; at++) {
     harness.clock.pass(100);
-    harness.connection.tick(harness.clock.monotonicMs(), false);
+    harness.connection.tick(harness.clock.monotonicMs(), /* isSweep */ false);
   }
   assert.equal(harness.socket.isEnded, false);
   // The end of stream 1 ends the connection; later frames in the same bytes get no response.
   const ping = frame(FrameType.Ping, 0, 0, Buffer.alloc(8));
-  const late = frame(FrameType.Headers, 4, 3, block);
-  harness.connection.receive(Buffer.concat([frame(FrameType.Data, 1, 1), late, ping]));
+  const late = frame(FrameType.Headers, Flag.EndHeaders, 3, block);
+  harness.connection.receive(Buffer.concat([frame(FrameType.Data, Flag.EndStream, 1), late, ping]));
   assert.equal(harness.socket.isEnded, true);
   harness.close();
 });
@@ -342,7 +349,7 @@ test("synchronous responses share one write, and later responses one write per i
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const requests = [1, 3, 5].flatMap((id) => [
     frame(FrameType.Headers, Flag.EndHeaders, id, block),
-    frame(FrameType.Data, 1, id, message(Buffer.from("x"))),
+    frame(FrameType.Data, Flag.EndStream, id, message(Buffer.from("x"))),
   ]);
   harness.connection.receive(Buffer.concat(requests));
   assert.equal(harness.socket.written.length, before + 1);
@@ -358,13 +365,13 @@ test("synchronous responses share one write, and later responses one write per i
 });
 
 test("responses to several TLS records are coalesced into one write", async () => {
-  const harness = new Harness(true);
+  const harness = new Harness(/* isSecure */ true);
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   harness.connection.receive(hello);
   await new Promise((resolve) => setImmediate(resolve));
   const before = harness.socket.written.length;
   for (const id of [1, 3, 5]) {
-    const body = frame(FrameType.Data, 1, id, message(Buffer.from("x")));
+    const body = frame(FrameType.Data, Flag.EndStream, id, message(Buffer.from("x")));
     harness.connection.receive(
       Buffer.concat([frame(FrameType.Headers, Flag.EndHeaders, id, block), body]),
     );
@@ -488,10 +495,12 @@ test("frames that cross an early response on the wire are ignored", () => {
     }
     return count;
   };
-  assert.equal(resets(), 1, "the response, and NO_ERROR for what the client still wants to send");
+  assert.equal(resets(), 1, "the response is followed by RST_STREAM with NO_ERROR");
   harness.connection.receive(frame(FrameType.Data, 0, 1, message(Buffer.alloc(100))));
   harness.connection.receive(frame(FrameType.WindowUpdate, 0, 1, uint32(100)));
-  harness.connection.receive(frame(FrameType.Headers, 5, 1, headerBlock([["a", "b"]])));
+  harness.connection.receive(
+    frame(FrameType.Headers, Flag.EndHeaders | Flag.EndStream, 1, headerBlock([["a", "b"]])),
+  );
   assert.equal(resets(), 1);
   harness.close();
 });
@@ -553,7 +562,7 @@ test("ping acknowledgments are coalesced with a pending response", () => {
   harness.connection.receive(pings(1));
   harness.connection.receive(pings(2));
   assert.deepEqual(writes(harness), []);
-  harness.connection.receive(frame(FrameType.Data, 1, 3, message(Buffer.from("x"))));
+  harness.connection.receive(frame(FrameType.Data, Flag.EndStream, 3, message(Buffer.from("x"))));
   const { Ping, Headers, Data } = FrameType;
   assert.deepEqual(writes(harness)[0]!.slice(0, 6), [Ping, Ping, Ping, Headers, Data, Headers]);
   assert.equal(writes(harness).length, 1);
@@ -591,7 +600,7 @@ function answered(): { harness: Harness; call: (id: number, bytes?: number) => v
     for (let at = 0; at < body.length; at += 16_000) {
       const isLast = at + 16_000 >= body.length;
       harness.connection.receive(
-        frame(FrameType.Data, isLast ? 1 : 0, id, body.subarray(at, at + 16_000)),
+        frame(FrameType.Data, isLast ? Flag.EndStream : 0, id, body.subarray(at, at + 16_000)),
       );
     }
   };
@@ -602,6 +611,7 @@ function answered(): { harness: Harness; call: (id: number, bytes?: number) => v
   return { harness, call };
 }
 
+/** Counts the PING acknowledgments written so far. */
 const acks = (harness: Harness): number =>
   writes(harness)
     .flat()
@@ -613,7 +623,7 @@ test("the acknowledgment of a ping after a small response is delayed but eventua
   harness.clock.pass(15);
   assert.equal(acks(harness), 0);
   harness.clock.pass(10);
-  assert.deepEqual(writes(harness), [[FrameType.Ping]], "alone, when there is no response");
+  assert.deepEqual(writes(harness), [[FrameType.Ping]], "sent alone if there is no response");
   call(3);
   harness.connection.receive(pings(1));
   assert.equal(acks(harness), 2, "immediate if the last ping was long ago");
@@ -631,7 +641,12 @@ test("a delayed ping acknowledgment is sent with the next response", () => {
   harness.connection.receive(pings(1));
   harness.clock.pass(20);
   assert.equal(acks(harness), 0);
-  const head = frame(FrameType.Headers, 4, 3, headerBlock(grpcHeaders("/test.T/Echo")));
+  const head = frame(
+    FrameType.Headers,
+    Flag.EndHeaders,
+    3,
+    headerBlock(grpcHeaders("/test.T/Echo")),
+  );
   const body = frame(FrameType.Data, Flag.EndStream, 3, message(Buffer.from("x")));
   harness.connection.receive(Buffer.concat([head, body]));
   const { Ping, Headers, Data } = FrameType;
@@ -659,10 +674,20 @@ test("ping acknowledgments are not delayed after large responses or while data i
 test("data blocked by flow control releases delayed ping acknowledgments", () => {
   const { harness } = answered();
   harness.connection.receive(pings(1));
-  const head = frame(FrameType.Headers, 4, 3, headerBlock(grpcHeaders("/test.T/Echo")));
+  const head = frame(
+    FrameType.Headers,
+    Flag.EndHeaders,
+    3,
+    headerBlock(grpcHeaders("/test.T/Echo")),
+  );
   const body = message(Buffer.alloc(90_000, 1));
   const parts = Array.from({ length: 6 }, (_, at) =>
-    frame(FrameType.Data, at === 5 ? 1 : 0, 3, body.subarray(at * 16_000, (at + 1) * 16_000)),
+    frame(
+      FrameType.Data,
+      at === 5 ? Flag.EndStream : 0,
+      3,
+      body.subarray(at * 16_000, (at + 1) * 16_000),
+    ),
   );
   harness.connection.receive(Buffer.concat([head, ...parts]));
   assert.equal(acks(harness), 1);
@@ -685,13 +710,15 @@ test("only a few ping acknowledgments are delayed, and all are sent in order", (
     collect();
     call(id, 1);
   }
-  assert.ok(payloads.length > 0, "of many, not all can rest");
+  assert.ok(payloads.length > 0, "some acknowledgments must have been sent already");
   harness.clock.pass(30);
   collect();
   assert.deepEqual(payloads, [3, 5, 7, 9, 11, 13, 15, 17, 19, 21]);
   harness.close();
 });
 
+// The tests below call `onPing(nowMs, hasStreams, sentFrameCount)`, which returns false if there
+// are too many strikes, and `onTick(nowMs, hasRead)`.
 const limits = { ...defaultLimits, keepaliveIntervalMs: 1000, keepaliveTimeoutMs: 200 };
 const minTimeMs = limits.keepaliveMinTimeMs;
 

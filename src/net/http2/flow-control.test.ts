@@ -10,7 +10,7 @@ import {
 import { sendBytes, TestServer } from "../../../test/support/net/test-server.ts";
 import { readUint32 } from "../../base/big-endian.ts";
 import { STREAM_MEMORY_BYTES } from "../limits.ts";
-import { ErrorCode, FrameType, Setting } from "./frames.ts";
+import { ErrorCode, Flag, FrameType, Setting } from "./frames.ts";
 
 const target = new TestServer();
 let address = "";
@@ -38,13 +38,14 @@ async function settle(client: RawClient): Promise<void> {
 
 test("a response stops at the window and continues after updates of stream and connection", async () => {
   const client = new RawClient(address).handshake();
+  // The request byte is the size of the response in KiB.
   client.call(1, "/test.T/Big", Buffer.from([200]));
   await settle(client);
   assert.equal(receivedBytes(client, 1), 65_535);
   assert.ok(target.server.budget.usedBytes > 0);
   client.send(client.windowUpdate(1, 100_000));
   await settle(client);
-  assert.equal(receivedBytes(client, 1), 65_535, "the connection's window is shut still");
+  assert.equal(receivedBytes(client, 1), 65_535, "the connection's window is still closed");
   client.send(client.windowUpdate(0, 50_000));
   await settle(client);
   assert.equal(receivedBytes(client, 1), 115_535);
@@ -125,7 +126,7 @@ test("streams share the connection window round-robin", async () => {
   await settle(client);
   assert.equal(receivedBytes(client, 5), 10, "the small response is not blocked");
   const large = receivedBytes(client, 3);
-  assert.ok(large >= 16_384 && large <= 3 * 16_384, `stream 3 has got ${large}`);
+  assert.ok(large >= 16_384 && large <= 3 * 16_384, `stream 3 received ${large}`);
   client.send(client.windowUpdate(0, 1 << 20));
   await client.response(3);
   assert.equal(receivedBytes(client, 1) + receivedBytes(client, 3), 2 * (100 * 1024 + 5));
@@ -135,7 +136,7 @@ test("streams share the connection window round-robin", async () => {
 test("messages queued on a stream keep their order, and the status comes last", async () => {
   const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 3]]);
   client.send(client.headers(1, grpcHeaders("/test.T/Count")));
-  client.send(client.data(1, message(Buffer.from([5])), true));
+  client.send(client.data(1, message(Buffer.from([5])), /* isEnd */ true));
   await settle(client);
   assert.equal(receivedBytes(client, 1), 3);
   client.send(client.windowUpdate(1, 20));
@@ -200,7 +201,7 @@ test("a canceled stream leaves no queued data behind", async () => {
 test("a blocked response is dropped at its deadline", async () => {
   const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0]]);
   client.send(client.headers(1, grpcHeaders("/test.T/Echo", ["grpc-timeout", "1S"])));
-  client.send(client.data(1, message(Buffer.from("x")), true));
+  client.send(client.data(1, message(Buffer.from("x")), /* isEnd */ true));
   await settle(client);
   target.clock.pass(1200);
   assert.equal(await client.resetCode(1), ErrorCode.Cancel);
@@ -238,11 +239,12 @@ test("a large request gets the window that it needs", async () => {
 test("DATA beyond a stream's window ends the stream", async () => {
   const client = new RawClient(address).handshake();
   client.send(client.headers(1, grpcHeaders("/test.T/Bidi")));
-  // A prefix of a short message, which adds no window; then too much padding.
+  // Announce a short message, which does not enlarge the window, then send too much padding.
   client.send(client.data(1, Buffer.from([0, 0, 0, 0, 100])));
   const padding = Buffer.alloc(256);
   padding[0] = 255;
-  for (let sent = 0; sent <= 65_535; sent += 256) client.send(frame(FrameType.Data, 8, 1, padding));
+  for (let sent = 0; sent <= 65_535; sent += 256)
+    client.send(frame(FrameType.Data, Flag.Padded, 1, padding));
   assert.equal(await client.resetCode(1), ErrorCode.FlowControlError);
   client.destroy();
 });
@@ -266,7 +268,7 @@ test("the connection window is replenished as it is used", async () => {
 test("a chunked response stops at the window, frees sent chunks, and can be canceled", async () => {
   const client = new RawClient(address).handshake();
   const body = Buffer.alloc(10_000, 0x64);
-  body[0] = 50;
+  body[0] = 50; // The handler repeats the body 50 times.
   client.call(1, "/test.T/Pieces", body);
   client.call(3, "/test.T/Pieces", body);
   await settle(client);

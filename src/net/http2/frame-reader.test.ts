@@ -18,6 +18,7 @@ function reader(): { seen: string[]; reader: FrameReader } {
   };
 }
 
+// The arguments of `frame` are the type, the flags, the stream ID and the payload.
 const stream = Buffer.concat([
   frame(4, 0, 0),
   frame(1, 4, 0x7fff_ffff, Buffer.from("abc")),

@@ -36,7 +36,7 @@ test("encoding and decoding preserves every byte string", () => {
 });
 
 test("wrong padding is an error", () => {
-  // "a" is 00011. It is padded with zeros, with an extra byte of ones, and with EOS.
+  // "a" is 00011. Valid padding is up to seven 1 bits. Zeros, an extra byte and EOS are errors.
   assert.equal(decode("1f"), "a");
   assert.equal(decode("18"), null);
   assert.equal(decode("1fff"), null);

@@ -135,7 +135,7 @@ test("for any bytes, the decoder succeeds or throws a ConnectionError", () => {
   );
 });
 
-test("blocks of a simple encoder with a table are decoded", () => {
+test("blocks from a reference encoder that uses the dynamic table are decoded", () => {
   const name = fc.constantFrom("a", "bb", "content-type", ":path", "x-long-name-of-a-header");
   const field = fc.tuple(name, fc.string({ maxLength: 40, unit: "binary-ascii" }), fc.boolean());
   fc.assert(
@@ -215,7 +215,7 @@ test("from the second response on, the headers take three bytes", () => {
   }
 });
 
-test("other statuses and headers can be mixed with those in the table", () => {
+test("arbitrary fields can be interleaved with the indexed gRPC headers", () => {
   const encoder = new HpackEncoder();
   const decoder = new HpackDecoder(MAX_LIST_BYTES);
   const fields = [

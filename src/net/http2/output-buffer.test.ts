@@ -67,7 +67,10 @@ test("pooled buffers are returned when they are empty, and never while being wri
   output.flush();
   socket.writableLength = 0;
   put(output, "later");
-  assert.ok(output.bytes === first || pool.acquire(1) === first, "both were free again");
+  assert.ok(
+    output.bytes === first || pool.acquire(1) === first,
+    "the first buffer is back in the pool",
+  );
 });
 
 test("a socket above the limit is backlogged until it drains", () => {
@@ -139,7 +142,7 @@ test("the outbox flushes thousands of connections over several iterations", () =
   while (tasks.length > 0) {
     const beganMs = nowMs;
     tasks.shift()!();
-    assert.ok(nowMs - beganMs < 10, `one turn takes ${nowMs - beganMs} ms`);
+    assert.ok(nowMs - beganMs < 10, `one iteration took ${nowMs - beganMs} ms`);
   }
   const all = Array.from({ length: 2000 }, (_, id) => id);
   assert.deepEqual(flushed, all);

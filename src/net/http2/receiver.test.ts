@@ -7,6 +7,7 @@ import {
 } from "../limits.ts";
 import { FloodGuard } from "./receiver.ts";
 
+// The argument of each `FloodGuard` method is the number of responses sent so far.
 test("control frames are limited until a response is sent or a second has passed", () => {
   const guard = new FloodGuard();
   const fill = (responses: number): void => {

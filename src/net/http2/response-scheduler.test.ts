@@ -20,7 +20,7 @@ function countingFrom(at: number): Uint8Array {
   return TWO_PERIODS.subarray(at % PERIOD, (at % PERIOD) + PERIOD);
 }
 
-/** Produces bytes that encode their position, in odd-sized chunks like KeyValues. */
+/** Produces bytes that encode their position, in whole odd-sized items that mimic KeyValues. */
 class Counting implements ResponseSource {
   static open = 0;
   #scratch = Buffer.alloc(0);
@@ -52,7 +52,10 @@ function isCounting(body: Uint8Array): boolean {
   return Buffer.alloc(body.length, countingFrom(0)).equals(body);
 }
 
-/** The request holds the response size in KiB and the chunk size in units of 100 bytes. */
+/**
+ * Streams a `CountingSource`. Request bytes 0 and 1 give the response size, in units of 1,024 and
+ * 256 bytes. Byte 2 gives the size of an item, in units of 100 bytes.
+ */
 function flow(call: UnaryCall, bytes: Uint8Array, start: number): void {
   const sizeBytes = bytes[start]! * 1024 + bytes[start + 1]! * 256;
   call.sendFrom?.(sizeBytes, new Counting(sizeBytes, 100 * bytes[start + 2]! + 1));

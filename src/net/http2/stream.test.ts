@@ -26,7 +26,7 @@ function assertSame(table: StreamTable<Stream>, model: Map<number, Stream>, newe
 }
 
 for (const open of [1, 7, 10, 100, 1000]) {
-  test(`the table equals a Map with about ${open} open streams`, () => {
+  test(`the table behaves like a Map with about ${open} open streams`, () => {
     const random = new SimRandom(open);
     const table = new StreamTable<Stream>();
     const model = new Map<number, Stream>();
@@ -39,7 +39,7 @@ for (const open of [1, 7, 10, 100, 1000]) {
         id += random.oneIn(50) ? 2 * (1 + random.below(1000)) : 2;
       } else {
         const ids = [...model.keys()];
-        // Usually close an old stream, so that a few of the oldest remain among many new streams.
+        // Usually close the middle stream, so that a few of the oldest remain among many new streams.
         const gone = ids[random.oneIn(5) ? random.below(ids.length) : ids.length >> 1]!;
         table.delete(gone);
         model.delete(gone);

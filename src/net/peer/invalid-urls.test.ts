@@ -101,7 +101,7 @@ test("a member whose own URLs are unusual still reaches the others", async () =>
   await log.until("established TCP streaming connection with remote peer");
 });
 
-test("senders that are not in the membership replace older ones above the limit", async () => {
+test("above the limit on remotes (peers outside the membership), the oldest is evicted", async () => {
   const a = await startNode(A);
   const b = await startNode(B);
   nodes.push(a, b);

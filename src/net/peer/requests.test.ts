@@ -130,7 +130,7 @@ test("a stream of an unknown kind or without an id gets 404", async () => {
   assert.deepEqual([id.status, id.body], [404, "invalid from\n"]);
 });
 
-test("a stream that was requested from another member gets 412", async () => {
+test("a stream request addressed to another member gets 412", async () => {
   node.transport.addPeer(0xf4n, ["http://127.0.0.1:1"]);
   const response = await stream("/raft/stream/message/f4", { "X-Raft-To": "99" });
   assert.deepEqual([response.status, response.body], [412, "to field mismatch\n"]);

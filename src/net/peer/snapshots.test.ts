@@ -146,10 +146,10 @@ test("the receiver discards a partial snapshot if the sender's read fails", asyn
 });
 
 for (const [name, change] of [
-  ["while it is written", (node: Node) => (node.handlers.sink.writeError = new Error("full"))],
-  ["at its end", (node: Node) => (node.handlers.sink.endError = new Error("full"))],
+  ["during the transfer", (node: Node) => (node.handlers.sink.writeError = new Error("full"))],
+  ["at the end of the transfer", (node: Node) => (node.handlers.sink.endError = new Error("full"))],
 ] as const) {
-  test(`a receiver whose disk fails ${name} answers 500`, async () => {
+  test(`a receiver whose disk fails ${name} responds with 500`, async () => {
     const [a, b] = [await start(A), await start(B)];
     introduce(a, b);
     change(b);
@@ -168,7 +168,7 @@ test("the receiver discards a partial snapshot if the sender disconnects", async
   const head = Object.entries(peerHeaders(A)).map(([name, value]) => `${name}: ${value}\r\n`);
   const begin = `POST /raft/snapshot HTTP/1.1\r\nHost: x\r\n${head.join("")}`;
   const length = `Content-Length: ${bytes.length + 5}\r\n\r\n`;
-  await sendBytes(b, Buffer.concat([Buffer.from(begin + length), bytes]), true);
+  await sendBytes(b, Buffer.concat([Buffer.from(begin + length), bytes]), /* disconnect */ true);
   await b.handlers.until(() => b.handlers.sink.aborted !== undefined);
   assert.equal(b.handlers.sink.hasEnded, false);
 });
@@ -179,7 +179,11 @@ test("the receiver discards a partial snapshot if the sender stalls", async () =
   const head = Object.entries(peerHeaders(A)).map(([name, value]) => `${name}: ${value}\r\n`);
   const begin = `POST /raft/snapshot HTTP/1.1\r\nHost: x\r\n${head.join("")}`;
   const chunk = `Transfer-Encoding: chunked\r\n\r\n${bytes.length.toString(16)}\r\n`;
-  const open = await sendBytes(b, Buffer.concat([Buffer.from(begin + chunk), bytes]), false);
+  const open = await sendBytes(
+    b,
+    Buffer.concat([Buffer.from(begin + chunk), bytes]),
+    /* disconnect */ false,
+  );
   await b.handlers.until(() => b.handlers.sink.aborted !== undefined);
   assert.equal(b.handlers.sink.hasEnded, false);
   open();

@@ -170,7 +170,7 @@ test("the msgapp stream delivers the same appends, however it is split", () => {
   );
 });
 
-test("predictable appends are sent without term and ids", () => {
+test("predictable appends are sent without the term and member IDs", () => {
   const encoder = new MsgAppEncoder();
   const output = new Collected();
   const first = { ...newMessage(), type: MessageType.MsgApp, term: 2, logTerm: 1, index: 5 };

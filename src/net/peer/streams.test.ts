@@ -64,6 +64,7 @@ function onHead(socket: Socket, answer: (head: string) => void): void {
   });
 }
 
+/** Returns a promise that resolves once `hit` has been called `count` times. */
 function times(count: number): { readonly promise: Promise<void>; readonly hit: () => void } {
   let remaining = count;
   let resolve!: () => void;

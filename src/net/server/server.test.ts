@@ -86,7 +86,7 @@ function get(
   });
 }
 
-/** GET over HTTP/2. */
+/** Sends one request over HTTP/2. */
 function get2(url: string, path: string, ca?: string, method = "GET", body = ""): Promise<Reply> {
   return new Promise((resolve, reject) => {
     const session = connectHttp2(url, ca === undefined ? {} : { ca });
@@ -196,9 +196,11 @@ test("a request that HTTP/1.1 cannot express resets its stream", async (t) => {
     [":scheme", "http"],
     ...more,
   ];
-  client.send(client.headers(1, get([":path", "/a b"]), true));
-  client.send(client.headers(3, get([":path", "/health"], ["x", "\u0001"]), true));
-  client.send(client.headers(5, [[":method", "B D"], ...get([":path", "/"]).slice(1)], true));
+  client.send(client.headers(1, get([":path", "/a b"]), /* isEnd */ true));
+  client.send(client.headers(3, get([":path", "/health"], ["x", "\u0001"]), /* isEnd */ true));
+  client.send(
+    client.headers(5, [[":method", "B D"], ...get([":path", "/"]).slice(1)], /* isEnd */ true),
+  );
   client.send(
     client.headers(
       7,
@@ -206,18 +208,18 @@ test("a request that HTTP/1.1 cannot express resets its stream", async (t) => {
         [":method", "CONNECT"],
         [":authority", "x"],
       ],
-      true,
+      /* isEnd */ true,
     ),
   );
   for (const id of [1, 3, 5]) assert.equal(await client.resetCode(id), ErrorCode.ProtocolError);
   assert.equal(await client.resetCode(7), ErrorCode.ProtocolError);
-  client.send(client.headers(9, get([":path", "/health"]), true));
+  client.send(client.headers(9, get([":path", "/health"]), /* isEnd */ true));
   const { body, fields } = await client.response(9);
   assert.equal(body.toString(), '{"health":"true"}');
   assert.equal(fields.get("content-length"), "17");
 });
 
-test("a page cannot hide its Origin behind the limit of a header list", async (t) => {
+test("a web page cannot hide its Origin by exceeding the header list limit", async (t) => {
   const target = serve(t, { access: { cors: [], hostWhitelist: [] } });
   const client = new RawClient(await target.listen()).handshake();
   const ask = async (id: number, path: string, accept: string): Promise<string | undefined> => {
@@ -256,7 +258,8 @@ test("pending requests on one connection do not block other clients", async (t) 
     [":path", "/wait"],
   ];
   const count = 10_000;
-  for (let at = 0; at < count; at++) client.send(client.headers(2 * at + 1, fields, true));
+  for (let at = 0; at < count; at++)
+    client.send(client.headers(2 * at + 1, fields, /* isEnd */ true));
   await target.until(() => waiting.length === count);
   assert.equal((await get2(`http://${address}`, "/health")).status, 200);
   for (const exchange of waiting) exchange.respond(200, [], "done");
@@ -519,7 +522,7 @@ test("closing sends two GOAWAYs, lets calls finish, and then closes the connecti
   await client.until(() => lastStreamIds(client).length === 2);
   assert.deepEqual(lastStreamIds(client), [0x7fff_ffff, 3]);
   client.send(client.headers(5, grpcHeaders("/test.T/Hold")));
-  assert.equal(await client.resetCode(5), 7);
+  assert.equal(await client.resetCode(5), ErrorCode.RefusedStream);
   for (const call of target.held) {
     call.reserve(0);
     call.send();

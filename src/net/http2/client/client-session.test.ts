@@ -51,6 +51,7 @@ class ReceivedResponse implements ResponseSink {
   status = "";
   message = "";
   bytes = 0;
+  /** Resolves to the stream's reset code, which is 0 after a normal end. */
   readonly closed: Promise<number | undefined>;
   onClosed: (reset: number | undefined) => void = () => {};
 
@@ -73,7 +74,7 @@ class ReceivedResponse implements ResponseSink {
 function call(session: ClientSession, path: string, message: Uint8Array, metadata?: Metadata) {
   const response = new ReceivedResponse();
   const stream = session.open({ path, metadata, timeout: undefined }, response);
-  session.send(stream, message, true);
+  session.send(stream, message, /* isLast */ true);
   return { response, stream };
 }
 
@@ -135,7 +136,7 @@ for (const headerTableSize of [0, 100, 4096]) {
     );
     const wanted: string[] = [];
     for (let round = 0; round < 300; round++) {
-      // A few metadata objects repeat, and the rest evict them from the table.
+      // Every third token is the same, and the others evict it from the table.
       const token = round % 3 === 0 ? "same" : `${round}`.padEnd(round % 7 === 0 ? 2000 : 50, "t");
       const path = `/p${round % 5}`;
       wanted.push(`${path} trailers ${token}`);
@@ -152,7 +153,7 @@ test("a stream whose reader stops does not delay other streams", async () => {
     stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" }));
     stream.end(path === "/big" ? big : "x");
   };
-  // Node 24 counts the response that waits against this limit, which is 10 MB by default.
+  // Node 24 counts the paused response toward `maxSessionMemory`, which is 10 MB by default.
   const session = await join(send, { maxSessionMemory: 100 });
   const slow = call(session, "/big", new Uint8Array(1));
   session.setPaused(slow.stream, true);
