@@ -14,7 +14,7 @@ class Harness {
     setImmediate: (task) => void this.#tasks.push(task),
   });
 
-  begin(name: string, steps: number): void {
+  startJob(name: string, steps: number): void {
     let remaining = steps;
     const step = (): boolean => {
       this.nowMs += STEP_MS;
@@ -24,7 +24,7 @@ class Harness {
   }
 
   /** Runs the tasks deferred to the end of this iteration. Returns the elapsed time. */
-  turn(): number {
+  runIteration(): number {
     const beganMs = this.nowMs;
     for (const task of this.#tasks.splice(0)) task();
     return this.nowMs - beganMs;
@@ -34,23 +34,23 @@ class Harness {
 test("100 long jobs share one slice per iteration, and a short job is not starved", () => {
   const harness = new Harness();
   const beganMs = harness.nowMs;
-  for (let at = 0; at < 100; at++) harness.begin(`job ${at}`, 50);
+  for (let at = 0; at < 100; at++) harness.startJob(`job ${at}`, 50);
   assert.equal(harness.nowMs - beganMs, SLICE_MS, "the first job ran a full slice inline");
-  harness.begin("short", 2);
-  let turns = 0;
+  harness.startJob("short", 2);
+  let iterations = 0;
   while (harness.ended.length === 0) {
-    assert.ok(harness.turn() <= SLICE_MS);
-    turns++;
+    assert.ok(harness.runIteration() <= SLICE_MS);
+    iterations++;
   }
   assert.deepEqual(harness.ended, ["short"]);
-  assert.ok(turns <= 101);
-  while (harness.ended.length < 101) assert.ok(harness.turn() <= SLICE_MS);
-  assert.equal(harness.turn(), 0);
+  assert.ok(iterations <= 101);
+  while (harness.ended.length < 101) assert.ok(harness.runIteration() <= SLICE_MS);
+  assert.equal(harness.runIteration(), 0);
 });
 
 test("the `beginsNow` option runs a job's first step ahead of queued jobs", () => {
   const harness = new Harness();
-  harness.begin("long", 100);
+  harness.startJob("long", 100);
   let steps = 0;
   harness.queue.run(
     { step: () => ++steps === 3 },
@@ -59,16 +59,16 @@ test("the `beginsNow` option runs a job's first step ahead of queued jobs", () =
     /* beginsNow */ true,
   );
   assert.deepEqual([steps, harness.queue.waitingCount], [1, 2]);
-  const tookMs = harness.turn() + harness.turn();
+  const tookMs = harness.runIteration() + harness.runIteration();
   assert.deepEqual([steps, harness.queue.waitingCount, harness.queue.busyMs], [3, 1, tookMs]);
 });
 
 test("slices are short while clients connect", () => {
   const harness = new Harness();
-  harness.begin("long", 100);
+  harness.startJob("long", 100);
   harness.queue.shortenSlices();
-  assert.deepEqual([harness.turn(), harness.turn()], [STEP_MS, STEP_MS]);
-  assert.equal(harness.turn(), SLICE_MS);
+  assert.deepEqual([harness.runIteration(), harness.runIteration()], [STEP_MS, STEP_MS]);
+  assert.equal(harness.runIteration(), SLICE_MS);
 });
 
 test("short work runs inline until it has used up the iteration's slice", () => {
@@ -87,9 +87,9 @@ test("short work runs inline until it has used up the iteration's slice", () => 
   assert.ok(done.length > 0 && done.length <= 2 * SLICE_MS + 1, `${done.length} ran inline`);
   while (done.length < count) {
     const before = done.length;
-    harness.turn();
-    const now = done.length - before;
-    assert.ok(now > 0 && now <= SLICE_MS, `${now} in one iteration`);
+    harness.runIteration();
+    const ranCount = done.length - before;
+    assert.ok(ranCount > 0 && ranCount <= SLICE_MS, `${ranCount} in one iteration`);
     if (done.length < count)
       assert.ok(!queue.canRunInline(harness.nowMs), "new work must not overtake queued work");
   }
@@ -105,7 +105,7 @@ test("short work spread over many iterations is never queued", () => {
   for (let turn = 0; turn < 100; turn++) {
     assert.ok(harness.queue.canRunInline(harness.nowMs));
     harness.nowMs++;
-    harness.turn();
+    harness.runIteration();
   }
 });
 
@@ -115,7 +115,7 @@ test("work that throws does not stop the queue", () => {
     throw new Error("fault");
   });
   harness.queue.enqueue(() => void harness.ended.push("next"));
-  assert.throws(() => harness.turn(), /fault/);
-  harness.turn();
+  assert.throws(() => harness.runIteration(), /fault/);
+  harness.runIteration();
   assert.deepEqual(harness.ended, ["next"]);
 });

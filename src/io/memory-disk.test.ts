@@ -41,21 +41,21 @@ test("an overlay behaves like a copy and leaves the base disk unchanged", () => 
   original.open("/a/b/f", { mode: "create" }).writeBlocking(content, 0);
   const random = new SimRandom(1);
   for (let round = 0; round < 50; round++) {
-    const draft = new MemoryDisk();
-    draft.overlay(original, "/a");
+    const overlay = new MemoryDisk();
+    overlay.overlay(original, "/a");
     const copy = new MemoryDisk();
     const plain = copy.open("/f", { mode: "create" });
     plain.writeBlocking(content, 0);
-    const drafted = draft.open("/a/b/f", { mode: "write" });
+    const overlaid = overlay.open("/a/b/f", { mode: "write" });
     for (let change = 0; change < 10; change++) {
       const position = random.below(25_000);
       const data = new Uint8Array(random.below(9000)).fill(round + change);
-      for (const file of [drafted, plain]) {
+      for (const file of [overlaid, plain]) {
         if (change % 3 === 2) file.truncate(position);
         else file.writeBlocking(data, position);
       }
       const [left, right] = [new Uint8Array(40_000), new Uint8Array(40_000)];
-      assert.equal(drafted.read(left, position % 999), plain.read(right, position % 999));
+      assert.equal(overlaid.read(left, position % 999), plain.read(right, position % 999));
       assert.deepEqual(left, right);
     }
   }

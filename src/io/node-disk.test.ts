@@ -16,23 +16,23 @@ async function countSyncs(t: TestContext, disk: NodeDisk): Promise<number> {
   );
   const opens = t.mock.method(fs, "openSync");
   syncBuiltinESMExports();
-  const done = (use: (done: (error: Error | null) => void) => void): Promise<void> =>
+  const promised = (use: (done: (error: Error | null) => void) => void): Promise<void> =>
     new Promise((resolve, reject) => use((error) => (error === null ? resolve() : reject(error))));
   const file = disk.open(join(folder, "a"), { mode: "create", durable: true });
-  await done((end) => file.write(Buffer.from("text"), 0, end));
-  await done((end) => file.sync(end));
+  await promised((end) => file.write(Buffer.from("text"), 0, end));
+  await promised((end) => file.sync(end));
   file.syncBlocking();
   disk.syncDirectory(folder);
-  await done((end) => disk.syncDirectory(folder, end));
+  await promised((end) => disk.syncDirectory(folder, end));
   file.close();
   assert.equal(fs.readFileSync(join(folder, "a"), "latin1"), "text");
   const durable = opens.mock.calls.filter(
     ({ arguments: [, flags] }) => (Number(flags) & fs.constants.O_DSYNC) !== 0,
   );
-  const waits = syncs.reduce((sum, { mock }) => sum + mock.callCount(), durable.length);
+  const syncCount = syncs.reduce((sum, { mock }) => sum + mock.callCount(), durable.length);
   t.mock.restoreAll();
   syncBuiltinESMExports();
-  return waits;
+  return syncCount;
 }
 
 test("syncs are skipped only on a temporary disk", async (t) => {
@@ -47,34 +47,34 @@ function largeFile(t: TestContext) {
   const folder = fs.mkdtempSync(join(tmpdir(), "quorate-disk-"));
   const path = join(folder, "a");
   fs.writeFileSync(path, LARGE);
-  const calls = { pieces: t.mock.method(fs, "ftruncate"), closes: t.mock.method(fs, "close") };
+  const calls = { truncations: t.mock.method(fs, "ftruncate"), closes: t.mock.method(fs, "close") };
   syncBuiltinESMExports();
   t.after(() => {
     t.mock.restoreAll();
     syncBuiltinESMExports();
     fs.rmSync(folder, { recursive: true });
   });
-  return { path, pieces: calls.pieces.mock, closes: calls.closes.mock };
+  return { path, truncations: calls.truncations.mock, closes: calls.closes.mock };
 }
 
 test("a large removed file is truncated in steps in the thread pool", async (t) => {
-  const { path, pieces, closes } = largeFile(t);
+  const { path, truncations, closes } = largeFile(t);
   new NodeDisk().remove(path);
   assert.equal(fs.existsSync(path), false);
   await until(() => closes.callCount() === 1);
-  const sizes = pieces.calls.map((call) => call.arguments[1]);
+  const sizes = truncations.calls.map((call) => call.arguments[1]);
   assert.deepEqual(sizes, process.platform === "linux" ? [6 << 20, 2 << 20, 0] : []);
 });
 
 test("a removed file is not truncated while it has a hard link or a reader", async (t) => {
-  const { path, pieces, closes } = largeFile(t);
+  const { path, truncations, closes } = largeFile(t);
   const disk = new NodeDisk();
   fs.linkSync(path, `${path}.backup`);
   disk.remove(path);
   const reader = disk.open(`${path}.backup`, { mode: "read" });
   disk.remove(reader.path);
   await until(() => closes.callCount() === 1);
-  assert.equal(pieces.callCount(), 0);
+  assert.equal(truncations.callCount(), 0);
   const content = Buffer.alloc(LARGE.length);
   reader.read(content, 0);
   assert.ok(content.equals(LARGE));

@@ -10,13 +10,13 @@ class Harness {
   readonly clock = new ManualClock();
   readonly budget = new SharedBudget(this.clock, LIMIT_BYTES);
   /** Names of the evicted clients, in order. */
-  readonly ended: string[] = [];
+  readonly evicted: string[] = [];
 
   /** Adds a client that holds `bytes` and releases all of them when evicted. */
   hold(name: string, network: string, bytes: number): MemoryAccount {
     const holder: Evictable = {
       evict: () => {
-        this.ended.push(name);
+        this.evicted.push(name);
         account.close();
       },
     };
@@ -31,9 +31,9 @@ test("a full budget evicts the largest account and never rejects a new one", () 
   harness.hold("small", "a", 100);
   harness.hold("large", "b", 850);
   const late = harness.hold("late", "c", 150);
-  assert.deepEqual(harness.ended, [], "eviction must be asynchronous");
+  assert.deepEqual(harness.evicted, [], "eviction must be asynchronous");
   harness.clock.pass(1);
-  assert.deepEqual(harness.ended, ["large"]);
+  assert.deepEqual(harness.evicted, ["large"]);
   assert.equal(late.heldBytes, 150);
   assert.equal(harness.budget.usedBytes, 250);
 });
@@ -54,7 +54,7 @@ test("the scores of a network's connections are summed", () => {
   harness.hold("honest", "a", 200);
   for (let at = 0; at < 90; at++) harness.hold("attacker", "b", 10);
   harness.clock.pass(1);
-  assert.ok(!harness.ended.includes("honest"));
+  assert.ok(!harness.evicted.includes("honest"));
   // Eviction frees an eighth of the limit, so the next charge does not trigger another scan.
   assert.equal(harness.budget.usedBytes, 870);
 });
@@ -70,7 +70,7 @@ test("within a network, a stalled account is evicted before a larger active one"
   }
   harness.hold("late", "proxy", 250);
   harness.clock.pass(1);
-  assert.deepEqual(harness.ended, ["stuck"]);
+  assert.deepEqual(harness.evicted, ["stuck"]);
 });
 
 test("partial eviction is repeated and stays within a time slice", () => {
@@ -105,7 +105,7 @@ test("eviction runs before queued jobs", () => {
       slices++;
       // The first job exceeds the budget. Eviction must not wait for all the remaining jobs.
       if (slices === 1) harness.hold("large", "a", 2 * LIMIT_BYTES);
-      if (slices > 20) assert.deepEqual(harness.ended, ["large"]);
+      if (slices > 20) assert.deepEqual(harness.evicted, ["large"]);
     });
   }
   harness.clock.pass(1);
@@ -130,7 +130,7 @@ test("the score of long-lived memory does not grow with time", () => {
   const late = harness.hold("attacker", "b", 0);
   late.setLongLivedBytes(800);
   harness.clock.pass(1);
-  assert.deepEqual(harness.ended, ["attacker"]);
+  assert.deepEqual(harness.evicted, ["attacker"]);
   assert.equal(harness.budget.usedBytes, 300);
 });
 
@@ -142,11 +142,11 @@ test("lowering the limit evicts charged memory but not long-lived memory", () =>
   assert.ok(!harness.budget.setHeadroom(100));
   assert.ok(harness.budget.setHeadroom(-100));
   harness.clock.pass(1);
-  assert.deepEqual(harness.ended, ["attacker"]);
+  assert.deepEqual(harness.evicted, ["attacker"]);
   assert.ok(!harness.budget.setHeadroom(-1000));
   harness.hold("late", "b", 500);
   harness.clock.pass(1);
-  assert.deepEqual(harness.ended, ["attacker", "late"]);
+  assert.deepEqual(harness.evicted, ["attacker", "late"]);
   harness.budget.setHeadroom(1000);
   assert.equal(harness.budget.limitBytes, LIMIT_BYTES);
 });

@@ -27,7 +27,7 @@ async function profile(path: string): Promise<Profile> {
 }
 
 /** Returns each function's cumulative total of the last sample type, such as CPU time. */
-function sumsOf({ sample, location, function: functions, stringTable }: Profile) {
+function totalsByFunction({ sample, location, function: functions, stringTable }: Profile) {
   const sums = new Map<string, number>();
   const names = new Map(functions.map(({ id, name }) => [id, stringTable.strings[Number(name)]!]));
   for (const { locationId, value } of sample) {
@@ -47,15 +47,15 @@ test("a CPU profile attributes time to the busy function", async () => {
     while (performance.now() < endMs) sum += Math.sqrt(sum + 1);
   }
   const timer = setInterval(keepBusy, 50);
-  const taken = profile("/debug/pprof/profile?seconds=1");
+  const pendingProfile = profile("/debug/pprof/profile?seconds=1");
   const second = await get("/debug/pprof/profile?seconds=1");
   assert.equal(second?.status, 500);
   assert.match(String(second.body), /cpu profiling already in use/);
-  const cpu = await taken;
+  const cpu = await pendingProfile;
   clearInterval(timer);
   const kinds = cpu.sampleType.map(({ type }) => cpu.stringTable.strings[Number(type)]);
   assert.deepEqual(kinds, ["samples", "cpu"]);
-  const sums = sumsOf(cpu);
+  const sums = totalsByFunction(cpu);
   assert.ok(sums.has("keepBusy"), [...sums.keys()].join(" "));
   assert.ok(!sums.has("(idle)") && !sums.has("(root)"));
 });
@@ -63,7 +63,7 @@ test("a CPU profile attributes time to the busy function", async () => {
 test("the heap profile shows the memory in use, including buffers", async () => {
   const kept = Array.from({ length: 200_000 }, (_, at) => ({ at, text: `${at}` }));
   const buffer = Buffer.alloc(30 * 1024 * 1024);
-  const sums = sumsOf(await profile("/debug/pprof/heap?gc=1"));
+  const sums = totalsByFunction(await profile("/debug/pprof/heap?gc=1"));
   assert.ok(sums.get("(off-heap buffers)")! >= buffer.length);
   const heap = [...sums].filter(([name]) => name !== "(off-heap buffers)");
   assert.ok(heap.length > 0, `no samples for ${kept.length} live objects`);

@@ -12,9 +12,9 @@ const root = mkdtempSync(join(tmpdir(), "quorate-process-info-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 test("each file system is listed once, and missing directories are omitted", async () => {
-  const watch = new DiskMonitor([tmpdir(), "", `${tmpdir()}/.`, "/does/not/exist"]);
-  await until(() => watch.poll().length > 0, atIntervals);
-  const disks = watch.poll();
+  const monitor = new DiskMonitor([tmpdir(), "", `${tmpdir()}/.`, "/does/not/exist"]);
+  await until(() => monitor.poll().length > 0, atIntervals);
+  const disks = monitor.poll();
   assert.deepEqual(
     disks.map(({ path }) => path),
     [tmpdir()],

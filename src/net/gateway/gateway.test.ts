@@ -131,7 +131,7 @@ const failing = (error: RpcError): Method => ({
   handle: (call) => call.fail(error),
 });
 
-const unreadable: Method = {
+const undecodable: Method = {
   kind: "unary",
   handle() {
     throw new ProtoError("too deep");
@@ -196,7 +196,7 @@ const methods: MethodTable = new Map<string, Method>([
   [Paths.KV.Range, range],
   [Paths.KV.Compact, failing(Errors.Compacted)],
   [Paths.Auth.UserList, failing(Errors.InvalidAuthToken)],
-  [Paths.KV.DeleteRange, unreadable],
+  [Paths.KV.DeleteRange, undecodable],
   [Paths.Lease.LeaseKeepAlive, keepAlive],
   [Paths.Watch.Watch, watch],
   [Paths.Maintenance.Snapshot, snapshot],
@@ -303,7 +303,7 @@ function tail(sizeBytes: number): string[] {
   return ["Date: now", `Content-Length: ${sizeBytes}`, "Connection: close"];
 }
 
-function failure(status: string, json: string, more: readonly string[] = []): string {
+function errorResponse(status: string, json: string, more: readonly string[] = []): string {
   return response(status, [JSON_TYPE, ...more, ...tail(Buffer.byteLength(json))], json);
 }
 
@@ -358,17 +358,17 @@ test("connections stay open, without a Connection header", async () => {
 
 test("an error has the HTTP status of its code, and a JSON body", async () => {
   const empty = '{"code":3, "message":"etcdserver: key is not provided"}';
-  assert.equal(await roundTrip("POST /v3/kv/put", "{}"), failure("400 Bad Request", empty));
-  assert.equal(await roundTrip("POST /v3/kv/put", ""), failure("400 Bad Request", empty));
+  assert.equal(await roundTrip("POST /v3/kv/put", "{}"), errorResponse("400 Bad Request", empty));
+  assert.equal(await roundTrip("POST /v3/kv/put", ""), errorResponse("400 Bad Request", empty));
   const compacted =
     '{"code":11, "message":"etcdserver: mvcc: required revision has been compacted"}';
   assert.equal(
     await roundTrip("POST /v3/kv/compaction", "{}"),
-    failure("400 Bad Request", compacted),
+    errorResponse("400 Bad Request", compacted),
   );
   assert.equal(
     await roundTrip("POST /v3/auth/user/list", "{}"),
-    failure("401 Unauthorized", '{"code":16, "message":"etcdserver: invalid auth token"}', [
+    errorResponse("401 Unauthorized", '{"code":16, "message":"etcdserver: invalid auth token"}', [
       "Www-Authenticate: etcdserver: invalid auth token",
     ]),
   );
@@ -376,13 +376,13 @@ test("an error has the HTTP status of its code, and a JSON body", async () => {
 
 test("a message that the method cannot decode fails only its own call", async () => {
   const text = '{"code":13, "message":"grpc: error unmarshalling request: too deep"}';
-  const expected = failure("500 Internal Server Error", text);
+  const expected = errorResponse("500 Internal Server Error", text);
   assert.equal(await roundTrip("POST /v3/kv/deleterange", "{}"), expected);
 });
 
 test("unknown paths and wrong HTTP methods get etcd's errors", async () => {
-  const missing = failure("404 Not Found", '{"code":5, "message":"Not Found"}');
-  const wrong = failure("501 Not Implemented", '{"code":12, "message":"Method Not Allowed"}');
+  const missing = errorResponse("404 Not Found", '{"code":5, "message":"Not Found"}');
+  const wrong = errorResponse("501 Not Implemented", '{"code":12, "message":"Method Not Allowed"}');
   for (const path of ["/v3/nosuch", "/v3/kv", "/v3/kv/range/", "/v3/KV/range", "/v3/%zz"]) {
     assert.equal(await roundTrip(`POST ${path}`, "{}"), missing, path);
   }
@@ -418,7 +418,7 @@ test("bodies that are not messages get etcd's errors", async () => {
   for (const [message, body] of expectations) {
     assert.equal(
       await roundTrip("POST /v3/kv/put", body),
-      failure("400 Bad Request", `{"code":3, "message":"${message}"}`),
+      errorResponse("400 Bad Request", `{"code":3, "message":"${message}"}`),
     );
   }
   const response = await roundTrip("POST /v3/kv/put", '{"key":"AA"} trailing');
@@ -430,7 +430,7 @@ test("requests above the size limit are rejected", async () => {
   assert.match(await roundTrip("POST /v3/kv/put", long(1320)), /^HTTP\/1.1 200 /);
   assert.equal(
     await roundTrip("POST /v3/kv/put", long(1332)),
-    failure(
+    errorResponse(
       "429 Too Many Requests",
       '{"code":8, "message":"grpc: received message larger than max (1002 vs. 1000)"}',
     ),
@@ -564,7 +564,7 @@ test("a call fails when its timeout expires", async () => {
   assert.equal(parseGatewayTimeout("250u"), 0.25);
   assert.equal(
     await roundTrip("POST /v3/kv/range", "{}", "Grpc-Timeout: bad\r\n"),
-    failure("400 Bad Request", '{"code":3, "message":"invalid grpc-timeout: bad"}'),
+    errorResponse("400 Bad Request", '{"code":3, "message":"invalid grpc-timeout: bad"}'),
   );
   log.length = 0;
   clock.tasks.length = 0;
@@ -585,13 +585,13 @@ test("a call fails when its timeout expires", async () => {
 });
 
 test("calls are counted like gRPC calls", async () => {
-  const place = metrics.indexByPath.get(Paths.KV.Put)!;
+  const methodIndex = metrics.indexByPath.get(Paths.KV.Put)!;
   const numbers = (): number[] => [
-    metrics.started[place]!,
-    metrics.messagesReceived[place]!,
-    metrics.messagesSent[place]!,
-    metrics.handled[place * CODE_COUNT + Code.OK]!,
-    metrics.handled[place * CODE_COUNT + Code.InvalidArgument]!,
+    metrics.started[methodIndex]!,
+    metrics.messagesReceived[methodIndex]!,
+    metrics.messagesSent[methodIndex]!,
+    metrics.handled[methodIndex * CODE_COUNT + Code.OK]!,
+    metrics.handled[methodIndex * CODE_COUNT + Code.InvalidArgument]!,
   ];
   const before = numbers();
   await roundTrip("POST /v3/kv/put", '{"key":"AA"}');
@@ -709,9 +709,9 @@ test("WebSocket: invalid JSON, malformed frames and bad handshakes are rejected"
     await bad.untilClosed();
     assert.deepEqual(framesOf(await bad.until(() => true)), [[8, "03ea"]]); // 1002: protocol error
   }
-  const [lost] = await openSocket("/v3/nosuch");
-  await lost.untilClosed();
-  assert.deepEqual(framesOf(await lost.until(() => true))[0], [
+  const [unknownPath] = await openSocket("/v3/nosuch");
+  await unknownPath.untilClosed();
+  assert.deepEqual(framesOf(await unknownPath.until(() => true))[0], [
     1,
     '{"code":5, "message":"Not Found"}',
   ]);
@@ -721,20 +721,20 @@ test("WebSocket: invalid JSON, malformed frames and bad handshakes are rejected"
 
 test("WebSocket: each message in a packet is handled in its own event-loop iteration", async () => {
   const [client] = await openSocket("/v3/lease/keepalive");
-  const place = metrics.indexByPath.get(Paths.Lease.LeaseKeepAlive)!;
-  const handled = (): number => metrics.messagesReceived[place]!;
+  const methodIndex = metrics.indexByPath.get(Paths.Lease.LeaseKeepAlive)!;
+  const handled = (): number => metrics.messagesReceived[methodIndex]!;
   let before = handled();
   const end = before + 300;
-  let mostInTurn = 0;
-  const look = (): void => {
-    mostInTurn = Math.max(mostInTurn, handled() - before);
+  let maxPerIteration = 0;
+  const sample = (): void => {
+    maxPerIteration = Math.max(maxPerIteration, handled() - before);
     before = handled();
-    if (before < end) setImmediate(look);
+    if (before < end) setImmediate(sample);
   };
-  look();
+  sample();
   client.send(Buffer.concat(Array.from({ length: 300 }, () => clientFrame(1, '{"ID":7}'))));
   await client.until((received) => framesOf(received).length === 300);
-  assert.ok(mostInTurn <= 2, `${mostInTurn} in one iteration`);
+  assert.ok(maxPerIteration <= 2, `${maxPerIteration} in one iteration`);
   client.socket.destroy();
 });
 
@@ -757,22 +757,22 @@ test("WebSocket: a message with many values is parsed in time slices", async (t)
     limits.maxMessageBytes = 1000;
   });
   const [client] = await openSocket("/v3/watch");
-  const place = metrics.indexByPath.get(Paths.Watch.Watch)!;
-  const handled = (): number => metrics.messagesReceived[place]!;
+  const methodIndex = metrics.indexByPath.get(Paths.Watch.Watch)!;
+  const handled = (): number => metrics.messagesReceived[methodIndex]!;
   let before = handled();
   const end = before + 100_000;
-  let mostInTurn = 0;
-  const look = (): void => {
-    mostInTurn = Math.max(mostInTurn, handled() - before);
+  let maxPerIteration = 0;
+  const sample = (): void => {
+    maxPerIteration = Math.max(maxPerIteration, handled() - before);
     before = handled();
-    if (before < end) setImmediate(look);
+    if (before < end) setImmediate(sample);
   };
-  look();
+  sample();
   for (let part = 0; part < 4; part++) {
     client.send(clientFrame(part === 0 ? 1 : 0, "{}".repeat(25_000), part === 3));
   }
   await until(() => handled() === end, { ...atIntervals, what: "all values" });
-  assert.ok(mostInTurn < 80_000, `${mostInTurn} in one iteration`);
+  assert.ok(maxPerIteration < 80_000, `${maxPerIteration} in one iteration`);
   client.socket.destroy();
 });
 

@@ -24,7 +24,7 @@ class FakeOutput implements GatewayOutput {
   readonly parts: string[] = [];
   queuedBytes = 0;
   isReading = true;
-  ending: string | undefined;
+  outcome: string | undefined;
   #task: (() => void) | undefined;
 
   get text(): string {
@@ -42,16 +42,16 @@ class FakeOutput implements GatewayOutput {
 
   responseChunk(text: string, isLast: boolean): void {
     this.#write(text);
-    if (isLast) this.ending = "end";
+    if (isLast) this.outcome = "end";
   }
 
   sendMessage(json: readonly Uint8Array[]): void {
-    assert.ok(json.length === 1 || json.every(({ length }) => length < MAX_PART_TEXT));
+    assert.ok(json.length === 1 || json.every(({ length }) => length < MAX_CHUNK_LENGTH));
     this.#write(`<${Buffer.concat(json)}>`);
   }
 
   fail(error: RpcError): void {
-    this.ending = `error ${error.code}`;
+    this.outcome = `error ${error.code}`;
   }
 
   failStream(error: RpcError): void {
@@ -59,11 +59,11 @@ class FakeOutput implements GatewayOutput {
   }
 
   end(): void {
-    this.ending = "end";
+    this.outcome = "end";
   }
 
   abort(): void {
-    this.ending = "broken";
+    this.outcome = "broken";
   }
 
   readAll(): void {
@@ -102,7 +102,7 @@ class Harness {
   }
 }
 
-const MAX_PART_TEXT = 200_000;
+const MAX_CHUNK_LENGTH = 200_000;
 const kv = { key: Buffer.from("key"), value: new Uint8Array(1000), version: 3 };
 const large = encodeRangeResponse({ kvs: Array.from({ length: 2000 }, () => kv), count: 2000 });
 const largeText = toJson(RangeResponse_DESCRIPTOR, large);
@@ -117,19 +117,19 @@ function reserveAndSend(call: GatewayCall, message: Uint8Array, isUnary = true):
 
 test("a large response is converted in chunks, whether buffered or streamed", async () => {
   const harness = new Harness();
-  const held = new FakeOutput();
-  reserveAndSend(harness.call(held), large);
+  const buffered = new FakeOutput();
+  reserveAndSend(harness.call(buffered), large);
   assert.equal(harness.budget.usedBytes, large.length);
-  const pieces = new FakeOutput();
+  const chunked = new FakeOutput();
   const cut = 1_234_567;
-  harness.call(pieces).sendChunks([large.slice(0, cut), large.slice(cut)], large.length);
-  const made = new FakeOutput();
+  harness.call(chunked).sendChunks([large.slice(0, cut), large.slice(cut)], large.length);
+  const streamed = new FakeOutput();
   const source = new Source(large);
-  harness.call(made).sendFrom(large.length, source);
-  for (const output of [held, pieces, made]) {
-    await until(() => output.ending !== undefined);
+  harness.call(streamed).sendFrom(large.length, source);
+  for (const output of [buffered, chunked, streamed]) {
+    await until(() => output.outcome !== undefined);
     assert.equal(output.text, largeText);
-    assert.ok(output.parts.every(({ length }) => length < MAX_PART_TEXT));
+    assert.ok(output.parts.every(({ length }) => length < MAX_CHUNK_LENGTH));
   }
   assert.equal(source.closedCount, 1);
   assert.equal(harness.budget.usedBytes, 0);
@@ -142,13 +142,13 @@ test("a client that stops reading gets no more chunks and is disconnected after 
   const source = new Source(large);
   harness.call(output).sendFrom(large.length, source);
   await until(() => output.queuedBytes > 500_000);
-  const madeBytes = source.madeBytes;
-  assert.ok(madeBytes < large.length / 2);
+  const producedBytes = source.producedBytes;
+  assert.ok(producedBytes < large.length / 2);
   output.readAll();
-  await until(() => source.madeBytes > madeBytes);
+  await until(() => source.producedBytes > producedBytes);
   harness.clock.pass(LARGE_RESPONSE_STALL_MS);
   harness.clock.pass(LARGE_RESPONSE_STALL_MS);
-  assert.equal(output.ending, "broken");
+  assert.equal(output.outcome, "broken");
   assert.equal(source.closedCount, 1);
 });
 
@@ -158,18 +158,18 @@ test("a response is no longer produced when its client has disconnected", async 
   const source = new Source(large);
   const call = harness.call(output);
   call.sendFrom(large.length, source);
-  await until(() => source.madeBytes > 0);
+  await until(() => source.producedBytes > 0);
   call.close();
   assert.equal(source.closedCount, 1);
 });
 
 test("a response that cannot be converted aborts only its own connection", async () => {
   const output = new FakeOutput();
-  const tagOfNoField = 7;
-  const source = new Source(new Uint8Array(1000).fill(tagOfNoField));
+  const invalidTag = 7;
+  const source = new Source(new Uint8Array(1000).fill(invalidTag));
   new Harness().call(output).sendFrom(1000, source);
-  await until(() => output.ending !== undefined);
-  assert.equal(output.ending, "broken");
+  await until(() => output.outcome !== undefined);
+  assert.equal(output.outcome, "broken");
   assert.equal(source.closedCount, 1);
 });
 
@@ -177,7 +177,7 @@ test("a response above the maximum message size is rejected", () => {
   const output = new FakeOutput();
   const source = new Source(small);
   new Harness().call(output).sendFrom(2 ** 31, source);
-  assert.equal(output.ending, `error ${Code.ResourceExhausted}`);
+  assert.equal(output.outcome, `error ${Code.ResourceExhausted}`);
   assert.equal(source.closedCount, 1);
 });
 
@@ -192,8 +192,8 @@ test("a large message does not change the order of a stream's messages", async (
     isDrained = true;
   });
   call.end();
-  assert.equal(output.ending, undefined);
-  await until(() => output.ending !== undefined);
+  assert.equal(output.outcome, undefined);
+  await until(() => output.outcome !== undefined);
   assert.equal(output.text, `<{"count":"1"}><${largeText.replaceAll(", ", ",")}><{"count":"1"}>`);
   assert.equal(output.parts.length, 3, "each message must be a single write");
   assert.equal(harness.budget.usedBytes, 0);
@@ -211,14 +211,14 @@ test("a stream with a stalled client is evicted when the budget is full", async 
     reserveAndSend(call, message, /* isUnary */ false);
   const other = new FakeOutput();
   reserveAndSend(harness.call(other), large);
-  await until(() => output.ending !== undefined && other.ending !== undefined);
-  assert.deepEqual([output.ending, other.ending], ["broken", "end"]);
+  await until(() => output.outcome !== undefined && other.outcome !== undefined);
+  assert.deepEqual([output.outcome, other.outcome], ["broken", "end"]);
   assert.ok(call.isCanceled);
   assert.equal(harness.budget.usedBytes, 0);
 });
 
 class Source implements ResponseSource {
-  madeBytes = 0;
+  producedBytes = 0;
   closedCount = 0;
   readonly #bytes: Uint8Array;
 
@@ -227,8 +227,8 @@ class Source implements ResponseSource {
   }
 
   next(maxBytes: number): Uint8Array {
-    const part = this.#bytes.slice(this.madeBytes, this.madeBytes + maxBytes);
-    this.madeBytes += part.length;
+    const part = this.#bytes.slice(this.producedBytes, this.producedBytes + maxBytes);
+    this.producedBytes += part.length;
     return part;
   }
 

@@ -44,22 +44,22 @@ test("a reconnect resumes the session, and another server's certificate is rejec
   const address = await target.listen("https://127.0.0.1:0");
   const where = { host: "127.0.0.1", port: Number(address.split(":")[1]) };
   const dialer = new TlsDialer({ ca: authority.cert });
-  const visit = (): Promise<boolean> =>
+  const connectAndCheckReuse = (): Promise<boolean> =>
     new Promise((resolve, reject) => {
       const socket = dialer.connect(where) as TLSSocket;
       socket.on("error", reject);
-      const leave = (): void => {
+      const finish = (): void => {
         resolve(socket.isSessionReused());
         socket.destroy();
       };
-      socket.once("session", leave);
+      socket.once("session", finish);
       socket.once("secureConnect", () => {
-        if (socket.isSessionReused()) leave();
+        if (socket.isSessionReused()) finish();
       });
     });
-  assert.deepEqual([await visit(), await visit()], [false, true]);
+  assert.deepEqual([await connectAndCheckReuse(), await connectAndCheckReuse()], [false, true]);
   t.mock.timers.enable({ apis: ["Date"], now: Date.now() + YEAR_MS });
-  assert.equal(await visit(), false, "the server's certificate has expired since");
+  assert.equal(await connectAndCheckReuse(), false, "the server's certificate has expired since");
   t.mock.timers.reset();
 
   const strict = new TlsDialer({ ca: authority.cert, servername: "etcd.example" });

@@ -54,7 +54,7 @@ async function serve(handle: Handler, settings: Settings = {}): Promise<Peer> {
 const grpc = { ":status": 200, "content-type": "application/grpc" };
 
 /** Returns a handler that responds with messages and a status. */
-function answer(messages: Uint8Array[], status = 0, text = ""): Handler {
+function respondWith(messages: Uint8Array[], status = 0, text = ""): Handler {
   return (stream) => {
     stream.respond(grpc, { waitForTrailers: true });
     stream.on("wantTrailers", () => {
@@ -80,7 +80,7 @@ function open(port: number, more: Partial<ChannelOptions> = {}): Channel {
   return channel;
 }
 
-async function reach(channel: Channel, state: Channel["state"]): Promise<void> {
+async function waitForState(channel: Channel, state: Channel["state"]): Promise<void> {
   const reached = new Promise<void>((resolve) => {
     channel.onChange(() => {
       if (channel.state === state) resolve();
@@ -90,9 +90,9 @@ async function reach(channel: Channel, state: Channel["state"]): Promise<void> {
   if (channel.state !== state) await reached;
 }
 
-async function ready(handle: Handler, more: Partial<ChannelOptions> = {}): Promise<Channel> {
+async function readyChannel(handle: Handler, more: Partial<ChannelOptions> = {}): Promise<Channel> {
   const channel = open((await serve(handle)).port, more);
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   return channel;
 }
 
@@ -117,10 +117,10 @@ const hello = Buffer.from("hello");
 test("a unary call sends one framed message and returns the response", async () => {
   let seen: IncomingHttpHeaders = {};
   const parts: Buffer[] = [];
-  const channel = await ready((stream, headers) => {
+  const channel = await readyChannel((stream, headers) => {
     seen = headers;
     stream.on("data", (part: Buffer) => parts.push(part));
-    stream.on("end", () => answer([Buffer.from("world")])(stream, headers));
+    stream.on("end", () => respondWith([Buffer.from("world")])(stream, headers));
   });
   const options = { metadata: { token: "t" }, timeoutMs: 2500 };
   const bytes = await channel.unary("/a.B/C", hello, options);
@@ -135,20 +135,20 @@ test("a unary call sends one framed message and returns the response", async () 
 });
 
 test("a status other than OK is thrown as an error with its decoded text", async () => {
-  const channel = await ready(answer([], Code.NotFound, "żółć 100%"));
+  const channel = await readyChannel(respondWith([], Code.NotFound, "żółć 100%"));
   const error = await failure(channel.unary("/x", hello, {}));
   assert.deepEqual([error.code, error.message], [Code.NotFound, "żółć 100%"]);
 });
 
 test("a trailers-only response is accepted", async () => {
-  const channel = await ready((stream) => {
+  const channel = await readyChannel((stream) => {
     stream.respond({ ...grpc, "grpc-status": "5", "grpc-message": "gone" }, { endStream: true });
   });
   assert.equal((await failure(channel.unary("/x", hello, {}))).message, "gone");
 });
 
 test("non-gRPC responses produce grpc-go's errors", async () => {
-  const html = await ready((stream) => {
+  const html = await readyChannel((stream) => {
     stream.respond({ ":status": 200, "content-type": "text/html" });
     stream.end("hi");
   });
@@ -157,12 +157,14 @@ test("non-gRPC responses produce grpc-go's errors", async () => {
     [error.code, error.message],
     [Code.Unknown, 'received unexpected content-type "text/html"'],
   );
-  const proxy = await ready((stream) => stream.respond({ ":status": 503 }, { endStream: true }));
+  const proxy = await readyChannel((stream) =>
+    stream.respond({ ":status": 503 }, { endStream: true }),
+  );
   assert.equal((await failure(proxy.unary("/x", hello, {}))).code, Code.Unavailable);
 });
 
 test("messages above the size limits are rejected in both directions", async () => {
-  const channel = await ready(answer([new Uint8Array(70)]), {
+  const channel = await readyChannel(respondWith([new Uint8Array(70)]), {
     maxSendBytes: 100,
     maxReceiveBytes: 20,
   });
@@ -175,7 +177,7 @@ test("messages above the size limits are rejected in both directions", async () 
 
 test("a call fails at its deadline or when it is canceled", async () => {
   const resets: number[] = [];
-  const channel = await ready((stream) => {
+  const channel = await readyChannel((stream) => {
     stream.on("close", () => resets.push(stream.rstCode));
   });
   assert.equal(
@@ -193,7 +195,7 @@ test("a call fails at its deadline or when it is canceled", async () => {
 });
 
 test("a stream carries messages in both directions until its status arrives", async () => {
-  const channel = await ready((stream) => {
+  const channel = await readyChannel((stream) => {
     stream.respond(grpc, { waitForTrailers: true });
     stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" }));
     stream.on("data", (part: Buffer) => stream.write(part));
@@ -214,7 +216,7 @@ test("messages arrive complete, however they are split into chunks", async () =>
   const big = Buffer.alloc(200_000, 7);
   const count = 500;
   const small = Array.from({ length: count }, (_, i) => Buffer.from(String(i)));
-  const channel = await ready(answer([big, ...small]));
+  const channel = await readyChannel(respondWith([big, ...small]));
   const stream = channel.stream("/x", {});
   stream.end();
   assert.deepEqual(Buffer.from((await stream.next()) ?? []), big);
@@ -226,7 +228,7 @@ test("messages arrive complete, however they are split into chunks", async () =>
 
 test("a refused stream is reported as unprocessed, but a reset stream is not", async () => {
   let reset: number = ErrorCode.RefusedStream;
-  const channel = await ready((stream) => stream.close(reset));
+  const channel = await readyChannel((stream) => stream.close(reset));
   await assert.rejects(channel.unary("/x", hello, {}), (error) => error instanceof Unprocessed);
   reset = ErrorCode.InternalError;
   const error = await failure(channel.unary("/x", hello, {}));
@@ -235,7 +237,7 @@ test("a refused stream is reported as unprocessed, but a reset stream is not", a
 });
 
 test("a stream that the server resets at the deadline fails with DeadlineExceeded", async () => {
-  const channel = await ready((stream) => stream.close(ErrorCode.Cancel));
+  const channel = await readyChannel((stream) => stream.close(ErrorCode.Cancel));
   assert.equal(
     await failure(channel.unary("/x", hello, { timeoutMs: 15 })),
     CONTEXT_DEADLINE_EXCEEDED,
@@ -247,14 +249,14 @@ test("a stream that the server resets at the deadline fails with DeadlineExceede
 test("a lost connection fails its calls with Unavailable and is reestablished", async () => {
   const peer = await serve((stream, headers) => {
     if (headers[":path"] === "/lose") peer.sessions[0]?.destroy();
-    else answer([hello])(stream, headers);
+    else respondWith([hello])(stream, headers);
   });
   const channel = open(peer.port);
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   const error = await failure(channel.unary("/lose", hello, {}));
   assert.equal(error.code, Code.Unavailable);
   assert.match(error.message, /^error reading from server: /);
-  if (channel.state !== "ready") await reach(channel, "ready");
+  if (channel.state !== "ready") await waitForState(channel, "ready");
   assert.deepEqual(Buffer.from(await channel.unary("/x", hello, {})), hello);
 });
 
@@ -262,18 +264,18 @@ test("after GOAWAY, calls in progress finish, and new ones use a new connection"
   const held: ServerHttp2Stream[] = [];
   const peer = await serve((stream) => held.push(stream));
   const channel = open(peer.port);
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   const call = channel.unary("/x", hello, {});
   while (held.length === 0) await new Promise(setImmediate);
-  const renewed = new Promise<void>((resolve) => {
+  const reconnected = new Promise<void>((resolve) => {
     channel.onChange(() => {
       if (channel.state === "ready") resolve();
     });
   });
   peer.sessions[0]?.goaway();
-  await renewed;
+  await reconnected;
   assert.equal(peer.sessions.length, 2);
-  answer([hello])(held[0]!, {});
+  respondWith([hello])(held[0]!, {});
   assert.deepEqual(Buffer.from(await call), hello);
 });
 
@@ -281,12 +283,12 @@ test("reconnect opens a new connection and gives calls in flight a grace period"
   const held: ServerHttp2Stream[] = [];
   const peer = await serve((stream) => held.push(stream));
   const channel = open(peer.port);
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   const calls = [channel.unary("/x", hello, {}), channel.unary("/x", hello, {})] as const;
   while (held.length < 2) await new Promise(setImmediate);
   channel.reconnect("of no use", /* graceMs */ 100);
   assert.equal(channel.lastError, "of no use");
-  answer([hello])(held[0]!, {});
+  respondWith([hello])(held[0]!, {});
   assert.deepEqual(Buffer.from(await calls[0]), hello);
   assert.equal((await failure(calls[1])).code, Code.Unavailable);
   await until(() => channel.state === "ready");
@@ -303,17 +305,18 @@ test("calls on a replaced connection continue if that connection was only slow",
   const held: ServerHttp2Stream[] = [];
   const peer = await serve((stream) => held.push(stream));
   const channel = open(peer.port);
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   const slow = channel.unary("/x", hello, {});
   while (held.length < 1) await new Promise(setImmediate);
   channel.reconnect("silent", /* graceMs */ 3_600_000);
   await until(() => channel.state === "ready");
   const next = channel.unary("/x", hello, {});
   while (held.length < 2) await new Promise(setImmediate);
-  answer([hello])(held[1]!, {});
+  respondWith([hello])(held[1]!, {});
   await next;
+  // The old connection has acknowledged a ping by now, so this call leaves it open.
   channel.closeReplaced();
-  answer([hello])(held[0]!, {});
+  respondWith([hello])(held[0]!, {});
   assert.deepEqual(Buffer.from(await slow), hello);
 });
 
@@ -328,16 +331,16 @@ test("a call on a channel that is not ready fails as unprocessed", () => {
 test("dial errors use Go's wording", async () => {
   const port = await freePort();
   const refused = open(port);
-  await reach(refused, "failed");
+  await waitForState(refused, "failed");
   assert.equal(
     refused.lastError,
     `Error while dialing: dial tcp 127.0.0.1:${port}: connect: connection refused`,
   );
   const bad = open(0, { address: { kind: "bad", reason: "missing port in address" } });
-  await reach(bad, "failed");
+  await waitForState(bad, "failed");
   assert.equal(bad.lastError, "missing port in address");
   const unix = open(0, { address: { kind: "unix", path: "/nosuch.sock" } });
-  await reach(unix, "failed");
+  await waitForState(unix, "failed");
   assert.equal(
     unix.lastError,
     "Error while dialing: dial unix /nosuch.sock: connect: no such file or directory",
@@ -385,9 +388,9 @@ async function callUntilProcessed(channel: Channel, path: string): Promise<void>
 
 test("headers larger than a frame are sent with CONTINUATION frames", async () => {
   const tokens: unknown[] = [];
-  const channel = await ready((stream, headers) => {
+  const channel = await readyChannel((stream, headers) => {
     tokens.push(headers["token"]);
-    answer([NO_BYTES])(stream, headers);
+    respondWith([NO_BYTES])(stream, headers);
   });
   const sent = [16_200, 16_384, 40_000, 10].map((length) => "t".repeat(length));
   await Promise.all(sent.map((token) => channel.unary("/x", NO_BYTES, { metadata: { token } })));
@@ -395,9 +398,9 @@ test("headers larger than a frame are sent with CONTINUATION frames", async () =
 });
 
 test("a call whose headers exceed the server's limit fails without being sent", async () => {
-  const peer = await serve(answer([NO_BYTES]), { maxHeaderListSize: 1000 });
+  const peer = await serve(respondWith([NO_BYTES]), { maxHeaderListSize: 1000 });
   const channel = open(peer.port);
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   const metadata = { token: "t".repeat(800) };
   const error = await failure(channel.unary("/x", NO_BYTES, { metadata }));
   assert.match(error.message, /violates the maximum size \(1000 bytes\)/);
@@ -409,23 +412,23 @@ test("long-lived streams that fill the server's stream limit do not block other 
   const held: ServerHttp2Stream[] = [];
   const handle: Handler = (stream, headers) => {
     if (headers[":path"] === "/hold") held.push(stream);
-    else answer([NO_BYTES])(stream, headers);
+    else respondWith([NO_BYTES])(stream, headers);
   };
   const channel = open((await serve(handle, { maxConcurrentStreams: 2 })).port);
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   const streams = [channel.stream("/hold", {}), channel.stream("/hold", {})];
   await callUntilProcessed(channel, "/x");
-  for (const stream of held) answer([Uint8Array.of(7)])(stream, {});
+  for (const stream of held) respondWith([Uint8Array.of(7)])(stream, {});
   for (const stream of streams) assert.deepEqual([...(await stream.next())!], [7]);
 });
 
 test("a connection on which the server refuses every new stream is replaced", async () => {
   const peer = await serve((stream, headers) => {
     if (stream.session === peer.sessions[0]) stream.close(ErrorCode.RefusedStream);
-    else answer([NO_BYTES])(stream, headers);
+    else respondWith([NO_BYTES])(stream, headers);
   });
   const channel = open(peer.port);
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   await callUntilProcessed(channel, "/x");
   assert.equal(peer.sessions.length, 2);
 });
@@ -437,7 +440,7 @@ test("a flood of canceled calls does not end the other calls of the connection",
     channel.close();
     return target.close();
   });
-  await reach(channel, "ready");
+  await waitForState(channel, "ready");
   const openCalls = new Set<OpenCall>();
   channel.stream("/test.T/Bidi", { openCalls });
   for (let count = 0; count < 80_000; count++) {

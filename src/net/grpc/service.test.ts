@@ -178,12 +178,12 @@ test("gzip is the only supported compression of requests", async () => {
   const unknown = await call({ path, headers: snappy, chunks: [message(body, 1)] });
   const text = '12 grpc: Decompressor is not installed for grpc-encoding "snappy"';
   assert.equal(status(unknown), text);
-  const silent = await call({ path, chunks: [message(gzipSync(body), 1)] });
-  assert.equal(status(silent), "13 grpc: compressed flag set with identity or empty encoding");
+  const undeclared = await call({ path, chunks: [message(gzipSync(body), 1)] });
+  assert.equal(status(undeclared), "13 grpc: compressed flag set with identity or empty encoding");
   const broken = await call({ path, headers: gzip, chunks: [message(body, 1)] });
   assert.match(status(broken), /^13 grpc: failed to decompress the message: /);
-  const strange = await call({ path, chunks: [message(body, 2)] });
-  assert.equal(status(strange), "13 grpc: received unexpected payload format 2");
+  const badFlag = await call({ path, chunks: [message(body, 2)] });
+  assert.equal(status(badFlag), "13 grpc: received unexpected payload format 2");
 });
 
 test("a gzip bomb is stopped at the message limit", async () => {
@@ -239,10 +239,10 @@ test("malformed timeouts are rejected, and calls fail when their timeout expires
   // A response after the deadline is dropped.
   one.reserve(10);
   one.send();
-  one.fail(failureOf());
+  one.fail(lateError());
 });
 
-function failureOf(): never {
+function lateError(): never {
   return { code: 2, message: "too late" } as never;
 }
 

@@ -58,7 +58,7 @@ test("parsing does not depend on packet boundaries", () => {
 });
 
 test("arbitrary input throws nothing but HttpParseError", () => {
-  const pieces = fc.constantFrom(
+  const fragments = fc.constantFrom(
     "GET / HTTP/1.1",
     "\r\n",
     "\n",
@@ -72,7 +72,7 @@ test("arbitrary input throws nothing but HttpParseError", () => {
   );
   const heads = fc.constantFrom("", ...messages.map((one) => one.slice(0, -1)));
   fc.assert(
-    fc.property(heads, fc.array(pieces), fc.array(fc.nat()), (head, rest, where) => {
+    fc.property(heads, fc.array(fragments), fc.array(fc.nat()), (head, rest, where) => {
       const text = head + rest.join("");
       assert.deepEqual(read(cut(text, where)), read([Buffer.from(text, "latin1")]));
     }),

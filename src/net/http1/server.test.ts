@@ -27,7 +27,7 @@ let slowBytes = 0;
 let isMeasured = false;
 
 const clock = new SteppedClock();
-const held = new SharedBudget(clock, 64 << 20);
+const budget = new SharedBudget(clock, 64 << 20);
 
 /** Connects a client to a server whose gateway responds with the request's body. */
 async function connect(
@@ -79,7 +79,7 @@ async function connect(
       handleWebSocket: (exchange) => exchange.hijack().socket.end("HTTP/1.1 101 Yes\r\n\r\n"),
     },
   });
-  const server = new Http1Server(clock, held, (exchange) => requests.handle(exchange));
+  const server = new Http1Server(clock, budget, (exchange) => requests.handle(exchange));
   const listener = createServer((socket) => {
     accepted.push(socket);
     server.accept(socket);
@@ -184,7 +184,7 @@ for (const [at, [headers, byDefault, byList]] of pages.entries()) {
 
 test("a page under a public name that the member does not know is rejected (DNS rebinding)", async (t) => {
   // The port in Host is never the one that the server listens on, as behind a port mapping.
-  const ask = async (
+  const request = async (
     host: string,
     access: Partial<AccessRules> = {},
     origin = `http://${host}:2379`,
@@ -195,18 +195,18 @@ test("a page under a public name that the member does not know is rejected (DNS 
     return (await client.untilClosed()).split(" ", 2)[1]!;
   };
   for (const host of ["evil.example", "evil.example.", "etcd.svc.evil.example", "evilsvc.com"]) {
-    assert.equal(await ask(host), "403", host);
+    assert.equal(await request(host), "403", host);
   }
   // The page was loaded from another port while the name still resolved to the attacker.
-  assert.equal(await ask("evil.example", {}, "http://evil.example"), "403");
-  assert.equal(await ask("evil.example", {}, "http://evil.example:8080"), "403");
-  assert.equal(await ask("known.example", { hostWhitelist: ["known.example"] }), "200");
-  assert.equal(await ask("known.example", { cors: ["http://known.example:2379"] }), "200");
-  assert.equal(await ask("n1.example", { ownHostnames: ["n1.example"] }), "200");
+  assert.equal(await request("evil.example", {}, "http://evil.example"), "403");
+  assert.equal(await request("evil.example", {}, "http://evil.example:8080"), "403");
+  assert.equal(await request("known.example", { hostWhitelist: ["known.example"] }), "200");
+  assert.equal(await request("known.example", { cors: ["http://known.example:2379"] }), "200");
+  assert.equal(await request("n1.example", { ownHostnames: ["n1.example"] }), "200");
   const proxied = "\r\nX-Forwarded-Proto: https";
-  assert.equal(await ask("ingress.example", {}, `https://ingress.example${proxied}`), "200");
-  assert.equal(await ask("evil.example", {}, `http://evil.example:2379${proxied}`), "403");
-  assert.equal(await ask("evil.example", {}, "https://evil.example:2379"), "403");
+  assert.equal(await request("ingress.example", {}, `https://ingress.example${proxied}`), "200");
+  assert.equal(await request("evil.example", {}, `http://evil.example:2379${proxied}`), "403");
+  assert.equal(await request("evil.example", {}, "https://evil.example:2379"), "403");
   const addresses = ["127.0.0.1", "localhost", "10.0.0.1", "[::1]", "[fd00::1]"];
   const names = [
     "etcd",
@@ -214,7 +214,7 @@ test("a page under a public name that the member does not know is rejected (DNS 
     "etcd-0.etcd.infra.svc.cluster.local",
     "n1.ec2.internal",
   ];
-  for (const host of [...addresses, ...names]) assert.equal(await ask(host), "200", host);
+  for (const host of [...addresses, ...names]) assert.equal(await request(host), "200", host);
 });
 
 test("the Origin of a WebSocket counts only if a browser sent it", async (t) => {
@@ -311,8 +311,8 @@ test("a client that does not read is evicted when the budget is full", async (t)
     stuck.send(`${part.length.toString(16)}\r\n${part}\r\n`);
     await new Promise((resolve) => setImmediate(resolve));
   }
-  assert.equal(held.evictionCount, 1);
-  await until(() => held.usedBytes === 0);
+  assert.equal(budget.evictionCount, 1);
+  await until(() => budget.usedBytes === 0);
   const other = await connect(t);
   other.send("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");
   await other.until("plain /health");
@@ -388,48 +388,48 @@ test("expensive input is parsed one chunk per event-loop iteration", async (t) =
   const client = await connect(t);
   client.send("POST /v3/slow HTTP/1.1\r\nHost: x\r\nContent-Length: 64000\r\n\r\n");
   let before = 0;
-  let mostInTurn = 0;
-  const look = (): void => {
-    mostInTurn = Math.max(mostInTurn, slowBytes - before);
+  let maxPerIteration = 0;
+  const sample = (): void => {
+    maxPerIteration = Math.max(maxPerIteration, slowBytes - before);
     before = slowBytes;
-    if (slowBytes < 64_000) setImmediate(look);
+    if (slowBytes < 64_000) setImmediate(sample);
   };
-  look();
+  sample();
   client.send("x".repeat(64_000));
   await client.until("HTTP/1.1 200 OK");
-  assert.ok(mostInTurn < 40_000, `${mostInTurn} bytes in one iteration`);
+  assert.ok(maxPerIteration < 40_000, `${maxPerIteration} bytes in one iteration`);
 });
 
 test("pipelined requests are handled in order, one per event-loop iteration", async (t) => {
   const client = await connect(t);
   const paths = Array.from({ length: 200 }, (_, at) => `/${at}/`);
   handled.length = 0;
-  let mostInTurn = 0;
+  let maxPerIteration = 0;
   let before = 0;
-  const look = (): void => {
-    mostInTurn = Math.max(mostInTurn, handled.length - before);
+  const sample = (): void => {
+    maxPerIteration = Math.max(maxPerIteration, handled.length - before);
     before = handled.length;
-    if (before < paths.length) setImmediate(look);
+    if (before < paths.length) setImmediate(sample);
   };
-  look();
+  sample();
   client.send(paths.map((path) => `GET ${path} HTTP/1.1\r\nHost: x\r\n\r\n`).join(""));
   await client.until(`plain ${paths.at(-1)}`);
   assert.deepEqual(handled, paths);
-  assert.ok(mostInTurn <= 2, `${mostInTurn} in one iteration`);
+  assert.ok(maxPerIteration <= 2, `${maxPerIteration} in one iteration`);
 });
 
 test("1,000 requests from one network do not delay a request from another", async () => {
   let nowMs = 0;
   const order: string[] = [];
-  const turns = { monotonicMs: () => nowMs++, setImmediate };
+  const eventLoop = { monotonicMs: () => nowMs++, setImmediate };
   const requests = new WebRequests({
-    clock: { ...turns, jobs: createJobQueues(turns) },
+    clock: { ...eventLoop, jobs: createJobQueues(eventLoop) },
     log: silentLogger,
     gateway: undefined,
     access: { cors: null, hostWhitelist: [] },
     handler: () => ({ status: 200, headers: [], body: "" }),
   });
-  const ask = (network: string): void => {
+  const request = (network: string): void => {
     const exchange = { method: "GET", url: "/metrics", headers: {}, network };
     const clientInfo = { remoteAddress: network };
     const respond = (): void => void order.push(network);
@@ -437,8 +437,8 @@ test("1,000 requests from one network do not delay a request from another", asyn
     requests.handle(whole);
     whole.body.onEnd();
   };
-  for (let count = 0; count < 1000; count++) ask("10.0.0.1");
-  ask("10.0.0.2");
+  for (let count = 0; count < 1000; count++) request("10.0.0.1");
+  request("10.0.0.2");
   await until(() => order.length > 1);
   assert.deepEqual(order.slice(0, 2), ["10.0.0.1", "10.0.0.2"]);
   assert.ok(order.length < 20, `${order.length} responses in one iteration`);
@@ -446,8 +446,8 @@ test("1,000 requests from one network do not delay a request from another", asyn
 
 test("thousands of simultaneous requests block the thread for only one slice", async (t) => {
   const client = await connect(t);
-  const door = new FakeListener("http://127.0.0.1:0");
-  door.listener.serve({
+  const fakeListener = new FakeListener("http://127.0.0.1:0");
+  fakeListener.listener.serve({
     onSocket: (socket) => client.server.accept(socket),
     onAcceptError() {},
   });
@@ -455,7 +455,7 @@ test("thousands of simultaneous requests block the thread for only one slice", a
   const { monotonicMs } = clock;
   let nowMs = monotonicMs.call(clock);
   t.mock.method(clock, "monotonicMs", () => nowMs++);
-  const attackers = Array.from({ length: 1000 }, () => door.connect());
+  const attackers = Array.from({ length: 1000 }, () => fakeListener.connect());
   const isAnswered = ({ responseBytes }: FakeClientSocket): boolean => responseBytes > 0;
   const body = Buffer.from("POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx");
   for (const attacker of attackers) attacker.push(body);
@@ -466,7 +466,7 @@ test("thousands of simultaneous requests block the thread for only one slice", a
 });
 
 test("a paused body may be resumed after its client has disconnected", async () => {
-  const server = new Http1Server(clock, held, (exchange) => {
+  const server = new Http1Server(clock, budget, (exchange) => {
     exchange.body = {
       onData: () => exchange.pause(),
       onEnd() {},
@@ -498,7 +498,7 @@ test("the socket stays paused while input is pending, even after resume or the n
       aheadBytes = Math.max(aheadBytes, attacker.consumedBytes - readBytes);
       clock.pass(SLICE_MS);
     };
-    const server = new Http1Server(clock, held, (exchange) => {
+    const server = new Http1Server(clock, budget, (exchange) => {
       const onData = ({ length }: Uint8Array): void => {
         read(length);
         exchange.pause();

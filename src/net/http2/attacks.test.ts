@@ -118,7 +118,7 @@ test("endless CONTINUATION frames (CVE-2024-27316) end the connection, empty or 
 
 test("an HPACK bomb, one large entry referenced thousands of times, gets status 431", async () => {
   const client = new RawClient(address).handshake();
-  const entry = Buffer.concat([Buffer.from([0x40, 1, 0x61]), stringOf(3000)]);
+  const entry = Buffer.concat([Buffer.from([0x40, 1, 0x61]), hpackString(3000)]);
   const references = Buffer.alloc(15_000 - entry.length, 0xbe);
   for (let id = 1; id < 100; id += 2) {
     const block = Buffer.concat([headerBlock(grpcHeaders("/test.T/Echo")), entry, references]);
@@ -131,7 +131,7 @@ test("an HPACK bomb, one large entry referenced thousands of times, gets status 
 });
 
 /** Returns an HPACK string literal of `length` bytes, for lengths of 127 and above. */
-function stringOf(length: number): Buffer {
+function hpackString(length: number): Buffer {
   const rest = length - 127;
   const prefix = Buffer.from([127, 0x80 | (rest & 127), rest >>> 7]);
   return Buffer.concat([prefix, Buffer.alloc(length, 0x78)]);
@@ -222,19 +222,19 @@ test("a window that overflows is a protocol error", async () => {
 
 test("with closed windows, new streams are refused at the soft limit", async () => {
   const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 0]]);
-  const holds = Math.ceil(QUEUED_BYTES_SOFT_LIMIT / (255 * 1024)) + 1;
-  for (let count = 0; count < holds; count++) {
+  const callCount = Math.ceil(QUEUED_BYTES_SOFT_LIMIT / (255 * 1024)) + 1;
+  for (let count = 0; count < callCount; count++) {
     // The request byte is the size of the response in KiB.
     client.call(2 * count + 1, "/test.T/Big", Buffer.from([255]));
   }
   await target.until(() => target.server.budget.usedBytes > QUEUED_BYTES_SOFT_LIMIT);
-  const refused = 2 * holds + 1;
+  const refused = 2 * callCount + 1;
   client.call(refused, "/test.T/Echo", Buffer.from("x"));
   assert.equal(await client.resetCode(refused), ErrorCode.RefusedStream);
   client.destroy();
 });
 
-const NARROW_BYTES = 4 << 20;
+const SMALL_BUDGET_BYTES = 4 << 20;
 
 /** Opens a stream and sends `bytes`, which may be a partial message, in 16 KiB frames. */
 function sendPart(client: RawClient, id: number, bytes: Buffer, isEnd: boolean): void {
@@ -246,39 +246,39 @@ function sendPart(client: RawClient, id: number, bytes: Buffer, isEnd: boolean):
 }
 
 test("one client's unread responses and partial requests cannot block large messages of others", async () => {
-  const narrow = new TestServer({ limits: { maxHeldBytes: NARROW_BYTES } });
-  const to = await narrow.listen();
-  const begun = message(Buffer.alloc(1_000_000)).subarray(0, 60_000);
+  const smallServer = new TestServer({ limits: { maxHeldBytes: SMALL_BUDGET_BYTES } });
+  const to = await smallServer.listen();
+  const partial = message(Buffer.alloc(1_000_000)).subarray(0, 60_000);
   const attackers = Array.from({ length: 8 }, () => {
     const attacker = new RawClient(to).handshake([[Setting.InitialWindowSize, 0]]);
     for (let id = 1; id < 20; id += 2) {
-      sendPart(attacker, id, begun, /* isEnd */ false);
+      sendPart(attacker, id, partial, /* isEnd */ false);
     }
     for (let id = 21; id < 60; id += 2) attacker.call(id, "/test.T/Big", Buffer.from([255]));
     return attacker;
   });
-  await narrow.until(() => narrow.server.budget.evictionCount > 0);
+  await smallServer.until(() => smallServer.server.budget.evictionCount > 0);
   const honest = new RawClient(to).handshake([[Setting.InitialWindowSize, 1 << 20]]);
   honest.send(honest.windowUpdate(0, 1 << 24));
   for (let id = 1; id < 20; id += 2) {
     sendPart(honest, id, message(Buffer.alloc(60_000, "honest")), /* isEnd */ true);
     assert.equal((await honest.response(id)).body.length, 60_005);
   }
-  await narrow.until(() => narrow.server.budget.usedBytes <= NARROW_BYTES);
+  await smallServer.until(() => smallServer.server.budget.usedBytes <= SMALL_BUDGET_BYTES);
   const resets = attackers.flatMap((one) =>
     one.frames.filter(({ type }) => type === FrameType.RstStream),
   );
   assert.ok(resets.length > 0);
   assert.ok(resets.every(({ payload }) => payload.readUInt32BE(0) === ErrorCode.EnhanceYourCalm));
   for (const one of [honest, ...attackers]) one.destroy();
-  await narrow.until(() => narrow.server.connectionCount === 0);
-  assert.equal(narrow.server.budget.usedBytes, 0);
-  await narrow.close();
+  await smallServer.until(() => smallServer.server.connectionCount === 0);
+  assert.equal(smallServer.server.budget.usedBytes, 0);
+  await smallServer.close();
 });
 
 test("an attacker's idle streams are evicted, and older streams of other clients survive", async () => {
-  const narrow = new TestServer({ limits: { maxHeldBytes: 1000 * STREAM_MEMORY_BYTES } });
-  const to = await narrow.listen();
+  const smallServer = new TestServer({ limits: { maxHeldBytes: 1000 * STREAM_MEMORY_BYTES } });
+  const to = await smallServer.listen();
   const open = (client: RawClient, count: number): void => {
     for (let at = 0; at < count; at++) {
       client.send(client.headers(2 * at + 1, grpcHeaders("/test.T/Bidi")));
@@ -286,24 +286,24 @@ test("an attacker's idle streams are evicted, and older streams of other clients
   };
   const honest = new RawClient(to).handshake();
   open(honest, 100);
-  await narrow.until(() => narrow.streams.length === 100);
+  await smallServer.until(() => smallServer.streams.length === 100);
   const attackers = [1, 2, 3].map(() => new RawClient(to).handshake());
   for (const one of attackers) open(one, 900);
-  await narrow.until(() => narrow.streams.length === 2800);
-  narrow.clock.pass(TICK_MS);
-  await narrow.until(() => narrow.server.budget.usedBytes <= 1000 * STREAM_MEMORY_BYTES);
-  const openCount = narrow.streams.filter(({ isCanceled }) => !isCanceled).length;
+  await smallServer.until(() => smallServer.streams.length === 2800);
+  smallServer.clock.pass(TICK_MS);
+  await smallServer.until(() => smallServer.server.budget.usedBytes <= 1000 * STREAM_MEMORY_BYTES);
+  const openCount = smallServer.streams.filter(({ isCanceled }) => !isCanceled).length;
   assert.ok(openCount <= 1100, `${openCount} streams are open`);
-  assert.ok(narrow.streams.slice(0, 100).every(({ isCanceled }) => !isCanceled));
+  assert.ok(smallServer.streams.slice(0, 100).every(({ isCanceled }) => !isCanceled));
   for (const one of [honest, ...attackers]) one.destroy();
-  await narrow.until(() => narrow.server.connectionCount === 0);
-  assert.equal(narrow.server.budget.usedBytes, 0);
-  await narrow.close();
+  await smallServer.until(() => smallServer.server.connectionCount === 0);
+  assert.equal(smallServer.server.budget.usedBytes, 0);
+  await smallServer.close();
 });
 
 test("streams above the announced limit are refused", async () => {
-  const few = new TestServer({ limits: { maxConcurrentStreams: 3 } });
-  const client = new RawClient(await few.listen()).handshake();
+  const limited = new TestServer({ limits: { maxConcurrentStreams: 3 } });
+  const client = new RawClient(await limited.listen()).handshake();
   const settings = await client.frame(FrameType.Settings, 0);
   assert.equal(settings!.payload.readUInt32BE(2), 3);
   for (let id = 1; id <= 7; id += 2) client.send(client.headers(id, grpcHeaders("/test.T/Hold")));
@@ -312,7 +312,7 @@ test("streams above the announced limit are refused", async () => {
   client.send(client.data(9, message(Buffer.from("x")), /* isEnd */ true));
   assert.ok(await client.frame(FrameType.Data, 9));
   client.destroy();
-  await few.close();
+  await limited.close();
   assert.equal(MAX_CONNECTION_STREAMS, 65_536, "the advertised default limit");
 });
 
@@ -368,8 +368,8 @@ test("padding in DATA frames is counted against the window and refunded", async 
 test("a stalled partial message is aborted after a timeout", async () => {
   const client = new RawClient(address).handshake();
   for (let id = 1; id < 20; id += 2) {
-    const begun = message(Buffer.alloc(1_000_000)).subarray(0, 1000);
-    client.send(client.headers(id, grpcHeaders("/test.T/Echo")), client.data(id, begun));
+    const partial = message(Buffer.alloc(1_000_000)).subarray(0, 1000);
+    client.send(client.headers(id, grpcHeaders("/test.T/Echo")), client.data(id, partial));
   }
   await target.until(() => target.server.budget.usedBytes > 0);
   assert.ok(
@@ -387,14 +387,14 @@ test("connections that send nothing, or half a preface, are closed", async () =>
   const silent = new RawClient(address);
   const half = new RawClient(address);
   half.send(PREFACE.subarray(0, 10));
-  const mute = new RawClient(address);
-  mute.send(PREFACE);
+  const prefaceOnly = new RawClient(address);
+  prefaceOnly.send(PREFACE);
   await target.until(() => target.server.connectionCount === 3);
-  await mute.frame(FrameType.Settings, 0);
+  await prefaceOnly.frame(FrameType.Settings, 0);
   target.clock.pass(PREFACE_TIMEOUT_MS - 1000);
   assert.equal(target.server.connectionCount, 3);
   target.clock.pass(2000);
-  await Promise.all([silent.closed(), half.closed(), mute.closed()]);
+  await Promise.all([silent.closed(), half.closed(), prefaceOnly.closed()]);
 });
 
 test("a client that never acknowledges SETTINGS is disconnected", async () => {

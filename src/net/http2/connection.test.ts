@@ -104,7 +104,7 @@ class Harness {
   }
 
   /** Makes the connection handle all input inline, even if the test advances the clock. */
-  neverLetInputWait(): this {
+  handleInputInline(): this {
     this.context.inputJobs.canRunInline = () => true;
     return this;
   }
@@ -116,7 +116,7 @@ class Harness {
   }
 }
 
-const hello = frame(FrameType.Settings, 0, 0);
+const clientSettings = frame(FrameType.Settings, 0, 0);
 
 const streamId = fc.constantFrom(0, 1, 1, 3, 3, 5, 2, 7, 0x7fff_ffff);
 const anyFrame = fc
@@ -159,7 +159,7 @@ test("no sequence of frames causes an exception or a leak", () => {
     fc.property(fc.array(anything, { maxLength: 40 }), fc.boolean(), (frames, isSlow) => {
       const harness = new Harness();
       harness.socket.writableLength = isSlow ? 2 << 20 : 0;
-      harness.connection.receive(hello);
+      harness.connection.receive(clientSettings);
       for (const one of frames) harness.connection.receive(one);
       harness.socket.writableLength = 0;
       harness.socket.emit("drain");
@@ -177,7 +177,7 @@ test("no sequence of bytes causes an exception", () => {
   fc.assert(
     fc.property(fc.array(fc.uint8Array({ maxLength: 100 }), { maxLength: 10 }), (chunks) => {
       const harness = new Harness();
-      harness.connection.receive(hello);
+      harness.connection.receive(clientSettings);
       for (const chunk of chunks) harness.connection.receive(chunk);
       harness.close();
     }),
@@ -185,18 +185,18 @@ test("no sequence of bytes causes an exception", () => {
   );
 });
 
-function session(): Buffer {
+function sampleInput(): Buffer {
   const block = headerBlock(grpcHeaders("/test.T/Bidi"));
-  const large = Buffer.concat([Buffer.from([0, Setting.InitialWindowSize]), uint32(100)]);
+  const windowSetting = Buffer.concat([Buffer.from([0, Setting.InitialWindowSize]), uint32(100)]);
   return Buffer.concat([
-    hello,
+    clientSettings,
     frame(FrameType.Headers, Flag.EndHeaders, 1, headerBlock(grpcHeaders("/test.T/Echo"))),
     frame(FrameType.Data, 0, 1, message(Buffer.alloc(3000, 1)).subarray(0, 2000)),
     frame(FrameType.Headers, 0, 3, block.subarray(0, 20)),
     frame(FrameType.Continuation, 0, 3, block.subarray(20, 21)),
     frame(FrameType.Continuation, Flag.EndHeaders, 3, block.subarray(21)),
     frame(FrameType.Data, 0, 3, message(Buffer.from("one"))),
-    frame(FrameType.Settings, 0, 0, large),
+    frame(FrameType.Settings, 0, 0, windowSetting),
     frame(FrameType.Data, Flag.EndStream, 1, message(Buffer.alloc(3000, 1)).subarray(2000)),
     frame(FrameType.Data, Flag.EndStream, 3, message(Buffer.from("two"))),
     frame(FrameType.WindowUpdate, 0, 1, uint32(5000)),
@@ -206,7 +206,7 @@ function session(): Buffer {
 
 test("responses do not depend on how the input is split", () => {
   const whole = new Harness();
-  whole.connection.receive(session());
+  whole.connection.receive(sampleInput());
   assert.equal(
     whole.context.goAwayCounts.reduce((sum, count) => sum + count),
     0,
@@ -215,7 +215,7 @@ test("responses do not depend on how the input is split", () => {
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 400 }), { maxLength: 50 }), (sizes) => {
       const harness = new Harness();
-      const bytes = session();
+      const bytes = sampleInput();
       let at = 0;
       for (const size of sizes) {
         harness.connection.receive(bytes.subarray(at, at + size));
@@ -234,7 +234,7 @@ test("1,000 requests in one read are handled in order over several iterations", 
   let nowMs = 0;
   harness.clock.monotonicMs = () => (nowMs += 0.5);
   harness.clock.setImmediate = (task) => tasks.push(task);
-  harness.connection.receive(hello);
+  harness.connection.receive(clientSettings);
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const calls = Array.from({ length: 1000 }, (_, at) => [
     frame(FrameType.Headers, Flag.EndHeaders, 2 * at + 1, block),
@@ -259,7 +259,7 @@ test("1,000 requests in one read are handled in order over several iterations", 
 
 test("above the socket's backlog limit, responses are queued and reading stops", () => {
   const harness = new Harness();
-  harness.connection.receive(hello);
+  harness.connection.receive(clientSettings);
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const call = (id: number): Buffer =>
     Buffer.concat([
@@ -288,12 +288,12 @@ test("responses of any size are framed correctly and never exceed the windows", 
     .map(([boundary, offset]) => boundary + offset);
   const sizes = fc.array(fc.oneof(nearBoundary, fc.nat(100_000)), { minLength: 1, maxLength: 6 });
   const property = fc.property(sizes, fc.nat(600_000), (sizesBytes, extraWindowBytes) => {
-    const harness = new Harness().neverLetInputWait();
+    const harness = new Harness().handleInputInline();
     const send = (...frames: Buffer[]) => harness.connection.receive(Buffer.concat(frames));
     const grantWindow = (bytes: number) =>
       send(...[0, 1].map((id) => frame(FrameType.WindowUpdate, 0, id, uint32(bytes))));
     const block = headerBlock(grpcHeaders("/test.T/Bidi"));
-    send(hello, frame(FrameType.Headers, Flag.EndHeaders, 1, block));
+    send(clientSettings, frame(FrameType.Headers, Flag.EndHeaders, 1, block));
     grantWindow(1 + extraWindowBytes);
     const requests = sizesBytes.map((size, at) => message(Buffer.alloc(size, `message ${at}`)));
     for (const request of requests) {
@@ -326,7 +326,7 @@ test("after the last response of a drain, further frames get no response", () =>
   const harness = new Harness();
   const block = headerBlock(grpcHeaders("/test.T/Bidi"));
   harness.connection.receive(
-    Buffer.concat([hello, frame(FrameType.Headers, Flag.EndHeaders, 1, block)]),
+    Buffer.concat([clientSettings, frame(FrameType.Headers, Flag.EndHeaders, 1, block)]),
   );
   harness.connection.drain();
   for (let at = 0; at < 30; at++) {
@@ -344,7 +344,7 @@ test("after the last response of a drain, further frames get no response", () =>
 
 test("synchronous responses share one write, and later responses one write per iteration", async () => {
   const harness = new Harness();
-  harness.connection.receive(hello);
+  harness.connection.receive(clientSettings);
   const before = harness.socket.written.length;
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
   const requests = [1, 3, 5].flatMap((id) => [
@@ -367,7 +367,7 @@ test("synchronous responses share one write, and later responses one write per i
 test("responses to several TLS records are coalesced into one write", async () => {
   const harness = new Harness(/* isSecure */ true);
   const block = headerBlock(grpcHeaders("/test.T/Echo"));
-  harness.connection.receive(hello);
+  harness.connection.receive(clientSettings);
   await new Promise((resolve) => setImmediate(resolve));
   const before = harness.socket.written.length;
   for (const id of [1, 3, 5]) {
@@ -439,7 +439,7 @@ test("data stays within the windows, in order, and is sent completely in the end
         harness.connection.receive(bytes);
         ledger.read(harness.output);
       };
-      receive(hello);
+      receive(clientSettings);
       for (const id of [1, 3, 5]) {
         ledger.streamBytes.set(id, ledger.initialBytes);
         ledger.bodies.set(id, []);
@@ -485,7 +485,7 @@ test("data stays within the windows, in order, and is sent completely in the end
 
 test("frames that cross an early response on the wire are ignored", () => {
   const harness = new Harness();
-  harness.connection.receive(hello);
+  harness.connection.receive(clientSettings);
   const block = headerBlock(grpcHeaders("/no/such"));
   harness.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
   const resets = (): number => {
@@ -509,14 +509,14 @@ test("a stream that the client resets immediately gets no response", () => {
   const harness = new Harness();
   const block = headerBlock(grpcHeaders("/test.T/Bidi"));
   const open = [1, 3].map((id) => frame(FrameType.Headers, Flag.EndHeaders, id, block));
-  harness.connection.receive(Buffer.concat([hello, ...open]));
+  harness.connection.receive(Buffer.concat([clientSettings, ...open]));
   const before = harness.output.length;
   const end = (id: number): Buffer => frame(FrameType.Data, Flag.EndStream, id);
   const reset = frame(FrameType.RstStream, 0, 1, uint32(ErrorCode.Cancel));
   harness.connection.receive(Buffer.concat([end(1), reset, end(3)]));
-  const said = harness.output.subarray(before);
-  assert.equal(said.readUInt32BE(5), 3);
-  assert.equal(said.length, 9 + said.readUIntBE(0, 3), "one frame");
+  const written = harness.output.subarray(before);
+  assert.equal(written.readUInt32BE(5), 3);
+  assert.equal(written.length, 9 + written.readUIntBE(0, 3), "one frame");
   assert.equal(harness.connection.streamCount, 0);
   harness.close();
 });
@@ -538,7 +538,7 @@ function writes(harness: Harness): number[][] {
 
 test("a ping is acknowledged immediately when no response is due, even with an open stream", () => {
   const harness = new Harness();
-  harness.connection.receive(hello);
+  harness.connection.receive(clientSettings);
   for (const isOpen of [false, true]) {
     const block = headerBlock(grpcHeaders("/test.T/Bidi"));
     if (isOpen) harness.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
@@ -554,7 +554,7 @@ test("ping acknowledgments are coalesced with a pending response", () => {
   const call = (id: number, name: string): Buffer =>
     frame(FrameType.Headers, Flag.EndHeaders, id, headerBlock(grpcHeaders(name)));
   const hold = frame(FrameType.Data, Flag.EndStream, 1, message(Buffer.from("x")));
-  harness.connection.receive(hello);
+  harness.connection.receive(clientSettings);
   harness.connection.receive(
     Buffer.concat([call(1, "/test.T/Hold"), call(3, "/test.T/Echo"), hold]),
   );
@@ -570,8 +570,8 @@ test("ping acknowledgments are coalesced with a pending response", () => {
 });
 
 test("ping acknowledgments are flushed soon if the pending response is late", () => {
-  const harness = new Harness().neverLetInputWait();
-  harness.connection.receive(hello);
+  const harness = new Harness().handleInputInline();
+  harness.connection.receive(clientSettings);
   const block = headerBlock(grpcHeaders("/test.T/Hold"));
   harness.connection.receive(frame(FrameType.Headers, Flag.EndHeaders, 1, block));
   harness.connection.receive(frame(FrameType.Data, Flag.EndStream, 1, message(Buffer.from("x"))));
@@ -586,8 +586,8 @@ test("ping acknowledgments are flushed soon if the pending response is late", ()
 });
 
 /** Returns a connection that has completed one call, with its output discarded. */
-function answered(): { harness: Harness; call: (id: number, bytes?: number) => void } {
-  const harness = new Harness().neverLetInputWait();
+function afterOneCall(): { harness: Harness; call: (id: number, bytes?: number) => void } {
+  const harness = new Harness().handleInputInline();
   const call = (id: number, bytes = 1): void => {
     const head = frame(
       FrameType.Headers,
@@ -604,7 +604,7 @@ function answered(): { harness: Harness; call: (id: number, bytes?: number) => v
       );
     }
   };
-  harness.connection.receive(hello);
+  harness.connection.receive(clientSettings);
   harness.connection.receive(pings(1));
   call(1);
   harness.socket.written.length = 0;
@@ -618,7 +618,7 @@ const acks = (harness: Harness): number =>
     .filter((type) => type === FrameType.Ping).length;
 
 test("the acknowledgment of a ping after a small response is delayed but eventually sent", () => {
-  const { harness, call } = answered();
+  const { harness, call } = afterOneCall();
   harness.connection.receive(pings(1));
   harness.clock.pass(15);
   assert.equal(acks(harness), 0);
@@ -637,7 +637,7 @@ test("the acknowledgment of a ping after a small response is delayed but eventua
 });
 
 test("a delayed ping acknowledgment is sent with the next response", () => {
-  const { harness } = answered();
+  const { harness } = afterOneCall();
   harness.connection.receive(pings(1));
   harness.clock.pass(20);
   assert.equal(acks(harness), 0);
@@ -655,12 +655,12 @@ test("a delayed ping acknowledgment is sent with the next response", () => {
 });
 
 test("ping acknowledgments are not delayed after large responses or while data is blocked", () => {
-  const much = answered();
-  much.call(3, 30_000);
-  much.harness.connection.receive(pings(1));
-  assert.equal(acks(much.harness), 1);
-  much.harness.close();
-  const { harness, call } = answered();
+  const large = afterOneCall();
+  large.call(3, 30_000);
+  large.harness.connection.receive(pings(1));
+  assert.equal(acks(large.harness), 1);
+  large.harness.close();
+  const { harness, call } = afterOneCall();
   harness.connection.receive(pings(1));
   assert.equal(acks(harness), 0);
   call(3, 90_000);
@@ -672,7 +672,7 @@ test("ping acknowledgments are not delayed after large responses or while data i
 });
 
 test("data blocked by flow control releases delayed ping acknowledgments", () => {
-  const { harness } = answered();
+  const { harness } = afterOneCall();
   harness.connection.receive(pings(1));
   const head = frame(
     FrameType.Headers,
@@ -695,7 +695,7 @@ test("data blocked by flow control releases delayed ping acknowledgments", () =>
 });
 
 test("only a few ping acknowledgments are delayed, and all are sent in order", () => {
-  const { harness, call } = answered();
+  const { harness, call } = afterOneCall();
   const payloads: number[] = [];
   const collect = (): void => {
     for (const bytes of harness.socket.written) {

@@ -112,10 +112,10 @@ test("a header list above the limit is truncated, and the table stays correct", 
   const decoder = new HpackDecoder(100);
   const sink: string[] = [];
   const block = Buffer.from("4001610162" + "4001630164" + "4001650166", "hex");
-  const isAll = decoder.decode(block, 0, block.length, {
+  const isComplete = decoder.decode(block, 0, block.length, {
     onField: (field) => sink.push(field.name),
   });
-  assert.equal(isAll, false);
+  assert.equal(isComplete, false);
   assert.deepEqual(sink, ["a", "c"]);
   assert.deepEqual(decode(decoder, "be"), ["e: f"]);
   assert.deepEqual(decode(decoder, "c0"), ["a: b"]);
@@ -194,7 +194,7 @@ class ReferenceEncoder {
   }
 }
 
-function answerBlocks(encoder: HpackEncoder): Buffer[] {
+function responseBlocks(encoder: HpackEncoder): Buffer[] {
   const target = Buffer.alloc(MAX_GRPC_BLOCK_BYTES);
   const expectedBytes = encoder.grpcHeadBytes;
   const head = Buffer.from(target.subarray(0, encoder.writeGrpcHead(target, 0)));
@@ -208,7 +208,7 @@ test("from the second response on, the headers take three bytes", () => {
   const encoder = new HpackEncoder();
   const decoder = new HpackDecoder(MAX_LIST_BYTES);
   for (let round = 0; round < 3; round++) {
-    const [head, ok] = answerBlocks(encoder);
+    const [head, ok] = responseBlocks(encoder);
     assert.deepEqual(decodeBytes(decoder, head!), HEAD);
     assert.deepEqual(decodeBytes(decoder, ok!), ["grpc-status: 0"]);
     if (round > 0) assert.equal(head!.length + ok!.length, 3);
@@ -229,7 +229,7 @@ test("arbitrary fields can be interleaved with the indexed gRPC headers", () => 
     const block = Buffer.from(target.subarray(0, encoder.writeFields(target, 0, fields)));
     const expected = fields.map(([name, value]) => `${name}: ${value}`);
     assert.deepEqual(decodeBytes(decoder, block), expected);
-    const [head, ok] = answerBlocks(encoder);
+    const [head, ok] = responseBlocks(encoder);
     assert.deepEqual(decodeBytes(decoder, head!), HEAD);
     assert.deepEqual(decodeBytes(decoder, ok!), ["grpc-status: 0"]);
   }
@@ -241,7 +241,7 @@ test("the encoder follows changes of the peer's table size", () => {
   for (const limitBytes of [4096, 0, 50, 104, 104, 1 << 20, 4096, 200, 0]) {
     encoder.setPeerLimit(limitBytes);
     for (let round = 0; round < 2; round++) {
-      const [head, ok] = answerBlocks(encoder);
+      const [head, ok] = responseBlocks(encoder);
       assert.deepEqual(decodeBytes(decoder, head!), HEAD);
       assert.deepEqual(decodeBytes(decoder, ok!), ["grpc-status: 0"]);
       if (limitBytes < 104) assert.ok(head!.length > 2, "literals only");
@@ -252,10 +252,10 @@ test("the encoder follows changes of the peer's table size", () => {
 test("two changes of the table size between blocks are announced as one", () => {
   const encoder = new HpackEncoder();
   const decoder = new HpackDecoder(MAX_LIST_BYTES);
-  for (const block of answerBlocks(encoder)) decodeBytes(decoder, block);
+  for (const block of responseBlocks(encoder)) decodeBytes(decoder, block);
   encoder.setPeerLimit(0);
   encoder.setPeerLimit(4096);
-  const [head, ok] = answerBlocks(encoder);
+  const [head, ok] = responseBlocks(encoder);
   assert.equal(head![0], 0x20, "the table is emptied first");
   assert.deepEqual(decodeBytes(decoder, head!), HEAD);
   assert.deepEqual(decodeBytes(decoder, ok!), ["grpc-status: 0"]);

@@ -88,9 +88,9 @@ test("a socket above the limit is backlogged until it drains", () => {
   assert.equal(output.isBacklogged, false);
 });
 
-function outboxWith(turns: Pick<Clock, "setImmediate" | "monotonicMs">): Outbox {
-  const jobs = createJobQueues(turns);
-  return new Outbox({ ...turns, jobs, wallMs: () => 0, after: () => ({ cancel() {} }) });
+function outboxWith(eventLoop: Pick<Clock, "setImmediate" | "monotonicMs">): Outbox {
+  const jobs = createJobQueues(eventLoop);
+  return new Outbox({ ...eventLoop, jobs, wallMs: () => 0, after: () => ({ cancel() {} }) });
 }
 
 test("the outbox flushes each connection once, by the end of the iteration", () => {

@@ -21,21 +21,21 @@ function countingFrom(at: number): Uint8Array {
 }
 
 /** Produces bytes that encode their position, in whole odd-sized items that mimic KeyValues. */
-class Counting implements ResponseSource {
+class CountingSource implements ResponseSource {
   static open = 0;
   #scratch = Buffer.alloc(0);
   #at = 0;
   readonly #sizeBytes: number;
-  readonly #pieceBytes: number;
+  readonly #itemBytes: number;
 
-  constructor(sizeBytes: number, pieceBytes: number) {
+  constructor(sizeBytes: number, itemBytes: number) {
     this.#sizeBytes = sizeBytes;
-    this.#pieceBytes = pieceBytes;
-    Counting.open++;
+    this.#itemBytes = itemBytes;
+    CountingSource.open++;
   }
 
   next(maxBytes: number): Uint8Array {
-    const whole = Math.max(1, Math.floor(maxBytes / this.#pieceBytes)) * this.#pieceBytes;
+    const whole = Math.max(1, Math.floor(maxBytes / this.#itemBytes)) * this.#itemBytes;
     const length = Math.min(whole, this.#sizeBytes - this.#at);
     if (this.#scratch.length < length) this.#scratch = Buffer.alloc(length);
     this.#scratch.fill(countingFrom(this.#at), 0, length);
@@ -44,7 +44,7 @@ class Counting implements ResponseSource {
   }
 
   close(): void {
-    Counting.open--;
+    CountingSource.open--;
   }
 }
 
@@ -58,7 +58,7 @@ function isCounting(body: Uint8Array): boolean {
  */
 function flow(call: UnaryCall, bytes: Uint8Array, start: number): void {
   const sizeBytes = bytes[start]! * 1024 + bytes[start + 1]! * 256;
-  call.sendFrom?.(sizeBytes, new Counting(sizeBytes, 100 * bytes[start + 2]! + 1));
+  call.sendFrom?.(sizeBytes, new CountingSource(sizeBytes, 100 * bytes[start + 2]! + 1));
 }
 
 function newServer(): TestServer {
@@ -66,7 +66,7 @@ function newServer(): TestServer {
   return new TestServer({ methods });
 }
 
-const WINDOW_SHARES = [1, 7, 100, 5000, 65_535];
+const WINDOW_INCREMENTS = [1, 7, 100, 5000, 65_535];
 
 test("large responses of all connections arrive complete for any windows", async () => {
   const server = newServer();
@@ -76,27 +76,27 @@ test("large responses of all connections arrive complete for any windows", async
       fc.record({
         connection: fc.nat(3),
         size: fc.constantFrom([1, 0], [20, 3], [200, 200], [255, 255]),
-        piece: fc.constantFrom(1, 10, 255),
+        itemSize: fc.constantFrom(1, 10, 255),
       }),
       { minLength: 1, maxLength: 12 },
     ),
     initialWindow: fc.constantFrom(0, 1, 1000, 65_535, 1 << 24),
-    shares: fc.array(fc.constantFrom(...WINDOW_SHARES), { minLength: 1, maxLength: 5 }),
+    increments: fc.array(fc.constantFrom(...WINDOW_INCREMENTS), { minLength: 1, maxLength: 5 }),
   });
   await fc.assert(
-    fc.asyncProperty(scenario, async ({ calls, initialWindow, shares }) => {
+    fc.asyncProperty(scenario, async ({ calls, initialWindow, increments }) => {
       const clients = [0, 1, 2, 3].map(() =>
         new RawClient(address).handshake([[Setting.InitialWindowSize, initialWindow]]),
       );
-      const streams = calls.map(({ connection, size, piece }, at) => {
+      const streams = calls.map(({ connection, size, itemSize }, at) => {
         const client = clients[connection]!;
         const id = 2 * at + 1;
-        client.call(id, "/test.T/Flow", Buffer.from([...size, piece]));
+        client.call(id, "/test.T/Flow", Buffer.from([...size, itemSize]));
         return { client, id, sizeBytes: size[0]! * 1024 + size[1]! * 256 };
       });
-      for (const share of shares) {
+      for (const increment of increments) {
         for (const { client, id } of streams) {
-          client.send(client.windowUpdate(id, share), client.windowUpdate(0, share));
+          client.send(client.windowUpdate(id, increment), client.windowUpdate(0, increment));
         }
         await new Promise((resolve) => setImmediate(resolve));
       }
@@ -114,7 +114,7 @@ test("large responses of all connections arrive complete for any windows", async
       for (const client of clients) client.destroy();
       await server.until(() => server.server.connectionCount === 0);
       assert.equal(server.server.budget.usedBytes, 0);
-      assert.equal(Counting.open, 0);
+      assert.equal(CountingSource.open, 0);
     }),
     { numRuns: 60 },
   );
@@ -148,7 +148,7 @@ test("clients that do not read hold one small chunk each and delay no other clie
   assert.ok(heldBytes <= 21 * perClientBytes + 2 * LARGE_RESPONSE_CHUNK_BYTES, `${heldBytes}`);
   for (const client of [...stuck, reader]) client.destroy();
   await server.until(() => server.server.connectionCount === 0);
-  assert.equal(Counting.open, 0);
+  assert.equal(CountingSource.open, 0);
   await server.close();
 });
 
@@ -163,14 +163,14 @@ test("a response whose window stays closed is aborted after a minute", async () 
   server.clock.pass(LARGE_RESPONSE_STALL_MS + second);
   assert.equal(await client.resetCode(1), ErrorCode.Cancel);
   assert.equal(server.server.largeResponses.count, 0);
-  assert.equal(Counting.open, 0);
+  assert.equal(CountingSource.open, 0);
   client.destroy();
   await server.close();
 });
 
 test("a response above the maximum message size is rejected before any chunk is produced", async () => {
   const huge = (call: UnaryCall): void => {
-    call.sendFrom?.(2 ** 31, new Counting(2 ** 31, 1));
+    call.sendFrom?.(2 ** 31, new CountingSource(2 ** 31, 1));
   };
   const server = new TestServer({
     methods: new Map([["/test.T/Huge", { kind: "unary" as const, handle: huge }]]),
@@ -180,7 +180,7 @@ test("a response above the maximum message size is rejected before any chunk is 
   const { fields } = await client.response(1);
   assert.equal(fields.get("grpc-status"), "8");
   assert.match(fields.get("grpc-message")!, /trying to send message larger than max/);
-  assert.equal(Counting.open, 0);
+  assert.equal(CountingSource.open, 0);
   client.destroy();
   await server.close();
 });

@@ -39,7 +39,8 @@ for (const open of [1, 7, 10, 100, 1000]) {
         id += random.oneIn(50) ? 2 * (1 + random.below(1000)) : 2;
       } else {
         const ids = [...model.keys()];
-        // Usually close the middle stream, so that a few of the oldest remain among many new streams.
+        // Usually close the middle stream, so that a few of the oldest remain among many new
+        // streams.
         const gone = ids[random.oneIn(5) ? random.below(ids.length) : ids.length >> 1]!;
         table.delete(gone);
         model.delete(gone);
@@ -69,20 +70,20 @@ test("lookups and removals stay fast for sequential and deliberately colliding I
   ];
   for (const idOf of choices) {
     const table = new StreamTable<Stream>();
-    let looks = 0;
+    let idReads = 0;
     for (let at = 0; at < count; at++) {
       const id = idOf(at);
       const stream = streamOf(id);
       const get = (): number => {
-        looks++;
+        idReads++;
         return id;
       };
       Object.defineProperty(stream, "id", { get });
       table.add(stream);
     }
-    looks = 0;
+    idReads = 0;
     for (let at = 0; at < count; at++) table.delete(idOf(at));
     assert.equal(table.size, 0);
-    assert.ok(looks < 20 * count, `${looks / count} streams looked at for each one removed`);
+    assert.ok(idReads < 20 * count, `${idReads / count} streams looked at for each one removed`);
   }
 });

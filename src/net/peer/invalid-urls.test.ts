@@ -14,7 +14,7 @@ import { peerAddress } from "./dial.ts";
 
 const A = 0xan;
 const B = 0xbn;
-const SOON = { redialMs: 5, probeMs: 5 };
+const SHORT_TIMEOUTS = { redialMs: 5, probeMs: 5 };
 
 const UNUSABLE: readonly (readonly string[])[] = [
   ["http://10.0.0.4:238000"],
@@ -35,16 +35,18 @@ after(() => {
 
 test("a peer with unusable URLs is not reached, and other peers are not affected", async () => {
   const log = new RecordingLog();
-  const a = await startNode(A, { log, timeouts: SOON });
-  const b = await startNode(B, { timeouts: SOON });
+  const a = await startNode(A, { log, timeouts: SHORT_TIMEOUTS });
+  const b = await startNode(B, { timeouts: SHORT_TIMEOUTS });
   nodes.push(a, b);
   b.transport.addPeer(A, [a.url]);
-  const lost = UNUSABLE.map((urls, at) => ({ id: BigInt(100 + at), urls }));
-  for (const { id, urls } of lost) a.transport.addPeer(id, urls);
+  const unusablePeers = UNUSABLE.map((urls, at) => ({ id: BigInt(100 + at), urls }));
+  for (const { id, urls } of unusablePeers) a.transport.addPeer(id, urls);
   a.transport.addPeer(B, []);
   const message = { ...newMessage(), type: MessageType.MsgVote, from: A, to: 100n, term: 1 };
-  a.transport.send(lost.map(({ id }) => ({ ...message, to: id })));
-  await a.handlers.until(() => lost.every(({ id }) => a.handlers.unreachableIds.includes(id)));
+  a.transport.send(unusablePeers.map(({ id }) => ({ ...message, to: id })));
+  await a.handlers.until(() =>
+    unusablePeers.every(({ id }) => a.handlers.unreachableIds.includes(id)),
+  );
   for (const urls of UNUSABLE) a.transport.updatePeer(B, urls);
   const database = { sizeBytes: 1, prefetch() {}, read: () => 1, close() {} };
   a.transport.sendSnapshot({ ...message, type: MessageType.MsgSnap }, database, a.handlers.onSent);
@@ -58,7 +60,7 @@ test("a peer with unusable URLs is not reached, and other peers are not affected
   a.transport.send([{ ...message, to: B }]);
   await b.handlers.until(() => b.handlers.messages.length > 0);
   // A member without URLs has not refused a connection, so its process may still be alive.
-  const withoutUrl = lost.find(({ urls }) => urls.length === 0)!;
+  const withoutUrl = unusablePeers.find(({ urls }) => urls.length === 0)!;
   assert.ok(!a.handlers.refusedIds.includes(withoutUrl.id));
 });
 
@@ -89,8 +91,8 @@ test("a member whose own URLs are unusual still reaches the others", async () =>
   const change: NodeOptions["configureHandlers"] = (handlers) => {
     handlers.urls = urls;
   };
-  const a = await startNode(A, { log, timeouts: SOON, configureHandlers: change });
-  const b = await startNode(B, { timeouts: SOON });
+  const a = await startNode(A, { log, timeouts: SHORT_TIMEOUTS, configureHandlers: change });
+  const b = await startNode(B, { timeouts: SHORT_TIMEOUTS });
   nodes.push(a, b);
   a.transport.addPeer(B, [b.url]);
   const message = { ...newMessage(), type: MessageType.MsgVote, from: A, to: B, term: 1 };

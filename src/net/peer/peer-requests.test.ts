@@ -32,13 +32,13 @@ async function start(): Promise<Node> {
 
 /** Makes a transport that does not know its own id yet, like a joining member. */
 function joiningTransport(): PeerTransport {
-  const parts = { clock: new NodeClock(), log: silentLogger, listeners: [] };
-  const transport = new PeerTransport(parts);
+  const deps = { clock: new NodeClock(), log: silentLogger, listeners: [] };
+  const transport = new PeerTransport(deps);
   closing.push(() => transport.close());
   return transport;
 }
 
-function ask(
+function sendRequest(
   from: PeerTransport,
   url: string,
   request: PeerRequest,
@@ -53,7 +53,10 @@ test("a response has its status, headers and body", async () => {
     headers: { "x-etcd-cluster-id": "7b" },
     body: Buffer.from("short and stout"),
   };
-  const response = await ask(joiningTransport(), node.url, { method: "GET", path: "/members" });
+  const response = await sendRequest(joiningTransport(), node.url, {
+    method: "GET",
+    path: "/members",
+  });
   assert.ok(!(response instanceof Error));
   assert.equal(response.status, 418);
   assert.equal(response.headers["x-etcd-cluster-id"], "7b");
@@ -64,28 +67,32 @@ test("a GET may have a body", async () => {
   const node = await start();
   const body = Buffer.from('{"revision":5}');
   const request = { method: "GET", path: "/members/hashkv", body } as const;
-  await ask(joiningTransport(), node.url, request);
-  const asked = node.handlers.requests[0]!;
-  assert.equal(asked.method, "GET");
-  assert.equal(Buffer.from(asked.body!).toString(), '{"revision":5}');
+  await sendRequest(joiningTransport(), node.url, request);
+  const received = node.handlers.requests[0]!;
+  assert.equal(received.method, "GET");
+  assert.equal(Buffer.from(received.body!).toString(), '{"revision":5}');
 });
 
 test("requests work sequentially and concurrently", async () => {
   const node = await start();
   const from = joiningTransport();
   for (let at = 0; at < 5; at++) {
-    const response = await ask(from, node.url, { method: "GET", path: `/one/${at}` });
+    const response = await sendRequest(from, node.url, { method: "GET", path: `/one/${at}` });
     assert.ok(!(response instanceof Error));
   }
   const all = Array.from({ length: 30 }, (_, at) =>
-    ask(from, node.url, { method: "POST", path: `/many/${at}`, body: Buffer.alloc(1000, at) }),
+    sendRequest(from, node.url, {
+      method: "POST",
+      path: `/many/${at}`,
+      body: Buffer.alloc(1000, at),
+    }),
   );
   for (const response of await Promise.all(all)) assert.ok(!(response instanceof Error));
   assert.equal(node.handlers.requests.length, 35);
 });
 
 test("if no server listens, the error has Go's text", async () => {
-  const response = await ask(joiningTransport(), "http://127.0.0.1:1", {
+  const response = await sendRequest(joiningTransport(), "http://127.0.0.1:1", {
     method: "GET",
     path: "/version",
   });
@@ -94,7 +101,10 @@ test("if no server listens, the error has Go's text", async () => {
 });
 
 test("an invalid peer URL produces an error", async () => {
-  const response = await ask(joiningTransport(), "ftp://x", { method: "GET", path: "/version" });
+  const response = await sendRequest(joiningTransport(), "ftp://x", {
+    method: "GET",
+    path: "/version",
+  });
   assert.ok(response instanceof Error);
 });
 
@@ -104,7 +114,7 @@ test("a request to an unresponsive peer fails exactly once", async () => {
   closing.push(() => server.close());
   const request = { method: "GET", path: "/version", timeoutMs: 20 } as const;
   const { port } = server.address() as AddressInfo;
-  const response = await ask(joiningTransport(), `http://127.0.0.1:${port}`, request);
+  const response = await sendRequest(joiningTransport(), `http://127.0.0.1:${port}`, request);
   assert.ok(response instanceof Error);
   assert.equal(response.message, "i/o timeout");
 });
@@ -112,11 +122,13 @@ test("a request to an unresponsive peer fails exactly once", async () => {
 test("a server may restart between two requests", async () => {
   const from = joiningTransport();
   const first = await startNode(0x1n, {}, await freePort());
-  assert.ok(!((await ask(from, first.url, { method: "GET", path: "/" })) instanceof Error));
+  assert.ok(!((await sendRequest(from, first.url, { method: "GET", path: "/" })) instanceof Error));
   first.transport.close();
   const second = await startNode(0x1n, {}, portOf(first));
   closing.push(() => second.transport.close());
-  assert.ok(!((await ask(from, second.url, { method: "GET", path: "/" })) instanceof Error));
+  assert.ok(
+    !((await sendRequest(from, second.url, { method: "GET", path: "/" })) instanceof Error),
+  );
 });
 
 test("requests work over a Unix socket", async () => {
@@ -129,7 +141,7 @@ test("requests work over a Unix socket", async () => {
   const handlers = new RecordingHandlers(0x1n, 0x2n);
   handlers.response = { status: 200, headers: {}, body: Buffer.from("hello") };
   transport.listen(handlers);
-  const response = await ask(joiningTransport(), url, { method: "GET", path: "/version" });
+  const response = await sendRequest(joiningTransport(), url, { method: "GET", path: "/version" });
   assert.ok(!(response instanceof Error));
   assert.equal(Buffer.from(response.body).toString(), "hello");
 });

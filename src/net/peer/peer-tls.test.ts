@@ -41,12 +41,16 @@ interface Identity {
   readonly keyFile: string;
 }
 
-function identity(options: { hosts?: string[]; commonName?: string; isOver?: boolean }): Identity {
+function identity(options: {
+  hosts?: string[];
+  commonName?: string;
+  isExpired?: boolean;
+}): Identity {
   const pair = generateCert({
     hosts: options.hosts ?? ["127.0.0.1"],
     commonName: options.commonName ?? `member ${fileCount}`,
     notBeforeMs: Date.now() - 10 * DAY_MS,
-    notAfterMs: Date.now() + (options.isOver === true ? -DAY_MS : DAY_MS),
+    notAfterMs: Date.now() + (options.isExpired === true ? -DAY_MS : DAY_MS),
   });
   const base = join(directory, String(fileCount++));
   writeFileSync(`${base}.crt`, pair.cert);
@@ -104,9 +108,10 @@ function message(from: Node, to: Node): Message {
 
 async function assertConnected(a: Node, b: Node): Promise<void> {
   // Messages go by POST until the stream is established. Some may be lost with a connection.
-  const haveHeard = (): boolean => [a, b].every(({ handlers }) => handlers.messages.length > 0);
+  const haveBothReceived = (): boolean =>
+    [a, b].every(({ handlers }) => handlers.messages.length > 0);
   const send = (): void => {
-    if (haveHeard()) return;
+    if (haveBothReceived()) return;
     a.transport.send([message(a, b)]);
     b.transport.send([message(b, a)]);
     setTimeout(send, RESEND_MS);
@@ -139,16 +144,16 @@ test("members with certificates from trusted CAs can connect", async () => {
 });
 
 test("with self-signed certificates, connections are encrypted but not verified", async () => {
-  const made = async (name: string): Promise<PeerTlsOptions> => {
+  const selfSigned = async (name: string): Promise<PeerTlsOptions> => {
     const hosts = ["127.0.0.1:2380"];
-    const parts = { directory: join(directory, name), hosts, validityYears: 1 };
-    const files = await selfCertFiles({ ...parts, clock: new NodeClock(), log: silentLogger });
+    const deps = { directory: join(directory, name), hosts, validityYears: 1 };
+    const files = await selfCertFiles({ ...deps, clock: new NodeClock(), log: silentLogger });
     return options(files, { isSelfSigned: true });
   };
-  const [a, b] = await pair(await made("one"), await made("two"));
+  const [a, b] = await pair(await selfSigned("one"), await selfSigned("two"));
   await assertConnected(a, b);
   // A restart reuses the same certificate.
-  const again = await made("one");
+  const again = await selfSigned("one");
   assert.deepEqual(read(again.certFile), read(join(directory, "one", "cert.pem")));
 });
 
@@ -165,12 +170,12 @@ test("outgoing connections can use a separate client certificate", async () => {
 test("a client without a certificate is rejected with Go's error", async () => {
   const [one, two] = [identity({}), identity({})];
   const trustedCaFile = bundle(one, two);
-  const b = new RecordingLog();
-  const target = await start(B, options(two, { trustedCaFile, clientCertAuth: true }), b);
+  const log = new RecordingLog();
+  const target = await start(B, options(two, { trustedCaFile, clientCertAuth: true }), log);
   const { connect } = await import("node:tls");
   const socket = connect({ port: portOf(target), host: "127.0.0.1", rejectUnauthorized: false });
   socket.on("error", () => {});
-  const { error } = await rejection(b);
+  const { error } = await rejection(log);
   assert.equal(error, "tls: client didn't provide a certificate");
 });
 
@@ -187,7 +192,7 @@ test("a certificate from an untrusted CA is rejected", async () => {
 });
 
 test("an expired certificate is rejected", async () => {
-  const [one, two] = [identity({ isOver: true }), identity({})];
+  const [one, two] = [identity({ isExpired: true }), identity({})];
   const both = { trustedCaFile: bundle(one, two), clientCertAuth: true };
   const [, , log] = await pair(options(one, both), options(two, both));
   const { error } = await rejection(log);
@@ -212,21 +217,24 @@ test("a server's certificate may be for the discovery domain", async () => {
   const [one, two] = [identity({}), identity({ hosts: ["cluster.example"] })];
   const trustedCaFile = bundle(one, two);
   const b = await start(B, options(two, { trustedCaFile }));
-  const ask = async (serverName: string): Promise<unknown> => {
+  const requestVersion = async (serverName: string): Promise<unknown> => {
     const a = await start(A, options(one, { trustedCaFile, serverName }));
     return new Promise((resolve) =>
       a.transport.request(b.url, { method: "GET", path: "/version" }, resolve),
     );
   };
-  assert.ok(!((await ask("cluster.example")) instanceof Error));
-  assert.match(String(await ask("other.example")), /valid for cluster.example, not other.example$/);
+  assert.ok(!((await requestVersion("cluster.example")) instanceof Error));
+  assert.match(
+    String(await requestVersion("other.example")),
+    /valid for cluster.example, not other.example$/,
+  );
 });
 
 test("a client certificate for another address is rejected unless the check is disabled", async () => {
   const [one, two] = [identity({}), identity({})];
-  const away = identity({ hosts: ["10.1.2.3"] });
-  const both = { trustedCaFile: bundle(one, two, away), clientCertAuth: true };
-  const client = { clientCertFile: away.certFile, clientKeyFile: away.keyFile };
+  const otherAddress = identity({ hosts: ["10.1.2.3"] });
+  const both = { trustedCaFile: bundle(one, two, otherAddress), clientCertAuth: true };
+  const client = { clientCertFile: otherAddress.certFile, clientKeyFile: otherAddress.keyFile };
   const [, , log] = await pair(options(one, { ...both, ...client }), options(two, both));
   const fields = await rejection(log);
   assert.deepEqual(fields["ip-addresses"], ["10.1.2.3"]);
@@ -276,50 +284,53 @@ test("a certificate that other members will reject causes a warning", () => {
   writeFileSync(`${path}.crt`, cert);
   writeFileSync(`${path}.key`, key);
   const files = { certFile: `${path}.crt`, keyFile: `${path}.key` };
-  const parts = { clock: new NodeClock(), log };
-  new PeerTls(options(files, { trustedCaFile: files.certFile }), parts);
+  const deps = { clock: new NodeClock(), log };
+  new PeerTls(options(files, { trustedCaFile: files.certFile }), deps);
   const reasons = log.lines.map(({ fields }) => fields["reason"]);
   assert.deepEqual(reasons, ["its extended key usage lacks clientAuth"]);
 });
 
 test("contradictory options get etcd's error texts", () => {
   const one = identity({});
-  const made = (changes: Partial<PeerTlsOptions>) => () =>
+  const construct = (changes: Partial<PeerTlsOptions>) => () =>
     new PeerTls(options(one, changes), { clock: new NodeClock(), log: silentLogger });
-  assert.throws(made({ keyFile: "" }), /KeyFile and CertFile must both be present\[key: , cert: /);
   assert.throws(
-    made({ clientCertFile: "x" }),
+    construct({ keyFile: "" }),
+    /KeyFile and CertFile must both be present\[key: , cert: /,
+  );
+  assert.throws(
+    construct({ clientCertFile: "x" }),
     /must both be present or both absent: key: , cert: x/,
   );
   assert.throws(
-    made({ allowedCns: ["a", "b"], allowedHostnames: ["c"] }),
+    construct({ allowedCns: ["a", "b"], allowedHostnames: ["c"] }),
     /mutually exclusive \(cns=\["a" "b"\], hostnames=\["c"\]\)/,
   );
 });
 
 test("a revocation list made by openssl is accepted", () => {
-  const made = Buffer.from(OPENSSL_CRL, "base64");
+  const opensslCrl = Buffer.from(OPENSSL_CRL, "base64");
   const found = (file: Uint8Array): string[] => {
     const list = new RevocationList(file);
     return ["1001", "abcdef0123456789", "77", "10", "1"].filter((serial) => list.has(serial));
   };
-  assert.deepEqual(found(made), ["1001", "abcdef0123456789"]);
+  assert.deepEqual(found(opensslCrl), ["1001", "abcdef0123456789"]);
   // The root CA and the intermediate CA each have a CRL.
   const pem = (list: Buffer): string =>
     `-----BEGIN X509 CRL-----\n${list.toString("base64")}\n-----END X509 CRL-----\n`;
   const other = revocationList(["77"]);
   const both = ["1001", "abcdef0123456789", "77"];
-  assert.deepEqual(found(Buffer.from(pem(made) + pem(other))), both);
-  assert.deepEqual(found(Buffer.concat([made, other])), both);
+  assert.deepEqual(found(Buffer.from(pem(opensslCrl) + pem(other))), both);
+  assert.deepEqual(found(Buffer.concat([opensslCrl, other])), both);
   assert.deepEqual(found(revocationList([])), []);
-  const damaged = revocationList(["77"]);
-  damaged[damaged.indexOf(0x77) - 2] = 5;
-  const cut = Buffer.from(pem(made) + pem(other).slice(0, -20));
+  const corrupted = revocationList(["77"]);
+  corrupted[corrupted.indexOf(0x77) - 2] = 5;
+  const cut = Buffer.from(pem(opensslCrl) + pem(other).slice(0, -20));
   for (const file of [
     new Uint8Array(0),
     Buffer.from("nothing"),
-    made.subarray(0, 40),
-    damaged,
+    opensslCrl.subarray(0, 40),
+    corrupted,
     cut,
   ]) {
     assert.throws(() => new RevocationList(file), /malformed crl/);
@@ -345,8 +356,8 @@ test("members verify each other's certificates over unixs://", async () => {
 test("a member dials only peers with an allowed name", () => {
   const peer = identity({ commonName: "other" });
   const errorWith = (allowedCns: string[]): string | undefined => {
-    const parts = { clock: new NodeClock(), log: silentLogger };
-    const tls = new PeerTls(options(peer, { trustedCaFile: peer.certFile, allowedCns }), parts);
+    const deps = { clock: new NodeClock(), log: silentLogger };
+    const tls = new PeerTls(options(peer, { trustedCaFile: peer.certFile, allowedCns }), deps);
     const { raw } = new X509Certificate(read(peer.certFile));
     return tls.clientOptions("127.0.0.1").checkServerIdentity!("", { raw } as never)?.message;
   };

@@ -104,10 +104,10 @@ const versions: readonly [string, Record<string, string>, boolean][] = [
   ["a newer minimum version", { "X-Min-Cluster-Version": "3.8.0" }, false],
 ];
 
-for (const [name, changes, isTaken] of versions) {
-  test(`a message from a peer with ${name} ${isTaken ? "is accepted" : "gets 412"}`, async () => {
+for (const [name, changes, isAccepted] of versions) {
+  test(`a message from a peer with ${name} ${isAccepted ? "is accepted" : "gets 412"}`, async () => {
     const response = await post(message({}), changes);
-    if (isTaken) assert.equal(response.status, 204);
+    if (isAccepted) assert.equal(response.status, 204);
     else assert.deepEqual([response.status, response.body], [412, "incompatible version\n"]);
   });
 }
@@ -157,10 +157,10 @@ test("other paths are passed to the server with body and headers", async () => {
     headers: { Authorization: "t" },
   });
   assert.deepEqual([response.status, response.body], [200, "yes"]);
-  const asked = node.handlers.requests.at(-1)!;
-  assert.deepEqual([asked.method, asked.path], ["POST", "/members/promote/1?x=1"]);
-  assert.equal(Buffer.from(asked.body!).toString(), "abc");
-  assert.equal(asked.headers?.["authorization"], "t");
+  const received = node.handlers.requests.at(-1)!;
+  assert.deepEqual([received.method, received.path], ["POST", "/members/promote/1?x=1"]);
+  assert.equal(Buffer.from(received.body!).toString(), "abc");
+  assert.equal(received.headers?.["authorization"], "t");
 });
 
 test("unknown paths under /raft get 404", async () => {

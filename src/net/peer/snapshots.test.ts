@@ -179,14 +179,14 @@ test("the receiver discards a partial snapshot if the sender stalls", async () =
   const head = Object.entries(peerHeaders(A)).map(([name, value]) => `${name}: ${value}\r\n`);
   const begin = `POST /raft/snapshot HTTP/1.1\r\nHost: x\r\n${head.join("")}`;
   const chunk = `Transfer-Encoding: chunked\r\n\r\n${bytes.length.toString(16)}\r\n`;
-  const open = await sendBytes(
+  const disconnect = await sendBytes(
     b,
     Buffer.concat([Buffer.from(begin + chunk), bytes]),
     /* disconnect */ false,
   );
   await b.handlers.until(() => b.handlers.sink.aborted !== undefined);
   assert.equal(b.handlers.sink.hasEnded, false);
-  open();
+  disconnect();
 });
 
 test("a snapshot without a message, or with one of another type, gets 400", async () => {

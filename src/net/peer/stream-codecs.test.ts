@@ -24,7 +24,7 @@ import {
 const LOCAL = 0xfedcba9876543210n;
 const REMOTE = 0x8000000000000001n;
 
-class Collected implements FrameOutput {
+class CollectingOutput implements FrameOutput {
   bytes: Uint8Array = new Uint8Array(16);
   length = 0;
 
@@ -36,8 +36,8 @@ class Collected implements FrameOutput {
   }
 
   appendZeroCopy(data: Uint8Array): void {
-    const room = this.bytes.length - this.length;
-    this.ensure(data.length + room);
+    const freeBytes = this.bytes.length - this.length;
+    this.ensure(data.length + freeBytes);
     this.bytes.set(data, this.length);
     this.length += data.length;
   }
@@ -110,7 +110,7 @@ const appends: fc.Arbitrary<Message[]> = fc
     });
   });
 
-function pieces(bytes: Uint8Array, cuts: readonly number[]): Uint8Array[] {
+function split(bytes: Uint8Array, cuts: readonly number[]): Uint8Array[] {
   const found: Uint8Array[] = [];
   let at = 0;
   for (const cut of cuts) {
@@ -149,10 +149,10 @@ test("our encoding of a message decodes to the same message", () => {
 test("the message stream delivers the same messages, however it is split", () => {
   fc.assert(
     fc.property(fc.array(message, { maxLength: 8 }), cuts, (messages, where) => {
-      const output = new Collected();
+      const output = new CollectingOutput();
       const encoder = new MessageEncoder();
       for (const one of messages) encoder.encode(one, output);
-      const found = decodeAll(new MessageDecoder(), pieces(output.all, where));
+      const found = decodeAll(new MessageDecoder(), split(output.all, where));
       assert.deepEqual(found.map(plain), messages.map(plain));
     }),
   );
@@ -161,10 +161,10 @@ test("the message stream delivers the same messages, however it is split", () =>
 test("the msgapp stream delivers the same appends, however it is split", () => {
   fc.assert(
     fc.property(appends, cuts, (messages, where) => {
-      const output = new Collected();
+      const output = new CollectingOutput();
       const encoder = new MsgAppEncoder();
       for (const one of messages) encoder.encode(one, output);
-      const found = decodeAll(new MsgAppDecoder(LOCAL, REMOTE), pieces(output.all, where));
+      const found = decodeAll(new MsgAppDecoder(LOCAL, REMOTE), split(output.all, where));
       assert.deepEqual(found.map(plain), messages.map(plain));
     }),
   );
@@ -172,7 +172,7 @@ test("the msgapp stream delivers the same appends, however it is split", () => {
 
 test("predictable appends are sent without the term and member IDs", () => {
   const encoder = new MsgAppEncoder();
-  const output = new Collected();
+  const output = new CollectingOutput();
   const first = { ...newMessage(), type: MessageType.MsgApp, term: 2, logTerm: 1, index: 5 };
   const e6: Entry = { type: 0, term: 2, index: 6, data: Uint8Array.of(0x78) };
   encoder.encode({ ...first, entries: [e6] }, output);
@@ -186,10 +186,10 @@ test("predictable appends are sent without the term and member IDs", () => {
 });
 
 test("the streams produce the bytes that etcd writes, for heartbeats and entries without data", () => {
-  const output = new Collected();
+  const output = new CollectingOutput();
   new MessageEncoder().encode(linkHeartbeat, output);
   assert.equal(Buffer.from(output.all).toString("hex"), "00000000000000020808");
-  const beat = new Collected();
+  const beat = new CollectingOutput();
   new MsgAppEncoder().encode(linkHeartbeat, beat);
   assert.deepEqual([...beat.all], [0]);
 });
@@ -223,7 +223,7 @@ test("excessive lengths, unknown kinds and malformed messages are errors", () =>
 
 test("a 1 MB frame arriving in small chunks is assembled without quadratic copying", () => {
   const encoder = new MessageEncoder();
-  const output = new Collected();
+  const output = new CollectingOutput();
   const big: Entry = { type: 0, term: 1, index: 1, data: new Uint8Array(1 << 20).fill(7) };
   encoder.encode({ ...newMessage(), type: MessageType.MsgApp, entries: [big] }, output);
   const decoder = new MessageDecoder();

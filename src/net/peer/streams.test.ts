@@ -53,19 +53,19 @@ async function fakePeer(onSocket: (socket: Socket) => void): Promise<string> {
 }
 
 /** Calls back with the head of each request. */
-function onHead(socket: Socket, answer: (head: string) => void): void {
+function onHead(socket: Socket, callback: (head: string) => void): void {
   let text = "";
   socket.on("data", (chunk) => {
     text += chunk.toString("latin1");
     const end = text.indexOf("\r\n\r\n");
     if (end < 0) return;
-    answer(text.slice(0, end));
+    callback(text.slice(0, end));
     text = text.slice(end + 4);
   });
 }
 
 /** Returns a promise that resolves once `hit` has been called `count` times. */
-function times(count: number): { readonly promise: Promise<void>; readonly hit: () => void } {
+function countdown(count: number): { readonly promise: Promise<void>; readonly hit: () => void } {
   let remaining = count;
   let resolve!: () => void;
   const promise = new Promise<void>((go) => {
@@ -79,7 +79,7 @@ function times(count: number): { readonly promise: Promise<void>; readonly hit: 
 
 test("the request for a stream has etcd's headers", async () => {
   const heads: string[] = [];
-  const both = times(2);
+  const both = countdown(2);
   const url = await fakePeer((socket) =>
     onHead(socket, (head) => {
       if (!head.startsWith("GET /raft/stream/")) return;
@@ -174,7 +174,7 @@ test("a peer whose process has exited is reported as refusing connections", asyn
 });
 
 test("a peer that still listens at one of its URLs is not reported as refusing connections", async () => {
-  const again = times(6);
+  const again = countdown(6);
   const url = await fakePeer((socket) => {
     again.hit();
     socket.destroy();
@@ -203,7 +203,7 @@ test("unreachable URLs are skipped", async () => {
 });
 
 test("a peer that accepts a connection but sends nothing is redialed", async () => {
-  const again = times(6);
+  const again = countdown(6);
   const url = await fakePeer((socket) => onHead(socket, again.hit));
   const a = await start(A, { timeouts: { readMs: 30, redialMs: 1 } });
   a.transport.addPeer(B, [url]);
@@ -250,16 +250,16 @@ for (const [name, body] of [
 
 test("no streams are opened to a peer too old for them", async () => {
   const log = new RecordingLog();
-  const asked = times(3);
+  const requests = countdown(3);
   const url = await fakePeer((socket) =>
     onHead(socket, () => {
-      asked.hit();
+      requests.hit();
       socket.write("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
     }),
   );
   const a = await start(A, { log, timeouts: { redialMs: 1 } });
   a.transport.addPeer(B, [url]);
-  await asked.promise;
+  await requests.promise;
   assert.equal(log.has("established TCP streaming connection"), false);
 });
 

@@ -61,7 +61,7 @@ interface Reply {
   readonly body: string;
 }
 
-function get(
+function requestHttp1(
   address: string,
   path: string,
   headers: Record<string, string> = {},
@@ -87,7 +87,13 @@ function get(
 }
 
 /** Sends one request over HTTP/2. */
-function get2(url: string, path: string, ca?: string, method = "GET", body = ""): Promise<Reply> {
+function requestHttp2(
+  url: string,
+  path: string,
+  ca?: string,
+  method = "GET",
+  body = "",
+): Promise<Reply> {
   return new Promise((resolve, reject) => {
     const session = connectHttp2(url, ca === undefined ? {} : { ca });
     session.on("error", reject);
@@ -116,20 +122,26 @@ function get2(url: string, path: string, ca?: string, method = "GET", body = "")
 test("one port serves HTTP/1.1, HTTP/2 and gRPC", async (t) => {
   const target = serve(t);
   const address = await target.listen();
-  const plain = await get(address, "/health?x=1");
+  const plain = await requestHttp1(address, "/health?x=1");
   assert.equal(plain.status, 200);
   assert.equal(plain.body, '{"health":"true"}');
   assert.equal(plain.headers["content-type"], "application/json");
   assert.equal(plain.headers["access-control-allow-origin"], "*");
-  const missing = await get(address, "/nothing");
+  const missing = await requestHttp1(address, "/nothing");
   assert.equal(missing.status, 404);
   assert.equal(missing.body, "404 page not found\n");
   assert.equal(missing.headers["content-length"], "19");
   assert.equal(missing.headers["keep-alive"], undefined);
-  const http2 = await get2(`http://${address}`, "/health");
+  const http2 = await requestHttp2(`http://${address}`, "/health");
   assert.equal(http2.status, 200);
   assert.equal(http2.body, '{"health":"true"}');
-  const missing2 = await get2(`http://${address}`, "/nothing", undefined, "POST", "x".repeat(1000));
+  const missing2 = await requestHttp2(
+    `http://${address}`,
+    "/nothing",
+    undefined,
+    "POST",
+    "x".repeat(1000),
+  );
   assert.equal(missing2.status, 404);
   assert.equal(missing2.body, "404 page not found\n");
 });
@@ -138,15 +150,20 @@ test("OPTIONS is answered, and origins and hosts are checked", async (t) => {
   const access = { cors: ["http://good.example"], hostWhitelist: ["127.0.0.1", "etcd.example"] };
   const target = serve(t, { access });
   const address = await target.listen();
-  const options = await get(address, "/anything", { origin: "http://good.example" }, "OPTIONS");
+  const options = await requestHttp1(
+    address,
+    "/anything",
+    { origin: "http://good.example" },
+    "OPTIONS",
+  );
   assert.equal(options.status, 200);
   assert.equal(options.headers["access-control-allow-origin"], "http://good.example");
-  const other = await get(address, "/health", { origin: "http://bad.example" });
+  const other = await requestHttp1(address, "/health", { origin: "http://bad.example" });
   assert.equal(other.headers["access-control-allow-origin"], undefined);
   assert.equal(other.status, 403);
   assert.match(other.body, /--cors=http:\/\/bad\.example:80 /);
-  assert.equal((await get(address, "/health", { host: "etcd.example:2379" })).status, 200);
-  const refused = await get(address, "/health", { host: "evil.example" });
+  assert.equal((await requestHttp1(address, "/health", { host: "etcd.example:2379" })).status, 200);
+  const refused = await requestHttp1(address, "/health", { host: "evil.example" });
   assert.equal(refused.status, 421);
   assert.match(refused.body, /--host-whitelist "evil.example"/);
 });
@@ -180,9 +197,9 @@ test("the gateway gets requests first, can stream, and gets upgrades", async (t)
     },
   });
   const address = await target.listen();
-  assert.equal((await get(address, "/v3/echo", {}, "POST", "body")).body, "body!");
+  assert.equal((await requestHttp1(address, "/v3/echo", {}, "POST", "body")).body, "body!");
   const large = "z".repeat(500_000);
-  const over2 = await get2(`http://${address}`, "/v3/echo", undefined, "POST", large);
+  const over2 = await requestHttp2(`http://${address}`, "/v3/echo", undefined, "POST", large);
   assert.equal(over2.body.length, 500_001);
   assert.equal(await raw(address, upgrade("/v3/watch")), "101 hello");
   assert.match(await raw(address, upgrade("/v3/other")), /^404/);
@@ -222,7 +239,11 @@ test("a request that HTTP/1.1 cannot express resets its stream", async (t) => {
 test("a web page cannot hide its Origin by exceeding the header list limit", async (t) => {
   const target = serve(t, { access: { cors: [], hostWhitelist: [] } });
   const client = new RawClient(await target.listen()).handshake();
-  const ask = async (id: number, path: string, accept: string): Promise<string | undefined> => {
+  const statusOf = async (
+    id: number,
+    path: string,
+    accept: string,
+  ): Promise<string | undefined> => {
     const block = headerBlock([
       [":method", "POST"],
       [":scheme", "http"],
@@ -236,9 +257,9 @@ test("a web page cannot hide its Origin by exceeding the header list limit", asy
     client.send(frame(FrameType.Continuation, Flag.EndHeaders, id, block.subarray(half)));
     return (await client.response(id)).fields.get(":status");
   };
-  assert.equal(await ask(1, "/health", "*"), "403");
+  assert.equal(await statusOf(1, "/health", "*"), "403");
   const half = MAX_HEADER_LIST_BYTES / 2 - 130;
-  assert.equal(await ask(3, `/health?${"x".repeat(half)}`, "*".repeat(half)), "431");
+  assert.equal(await statusOf(3, `/health?${"x".repeat(half)}`, "*".repeat(half)), "431");
 });
 
 test("pending requests on one connection do not block other clients", async (t) => {
@@ -261,7 +282,7 @@ test("pending requests on one connection do not block other clients", async (t) 
   for (let at = 0; at < count; at++)
     client.send(client.headers(2 * at + 1, fields, /* isEnd */ true));
   await target.until(() => waiting.length === count);
-  assert.equal((await get2(`http://${address}`, "/health")).status, 200);
+  assert.equal((await requestHttp2(`http://${address}`, "/health")).status, 200);
   for (const exchange of waiting) exchange.respond(200, [], "done");
   await client.frame(FrameType.Data, 2 * count - 1);
 });
@@ -314,7 +335,7 @@ test("the preface may arrive byte by byte", async (t) => {
 test("TLS works with and without ALPN, and plaintext is rejected with Go's error", async (t) => {
   const target = serve(t, { tls: writeCert(first) });
   const address = await target.listen("https://127.0.0.1:0");
-  const reply = await get2(`https://${address}`, "/health", first.cert);
+  const reply = await requestHttp2(`https://${address}`, "/health", first.cert);
   assert.equal(reply.body, '{"health":"true"}');
   for (const alpn of [["http/1.1"], []]) {
     const text = await overTls(address, alpn, "GET /health HTTP/1.0\r\n\r\n");
@@ -326,7 +347,7 @@ test("TLS works with and without ALPN, and plaintext is rejected with Go's error
   assert.equal(warning!.message, "rejected connection on client endpoint");
   const fields = warning!.fields as { error: string };
   assert.equal(fields.error, "tls: first record does not look like a TLS handshake");
-  await assert.rejects(get2(`https://${address}`, "/health"), /self.signed/);
+  await assert.rejects(requestHttp2(`https://${address}`, "/health"), /self.signed/);
   // Node's client disconnects without an alert, which is only logged at debug level.
   await target.until(() => target.server.failedHandshakes.value === 2);
   assert.equal(target.warnings.length, 1);
@@ -357,9 +378,12 @@ test("http and https URLs can share a port", async (t) => {
   const port = await freePort();
   await target.server.listen([`http://127.0.0.1:${port}`, `https://127.0.0.1:${port}`]);
   assert.deepEqual(target.server.addresses, [`127.0.0.1:${port}`]);
-  assert.equal((await get(`127.0.0.1:${port}`, "/health")).status, 200);
-  assert.equal((await get2(`https://127.0.0.1:${port}`, "/health", first.cert)).status, 200);
-  assert.equal((await get2(`http://127.0.0.1:${port}`, "/health")).status, 200);
+  assert.equal((await requestHttp1(`127.0.0.1:${port}`, "/health")).status, 200);
+  assert.equal(
+    (await requestHttp2(`https://127.0.0.1:${port}`, "/health", first.cert)).status,
+    200,
+  );
+  assert.equal((await requestHttp2(`http://127.0.0.1:${port}`, "/health")).status, 200);
 });
 
 test("clients that connect to a bound address wait until the server serves it", async (t) => {
@@ -368,7 +392,7 @@ test("clients that connect to a bound address wait until the server serves it", 
     const [listener] = await bindAll([`${scheme}://127.0.0.1:0`]);
     const address = listener!.address;
     const ca = scheme === "https" ? first.cert : undefined;
-    const reply = get2(`${scheme}://${address}`, "/health", ca);
+    const reply = requestHttp2(`${scheme}://${address}`, "/health", ca);
     const gone = connect(Number(address.split(":")[1]), "127.0.0.1", () => gone.destroy());
     await target.until(() => listener!.waitingCount === 1 && gone.closed);
     target.server.serve([listener!]);
@@ -454,7 +478,7 @@ test("unixs: Unix socket clients present certificates", async (t) => {
   const tls = { ...authority.issue("server"), trustedCaFile: authority.certFile };
   const target = serve(t, { tls });
   const path = await target.listen(`unixs://${directory}/secure.sock`);
-  const visit = (own: object): Promise<string> =>
+  const getHealth = (own: object): Promise<string> =>
     new Promise((resolve) => {
       const servername = "";
       const where = { path, ca: authority.cert, checkServerIdentity: () => undefined, servername };
@@ -467,8 +491,8 @@ test("unixs: Unix socket clients present certificates", async (t) => {
       socket.on("close", () => resolve(received));
       socket.write("GET /health HTTP/1.0\r\n\r\n");
     });
-  assert.match(await visit(authority.issue("client")), /"health":"true"/);
-  assert.equal(await visit({}), "");
+  assert.match(await getHealth(authority.issue("client")), /"health":"true"/);
+  assert.equal(await getHealth({}), "");
 });
 
 test("a port in use and invalid URLs get Go's errors", async (t) => {
@@ -492,7 +516,7 @@ test("a port can serve only gRPC or only HTTP", async (t) => {
   const grpc = serve(t, { traffic: "grpc" });
   const grpcAddress = await grpc.listen();
   assert.equal(await raw(grpcAddress, "GET /health HTTP/1.0\r\n\r\n"), "closed");
-  assert.equal((await get2(`http://${grpcAddress}`, "/health")).status, 415);
+  assert.equal((await requestHttp2(`http://${grpcAddress}`, "/health")).status, 415);
   await grpc.close();
   const http = serve(t, { traffic: "http" });
   const client = new RawClient(await http.listen()).handshake();
@@ -533,7 +557,7 @@ test("closing sends two GOAWAYs, lets calls finish, and then closes the connecti
   await target.until(() => target.server.connectionCount === 0);
   target.clock.pass(100);
   await closed;
-  await assert.rejects(get(address, "/health"), /ECONNREFUSED/);
+  await assert.rejects(requestHttp1(address, "/health"), /ECONNREFUSED/);
 });
 
 test("closing does not wait longer than the grace period", async (t) => {

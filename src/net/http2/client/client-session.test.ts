@@ -17,7 +17,7 @@ const GRPC = { ":status": 200, "content-type": "application/grpc" };
 type Handler = (stream: ServerHttp2Stream, path: string, headers: Metadata) => void;
 
 /** Starts a server and returns a session that is ready. */
-async function join(handle: Handler, options: SessionOptions = {}): Promise<ClientSession> {
+async function startSession(handle: Handler, options: SessionOptions = {}): Promise<ClientSession> {
   const server = createServer(options);
   server.on("stream", (stream, headers) => {
     stream.on("error", () => {});
@@ -79,7 +79,7 @@ function call(session: ClientSession, path: string, message: Uint8Array, metadat
 }
 
 /** Responds with the number of bytes received as its status. */
-function count(stream: ServerHttp2Stream): void {
+function respondWithByteCount(stream: ServerHttp2Stream): void {
   let bytes = 0;
   stream.on("data", (part: Buffer) => {
     bytes += part.length;
@@ -90,7 +90,9 @@ function count(stream: ServerHttp2Stream): void {
 }
 
 test("a message larger than all windows arrives intact alongside other requests", async () => {
-  const session = await join(count, { settings: { initialWindowSize: 1000 } });
+  const session = await startSession(respondWithByteCount, {
+    settings: { initialWindowSize: 1000 },
+  });
   const sizes = [300_000, 0, 5_000, 200_000];
   const calls = sizes.map((size) => call(session, "/x", new Uint8Array(size)).response);
   await Promise.all(calls.map(({ closed }) => closed));
@@ -102,10 +104,10 @@ test("a message larger than all windows arrives intact alongside other requests"
 
 test("requests above the server's concurrent stream limit are queued", async () => {
   let open = 0;
-  let most = 0;
-  const session = await join(
+  let maxOpen = 0;
+  const session = await startSession(
     (stream) => {
-      most = Math.max(most, ++open);
+      maxOpen = Math.max(maxOpen, ++open);
       stream.resume();
       stream.on("end", () => {
         setImmediate(() => {
@@ -120,14 +122,14 @@ test("requests above the server's concurrent stream limit are queued", async () 
   session.cancel(calls[19]!.stream);
   const responses = calls.slice(0, 19).map(({ response }) => response);
   assert.deepEqual([...new Set(await Promise.all(responses.map(({ closed }) => closed)))], [0]);
-  assert.equal(most, 3);
+  assert.equal(maxOpen, 3);
   assert.equal(session.hasStreams, false);
 });
 
 for (const headerTableSize of [0, 100, 4096]) {
   test(`headers arrive complete with a dynamic table of ${headerTableSize} bytes`, async () => {
     const seen: string[] = [];
-    const session = await join(
+    const session = await startSession(
       (stream, path, { token = "", te = "" }) => {
         seen.push(`${path} ${te} ${token}`);
         stream.respond({ ...GRPC, "grpc-status": "0" }, { endStream: true });
@@ -154,7 +156,7 @@ test("a stream whose reader stops does not delay other streams", async () => {
     stream.end(path === "/big" ? big : "x");
   };
   // Node 24 counts the paused response toward `maxSessionMemory`, which is 10 MB by default.
-  const session = await join(send, { maxSessionMemory: 100 });
+  const session = await startSession(send, { maxSessionMemory: 100 });
   const slow = call(session, "/big", new Uint8Array(1));
   session.setPaused(slow.stream, true);
   for (let i = 0; i < 3; i++) {
@@ -170,7 +172,7 @@ test("a stream whose reader stops does not delay other streams", async () => {
 
 test("trailers may span several frames", async () => {
   const text = "x".repeat(40_000);
-  const session = await join((stream) => {
+  const session = await startSession((stream) => {
     stream.respond(GRPC, { waitForTrailers: true });
     const trailers = { "grpc-status": "13", "grpc-message": text };
     stream.on("wantTrailers", () => stream.sendTrailers(trailers));
