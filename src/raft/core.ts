@@ -37,7 +37,10 @@ export interface CoreOptions {
   readonly maxInflightCount: number;
   /** Limits the bytes in flight to one member; 0 means no limit. */
   readonly maxInflightBytes: number;
-  /** Limits the total payload of unapplied proposals; 0 means no limit. */
+  /**
+   * Limits the total payload of proposals that have not been applied yet; 0 means no limit. The
+   * name follows etcd's MaxUncommittedEntriesSize.
+   */
   readonly maxUncommittedBytes: number;
   /** Returns a uniform integer in [0, bound). */
   readonly randomBelow: (bound: number) => number;
@@ -57,17 +60,17 @@ export interface ReadRequest {
 }
 
 /**
- * Read requests awaiting quorum confirmation. Each request has a sequence number (its position),
- * counted from when this member became the leader. Heartbeats carry the newest number, and
+ * Read requests awaiting quorum confirmation. Each request has a position, which is a sequence
+ * number counted from when this member became the leader. Heartbeats carry the newest position, and
  * followers acknowledge it.
  */
 interface ReadQueue {
-  /** The sequence number of the newest request that a quorum has confirmed. */
+  /** The position of the newest request that a quorum has confirmed. */
   confirmedPosition: number;
-  /** The sequence number sent in the most recent heartbeats. */
+  /** The position sent in the most recent heartbeats. */
   sentPosition: number;
   readonly waiting: ReadRequest[];
-  /** The highest sequence number that each member has acknowledged. */
+  /** The highest position that each member has acknowledged. */
   readonly acknowledged: Map<bigint, number>;
 }
 

@@ -199,7 +199,7 @@ export function RevertForm(props: {
       {preview !== undefined && activity === undefined && (
         <>
           <Sections
-            // After applying, list only the keys that were skipped contrary to the plan.
+            // After applying, list only the keys that were skipped unexpectedly.
             sections={
               isApplied
                 ? unplannedSkipSections(preview.plan, preview.revert.result)

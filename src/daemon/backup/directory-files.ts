@@ -63,8 +63,8 @@ export async function* readLocalFile(path: string): AsyncGenerator<Uint8Array> {
       if (length === 0) throw new Error(`${path} was truncated while it was being read`);
       leftBytes -= length;
       yield chunk.subarray(0, length);
-      // Return to the event loop between chunks. While the worker copies a large full backup, it
-      // can then also store the files of Raft entries that continuous backup produces.
+      // Return to the event loop between chunks. This lets the worker store the files of
+      // continuous backup while it copies a large full backup.
       await setImmediate();
     }
   } finally {

@@ -103,11 +103,12 @@ export class Archiver {
   #confirmation: "done" | "pending" | "overdue" = "done";
   #lastUpload: { readonly info: SegmentInfo; readonly path: string } | undefined;
   /**
-   * The newest uploaded segment that a restore can reach, because its chain includes the index of a
-   * full backup. Segments without a time window (a period in which this member was confirmed to be
-   * up to date) do not count.
-   * `endMs` is the end of that window on the monotonic clock, so that a step of the wall clock
-   * cannot hide a failing backup.
+   * The newest uploaded segment that a restore can reach. A segment is reachable if a full backup
+   * was taken at a Raft index within its chain. Segments without a time window (a period in which
+   * this member was confirmed to be up to date) do not count.
+   *
+   * `endMs` is the end of the segment's window on the monotonic clock, so that a step of the wall
+   * clock cannot hide a failing backup.
    */
   #recoveryPoint: { readonly revision: number; readonly endMs: number } | undefined;
   #lastError: string | undefined;

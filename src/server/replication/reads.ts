@@ -66,9 +66,9 @@ export class Reads implements ReadBarrier {
   #nextRoundWaiters: ReadWaiter[] = [];
   #round: Round | undefined;
   /**
-   * Confirmed reads whose index has not been applied yet, in ascending order of index. Index 0 is a
-   * placeholder for reads whose index has been applied, but which must wait because a later entry
-   * is partially applied.
+   * Confirmed reads whose index has not been applied yet, in ascending order of index. A group with
+   * `index: 0` holds reads that are ready but must wait until a partially applied entry is
+   * complete.
    */
   #unapplied: { index: number; waiters: ReadWaiter[] }[] = [];
   readonly #responses: ResponseQueue<ReadWaiter>;

@@ -1,6 +1,6 @@
-// Sends a large batch of responses without blocking the event loop. One ReadIndex round, leader
-// change or election can complete 100,000 requests together, so the responses are sent in order, in
-// short steps between which the event loop can do other work.
+// Sends a large batch of responses without blocking the event loop. A single event, such as the
+// end of a ReadIndex round or a leader change, can complete 100,000 requests. Their responses are
+// sent in order, in short steps between which the event loop can do other work.
 
 import type { Job } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";

@@ -54,8 +54,9 @@ const COMPACTION_PAUSE_FACTOR = 4;
 /** Estimated checkpoint size per key of typical length. */
 const CHECKPOINT_BYTES_PER_KEY = 150;
 /**
- * Checkpointing one key takes longer than reading this many bytes of records. Before the database
- * is sent to a follower, the threshold is therefore raised by this amount per key.
+ * The minimum cost of checkpointing one key, expressed in bytes of records read. `saveForFollower`
+ * adds this cost to its threshold, so that it skips a checkpoint that would take longer than
+ * letting the follower read the records.
  */
 const READ_BYTES_PER_KEY = 16;
 

@@ -114,7 +114,7 @@ export class JsonScanner implements Token {
   #partial: Buffer = EMPTY;
   #partialLength = 0;
 
-  /** Offset in the packet after the token. */
+  /** The offset just past the token, within the current packet. */
   #next = 0;
   #packet: Uint8Array = EMPTY;
   #packetEnd = 0;
