@@ -16,7 +16,7 @@ import {
   writeFrameHeader,
 } from "./frames.ts";
 import { HpackEncoder, MAX_GRPC_BLOCK_BYTES, maxFieldsBytes } from "./hpack-encoder.ts";
-import { ACK_HOLD_MS, type Flushable, type HeldAcks, type Outbox } from "./outbox.ts";
+import { BDP_ACK_HOLD_MS, type Flushable, type HeldAcks, type Outbox } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";
 import type { HeaderFields, Http2Stream, StreamEnding } from "./stream.ts";
 
@@ -271,7 +271,7 @@ class PingAcks implements HeldAcks {
     const isSmall = sentBytes - this.#bytesAtLastPing < SMALL_TRANSFER_BYTES;
     // If pings are further apart than the hold time, responses are too rare to share a write with
     // the acknowledgment, and holding it would only add two timer wakeups.
-    const isLastPingRecent = nowMs - this.#lastPingMs < ACK_HOLD_MS;
+    const isLastPingRecent = nowMs - this.#lastPingMs < BDP_ACK_HOLD_MS;
     this.#lastPingMs = nowMs;
     this.#framesAtLastPing = sentFrameCount;
     this.#bytesAtLastPing = sentBytes;

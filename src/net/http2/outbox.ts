@@ -22,11 +22,11 @@ const ACK_FLUSH_DELAY_MS = 5;
  * How long to withhold the acknowledgment of a ping that a client sent to estimate the
  * bandwidth-delay product (BDP). See `PingAcks`.
  */
-export const ACK_HOLD_MS = 20;
+export const BDP_ACK_HOLD_MS = 20;
 
 /**
  * A connection's withheld PING acknowledgments, which are released together after at most
- * `ACK_HOLD_MS`.
+ * `BDP_ACK_HOLD_MS`.
  */
 export interface HeldAcks {
   onHoldExpired(): void;
@@ -83,7 +83,7 @@ export class Outbox {
   }
 
   holdAcks(item: HeldAcks): void {
-    this.#addToTimedBatch(this.#heldAcks, item, ACK_HOLD_MS, endHold);
+    this.#addToTimedBatch(this.#heldAcks, item, BDP_ACK_HOLD_MS, endHold);
   }
 
   /**

@@ -57,14 +57,14 @@ export class ResponseScheduler {
 
   /** A socket gets more chunks only while its backlog is at most this size. */
   get maxBacklogBytes(): number {
-    return this.#readsAhead ? LARGE_RESPONSE_BACKLOG_BYTES : 0;
+    return this.#hasFewResponses ? LARGE_RESPONSE_BACKLOG_BYTES : 0;
   }
 
   /**
    * True while few responses are in progress. Each then gets full-size chunks and may build up a
    * backlog. Otherwise chunks have a quarter of the full size.
    */
-  get #readsAhead(): boolean {
+  get #hasFewResponses(): boolean {
     return this.count <= MAX_READ_AHEAD_RESPONSES;
   }
 
@@ -103,7 +103,7 @@ export class ResponseScheduler {
     // encode.
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
     while (remainingBytes > 0 && this.#queue.length > 0) {
-      const chunkBytes = LARGE_RESPONSE_CHUNK_BYTES / (this.#readsAhead ? 1 : 4);
+      const chunkBytes = LARGE_RESPONSE_CHUNK_BYTES / (this.#hasFewResponses ? 1 : 4);
       const { feeder, stream } = this.#queue.shift();
       const bytes = feeder.sendChunk(stream, chunkBytes);
       if (bytes < 0) continue;

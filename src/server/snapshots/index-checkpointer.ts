@@ -38,7 +38,7 @@ const ID_RANGE = 2 ** 48;
  * A checkpoint is due when the records written since the previous one exceed a size threshold. At
  * shutdown and before a transfer to a follower, that threshold is divided by this factor.
  */
-const FINAL_THRESHOLD_DIVISOR = 64;
+const ON_DEMAND_THRESHOLD_DIVISOR = 64;
 /** How often to check whether a checkpoint is due. */
 const INTERVAL_MS = 10_000;
 /**
@@ -187,7 +187,7 @@ export class IndexCheckpointer {
   /** Writes the final checkpoint at shutdown, after the last write, and then calls `done`. */
   saveFinal(done: () => void): void {
     this.#isShuttingDown = true;
-    this.#saveIfAboveThreshold(this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR, done);
+    this.#saveIfAboveThreshold(this.#thresholdBytes / ON_DEMAND_THRESHOLD_DIVISOR, done);
   }
 
   /**
@@ -197,7 +197,7 @@ export class IndexCheckpointer {
   saveForFollower(done: () => void): void {
     const { keyCount } = this.#deps.state.mvcc.index;
     this.#saveIfAboveThreshold(
-      this.#thresholdBytes / FINAL_THRESHOLD_DIVISOR + READ_BYTES_PER_KEY * keyCount,
+      this.#thresholdBytes / ON_DEMAND_THRESHOLD_DIVISOR + READ_BYTES_PER_KEY * keyCount,
       done,
     );
   }
