@@ -49,7 +49,7 @@ export function defineRestoreFlags(flags: FlagSet): RestoreFlags {
     skipHashCheck: flags.boolean(
       "skip-hash-check",
       false,
-      "skip the integrity check (required for a file copied from a data directory)",
+      "skip the integrity check; use this for a file copied from a data directory",
     ),
     markCompacted: flags.boolean(
       "mark-compacted",

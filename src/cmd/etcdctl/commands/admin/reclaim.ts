@@ -298,7 +298,7 @@ Compaction permanently discards deleted keys and old values, so do not run this 
 accidental delete.
 
 The command runs only if a NOSPACE alarm is active or --force is given. It shows its plan and asks
-for confirmation before it starts. The snapshot never overwrites an existing file. The command also
+for confirmation before it starts. It never overwrites an existing snapshot file. The command also
 works with etcd members.`,
   example: `  # show the plan
   etcdctl reclaim --dry-run
