@@ -151,7 +151,7 @@ export class OutageFixture {
     const directory = mkdtempSync(join(tmpdir(), "quorate-outages-"));
     const cluster = await ProcessCluster.create(directory, Array(MEMBERS).fill(etcd));
     for (const member of cluster.members) member.start(flags);
-    await cluster.untilHealthy(performance.now() + START_TIMEOUT_MS);
+    await cluster.untilHealthy(START_TIMEOUT_MS);
     const ports = await Promise.all(cluster.members.map(freePort));
     const links = await Promise.all(
       cluster.members.map(({ config }, index) =>
