@@ -30,6 +30,7 @@ const HOUR_MS = 60 * MINUTE_MS;
 /** Auto-maintenance in mode "off", on a fake store whose revision grows with time. */
 class Fixture {
   readonly schedule = new Schedule();
+  /** The proposed compactions, each as "<minutes>m <revision>". */
   readonly compacted: string[] = [];
   readonly lines: [string, Fields][] = [];
   isLeader = true;
@@ -65,6 +66,7 @@ class Fixture {
     this.#maintenance.start();
   }
 
+  /** Advances the clock to `timeMs`, and returns the compactions since the previous call. */
   runTo(timeMs: number): string[] {
     while (this.schedule.nextMs() <= timeMs) this.schedule.step();
     this.schedule.advanceTo(timeMs);

@@ -18,15 +18,15 @@ import { SmallCluster } from "./small-cluster.ts";
 const DATABASE = "/data/member/snap/db";
 const WAL = "/data/member/wal";
 
-function diskOf(cluster: SmallCluster, at: number): Disk {
-  return cluster.world.machine(BigInt(at)).disk;
+function diskOf(cluster: SmallCluster, node: number): Disk {
+  return cluster.world.machine(BigInt(node)).disk;
 }
 
 type LogEntry = WalContents["entries"][number];
 
 /** Returns all WAL entries of a member that has not taken a snapshot yet. */
-function logOf(cluster: SmallCluster, at: number): readonly LogEntry[] {
-  return readLog(diskOf(cluster, at), WAL, NO_SNAPSHOT).contents.entries;
+function logOf(cluster: SmallCluster, node: number): readonly LogEntry[] {
+  return readLog(diskOf(cluster, node), WAL, NO_SNAPSHOT).contents.entries;
 }
 
 test("all initial members write identical bootstrap entries, sorted by member ID", () => {
@@ -35,7 +35,7 @@ test("all initial members write identical bootstrap entries, sorted by member ID
   const byId = [...ids].sort((a, b) => (a < b ? -1 : 1));
   assert.notDeepEqual(ids, byId, "the configured order must differ from the ID order");
   const first = logOf(cluster, 1).slice(0, 3);
-  for (const at of [2, 3]) assert.deepEqual(logOf(cluster, at).slice(0, 3), first);
+  for (const node of [2, 3]) assert.deepEqual(logOf(cluster, node).slice(0, 3), first);
   const changes = first.map(({ data }) => decodeConfChange(data));
   assert.deepEqual(
     changes.map(({ nodeId }) => nodeId),

@@ -46,7 +46,7 @@ test("startup yields to the event loop while it reads a large WAL and database",
   let step = steps.next();
   for (; step.done !== true; step = steps.next()) yields++;
   // Startup yields after every 4 MiB of WAL, which is read twice, and every 5,000 database records.
-  assert.ok(yields >= 5, `${yields} pauses`);
+  assert.ok(yields >= 5, `${yields} yields`);
   const member = createMember(deps, step.value);
   assert.equal(member.status.revision, revision);
   member.start();

@@ -61,9 +61,9 @@ test("a partitioned member learns of a quota from the raft log or from a snapsho
     cluster.world.network.heal();
     settle(cluster);
     assert.notEqual(rejection(isolated, "key3/a"), undefined);
-    const at = cluster.numberOf(isolated);
-    cluster.crash(at);
-    const again = cluster.start(at);
+    const node = cluster.numberOf(isolated);
+    cluster.crash(node);
+    const again = cluster.start(node);
     settle(cluster);
     assert.notEqual(rejection(again, "key3/a"), undefined, "the quota must survive a crash");
   }

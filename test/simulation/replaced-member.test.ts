@@ -1,5 +1,6 @@
 // A replacement member joins under heavy write load. The leader keeps compacting the entries that
-// it needs, so it receives several snapshots, and its own proposals may be dropped.
+// the new member needs, so the new member receives several snapshots, and its proposals can be
+// dropped.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -50,7 +51,7 @@ test("a replacement member becomes ready quickly under write load", () => {
     changed(cluster, (done) => membership.remove(victim.id, done));
     cluster.crash(cluster.numberOf(victim));
     const urls = [urlOf(BigInt(NEWCOMER))];
-    const members = changed(cluster, (done) => membership.add(urls, false, done));
+    const members = changed(cluster, (done) => membership.add(urls, /* isLearner */ false, done));
     const { id } = members.find(({ peerUrls }) => peerUrls[0] === urls[0])!;
     const joined = { memberId: id, clusterId: leader.clusterId, members };
     const startMs = cluster.world.nowMs;

@@ -29,7 +29,7 @@ function handlersFor(id: bigint, overrides: Partial<PeerHandlers>): PeerHandlers
   };
 }
 
-/** Connects a member on the machine of the same number to the other one of two. */
+/** Starts member `id` (1 or 2) on machine `id`, and adds the other member as its peer. */
 function connect(world: SimWorld, id: bigint, overrides: Partial<PeerHandlers>): SimNetwork {
   const io = world.machine(id).start();
   io.network.listen(handlersFor(id, overrides));
@@ -73,14 +73,14 @@ describe("SimWorld", () => {
     const seen: string[] = [];
     clock.after(2, () => seen.push("late"));
     clock.after(1, () => {
-      clock.setImmediate(() => seen.push("end of turn"));
+      clock.setImmediate(() => seen.push("end of iteration"));
       seen.push("first");
     });
     clock.after(1, () => seen.push("second"));
-    const never = clock.after(1, () => seen.push("cancelled"));
+    const never = clock.after(1, () => seen.push("canceled"));
     never.cancel();
     world.runFor(10);
-    assert.deepEqual(seen, ["first", "second", "end of turn", "late"]);
+    assert.deepEqual(seen, ["first", "second", "end of iteration", "late"]);
     assert.equal(clock.monotonicMs(), 10);
   });
 

@@ -99,7 +99,7 @@ const EXPECTED: Readonly<Record<string, string>> = {
   revoked: "",
   expired: "",
   serverOnly: "",
-  // As in etcd, only these two ports check the client's address.
+  // As in etcd, only the metrics and peer ports check the client's address against its certificate.
   wrongAddress: "client http",
 };
 

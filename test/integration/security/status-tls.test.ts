@@ -45,7 +45,10 @@ function status(endpoint: string, ...flags: string[]): Promise<{ out: string; co
   });
 }
 
-/** Masks what varies between runs, and joins wrapped lines because their breaks depend on it. */
+/**
+ * Compares the output with its golden file. Masks paths, ports and times, and joins wrapped lines
+ * because the line breaks depend on the masked text.
+ */
 function check(
   name: string,
   condition: string,

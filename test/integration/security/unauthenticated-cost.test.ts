@@ -115,10 +115,10 @@ const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
   "an unknown frame": times(1000, () => frame(0xbe, 0, 0)),
   "WINDOW_UPDATE of a stream": times(1000, () => frame(FrameType.WindowUpdate, 0, 1, uint32(1))),
   "empty DATA": times(1000, () => frame(FrameType.Data, 0, 1)),
-  "DATA of a byte": times(1000, () => frame(FrameType.Data, 0, 1, Buffer.alloc(1))),
+  "one-byte DATA": times(1000, () => frame(FrameType.Data, 0, 1, Buffer.alloc(1))),
   "padded DATA": times(200, () => frame(FrameType.Data, Flag.Padded, 1, Buffer.alloc(200, 199))),
   HEADERS: times(1000, (at) => open(newStreamId(at))),
-  "HEADERS in packets of a byte": times(100, (at) => [...open(newStreamId(at))])
+  "HEADERS in one-byte packets": times(100, (at) => [...open(newStreamId(at))])
     .flat()
     .map((byte) => Buffer.from([byte])),
   "HEADERS and RST_STREAM": times(900, (at) =>
@@ -155,17 +155,17 @@ const post = (path: string, more = "Transfer-Encoding: chunked\r\n\r\n"): Buffer
 const tinyChunks = Buffer.from("1\r\nx\r\n".repeat(1000));
 const get = Buffer.from("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");
 
-/** `path` accepts a body, and `silent` never responds. */
+/** The server accepts a body on `path`, and never responds on `silentPath`. */
 function http1Attacks(path: string, silent: string): Record<string, Omit<Attack, "port">> {
   const pipelined = times(20, () => Buffer.concat(times(1500, () => get)));
   return {
     "sequential requests": { packets: times(20, () => Buffer.concat(times(50, () => get))) },
     "requests pipelined after a stalled one": { begin: [post(silent, "\r\n")], packets: pipelined },
-    "a head in packets of a byte": { packets: bytesOf(`GET /${"x".repeat(3000)}`) },
-    "headers in packets of a byte": { packets: bytesOf(get.toString().repeat(60)) },
+    "a head in one-byte packets": { packets: bytesOf(`GET /${"x".repeat(3000)}`) },
+    "headers in one-byte packets": { packets: bytesOf(get.toString().repeat(60)) },
     "short headers": { begin: [post(path, "")], packets: times(200, () => Buffer.from("a:\r\n")) },
-    "chunks of a byte": { begin: [post(path)], packets: times(100, () => tinyChunks) },
-    "chunks of a byte in packets of a byte": {
+    "one-byte chunks": { begin: [post(path)], packets: times(100, () => tinyChunks) },
+    "one-byte chunks in one-byte packets": {
       begin: [post(path)],
       packets: bytesOf("1\r\nx\r\n".repeat(500)),
     },
@@ -198,7 +198,7 @@ const socketAttacks: Readonly<Record<string, Omit<Attack, "port">>> = {
       ...times(3000, () => Buffer.from([0, 0x80, ...MASK])),
     ],
   },
-  "WebSocket: a text in packets of a byte": {
+  "WebSocket: a text message in one-byte packets": {
     packets: [text, ...times(7000, () => Buffer.from(" "))],
   },
 };
@@ -250,7 +250,7 @@ test("unauthenticated input causes constant work and retains constant memory per
   const plain = clientPort();
   const secure = clientPort("https://127.0.0.1:0");
   const attacks: Record<string, Attack> = {
-    "TLS records of a byte": { port: secure, packets: fragmentedHello(5000) },
+    "one-byte TLS records": { port: secure, packets: fragmentedHello(5000) },
   };
   const http2 = (begin: readonly Buffer[], all: typeof http2Attacks): void => {
     for (const [name, packets] of Object.entries(all)) {
@@ -263,8 +263,8 @@ test("unauthenticated input causes constant work and retains constant memory per
     }
   };
   http1("client", plain, "/health", "/v3/silent");
-  const echoed = http1Attacks("/v3/echo", "/v3/silent")["chunks of a byte"]!;
-  attacks["gateway: chunks of a byte"] = { port: plain, ...echoed };
+  const echoed = http1Attacks("/v3/echo", "/v3/silent")["one-byte chunks"]!;
+  attacks["gateway: one-byte chunks"] = { port: plain, ...echoed };
   http1("peer", peerPort(), "/leases", "/members");
   const sockets = webSocketPort();
   await import("ws");

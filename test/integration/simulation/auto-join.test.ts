@@ -11,7 +11,10 @@ import { urlOf } from "../../simulation/sim-network.ts";
 
 type Hosts = readonly [Host, Host, Host, Host];
 
-/** Returns a healthy cluster of the founders that has acknowledged some writes. */
+/**
+ * Returns a healthy cluster that has acknowledged some writes, followed by its hosts. The founders
+ * (the initial members) are running, and the other hosts have not been started.
+ */
 function bootstrapped(founders: number, others = 0): [JoinCluster, ...Hosts] {
   const cluster = new JoinCluster(1, founders, others);
   for (const host of cluster.hosts.slice(0, founders)) cluster.start(host);
@@ -25,7 +28,7 @@ function assertHeals(cluster: JoinCluster): void {
   assert.deepEqual([...cluster.violations], []);
 }
 
-/** Starts an empty host, and checks that it still waits for `reason` after a bootstrap was due. */
+/** Starts an empty host, and checks that it still waits for `reason` after the bootstrap delay. */
 function assertWaits(cluster: JoinCluster, host: Host, reason: RegExp): void {
   if (!host.isUp) cluster.start(host);
   cluster.world.runFor(10_000);
@@ -72,8 +75,8 @@ test("stale reports that all founders are empty do not cause a second bootstrap"
   m1.waitReason = "";
   assert.ok(world.runUntil(() => m1.waitReason !== "", 10_000));
   world.network.heal();
-  world.network.clog(1n, 3n, 1500, 1000);
-  world.network.clog(2n, 3n, 1000, 1);
+  world.network.clog(1n, 3n, /* extraMs */ 1500, /* durationMs */ 1000);
+  world.network.clog(2n, 3n, /* extraMs */ 1000, /* durationMs */ 1);
   m2.kill();
   cluster.start(m2);
   // Before that probe arrives, m2 starts the existing cluster, and m3 loses its disk.
@@ -173,7 +176,7 @@ test("a removed member returns only after its data was deleted", () => {
   assertHeals(cluster);
 });
 
-test("a joiner whose ID is removed before it starts draws a new ID", () => {
+test("a joiner whose ID is removed before it starts generates a new ID", () => {
   const [cluster, m1, , , m4] = bootstrapped(3, 1);
   const { members, membership } = m1.member!;
   cluster.start(m4);
@@ -190,7 +193,7 @@ test("a joiner whose ID is removed before it starts draws a new ID", () => {
 test("a learner that an operator has added is not promoted", () => {
   const [cluster, m1, m2] = bootstrapped(1, 1);
   const { members, membership, clusterId } = m1.member!;
-  membership.add([urlOf(2n)], true, () => {});
+  membership.add([urlOf(2n)], /* isLearner */ true, () => {});
   cluster.world.runFor(100);
   const memberId = members.confState().learners[0]!;
   const { options } = m2;
@@ -212,7 +215,7 @@ test("a member that has lost only its WAL does not count as empty", () => {
   assert.throws(() => cluster.start(m1), /there is a database at .*, but no write-ahead log/);
 });
 
-test("an identity file that predates a start without the flag does not hide a database", () => {
+test("an identity file that predates a startup without --auto-join does not hide a database", () => {
   const cluster = new JoinCluster(1, 1);
   const [m1] = cluster.hosts as Hosts;
   const { options } = m1;

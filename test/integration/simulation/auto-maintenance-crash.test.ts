@@ -40,7 +40,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
   assert.ok(cluster.awaitReady());
   for (let round = 0; round < ROUNDS; round++) {
     fill(cluster, member, values, round);
-    // Sometimes the compaction completes first, so that the kill hits the defragmentation.
+    // In odd rounds, let the compaction finish, so that the crash hits the defragmentation.
     if (round % 2 === 1) cluster.world.runUntil(() => stateOf(member).inflight, 500);
     cluster.world.runFor(random.below(10) / (round % 2 === 0 ? 1 : 10));
     const { inflight, compacting } = stateOf(member);
@@ -48,7 +48,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
     crashesByPhase.set(phase, (crashesByPhase.get(phase) ?? 0) + 1);
     const { revision, appliedIndex } = member.status;
     const expected = hashOf(member.state, revision).hash;
-    // Only the process that compacted to a revision knows the hash of that revision.
+    // The hash at the compact revision is kept only in memory, so it is lost in the crash.
     const isHashed = member.mvcc.compactRevision < revision;
     if (isHashed) hashed++;
     cluster.crash(1);
@@ -58,7 +58,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
       disk.list("/data/member/snap").filter((name) => name.includes("tmp")),
       [],
     );
-    // The compaction is also a log entry, and determines which revisions are hashed.
+    // Wait for the whole log to replay, because compaction entries affect the hash.
     assert.ok(cluster.world.runUntil(() => member.status.appliedIndex >= appliedIndex, TIMEOUT_MS));
     const { hash } = hashOf(member.state, revision);
     assert.ok(!isHashed || hash === expected, `round ${round}: HashKV changed`);

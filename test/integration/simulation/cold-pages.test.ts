@@ -68,6 +68,7 @@ class Fixture {
   restart(isCold: boolean): void {
     this.await((done) => this.served.member.stop(done));
     this.served = this.#start();
+    // The backend's store is private, so capture it from the `pin` call that a snapshot makes.
     const pin = mock.method(Store.prototype, "pin");
     this.served.member.backend.snapshot((image) => image.close(), assert.ifError);
     this.world.runFor(500);
@@ -192,14 +193,14 @@ for (const [name, keys, sizeOf] of [
 
 test("one step of HashKV, a watcher or a compaction reads at most a few megabytes", () => {
   const fixture = new Fixture(60, () => 100_000);
-  fixture.restart(false);
+  fixture.restart(/* isCold */ false);
   const { backend } = fixture.served.member;
   const scan = backend.scanRecords.bind(backend);
   let maxBytes = 0;
   backend.scanRecords = (main, sub, visit, memory) => {
     let bytes = 0;
     const count: typeof visit = (...record) => {
-      bytes += record[5] - record[4];
+      bytes += record[5] - record[4]; // end - start
       return visit(...record);
     };
     scan(main, sub, count, memory);
@@ -218,7 +219,7 @@ test("one step of HashKV, a watcher or a compaction reads at most a few megabyte
 
 test("a compaction waits for a transaction that will read an old revision", () => {
   const fixture = new Fixture(40, largeBytes);
-  fixture.restart(true);
+  fixture.restart(/* isCold */ true);
   const success = [0, 41].map((revision) => ({ requestRange: { ...all, revision } }));
   const { backend } = fixture.served.member;
   const slowDisk = mock.method(backend, "afterPrefetch", () => {}, { times: 1 });
@@ -231,9 +232,9 @@ test("a compaction waits for a transaction that will read an old revision", () =
   assert.equal(txn.decodeTxnResponse(call.response!).responses[1]!.responseRange!.count, 40);
 });
 
-test("a range fails if a snapshot install revokes its revision while it is being sized", () => {
+test("a range fails if a snapshot install aborts it while its response size is computed", () => {
   const fixture = new Fixture(40, largeBytes);
-  fixture.restart(true);
+  fixture.restart(/* isCold */ true);
   const request = kv.encodeRangeRequest({ ...all, revision: 41, serializable: true });
   const call = fixture.served.call(Paths.KV.Range, request, new PullCall());
   for (const revoke of fixture.served.member.mvcc.pins.abortCallbacks) revoke();
@@ -243,7 +244,7 @@ test("a range fails if a snapshot install revokes its revision while it is being
 
 test("a put does not wait behind the page fetches of earlier reads", () => {
   const fixture = new Fixture(400, () => 4000);
-  fixture.restart(true);
+  fixture.restart(/* isCold */ true);
   fixture.machine.disk.writeMs = [10, 11];
   const reads = Array.from({ length: 399 }, (_, i) =>
     fixture.served.call(Paths.KV.Range, kv.encodeRangeRequest({ key: keyOf(i), revision: 401 })),
@@ -261,7 +262,7 @@ test("a put does not wait behind the page fetches of earlier reads", () => {
 test("Hash does not reread earlier pages after a cache miss", () => {
   const fixture = new Fixture(40, largeBytes);
   const [hashKv, hash] = [Paths.Maintenance.HashKV, Paths.Maintenance.Hash].map((path) => {
-    fixture.restart(true);
+    fixture.restart(/* isCold */ true);
     fixture.machine.disk.blockedReadCount = 0;
     fixture.call(path, EMPTY);
     return fixture.machine.disk.blockedReadCount;

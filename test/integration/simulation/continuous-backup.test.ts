@@ -1,6 +1,6 @@
 // Random histories with leader changes, kills, partitions and outages of the backup destination.
-// A restore to a random revision or time must equal the model. Select one history with -t "seed
-// N$".
+// A restore to a random revision or time must equal the model. To run one history, pass
+// `-t "seed N$"`.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -68,20 +68,20 @@ async function checkHistory(seed: number): Promise<void> {
   const stopped = new Set<number>();
   const repair = (): void => {
     cluster.world.network.heal();
-    for (const at of stopped) cluster.start(at);
+    for (const node of stopped) cluster.start(node);
     stopped.clear();
   };
   for (let step = 0; step < STEPS; step++) {
     for (let count = random.below(6); count > 0; count--) write(cluster, random, creations);
     cluster.world.runFor(random.below(random.oneIn(20) ? 8000 : 600));
     const { leader } = cluster;
-    const at = leader && random.oneIn(2) ? cluster.numberOf(leader) : 1 + random.below(size);
+    const node = leader && random.oneIn(2) ? cluster.numberOf(leader) : 1 + random.below(size);
     const fault = random.below(30);
-    if (fault < 2 && !stopped.has(at)) {
-      if (fault === 0) cluster.kill(at);
-      else cluster.crash(at);
-      stopped.add(at);
-    } else if (fault === 2) cluster.world.network.isolate(BigInt(at));
+    if (fault < 2 && !stopped.has(node)) {
+      if (fault === 0) cluster.kill(node);
+      else cluster.crash(node);
+      stopped.add(node);
+    } else if (fault === 2) cluster.world.network.isolate(BigInt(node));
     else if (fault < 7) repair();
     else if (fault < 9 && hasOutages) {
       cluster.bucket.status = (["up", "up", "down", "lossy", "hanging"] as const)[random.below(5)]!;
@@ -116,7 +116,7 @@ async function checkHistory(seed: number): Promise<void> {
     const timeOf = (at: number): number | undefined => cluster.history.get(at)?.unixMs;
     // A watcher may get an event slightly after the entry was applied.
     assert.ok((timeOf(revision) ?? 0) <= unixMs + 100, "the restore contains a later write");
-    assert.ok((timeOf(revision + 1) ?? Infinity) > unixMs - MAX_TIME_ERROR_MS, "it is too old");
+    assert.ok((timeOf(revision + 1) ?? Infinity) > unixMs - MAX_TIME_ERROR_MS, "the restore is too old");
   }
   assert.deepEqual([...cluster.badFiles], []);
 }

@@ -27,7 +27,7 @@ function filledCluster(size: number, options: Partial<MemberOptions> = {}): Smal
   const cluster = SmallCluster.started(1, size, { ...LARGE, ...options });
   cluster.put(cluster.leader!, "old", "<superseded>");
   cluster.put(cluster.leader!, "old", "new");
-  cluster.grant(cluster.leader!, 0x4c454153455f4944n, 1000);
+  cluster.grant(cluster.leader!, 0x4c454153455f4944n, 1000); // "LEASE_ID" in ASCII
   for (let n = 0; n < KEYS; n++) cluster.put(cluster.leader!, `key${n}`, valueFor(n));
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   cluster.world.runFor(1000);

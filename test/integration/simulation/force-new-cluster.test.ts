@@ -97,7 +97,7 @@ test("a member that was killed while installing its first snapshot can force a n
     cluster.put(first, "k", "v");
     cluster.putMany(first, 200);
     assert.ok(cluster.awaitResponses());
-    join(cluster, false);
+    join(cluster, /* isLearner */ false);
     const joined = cluster.member(2);
     // Indexing the keys takes a quarter of a second.
     cluster.world.machine(2n).clock.loopIterationMs = 10;
@@ -115,7 +115,7 @@ test("a surviving learner becomes the voter of the new cluster", async () => {
   const cluster = new SmallCluster(1, 1);
   cluster.start(1);
   assert.ok(cluster.awaitReady());
-  join(cluster, true);
+  join(cluster, /* isLearner */ true);
   cluster.put(cluster.member(1), "k", "v");
   assert.ok(cluster.awaitResponses());
   assert.ok(cluster.awaitApplied());
@@ -148,13 +148,13 @@ test("a forced cluster rejects an old member that joined while the survivor was 
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   const { membership, members, clusterId } = cluster.leader!;
   let memberId = 0n;
-  membership.add([urlOf(4n)], false, (_, added) => {
+  membership.add([urlOf(4n)], /* isLearner */ false, (_, added) => {
     memberId = added.id;
   });
   assert.ok(cluster.until(() => memberId !== 0n));
-  const unknown = cluster.start(4, { joined: { memberId, clusterId, members: members.all() } });
+  const m4 = cluster.start(4, { joined: { memberId, clusterId, members: members.all() } });
   assert.ok(cluster.awaitReady());
-  for (let count = 0; count < 20; count++) cluster.put(unknown, "k", "old");
+  for (let count = 0; count < 20; count++) cluster.put(m4, "k", "old");
   assert.ok(cluster.awaitResponses());
   for (const node of [2, 3, 4]) cluster.kill(node);
 

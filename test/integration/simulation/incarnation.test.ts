@@ -79,7 +79,7 @@ test("restored members do not contact an old member with another ID, which could
   }
   // m3's URL now belongs to a member whose ID differs from the one that a restore assigns.
   let memberId = 0n;
-  membership.add([urlOf(3n)], false, (_, added) => {
+  membership.add([urlOf(3n)], /* isLearner */ false, (_, added) => {
     memberId = added.id;
   });
   assert.ok(cluster.until(() => memberId !== 0n));
@@ -104,7 +104,7 @@ test("restored members do not contact an old member with another ID, which could
 });
 
 test("a member that is restored late joins, even while another member is down", () => {
-  const cluster = previousIncarnation(3, false);
+  const cluster = previousIncarnation(3, /* isRestored */ false);
   for (const node of [1, 2, 3]) restore(cluster, node);
   for (const node of [1, 2]) cluster.start(node);
   assert.ok(cluster.awaitReady());
@@ -112,7 +112,8 @@ test("a member that is restored late joins, even while another member is down", 
   cluster.start(3);
   assert.ok(cluster.awaitReady());
   put(cluster, "new");
-  // m1 has not seen m3 start, and cannot learn that from a log that m3 leads.
+  // Make m3 the leader. m1 was down when m3 started, so it must verify m3 before it can accept the
+  // log that records m3's startup.
   for (let election = 0; cluster.leader !== cluster.member(3); election++) {
     assert.ok(election < 20, "m3 never became the leader");
     cluster.kill(2);

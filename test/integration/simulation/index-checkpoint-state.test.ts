@@ -1,3 +1,5 @@
+// Loading an index checkpoint must yield the same in-memory state as scanning all records.
+
 // @nightly because it is too slow for the time budget of `.ci/run`.
 
 import assert from "node:assert/strict";
@@ -119,7 +121,7 @@ class Workload {
   #sections: Uint8Array[] = [];
   /** The last complete checkpoint and its compaction progress. */
   saved:
-    | { readonly sections: readonly Uint8Array[]; readonly counted: CompactionProgress }
+    | { readonly sections: readonly Uint8Array[]; readonly progress: CompactionProgress }
     | undefined;
 
   constructor(random: SimRandom) {
@@ -147,7 +149,7 @@ class Workload {
     const job = compaction.current;
     if (job === undefined) return;
     if (this.#random.oneIn(100)) this.saved = undefined;
-    job.mayDelete = this.saved === undefined || hasScanned(this.saved.counted, job.revision);
+    job.mayDelete = this.saved === undefined || hasScanned(this.saved.progress, job.revision);
     compaction.step();
   }
 
@@ -155,8 +157,8 @@ class Workload {
     this.#writer ??= this.applied.state.startIndexCheckpoint();
     if (this.#writer === undefined) return;
     this.#sections.push(...this.#writer.step());
-    const { isDone, isValid, compactionProgress: counted } = this.#writer;
-    if (isDone && isValid) this.saved = { sections: this.#sections, counted };
+    const { isDone, isValid, compactionProgress: progress } = this.#writer;
+    if (isDone && isValid) this.saved = { sections: this.#sections, progress };
     if (!isDone && isValid) return;
     this.#writer = undefined;
     this.#sections = [];
@@ -166,21 +168,22 @@ class Workload {
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? 150);
 
 test("loading a checkpoint yields the same state as scanning all records", () => {
-  const counts = { deleting: 0, counted: 0, counting: 0, scheduled: 0, idle: 0, without: 0 };
+  // Counts the seeds by compaction phase, to check that the workload reaches every phase.
+  const counts = { deleting: 0, scanned: 0, scanning: 0, scheduled: 0, idle: 0, noCheckpoint: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`checkpoint ${seed}`);
     const workload = new Workload(random);
     for (let n = random.below(300); n >= 0; n--) workload.step();
     const { applied, saved } = workload;
     if (saved === undefined) {
-      counts.without++;
+      counts.noCheckpoint++;
       continue;
     }
     const job = applied.state.compaction.current;
     if (job === undefined) counts.idle++;
-    else if (saved.counted.revision < job.revision)
-      counts[job.isScanned ? "counted" : "scheduled"]++;
-    else counts[hasScanned(saved.counted, job.revision) ? "deleting" : "counting"]++;
+    else if (saved.progress.revision < job.revision)
+      counts[job.isScanned ? "scanned" : "scheduled"]++;
+    else counts[hasScanned(saved.progress, job.revision) ? "deleting" : "scanning"]++;
     const loaded = open(applied.store, saved.sections);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();
@@ -201,7 +204,8 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
 });
 
 /**
- * Interrupts a startup after `steps` and returns its checkpoint, or `parts` if it finished first.
+ * Interrupts a startup after `steps` steps, and returns the checkpoint that it writes. Returns
+ * `sections` unchanged if the startup finishes first.
  */
 function interrupted(
   store: MemoryStore,
@@ -222,7 +226,7 @@ function interrupted(
 }
 
 test("startup can checkpoint its progress at any point, even with an unfinished compaction", () => {
-  const counts = { idle: 0, scheduled: 0, counted: 0 };
+  const counts = { idle: 0, scheduled: 0, scanned: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`interrupted ${seed}`);
     const workload = new Workload(random);
@@ -236,7 +240,7 @@ test("startup can checkpoint its progress at any point, even with an unfinished 
     if (sections === undefined || sections === saved?.sections) continue;
     const job = applied.state.compaction.current;
     if (job === undefined) counts.idle++;
-    else counts[saved?.counted.revision === job.revision ? "counted" : "scheduled"]++;
+    else counts[saved?.progress.revision === job.revision ? "scanned" : "scheduled"]++;
     const loaded = open(applied.store, sections);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();

@@ -407,7 +407,8 @@ test("a startup that is killed repeatedly still makes progress", () => {
       onFatal: () => {},
     });
     const before = fixture.checkpointFiles().join();
-    // The next progress line is logged after the checkpoint file is complete.
+    // Run until a new checkpoint file appears, and then until the next progress line, which is
+    // logged after that file is complete.
     let lines = Infinity;
     while (counts.length <= lines && booting.next().done !== true) {
       if (lines === Infinity && fixture.checkpointFiles().join() !== before) lines = counts.length;

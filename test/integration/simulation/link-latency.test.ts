@@ -93,7 +93,7 @@ for (const [where, maxRequests] of [
     const { call, handler, responses, renew } = openKeepAlive(
       where === "the leader" ? leader : follower,
     );
-    ids[5000] = -7n;
+    ids[5000] = -7n; // A lease that does not exist.
     renew(ids);
     handler.onEnd();
     cluster.world.runFor(1000);
@@ -115,7 +115,7 @@ test("no renewed lease expires when the leader fails", () => {
   for (let round = 0; round < rounds; round++) {
     for (const [i, { renew }] of streams.entries()) renew(ids.slice(500 * i, 500 * (i + 1)));
     if (round === 1) cluster.crash(cluster.numberOf(leader));
-    // Renewing after more than half the TTL makes each renewal reset a checkpoint in the log.
+    // Renewing after more than half the TTL makes each renewal reset the lease's TTL checkpoint.
     cluster.world.runFor(round === 3 ? 6000 : 3333);
   }
   for (const { call, responses } of streams) {
@@ -131,13 +131,13 @@ test("no renewed lease expires when the leader fails", () => {
 test("a client that retries pending keepalives does not overload a slow etcd leader", () => {
   const { cluster, leader, follower } = distantCluster();
   const ids = grantLeases(cluster, 5000);
-  const requests = interceptLeaseRequests(cluster, leader, true);
+  const requests = interceptLeaseRequests(cluster, leader, /* isEtcd */ true);
   // 512 connections with an RTT of 400 ms carry 1,280 renewals per second.
   cluster.world.network.clog(
     BigInt(cluster.numberOf(follower)),
     BigInt(cluster.numberOf(leader)),
-    380,
-    60_000,
+    /* extraMs */ 380,
+    /* durationMs */ 60_000,
   );
   const { call, responses, renew } = openKeepAlive(follower);
   // Like etcd's Go client, retry every pending keepalive twice a second.
@@ -182,7 +182,7 @@ test("a slow renewal neither delays other clients nor overstates the TTL of late
   cluster.world.runFor(500);
   assert.deepEqual([blocked.responses, other.responses], [[], ["3:10"]]);
   assert.ok(cluster.until(() => blocked.responses.length === 3));
-  // The other two were renewed almost 3 s ago, and the short one has expired since.
+  // Leases 2 and 4 were renewed almost 3 s ago, and lease 4 has expired since.
   assert.deepEqual(blocked.responses, ["1:0", "2:8", "4:0"]);
 });
 
@@ -193,7 +193,7 @@ test("expired leases are revoked at the full rate of 1,000 per second", () => {
   assert.equal(leader.state.leases.count, 0);
 });
 
-test("rejected watch requests on one stream share their catch-up with the leader", () => {
+test("rejected watch requests on one stream share one wait to catch up with the leader", () => {
   const { cluster, leader, follower } = distantCluster();
   for (const [field, body] of [
     [

@@ -118,7 +118,7 @@ for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
       assert.ok(cluster.until(() => next.length > 0));
       granted(next);
       assert.ok(cluster.until(() => waiting.length > 0));
-      assert.ok(!(waiting[0] instanceof Uint8Array), `seed ${seed}: two clients hold it`);
+      assert.ok(!(waiting[0] instanceof Uint8Array), `seed ${seed}: two clients hold the lock`);
       assert.match(waiting[0]!.message, /session is expired/);
     }
   });
@@ -140,7 +140,7 @@ for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
       assert.ok(cluster.until(() => next.length > 0));
       granted(next);
       assert.ok(cluster.until(() => early.length > 0));
-      assert.ok(!(early[0] instanceof Uint8Array), `seed ${seed}: two clients hold it`);
+      assert.ok(!(early[0] instanceof Uint8Array), `seed ${seed}: two clients hold the lock`);
     }
   });
 }
@@ -149,7 +149,7 @@ for (const [role, ttl] of [
   ["leader", 10],
   ["follower", 2],
 ] as const) {
-  test(`a keepalive's TTL is valid from its response on, even if the ${role} was paused`, () => {
+  test(`a lease lasts for the TTL in its keepalive response, even if the ${role} was paused`, () => {
     for (const seed of SEEDS) {
       const fixture = start(seed);
       const { cluster, api } = fixture;

@@ -1,3 +1,6 @@
+// Tests large range responses. The member reads them in slices, one per event-loop iteration, and
+// sends them in chunks.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
@@ -286,7 +289,7 @@ for (const [when, readable] of [
     const write = encodeTxnRequest({ success: puts });
     member.invoke(Paths.KV.Txn, write, decodeTxnResponse);
     const revision = mvcc.currentRevision;
-    // The sizes of older records are not in the index.
+    // Overwrite the keys. The index has no sizes for old records, so the range must load them.
     member.invoke(Paths.KV.Txn, write, decodeTxnResponse);
     let left = readable;
     mvcc.loadRecord = (main, sub) => {
@@ -380,7 +383,7 @@ test("RangeStream sends large values that have since been overwritten", () => {
 test("a stream whose client does not read delays neither compaction nor a snapshot", () => {
   const member = filledMember(5000, [2000]);
   const before = expected(member, all);
-  const [resumed, compacted] = [0, 1].map(() => new StreamedRange(member, all, false));
+  const [resumed, compacted] = [0, 1].map(() => new StreamedRange(member, all, /* isFast */ false));
   assert.ok(
     resumed!.call.queuedBytes > 0 && resumed!.kvs.length === 0,
     "the response should be queued and unread",

@@ -74,7 +74,7 @@ test("members restored from different backups never form a cluster", () => {
     for (const node of [1, 2, 3]) {
       cluster.start(node);
       cluster.world.runFor(random.pick([0, 1, 5000]));
-      // The others may have been in use, and restarted, before this one starts.
+      // Members that are already running may accept writes and restart before the next one starts.
       if (cluster.leader !== undefined) cluster.putAndWait("a");
       if (random.oneIn(2) && !cluster.startupErrors.has(node)) {
         cluster.kill(node);
@@ -106,7 +106,7 @@ test("members restored with the same keys but different leases do not form a clu
   };
   for (const node of [1, 2, 3]) {
     const machine = cluster.world.machine(BigInt(node));
-    restoreMember(cluster.world, machine, backupOf(20, node === 3), cluster.optionsOf(node));
+    restoreMember(cluster.world, machine, backupOf(20, /* hasLease */ node === 3), cluster.optionsOf(node));
     cluster.start(node);
     cluster.world.runFor(3000);
   }
@@ -197,6 +197,7 @@ test("two members that disagree wait for the third to break the tie", () => {
 
 test("without a healthy majority, the CORRUPT alarm is raised for the whole cluster", () => {
   const cluster = withOneKey(3);
+  // Member 2 diverges twice, so that all three members differ.
   for (const node of [1, 2, 2]) diverge(cluster.member(node));
   cluster.world.runFor(20_000);
   assert.deepEqual(corruptMembers(cluster), [0n]);

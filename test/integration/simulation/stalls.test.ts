@@ -15,7 +15,10 @@ const KEYS = 20_000;
 const KEYS_PER_TXN = 100;
 /** A slice has up to eight steps, each of about a thousand keys with their records. */
 const MAX_WORK = 9000;
-/** Commits read the pages written by the previous commit, which only this disk does not cache. */
+/**
+ * A commit reads pages that the previous commit wrote. A real kernel would have cached them, but
+ * the simulated disk counts these reads as blocking.
+ */
 const MAX_BLOCKING_READS = 30;
 const TIMEOUT_MS = 600_000;
 
@@ -114,7 +117,8 @@ class CountingClient implements HeavyClient {
     member.world.runUntil(isDone, timeoutMs);
     call.isCanceled = true;
     assert.equal(call.error?.message, undefined, path);
-    // Let any work that continues after the response finish before the next request.
+    // Let any work that continues after the response finish before the next request. `isDone`
+    // is called only to keep measuring.
     member.world.runUntil(() => isDone() && false, 1000);
     return unary.response?.length ?? bytes;
   }

@@ -183,8 +183,8 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
     assert.ok(cluster.until(() => revisions.at(-1) === revision));
     const all = Array.from({ length: revision - first + 1 }, (_, i) => first + i);
     assert.deepEqual(revisions, all);
-    // The member's own link to the leader may recover later than the link that it caught up
-    // through.
+    // The member caught up over the link from the leader. Its link to the leader can take longer to
+    // recover.
     cluster.world.runFor(6000);
     cluster.putMany(member, 100, "more");
     assert.ok(cluster.awaitResponses());
@@ -288,7 +288,7 @@ test("an interrupted snapshot transfer resumes instead of restarting", () => {
   assert.deepEqual(cluster.failures, []);
 });
 
-test("the end of a snapshot transfer from an earlier term does not end the current one", () => {
+test("a snapshot transfer is unaffected when a transfer from an earlier term ends", () => {
   const cluster = SmallCluster.started(4, 3, SHORT_LOG);
   const leader = cluster.leader!;
   const [member, other] = cluster.running.filter((peer) => peer !== leader) as [Member, Member];
@@ -343,7 +343,7 @@ test("a duplicate snapshot that arrives during the install is ignored", () => {
     };
     return { write, end: sink.end.bind(sink), abort: sink.abort.bind(sink) };
   };
-  // A permanent pin delays the install, as a million keys would.
+  // A pinned revision delays the install, as indexing a million keys would.
   member.mvcc.pins.add(1);
   network.heal();
   assert.ok(cluster.until(() => cluster.snapshotsOf(member).length > 0));
@@ -572,7 +572,7 @@ test("a follower stores entries and votes while it installs a snapshot", () => {
     cluster.putMany(cluster.leader!, 400);
     assert.ok(cluster.awaitResponses());
     const returned = cluster.start(node);
-    // A permanent pin delays the install, as a million keys would.
+    // A pinned revision delays the install, as indexing a million keys would.
     returned.mvcc.pins.add(1);
     assert.ok(cluster.until(() => cluster.snapshotsOf(returned).length > 0));
     cluster.kill(cluster.numberOf(other!));

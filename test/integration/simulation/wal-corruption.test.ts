@@ -139,7 +139,7 @@ describe("a corrupted WAL", () => {
     assert.throws(() => read(disk), /is not the last|zero record length|does not match its length/);
   });
 
-  it("has a torn tail repaired, with a backup copy and a warning", () => {
+  it("is repaired if its tail is torn, with a backup copy and a warning", () => {
     const { disk, lengths } = makeLog();
     const end = lengths[SECOND]!;
     const file = disk.open(SECOND, { mode: "write" });

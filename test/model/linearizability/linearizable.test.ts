@@ -31,21 +31,21 @@ const LINEARIZABLE: Record<string, Operation[]> = {
     at(1, 2, read(null)),
     at(3, 4, read("a")),
   ],
-  "a write without response that happened late": [
+  "a write without a response that happened late": [
     at(0, Infinity, write("a")),
     at(1, 2, read(null)),
     at(8, 9, read("a")),
   ],
-  "a write without response that never happened": [
+  "a write without a response that never happened": [
     at(0, Infinity, write("a")),
     at(8, 9, read(null)),
   ],
-  "a swap without response that happened": [
+  "a swap without a response that happened": [
     at(0, 1, write("a")),
     at(2, Infinity, swap("a", "b")),
     at(5, 6, read("b")),
   ],
-  "a swap that failed because of a write without response": [
+  "a swap that failed because of a write without a response": [
     at(0, 1, write("a")),
     at(2, Infinity, write("b")),
     at(3, 4, swap("a", "c", false)),
@@ -84,7 +84,7 @@ const NOT_LINEARIZABLE: Record<string, Operation[]> = {
     at(0, 5, swap(null, "b", true)),
   ],
   "a swap fails without a reason": [at(0, 1, write("a")), at(2, 3, swap("a", "b", false))],
-  "a write without response is observed and then reverted": [
+  "a write without a response is observed and then reverted": [
     at(0, Infinity, write("a")),
     at(1, 2, read("a")),
     at(3, 4, read(null)),
@@ -100,8 +100,8 @@ for (const [name, history] of Object.entries(NOT_LINEARIZABLE)) {
 
 test("a key that exceeds the search limit is not reported as a violation", () => {
   const history = NOT_LINEARIZABLE["an overwritten value reappears"]!;
-  assert.equal(findViolation(history, 2), undefined);
-  assert.notEqual(findViolation(history, 20), undefined);
+  assert.equal(findViolation(history, /* maxConfigurations */ 2), undefined);
+  assert.notEqual(findViolation(history, /* maxConfigurations */ 20), undefined);
 });
 
 test("revision violations are detected", () => {

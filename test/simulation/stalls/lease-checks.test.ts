@@ -87,6 +87,7 @@ test("permissions on a lease's keys are checked in slices, and cached for existi
   const put = encodePutRequest({ key: bytes("a"), lease: LEASE });
   const txn = encodeTxnRequest({ success: [{ requestPut: { key: bytes("a"), lease: LEASE } }] });
   assert.equal(member.callAs("bo", KV.Put, put), "");
+  // Adding a role changes the auth revision, which invalidates the cached checks.
   const change = (name: string): void =>
     member.mustCall("root", Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
   change("one");

@@ -1,5 +1,6 @@
 // Injects failure conditions into a simulated cluster, and checks the exact output of
-// `etcdctl status` for each. Conditions that need real TLS connections are in tls.test.ts.
+// `etcdctl status` for each. Conditions that need real TLS connections are in
+// test/integration/security/status-tls.test.ts.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -44,18 +45,19 @@ function after(cluster: StatusCluster, seconds: number, fault: () => void): void
   cluster.world.runFor(1000 * seconds + 100);
 }
 
+/** Returns a fault that kills `members` and then lets `seconds` pass. */
 function kill(seconds: number, ...members: readonly number[]): Condition["inject"] {
   return (cluster) =>
     after(cluster, seconds, () => {
-      for (const at of members) cluster.kill(at);
+      for (const node of members) cluster.kill(node);
     });
 }
 
-function corrupt(cluster: StatusCluster, at: number): void {
+function corrupt(cluster: StatusCluster, node: number): void {
   cluster.put(cluster.leader!, "b", "<value>");
   cluster.world.runFor(1000);
-  flipBitIn(cluster.world.machine(BigInt(at)).disk, "<value>");
-  cluster.member(at).scrubber.start();
+  flipBitIn(cluster.world.machine(BigInt(node)).disk, "<value>");
+  cluster.member(node).scrubber.start();
   cluster.world.runFor(5000);
 }
 
@@ -90,8 +92,8 @@ function certificate(
   return { certificates: [{ kind, subject, source, expiresUnixMs }] };
 }
 
-function raiseAlarm(cluster: StatusCluster, alarm: AlarmType, at: number): void {
-  const memberID = cluster.member(at).id;
+function raiseAlarm(cluster: StatusCluster, alarm: AlarmType, node: number): void {
+  const memberID = cluster.member(node).id;
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
   const waiter = { settle: () => {}, fail: () => assert.fail("the alarm was not raised") };
   cluster.member(1).proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
@@ -152,12 +154,12 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   "member-not-started": {
     description: "A fourth voter was added and never started.",
     status: "DEGRADED",
-    inject: (cluster) => addMember(cluster, false),
+    inject: (cluster) => addMember(cluster, /* isLearner */ false),
   },
   "learner-not-started": {
     description: "A learner was added and never started.",
     status: "DEGRADED",
-    inject: (cluster) => addMember(cluster, true),
+    inject: (cluster) => addMember(cluster, /* isLearner */ true),
   },
   "majority-down": {
     description: "m2 and m3 were killed.",
@@ -210,12 +212,12 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     inject(cluster) {
       after(cluster, 6, () => {});
-      for (const at of [1, 2, 3]) cluster.kill(at);
-      for (const at of [1, 2]) {
-        const machine = cluster.world.machine(BigInt(at));
+      for (const node of [1, 2, 3]) cluster.kill(node);
+      for (const node of [1, 2]) {
+        const machine = cluster.world.machine(BigInt(node));
         machine.disk.remove("/data");
-        restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(at));
-        cluster.start(at);
+        restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(node));
+        cluster.start(node);
       }
       assert.ok(cluster.awaitReady());
       after(cluster, 20, () => cluster.start(3));
@@ -268,10 +270,10 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "CRITICAL",
     flags: ONLY_M1,
     inject: (cluster) => {
-      for (const at of [1, 2, 3]) {
+      for (const node of [1, 2, 3]) {
         cluster.stats.set(
-          at,
-          certificate(cluster, "member", `CN=m${at}`, "/etc/etcd/peer.crt", -1),
+          node,
+          certificate(cluster, "member", `CN=m${node}`, "/etc/etcd/peer.crt", -1),
         );
       }
       after(cluster, 10, () => {
@@ -332,7 +334,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     inject: (cluster) => {
       const disks = [{ path: "/var/lib/etcd", usedBytes: 19e9, totalBytes: 20e9 }];
-      for (const at of [2, 3]) cluster.stats.set(at, { disks });
+      for (const node of [2, 3]) cluster.stats.set(node, { disks });
     },
   },
   "memory-high": {
@@ -457,7 +459,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) => {
       // Wait until the initial election is outside the flap detection window.
       cluster.world.runFor(16 * MINUTE_MS);
-      for (const at of [2, 1, 2, 1, 2, 1]) cluster.elect(at);
+      for (const node of [2, 1, 2, 1, 2, 1]) cluster.elect(node);
       cluster.world.runFor(11_000);
     },
     options: { tickMs: 1000, electionMs: 10_000 },

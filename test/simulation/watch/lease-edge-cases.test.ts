@@ -79,7 +79,7 @@ test("invalid IDs and TTLs are rejected or adjusted, as in etcd", () => {
   assert.ok(ttlOf(member, 4n) > 8_999_999_990);
 });
 
-test("clients that renew without reading are charged and do not block other renewals", () => {
+test("clients that renew without reading are charged for their memory and do not block other renewals", () => {
   const member = served();
   grant(member, 1n, 30);
   const request = encodeLeaseKeepAliveRequest({ id: 7n });

@@ -84,7 +84,7 @@ test("a watcher of a future revision gets no earlier events", () => {
   assert.deepEqual(revisions(watch.received), [5, 6]);
 });
 
-test("a stream reports progress only once all its watchers have reached their start", () => {
+test("a stream reports progress only once all its watchers have reached their start revisions", () => {
   const member = served();
   const stream = client(member);
   const [now, later] = [stream.watch({ key }), stream.watch({ key, startRevision: 2 })];
