@@ -88,7 +88,9 @@ test("state and model agree when the real backend crashes on a simulated disk", 
 
 test("a request that is applied in slices is atomic to readers", () => {
   fc.assert(
-    fc.property(steps, (all) => play(new ModelChecker(new MemoryStorage(), /* keysPerStep */ 1), all)),
+    fc.property(steps, (all) =>
+      play(new ModelChecker(new MemoryStorage(), /* keysPerStep */ 1), all),
+    ),
     { numRuns: RUNS },
   );
 });
@@ -96,7 +98,10 @@ test("a request that is applied in slices is atomic to readers", () => {
 test("after a crash between two slices, the request is applied again from the log", () => {
   fc.assert(
     fc.property(steps, fc.nat(), fc.integer({ min: 1, max: 9 }), (all, seed, slice) => {
-      play(new ModelChecker(new SimStorage(seed), /* keysPerStep */ 1, slice), [...all, { kind: "crash" }]);
+      play(new ModelChecker(new SimStorage(seed), /* keysPerStep */ 1, slice), [
+        ...all,
+        { kind: "crash" },
+      ]);
     }),
     { numRuns: RUNS / 3 },
   );

@@ -193,7 +193,7 @@ test("the longest and the shortest period work, and compaction can be disabled a
 });
 
 /** Runs a member under a steady write load, and returns its log lines about compactions. */
-function member(setting: AutoCompaction | undefined, putsPerMinute: number, minutes: number) {
+function runMember(setting: AutoCompaction | undefined, putsPerMinute: number, minutes: number) {
   const world = new SimWorld(5);
   const logged: string[] = [];
   const log: Logger = {
@@ -235,7 +235,7 @@ function member(setting: AutoCompaction | undefined, putsPerMinute: number, minu
 }
 
 test("a member compacts periodically, and readers of compacted revisions get an error", () => {
-  const { logged, running } = member({ mode: "periodic", periodMs: 30 * MINUTE_MS }, 100, 91);
+  const { logged, running } = runMember({ mode: "periodic", periodMs: 30 * MINUTE_MS }, 100, 91);
   assert.deepEqual(logged, [
     "30m completed 1",
     "30m finished 1",
@@ -248,7 +248,7 @@ test("a member compacts periodically, and readers of compacted revisions get an 
 });
 
 test("a member compacts all but the latest 1,000 revisions every 5 minutes", () => {
-  const { logged } = member({ mode: "revision", retention: 1000 }, 100, 21);
+  const { logged } = runMember({ mode: "revision", retention: 1000 }, 100, 21);
   assert.deepEqual(logged, [
     "10m completed 1",
     "10m finished 1",

@@ -14,11 +14,11 @@ import { SimDisk } from "./sim-disk.ts";
 import { SimRandom } from "./sim-random.ts";
 
 const text = (value: string): Uint8Array => new TextEncoder().encode(value);
-const written = (file: File, bytes: Uint8Array, position: number): Promise<void> =>
+const writeAsync = (file: File, bytes: Uint8Array, position: number): Promise<void> =>
   new Promise((resolve, reject) => {
     file.write(bytes, position, (error) => (error === null ? resolve() : reject(error)));
   });
-const synced = (file: File): Promise<void> =>
+const syncAsync = (file: File): Promise<void> =>
   new Promise((resolve, reject) => {
     file.sync((error) => (error === null ? resolve() : reject(error)));
   });
@@ -47,8 +47,8 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
         const file = disk.open(path, { mode: "create" });
         assert.equal(file.path, path);
         file.writeBlocking(text("hello"), 0);
-        await written(file, text("world"), 7);
-        await synced(file);
+        await writeAsync(file, text("world"), 7);
+        await syncAsync(file);
         file.syncBlocking();
         assert.equal(content(file), "hello\0\0world");
         file.truncate(3);
@@ -82,7 +82,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
       withDisk(async (disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create", durable: true });
         const large = new Uint8Array(1_000_003).map((_, at) => at * 7);
-        await Promise.all([written(file, large, 10), written(file, text("0123456789"), 0)]);
+        await Promise.all([writeAsync(file, large, 10), writeAsync(file, text("0123456789"), 0)]);
         // Prefetching past the end of the file is allowed.
         await new Promise<void>((done) => file.prefetch(10, 3_000_000, done));
         const back = new Uint8Array(large.length);
@@ -191,7 +191,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
       "rejects close while a write is in flight",
       withDisk(async (disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create" });
-        const pending = written(file, text("x"), 0);
+        const pending = writeAsync(file, text("x"), 0);
         assert.throws(() => file.close(), /in flight/);
         await pending;
         file.close();
@@ -228,7 +228,7 @@ describe("NodeDisk on the host file system", () => {
       const file = disk.open(`${root}/a`, { mode: "read" });
       const text = { message: `write ${root}/a: bad file descriptor` };
       assert.throws(() => file.writeBlocking(new Uint8Array(1), 0), text);
-      await assert.rejects(written(file, new Uint8Array(1), 0), text);
+      await assert.rejects(writeAsync(file, new Uint8Array(1), 0), text);
       file.close();
       const beneathFile = `${root}/a/b`;
       const notDirectory = { message: `mkdir ${beneathFile}: not a directory` };

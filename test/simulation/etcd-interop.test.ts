@@ -80,7 +80,11 @@ test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
 });
 
 /** Returns a stopped member, and a copy of its files from several snapshots earlier. */
-function twoStates(): { cluster: SmallCluster; disk: Disk; older: Map<string, Uint8Array> } {
+function stoppedWithOlderFiles(): {
+  cluster: SmallCluster;
+  disk: Disk;
+  older: Map<string, Uint8Array>;
+} {
   const cluster = new SmallCluster(1, 1, { snapshotCount: 5, snapshotCatchupEntries: 1 });
   const disk = diskOf(cluster, 1);
   cluster.startAll();
@@ -98,7 +102,7 @@ function twoStates(): { cluster: SmallCluster; disk: Disk; older: Map<string, Ui
 }
 
 test("startup fails if the database is older than the WAL, or missing", () => {
-  const { cluster, disk, older } = twoStates();
+  const { cluster, disk, older } = stoppedWithOlderFiles();
   replaceFile(disk, DATABASE, older.get(DATABASE)!);
   // Tools look for etcd's exact message.
   const etcdText = "failed to find database snapshot file \\(snap: snapshot file doesn't exist\\)";
@@ -112,7 +116,7 @@ test("startup fails if the database is older than the WAL, or missing", () => {
 });
 
 test("startup fails if the WAL is older than the database, or missing", () => {
-  const { cluster, disk, older } = twoStates();
+  const { cluster, disk, older } = stoppedWithOlderFiles();
   for (const name of disk.list(WAL)) disk.remove(`${WAL}/${name}`);
   assert.throws(() => cluster.start(1), /there is no write-ahead log in/);
   cluster.world.machine(1n).kill();

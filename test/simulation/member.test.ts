@@ -40,7 +40,7 @@ function optionsFor(random: { below(bound: number): number }): MemberOptions {
 }
 
 /** A key's last acknowledged write, and the later writes whose outcome is unknown. */
-interface Known {
+interface KeyState {
   revision: number;
   value: string;
   unknown: string[];
@@ -48,7 +48,7 @@ interface Known {
 
 class Run {
   readonly world: SimWorld;
-  readonly known = new Map<string, Known>();
+  readonly known = new Map<string, KeyState>();
   readonly #options: MemberOptions;
   #writes = 0;
   acknowledged = 0;
@@ -148,9 +148,9 @@ class Run {
         kv.revision >= known.revision,
         `${key} lost its write at revision ${known.revision}`,
       );
-      const isOld = kv.revision === known.revision && kv.value === known.value;
+      const isAcknowledged = kv.revision === known.revision && kv.value === known.value;
       assert.ok(
-        isOld || known.unknown.includes(kv.value),
+        isAcknowledged || known.unknown.includes(kv.value),
         `${key} has a value that was never written`,
       );
       Object.assign(known, kv, { unknown: [] });

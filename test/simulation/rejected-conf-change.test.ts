@@ -24,7 +24,11 @@ function changeTwice(cluster: SmallCluster, leader: Member): string[] {
   return responses;
 }
 
-function leased(size: number): { cluster: SmallCluster; leader: Member; remaining: () => number } {
+function clusterWithLease(size: number): {
+  cluster: SmallCluster;
+  leader: Member;
+  remaining: () => number;
+} {
   const cluster = SmallCluster.started(1, size);
   const leader = cluster.leader!;
   cluster.grant(leader, LEASE, TTL_SECONDS);
@@ -35,7 +39,7 @@ function leased(size: number): { cluster: SmallCluster; leader: Member; remainin
 
 for (const size of [1, 3]) {
   test(`a rejected membership change does not extend leases in a ${size}-member cluster`, () => {
-    const { cluster, leader, remaining: left } = leased(size);
+    const { cluster, leader, remaining: left } = clusterWithLease(size);
     cluster.world.runFor(20_000);
     const startMs = leader.clock.monotonicMs();
     const before = {
@@ -57,7 +61,7 @@ for (const size of [1, 3]) {
 }
 
 test("a new leader resets every lease to its full TTL", () => {
-  const { cluster, leader } = leased(3);
+  const { cluster, leader } = clusterWithLease(3);
   cluster.world.runFor(20_000);
   const next = cluster.running.find((member) => member !== leader)!;
   let isMoved = false;

@@ -13,7 +13,7 @@ import { SmallCluster } from "./small-cluster.ts";
 
 const ALARMS = [AlarmType.NOSPACE, AlarmType.CORRUPT];
 
-function alarm(member: Member, memberID: bigint, type: AlarmType): void {
+function raiseAlarm(member: Member, memberID: bigint, type: AlarmType): void {
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm: type });
   const waiter = { settle: () => {}, fail: () => {} };
   member.proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
@@ -25,7 +25,7 @@ test("removing a member clears its alarms but not other alarms", () => {
   const leader = cluster.leader!;
   const victim = cluster.running.find((member) => member !== leader)!;
   // A client may raise an alarm for a member that never existed, in order to stop all writes.
-  for (const id of [victim.id, 1n]) for (const type of ALARMS) alarm(leader, id, type);
+  for (const id of [victim.id, 1n]) for (const type of ALARMS) raiseAlarm(leader, id, type);
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 4)));
   leader.membership.remove(victim.id, () => {});
   assert.ok(cluster.until(() => cluster.removed.has(victim)));
@@ -35,7 +35,7 @@ test("removing a member clears its alarms but not other alarms", () => {
     assert.ok(alarms.every(({ memberID }) => memberID === 1n));
   }
   // An in-flight proposal can raise the alarm again after the removal.
-  alarm(leader, victim.id, AlarmType.NOSPACE);
+  raiseAlarm(leader, victim.id, AlarmType.NOSPACE);
   assert.ok(cluster.until(() => leader.status.alarms.length === 3));
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 2)));
 });

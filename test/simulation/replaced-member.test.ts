@@ -17,7 +17,7 @@ const WRITERS = 8;
 /** Well below the 7 s proposal timeout, so that the test fails if joining has to wait for one. */
 const READY_WITHIN_MS = 3000;
 
-function changed(
+function awaitConfChange(
   cluster: SmallCluster,
   change: (done: (result: readonly ClusterMember[] | RpcError) => void) => void,
 ): readonly ClusterMember[] {
@@ -48,10 +48,12 @@ test("a replacement member becomes ready quickly under write load", () => {
     startWriters(cluster, leader);
     const victim = cluster.running.find((member) => member !== leader)!;
     const { membership } = leader;
-    changed(cluster, (done) => membership.remove(victim.id, done));
+    awaitConfChange(cluster, (done) => membership.remove(victim.id, done));
     cluster.crash(cluster.numberOf(victim));
     const urls = [urlOf(BigInt(NEWCOMER))];
-    const members = changed(cluster, (done) => membership.add(urls, /* isLearner */ false, done));
+    const members = awaitConfChange(cluster, (done) =>
+      membership.add(urls, /* isLearner */ false, done),
+    );
     const { id } = members.find(({ peerUrls }) => peerUrls[0] === urls[0])!;
     const joined = { memberId: id, clusterId: leader.clusterId, members };
     const startMs = cluster.world.nowMs;

@@ -13,7 +13,7 @@ class Transfer {
   end: "ended" | "aborted" | undefined;
   sent: boolean | undefined;
   isClosed = false;
-  refuses = false;
+  failsWrites = false;
 
   constructor(seed: number) {
     this.world = new SimWorld(seed);
@@ -52,7 +52,7 @@ class Transfer {
     const sink: SnapshotSink = {
       write: (bytes, done: Done) => {
         this.arrived.push(...bytes);
-        clock.after(1, () => done(this.refuses ? new Error("full") : null));
+        clock.after(1, () => done(this.failsWrites ? new Error("full") : null));
       },
       end: (done) => {
         this.end = "ended";
@@ -93,7 +93,7 @@ test("an interrupted snapshot is reported on both sides", () => {
   const breaks: ((transfer: Transfer) => void)[] = [
     ({ world }) => world.network.isolate(2n),
     (transfer) => {
-      transfer.refuses = true;
+      transfer.failsWrites = true;
     },
   ];
   for (const breakIt of breaks) {

@@ -185,20 +185,20 @@ describe("SimWorld", () => {
         respond({ status: 200, headers: {}, body: Buffer.from(path) }),
     });
     const responses: string[] = [];
-    const ask = (url: string): void =>
+    const request = (url: string): void =>
       one.request(url, { method: "GET", path: "/version" }, (response) => {
         if (response instanceof Error) responses.push(response.message);
         else responses.push(`${response.status} ${Buffer.from(response.body)}`);
       });
-    ask(urlOf(2n));
-    ask("http://nobody:1");
+    request(urlOf(2n));
+    request("http://nobody:1");
     world.runFor(10);
     world.network.isolate(2n);
-    ask(urlOf(2n));
+    request(urlOf(2n));
     world.runFor(10_000);
     world.machine(2n).crash();
     world.network.heal();
-    ask(urlOf(2n));
+    request(urlOf(2n));
     world.runFor(10);
     assert.deepEqual(responses, [
       "dial tcp: lookup http://nobody:1: no such host",

@@ -82,12 +82,12 @@ function flags(ports: Ports, more: readonly string[] = []): string[] {
 async function admissions(ports: Ports): Promise<Record<string, string>> {
   const found: Record<string, string> = {};
   for (const [name, identity] of Object.entries(clients)) {
-    const open: string[] = [];
+    const admittingPorts: string[] = [];
     for (const [port, number] of Object.entries(ports)) {
       const kind = port === "client" ? "grpc" : "http";
-      if (await isAdmitted({ kind, number }, ca.cert, identity)) open.push(port);
+      if (await isAdmitted({ kind, number }, ca.cert, identity)) admittingPorts.push(port);
     }
-    found[name] = open.join(" ");
+    found[name] = admittingPorts.join(" ");
   }
   return found;
 }

@@ -30,9 +30,9 @@ after(async () => {
   rmSync(root, { recursive: true });
 });
 
-const TRUST = `--cacert=${ca.certFile}`;
+const CA_FLAG = `--cacert=${ca.certFile}`;
 
-function as({ certFile, keyFile }: Identity): string[] {
+function certFlags({ certFile, keyFile }: Identity): string[] {
   return [`--cert=${certFile}`, `--key=${keyFile}`];
 }
 
@@ -49,7 +49,7 @@ function status(endpoint: string, ...flags: string[]): Promise<{ out: string; co
  * Compares the output with its golden file. Masks paths, ports and times, and joins wrapped lines
  * because the line breaks depend on the masked text.
  */
-function check(
+function assertUnknownStatus(
   name: string,
   condition: string,
   { out, code }: { out: string; code: number },
@@ -66,23 +66,35 @@ function check(
 }
 
 test("--cacert is missing", async () => {
-  check("tls-cacert-missing", "--cacert was forgotten.", await status(url, ...as(admin)));
+  assertUnknownStatus(
+    "tls-cacert-missing",
+    "--cacert was forgotten.",
+    await status(url, ...certFlags(admin)),
+  );
 });
 
 test("the client certificate is missing or has expired", async () => {
-  const expired = as(ca.issue("old-admin", { days: -1 }));
-  const [none, old] = await Promise.all([status(url, TRUST), status(url, TRUST, ...expired)]);
-  check("tls-client-certificate-missing", "--cert and --key were forgotten.", none);
-  check("tls-client-certificate-expired", "The certificate in --cert has expired.", old);
+  const expired = certFlags(ca.issue("old-admin", { days: -1 }));
+  const [none, old] = await Promise.all([status(url, CA_FLAG), status(url, CA_FLAG, ...expired)]);
+  assertUnknownStatus("tls-client-certificate-missing", "--cert and --key were forgotten.", none);
+  assertUnknownStatus(
+    "tls-client-certificate-expired",
+    "The certificate in --cert has expired.",
+    old,
+  );
 });
 
 test("the endpoint has the wrong scheme", async () => {
   const plaintext = await status(url.replace("https", "http"));
-  check("tls-wrong-scheme", "The endpoint is http://, but the port serves TLS.", plaintext);
+  assertUnknownStatus(
+    "tls-wrong-scheme",
+    "The endpoint is http://, but the port serves TLS.",
+    plaintext,
+  );
 });
 
 test("status warns about a connected client's certificate that expires tomorrow", async () => {
-  const { out, code } = await status(url, TRUST, ...as(ca.issue("app", { days: 1.5 })));
+  const { out, code } = await status(url, CA_FLAG, ...certFlags(ca.issue("app", { days: 1.5 })));
   assert.equal(code, 1);
   assert.match(
     out,
@@ -94,6 +106,10 @@ test("the server's certificate has expired", async () => {
   const { cert, key } = ca.issue("expired-m1", { days: -1 });
   writeFileSync(server.keyFile, key);
   writeFileSync(server.certFile, cert);
-  const result = await status(url, TRUST, ...as(admin));
-  check("tls-server-certificate-expired", "The server's certificate has expired.", result);
+  const result = await status(url, CA_FLAG, ...certFlags(admin));
+  assertUnknownStatus(
+    "tls-server-certificate-expired",
+    "The server's certificate has expired.",
+    result,
+  );
 });

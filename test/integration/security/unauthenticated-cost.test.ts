@@ -94,12 +94,12 @@ function clientPort(url = "http://127.0.0.1:0"): FakeListener {
 
 // ── HTTP/2 ──
 
-const hello = Buffer.concat([PREFACE, frame(FrameType.Settings, 0, 0)]);
+const clientPreface = Buffer.concat([PREFACE, frame(FrameType.Settings, 0, 0)]);
 const block = headerBlock(grpcHeaders("/test.T/Hold"));
-const open = (id: number): Buffer => frame(FrameType.Headers, Flag.EndHeaders, id, block);
-const openMany = (count: number): Buffer[] => times(count, (at) => open(2 * at + 1));
+const openStream = (id: number): Buffer => frame(FrameType.Headers, Flag.EndHeaders, id, block);
+const openMany = (count: number): Buffer[] => times(count, (at) => openStream(2 * at + 1));
 const reset = (id: number): Buffer => frame(FrameType.RstStream, 0, id, uint32(8));
-const windows = (...sizes: number[]): Buffer => {
+const windowSettings = (...sizes: number[]): Buffer => {
   const values = sizes.map((size) => [Buffer.from([0, Setting.InitialWindowSize]), uint32(size)]);
   return frame(FrameType.Settings, 0, 0, Buffer.concat(values.flat()));
 };
@@ -117,12 +117,12 @@ const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
   "empty DATA": times(1000, () => frame(FrameType.Data, 0, 1)),
   "one-byte DATA": times(1000, () => frame(FrameType.Data, 0, 1, Buffer.alloc(1))),
   "padded DATA": times(200, () => frame(FrameType.Data, Flag.Padded, 1, Buffer.alloc(200, 199))),
-  HEADERS: times(1000, (at) => open(newStreamId(at))),
-  "HEADERS in one-byte packets": times(100, (at) => [...open(newStreamId(at))])
+  HEADERS: times(1000, (at) => openStream(newStreamId(at))),
+  "HEADERS in one-byte packets": times(100, (at) => [...openStream(newStreamId(at))])
     .flat()
     .map((byte) => Buffer.from([byte])),
   "HEADERS and RST_STREAM": times(900, (at) =>
-    Buffer.concat([open(newStreamId(at)), reset(newStreamId(at))]),
+    Buffer.concat([openStream(newStreamId(at)), reset(newStreamId(at))]),
   ),
   "empty CONTINUATION": [
     frame(FrameType.Headers, 0, newStreamId(0), block),
@@ -133,15 +133,15 @@ const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
 /** For a connection with many streams. */
 const manyStreamAttacks: Readonly<Record<string, readonly Buffer[]>> = {
   "RST_STREAM of each stream": times(900, (at) => reset(2 * at + 1)),
-  "SETTINGS that change all windows": times(500, () => windows(65_536, 65_535)),
+  "SETTINGS that change all windows": times(500, () => windowSettings(65_536, 65_535)),
   // The window overflow check must not iterate over all streams.
   "SETTINGS after a stream with a large window": times(500, (at) => {
     const update = frame(FrameType.WindowUpdate, 0, newStreamId(at), uint32(0x7fff_ffff - 65_535));
     return Buffer.concat([
-      open(newStreamId(at)),
+      openStream(newStreamId(at)),
       update,
       reset(newStreamId(at)),
-      windows(65_536, 65_535),
+      windowSettings(65_536, 65_535),
     ]);
   }),
 };
@@ -156,11 +156,14 @@ const tinyChunks = Buffer.from("1\r\nx\r\n".repeat(1000));
 const get = Buffer.from("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");
 
 /** The server accepts a body on `path`, and never responds on `silentPath`. */
-function http1Attacks(path: string, silent: string): Record<string, Omit<Attack, "port">> {
+function http1Attacks(path: string, silentPath: string): Record<string, Omit<Attack, "port">> {
   const pipelined = times(20, () => Buffer.concat(times(1500, () => get)));
   return {
     "sequential requests": { packets: times(20, () => Buffer.concat(times(50, () => get))) },
-    "requests pipelined after a stalled one": { begin: [post(silent, "\r\n")], packets: pipelined },
+    "requests pipelined after a stalled one": {
+      begin: [post(silentPath, "\r\n")],
+      packets: pipelined,
+    },
     "a head in one-byte packets": { packets: bytesOf(`GET /${"x".repeat(3000)}`) },
     "headers in one-byte packets": { packets: bytesOf(get.toString().repeat(60)) },
     "short headers": { begin: [post(path, "")], packets: times(200, () => Buffer.from("a:\r\n")) },
@@ -183,9 +186,9 @@ const upgradeRequest =
   "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 const MASK = [0, 0, 0, 0];
 /** The frame header of an 8,000-byte text message. */
-const text = Buffer.from([0x81, 0xfe, 8000 >> 8, 8000 & 0xff, ...MASK]);
+const textFrameHeader = Buffer.from([0x81, 0xfe, 8000 >> 8, 8000 & 0xff, ...MASK]);
 
-const socketAttacks: Readonly<Record<string, Omit<Attack, "port">>> = {
+const webSocketAttacks: Readonly<Record<string, Omit<Attack, "port">>> = {
   "WebSocket: pings": { packets: times(1000, () => Buffer.from([0x89, 0x80, ...MASK])) },
   "WebSocket: empty messages": {
     packets: times(10, () =>
@@ -199,7 +202,7 @@ const socketAttacks: Readonly<Record<string, Omit<Attack, "port">>> = {
     ],
   },
   "WebSocket: a text message in one-byte packets": {
-    packets: [text, ...times(7000, () => Buffer.from(" "))],
+    packets: [textFrameHeader, ...times(7000, () => Buffer.from(" "))],
   },
 };
 
@@ -254,11 +257,11 @@ test("unauthenticated input causes constant work and retains constant memory per
   };
   const http2 = (begin: readonly Buffer[], all: typeof http2Attacks): void => {
     for (const [name, packets] of Object.entries(all)) {
-      attacks[name] = { port: plain, begin: [hello, ...begin], packets };
+      attacks[name] = { port: plain, begin: [clientPreface, ...begin], packets };
     }
   };
-  const http1 = (label: string, port: FakeListener, path: string, silent: string): void => {
-    for (const [name, attack] of Object.entries(http1Attacks(path, silent))) {
+  const http1 = (label: string, port: FakeListener, path: string, silentPath: string): void => {
+    for (const [name, attack] of Object.entries(http1Attacks(path, silentPath))) {
       attacks[`${label}: ${name}`] = { port, ...attack };
     }
   };
@@ -268,10 +271,10 @@ test("unauthenticated input causes constant work and retains constant memory per
   http1("peer", peerPort(), "/leases", "/members");
   const sockets = webSocketPort();
   await import("ws");
-  for (const [name, attack] of Object.entries(socketAttacks)) {
+  for (const [name, attack] of Object.entries(webSocketAttacks)) {
     attacks[name] = { port: sockets, begin: [Buffer.from(upgradeRequest)], ...attack };
   }
-  http2([open(1)], http2Attacks);
+  http2([openStream(1)], http2Attacks);
   http2(openMany(STREAMS), manyStreamAttacks);
   const table: Record<string, Costs> = {};
   const clients: FakeClientSocket[] = [];

@@ -35,22 +35,22 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
   const random = cluster.world.random.fork("crashes");
   const values = new Map<string, string>();
   const crashesByPhase = new Map<string, number>();
-  let hashed = 0;
+  let comparedCount = 0;
   let member = cluster.start(1);
   assert.ok(cluster.awaitReady());
   for (let round = 0; round < ROUNDS; round++) {
     fill(cluster, member, values, round);
     // In odd rounds, let the compaction finish, so that the crash hits the defragmentation.
-    if (round % 2 === 1) cluster.world.runUntil(() => stateOf(member).inflight, 500);
+    if (round % 2 === 1) cluster.world.runUntil(() => stateOf(member).defragmenting, 500);
     cluster.world.runFor(random.below(10) / (round % 2 === 0 ? 1 : 10));
-    const { inflight, compacting } = stateOf(member);
-    const phase = `${inflight ? "defragment" : ""}${compacting ? "compact" : ""}`;
+    const { defragmenting, compacting } = stateOf(member);
+    const phase = `${defragmenting ? "defragment" : ""}${compacting ? "compact" : ""}`;
     crashesByPhase.set(phase, (crashesByPhase.get(phase) ?? 0) + 1);
     const { revision, appliedIndex } = member.status;
     const expected = hashOf(member.state, revision).hash;
     // The hash at the compact revision is kept only in memory, so it is lost in the crash.
-    const isHashed = member.mvcc.compactRevision < revision;
-    if (isHashed) hashed++;
+    const canCompareHash = member.mvcc.compactRevision < revision;
+    if (canCompareHash) comparedCount++;
     cluster.crash(1);
     member = cluster.start(1);
     const disk = cluster.world.machine(1n).disk;
@@ -61,7 +61,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
     // Wait for the whole log to replay, because compaction entries affect the hash.
     assert.ok(cluster.world.runUntil(() => member.status.appliedIndex >= appliedIndex, TIMEOUT_MS));
     const { hash } = hashOf(member.state, revision);
-    assert.ok(!isHashed || hash === expected, `round ${round}: HashKV changed`);
+    assert.ok(!canCompareHash || hash === expected, `round ${round}: HashKV changed`);
     let problems: string[] | undefined;
     member.backend.commit(() => {
       problems = member.backend.checkIntegrity();
@@ -72,15 +72,15 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
       assert.equal(cluster.read(member, key)?.slice(0, 20), value.slice(0, 20));
     }
   }
-  assert.ok(hashed > 0, "no hashes were compared");
+  assert.ok(comparedCount > 0, "no hashes were compared");
   assert.ok((crashesByPhase.get("compact") ?? 0) > 0, "no crash hit a compaction");
   assert.ok((crashesByPhase.get("defragment") ?? 0) > 0, "no crash hit a defragmentation");
   assert.deepEqual(cluster.failures, [], "a write was rejected");
 });
 
-function stateOf(member: Member): { inflight: boolean; compacting: boolean } {
+function stateOf(member: Member): { defragmenting: boolean; compacting: boolean } {
   return {
-    inflight: member.backend.metrics.defragInflight.value === 1,
+    defragmenting: member.backend.metrics.defragInflight.value === 1,
     compacting: member.state.compaction.current !== undefined,
   };
 }

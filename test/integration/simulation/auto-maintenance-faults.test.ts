@@ -56,11 +56,11 @@ function assertMaintained(cluster: SmallCluster): void {
 
 test("if the leader fails during an action, the next leader continues auto-maintenance", () => {
   const cluster = startedCluster(31, 3);
-  let caught = 0;
+  let interruptedCount = 0;
   for (let round = 0; round < 6; round++) {
     const leader = awaitLeader(cluster);
     for (let i = 0; !leader.maintenance.auto.isRunning && i < 5000; i++) fill(cluster, leader, 1);
-    if (leader.maintenance.auto.isRunning) caught++;
+    if (leader.maintenance.auto.isRunning) interruptedCount++;
     const node = cluster.numberOf(leader);
     cluster.crash(node);
     const next = awaitLeader(cluster);
@@ -70,7 +70,7 @@ test("if the leader fails during an action, the next leader continues auto-maint
     assert.ok(cluster.awaitApplied());
     cluster.world.runFor(HOUR_MS / 10);
   }
-  assert.ok(caught >= 3, `only ${caught} crashes hit an action`);
+  assert.ok(interruptedCount >= 3, `only ${interruptedCount} crashes hit an action`);
   cluster.world.runFor(HOUR_MS);
   assert.deepEqual(cluster.failures, []);
   assertMaintained(cluster);
@@ -130,7 +130,7 @@ test("auto-maintenance and an operator's cron job do not interfere", () => {
 /** Opens a watcher for all keys whose client has stopped reading. */
 function stalledWatcher(member: Member) {
   const watcher = {
-    heldFrom: member.status.revision + 1,
+    firstUnreadRevision: member.status.revision + 1,
     responses: 0,
     isCanceled: false,
     /** The client reads again. */
@@ -172,12 +172,14 @@ test("a watcher that blocks compaction for days is reported and misses no events
   }
   cluster.world.runFor(3 * DAY_MS);
   const warnings = member.maintenance.auto.events.filter(({ action }) => action === "warn");
-  const expected = new RegExp(`a watcher still needs history from revision ${watcher.heldFrom}`);
+  const expected = new RegExp(
+    `a watcher still needs history from revision ${watcher.firstUnreadRevision}`,
+  );
   assert.ok(
     warnings.length >= 3 && warnings.every(({ reason }) => expected.test(reason)),
     `${warnings}`,
   );
-  assert.ok(member.mvcc.compactRevision < watcher.heldFrom);
+  assert.ok(member.mvcc.compactRevision < watcher.firstUnreadRevision);
   watcher.resume();
   cluster.world.runFor(HOUR_MS);
   assert.ok(watcher.responses > 0 && !watcher.isCanceled);

@@ -39,7 +39,7 @@ function fillTo(cluster: SmallCluster, usage: number): void {
 }
 
 /** Returns the error of a Range at the revision, such as a request for the next page of a list. */
-function errorOfPage(member: Member, revision: number): string | undefined {
+function rangeErrorAt(member: Member, revision: number): string | undefined {
   const request = encodeRangeRequest({ key: Buffer.from("/jobs/k1"), revision });
   const view = new RangeView();
   viewRange(request, 0, request.length, view);
@@ -76,7 +76,7 @@ test("at 80% of the quota, a returned revision stays readable on every member fo
   for (let minute = 0; minute < 4; minute++) {
     cluster.world.runFor(MINUTE_MS);
     for (const { member, revision } of returned) {
-      assert.equal(errorOfPage(member, revision), undefined, `page after ${minute + 1} min`);
+      assert.equal(rangeErrorAt(member, revision), undefined, `page after ${minute + 1} min`);
       const { state } = watchFrom(member, revision + 1);
       cluster.world.runFor(100);
       assert.equal(state.isCanceled, false, `watch after ${minute + 1} min`);
@@ -127,7 +127,7 @@ test("recent history is compacted, oldest first, if writes are about to be rejec
     cluster.world.runFor(100);
     const { revision } = cluster.leader!.status;
     cluster.world.runFor(1000);
-    for (const member of cluster.running) assert.equal(errorOfPage(member, revision), undefined);
+    for (const member of cluster.running) assert.equal(rangeErrorAt(member, revision), undefined);
   }
   assert.ok(cluster.awaitResponses());
   assert.deepEqual(cluster.failures, [], "a write was rejected");
@@ -146,7 +146,7 @@ test("under a write flood, every member stays below 75% of the quota and keeps r
     for (const member of cluster.running) {
       assert.ok(usageOf(member) < 0.75, `${usageOf(member)} of the quota after ${i} puts`);
       assert.equal(
-        errorOfPage(member, returned.at(-200) ?? 0),
+        rangeErrorAt(member, returned.at(-200) ?? 0),
         undefined,
         "the last 20 seconds were compacted",
       );

@@ -50,7 +50,8 @@ test("on three members, auto-maintenance keeps all files small", () => {
 
 test("without auto-maintenance, the same workloads fill the quota", () => {
   const run = new GrowthWorkload(3, 1, { autoMaintenance: "off" });
-  for (let day = 0; day < DAYS && run.errors.length === 0; day++) run.simulateDay(/* services */ 40);
+  for (let day = 0; day < DAYS && run.errors.length === 0; day++)
+    run.simulateDay(/* services */ 40);
   assert.match(run.errors[0] ?? "", /database space exceeded/);
   assert.deepEqual(run.cluster.running[0]!.maintenance.auto.events, []);
 });

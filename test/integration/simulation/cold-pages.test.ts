@@ -66,7 +66,7 @@ class Fixture {
 
   /** Restarts the member, which clears its page cache and prefetched pages. */
   restart(isCold: boolean): void {
-    this.await((done) => this.served.member.stop(done));
+    this.waitForCallback((done) => this.served.member.stop(done));
     this.served = this.#start();
     // The backend's store is private, so capture it from the `pin` call that a snapshot makes.
     const pin = mock.method(Store.prototype, "pin");
@@ -82,7 +82,7 @@ class Fixture {
     assert.ok(this.world.runUntil(condition, 60_000), "the member is stuck");
   }
 
-  await(begin: (done: () => void) => void): void {
+  waitForCallback(begin: (done: () => void) => void): void {
     const done = mock.fn();
     begin(done);
     this.until(() => done.mock.callCount() > 0);

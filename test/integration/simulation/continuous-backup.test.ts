@@ -116,7 +116,10 @@ async function checkHistory(seed: number): Promise<void> {
     const timeOf = (at: number): number | undefined => cluster.history.get(at)?.unixMs;
     // A watcher may get an event slightly after the entry was applied.
     assert.ok((timeOf(revision) ?? 0) <= unixMs + 100, "the restore contains a later write");
-    assert.ok((timeOf(revision + 1) ?? Infinity) > unixMs - MAX_TIME_ERROR_MS, "the restore is too old");
+    assert.ok(
+      (timeOf(revision + 1) ?? Infinity) > unixMs - MAX_TIME_ERROR_MS,
+      "the restore is too old",
+    );
   }
   assert.deepEqual([...cluster.badFiles], []);
 }

@@ -19,12 +19,12 @@ import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const KEYS = 200;
 const valueFor = (n: number): string => `<value ${n}>`.padEnd(2000, "a");
-const TARGET = "<value 100>";
+const VALUE_TO_CORRUPT = "<value 100>";
 /** Checkpoints the index at shutdown and skips the freelist scan, as for a large database. */
-const LARGE = { maxStartupReadBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
+const LARGE_DB_OPTIONS = { maxStartupReadBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
 
 function filledCluster(size: number, options: Partial<MemberOptions> = {}): SmallCluster {
-  const cluster = SmallCluster.started(1, size, { ...LARGE, ...options });
+  const cluster = SmallCluster.started(1, size, { ...LARGE_DB_OPTIONS, ...options });
   cluster.put(cluster.leader!, "old", "<superseded>");
   cluster.put(cluster.leader!, "old", "new");
   cluster.grant(cluster.leader!, 0x4c454153455f4944n, 1000); // "LEASE_ID" in ASCII
@@ -55,12 +55,12 @@ function assertRepaired(cluster: SmallCluster, node: number): void {
 }
 
 const CORRUPTIONS: Record<string, (disk: SimDisk) => void> = {
-  "a flipped bit in a value": (disk) => flipBitIn(disk, TARGET, 1001),
+  "a flipped bit in a value": (disk) => flipBitIn(disk, VALUE_TO_CORRUPT, 1001),
   "a flipped bit in a key": (disk) => flipBitIn(disk, "key100", 4),
   "a flipped bit in history": (disk) => flipBitIn(disk, "<superseded>"),
   "a flipped bit in a lease": (disk) => flipBitIn(disk, "LEASE_ID", 7),
   "a flipped bit in the applied index": (disk) => flipBitIn(disk, "consistent_index", 23),
-  "a zeroed page": (disk) => zeroPagesWith(disk, TARGET),
+  "a zeroed page": (disk) => zeroPagesWith(disk, VALUE_TO_CORRUPT),
 };
 
 for (const [kind, corrupt] of Object.entries(CORRUPTIONS)) {
@@ -85,7 +85,7 @@ test("a leader that finds corruption in a scrub transfers leadership, and no wri
   const leader = cluster.leader!;
   const node = cluster.numberOf(leader);
   const other = cluster.member(followerOf(cluster));
-  flipBitIn(diskOf(cluster, node), TARGET, 1001);
+  flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
   assert.ok(cluster.until(() => leader.status.isQuarantined));
   const { term } = leader.status;
   const startMs = cluster.world.nowMs;
@@ -99,7 +99,7 @@ test("a leader that finds corruption in a scrub transfers leadership, and no wri
 test("a read of a corrupted value fails instead of returning it", () => {
   const cluster = filledCluster(3);
   const node = followerOf(cluster);
-  flipBitIn(diskOf(cluster, node), TARGET, 1001);
+  flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
   assert.throws(() => cluster.read(cluster.member(node), "key100"), CorruptionError);
   assert.ok(cluster.member(node).status.isQuarantined);
   assertRepaired(cluster, node);
@@ -112,7 +112,7 @@ test("a corrupted leader sends no snapshot, even before a scrub has found the co
   cluster.stop(lagging);
   cluster.putMany(cluster.leader!, 300, "more");
   assert.ok(cluster.awaitResponses());
-  flipBitIn(diskOf(cluster, node), TARGET, 1001);
+  flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
   cluster.start(lagging);
   assertRepaired(cluster, node);
   assert.ok(!diskOf(cluster, lagging).exists(`${DATABASE}.corrupted`));
@@ -131,7 +131,7 @@ test("a follower rejects a snapshot that was corrupted after the leader had veri
   const snapshot = backend.snapshot.bind(backend);
   backend.snapshot = (ready, failed) =>
     snapshot((database) => {
-      flipBitIn(diskOf(cluster, node), TARGET, 1001);
+      flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
       ready(database);
     }, failed);
   cluster.start(lagging);
@@ -147,7 +147,7 @@ function withQuarantined(): { cluster: SmallCluster; node: number; allowRepair: 
   const backends = cluster.running.map(({ backend }) => backend);
   for (const backend of backends) backend.snapshot = (_, failed) => failed(new Error("not now"));
   cluster.stop(node);
-  flipBitIn(diskOf(cluster, node), TARGET, 1001);
+  flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
   cluster.start(node);
   assert.ok(cluster.until(() => cluster.member(node).repair !== undefined));
   const allowRepair = (): void => {
@@ -244,7 +244,7 @@ test("canceling a snapshot stops its verification", (t) => {
 });
 
 test("a restore with a revision bump causes no quarantine after a shutdown or a crash", () => {
-  const cluster = new SmallCluster(1, 3, LARGE);
+  const cluster = new SmallCluster(1, 3, LARGE_DB_OPTIONS);
   for (const node of [1, 2, 3]) {
     const machine = cluster.world.machine(BigInt(node));
     restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(node), {
@@ -280,7 +280,7 @@ test("a quarantined member is live, but neither ready nor healthy", async () => 
 test("a corrupted single member stays quarantined and reports the remedy", () => {
   const cluster = filledCluster(1);
   cluster.stop(1);
-  flipBitIn(diskOf(cluster, 1), TARGET, 1001);
+  flipBitIn(diskOf(cluster, 1), VALUE_TO_CORRUPT, 1001);
   cluster.start(1);
   assert.ok(cluster.until(() => (cluster.member(1).repair?.lastError ?? "") !== ""));
   assert.match(cluster.member(1).repair!.lastError, /no other members.*restore the newest backup/);

@@ -22,11 +22,11 @@ import { SimRandom } from "../../simulation/sim-random.ts";
 function open(store: MemoryStore, sections: readonly Uint8Array[]): AppliedState {
   const copy = store.copy();
   let next = 0;
-  const opening = State.startLoading(stateOptions(copy), () => sections[next++]?.slice());
-  while (!opening.step(7));
+  const loading = State.startLoading(stateOptions(copy), () => sections[next++]?.slice());
+  while (!loading.step(7));
   return Object.assign(Object.create(AppliedState.prototype) as AppliedState, {
     store: copy,
-    state: opening.state,
+    state: loading.state,
     onStep: () => {},
     authInfo: { username: "", authRevision: 0 },
   });
@@ -81,7 +81,7 @@ function contentOf({ state }: AppliedState): Record<string, unknown> {
   };
 }
 
-function change(applied: AppliedState, random: SimRandom, keyCount: number): void {
+function applyRandomWrite(applied: AppliedState, random: SimRandom, keyCount: number): void {
   const key = `/${random.pick(["a", "b", "b/c"])}/${random.below(keyCount)}`;
   const lease = BigInt(1 + random.below(3));
   switch (random.below(12)) {
@@ -135,7 +135,7 @@ class Workload {
     const { state } = this.applied;
     const kind = random.below(80);
     if (kind < 30) {
-      for (let n = 0; n < 10; n++) change(this.applied, random, this.#keyCount);
+      for (let n = 0; n < 10; n++) applyRandomWrite(this.applied, random, this.#keyCount);
     } else if (kind === 30) {
       const { currentRevision, compactRevision } = state.mvcc;
       const revision = currentRevision - random.below(20);
@@ -190,10 +190,10 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
     assertEqual(loaded, rebuilt, `seed ${seed}`);
     for (const state of [loaded, rebuilt]) {
       const again = new SimRandom(`later ${seed}`);
-      for (let n = 0; n < 60; n++) change(state, again, 20);
+      for (let n = 0; n < 60; n++) applyRandomWrite(state, again, 20);
       state.compact(state.state.mvcc.currentRevision - again.below(5));
       state.finishCompaction();
-      for (let n = 0; n < 20; n++) change(state, again, 20);
+      for (let n = 0; n < 20; n++) applyRandomWrite(state, again, 20);
     }
     assertEqual(loaded, rebuilt, `seed ${seed}, later`);
   }
@@ -207,21 +207,21 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
  * Interrupts a startup after `steps` steps, and returns the checkpoint that it writes. Returns
  * `sections` unchanged if the startup finishes first.
  */
-function interrupted(
+function interruptStartup(
   store: MemoryStore,
   sections: readonly Uint8Array[] | undefined,
   steps: number,
 ) {
   let next = 0;
-  const opening = State.startLoading(
+  const loading = State.startLoading(
     stateOptions(store.copy()),
     sections && (() => sections[next++]?.slice()),
   );
-  for (let n = 0; n < steps || !opening.canCheckpoint; n++) {
-    if (opening.step(7)) return sections;
+  for (let n = 0; n < steps || !loading.canCheckpoint; n++) {
+    if (loading.step(7)) return sections;
   }
   const saved: Uint8Array[] = [];
-  Job.runSync(opening.writeCheckpoint((part) => saved.push(part)));
+  Job.runSync(loading.writeCheckpoint((part) => saved.push(part)));
   return saved;
 }
 
@@ -235,7 +235,7 @@ test("startup can checkpoint its progress at any point, even with an unfinished 
     const saved = random.oneIn(3) ? undefined : workload.saved;
     let sections = saved?.sections;
     for (let start = 0; start < 2; start++) {
-      sections = interrupted(applied.store, sections, random.below(20));
+      sections = interruptStartup(applied.store, sections, random.below(20));
     }
     if (sections === undefined || sections === saved?.sections) continue;
     const job = applied.state.compaction.current;
@@ -295,7 +295,7 @@ test("a checkpoint can be taken in the middle of a compaction's index pass", () 
     const random = new SimRandom(`in the pass ${steps}`);
     const applied = new AppliedState();
     for (let n = 0; n < 3000; n++) applied.put(`/b/${n}`, "first");
-    for (let n = 0; n < 2000; n++) change(applied, random, 3000);
+    for (let n = 0; n < 2000; n++) applyRandomWrite(applied, random, 3000);
     const { compaction, mvcc } = applied.state;
     applied.compact(mvcc.currentRevision - 500);
     compaction.current!.mayDelete = false;
@@ -305,7 +305,7 @@ test("a checkpoint can be taken in the middle of a compaction's index pass", () 
     const sections: Uint8Array[] = [];
     while (!writer.isDone) {
       sections.push(...writer.step());
-      for (let n = 0; n < 20; n++) change(applied, random, 3000);
+      for (let n = 0; n < 20; n++) applyRandomWrite(applied, random, 3000);
     }
     assert.ok(writer.isValid);
     const loaded = open(applied.store, sections);

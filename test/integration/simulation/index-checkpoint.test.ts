@@ -32,7 +32,7 @@ class Fixture {
   readonly world = new SimWorld(17);
   readonly machine = this.world.machine(1n);
   /** The fields of the log line that reports how the last startup built its index. */
-  started: Fields = {};
+  indexLoadFields: Fields = {};
   readonly warnings: string[] = [];
   member!: Member;
   #writeCount = 0;
@@ -44,7 +44,7 @@ class Fixture {
 
   start(io: Io = this.machine.start()): void {
     const info = (message: string, fields: Fields = {}): void => {
-      if (message === "loaded the key index") this.started = fields;
+      if (message === "loaded the key index") this.indexLoadFields = fields;
     };
     const warn = (message: string): number => this.warnings.push(message);
     const log = { ...silentLogger, info, warn };
@@ -108,7 +108,7 @@ class Fixture {
 }
 
 /** Kills a member at the n-th disk call of a checkpoint, and returns its state after a restart. */
-function interrupted(atShutdown: boolean, n: number, how: "crash" | "kill") {
+function interruptCheckpoint(atShutdown: boolean, n: number, how: "crash" | "kill") {
   const fixture = new Fixture();
   fixture.write(60);
   fixture.compact();
@@ -128,21 +128,25 @@ function interrupted(atShutdown: boolean, n: number, how: "crash" | "kill") {
   return {
     calls,
     content: fixture.content(),
-    isUsed: fixture.started["checkpoint"] === true,
+    usedCheckpoint: fixture.indexLoadFields["checkpoint"] === true,
   };
 }
 
 for (const atShutdown of [true, false]) {
   const when = atShutdown ? "at shutdown" : "in the background";
   test(`an index checkpoint ${when} can be interrupted at any disk call`, () => {
-    const baseline = interrupted(atShutdown, Infinity, "kill");
-    assert.equal(baseline.isUsed, true);
+    const baseline = interruptCheckpoint(atShutdown, Infinity, "kill");
+    assert.equal(baseline.usedCheckpoint, true);
     const maxCalls = Math.min(baseline.calls, 80);
     assert.ok(maxCalls > 5, `${maxCalls} calls`);
     for (let n = 1; n <= maxCalls; n++) {
-      const { content, isUsed } = interrupted(atShutdown, n, n % 2 === 0 ? "crash" : "kill");
+      const { content, usedCheckpoint } = interruptCheckpoint(
+        atShutdown,
+        n,
+        n % 2 === 0 ? "crash" : "kill",
+      );
       assert.equal(content, baseline.content, `interrupted at call ${n}`);
-      assert.equal(isUsed, true, "neither this checkpoint nor the previous one was used");
+      assert.equal(usedCheckpoint, true, "neither this checkpoint nor the previous one was used");
     }
   });
 }
@@ -180,7 +184,7 @@ test("a compaction that is interrupted at any disk call leaves a usable checkpoi
     }
     fixture.machine[n % 2 === 0 ? "crash" : "kill"]();
     fixture.start();
-    assert.equal(fixture.started["checkpoint"], true, `interrupted at call ${n}`);
+    assert.equal(fixture.indexLoadFields["checkpoint"], true, `interrupted at call ${n}`);
     compact(fixture);
     assert.equal(fixture.content(), baseline.content(), `interrupted at call ${n}`);
   }
@@ -203,7 +207,7 @@ test("a bit flip anywhere in the checkpoint causes a full scan", () => {
     replaceFile(disk, path, corrupted);
     replaceFile(disk, DATABASE, database);
     fixture.start();
-    assert.equal(fixture.started["checkpoint"], false, `byte ${at}`);
+    assert.equal(fixture.indexLoadFields["checkpoint"], false, `byte ${at}`);
     assert.equal(fixture.content(), content, `byte ${at}`);
   }
 });
@@ -217,21 +221,21 @@ test("an older copy of the database ignores a newer checkpoint, but uses its own
   const [olderIndex] = fixture.checkpointFiles();
   const olderSaved = contentOf(disk, `${FOLDER}/${olderIndex}`);
   fixture.start();
-  assert.deepEqual(fixture.started, { records: 0, checkpoint: true });
+  assert.deepEqual(fixture.indexLoadFields, { records: 0, checkpoint: true });
   fixture.write(50);
   const content = fixture.content();
   fixture.stop();
   replaceFile(disk, DATABASE, older);
   disk.remove(`${FOLDER}/${olderIndex}`);
   fixture.start();
-  assert.equal(fixture.started["checkpoint"], false);
+  assert.equal(fixture.indexLoadFields["checkpoint"], false);
   assert.equal(fixture.content(), content, "the WAL did not supply the rest");
   // With its own checkpoint, the older database loads it and then replays the WAL.
   fixture.stop();
   replaceFile(disk, DATABASE, older);
   replaceFile(disk, `${FOLDER}/${olderIndex}`, olderSaved);
   fixture.start();
-  assert.equal(fixture.started["checkpoint"], true);
+  assert.equal(fixture.indexLoadFields["checkpoint"], true);
   assert.equal(fixture.content(), content);
 });
 
@@ -244,7 +248,7 @@ test("a killed member reads only the records after its checkpoint", () => {
   fixture.world.runFor(1000);
   fixture.machine.kill();
   fixture.start();
-  const { records } = fixture.started;
+  const { records } = fixture.indexLoadFields;
   assert.ok(Number(records) <= 30, `${String(records)} records`);
   assert.equal(fixture.content(), content);
   assert.equal(fixture.checkpointFiles().length, 1);
@@ -281,13 +285,13 @@ test("a compaction waits until there is a checkpoint", () => {
   fixture.stop();
   for (const name of fixture.checkpointFiles()) fixture.machine.disk.remove(`${FOLDER}/${name}`);
   fixture.start();
-  assert.equal(fixture.started["checkpoint"], false);
+  assert.equal(fixture.indexLoadFields["checkpoint"], false);
   fixture.compact();
   const content = fixture.content();
   fixture.world.runFor(200);
   fixture.machine.kill();
   fixture.start();
-  assert.equal(fixture.started["checkpoint"], true);
+  assert.equal(fixture.indexLoadFields["checkpoint"], true);
   assert.equal(fixture.content(), content);
 });
 
@@ -314,7 +318,7 @@ test("a shutdown during a compaction's index pass writes a checkpoint", () => {
   fixture.stop();
   assert.ok(job.fromKey, "the index pass finished too early");
   fixture.start();
-  assert.deepEqual(fixture.started, { records: 0, checkpoint: true });
+  assert.deepEqual(fixture.indexLoadFields, { records: 0, checkpoint: true });
   assert.ok(fixture.world.runUntil(() => !fixture.member.state.compaction.current, TIMEOUT_MS));
   const content = fixture.content();
   fixture.stop();
@@ -335,7 +339,7 @@ test("a compaction on a full disk does not wait for a checkpoint", () => {
   fixture.world.runFor(1000);
   fixture.machine.kill();
   fixture.start();
-  assert.equal(fixture.started["checkpoint"], false);
+  assert.equal(fixture.indexLoadFields["checkpoint"], false);
   assert.equal(fixture.content(), content);
 });
 
@@ -383,7 +387,7 @@ test("a startup that is killed repeatedly still makes progress", () => {
   const { options } = fixture.member;
   fixture.stop();
   for (const name of fixture.checkpointFiles()) fixture.machine.disk.remove(`${FOLDER}/${name}`);
-  const counts: number[] = [];
+  const loggedRecordCounts: number[] = [];
   for (let start = 0; start < 12; start++) {
     const io = fixture.machine.start();
     let steps = 0;
@@ -398,7 +402,7 @@ test("a startup that is killed repeatedly still makes progress", () => {
       }) as typeof clock,
     };
     const info = (message: string, fields: Fields = {}): void => {
-      if (message === "restoring kvstore") counts.push(Number(fields["records"]));
+      if (message === "restoring kvstore") loggedRecordCounts.push(Number(fields["records"]));
     };
     const booting = boot({
       io: slow,
@@ -409,17 +413,21 @@ test("a startup that is killed repeatedly still makes progress", () => {
     const before = fixture.checkpointFiles().join();
     // Run until a new checkpoint file appears, and then until the next progress line, which is
     // logged after that file is complete.
-    let lines = Infinity;
-    while (counts.length <= lines && booting.next().done !== true) {
-      if (lines === Infinity && fixture.checkpointFiles().join() !== before) lines = counts.length;
+    let linesAtCheckpoint = Infinity;
+    while (loggedRecordCounts.length <= linesAtCheckpoint && booting.next().done !== true) {
+      if (linesAtCheckpoint === Infinity && fixture.checkpointFiles().join() !== before)
+        linesAtCheckpoint = loggedRecordCounts.length;
     }
     fixture.world.runFor(100);
     fixture.machine.kill();
   }
   fixture.start();
-  assert.equal(fixture.started["checkpoint"], true);
-  const left = Number(fixture.started["records"]);
-  assert.ok(left > 0 && left <= STEP_RECORDS + KEYS, `${left} records left after ${counts.join()}`);
+  assert.equal(fixture.indexLoadFields["checkpoint"], true);
+  const left = Number(fixture.indexLoadFields["records"]);
+  assert.ok(
+    left > 0 && left <= STEP_RECORDS + KEYS,
+    `${left} records left after ${loggedRecordCounts.join()}`,
+  );
   assert.equal(fixture.content(), content);
 });
 
@@ -471,5 +479,5 @@ test("a shutdown during a periodic checkpoint writes another one", () => {
   assert.ok(fixture.stop());
   assert.equal(fixture.checkpointFiles().length, 1);
   fixture.start();
-  assert.deepEqual(fixture.started, { records: 0, checkpoint: true });
+  assert.deepEqual(fixture.indexLoadFields, { records: 0, checkpoint: true });
 });

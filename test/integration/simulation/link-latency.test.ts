@@ -28,7 +28,7 @@ import { FakeStream } from "../../simulation/watch/fake-call.ts";
 
 const TTL_SECONDS = 10;
 
-function distantCluster() {
+function highLatencyCluster() {
   const cluster = SmallCluster.started(1, 3);
   Object.assign(cluster.world.network.faults, { delayMs: RTT_20_MS, reorders: false });
   const leader = cluster.leader!;
@@ -87,7 +87,7 @@ for (const [where, maxRequests] of [
   ["a follower of an etcd leader", 10_010],
 ] as const) {
   test(`one stream renews 10,000 leases at ${where} within a second, in order`, () => {
-    const { cluster, leader, follower } = distantCluster();
+    const { cluster, leader, follower } = highLatencyCluster();
     const requests = interceptLeaseRequests(cluster, leader, where.includes("etcd"));
     const ids = grantLeases(cluster, 10_000);
     const { call, handler, responses, renew } = openKeepAlive(
@@ -108,7 +108,7 @@ for (const [where, maxRequests] of [
 }
 
 test("no renewed lease expires when the leader fails", () => {
-  const { cluster, leader, follower } = distantCluster();
+  const { cluster, leader, follower } = highLatencyCluster();
   const ids = grantLeases(cluster, 1000);
   const streams = cluster.running.filter((member) => member !== leader).map(openKeepAlive);
   const rounds = 7;
@@ -129,7 +129,7 @@ test("no renewed lease expires when the leader fails", () => {
 });
 
 test("a client that retries pending keepalives does not overload a slow etcd leader", () => {
-  const { cluster, leader, follower } = distantCluster();
+  const { cluster, leader, follower } = highLatencyCluster();
   const ids = grantLeases(cluster, 5000);
   const requests = interceptLeaseRequests(cluster, leader, /* isEtcd */ true);
   // 512 connections with an RTT of 400 ms carry 1,280 renewals per second.
@@ -164,7 +164,7 @@ test("a client that retries pending keepalives does not overload a slow etcd lea
 });
 
 test("a slow renewal neither delays other clients nor overstates the TTL of later ones", () => {
-  const { cluster, leader, follower } = distantCluster();
+  const { cluster, leader, follower } = highLatencyCluster();
   const ids = grantLeases(cluster, 3);
   cluster.grant(leader, 4n, 2);
   assert.ok(cluster.awaitResponses());
@@ -187,14 +187,14 @@ test("a slow renewal neither delays other clients nor overstates the TTL of late
 });
 
 test("expired leases are revoked at the full rate of 1,000 per second", () => {
-  const { cluster, leader } = distantCluster();
+  const { cluster, leader } = highLatencyCluster();
   grantLeases(cluster, 2000, 2);
   cluster.world.runFor(2000 + 2300);
   assert.equal(leader.state.leases.count, 0);
 });
 
 test("rejected watch requests on one stream share one wait to catch up with the leader", () => {
-  const { cluster, leader, follower } = distantCluster();
+  const { cluster, leader, follower } = highLatencyCluster();
   for (const [field, body] of [
     [
       RequestField.AuthUserAdd,

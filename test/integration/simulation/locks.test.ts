@@ -85,7 +85,7 @@ const KINDS = {
   },
 } as const;
 
-function granted(responses: readonly Result[]): Uint8Array {
+function assertGranted(responses: readonly Result[]): Uint8Array {
   const [response] = responses;
   assert.ok(response instanceof Uint8Array, "the request was not granted");
   return response;
@@ -110,13 +110,13 @@ for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
       cluster.world.runFor(1000);
       assert.equal(waiting.length, 0);
       pause(fixture, follower);
-      const key = keyIn(granted(first));
+      const key = keyIn(assertGranted(first));
       invoke(fixture, leader, Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key }));
       fill(fixture);
       assert.ok(cluster.until(() => leader.state.leases.find(2n) === undefined));
       const next = invoke(fixture, leader, path, request(3n));
       assert.ok(cluster.until(() => next.length > 0));
-      granted(next);
+      assertGranted(next);
       assert.ok(cluster.until(() => waiting.length > 0));
       assert.ok(!(waiting[0] instanceof Uint8Array), `seed ${seed}: two clients hold the lock`);
       assert.match(waiting[0]!.message, /session is expired/);
@@ -138,7 +138,7 @@ for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
       assert.ok(cluster.until(() => leader.state.leases.find(2n) === undefined));
       const next = invoke(fixture, leader, path, request(3n));
       assert.ok(cluster.until(() => next.length > 0));
-      granted(next);
+      assertGranted(next);
       assert.ok(cluster.until(() => early.length > 0));
       assert.ok(!(early[0] instanceof Uint8Array), `seed ${seed}: two clients hold the lock`);
     }

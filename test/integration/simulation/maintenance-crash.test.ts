@@ -25,7 +25,7 @@ import { SimWorld } from "../../simulation/world.ts";
 const TIMEOUT_MS = 60_000;
 const WRITES = 150;
 const COMPACT_AT = 120;
-const DATABASE = "/data/member/snap";
+const SNAP_DIR = "/data/member/snap";
 
 type Work = "compaction" | "defragmentation" | "both" | "startup";
 
@@ -143,7 +143,7 @@ function run(work: Work, n: number, how: "crash" | "kill"): Run {
   const calls = machine.disk.calls.any - before;
   machine[how]();
   member = startMember(world, machine.start(), options());
-  assert.deepEqual(machine.disk.list(DATABASE), ["db"]);
+  assert.deepEqual(machine.disk.list(SNAP_DIR), ["db"]);
   awaitIdle(world, member);
   if (member.mvcc.compactRevision < COMPACT_AT) compact(world, member);
   awaitIdle(world, member);

@@ -104,9 +104,9 @@ function rangeOf(
   call: FakeUnary = new ChunkedCall(),
 ): RangeResponse {
   startRange(member, request, call);
-  const flow = call instanceof PullCall ? call : undefined;
-  member.world.runUntil(() => call.isDone || flow?.source !== undefined, 60_000);
-  if (flow?.source !== undefined) while (flow.take(100_000));
+  const pullCall = call instanceof PullCall ? call : undefined;
+  member.world.runUntil(() => call.isDone || pullCall?.source !== undefined, 60_000);
+  if (pullCall?.source !== undefined) while (pullCall.take(100_000));
   assert.ok(call.response !== undefined, call.error?.message);
   return decodeRangeResponse(call.response);
 }

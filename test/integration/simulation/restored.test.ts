@@ -106,7 +106,12 @@ test("members restored with the same keys but different leases do not form a clu
   };
   for (const node of [1, 2, 3]) {
     const machine = cluster.world.machine(BigInt(node));
-    restoreMember(cluster.world, machine, backupOf(20, /* hasLease */ node === 3), cluster.optionsOf(node));
+    restoreMember(
+      cluster.world,
+      machine,
+      backupOf(20, /* hasLease */ node === 3),
+      cluster.optionsOf(node),
+    );
     cluster.start(node);
     cluster.world.runFor(3000);
   }
@@ -162,9 +167,9 @@ function assertHealed(cluster: SmallCluster): void {
 }
 
 test("a member that diverges from the majority repairs itself without an alarm", () => {
-  for (const isLeaderWrong of [false, true]) {
+  for (const leaderDiverges of [false, true]) {
     const cluster = withOneKey(3);
-    diverge(cluster.running.find((member) => (member === cluster.leader) === isLeaderWrong)!);
+    diverge(cluster.running.find((member) => (member === cluster.leader) === leaderDiverges)!);
     cluster.world.runFor(20_000);
     assertHealed(cluster);
   }
@@ -174,10 +179,10 @@ test("a mismatch that the next comparison does not confirm has no effect", () =>
   const cluster = withOneKey(3);
   const member = cluster.leader!;
   const { checksums } = member.mvcc;
-  const right = checksums.at(0);
-  checksums.set(0, right + 1);
+  const original = checksums.at(0);
+  checksums.set(0, original + 1);
   assert.ok(cluster.until(() => member.consistency.isSuspect));
-  checksums.set(0, right);
+  checksums.set(0, original);
   cluster.world.runFor(60_000);
   assert.ok(!member.status.isQuarantined && !member.consistency.isSuspect);
   assertHealed(cluster);
@@ -224,21 +229,21 @@ test("a member of another cluster at a failed member's address raises no alarm",
 });
 
 test("with an etcd member as the tiebreaker, Quorate is repaired and a diverged etcd is reported", () => {
-  for (const isLeaderGo of [false, true]) {
-    for (const isGoWrong of [false, true]) {
+  for (const isLeaderEtcd of [false, true]) {
+    for (const etcdDiverges of [false, true]) {
       const cluster = withOneKey(4);
-      const go = cluster.running.find((member) => (member === cluster.leader) === isLeaderGo)!;
+      const etcd = cluster.running.find((member) => (member === cluster.leader) === isLeaderEtcd)!;
       const notFound = { status: 404, headers: {}, body: new Uint8Array(0) };
       // An etcd member does not run the consistency check.
-      go.consistency.stop();
-      Object.assign(go.consistency, { handleRequest: () => notFound });
+      etcd.consistency.stop();
+      Object.assign(etcd.consistency, { handleRequest: () => notFound });
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), [], "false alarm");
-      diverge(isGoWrong ? go : cluster.running.findLast((member) => member !== go)!);
+      diverge(etcdDiverges ? etcd : cluster.running.findLast((member) => member !== etcd)!);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), []);
-      for (const member of cluster.running.filter((peer) => peer !== go)) {
-        assert.equal(member.consistency.hasDiverged(go.id), isGoWrong);
+      for (const member of cluster.running.filter((peer) => peer !== etcd)) {
+        assert.equal(member.consistency.hasDiverged(etcd.id), etcdDiverges);
         assert.equal(cluster.read(member, "a"), "1");
       }
     }

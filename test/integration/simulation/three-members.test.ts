@@ -130,8 +130,8 @@ test("followers learn of a commit immediately when idle, and within milliseconds
     // The follower must not have to wait up to 100 ms for the next heartbeat.
     for (let round = 0; round < 5; round++) {
       cluster.world.runFor(50);
-      const aloneMs = lagMs(put());
-      assert.ok(aloneMs < 3, `seed ${seed}: ${aloneMs} ms after a single put`);
+      const idleMs = lagMs(put());
+      assert.ok(idleMs < 3, `seed ${seed}: ${idleMs} ms after a single put`);
       put();
       put();
       const loadedMs = lagMs(put());
@@ -571,10 +571,10 @@ test("a follower stores entries and votes while it installs a snapshot", () => {
     cluster.kill(node);
     cluster.putMany(cluster.leader!, 400);
     assert.ok(cluster.awaitResponses());
-    const returned = cluster.start(node);
+    const restarted = cluster.start(node);
     // A pinned revision delays the install, as indexing a million keys would.
-    returned.mvcc.pins.add(1);
-    assert.ok(cluster.until(() => cluster.snapshotsOf(returned).length > 0));
+    restarted.mvcc.pins.add(1);
+    assert.ok(cluster.until(() => cluster.snapshotsOf(restarted).length > 0));
     cluster.kill(cluster.numberOf(other!));
     const leader = cluster.leader!;
     const { term } = leader.status;
@@ -583,11 +583,11 @@ test("a follower stores entries and votes while it installs a snapshot", () => {
     assert.deepEqual(cluster.failures, []);
     cluster.world.runFor(10_000);
     assert.equal(leader.status.term, term, "an election took place");
-    assert.ok(returned.status.appliedIndex < leader.status.appliedIndex);
+    assert.ok(restarted.status.appliedIndex < leader.status.appliedIndex);
     if (seed % 2 === 0) {
       cluster.crash(node);
       cluster.start(node);
-    } else returned.mvcc.pins.remove(1);
+    } else restarted.mvcc.pins.remove(1);
     assert.ok(cluster.awaitApplied(), `seed ${seed}: did not catch up`);
     assert.equal(cluster.read(cluster.member(node), "meanwhile49"), "value 49");
     assert.equal(

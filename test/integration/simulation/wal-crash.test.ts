@@ -77,7 +77,7 @@ class Run {
   readonly #segmentBytes: number;
   /** The history in order. A prefix is acknowledged and must survive, and the rest may survive. */
   #steps: Step[] = [{ entries: [], state: { term: 0, vote: 0n, commit: 0 }, snapshots: [] }];
-  #acknowledged = 0;
+  #acknowledgedStep = 0;
   #wal: Wal | undefined;
   acknowledgedCount = 0;
   tornCount = 0;
@@ -100,7 +100,7 @@ class Run {
     try {
       if (this.#random.oneIn(4)) this.#disk.losePowerAt(this.#random.below(60) + 1);
       this.#open();
-      this.#work();
+      this.#appendRandom();
       const diesAtCall = this.#random.oneIn(3);
       if (diesAtCall) this.#disk.losePowerAt(this.#random.below(40) + 1);
       this.#world.runFor(this.#random.between(0, 10));
@@ -132,7 +132,7 @@ class Run {
 
   #check(contents: WalContents, from: WalSnapshot): void {
     const state = contents.hardState ?? { term: 0, vote: 0n, commit: 0 };
-    const candidates = this.#steps.slice(this.#acknowledged);
+    const candidates = this.#steps.slice(this.#acknowledgedStep);
     const minCommit = candidates[0]!.state.commit;
     const matches = (step: Step): boolean =>
       sameEntries(step.entries.slice(from.index), contents.entries) &&
@@ -145,11 +145,11 @@ class Run {
     const found = candidates.find(matches);
     assert.ok(found !== undefined, "the WAL's contents are stale or were never written");
     this.#steps = [{ ...found, state }];
-    this.#acknowledged = 0;
+    this.#acknowledgedStep = 0;
   }
 
   /** Keeps appending random records. */
-  #work(): void {
+  #appendRandom(): void {
     const wal = this.#wal;
     if (wal === undefined) return;
     const random = this.#random;
@@ -157,7 +157,7 @@ class Run {
     if (random.oneIn(6) && this.#bugs.open === undefined) this.#snapshot(wal, last);
     if (random.oneIn(10)) {
       // Like a real member, release only what a durable snapshot record covers.
-      wal.release(this.#steps[this.#acknowledged]!.snapshots.at(-1)?.index ?? 0);
+      wal.release(this.#steps[this.#acknowledgedStep]!.snapshots.at(-1)?.index ?? 0);
       wal.purge(1 + random.below(3));
     }
     const kept = Math.max(last.state.commit, last.snapshots.at(-1)?.index ?? 0);
@@ -172,8 +172,8 @@ class Run {
     for (let index = first; index < first + count; index++) {
       entries.push({ type: 0, term, index, data: this.#data() });
     }
-    const reach = count > 0 ? first + count - 1 : last.entries.length;
-    const commit = kept + random.below(Math.max(1, reach - kept + 1));
+    const lastIndex = count > 0 ? first + count - 1 : last.entries.length;
+    const commit = kept + random.below(Math.max(1, lastIndex - kept + 1));
     const state: HardState = { term, vote: BigInt(1 + random.below(3)), commit };
     const mustSync = term !== last.state.term || state.vote !== last.state.vote;
     this.#append(wal, entries, random.oneIn(5) && !mustSync ? undefined : state, mustSync);
@@ -196,14 +196,14 @@ class Run {
     if (state !== undefined) this.#steps.push({ ...this.#steps.at(-1)!, state });
     const reached = this.#steps.length - 1;
     const acknowledge = (): void => {
-      if (isWritten) this.#acknowledged = Math.max(this.#acknowledged, reached);
+      if (isWritten) this.#acknowledgedStep = Math.max(this.#acknowledgedStep, reached);
       this.acknowledgedCount++;
     };
     if (this.#bugs.acknowledgeEarly === true) acknowledge();
     wal.append(entries, state, mustSync, (error) => {
       if (error !== null) throw error;
       acknowledge();
-      this.#machine.clock.after(this.#random.oneIn(4) ? 1 : 0, () => this.#work());
+      this.#machine.clock.after(this.#random.oneIn(4) ? 1 : 0, () => this.#appendRandom());
     });
   }
 
@@ -216,7 +216,7 @@ class Run {
     const reached = this.#steps.length - 1;
     wal.saveSnapshot(snapshot, (error) => {
       if (error !== null) throw error;
-      this.#acknowledged = Math.max(this.#acknowledged, reached);
+      this.#acknowledgedStep = Math.max(this.#acknowledgedStep, reached);
     });
   }
 }
@@ -253,22 +253,22 @@ describe("Wal crash recovery", () => {
   });
 
   it("detects a caller that acknowledges before the entry is durable", () => {
-    const found = countFound(50, { acknowledgeEarly: true });
+    const found = countDetections(50, { acknowledgeEarly: true });
     assert.ok(found > 15, `${found} of 50 seeds`);
   });
 
   it("detects a reader that ignores checksums", () => {
-    const found = countFound(50, { open: openTrusting });
+    const found = countDetections(50, { open: openUnchecked });
     assert.ok(found > 3, `${found} of 50 seeds`);
   });
 
   it("detects a reader that relies on unsynced file names of a killed process", () => {
-    const found = countFound(300, { open: openWithoutSync });
+    const found = countDetections(300, { open: openWithoutSync });
     assert.ok(found > 0, `${found} of 300 seeds`);
   });
 });
 
-function countFound(seeds: number, bugs: InjectedBugs): number {
+function countDetections(seeds: number, bugs: InjectedBugs): number {
   let found = 0;
   for (let seed = 0; seed < seeds; seed++) {
     try {
@@ -299,7 +299,7 @@ const openWithoutSync: Opener = (options) => {
 };
 
 /** Opens the log without checksums and without handling torn writes. */
-const openTrusting: Opener = (options) => {
+const openUnchecked: Opener = (options) => {
   const { disk, directory } = options;
   if (!hasWal(disk, directory)) return openProperly(options);
   const entries: WalEntry[] = [];
@@ -313,7 +313,7 @@ const openTrusting: Opener = (options) => {
       const length = bytes.readUIntLE(at, 6);
       if (length === 0) break;
       const record = bytes.subarray(at + 8, at + 8 + length);
-      if (record[1] === RecordType.Entry) addTrusting(entries, record);
+      if (record[1] === RecordType.Entry) addUnchecked(entries, record);
       if (record[1] === RecordType.State) hardState = decodeHardState(dataOf(record));
       at += (8 + length + 7) & ~7;
     }
@@ -330,7 +330,7 @@ function dataOf(record: Uint8Array): Uint8Array {
   }
 }
 
-function addTrusting(entries: WalEntry[], record: Uint8Array): void {
+function addUnchecked(entries: WalEntry[], record: Uint8Array): void {
   let entry: WalEntry;
   try {
     entry = decodeEntry(dataOf(record));

@@ -18,76 +18,76 @@ const swap = (expected: Value, value: Value, succeeded?: boolean): Action => ({
   succeeded,
 });
 
-function at(calledAt: number, returnedAt: number, action: Action, key = "k"): Operation {
+function op(calledAt: number, returnedAt: number, action: Action, key = "k"): Operation {
   return { key, action, calledAt, returnedAt, revision: 0 };
 }
 
 const LINEARIZABLE: Record<string, Operation[]> = {
   nothing: [],
-  "a read of a missing key": [at(0, 1, read(null))],
-  "a read after a write": [at(0, 1, write("a")), at(2, 3, read("a"))],
+  "a read of a missing key": [op(0, 1, read(null))],
+  "a read after a write": [op(0, 1, write("a")), op(2, 3, read("a"))],
   "reads of the old and then the new value during a write": [
-    at(0, 9, write("a")),
-    at(1, 2, read(null)),
-    at(3, 4, read("a")),
+    op(0, 9, write("a")),
+    op(1, 2, read(null)),
+    op(3, 4, read("a")),
   ],
   "a write without a response that happened late": [
-    at(0, Infinity, write("a")),
-    at(1, 2, read(null)),
-    at(8, 9, read("a")),
+    op(0, Infinity, write("a")),
+    op(1, 2, read(null)),
+    op(8, 9, read("a")),
   ],
   "a write without a response that never happened": [
-    at(0, Infinity, write("a")),
-    at(8, 9, read(null)),
+    op(0, Infinity, write("a")),
+    op(8, 9, read(null)),
   ],
   "a swap without a response that happened": [
-    at(0, 1, write("a")),
-    at(2, Infinity, swap("a", "b")),
-    at(5, 6, read("b")),
+    op(0, 1, write("a")),
+    op(2, Infinity, swap("a", "b")),
+    op(5, 6, read("b")),
   ],
   "a swap that failed because of a write without a response": [
-    at(0, 1, write("a")),
-    at(2, Infinity, write("b")),
-    at(3, 4, swap("a", "c", false)),
-    at(5, 6, write("d")),
-    at(7, 8, read("d")),
+    op(0, 1, write("a")),
+    op(2, Infinity, write("b")),
+    op(3, 4, swap("a", "c", false)),
+    op(5, 6, write("d")),
+    op(7, 8, read("d")),
   ],
   "one of two swaps wins": [
-    at(0, 5, swap(null, "a", true)),
-    at(0, 5, swap(null, "b", false)),
-    at(6, 7, read("a")),
+    op(0, 5, swap(null, "a", true)),
+    op(0, 5, swap(null, "b", false)),
+    op(6, 7, read("a")),
   ],
   "keys are independent": [
-    at(0, 1, write("a"), "x"),
-    at(2, 3, read(null), "y"),
-    at(4, 5, read("a"), "x"),
+    op(0, 1, write("a"), "x"),
+    op(2, 3, read(null), "y"),
+    op(4, 5, read("a"), "x"),
   ],
 };
 
 const NOT_LINEARIZABLE: Record<string, Operation[]> = {
-  "an acknowledged write is lost": [at(0, 1, write("a")), at(2, 3, read(null))],
+  "an acknowledged write is lost": [op(0, 1, write("a")), op(2, 3, read(null))],
   "an overwritten value reappears": [
-    at(0, 1, write("a")),
-    at(2, 3, write("b")),
-    at(4, 5, read("b")),
-    at(6, 7, read("a")),
+    op(0, 1, write("a")),
+    op(2, 3, write("b")),
+    op(4, 5, read("b")),
+    op(6, 7, read("a")),
   ],
   "a stale read after another read has seen the concurrent write": [
-    at(0, 9, write("a")),
-    at(1, 2, read("a")),
-    at(3, 4, read(null)),
+    op(0, 9, write("a")),
+    op(1, 2, read("a")),
+    op(3, 4, read(null)),
   ],
-  "a value that was never written": [at(0, 1, write("a")), at(2, 3, read("b"))],
-  "a read before the write": [at(0, 1, read("a")), at(2, 3, write("a"))],
+  "a value that was never written": [op(0, 1, write("a")), op(2, 3, read("b"))],
+  "a read before the write": [op(0, 1, read("a")), op(2, 3, write("a"))],
   "two swaps from the same value": [
-    at(0, 5, swap(null, "a", true)),
-    at(0, 5, swap(null, "b", true)),
+    op(0, 5, swap(null, "a", true)),
+    op(0, 5, swap(null, "b", true)),
   ],
-  "a swap fails without a reason": [at(0, 1, write("a")), at(2, 3, swap("a", "b", false))],
+  "a swap fails without a reason": [op(0, 1, write("a")), op(2, 3, swap("a", "b", false))],
   "a write without a response is observed and then reverted": [
-    at(0, Infinity, write("a")),
-    at(1, 2, read("a")),
-    at(3, 4, read(null)),
+    op(0, Infinity, write("a")),
+    op(1, 2, read("a")),
+    op(3, 4, read(null)),
   ],
 };
 
@@ -106,11 +106,11 @@ test("a key that exceeds the search limit is not reported as a violation", () =>
 
 test("revision violations are detected", () => {
   const put = (from: number, to: number, revision: number, value: string, key = "k") => ({
-    ...at(from, to, write(value), key),
+    ...op(from, to, write(value), key),
     revision,
   });
   const get = (from: number, to: number, revision: number, found: string, modRevision: number) => ({
-    ...at(from, to, { kind: "read", found, modRevision } as const),
+    ...op(from, to, { kind: "read", found, modRevision } as const),
     revision,
   });
   const cases: [string, Operation[]][] = [
@@ -148,15 +148,15 @@ const historyOf = fc
       const isUnknown = isLost && kind !== "read";
       const returnedAt = isUnknown ? Infinity : moment + after;
       const called = moment - before;
-      if (kind === "read") return at(called, returnedAt, read(value));
+      if (kind === "read") return op(called, returnedAt, read(value));
       if (kind === "write") {
         value = `${step.value}`;
-        return at(called, returnedAt, write(value));
+        return op(called, returnedAt, write(value));
       }
       const succeeded = value === `${step.expected}`;
       const action = swap(`${step.expected}`, `${step.value}`, isUnknown ? undefined : succeeded);
       if (succeeded) value = `${step.value}`;
-      return at(called, returnedAt, action);
+      return op(called, returnedAt, action);
     });
   });
 
@@ -169,7 +169,7 @@ test("histories of a correct store are linearizable", () => {
 
 test("the search agrees with brute-force enumeration of all orders", () => {
   const short = fc.tuple(historyOf, fc.nat(), fc.integer({ min: 0, max: 4 }));
-  let wrong = 0;
+  let violationCount = 0;
   assertUntilCovered(
     fc.property(short, ([whole, position, other]) => {
       const history = whole.slice(0, 6).filter(({ returnedAt }) => returnedAt !== Infinity);
@@ -179,10 +179,10 @@ test("the search agrees with brute-force enumeration of all orders", () => {
           : operation,
       );
       const expected = bruteForceCheck(corrupted);
-      if (!expected) wrong++;
+      if (!expected) violationCount++;
       return (findViolation(corrupted) === undefined) === expected;
     }),
-    { numRuns: 1000, isCovered: () => wrong > 50 },
+    { numRuns: 1000, isCovered: () => violationCount > 50 },
   );
 });
 

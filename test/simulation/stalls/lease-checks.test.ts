@@ -88,11 +88,11 @@ test("permissions on a lease's keys are checked in slices, and cached for existi
   const txn = encodeTxnRequest({ success: [{ requestPut: { key: bytes("a"), lease: LEASE } }] });
   assert.equal(member.callAs("bo", KV.Put, put), "");
   // Adding a role changes the auth revision, which invalidates the cached checks.
-  const change = (name: string): void =>
+  const addRole = (name: string): void =>
     member.mustCall("root", Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
-  change("one");
+  addRole("one");
   assert.equal(member.callAs("ann", KV.Txn, txn), "");
-  change("two");
+  addRole("two");
   const ttls: number[] = [];
   const keepAlive = new FakeStream(
     (message) => ttls.push(decodeLeaseKeepAliveResponse(message.slice()).ttl),
@@ -102,7 +102,7 @@ test("permissions on a lease's keys are checked in slices, and cached for existi
   member.served.open(Lease.LeaseKeepAlive, keepAlive).onMessage(renewal, 0, renewal.length);
   assert.ok(member.maxPerIteration(() => ttls.length > 0) <= MAX_KEYS_PER_ITERATION);
   assert.deepEqual(ttls, [1e6]);
-  change("three");
+  addRole("three");
   const revoke = encodeLeaseRevokeRequest({ id: LEASE });
   member.put("root", "secret", { lease: LEASE });
   for (const request of [put, put]) {

@@ -19,7 +19,7 @@ const COUNT = 500_000;
 const MAX_DECODED = 50_000;
 
 test("a request with too many elements is rejected before they are decoded", () => {
-  const guarded = new AuthMember();
+  const authMember = new AuthMember();
   let read = 0;
   const { enter, int32, string } = Reader.prototype;
   Reader.prototype.enter = function () {
@@ -50,18 +50,18 @@ test("a request with too many elements is rejected before they are decoded", () 
     ];
     for (const txn of txns) {
       assertFewDecoded("transaction", () => {
-        assert.equal(guarded.callForError("ann", Paths.KV.Txn, txn), Errors.TooManyOps.message);
+        assert.equal(authMember.callForError("ann", Paths.KV.Txn, txn), Errors.TooManyOps.message);
       });
     }
     const watch = encodeWatchRequest({ createRequest: { key: Buffer.of(97), filters: many(0) } });
     assertFewDecoded("filters", () => {
-      const stream = guarded.served.open(Paths.Watch.Watch, new FakeStream(() => {}));
+      const stream = authMember.served.open(Paths.Watch.Watch, new FakeStream(() => {}));
       assert.throws(() => stream.onMessage(watch, 0, watch.length), ProtoError);
     });
     const urls = encodeMemberAddRequest({ peerURLs: many("") });
     assertFewDecoded("URLs", () => {
-      const refusal = guarded.callForError("root", Paths.Cluster.MemberAdd, urls);
-      assert.equal(refusal, Errors.MemberBadURLs.message);
+      const rejection = authMember.callForError("root", Paths.Cluster.MemberAdd, urls);
+      assert.equal(rejection, Errors.MemberBadURLs.message);
     });
   } finally {
     Object.assign(Reader.prototype, { enter, int32, string });

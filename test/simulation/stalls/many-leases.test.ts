@@ -17,8 +17,8 @@ const MAX_LEASES_PER_ITERATION = 33_000;
 const LIMIT_MS = 60_000;
 
 test("requests that scan all leases do so in slices", () => {
-  const guarded = new AuthMember();
-  const { leases } = guarded.served.member.state;
+  const authMember = new AuthMember();
+  const { leases } = authMember.served.member.state;
   for (let at = 1; at <= LEASES; at++) leases.grant(BigInt(at), 1000 + ((at * 7919) % LEASES));
   let visited = 0;
   const all = leases.all.bind(leases);
@@ -30,17 +30,17 @@ test("requests that scan all leases do so in slices", () => {
   };
   const invoke = (user: string, path: string): Uint8Array => {
     visited = 0;
-    const call = guarded.served.call(
+    const call = authMember.served.call(
       path,
       new Uint8Array(0),
-      new FakeUnary(guarded.metadata(user)),
+      new FakeUnary(authMember.metadata(user)),
     );
     const poll = (): boolean => {
       assert.ok(visited <= MAX_LEASES_PER_ITERATION, `${path}: ${visited} leases in one iteration`);
       visited = 0;
       return call.isDone;
     };
-    assert.ok(poll() || guarded.served.world.runUntil(poll, LIMIT_MS));
+    assert.ok(poll() || authMember.served.world.runUntil(poll, LIMIT_MS));
     return call.response!;
   };
   for (const user of ["root", "ann"]) {
@@ -52,10 +52,10 @@ test("requests that scan all leases do so in slices", () => {
       ttls.toSorted((a, b) => a - b),
     );
   }
-  guarded.put("root", "a", { lease: 7n });
-  guarded.put("root", "b", { lease: 9n });
-  guarded.put("root", "b", { lease: 9n });
-  guarded.mustCall("root", Paths.Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: 8n }));
+  authMember.put("root", "a", { lease: 7n });
+  authMember.put("root", "b", { lease: 9n });
+  authMember.put("root", "b", { lease: 9n });
+  authMember.mustCall("root", Paths.Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: 8n }));
   const writers = decodeWritersResponse(invoke("root", Paths.Admin.Writers));
   assert.deepEqual(
     writers.leases.map(({ lease, writes }) => [lease, writes]),

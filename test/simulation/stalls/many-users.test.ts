@@ -24,8 +24,8 @@ const LIMIT_MS = 60_000;
 const { Auth } = Paths;
 
 test("deleting a role with many users, and listing users, are done in slices", () => {
-  const guarded = new AuthMember();
-  const { world, member } = guarded.served;
+  const authMember = new AuthMember();
+  const { world, member } = authMember.served;
   const { authStore: accounts, records } = member.state;
   accounts.addRole("common");
   const key = (at: number): string => `key ${String(at).padStart(5, "0")}`;
@@ -46,8 +46,8 @@ test("deleting a role with many users, and listing users, are done in slices", (
   };
   let iterations = 0;
   const invoke = (path: string, request: Uint8Array = new Uint8Array(0)): Uint8Array => {
-    guarded.logIn("root", "root-password");
-    const call = guarded.served.call(path, request, new FakeUnary(guarded.metadata("root")));
+    authMember.logIn("root", "root-password");
+    const call = authMember.served.call(path, request, new FakeUnary(authMember.metadata("root")));
     iterations = 0;
     const poll = (): boolean => {
       assert.ok(stored <= MAX_PUTS_PER_ITERATION, `${path}: ${stored} records in one iteration`);

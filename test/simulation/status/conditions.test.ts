@@ -38,7 +38,7 @@ const EXPIRED =
   "tls: failed to verify certificate: x509: certificate has expired or is not yet valid";
 
 /** Lets every member probe the others, applies a fault, and lets `seconds` pass. */
-function after(cluster: StatusCluster, seconds: number, fault: () => void): void {
+function injectAndWait(cluster: StatusCluster, seconds: number, fault: () => void): void {
   cluster.world.runFor(1000);
   for (const member of cluster.running) cluster.report(cluster.numberOf(member));
   fault();
@@ -46,9 +46,9 @@ function after(cluster: StatusCluster, seconds: number, fault: () => void): void
 }
 
 /** Returns a fault that kills `members` and then lets `seconds` pass. */
-function kill(seconds: number, ...members: readonly number[]): Condition["inject"] {
+function killAndWait(seconds: number, ...members: readonly number[]): Condition["inject"] {
   return (cluster) =>
-    after(cluster, seconds, () => {
+    injectAndWait(cluster, seconds, () => {
       for (const node of members) cluster.kill(node);
     });
 }
@@ -68,12 +68,12 @@ function throttle(cluster: StatusCluster, selector: string, limit: string): void
 
 function partitionM1(cluster: StatusCluster): void {
   cluster.elect(2);
-  after(cluster, 130, () => cluster.world.network.isolate(1n));
+  injectAndWait(cluster, 130, () => cluster.world.network.isolate(1n));
 }
 
 async function forceM1(cluster: StatusCluster): Promise<void> {
   cluster.elect(2);
-  after(cluster, 130, () => cluster.kill(1));
+  injectAndWait(cluster, 130, () => cluster.kill(1));
   cluster.world.network.isolate(1n);
   await runForceNewCluster(cluster, 1);
   cluster.start(1);
@@ -126,20 +126,20 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   "member-down-briefly": {
     description: "m2 was killed 14 s ago.",
     status: "DEGRADED",
-    inject: kill(14, 2),
+    inject: killAndWait(14, 2),
   },
   "member-down-long": {
     description: "m2 was killed 31 minutes ago.",
     status: "DEGRADED",
     options: { tickMs: 1000, electionMs: 10_000 },
-    inject: kill(31 * 60, 2),
+    inject: killAndWait(31 * 60, 2),
   },
   "member-down-kubeadm": {
     description: "m2 was killed 14 s ago, and the members are kubeadm's static pods.",
     status: "DEGRADED",
     inject: (cluster) => {
       cluster.setStats({ supervisor: "kubeadm" });
-      kill(14, 2)(cluster);
+      killAndWait(14, 2)(cluster);
     },
   },
   "member-down-of-five": {
@@ -148,7 +148,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     size: 5,
     inject: (cluster) => {
       cluster.setStats({ supervisor: "" });
-      kill(14, 5)(cluster);
+      killAndWait(14, 5)(cluster);
     },
   },
   "member-not-started": {
@@ -164,26 +164,26 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   "majority-down": {
     description: "m2 and m3 were killed.",
     status: "CRITICAL",
-    inject: kill(130, 2, 3),
+    inject: killAndWait(130, 2, 3),
   },
   "majority-down-with-auth": {
     description: "m2 and m3 were killed, so no login is possible and addresses are hidden.",
     status: "CRITICAL",
     inject: (cluster) => {
       cluster.audience = "unauthenticated";
-      kill(130, 2, 3)(cluster);
+      killAndWait(130, 2, 3)(cluster);
     },
   },
   "one-of-two-down": {
     description: "One of two voters was killed.",
     status: "CRITICAL",
     size: 2,
-    inject: kill(130, 2),
+    inject: killAndWait(130, 2),
   },
   "all-down": {
     description: "All members were killed.",
     status: "UNKNOWN",
-    inject: kill(1, 1, 2, 3),
+    inject: killAndWait(1, 1, 2, 3),
   },
   "partition-seen-from-minority": {
     description: "m1 is partitioned, m2 and m3 have a quorum, and only m1 is queried.",
@@ -204,14 +204,14 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     options: { tickMs: 1000, electionMs: 10_000 },
     inject: (cluster) => {
       cluster.goMembers.add(3);
-      after(cluster, 31 * 60, () => cluster.world.network.isolate(3n));
+      injectAndWait(cluster, 31 * 60, () => cluster.world.network.isolate(3n));
     },
   },
   "previous-incarnation": {
     description: "m1 and m2 were restored with the old token. m3 returned with its old data.",
     status: "DEGRADED",
     inject(cluster) {
-      after(cluster, 6, () => {});
+      injectAndWait(cluster, 6, () => {});
       for (const node of [1, 2, 3]) cluster.kill(node);
       for (const node of [1, 2]) {
         const machine = cluster.world.machine(BigInt(node));
@@ -220,21 +220,22 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
         cluster.start(node);
       }
       assert.ok(cluster.awaitReady());
-      after(cluster, 20, () => cluster.start(3));
+      injectAndWait(cluster, 20, () => cluster.start(3));
     },
   },
   "partition-of-all": {
     description: "No member can reach any other.",
     status: "CRITICAL",
     inject: (cluster) =>
-      after(cluster, 130, () => {
+      injectAndWait(cluster, 130, () => {
         for (const id of [1n, 2n, 3n]) cluster.world.network.isolate(id);
       }),
   },
   "followers-disconnected": {
     description: "m2 and m3 cannot reach each other, but both reach the leader.",
     status: "DEGRADED",
-    inject: (cluster) => after(cluster, 10, () => cluster.world.network.partition([2n], [3n])),
+    inject: (cluster) =>
+      injectAndWait(cluster, 10, () => cluster.world.network.partition([2n], [3n])),
   },
   "split-brain": {
     description: "m1 was forced into a new cluster while m2 and m3 kept running.",
@@ -247,7 +248,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     flags: ["--endpoints=http://m1:2379,http://m2:2379"],
     inject: async (cluster) => {
       await forceM1(cluster);
-      kill(10, 3)(cluster);
+      killAndWait(10, 3)(cluster);
     },
   },
   "wrong-endpoint": {
@@ -262,7 +263,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     flags: ONLY_M1,
     inject: (cluster) => {
       cluster.stats.set(3, certificate(cluster, "member", "CN=m3", "/etc/etcd/peer.crt", -1));
-      after(cluster, 10, () => cluster.failProbes(1, 3, EXPIRED));
+      injectAndWait(cluster, 10, () => cluster.failProbes(1, 3, EXPIRED));
     },
   },
   "peer-certificates-all-expired": {
@@ -276,7 +277,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
           certificate(cluster, "member", `CN=m${node}`, "/etc/etcd/peer.crt", -1),
         );
       }
-      after(cluster, 10, () => {
+      injectAndWait(cluster, 10, () => {
         cluster.world.network.isolate(1n);
         for (const to of [2, 3]) cluster.failProbes(1, to, EXPIRED);
       });
@@ -340,12 +341,14 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   "memory-high": {
     description: "m2 is above the memory watermark for warnings, but below 90% of its limit.",
     status: "DEGRADED",
-    inject: (cluster) => after(cluster, 11, () => cluster.stats.set(2, { rssBytes: 1.6e9 })),
+    inject: (cluster) =>
+      injectAndWait(cluster, 11, () => cluster.stats.set(2, { rssBytes: 1.6e9 })),
   },
   "memory-exhausted": {
     description: "m2 is rejecting new keys for lack of memory.",
     status: "CRITICAL",
-    inject: (cluster) => after(cluster, 11, () => cluster.stats.set(2, { rssBytes: 1.76e9 })),
+    inject: (cluster) =>
+      injectAndWait(cluster, 11, () => cluster.stats.set(2, { rssBytes: 1.76e9 })),
   },
   "connections-nearly-exhausted": {
     description: "m1 has 950 of at most 1,000 connections.",
@@ -451,7 +454,8 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "The event loop has been stalling for 300 ms for 10 minutes.",
     status: "DEGRADED",
     size: 1,
-    inject: (cluster) => after(cluster, 600, () => cluster.setStats({ longestStallMs: 300 })),
+    inject: (cluster) =>
+      injectAndWait(cluster, 600, () => cluster.setStats({ longestStallMs: 300 })),
   },
   "leader-flapping": {
     description: "The leader has changed six times.",

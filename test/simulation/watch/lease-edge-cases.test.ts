@@ -56,7 +56,7 @@ function count(member: ServedMember): number {
 }
 
 /** Opens a keep-alive stream and collects the TTLs of its responses. */
-function renewer(member: Served): { renew: (id: bigint) => void; ttls: number[] } {
+function openKeepAlive(member: Served): { renew: (id: bigint) => void; ttls: number[] } {
   const ttls: number[] = [];
   const call = new FakeStream((message) => ttls.push(decodeLeaseKeepAliveResponse(message).ttl));
   const handler = member.open("/etcdserverpb.Lease/LeaseKeepAlive", call);
@@ -90,7 +90,7 @@ test("clients that renew without reading are charged for their memory and do not
     for (let count = 0; count < 10_000; count++) handler.onMessage(request, 0, request.length);
     return { call, handler };
   });
-  const { renew, ttls } = renewer(member);
+  const { renew, ttls } = openKeepAlive(member);
   renew(1n);
   member.world.runFor(1000);
   assert.deepEqual(ttls, [30]);
@@ -106,7 +106,7 @@ test("a renewal after a revoke reports that the lease does not exist", () => {
     const member = served();
     grant(member, 1n, 30);
     put(member, "k", 1n);
-    const { renew, ttls } = renewer(member);
+    const { renew, ttls } = openKeepAlive(member);
     if (isRenewedFirst) renew(1n);
     const revoke = member.call(REVOKE, encodeLeaseRevokeRequest({ id: 1n }));
     if (!isRenewedFirst) renew(1n);
@@ -126,7 +126,7 @@ test("a renewal after a revoke reports that the lease does not exist", () => {
 test("a renewal between expiry and its revoke does not bring the lease back", () => {
   const member = served();
   grant(member, 1n, 5);
-  const { renew, ttls } = renewer(member);
+  const { renew, ttls } = openKeepAlive(member);
   member.world.runUntil(() => member.member.leaseClock.remainingSeconds(lease(member)) === 0);
   renew(1n);
   member.world.runFor(2000);
@@ -147,7 +147,7 @@ test("the lock of a dead client is released after the TTL, not before", () => {
   member.invoke(path, lock(1n), decodeLockResponse);
   const waiting = member.call(path, lock(2n));
   // The client renews the lease one last time and then goes silent.
-  const { renew } = renewer(member);
+  const { renew } = openKeepAlive(member);
   member.world.runFor(4000);
   renew(1n);
   const renewedAtMs = member.world.nowMs;

@@ -38,14 +38,14 @@ test("a watcher that never reads uses bounded memory, and delays no other watche
   const member = served();
   const [stuck, other] = [client(member), client(member)];
   stuck.call.isFast = false;
-  const [late, early] = [stuck.watch({ key }), other.watch({ key })];
+  const [stuckWatch, otherWatch] = [stuck.watch({ key }), other.watch({ key })];
   member.world.runFor(100);
   const value = new Uint8Array(64 * 1024);
   const written = Array.from({ length: 200 }, () => {
     const revision = put(member, value);
     // The event arrives immediately, despite the stuck watcher.
     member.world.runFor(1);
-    assert.equal(revisions(early.received).at(-1), revision);
+    assert.equal(revisions(otherWatch.received).at(-1), revision);
     return revision;
   });
   const { maxStreamBytes, responseBytes } = defaultWatchLimits(0);
@@ -53,7 +53,7 @@ test("a watcher that never reads uses bounded memory, and delays no other watche
   stuck.call.isFast = true;
   stuck.call.read(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
-  assert.deepEqual(revisions(late.received), written);
+  assert.deepEqual(revisions(stuckWatch.received), written);
 });
 
 test("a watcher of a compacted revision is canceled with the compact revision", () => {
