@@ -127,6 +127,7 @@ test("a transaction costs as much as its more expensive branch", () => {
   };
   assert.equal(cost({}), 0);
   assert.equal(cost({ success: [{ requestRange: { key: bytes("k") } }] }), 0);
+  // Each put costs 256 bytes of overhead plus its one-byte key, plus its value.
   assert.equal(cost({ success: [put(10), put(20)], failure: [put(1)] }), 2 * 257 + 30);
   assert.equal(cost({ success: [put(1)], failure: [put(10), put(20)] }), 2 * 257 + 30);
   const nested = { requestTxn: { success: [put(5)], failure: [put(7), put(0)] } };

@@ -128,8 +128,9 @@ function verify(backend: Backend, model: Model): void {
 
 interface Tally {
   crashes: number;
-  /** Counts the crashes that lost the latest entries and those that did not. */
+  /** The number of restarts that recovered every entry. */
   complete: number;
+  /** The number of restarts that found the latest entries missing. */
   behind: number;
   defragmented: number;
 }

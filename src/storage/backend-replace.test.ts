@@ -36,7 +36,7 @@ class Fixture {
     });
   }
 
-  /** Opens a replacement database. */
+  /** Opens a database file as a store that can be passed to `replaceWith`. */
   store(path: string): Store {
     return openStore({ disk: this.disk, path });
   }

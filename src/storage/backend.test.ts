@@ -59,6 +59,7 @@ class Harness {
     const found: string[] = [];
     this.backend.scanRecords(fromMain, fromSub, (main, sub, tombstone, bytes, start, end) => {
       const mark = tombstone ? "t" : "";
+      // The revision key precedes the value. It has 17 bytes, or 18 for a tombstone.
       const key = Buffer.from(bytes.subarray(start - (tombstone ? 18 : 17), start));
       assert.equal(key.readBigUInt64BE(0), BigInt(main));
       assert.equal(key.readBigUInt64BE(9), BigInt(sub));
@@ -694,7 +695,7 @@ test("a snapshot stays complete when the file is truncated below its size", () =
     h.commit();
   };
   put(1, 200);
-  // Leaves free pages at the beginning, so that the last commit writes nothing at the end.
+  // Free pages at the beginning of the file, so that the last commit writes nothing at the end.
   for (let main = 1; main <= 100; main++) h.backend.deleteRecord(main, 0, false);
   h.commit();
   put(201, 3000);
@@ -842,7 +843,7 @@ test("after a crash, the database is usable during the freelist scan", () => {
   const differenceBytes = Math.abs(harness.backend.sizeInUseBytes - sizeInUseBytes);
   assert.ok(differenceBytes < sizeBytes / 20, `the size in use is off by ${differenceBytes} bytes`);
   harness.putRecord(4000, 0, "w".repeat(1000));
-  // A defragmentation waits for the free pages.
+  // A defragmentation waits until the scan has found the free pages.
   harness.defragment();
   assert.ok(harness.backend.sizeBytes < sizeBytes / 10);
   harness.commit();
@@ -856,7 +857,8 @@ test("a database written by etcd can be opened before its freelist scan complete
   const harness = new Harness(1, { freelistScanWaitMs: 0 });
   makeMostlyFree(harness);
   const { sizeBytes } = harness.backend;
-  // The harness reads the commit hint only for large files, so this file appears to be etcd's.
+  // Without `backgroundScanMinBytes: 0`, the backend ignores its commit hint in a file this small,
+  // so it treats the file like one that etcd wrote.
   harness.kill();
   assert.equal(harness.backend.sizeInUseBytes, sizeBytes);
   harness.backend.setSizeInUseEstimate(sizeBytes / 4);

@@ -333,6 +333,7 @@ test("a truncated message is malformed or a shorter valid message", () => {
       failures++;
     }
   }
+  // Only two prefixes are valid: the empty one, and the one that ends after `compare`.
   assert.equal(failures, whole.length - 2);
 });
 

@@ -56,6 +56,7 @@ function commit(store: Store, fill: Filler): Promise<void> {
   });
 }
 
+/** Maps each "bucket/key" to the entry's flags followed by its size: "06" is flags 0, 6 bytes. */
 function content(view: View): Map<string, string> {
   const entries = new Map<string, string>();
   for (const name of view.bucketNames()) {

@@ -1,5 +1,5 @@
-// Restarts a member under our client. Watches must resume without a gap, the session must keep its
-// lock, and calls must reconnect automatically.
+// Restarts a member while our client is connected to it. Watches must resume without a gap, the
+// session must keep its lock, and calls must reconnect automatically.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

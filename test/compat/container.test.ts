@@ -1,5 +1,6 @@
-// The kernel delivers a signal to a container's PID 1 only if it has a handler, so a member needs
-// one even during startup. `docker stop` sends SIGTERM, and SIGKILL ten seconds later.
+// The kernel delivers a signal to a container's PID 1 only if the process handles that signal, so a
+// member needs signal handlers even during startup. `docker stop` sends SIGTERM, and SIGKILL ten
+// seconds later.
 
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";

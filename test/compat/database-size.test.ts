@@ -1,5 +1,6 @@
-// Stores the same values in etcd and in Quorate, and compares the database sizes. The sizes in
-// between are covered by a model of bbolt's page splitting in src/storage/bolt/node.test.ts.
+// Stores the same values in etcd and in Quorate, and compares the database sizes. This test samples
+// value sizes. src/storage/bolt/node.test.ts covers the others with a model of bbolt's page
+// splitting.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -41,7 +42,7 @@ async function measure({ kv, maintenance }: Client, count: number, sizes: Sizes)
     }
     await kv.txn({ success });
   }
-  // Hash commits the pending batch.
+  // The Hash RPC commits the pending batch.
   await maintenance.hash({});
   const written = Number((await maintenance.status({})).dbSizeInUse);
   await maintenance.defragment({});

@@ -27,7 +27,8 @@ test("the table has every flag in etcd's help", () => {
   const help = spawnSync(stock, ["--help"], { encoding: "utf8" }).stdout;
   const names = [...help.matchAll(/^ {2}--([a-z0-9-]+)/gm)].map((match) => match[1]!);
   const inTable = new Set(FLAG_CASES.map(({ name }) => name));
-  // etcd's help lists the two discovery flags, but etcd no longer accepts them.
+  // etcd's help lists the two discovery flags, but etcd no longer accepts them. --version does not
+  // start a member.
   const others = ["version", "discovery", "discovery-proxy"];
   const missing = names.filter((name) => !inTable.has(name) && !others.includes(name));
   assert.deepEqual(missing, []);

@@ -71,7 +71,7 @@ async function writeUntilExit(client: Client, prefix: string): Promise<Set<strin
   return acknowledged;
 }
 
-/** Writes until the member exits, which may happen before it serves any request. */
+/** Writes over HTTP until `exited` settles. The member might exit before it serves any request. */
 async function load(ports: Ports, exited: Promise<unknown>): Promise<void> {
   const url = `http://127.0.0.1:${ports.client}/v3/kv/put`;
   const value = Buffer.from(VALUE).toString("base64");
@@ -99,7 +99,7 @@ async function verify(client: Client, acknowledged: ReadonlySet<string>): Promis
   assert.deepEqual(lost, []);
 }
 
-/** Waits until a member that cannot continue has exited. Returns its last log lines. */
+/** Waits until a member that cannot continue has exited. Returns the fatal error that it logged. */
 async function fatalErrorOf(member: MemberProcess, dataDir: string): Promise<string> {
   await member.waitForExit();
   const how = member.child.exitCode ?? member.child.signalCode!;
@@ -121,7 +121,10 @@ interface Setup {
   readonly flags: readonly string[];
 }
 
-/** Fills the disk under load, frees space, and checks that a restart loses no write. */
+/**
+ * Fills the disk under load, calls `addSpace`, and checks that a restart loses no write. `addSpace`
+ * returns the binary to restart with. Returns the fatal error of the first run.
+ */
 async function fillAndRecover(setup: Setup, addSpace: () => string): Promise<string> {
   const { program, dataDir, outside, ports, flags } = setup;
   const member = await MemberProcess.start(program, dataDir, ports, flags);

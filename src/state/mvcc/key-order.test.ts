@@ -3,6 +3,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { AbbreviatedKeys } from "./key-order.ts";
 
+/** A sorted list of keys. The base class keeps a four-byte abbreviation ("head") of each key. */
 class List extends AbbreviatedKeys {
   keys: string[] = [];
 
@@ -70,7 +71,7 @@ test("search agrees with a linear scan after any sequence of changes", () => {
         if (step.kind === "insert") {
           if (!list.keys.includes(step.key)) list.insert(step.key);
         } else if (step.kind === "replace") {
-          // The first keys of leaves are replaced by keys that keep the order.
+          // As with the first key of a leaf in `KeyOrder`, a replacement must keep the list sorted.
           const at = list.search(step.key, false);
           if (at < size) list.replace(at, step.key);
         } else if (size > 0 && step.kind === "remove") list.remove(step.at % size);

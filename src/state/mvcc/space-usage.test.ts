@@ -25,6 +25,7 @@ function scan(applied: AppliedState): Map<string, Scanned> {
       row = { liveBytes: 0, historyBytes: 0, keys: 0, historyRecords: 0, tombstones: 0 };
       result.set(directory, row);
     }
+    // A record's revision key has 17 bytes, plus a marker byte for a tombstone.
     const sizeBytes = end - start + (tombstone ? 18 : 17);
     const previous = newest.get(key);
     if (previous !== undefined) {
@@ -60,7 +61,10 @@ function rowOf(tree: PrefixTree, node: number): Scanned {
   };
 }
 
-/** Checks every node's counters against a full scan, aggregating folded directories. */
+/**
+ * Checks every node's counters against a full scan. A directory that has no node of its own counts
+ * toward the ancestor that it was folded into.
+ */
 function assertEqual(applied: AppliedState): void {
   const { spaceUsage } = applied.state.mvcc;
   const expected = new Map<number, Scanned>();

@@ -2,7 +2,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { PreviousRecordCache } from "./event-sender.ts";
 
-/** Returns how many of 1000 records stay cached when every `perArray` records share 1 MiB. */
+/**
+ * Adds 1000 records to the cache, and returns how many stay cached. Each group of `perArray`
+ * records shares one array of 1 MiB.
+ */
 function cachedCount(perArray: number): number {
   const previous = new PreviousRecordCache();
   const memory = new ArrayBuffer(1 << 20);

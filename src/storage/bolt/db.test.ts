@@ -17,7 +17,8 @@ function sourceOf(bytes: Uint8Array): PageSource {
 }
 
 /**
- * Returns a file with a freelist of these IDs at page 4. A large count goes in the first element.
+ * Returns a file with a freelist of these IDs at page 4. With `isEscaped`, the count is stored in
+ * the first element, as bbolt does when the count does not fit in the page header.
  */
 function fileWithFreelist(
   ids: readonly number[],

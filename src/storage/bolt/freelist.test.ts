@@ -17,7 +17,7 @@ const stepArbitrary: fc.Arbitrary<Step> = fc.record({
   pick: fc.nat(1000),
 });
 
-/** A model of a file whose states are sets of pages. */
+/** A model of a database file, in which each committed state is a set of pages. */
 class PageWorld {
   readonly freelist: Freelist;
   readonly #pins: { txid: number; pages: Set<number> }[] = [];

@@ -92,7 +92,8 @@ test("pages are filled to the requested size, and branches have at least two ele
           const withNext = sizeOf(node.inodes, from, end + 1);
           assert.ok(withNext > fillBytes || !node.isLeaf, "the next element would have fit");
         }
-        // The last element of a multi-page leaf is there only if that saves a page.
+        // A multi-page leaf includes its last element only if a separate leaf would take more
+        // pages.
         if (node.isLeaf && size > PAGE_SIZE && count > 1) {
           const pages = (a: number, b: number) => Math.ceil(sizeOf(node.inodes, a, b) / PAGE_SIZE);
           assert.ok(pages(from, end) < pages(from, end - 1) + pages(end - 1, end));

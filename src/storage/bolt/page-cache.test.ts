@@ -5,7 +5,7 @@ import { PageCache, ReadAhead } from "./page-cache.ts";
 
 const PAGE = 64;
 
-/** A file that counts reads. Each page contains its ID and a version. */
+/** Creates a file that counts its reads. Each page is filled with its ID modulo 200. */
 function setUp(pages: number) {
   const bytes = new Uint8Array(pages * PAGE);
   for (let id = 0; id < pages; id++) bytes.fill(id % 200, id * PAGE, (id + 1) * PAGE);
@@ -58,7 +58,7 @@ test("reading stops at the end of the file", () => {
 
 const valueSize = 9000;
 
-/** Returns a cache of a file with leaves of three pages and one record each. */
+/** Returns a cache for a file with a leaf at each ID. A leaf has three pages and one record. */
 function withOverflowLeaves(ids: readonly number[]): PageCache {
   const size = 4096;
   const file = new Uint8Array((ids.at(-1)! + 10) * size);

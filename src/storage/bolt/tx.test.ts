@@ -68,7 +68,7 @@ class TestDb {
     this.check();
   }
 
-  /** Returns the previous state, which is what opens if the newest meta page is corrupted. */
+  /** Returns the previous state, which `Db` falls back to if the newest meta page is corrupted. */
   older(): View {
     const bytes = this.file.bytes.slice();
     const at = (this.db.view.meta.txid % 2) * this.db.pageSize + 16;

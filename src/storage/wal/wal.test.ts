@@ -66,7 +66,7 @@ class Fixture {
     assert.ok(this.world.runUntil(() => done));
   }
 
-  /** Kills the process and returns what a new process reads. */
+  /** Returns what a new process would read if this process were killed now. */
   contents(from?: WalSnapshot): ReturnType<typeof readLog>["contents"] {
     return readLog(this.disk, "/m/wal", from ?? NO_SNAPSHOT).contents;
   }
@@ -185,8 +185,8 @@ describe("Wal", () => {
     const names = fixture.disk.list("/m/wal").filter((name) => name.endsWith(".wal"));
     assert.deepEqual(names.slice(0, 3), [
       "0000000000000000-0000000000000000.wal",
-      // The first segment is sparse, so the WAL rotates once a quarter of it is used and the next
-      // segment is preallocated.
+      // The first segment is sparse, not filled with zeros. The WAL therefore rotates early, once a
+      // quarter of the segment is used and the next segment has been preallocated.
       "0000000000000001-0000000000000004.wal",
       "0000000000000002-000000000000000c.wal",
     ]);
@@ -473,6 +473,7 @@ describe("Wal", () => {
     }
     const segments = listSegments(fixture.disk, "/m/wal");
     assert.ok(segments.length <= 3, `${segments.length} segments`);
+    // This purge does nothing, because a segment was recycled since the previous one.
     wal.purge(1);
     fixture.world.runFor(100);
     assert.deepEqual(listSegments(fixture.disk, "/m/wal"), segments);

@@ -1,7 +1,8 @@
-// Tests authentication in mixed Quorate and etcd clusters. Each member leads once while users are
-// changed and send requests to any member, with tokens that are valid on all members. All members
-// must end up with the same keys and byte-identical users, roles and auth revision, even those that
-// rejected some of the requests. The auth state must also survive a switch of binaries.
+// Tests authentication in mixed Quorate and etcd clusters. Each member leads once. Meanwhile, the
+// test changes users and sends their requests to random members, with tokens that are valid on all
+// members. Although some requests are rejected, all members must end up with the same keys and with
+// byte-identical users, roles and auth revision. The auth state must also survive a switch of
+// binaries.
 
 import { strict as assert } from "node:assert";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -37,7 +38,7 @@ const steps = fc.record({
   index: fc.nat(2),
 });
 
-/** Clients for each user and member, all using the token that one member issued. */
+/** One client per user and member. All of a user's clients share a token issued by one member. */
 class Users {
   readonly #clients: Client[] = [];
   readonly #byUser = new Map<string, Client[]>();
@@ -64,8 +65,9 @@ class Users {
 }
 
 /**
- * Quorate waits until it has applied the login. etcd waits only for the entry before it, so it may
- * briefly reject the token.
+ * Sends requests until the member accepts the client's token. Quorate must accept it immediately,
+ * because Quorate waits until it has applied the login. etcd waits only for the entry before the
+ * login, so it might briefly reject the token.
  */
 async function useToken(client: Client, { flavor }: MixedMember): Promise<void> {
   const isAccepted = async (): Promise<boolean> => {

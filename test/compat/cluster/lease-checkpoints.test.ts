@@ -31,7 +31,8 @@ test("etcd 3.7 and 3.6 apply our leader's lease checkpoints as no-ops", async ()
     }
     const { members } = await ours.cluster.memberList({ linearizable: true });
 
-    // Half of the TTL without a renewal triggers a checkpoint, and the renewal then resets it.
+    // After half of the TTL without a renewal, the leader checkpoints the remaining TTL. The next
+    // renewal must then append a raft entry that resets the checkpoint.
     const { id } = await ours.lease.leaseGrant({ ttl: 16 });
     const isPastHalf = async (): Promise<boolean> =>
       (await ours.lease.leaseTimeToLive({ id })).ttl < 7;

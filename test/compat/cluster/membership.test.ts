@@ -16,7 +16,10 @@ after(() => rmSync(root, { recursive: true, force: true }));
 
 const OPERATIONS = 300;
 
-/** The existing members and the joining one. etcd 3.6 cannot join a cluster of newer members. */
+/**
+ * The initial members, and the flavor of the members that join. etcd 3.6 cannot join a cluster of
+ * newer members.
+ */
 const pairs: readonly (readonly [readonly Flavor[], Flavor])[] = [
   [["3.6"], "ours"],
   [["ours"], "3.7"],

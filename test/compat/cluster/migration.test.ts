@@ -29,7 +29,7 @@ const FLAGS = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
 const root = mkdtempSync(join(tmpdir(), "quorate-migration-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** A 3.6 cluster cannot be migrated back, because its cluster version has risen by then. */
+/** A cluster cannot return to etcd 3.6, because the migration raises its cluster version. */
 for (const [version, rollsBack] of [
   ["3.7", true],
   ["3.6", false],

@@ -43,7 +43,10 @@ for (const flavors of variants(compositions, 1)) {
   });
 }
 
-/** Stops a member until the others have truncated their logs past it, so it needs a snapshot. */
+/**
+ * Stops `absent` until the others have truncated the entries that it lacks, and checks that it then
+ * catches up from a snapshot.
+ */
 async function assertSnapshot(
   cluster: MixedCluster,
   leader: MixedMember,

@@ -24,7 +24,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 const put = ({ kv }: Client, key: string): Promise<unknown> =>
   kv.put({ key: bytes(key), value: bytes("v") });
 
-/** Waits until all members have applied the change. */
+/** Waits until all members have applied the preceding writes, using linearizable reads. */
 async function awaitApplied(clients: readonly Client[]): Promise<void> {
   for (const { kv } of clients) await kv.range({ key: bytes("any") });
 }
@@ -37,6 +37,7 @@ test("Quorate enforces prefix quotas in a mixed cluster, and the members do not 
     for (const member of cluster.members) member.start();
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
     const [first, second, etcd] = clients as [Client, Client, Client];
+    // The value is "bytes:keys", so this quota allows two keys of any size.
     await etcd.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":2") });
     await awaitApplied(clients);
     await put(first, "/jobs/1");

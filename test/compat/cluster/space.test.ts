@@ -96,8 +96,8 @@ for (const [name, third] of [
       await absent.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
       const { kvs } = await clients[2]!.kv.range({ key: bytes("filled") });
       assert.equal(kvs[0]!.value.length, VALUE.length);
-      // Its file has not been defragmented, so it may have raised its own alarm while catching up,
-      // or may do so on the next put.
+      // The restarted member's file has not been defragmented, so that member might have raised its
+      // own alarm while catching up, or might do so on the next put.
       const { alarms } = await clients[2]!.maintenance.alarm({ action: AlarmAction.GET });
       assert.ok(alarms.every(({ memberID }) => memberID === absent.config.id));
       await clients[2]!.maintenance.defragment();

@@ -14,6 +14,7 @@ import type { Item } from "./transcript.ts";
 import { listTranscripts, readTranscript, runTranscripts } from "./transcripts.ts";
 
 const hasGo = spawnSync("go", ["version"]).status === 0;
+/** Each entry lists the binaries that are stock. The remaining binaries are ours. */
 const combinations = hasGo ? variants(["etcdctl,etcdutl", "", "etcd"], 1) : [""];
 
 const ADVICE = "Match etcd's output, or give the reason in test/compat/golden/known-differences.md";
