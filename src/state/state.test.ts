@@ -53,18 +53,18 @@ test("a received snapshot is loaded in small steps while reads see the old state
   };
   const s = new AppliedState();
   s.put("old", "1");
-  const keys = s.state.prepareReplacement(store);
+  const loader = s.state.prepareReplacement(store);
   let steps = 0;
-  for (let read = 0; !keys.step(100); steps++) {
-    assert.ok(keys.recordCount - read <= 100 && visited <= 500);
-    read = keys.recordCount;
+  for (let read = 0; !loader.step(100); steps++) {
+    assert.ok(loader.recordCount - read <= 100 && visited <= 500);
+    read = loader.recordCount;
     visited = 0;
     const { mvcc, leases, authStore } = s.state;
     assert.deepEqual([s.keys(), mvcc.currentRevision, leases.count], [["old"], 2, 0]);
     assert.equal(authStore.userNames.length, 0);
   }
   assert.ok(steps > 30);
-  s.state.replace(keys);
+  s.state.replace(loader);
   assert.equal(s.state.authStore.userNames.length, 3000);
   assert.equal(s.state.authStore.revision, 3001);
   assert.equal(s.state.leases.count, 3000);
@@ -81,7 +81,7 @@ test("a backup restored with --bump-revision has an empty record and a pending c
   s.put("a", "1");
   s.put("a", "2");
   const bumped = 1_000_000_003;
-  s.store.reserveRecord(bumped, 0, false, 0);
+  s.store.reserveRecord(bumped, 0, /* tombstone */ false, 0);
   s.store.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(bumped, 0));
   const restored = s.restarted();
   assert.equal(restored.state.mvcc.currentRevision, bumped);
@@ -96,7 +96,7 @@ test("a backup restored with --bump-revision has an empty record and a pending c
 
 test("records of revision 0 are ignored", () => {
   const store = new MemoryStore();
-  store.reserveRecord(0, 0, false, 0);
+  store.reserveRecord(0, 0, /* tombstone */ false, 0);
   assert.equal(State.open(stateOptions(store)).mvcc.index.keyCount, 0);
 });
 

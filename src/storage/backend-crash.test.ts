@@ -19,7 +19,7 @@ const CRASHES_PER_SEED = 6;
 
 type Change =
   | { readonly kind: "record"; readonly sub: number; readonly value: string }
-  | { readonly kind: "forget"; readonly main: number; readonly sub: number }
+  | { readonly kind: "deleteRecord"; readonly main: number; readonly sub: number }
   | { readonly kind: "put"; readonly key: string; readonly value: string }
   | { readonly kind: "delete"; readonly key: string };
 
@@ -31,7 +31,7 @@ class Model {
   apply(index: number, changes: readonly Change[]): void {
     for (const change of changes) {
       if (change.kind === "record") this.records.set(`${index}.${change.sub}`, change.value);
-      if (change.kind === "forget") this.records.delete(`${change.main}.${change.sub}`);
+      if (change.kind === "deleteRecord") this.records.delete(`${change.main}.${change.sub}`);
       if (change.kind === "put") this.entries.set(change.key, change.value);
       if (change.kind === "delete") this.entries.delete(change.key);
     }
@@ -72,7 +72,7 @@ class Log {
         const old = this.entries[index - age - 1];
         for (const change of old ?? []) {
           if (change.kind !== "record") continue;
-          changes.push({ kind: "forget", main: index - age, sub: change.sub });
+          changes.push({ kind: "deleteRecord", main: index - age, sub: change.sub });
         }
       }
     }
@@ -88,21 +88,21 @@ function dedupe(changes: readonly Change[], before: readonly (readonly Change[])
   const gone = new Set<string>();
   for (const entry of before.slice(-100)) {
     for (const change of entry) {
-      if (change.kind === "forget") gone.add(`${change.main}.${change.sub}`);
+      if (change.kind === "deleteRecord") gone.add(`${change.main}.${change.sub}`);
     }
   }
   return changes.filter(
-    (change) => change.kind !== "forget" || !gone.has(`${change.main}.${change.sub}`),
+    (change) => change.kind !== "deleteRecord" || !gone.has(`${change.main}.${change.sub}`),
   );
 }
 
 function applyEntry(backend: Backend, index: number, changes: readonly Change[]): void {
   for (const change of changes) {
     if (change.kind === "record") {
-      const at = backend.reserveRecord(index, change.sub, false, change.value.length);
+      const at = backend.reserveRecord(index, change.sub, /* tombstone */ false, change.value.length);
       backend.recordBuffer.set(Buffer.from(change.value), at);
     }
-    if (change.kind === "forget") backend.deleteRecord(change.main, change.sub, false);
+    if (change.kind === "deleteRecord") backend.deleteRecord(change.main, change.sub, /* tombstone */ false);
     if (change.kind === "put") {
       backend.put("lease", Buffer.from(change.key), Buffer.from(change.value));
     }

@@ -79,7 +79,7 @@ test("the new contents are visible immediately, and uncommitted changes are drop
   backend.commit(() => called.push("commit"));
   put(backend, "more", 12);
   backend.commit(() => called.push("later commit"));
-  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), () => true, done));
+  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done));
   assert.equal(contentOf(backend), "new");
   assert.equal(backend.appliedIndex, 50);
   assert.equal(backend.durableAppliedIndex, 50);
@@ -94,7 +94,7 @@ test("a defragmentation waiting for the old file's freelist completes on the new
   const fixture = new Fixture();
   fixture.make("/data/new", "new", 50);
   const killed = fixture.open("/data/killed");
-  for (let main = 1; main < 4000; main++) killed.reserveRecord(main, 0, false, 1000);
+  for (let main = 1; main < 4000; main++) killed.reserveRecord(main, 0, /* tombstone */ false, 1000);
   fixture.wait((done) => killed.commit(done));
   replaceFile(fixture.disk, "/data/db", fileContent(fixture.disk, "/data/killed"));
   const backend = fixture.open("/data/db", { freelistScanWaitMs: 0 });
@@ -103,7 +103,7 @@ test("a defragmentation waiting for the old file's freelist completes on the new
     const replace = (): void =>
       backend.replaceWith(
         fixture.store("/data/new"),
-        () => true,
+        /* isUnused */ () => true,
         () => {},
       );
     backend.commit(replace);
@@ -152,7 +152,7 @@ test("a hard link to the replaced database keeps the old contents", () => {
   put(backend, "old", 10);
   fixture.wait((done) => backend.commit(done));
   fixture.world.machine(1n).disk.link("/data/db", "/data/kept");
-  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), () => true, done));
+  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done));
   fixture.world.runFor(1000);
   assert.equal(contentOf(fixture.open("/data/kept")), "old");
 });
@@ -168,7 +168,7 @@ test("a defragmentation continues on the replacement database", () => {
     result = String(error);
   });
   fixture.world.runFor(0.01);
-  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), () => true, done));
+  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done));
   assert.equal(result, "running");
   fixture.world.runFor(1000);
   assert.equal(result, "null");

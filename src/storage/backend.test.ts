@@ -167,7 +167,7 @@ test("records are found in the open batch, in the batch being committed, and on 
   h.putRecord(2, 0, "a");
   h.putRecord(3, 0, "b");
   h.putRecord(3, 1, "c");
-  h.putRecord(4, 0, "key", true);
+  h.putRecord(4, 0, "key", /* tombstone */ true);
   check();
   h.until((done) => {
     h.backend.commit(done);
@@ -209,7 +209,7 @@ test("a record can be deleted from the open batch, the committing batch and the 
   for (const main of [4, 5]) h.putRecord(main, 0, "y");
   h.backend.commit();
   h.putRecord(6, 0, "z");
-  h.putRecord(7, 0, "z", true);
+  h.putRecord(7, 0, "z", /* tombstone */ true);
   for (const [main, sub] of [
     [1, 0],
     [1, 1],
@@ -217,10 +217,10 @@ test("a record can be deleted from the open batch, the committing batch and the 
     [4, 0],
     [6, 0],
   ] as const) {
-    h.backend.deleteRecord(main, sub, false);
+    h.backend.deleteRecord(main, sub, /* tombstone */ false);
     assert.equal(h.getRecord(main, sub), undefined);
   }
-  h.backend.deleteRecord(7, 0, true);
+  h.backend.deleteRecord(7, 0, /* tombstone */ true);
   const expected = ["2.0=x", "3.0=x", "3.1=x", "5.0=y"];
   assert.deepEqual(h.records(), expected);
   h.commit();
@@ -244,7 +244,7 @@ test("views keep their content while other records are written and committed", (
     if (main % 20 === 0) h.commit();
     if (main > 20) {
       take(main - 20, String(main - 20).repeat(100));
-      h.backend.deleteRecord(main - 20, 0, false);
+      h.backend.deleteRecord(main - 20, 0, /* tombstone */ false);
     }
   }
   h.commit();
@@ -268,7 +268,7 @@ test("the applied index is stored in the same commit as the changes", () => {
     h.backend.setApplied(6, 2);
     assert.equal(h.backend.durableAppliedIndex, 0);
   });
-  assert.equal(h.backend.durableAppliedIndex, 5, "entry 6 was applied after the cut");
+  assert.equal(h.backend.durableAppliedIndex, 5, "entry 6 was applied after the commit began");
   assert.equal(h.backend.appliedIndex, 6);
   assert.deepEqual(h.backend.get("meta", MetaKey.consistentIndex), uint64Bytes(5));
   h.disk.kill();
@@ -310,7 +310,7 @@ test("a batch is committed after an interval, or when it is large or has many ch
   assert.equal(h.backend.durableAppliedIndex, 11, "ten changes");
   for (let sub = 0; sub < 9; sub++) h.putRecord(12, sub, "x".repeat(1 << 20));
   h.world.runFor(10);
-  assert.equal(h.backend.durableAppliedIndex, 11, "a batch is never cut within an entry");
+  assert.equal(h.backend.durableAppliedIndex, 11, "a commit never includes part of an entry");
   h.backend.setApplied(12, 1);
   h.world.runFor(50);
   assert.equal(h.backend.durableAppliedIndex, 12);
@@ -529,7 +529,7 @@ test("a snapshot is a complete database and is unaffected by later writes", () =
   const snapshot = h.snapshot();
   const expected = h.records();
   assert.equal(h.backend.readTxCount, 2);
-  for (let main = 1; main <= 300; main++) h.backend.deleteRecord(main, 0, false);
+  for (let main = 1; main <= 300; main++) h.backend.deleteRecord(main, 0, /* tombstone */ false);
   h.commit();
   for (let main = 301; main <= 900; main++) h.putRecord(main, 0, "other ".repeat(40));
   h.commit();
@@ -608,7 +608,7 @@ test("defragmentation reclaims free pages and preserves the contents", () => {
   for (let i = 0; i < 1000; i++) h.backend.put("lease", bytes(`lease ${i}`), bytes("x".repeat(50)));
   h.backend.setApplied(5000, 3);
   h.commit();
-  for (let main = 1; main <= 4500; main++) h.backend.deleteRecord(main, 0, false);
+  for (let main = 1; main <= 4500; main++) h.backend.deleteRecord(main, 0, /* tombstone */ false);
   for (let i = 0; i < 900; i++) h.backend.delete("lease", bytes(`lease ${i}`));
   h.commit();
   const [records, leases, hash] = [h.records(), h.entries("lease"), h.hash()];
@@ -648,7 +648,7 @@ test("writes continue during a defragmentation", () => {
       const old = main - 1000;
       if (records.has(old) && old % 3 === 0) {
         records.delete(old);
-        h.backend.deleteRecord(old, 0, false);
+        h.backend.deleteRecord(old, 0, /* tombstone */ false);
       }
       h.backend.setApplied(main, 1);
     };
@@ -696,10 +696,10 @@ test("a snapshot stays complete when the file is truncated below its size", () =
   };
   put(1, 200);
   // Free pages at the beginning of the file, so that the last commit writes nothing at the end.
-  for (let main = 1; main <= 100; main++) h.backend.deleteRecord(main, 0, false);
+  for (let main = 1; main <= 100; main++) h.backend.deleteRecord(main, 0, /* tombstone */ false);
   h.commit();
   put(201, 3000);
-  for (let main = 201; main <= 3000; main++) h.backend.deleteRecord(main, 0, false);
+  for (let main = 201; main <= 3000; main++) h.backend.deleteRecord(main, 0, /* tombstone */ false);
   const snapshot = h.snapshot();
   const expected = h.records();
   h.defragment();
@@ -719,12 +719,12 @@ test("a second defragmentation also reclaims pages freed during the first", () =
   const h = new Harness();
   for (let main = 1; main <= 3000; main++) h.putRecord(main, 0, "value ".repeat(100));
   h.commit();
-  for (let main = 1; main <= 1000; main++) h.backend.deleteRecord(main, 0, false);
+  for (let main = 1; main <= 1000; main++) h.backend.deleteRecord(main, 0, /* tombstone */ false);
   const called: string[] = [];
   h.backend.defragment((error) => called.push(`first ${error}`));
   h.world.runFor(1);
   assert.equal(called.length, 0);
-  for (let main = 1001; main <= 2900; main++) h.backend.deleteRecord(main, 0, false);
+  for (let main = 1001; main <= 2900; main++) h.backend.deleteRecord(main, 0, /* tombstone */ false);
   h.until((done) =>
     h.backend.defragment((error) => {
       called.push(`second ${error}`);
@@ -795,7 +795,7 @@ test("a backend that is being closed starts no defragmentation", () => {
   }
 });
 
-test("one batch may have many changes of a small bucket", () => {
+test("one batch can hold many changes to a bucket other than the key bucket", () => {
   const h = new Harness();
   const id = (i: number) => Buffer.from(uint64Bytes(BigInt(i) * 0x9e3779b97f4a7c15n));
   for (let i = 0; i < 20_000; i++) h.backend.put(Bucket.lease, id(i), uint64Bytes(i));
@@ -826,7 +826,7 @@ test("closing an unchanged database writes nothing, so it works on a full disk",
 function makeMostlyFree(harness: Harness): void {
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
-  for (let main = 2; main < 3900; main++) harness.backend.deleteRecord(main, 0, false);
+  for (let main = 2; main < 3900; main++) harness.backend.deleteRecord(main, 0, /* tombstone */ false);
   harness.commit();
 }
 
@@ -889,7 +889,7 @@ test("corruption found by the background scan is fatal without a corruption hand
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
   harness.kill(() => {
-    const db = new Db(harness.disk.open(PATH, { mode: "read" }), false);
+    const db = new Db(harness.disk.open(PATH, { mode: "read" }), /* loadsFreelist */ false);
     const page = db.cache.page(db.view.bucket(Bucket.key)!.header.root).child(1);
     harness.disk.flipBit(PATH, 8 * 4096 * page);
   });

@@ -56,7 +56,7 @@ test("a large batch spans several blocks", () => {
   const batch = new RecordBatch(chunks);
   const count = 40_000;
   for (let sub = 0; sub < count; sub++) {
-    const at = batch.reserve(7, sub, false, 1);
+    const at = batch.reserve(7, sub, /* tombstone */ false, 1);
     chunks.bytes[at] = sub & 255;
   }
   assert.deepEqual([batch.count, batch.firstRevision, batch.lastRevision], [count, 7, 7]);
@@ -79,13 +79,13 @@ function isNext(
 
 test("a record with a non-increasing revision is an error", () => {
   const batch = new RecordBatch(new ChunkAllocator());
-  batch.reserve(5, 1, false, 0);
+  batch.reserve(5, 1, /* tombstone */ false, 0);
   for (const [main, sub] of [
     [5, 1],
     [5, 0],
     [4, 9],
   ] as const) {
-    assert.throws(() => batch.reserve(main, sub, false, 0), /record revision is not increasing/);
+    assert.throws(() => batch.reserve(main, sub, /* tombstone */ false, 0), /record revision is not increasing/);
   }
-  batch.reserve(5, 2, true, 0);
+  batch.reserve(5, 2, /* tombstone */ true, 0);
 });

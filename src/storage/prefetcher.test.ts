@@ -24,7 +24,7 @@ test("a page that was missed twice is fetched once, and the next attempt succeed
   assert.deepEqual([results, fetches], [[false, false, true], []]);
 });
 
-test("four fetches run at a time, and each reader continues once with its page", () => {
+test("four fetches run at a time, and each reader resumes once, after its page is fetched", () => {
   const { fetches, prefetcher, attempt } = cold();
   const pages = [...Array(20).keys()];
   const continued: number[] = [];

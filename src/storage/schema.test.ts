@@ -9,7 +9,7 @@ test("the key of a record is main, '_', sub, and 't' for a tombstone", () => {
     "00000000000000025f0000000000000001",
   );
   assert.equal(
-    Buffer.from(revisionBytes(2 ** 40 + 5, 0, true)).toString("hex"),
+    Buffer.from(revisionBytes(2 ** 40 + 5, 0, /* tombstone */ true)).toString("hex"),
     "00000100000000055f000000000000000074",
   );
   assert.throws(() => readRevision(new Uint8Array(17)), /CorruptionError: malformed revision/);
@@ -23,7 +23,7 @@ test("revisions round-trip and sort in byte order", () => {
       assert.deepEqual(readRevision(a), { main, sub });
       const order = Math.sign(main - otherMain) || Math.sign(sub - otherSub);
       assert.equal(Buffer.compare(a, b), order);
-      assert.equal(Buffer.compare(a, revisionBytes(main, sub, true)), -1);
+      assert.equal(Buffer.compare(a, revisionBytes(main, sub, /* tombstone */ true)), -1);
     }),
   );
 });

@@ -53,7 +53,7 @@ class Database {
     backend.put(Bucket.cluster, latin1Bytes("changed"), latin1Bytes(`${this.#revision}`));
     backend.put(Bucket.cluster, latin1Bytes("deleted"), latin1Bytes("soon"));
     this.wait((done) => backend.commit(done));
-    backend.deleteRecord(this.#revision - count + 1, 0, false);
+    backend.deleteRecord(this.#revision - count + 1, 0, /* tombstone */ false);
     backend.delete(Bucket.cluster, latin1Bytes("deleted"));
     this.wait((done) => backend.commit(done));
   }
@@ -117,7 +117,7 @@ test("every flipped bit that changes the content is detected", () => {
     if (bytes.subarray(at - 4, at + 8).every((byte) => byte === bytes[at])) continue;
     const mask = 1 << ((at * 5) % 8);
     bytes[at]! ^= mask;
-    const corrupted = new Db(source, false).view;
+    const corrupted = new Db(source, /* loadsFreelist */ false).view;
     if (Job.runSync(verifySteps(source, corrupted)).problems.length > 0) detected++;
     else assert.ok(entriesOf(corrupted) === content, `byte ${at} changed the content unnoticed`);
     bytes[at]! ^= mask;

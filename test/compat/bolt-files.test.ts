@@ -147,7 +147,7 @@ test("files written by bbolt can be read and changed", async () => {
   }
 });
 
-test("the free pages found by a scan equal the freelist that bbolt wrote", async () => {
+test("after our first commit, a scan finds that the pages of bbolt's freelist are free", async () => {
   const path = newPath();
   const options = ["--write-mode", "rnd", "--value-size", "3000", "--count", "2000"];
   tool(bbolt, "bench", "--work", "--path", path, "--batch-size", "100", ...options);
@@ -200,7 +200,7 @@ class Session {
       Buffer.from([0x10, 2, 0x18, 2, 0x20, 1, 0x2a, value.length]),
       Buffer.from(value),
     ]);
-    const at = this.backend.reserveRecord(main, sub, false, record.length);
+    const at = this.backend.reserveRecord(main, sub, /* tombstone */ false, record.length);
     this.backend.recordBuffer.set(record, at);
   }
 
@@ -247,7 +247,7 @@ test("etcdutl accepts our database, its snapshots, and the file after a defragme
   session.backend.setConfState(Buffer.from('{"voters":[1],"auto_leave":false}'));
   session.backend.setApplied(2999, 2);
   await session.commit();
-  for (let main = 2; main < 2000; main++) session.backend.deleteRecord(main, 0, false);
+  for (let main = 2; main < 2000; main++) session.backend.deleteRecord(main, 0, /* tombstone */ false);
   const snapshot = await session.snapshot();
   const image = new Uint8Array(snapshot.sizeBytes);
   assert.equal(snapshot.read(0, image), image.length);
@@ -280,7 +280,7 @@ test("we can read the file after etcdutl has defragmented or hashed it", async (
     session.putRecord(main, 0, `key ${main}`, "v".repeat(100));
   session.backend.setApplied(7, 2);
   await session.commit();
-  for (let main = 2; main < 4000; main++) session.backend.deleteRecord(main, 0, false);
+  for (let main = 2; main < 4000; main++) session.backend.deleteRecord(main, 0, /* tombstone */ false);
   const hash = await session.hash();
   await session.close();
   const copy = newPath();

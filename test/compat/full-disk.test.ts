@@ -102,9 +102,9 @@ async function verify(client: Client, acknowledged: ReadonlySet<string>): Promis
 /** Waits until a member that cannot continue has exited. Returns the fatal error that it logged. */
 async function fatalErrorOf(member: MemberProcess, dataDir: string): Promise<string> {
   await member.waitForExit();
-  const how = member.child.exitCode ?? member.child.signalCode!;
+  const exitStatus = member.child.exitCode ?? member.child.signalCode!;
   const text = readFileSync(`${dataDir}.log`, "utf8");
-  return assertFatalError({ exitStatus: how, text });
+  return assertFatalError({ exitStatus, text });
 }
 
 function removeLog(dataDir: string): void {

@@ -16,7 +16,7 @@ class List extends AbbreviatedKeys {
   }
 
   insert(key: string): void {
-    const at = this.search(key, false);
+    const at = this.search(key, /* isUpperBound */ false);
     this.keys.splice(at, 0, key);
     this.insertHead(at, key);
   }
@@ -50,8 +50,8 @@ function check(list: List, probes: readonly string[]): void {
   for (const probe of [...probes, ...list.keys]) {
     const below = list.keys.filter((other) => other < probe).length;
     const notAbove = list.keys.filter((other) => other <= probe).length;
-    assert.equal(list.search(probe, false), below);
-    assert.equal(list.search(probe, true), notAbove);
+    assert.equal(list.search(probe, /* isUpperBound */ false), below);
+    assert.equal(list.search(probe, /* isUpperBound */ true), notAbove);
   }
 }
 
@@ -72,7 +72,7 @@ test("search agrees with a linear scan after any sequence of changes", () => {
           if (!list.keys.includes(step.key)) list.insert(step.key);
         } else if (step.kind === "replace") {
           // As with the first key of a leaf in `KeyOrder`, a replacement must keep the list sorted.
-          const at = list.search(step.key, false);
+          const at = list.search(step.key, /* isUpperBound */ false);
           if (at < size) list.replace(at, step.key);
         } else if (size > 0 && step.kind === "remove") list.remove(step.at % size);
         else if (size > 0) list.cut(1 + ((step as { at: number }).at % size));
@@ -91,6 +91,6 @@ test("search reads few full keys when all keys share a long prefix", () => {
     reads++;
     return keyAt(at);
   };
-  for (let at = 0; at < 50; at++) list.search(`/registry/pods/default/name-${at + 100}`, false);
+  for (let at = 0; at < 50; at++) list.search(`/registry/pods/default/name-${at + 100}`, /* isUpperBound */ false);
   assert.ok(reads <= 50 * 3, `50 searches read ${reads} keys`);
 });

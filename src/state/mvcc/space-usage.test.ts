@@ -145,9 +145,9 @@ function run(steps: readonly Step[], options: { checksEach: boolean }): void {
         applied.revoke(lease);
         break;
       case "reopen": {
-        const keys = applied.state.prepareReplacement(applied.store);
-        while (!keys.step(7));
-        applied.state.replace(keys);
+        const loader = applied.state.prepareReplacement(applied.store);
+        while (!loader.step(7));
+        applied.state.replace(loader);
         break;
       }
       case "restart":
@@ -196,7 +196,7 @@ test("after repeated pruning, sums are exact and large prefixes keep their nodes
   assertEqual(applied);
   assert.ok(
     spaceUsage.tree.findExact("/locks/again/") !== undefined,
-    "an empty closed node must reopen",
+    "a pruned node must accept children again once it is empty",
   );
 });
 

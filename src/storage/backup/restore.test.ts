@@ -67,7 +67,7 @@ class Fixture {
     };
     put(2, "a", "1");
     put(3, "b", "2");
-    put(4, "b", "", true);
+    put(4, "b", "", /* tombstone */ true);
     backend.put(Bucket.members, bytesOf("abc"), bytesOf("old"));
     backend.put(Bucket.membersRemoved, bytesOf("def"), bytesOf("removed"));
     backend.put(Bucket.meta, MetaKey.storageVersion, bytesOf("3.7.0"));
@@ -122,7 +122,7 @@ describe("backupStatus", () => {
     assert.equal(status.totalSizeBytes, store.db.sizeBytes);
   });
 
-  it("changes its hash with any value", () => {
+  it("reports a different hash after a write to the cluster bucket", () => {
     const hashOf = (fixture: Fixture): number =>
       backupStatus(openDatabase(fixture.disk.open("/b/x", { mode: "read" }))).hash;
     const fixture = new Fixture();

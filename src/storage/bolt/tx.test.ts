@@ -134,7 +134,7 @@ test("a new file is empty and valid", () => {
   assert.equal(store.db.view.bucket("key"), undefined);
 });
 
-test("committed entries are found, also after reopening the file", () => {
+test("committed entries are found, even after reopening the file", () => {
   const store = new TestDb();
   store.commit((tx) => put(tx, "meta", "a", "1"));
   store.commit((tx) => {
@@ -567,7 +567,7 @@ function assertContent(view: View, expected: Map<string, string>): void {
   assert.deepEqual([...content(view, "key")], inOrder);
 }
 
-test("medium-sized values are paired again after every other one is deleted", () => {
+test("medium-sized values are packed two per leaf again after every second value is deleted", () => {
   const keyOf = (i: number): string => String(i).padStart(4, "0");
   for (const [valueBytes, pagesPerPair] of [
     [1950, 1],

@@ -54,7 +54,7 @@ class Fixture {
 
   append(wal: Wal, group: WalEntry[], state: { term: number; vote: bigint; commit: number }): void {
     let isDone = false;
-    wal.append(group, state, true, (error) => {
+    wal.append(group, state, /* mustSync */ true, (error) => {
       assert.equal(error, null);
       isDone = true;
     });
@@ -95,9 +95,9 @@ describe("Wal.resetToSnapshot", () => {
     const wal = fixture.begin();
     const done: string[] = [];
     wal.saveSnapshot({ index: 80, term: 2, confState }, () => done.push("record"));
-    wal.resetToSnapshot(BASE, AFTER, () => done.push("over"));
+    wal.resetToSnapshot(BASE, AFTER, () => done.push("reset"));
     assert.ok(fixture.world.runUntil(() => done.length === 2));
-    assert.deepEqual(done, ["record", "over"]);
+    assert.deepEqual(done, ["record", "reset"]);
     wal.close();
     const { disk, directory } = fixture.options();
     assert.deepEqual(
@@ -110,11 +110,11 @@ describe("Wal.resetToSnapshot", () => {
     const fixture = new Fixture(1);
     const wal = fixture.begin();
     const done: string[] = [];
-    wal.append(entries(121, 121, 2), undefined, true, () => done.push("entry"));
+    wal.append(entries(121, 121, 2), undefined, /* mustSync */ true, () => done.push("entry"));
     wal.saveSnapshot({ index: 80, term: 2, confState }, () => done.push("waiting"));
     assert.ok(fixture.world.runUntil(() => done.includes("entry")));
-    wal.resetToSnapshot(BASE, AFTER, () => done.push("over"));
-    wal.saveSnapshot({ index: 85, term: 2, confState }, () => done.push("behind"));
+    wal.resetToSnapshot(BASE, AFTER, () => done.push("reset"));
+    wal.saveSnapshot({ index: 85, term: 2, confState }, () => done.push("queued after the reset"));
     assert.ok(fixture.world.runUntil(() => done.length === 4));
     wal.saveSnapshot({ index: 90, term: 2, confState }, () => done.push("late"));
     assert.ok(fixture.world.runUntil(() => done.length === 5));

@@ -141,13 +141,13 @@ describe("Wal", () => {
     const wal = fixture.create();
     fixture.append(wal, [entry(1)], state(1, 0));
     const written = fixture.disk.calls.write;
-    fixture.append(wal, [], state(1, 1), false);
+    fixture.append(wal, [], state(1, 1), /* mustSync */ false);
     assert.equal(fixture.disk.calls.write, written);
     assert.deepEqual(fixture.contents().hardState, state(1, 0));
     fixture.append(wal, [entry(2)]);
     assert.equal(fixture.disk.calls.write, written + 1);
     assert.deepEqual(fixture.contents().hardState, state(1, 1));
-    fixture.append(wal, [], state(1, 2), false);
+    fixture.append(wal, [], state(1, 2), /* mustSync */ false);
     wal.close();
     assert.deepEqual(fixture.contents().hardState, state(1, 2));
   });
@@ -157,7 +157,7 @@ describe("Wal", () => {
       const fixture = new Fixture();
       const wal = fixture.create();
       fixture.append(wal, [entry(1)], state(1, 0));
-      fixture.append(wal, [], state(1, 1), false);
+      fixture.append(wal, [], state(1, 1), /* mustSync */ false);
       fixture.disk.failAt(call, 1, "ENOSPC");
       wal.close();
       assert.deepEqual(fixture.warnings, ["failed to save the commit index at shutdown"]);
@@ -169,7 +169,7 @@ describe("Wal", () => {
     const fixture = new Fixture();
     const wal = fixture.create();
     const written = fixture.disk.calls.write;
-    fixture.append(wal, [], state(1, 0), true);
+    fixture.append(wal, [], state(1, 0), /* mustSync */ true);
     assert.deepEqual(fixture.contents().hardState, state(1, 0));
     fixture.append(wal, [entry(1), entry(2), entry(3)], state(1, 1));
     assert.equal(fixture.disk.calls.write, written + 2);
@@ -232,7 +232,7 @@ describe("Wal", () => {
     fixture.append(wal, [entry(1)], state(7, 1));
     for (let index = 2; index <= 20; index++) fixture.append(wal, [entry(index, 7, 500)]);
     fixture.saveSnapshot(wal, { index: 19, term: 7, confState });
-    fixture.append(wal, [], state(7, 19), false);
+    fixture.append(wal, [], state(7, 19), /* mustSync */ false);
     for (let index = 21; index <= 40; index++) fixture.append(wal, [entry(index, 7, 500)]);
     wal.release(19);
     wal.purge(1);
@@ -263,19 +263,19 @@ describe("Wal", () => {
     const fixture = new Fixture();
     const wal = fixture.create();
     const seen: string[] = [];
-    wal.append([entry(1)], undefined, true, () => {
+    wal.append([entry(1)], undefined, /* mustSync */ true, () => {
       seen.push("append 1");
-      wal.append([entry(2)], undefined, true, () => seen.push("append 2"));
+      wal.append([entry(2)], undefined, /* mustSync */ true, () => seen.push("append 2"));
     });
     assert.throws(
-      () => wal.append([entry(2)], undefined, true, () => {}),
+      () => wal.append([entry(2)], undefined, /* mustSync */ true, () => {}),
       /WAL append while closed or while another append is in progress/,
     );
     wal.saveSnapshot({ index: 1, term: 1, confState }, () => seen.push("snapshot 1"));
     assert.throws(() => wal.close(), /WAL closed while an append is in progress/);
     fixture.world.runFor(100);
     wal.saveSnapshot({ index: 2, term: 1, confState }, () => seen.push("snapshot 2"));
-    wal.append([entry(3)], state(1, 2), true, () => seen.push("append 3"));
+    wal.append([entry(3)], state(1, 2), /* mustSync */ true, () => seen.push("append 3"));
     wal.saveSnapshot({ index: 3, term: 1, confState }, () => seen.push("snapshot 3"));
     fixture.world.runFor(100);
     assert.deepEqual(seen, [
@@ -316,7 +316,7 @@ describe("Wal", () => {
   it("can be closed in the callback of an append", () => {
     const fixture = new Fixture();
     const wal = fixture.create();
-    wal.append([entry(1)], undefined, true, () => wal.close());
+    wal.append([entry(1)], undefined, /* mustSync */ true, () => wal.close());
     wal.saveSnapshot({ index: 1, term: 1, confState }, () => assert.fail("it is closed"));
     fixture.world.runFor(100);
     assert.equal(fixture.open().contents.entries.length, 1);
@@ -564,11 +564,11 @@ describe("Wal when the disk fails", () => {
       const see = (error: Error | null): void => {
         seen.push((error as { code?: string } | null)?.code);
       };
-      wal.append([entry(2)], undefined, true, see);
+      wal.append([entry(2)], undefined, /* mustSync */ true, see);
       wal.saveSnapshot({ index: 1, term: 1, confState }, see);
       fixture.world.runFor(100);
-      wal.append([entry(2)], undefined, true, see);
-      wal.append([], state(1, 1), false, see);
+      wal.append([entry(2)], undefined, /* mustSync */ true, see);
+      wal.append([], state(1, 1), /* mustSync */ false, see);
       assert.deepEqual(seen, [code, code, code, code]);
       wal.close();
       assert.deepEqual(fixture.open().contents.entries[0], entry(1));
@@ -626,7 +626,7 @@ describe("Wal when the disk fails", () => {
     assert.equal(listSegments(fixture.disk, "/m/wal").length, 2);
   });
 
-  it("reports the I/O error for an unreadable directory", () => {
+  it("reports the I/O error of a failed read when it is opened", () => {
     const fixture = new Fixture();
     fixture.create().close();
     fixture.disk.failAt("read", 1, "EIO");

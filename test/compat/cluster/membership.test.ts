@@ -29,7 +29,7 @@ const pairs: readonly (readonly [readonly Flavor[], Flavor])[] = [
 ];
 
 for (const [old, added] of variants(pairs, 2)) {
-  test(`two ${added} members join a cluster of ${old}, then the first member leaves`, {
+  test(`two members (${added}) join a cluster (${old}), then the first member leaves`, {
     timeout: 600_000,
   }, async () => {
     await withCluster(root, old, SHORT_LOG, async (cluster) => {
@@ -38,7 +38,7 @@ for (const [old, added] of variants(pairs, 2)) {
       await cluster.add(added);
       await cluster.load(2, OPERATIONS);
       await cluster.assertEqual();
-      const last = await cluster.add(added, true);
+      const last = await cluster.add(added, /* isLearner */ true);
       await cluster.load(3, OPERATIONS);
       await cluster.assertEqual();
       assert.equal((await last.status()).isLearner, true);
