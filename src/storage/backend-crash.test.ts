@@ -48,7 +48,8 @@ class Log {
   }
 
   entry(index: number): Change[] {
-    while (this.entries.length < index) this.entries.push(this.#draw(this.entries.length + 1));
+    while (this.entries.length < index)
+      this.entries.push(this.#randomEntry(this.entries.length + 1));
     return this.entries[index - 1]!;
   }
 
@@ -58,7 +59,7 @@ class Log {
     return model;
   }
 
-  #draw(index: number): Change[] {
+  #randomEntry(index: number): Change[] {
     const random = this.#random;
     const changes: Change[] = [];
     const sizes = [10, 200, 1000, 5000, 20_000];
@@ -99,10 +100,16 @@ function dedupe(changes: readonly Change[], before: readonly (readonly Change[])
 function applyEntry(backend: Backend, index: number, changes: readonly Change[]): void {
   for (const change of changes) {
     if (change.kind === "record") {
-      const at = backend.reserveRecord(index, change.sub, /* tombstone */ false, change.value.length);
+      const at = backend.reserveRecord(
+        index,
+        change.sub,
+        /* tombstone */ false,
+        change.value.length,
+      );
       backend.recordBuffer.set(Buffer.from(change.value), at);
     }
-    if (change.kind === "deleteRecord") backend.deleteRecord(change.main, change.sub, /* tombstone */ false);
+    if (change.kind === "deleteRecord")
+      backend.deleteRecord(change.main, change.sub, /* tombstone */ false);
     if (change.kind === "put") {
       backend.put("lease", Buffer.from(change.key), Buffer.from(change.value));
     }
@@ -129,9 +136,9 @@ function verify(backend: Backend, model: Model): void {
 interface Tally {
   crashes: number;
   /** The number of restarts that recovered every entry. */
-  complete: number;
+  lostNothing: number;
   /** The number of restarts that found the latest entries missing. */
-  behind: number;
+  lostEntries: number;
   defragmented: number;
 }
 
@@ -165,8 +172,8 @@ function run(seed: number, wrap: (disk: Disk, clock: Clock) => Disk, tally: Tall
       index = backend.appliedIndex;
       assert.ok(index >= durable, `${index} is older than ${durable}, which was durable`);
       verify(backend, log.stateAfter(index));
-      if (backend.appliedIndex < log.entries.length) tally.behind++;
-      else tally.complete++;
+      if (backend.appliedIndex < log.entries.length) tally.lostEntries++;
+      else tally.lostNothing++;
       if (random.oneIn(3)) {
         backend.defragment((error) => {
           if (error === null) tally.defragmented++;
@@ -177,9 +184,9 @@ function run(seed: number, wrap: (disk: Disk, clock: Clock) => Disk, tally: Tall
         index++;
         applyEntry(backend, index, log.entry(index));
         if (random.oneIn(10)) {
-          const forced = index;
+          const committedIndex = index;
           backend.commit(() => {
-            durable = Math.max(durable, forced);
+            durable = Math.max(durable, committedIndex);
           });
         }
         if (random.oneIn(3)) world.runFor(random.below(100) / 40);
@@ -188,7 +195,7 @@ function run(seed: number, wrap: (disk: Disk, clock: Clock) => Disk, tally: Tall
       world.runFor(random.below(100) / 50);
       durable = Math.max(durable, backend.durableAppliedIndex);
     } catch (error) {
-      if (!(error instanceof PowerLoss) && !isPlanned(error)) throw error;
+      if (!(error instanceof PowerLoss) && !isInjectedError(error)) throw error;
     }
     // After a failed sync, the OS page cache may hold data that no later sync will write, and a new
     // process cannot detect that. So restart the host, not only the process.
@@ -198,12 +205,12 @@ function run(seed: number, wrap: (disk: Disk, clock: Clock) => Disk, tally: Tall
   }
 }
 
-function isPlanned(error: unknown): boolean {
+function isInjectedError(error: unknown): boolean {
   return (error as NodeJS.ErrnoException).code === "EIO";
 }
 
 test("a crash recovers a consistent state, no older than the last commit", () => {
-  const tally: Tally = { crashes: 0, complete: 0, behind: 0, defragmented: 0 };
+  const tally: Tally = { crashes: 0, lostNothing: 0, lostEntries: 0, defragmented: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     try {
       run(seed, (disk) => disk, tally);
@@ -213,8 +220,8 @@ test("a crash recovers a consistent state, no older than the last commit", () =>
   }
   assert.equal(tally.crashes, SEEDS * CRASHES_PER_SEED);
   // Make sure that the test exercised both outcomes.
-  assert.ok(tally.behind > SEEDS, `only ${tally.behind} crashes lost entries`);
-  assert.ok(tally.complete > SEEDS / 4, `only ${tally.complete} crashes lost nothing`);
+  assert.ok(tally.lostEntries > SEEDS, `only ${tally.lostEntries} crashes lost entries`);
+  assert.ok(tally.lostNothing > SEEDS / 4, `only ${tally.lostNothing} crashes lost nothing`);
   assert.ok(tally.defragmented > SEEDS / 4, `${tally.defragmented} defragmentations`);
 });
 
@@ -222,19 +229,19 @@ test("a crash recovers a consistent state, no older than the last commit", () =>
 class LyingDisk implements Disk {
   readonly #disk: Disk;
   readonly #clock: Clock;
-  readonly #lie: 0 | 1;
+  readonly #skippedSync: 0 | 1;
 
-  constructor(disk: Disk, clock: Clock, lie: 0 | 1) {
+  constructor(disk: Disk, clock: Clock, skippedSync: 0 | 1) {
     this.#disk = disk;
     this.#clock = clock;
-    this.#lie = lie;
+    this.#skippedSync = skippedSync;
   }
 
   open(path: string, options: OpenOptions): File {
     const file = this.#disk.open(path, options);
     let syncs = 0;
     const sync = (done: Done) => {
-      if (syncs++ % 2 === this.#lie) this.#clock.after(0.1, () => done(null));
+      if (syncs++ % 2 === this.#skippedSync) this.#clock.after(0.1, () => done(null));
       else file.sync(done);
     };
     return new Proxy(file, {
@@ -257,15 +264,15 @@ class LyingDisk implements Disk {
     this.#disk.syncDirectory(directory, done);
 }
 
-for (const [lie, name] of [
+for (const [skippedSync, name] of [
   [0, "the pages are not synced before the meta page"],
   [1, "a commit is reported before its meta page is synced"],
 ] as const) {
   test(`the test detects: ${name}`, () => {
-    const tally: Tally = { crashes: 0, complete: 0, behind: 0, defragmented: 0 };
+    const tally: Tally = { crashes: 0, lostNothing: 0, lostEntries: 0, defragmented: 0 };
     assert.throws(() => {
       for (let seed = 1; seed <= SEEDS; seed++) {
-        run(seed, (disk, clock) => new LyingDisk(disk, clock, lie), tally);
+        run(seed, (disk, clock) => new LyingDisk(disk, clock, skippedSync), tally);
       }
     });
   });

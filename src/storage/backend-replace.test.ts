@@ -42,7 +42,7 @@ class Fixture {
   }
 
   /** Makes a database file with one key and an applied index. */
-  make(path: string, value: string, applied: number): void {
+  createDatabase(path: string, value: string, applied: number): void {
     const backend = this.open(path);
     put(backend, value, applied);
     this.wait((done) => backend.close(done));
@@ -70,7 +70,7 @@ function contentOf(backend: Backend): string {
 
 test("the new contents are visible immediately, and uncommitted changes are dropped", () => {
   const fixture = new Fixture();
-  fixture.make("/data/new", "new", 50);
+  fixture.createDatabase("/data/new", "new", 50);
   const backend = fixture.open("/data/db");
   put(backend, "committed", 10);
   fixture.wait((done) => backend.commit(done));
@@ -79,7 +79,9 @@ test("the new contents are visible immediately, and uncommitted changes are drop
   backend.commit(() => called.push("commit"));
   put(backend, "more", 12);
   backend.commit(() => called.push("later commit"));
-  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done));
+  fixture.wait((done) =>
+    backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done),
+  );
   assert.equal(contentOf(backend), "new");
   assert.equal(backend.appliedIndex, 50);
   assert.equal(backend.durableAppliedIndex, 50);
@@ -92,9 +94,10 @@ test("the new contents are visible immediately, and uncommitted changes are drop
 
 test("a defragmentation waiting for the old file's freelist completes on the new file", () => {
   const fixture = new Fixture();
-  fixture.make("/data/new", "new", 50);
+  fixture.createDatabase("/data/new", "new", 50);
   const killed = fixture.open("/data/killed");
-  for (let main = 1; main < 4000; main++) killed.reserveRecord(main, 0, /* tombstone */ false, 1000);
+  for (let main = 1; main < 4000; main++)
+    killed.reserveRecord(main, 0, /* tombstone */ false, 1000);
   fixture.wait((done) => killed.commit(done));
   replaceFile(fixture.disk, "/data/db", fileContent(fixture.disk, "/data/killed"));
   const backend = fixture.open("/data/db", { freelistScanWaitMs: 0 });
@@ -113,7 +116,7 @@ test("a defragmentation waiting for the old file's freelist completes on the new
 
 test("a replacement waits for readers, and a pinned snapshot keeps its content", () => {
   const fixture = new Fixture();
-  fixture.make("/data/new", "new", 50);
+  fixture.createDatabase("/data/new", "new", 50);
   const backend = fixture.open("/data/db");
   put(backend, "old", 10);
   let pinned: { sizeBytes: number; read(at: number, target: Uint8Array): number; close(): void };
@@ -123,11 +126,11 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
       done();
     }, assert.ifError),
   );
-  let isFree = false;
+  let isUnused = false;
   let isReplaced = false;
   backend.replaceWith(
     fixture.store("/data/new"),
-    () => isFree,
+    () => isUnused,
     () => {
       isReplaced = true;
     },
@@ -135,7 +138,7 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
   fixture.world.runFor(1000);
   assert.equal(isReplaced, false);
   assert.equal(contentOf(backend), "old");
-  isFree = true;
+  isUnused = true;
   fixture.world.runFor(1000);
   assert.equal(isReplaced, true);
   assert.equal(contentOf(backend), "new");
@@ -147,19 +150,21 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
 
 test("a hard link to the replaced database keeps the old contents", () => {
   const fixture = new Fixture();
-  fixture.make("/data/new", "new", 50);
+  fixture.createDatabase("/data/new", "new", 50);
   const backend = fixture.open("/data/db");
   put(backend, "old", 10);
   fixture.wait((done) => backend.commit(done));
   fixture.world.machine(1n).disk.link("/data/db", "/data/kept");
-  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done));
+  fixture.wait((done) =>
+    backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done),
+  );
   fixture.world.runFor(1000);
   assert.equal(contentOf(fixture.open("/data/kept")), "old");
 });
 
 test("a defragmentation continues on the replacement database", () => {
   const fixture = new Fixture();
-  fixture.make("/data/new", "new", 50);
+  fixture.createDatabase("/data/new", "new", 50);
   const backend = fixture.open("/data/db");
   put(backend, "old", 10);
   fixture.wait((done) => backend.commit(done));
@@ -168,7 +173,9 @@ test("a defragmentation continues on the replacement database", () => {
     result = String(error);
   });
   fixture.world.runFor(0.01);
-  fixture.wait((done) => backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done));
+  fixture.wait((done) =>
+    backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done),
+  );
   assert.equal(result, "running");
   fixture.world.runFor(1000);
   assert.equal(result, "null");
@@ -180,21 +187,21 @@ test("a defragmentation continues on the replacement database", () => {
 
 test("a defragmentation waits while a replacement is blocked by readers", () => {
   const fixture = new Fixture();
-  fixture.make("/data/new", "new", 50);
+  fixture.createDatabase("/data/new", "new", 50);
   const backend = fixture.open("/data/db");
   put(backend, "old", 10);
   const called: string[] = [];
-  let isFree = false;
+  let isUnused = false;
   backend.replaceWith(
     fixture.store("/data/new"),
-    () => isFree,
+    () => isUnused,
     () => called.push("replaced"),
   );
   fixture.world.runFor(1000);
   backend.defragment((error) => called.push(`defragmented: ${error}`));
   fixture.world.runFor(1000);
   assert.deepEqual(called, []);
-  isFree = true;
+  isUnused = true;
   fixture.world.runFor(1000);
   assert.deepEqual(called, ["replaced", "defragmented: null"]);
   assert.equal(contentOf(backend), "new");

@@ -232,7 +232,7 @@ test("a record can be deleted from the open batch, the committing batch and the 
 test("views keep their content while other records are written and committed", () => {
   const h = new Harness();
   const views: { view: Uint8Array; expected: string }[] = [];
-  const take = (main: number, expected: string) => {
+  const keepView = (main: number, expected: string) => {
     assert.equal(h.backend.findRecord(main, 0), true);
     const { foundBytes, foundStart, foundEnd } = h.backend;
     views.push({ view: foundBytes.subarray(foundStart, foundEnd), expected });
@@ -240,10 +240,10 @@ test("views keep their content while other records are written and committed", (
   for (let main = 1; main <= 200; main++) {
     const value = String(main).repeat(100);
     h.putRecord(main, 0, value);
-    take(main, value);
+    keepView(main, value);
     if (main % 20 === 0) h.commit();
     if (main > 20) {
-      take(main - 20, String(main - 20).repeat(100));
+      keepView(main - 20, String(main - 20).repeat(100));
       h.backend.deleteRecord(main - 20, 0, /* tombstone */ false);
     }
   }
@@ -361,14 +361,14 @@ test("a small batch is deferred beyond the batch interval, but a large batch is 
 
 test("the file length does not oscillate as the database grows", () => {
   const h = new Harness();
-  let cuts = 0;
+  let truncations = 0;
   const { disk } = h.options;
   const open = disk.open.bind(disk);
   disk.open = (path, options) => {
     const file = open(path, options);
     const shorten = file.truncateGradually.bind(file);
     file.truncateGradually = (sizeBytes, done) => {
-      cuts++;
+      truncations++;
       shorten(sizeBytes, done);
     };
     return file;
@@ -378,7 +378,7 @@ test("the file length does not oscillate as the database grows", () => {
     h.putRecord(main, 0, "v".repeat(3000));
     if (main % 5 === 0) h.commit();
   }
-  assert.equal(cuts, 0);
+  assert.equal(truncations, 0);
 });
 
 test("during a slow commit, the next batch grows until it signals overload", () => {
@@ -547,14 +547,14 @@ test("a snapshot is a complete database and is unaffected by later writes", () =
   snapshot.close();
   assert.equal(h.backend.readTxCount, 1);
   h.until((done) => h.backend.close(done));
-  for (const damagedAt of [undefined, 16, 4096 + 16]) {
-    if (damagedAt !== undefined) h.disk.flipBit("/data/copy", damagedAt * 8);
+  for (const corruptedAt of [undefined, 16, 4096 + 16]) {
+    if (corruptedAt !== undefined) h.disk.flipBit("/data/copy", corruptedAt * 8);
     h.backend = Backend.open({ ...h.options, path: "/data/copy" });
     assert.deepEqual(h.records(), expected);
     assert.equal(h.backend.appliedIndex, 300);
     assert.deepEqual(h.backend.checkIntegrity(), []);
     h.until((done) => h.backend.close(done));
-    if (damagedAt !== undefined) h.disk.flipBit("/data/copy", damagedAt * 8);
+    if (corruptedAt !== undefined) h.disk.flipBit("/data/copy", corruptedAt * 8);
   }
 });
 
@@ -724,7 +724,8 @@ test("a second defragmentation also reclaims pages freed during the first", () =
   h.backend.defragment((error) => called.push(`first ${error}`));
   h.world.runFor(1);
   assert.equal(called.length, 0);
-  for (let main = 1001; main <= 2900; main++) h.backend.deleteRecord(main, 0, /* tombstone */ false);
+  for (let main = 1001; main <= 2900; main++)
+    h.backend.deleteRecord(main, 0, /* tombstone */ false);
   h.until((done) =>
     h.backend.defragment((error) => {
       called.push(`second ${error}`);
@@ -826,7 +827,8 @@ test("closing an unchanged database writes nothing, so it works on a full disk",
 function makeMostlyFree(harness: Harness): void {
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
-  for (let main = 2; main < 3900; main++) harness.backend.deleteRecord(main, 0, /* tombstone */ false);
+  for (let main = 2; main < 3900; main++)
+    harness.backend.deleteRecord(main, 0, /* tombstone */ false);
   harness.commit();
 }
 

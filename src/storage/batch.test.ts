@@ -85,7 +85,10 @@ test("a record with a non-increasing revision is an error", () => {
     [5, 0],
     [4, 9],
   ] as const) {
-    assert.throws(() => batch.reserve(main, sub, /* tombstone */ false, 0), /record revision is not increasing/);
+    assert.throws(
+      () => batch.reserve(main, sub, /* tombstone */ false, 0),
+      /record revision is not increasing/,
+    );
   }
   batch.reserve(5, 2, /* tombstone */ true, 0);
 });

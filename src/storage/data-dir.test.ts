@@ -120,13 +120,13 @@ test("an unwritable directory is rejected with etcd's message", () => {
   const { walDirectory } = DataDir.open(disk, silentLogger, OPTIONS);
   disk.makeDirectory(walDirectory);
   checkWritable(disk, OPTIONS);
-  const faults = [
+  const errorPrefixes = [
     "cannot access data directory",
     "cannot access member directory",
     "failed to create snapshot directory",
     "cannot write to WAL directory",
   ];
-  faults.forEach((prefix, at) => {
+  errorPrefixes.forEach((prefix, at) => {
     disk.failAt("open", at + 1, "EROFS");
     assert.throws(() => checkWritable(disk, OPTIONS), new RegExp(`^Error: ${prefix}: EROFS`));
   });

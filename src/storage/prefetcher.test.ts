@@ -4,7 +4,7 @@ import { SimWorld } from "../../test/simulation/world.ts";
 import { Prefetcher } from "./prefetcher.ts";
 
 /** Returns a prefetcher for a file that is never cached. The test completes each fetch manually. */
-function cold() {
+function coldPrefetcher() {
   const { disk } = new SimWorld(1).machine(1n);
   const file = disk.open("/db", { mode: "create" });
   disk.hasColdCache = true;
@@ -16,7 +16,7 @@ function cold() {
 }
 
 test("a page that was missed twice is fetched once, and the next attempt succeeds", () => {
-  const { fetches, prefetcher, attempt } = cold();
+  const { fetches, prefetcher, attempt } = coldPrefetcher();
   const results = [attempt(1), attempt(1)];
   prefetcher.afterPrefetch(() => results.push(attempt(1)));
   assert.deepEqual(results, [false, false]);
@@ -25,7 +25,7 @@ test("a page that was missed twice is fetched once, and the next attempt succeed
 });
 
 test("four fetches run at a time, and each reader resumes once, after its page is fetched", () => {
-  const { fetches, prefetcher, attempt } = cold();
+  const { fetches, prefetcher, attempt } = coldPrefetcher();
   const pages = [...Array(20).keys()];
   const continued: number[] = [];
   for (const page of pages) {
@@ -42,7 +42,7 @@ test("four fetches run at a time, and each reader resumes once, after its page i
 });
 
 test("a reader gets the I/O error of an unreadable page, and later reads block as usual", () => {
-  const { disk, fetches, read, attempt } = cold();
+  const { disk, fetches, read, attempt } = coldPrefetcher();
   disk.failAt("read", 1, "EIO");
   assert.equal(attempt(1), false);
   fetches.shift()!();
@@ -52,6 +52,6 @@ test("a reader gets the I/O error of an unreadable page, and later reads block a
 });
 
 test("attempts block on the disk when the queue is full", () => {
-  const { attempt } = cold();
+  const { attempt } = coldPrefetcher();
   for (let page = 0; !attempt(page); page++) assert.ok(page < 20_000);
 });

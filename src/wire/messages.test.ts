@@ -222,8 +222,8 @@ test("there is a codec for every message of every file", () => {
   const files = readdirSync(join(root, "proto")).filter((file) => file.endsWith(".proto"));
   const declared = files.flatMap((file) => {
     const source = readFileSync(join(root, "proto", file), "utf8");
-    const home = /^package (.*);/m.exec(source)![1];
-    return [...source.matchAll(/^message (\w+)/gm)].map((match) => `${home}.${match[1]}`);
+    const packageName = /^package (.*);/m.exec(source)![1];
+    return [...source.matchAll(/^message (\w+)/gm)].map((match) => `${packageName}.${match[1]}`);
   });
   const names = codecs.map(({ descriptor }) => descriptor.name);
   assert.deepEqual(names.sort(), declared.sort());

@@ -155,7 +155,7 @@ test("after our first commit, a scan finds that the pages of bbolt's freelist ar
   const free: number[] = [];
   written.db.freelist.forEachUnused((start, count) => free.push(start, count));
   const { freelist } = written.db.view.meta;
-  const listed = written.db.freelistPages();
+  const freelistPages = written.db.freelistPages();
   assert.ok(free.length > 4, "there are too few free pages");
   await commit(written, function* (tx) {
     const bytes = Buffer.from("kv");
@@ -163,17 +163,17 @@ test("after our first commit, a scan finds that the pages of bbolt's freelist ar
     yield 1;
   });
   written.closeWhenUnused();
-  const visited = open(path);
-  assert.equal(visited.db.view.meta.freelist, -1);
+  const rescanned = open(path);
+  assert.equal(rescanned.db.view.meta.freelist, -1);
   const unused = new Set<number>();
-  visited.db.freelist.forEachUnused((start, count) => {
+  rescanned.db.freelist.forEachUnused((start, count) => {
     for (let page = start; page < start + count; page++) unused.add(page);
   });
-  for (let page = freelist; page < freelist + listed.count; page++) {
+  for (let page = freelist; page < freelist + freelistPages.count; page++) {
     assert.equal(unused.has(page), true, "the freelist's own pages were not freed");
   }
-  assert.deepEqual(visited.checkIntegrity(), []);
-  visited.closeWhenUnused();
+  assert.deepEqual(rescanned.checkIntegrity(), []);
+  rescanned.closeWhenUnused();
 });
 
 class Session {
@@ -247,7 +247,8 @@ test("etcdutl accepts our database, its snapshots, and the file after a defragme
   session.backend.setConfState(Buffer.from('{"voters":[1],"auto_leave":false}'));
   session.backend.setApplied(2999, 2);
   await session.commit();
-  for (let main = 2; main < 2000; main++) session.backend.deleteRecord(main, 0, /* tombstone */ false);
+  for (let main = 2; main < 2000; main++)
+    session.backend.deleteRecord(main, 0, /* tombstone */ false);
   const snapshot = await session.snapshot();
   const image = new Uint8Array(snapshot.sizeBytes);
   assert.equal(snapshot.read(0, image), image.length);
@@ -280,7 +281,8 @@ test("we can read the file after etcdutl has defragmented or hashed it", async (
     session.putRecord(main, 0, `key ${main}`, "v".repeat(100));
   session.backend.setApplied(7, 2);
   await session.commit();
-  for (let main = 2; main < 4000; main++) session.backend.deleteRecord(main, 0, /* tombstone */ false);
+  for (let main = 2; main < 4000; main++)
+    session.backend.deleteRecord(main, 0, /* tombstone */ false);
   const hash = await session.hash();
   await session.close();
   const copy = newPath();

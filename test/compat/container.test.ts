@@ -58,32 +58,32 @@ interface Stage {
   readonly flags: (peer: string) => Promise<readonly string[]>;
 }
 
-const silent: Server[] = [];
+const silentServers: Server[] = [];
 after(() => {
-  for (const server of silent) server.close();
+  for (const server of silentServers) server.close();
 });
 
 /** Returns the URL of a server that accepts connections and never responds. */
 async function silentUrl(): Promise<string> {
   const port = await freePort();
-  silent.push(createServer().unref().listen(port, "127.0.0.1"));
+  silentServers.push(createServer().unref().listen(port, "127.0.0.1"));
   return `http://127.0.0.1:${port}`;
 }
 
-const cluster = async (peer: string): Promise<string> =>
+const initialCluster = async (peer: string): Promise<string> =>
   `m1=${peer},m2=${await silentUrl()},m3=${await silentUrl()}`;
 
 const STAGES: Readonly<Record<string, Stage>> = {
   "is serving clients": { logLine: /successfully notified/, flags: async () => [] },
   "is waiting for a quorum": {
     logLine: /now serving peer/,
-    flags: async (peer) => ["--initial-cluster", await cluster(peer)],
+    flags: async (peer) => ["--initial-cluster", await initialCluster(peer)],
   },
-  "is contacting the cluster to join": {
+  initialCluster: {
     logLine: /starting an etcd server/,
     flags: async (peer) => [
       "--initial-cluster-state=existing",
-      `--initial-cluster=${await cluster(peer)}`,
+      `--initial-cluster=${await initialCluster(peer)}`,
     ],
   },
   "is waiting for a discovery service": {

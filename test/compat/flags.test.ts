@@ -86,10 +86,10 @@ async function rejected(cases: readonly (readonly string[])[]): Promise<string[]
 }
 
 test("a member runs with every value that etcd accepts", { timeout: 600_000 }, async () => {
-  const plain = FLAG_CASES.map(({ good }) => good);
+  const accepted = FLAG_CASES.map(({ good }) => good);
   const found: string[] = [];
-  for (let i = 0; i < plain.length; i += FLAGS_PER_STARTUP) {
-    found.push(...(await rejected(plain.slice(i, i + FLAGS_PER_STARTUP))));
+  for (let i = 0; i < accepted.length; i += FLAGS_PER_STARTUP) {
+    found.push(...(await rejected(accepted.slice(i, i + FLAGS_PER_STARTUP))));
   }
   assert.equal(found.join("\n"), "");
 });

@@ -72,7 +72,7 @@ async function writeUntilExit(client: Client, prefix: string): Promise<Set<strin
 }
 
 /** Writes over HTTP until `exited` settles. The member might exit before it serves any request. */
-async function load(ports: Ports, exited: Promise<unknown>): Promise<void> {
+async function writeOverHttp(ports: Ports, exited: Promise<unknown>): Promise<void> {
   const url = `http://127.0.0.1:${ports.client}/v3/kv/put`;
   const value = Buffer.from(VALUE).toString("base64");
   const end = new AbortController();
@@ -174,7 +174,7 @@ test("an existing member reports a full disk, and starts once there is space", a
     disk.fill();
     // The WAL and the database have some free space inside, so the member may run for a while.
     const exited = failedStart(dataDir, ports, [], program);
-    await load(ports, exited);
+    await writeOverHttp(ports, exited);
     const message = await exited;
     assert.match(message, /no space left on device; free up disk space and restart the member$/);
     disk.resize(128 * MIB);
@@ -287,7 +287,7 @@ test("a read-only file system is reported, and the data is left unchanged", asyn
 });
 
 /** Writes a wrapper script that limits file sizes, so that writes fail as on a full disk. */
-function limited(script: string, kibibytes: number): string {
+function withFileSizeLimit(script: string, kibibytes: number): string {
   // In a POSIX shell such as dash or busybox, `ulimit -f` counts 512-byte blocks.
   const limit = `ulimit -f ${kibibytes * 2}`;
   writeFileSync(script, `#!/bin/sh\n${limit}\nexec '${OUR_ETCD}' "$@"\n`);
@@ -299,9 +299,9 @@ test("no write is lost if a file reaches the size limit", { timeout: 600_000 }, 
   const ports = await freePorts();
   const dataDir = join(root, "limited");
   mkdirSync(dataDir, { mode: 0o700 });
-  const tiny = limited(join(root, "tiny.sh"), 1024);
+  const tiny = withFileSizeLimit(join(root, "tiny.sh"), 1024);
   assert.match(await failedStart(dataDir, ports, [], tiny), /file too large/);
-  const program = limited(join(root, "limited.sh"), 100 * 1024);
+  const program = withFileSizeLimit(join(root, "limited.sh"), 100 * 1024);
   const setup = { program, dataDir, outside: dataDir, ports, flags: [] };
   const message = await fillAndRecover(setup, () => OUR_ETCD);
   assert.match(message, /^\S+ \S+: file too large/);

@@ -31,7 +31,7 @@ class List extends AbbreviatedKeys {
     this.replaceHead(at, key);
   }
 
-  cut(size: number): void {
+  truncate(size: number): void {
     this.keys.length = size;
     this.size = size;
     this.rebuildIfPrefixGrew();
@@ -59,7 +59,7 @@ const change = fc.oneof(
   { weight: 6, arbitrary: fc.record({ kind: fc.constant("insert" as const), key }) },
   fc.record({ kind: fc.constant("remove" as const), at: fc.nat() }),
   fc.record({ kind: fc.constant("replace" as const), key }),
-  fc.record({ kind: fc.constant("cut" as const), at: fc.nat() }),
+  fc.record({ kind: fc.constant("truncate" as const), at: fc.nat() }),
 );
 
 test("search agrees with a linear scan after any sequence of changes", () => {
@@ -75,7 +75,7 @@ test("search agrees with a linear scan after any sequence of changes", () => {
           const at = list.search(step.key, /* isUpperBound */ false);
           if (at < size) list.replace(at, step.key);
         } else if (size > 0 && step.kind === "remove") list.remove(step.at % size);
-        else if (size > 0) list.cut(1 + ((step as { at: number }).at % size));
+        else if (size > 0) list.truncate(1 + ((step as { at: number }).at % size));
       }
       check(list, probes);
     }),
@@ -91,6 +91,7 @@ test("search reads few full keys when all keys share a long prefix", () => {
     reads++;
     return keyAt(at);
   };
-  for (let at = 0; at < 50; at++) list.search(`/registry/pods/default/name-${at + 100}`, /* isUpperBound */ false);
+  for (let at = 0; at < 50; at++)
+    list.search(`/registry/pods/default/name-${at + 100}`, /* isUpperBound */ false);
   assert.ok(reads <= 50 * 3, `50 searches read ${reads} keys`);
 });

@@ -65,7 +65,7 @@ function rowOf(tree: PrefixTree, node: number): Scanned {
  * Checks every node's counters against a full scan. A directory that has no node of its own counts
  * toward the ancestor that it was folded into.
  */
-function assertEqual(applied: AppliedState): void {
+function assertCountersMatchScan(applied: AppliedState): void {
   const { spaceUsage } = applied.state.mvcc;
   const expected = new Map<number, Scanned>();
   for (const [directory, row] of scan(applied)) {
@@ -91,7 +91,7 @@ function assertEqual(applied: AppliedState): void {
 type Step =
   | { readonly do: "put"; readonly key: string; readonly bytes: number; readonly lease: boolean }
   | { readonly do: "delete"; readonly key: string; readonly end: string }
-  | { readonly do: "compact"; readonly share: number; readonly steps: number }
+  | { readonly do: "compact"; readonly revisionFraction: number; readonly steps: number }
   | { readonly do: "revoke" }
   | { readonly do: "restart" }
   | { readonly do: "reopen" };
@@ -116,7 +116,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
     weight: 2,
     arbitrary: fc.record({
       do: fc.constant("compact" as const),
-      share: fc.double({ min: 0, max: 1, noNaN: true }),
+      revisionFraction: fc.double({ min: 0, max: 1, noNaN: true }),
       steps: fc.integer({ min: 0, max: 6 }),
     }),
   },
@@ -125,7 +125,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   { weight: 1, arbitrary: fc.constant({ do: "reopen" as const }) },
 );
 
-function run(steps: readonly Step[], options: { checksEach: boolean }): void {
+function run(steps: readonly Step[], options: { checksEachStep: boolean }): void {
   let applied = new AppliedState({ compactionBatchLimit: 3 });
   let lease = 0n;
   for (const step of steps) {
@@ -138,7 +138,7 @@ function run(steps: readonly Step[], options: { checksEach: boolean }): void {
         applied.delete(step.key, step.end > step.key ? step.end : "");
         break;
       case "compact":
-        applied.compact(Math.floor(step.share * applied.state.mvcc.currentRevision));
+        applied.compact(Math.floor(step.revisionFraction * applied.state.mvcc.currentRevision));
         for (let i = 0; i < step.steps; i++) applied.state.compaction.step();
         break;
       case "revoke":
@@ -154,16 +154,16 @@ function run(steps: readonly Step[], options: { checksEach: boolean }): void {
         applied = applied.restarted({ compactionBatchLimit: 3 });
         break;
     }
-    if (options.checksEach) assertEqual(applied);
+    if (options.checksEachStep) assertCountersMatchScan(applied);
   }
   applied.finishCompaction();
-  assertEqual(applied);
+  assertCountersMatchScan(applied);
 }
 
 test("the incremental counters match a scan of all records", () => {
   fc.assert(
     fc.property(fc.array(step, { minLength: 1, maxLength: 60 }), (steps) =>
-      run(steps, { checksEach: true }),
+      run(steps, { checksEachStep: true }),
     ),
     { numRuns: 200 },
   );
@@ -180,20 +180,20 @@ test("after repeated pruning, sums are exact and large prefixes keep their nodes
       applied.finishCompaction();
     }
   }
-  assertEqual(applied);
+  assertCountersMatchScan(applied);
   const { spaceUsage } = applied.state.mvcc;
   assert.ok(spaceUsage.tree.count <= 4096);
   const heavy = spaceUsage.tree.findExact("/registry/heavy/");
   assert.ok(heavy !== undefined);
   assert.equal(rowOf(spaceUsage.tree, heavy).keys, 10);
   assert.ok(spaceUsage.tree.hasFoldedChildren(spaceUsage.tree.findExact("/locks/")!));
-  assertEqual(applied.restarted());
+  assertCountersMatchScan(applied.restarted());
   applied.delete("/locks/", "/locks0");
   applied.put("/registry/last", "");
   applied.compact(applied.state.mvcc.currentRevision);
   applied.finishCompaction();
   applied.put("/locks/again/holder", "");
-  assertEqual(applied);
+  assertCountersMatchScan(applied);
   assert.ok(
     spaceUsage.tree.findExact("/locks/again/") !== undefined,
     "a pruned node must accept children again once it is empty",

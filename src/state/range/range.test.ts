@@ -10,20 +10,20 @@ import { SizedRange } from "./sized-range.ts";
 const ALL = { key: bytes("a"), rangeEnd: bytes("\0") };
 
 /** Writes keys a to e with descending mod revisions, so that sorting by MOD reverses them. */
-function five(): AppliedState {
+function stateWithFiveKeys(): AppliedState {
   const s = new AppliedState();
   for (const key of ["e", "d", "c", "b", "a"]) s.put(key, `of ${key}`);
   return s;
 }
 
-function found(s: AppliedState, request: Parameters<AppliedState["range"]>[0]): RangeResult {
+function rangeResult(s: AppliedState, request: Parameters<AppliedState["range"]>[0]): RangeResult {
   const result = s.range(request);
   assert.ok(result instanceof RangeResult);
   return result;
 }
 
 test("the limit is applied before a sort whose order is NONE, and after any other sort", () => {
-  const s = five();
+  const s = stateWithFiveKeys();
   const options = { limit: 2, sortTarget: SortTarget.MOD };
   // The first three keys, sorted by revision, cut to two.
   assert.deepEqual(s.keys(options), ["c", "b"]);
@@ -32,18 +32,18 @@ test("the limit is applied before a sort whose order is NONE, and after any othe
 });
 
 test("the count ignores limit and filters, and `more` depends on the limit only", () => {
-  const s = five();
-  const limited = found(s, { ...ALL, limit: 2 });
+  const s = stateWithFiveKeys();
+  const limited = rangeResult(s, { ...ALL, limit: 2 });
   assert.deepEqual([limited.kvs.count, limited.more, limited.total], [2, true, 5]);
-  const exact = found(s, { ...ALL, limit: 5 });
+  const exact = rangeResult(s, { ...ALL, limit: 5 });
   assert.deepEqual([exact.kvs.count, exact.more, exact.total], [5, false, 5]);
-  const filtered = found(s, { ...ALL, minModRevision: 5 });
+  const filtered = rangeResult(s, { ...ALL, minModRevision: 5 });
   assert.deepEqual([filtered.kvs.count, filtered.more, filtered.total], [2, false, 5]);
-  const both = found(s, { ...ALL, minModRevision: 4, limit: 1 });
+  const both = rangeResult(s, { ...ALL, minModRevision: 4, limit: 1 });
   assert.deepEqual([both.kvs.count, both.more, both.total], [1, true, 5]);
-  const counted = found(s, { ...ALL, countOnly: true, limit: 1 });
+  const counted = rangeResult(s, { ...ALL, countOnly: true, limit: 1 });
   assert.deepEqual([counted.kvs.count, counted.more, counted.total], [0, false, 5]);
-  const huge = found(s, { ...ALL, limit: 2 ** 63 });
+  const huge = rangeResult(s, { ...ALL, limit: 2 ** 63 });
   assert.deepEqual([huge.kvs.count, huge.more], [5, false]);
 });
 
@@ -91,32 +91,32 @@ test("keys-only responses may have many and long keys", () => {
 });
 
 test("a range reads the current or a past revision; compacted and future ones are errors", () => {
-  const s = five();
+  const s = stateWithFiveKeys();
   s.delete("c");
   assert.equal(s.value("c", 4), "of c");
   assert.equal(s.value("c", 3), undefined);
   assert.equal(s.value("c", -5), undefined);
-  assert.equal(found(s, { ...ALL, revision: 4 }).revision, 7);
-  assert.equal(found(s, { ...ALL, revision: 4 }).total, 3);
+  assert.equal(rangeResult(s, { ...ALL, revision: 4 }).revision, 7);
+  assert.equal(rangeResult(s, { ...ALL, revision: 4 }).total, 3);
   assert.equal(s.range({ ...ALL, revision: 8 }), Errors.FutureRev);
   s.compact(4);
   assert.equal(s.range({ ...ALL, revision: 3 }), Errors.Compacted);
-  assert.equal(found(s, { ...ALL, revision: 4 }).total, 3);
+  assert.equal(rangeResult(s, { ...ALL, revision: 4 }).total, 3);
   s.finishCompaction();
-  assert.equal(found(s, { ...ALL, revision: 4 }).total, 3);
+  assert.equal(rangeResult(s, { ...ALL, revision: 4 }).total, 3);
   assert.equal(s.value("c", 4), "of c");
 });
 
 test("a range whose end is not after its start is empty", () => {
-  const s = five();
+  const s = stateWithFiveKeys();
   for (const rangeEnd of ["c", "a", "b"]) {
-    const result = found(s, { key: bytes("c"), rangeEnd: bytes(rangeEnd) });
+    const result = rangeResult(s, { key: bytes("c"), rangeEnd: bytes(rangeEnd) });
     assert.deepEqual([result.kvs.count, result.total], [0, 0]);
   }
 });
 
 test("an incremental range keeps its revision and blocks compaction", () => {
-  const s = five();
+  const s = stateWithFiveKeys();
   const request = encodeRangeRequest(ALL);
   const view = new RangeView();
   viewRange(request, 0, request.length, view);
@@ -135,7 +135,7 @@ test("an incremental range keeps its revision and blocks compaction", () => {
 });
 
 test("a range that is closed early no longer delays compaction", () => {
-  const s = five();
+  const s = stateWithFiveKeys();
   const request = encodeRangeRequest(ALL);
   const view = new RangeView();
   viewRange(request, 0, request.length, view);

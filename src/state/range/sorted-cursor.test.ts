@@ -15,7 +15,7 @@ const KEYS = 1000;
 const BUDGET = 100;
 
 /** Writes KEYS keys whose values, revisions and versions each sort in a different order. */
-function filled(valueBytes: number): AppliedState {
+function filledState(valueBytes: number): AppliedState {
   const s = new AppliedState();
   for (let n = 0; n < KEYS; n++) {
     const at = (n * 1009) % KEYS;
@@ -27,7 +27,7 @@ function filled(valueBytes: number): AppliedState {
 }
 
 /** Reads incrementally. Returns the result and the most records that any one step loaded. */
-function inSteps(s: AppliedState, request: RangeRequestInit) {
+function readInSteps(s: AppliedState, request: RangeRequestInit) {
   const { mvcc } = s.state;
   const encoded = encodeRangeRequest(request);
   const view = new RangeView();
@@ -54,13 +54,13 @@ function inSteps(s: AppliedState, request: RangeRequestInit) {
 }
 
 test("a sorted range does bounded work per step and matches a single-step read", () => {
-  const s = filled(10);
+  const s = filledState(10);
   const targets = [SortTarget.VALUE, SortTarget.CREATE, SortTarget.MOD, SortTarget.VERSION];
   for (const sortTarget of [SortTarget.KEY, ...targets]) {
     for (const sortOrder of [SortOrder.ASCEND, SortOrder.DESCEND]) {
       for (const limit of [0, 7, 600]) {
         const message = `target ${sortTarget}, order ${sortOrder}, limit ${limit}`;
-        const found = inSteps(s, { ...ALL, sortTarget, sortOrder, limit });
+        const found = readInSteps(s, { ...ALL, sortTarget, sortOrder, limit });
         const { result, singleStep, steps, mostLoads } = found;
         assert.deepEqual(
           Buffer.concat(result.kvs.views()),
@@ -69,15 +69,15 @@ test("a sorted range does bounded work per step and matches a single-step read",
         );
         assert.deepEqual([result.more, result.total], [singleStep.more, KEYS], message);
         assert.ok(mostLoads <= BUDGET, `${message}: ${mostLoads} records in one step`);
-        const isShort = limit > 0 && sortTarget === SortTarget.KEY;
-        assert.ok(isShort || steps > KEYS / BUDGET, `${message}: ${steps} steps`);
+        const canStopEarly = limit > 0 && sortTarget === SortTarget.KEY;
+        assert.ok(canStopEarly || steps > KEYS / BUDGET, `${message}: ${steps} steps`);
       }
     }
   }
 });
 
 test("large values make a step load fewer records", () => {
-  const s = filled(5000);
-  const { mostLoads } = inSteps(s, { ...ALL, sortTarget: SortTarget.VALUE });
+  const s = filledState(5000);
+  const { mostLoads } = readInSteps(s, { ...ALL, sortTarget: SortTarget.VALUE });
   assert.ok(mostLoads <= 1 + BUDGET / 4, `${mostLoads} records in one step`);
 });

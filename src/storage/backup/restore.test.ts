@@ -261,7 +261,7 @@ describe("restoreDataDirAsync", () => {
   });
 
   it("is durable once complete, and can be retried after an earlier crash", async () => {
-    let repeated = 0;
+    let interruptedCount = 0;
     for (let seed = 0; seed < 24; seed++) {
       const fixture = new Fixture(seed);
       fixture.makeBackup("/b/backup");
@@ -272,11 +272,11 @@ describe("restoreDataDirAsync", () => {
         await fixture.restore();
       } catch (error) {
         assert.ok(error instanceof PowerLoss);
-        repeated++;
+        interruptedCount++;
       }
       machine.crash();
       Object.assign(fixture.io, machine.start());
-      if (repeated > 0 && seed % 3 > 0) {
+      if (interruptedCount > 0 && seed % 3 > 0) {
         fixture.disk.remove("/r");
         await fixture.restore();
         machine.crash();
@@ -287,6 +287,6 @@ describe("restoreDataDirAsync", () => {
       assert.equal(backend.appliedIndex, 2);
       assert.equal(validSnapshots(fixture.disk, "/r/member/wal").at(-1)!.index, 2);
     }
-    assert.ok(repeated > 8, `${repeated}`);
+    assert.ok(interruptedCount > 8, `${interruptedCount}`);
   });
 });

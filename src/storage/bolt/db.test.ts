@@ -40,7 +40,7 @@ function fileWithFreelist(
   return bytes;
 }
 
-function freeOf(bytes: Uint8Array): [number, number][] {
+function freeSpansOf(bytes: Uint8Array): [number, number][] {
   const free: [number, number][] = [];
   const db = new Db(sourceOf(bytes));
   db.freelist.forEachUnused((start, count) => free.push([start, count]));
@@ -48,18 +48,18 @@ function freeOf(bytes: Uint8Array): [number, number][] {
 }
 
 test("the freelist is read from the file", () => {
-  assert.deepEqual(freeOf(fileWithFreelist([], 10, /* isEscaped */ false)), []);
-  assert.deepEqual(freeOf(fileWithFreelist([2, 5, 6, 7, 9], 10, /* isEscaped */ false)), [
+  assert.deepEqual(freeSpansOf(fileWithFreelist([], 10, /* isEscaped */ false)), []);
+  assert.deepEqual(freeSpansOf(fileWithFreelist([2, 5, 6, 7, 9], 10, /* isEscaped */ false)), [
     [2, 1],
     [5, 3],
     [9, 1],
   ]);
-  assert.deepEqual(freeOf(fileWithFreelist([5, 6], 10, /* isEscaped */ true)), [[5, 2]]);
+  assert.deepEqual(freeSpansOf(fileWithFreelist([5, 6], 10, /* isEscaped */ true)), [[5, 2]]);
 });
 
 test("a freelist with more than 65534 ids has its count in the first element", () => {
   const ids = Array.from({ length: 65_540 }, (_, i) => 200 + i + (i >> 15));
-  const free = freeOf(fileWithFreelist(ids, 66_000, /* isEscaped */ true));
+  const free = freeSpansOf(fileWithFreelist(ids, 66_000, /* isEscaped */ true));
   assert.equal(
     free.reduce((sum, [, count]) => sum + count, 0),
     ids.length,
@@ -78,17 +78,17 @@ test("an invalid freelist is rejected", () => {
     [[10], "id 10 is out of order"],
   ] as const) {
     const message = `page 4 (offset 16384): freelist: ${text}`;
-    assert.throws(() => freeOf(fileWithFreelist(ids, 10, /* isEscaped */ false)), { message });
+    assert.throws(() => freeSpansOf(fileWithFreelist(ids, 10, /* isEscaped */ false)), { message });
   }
   const tooMany = fileWithFreelist([5], 10, /* isEscaped */ false);
   viewOf(tooMany).setUint16(4 * 4096 + 10, 5000, true);
-  assert.throws(() => freeOf(tooMany), /5000 ids do not fit/);
+  assert.throws(() => freeSpansOf(tooMany), /5000 ids do not fit/);
   const noList = fileWithFreelist([5], 10, /* isEscaped */ false);
   viewOf(noList).setUint16(4 * 4096 + 8, PageFlag.leaf, true);
-  assert.throws(() => freeOf(noList), /not a freelist page/);
+  assert.throws(() => freeSpansOf(noList), /not a freelist page/);
   const tooLong = fileWithFreelist([5], 10, /* isEscaped */ false);
   viewOf(tooLong).setUint32(4 * 4096 + 12, 6, true);
-  assert.throws(() => freeOf(tooLong), /freelist: too long/);
+  assert.throws(() => freeSpansOf(tooLong), /freelist: too long/);
 });
 
 /** A sparse 12 GB file. Only written pages use memory. */
@@ -163,7 +163,7 @@ test("a cycle of page references is rejected", () => {
     writeUint64(view, id * 4096 + 24, child);
     bytes[id * 4096 + 32] = 97;
   }
-  assert.throws(() => freeOf(bytes), {
+  assert.throws(() => freeSpansOf(bytes), {
     message: "page 5 (offset 20480): referenced more than once",
   });
 });

@@ -28,7 +28,7 @@ const nodeArbitrary: fc.Arbitrary<Node> = fc
           { weight: 6, arbitrary: fc.nat(400) },
           { weight: 1, arbitrary: fc.nat(20_000) },
         ),
-        isApart: fc.boolean(),
+        startsNewBuffer: fc.boolean(),
       }),
       { minLength: 1, maxLength: 80, size: "max" },
     ),
@@ -36,10 +36,10 @@ const nodeArbitrary: fc.Arbitrary<Node> = fc
   .map(({ isLeaf, sizes }) => {
     let bytes = new Uint8Array(BUFFER_BYTES);
     let at = 0;
-    const inodes = sizes.map(({ key, value, isApart }, index): Inode => {
+    const inodes = sizes.map(({ key, value, startsNewBuffer }, index): Inode => {
       const valueSize = isLeaf ? value : 0;
       const isFull = at + key + valueSize > BUFFER_BYTES;
-      if (isApart || isFull) [bytes, at] = [new Uint8Array(BUFFER_BYTES), index];
+      if (startsNewBuffer || isFull) [bytes, at] = [new Uint8Array(BUFFER_BYTES), index];
       bytes.fill(index, at, at + key + valueSize);
       viewOf(bytes).setUint32(at, index);
       const inode = { bytes, at, keySize: key, valueSize, flags: 0, page: 0, child: undefined };

@@ -19,13 +19,13 @@ function setUp(pages: number) {
       return part.length;
     },
   };
-  return { bytes, source, ahead: new ReadAhead(source, PAGE), page: new Uint8Array(PAGE) };
+  return { bytes, source, readAhead: new ReadAhead(source, PAGE), page: new Uint8Array(PAGE) };
 }
 
 test("sequential reads are batched, and random reads are not", () => {
-  const { source, ahead, page } = setUp(5000);
+  const { source, readAhead, page } = setUp(5000);
   for (let id = 10; id < 1500; id += 1 + (id % 3)) {
-    assert.ok(ahead.read(id, page));
+    assert.ok(readAhead.read(id, page));
     assert.ok(
       page.every((byte) => byte === id % 200),
       `page ${id}`,
@@ -34,26 +34,26 @@ test("sequential reads are batched, and random reads are not", () => {
   assert.ok(source.reads < 15, `${source.reads} reads`);
   source.reads = 0;
   for (const id of [900, 20, 4000, 100, 3000, 21, 2999]) {
-    assert.ok(ahead.read(id, page));
+    assert.ok(readAhead.read(id, page));
     assert.equal(page[5], id % 200);
   }
   assert.equal(source.reads, 7);
 });
 
 test("overwritten pages are reread", () => {
-  const { bytes, ahead, page } = setUp(100);
-  for (let id = 0; id < 10; id++) ahead.read(id, page);
+  const { bytes, readAhead, page } = setUp(100);
+  for (let id = 0; id < 10; id++) readAhead.read(id, page);
   bytes.fill(250, 11 * PAGE, 12 * PAGE);
-  ahead.invalidate();
-  assert.ok(ahead.read(11, page));
+  readAhead.invalidate();
+  assert.ok(readAhead.read(11, page));
   assert.ok(page.every((byte) => byte === 250));
 });
 
 test("reading stops at the end of the file", () => {
-  const { ahead, page } = setUp(20);
-  for (let id = 0; id < 20; id++) assert.ok(ahead.read(id, page), `page ${id}`);
-  assert.equal(ahead.read(20, page), false);
-  assert.equal(ahead.read(400, page), false);
+  const { readAhead, page } = setUp(20);
+  for (let id = 0; id < 20; id++) assert.ok(readAhead.read(id, page), `page ${id}`);
+  assert.equal(readAhead.read(20, page), false);
+  assert.equal(readAhead.read(400, page), false);
 });
 
 const valueSize = 9000;
@@ -97,10 +97,10 @@ test("large leaves use little cache, and only if they are reread soon", () => {
 
 test("a leaf of several pages is cached when it is read a second time", () => {
   const cache = withOverflowLeaves([3, 10]);
-  for (const isPassing of [true, false]) {
+  for (const isFirstRead of [true, false]) {
     for (const id of [3, 10]) {
       const page = cache.transientPage(id);
-      assert.equal(cache.isTransient(page), isPassing);
+      assert.equal(cache.isTransient(page), isFirstRead);
       const start = page.keyStart(0);
       const record = page.bytes.subarray(start, start + 1 + valueSize);
       assert.ok(record.length > valueSize && record.every((byte) => byte === id));

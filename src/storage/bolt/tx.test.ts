@@ -42,7 +42,7 @@ class TestDb {
   db: Db;
   shrink: Shrinker | undefined;
   /** Called when a transaction is half written, to simulate a power failure at that point. */
-  halfway: (() => void) | undefined;
+  onHalfWritten: (() => void) | undefined;
 
   constructor(pageSize = 4096) {
     this.file = new MemoryFile(emptyFile(pageSize));
@@ -56,7 +56,7 @@ class TestDb {
     tx.rebalance();
     const { runs, metaPage, metaPosition, sizeBytes } = tx.spill();
     for (const [i, { page, bytes }] of runs.entries()) {
-      if (i === runs.length >> 1) this.halfway?.();
+      if (i === runs.length >> 1) this.onHalfWritten?.();
       this.file.write(bytes, page * this.db.pageSize);
     }
     assert.ok(this.file.bytes.length >= sizeBytes || runs.length === 0);
@@ -69,7 +69,7 @@ class TestDb {
   }
 
   /** Returns the previous state, which `Db` falls back to if the newest meta page is corrupted. */
-  older(): View {
+  previousView(): View {
     const bytes = this.file.bytes.slice();
     const at = (this.db.view.meta.txid % 2) * this.db.pageSize + 16;
     bytes.fill(0, at, at + 64);
@@ -251,11 +251,12 @@ test("deleting all entries frees their pages", () => {
     store.commit((tx) => {
       for (const key of keys) put(tx, "key", key, "x".repeat(200));
     });
-    const doomed = order === "descending" ? keys.toReversed() : [...keys];
-    if (order === "mixed") doomed.sort((a, b) => (a[9]! + a < b[9]! + b ? -1 : 1));
-    for (let i = 0; i < doomed.length; i += 500) {
+    const deletionOrder = order === "descending" ? keys.toReversed() : [...keys];
+    if (order === "mixed") deletionOrder.sort((a, b) => (a[9]! + a < b[9]! + b ? -1 : 1));
+    for (let i = 0; i < deletionOrder.length; i += 500) {
       store.commit((tx) => {
-        for (const key of doomed.slice(i, i + 500)) assert.equal(remove(tx, "key", key), true);
+        for (const key of deletionOrder.slice(i, i + 500))
+          assert.equal(remove(tx, "key", key), true);
         assert.equal(remove(tx, "key", "absent"), false);
       });
     }
@@ -511,7 +512,7 @@ test("random puts, deletes, commits, pins and reopens match a Map", () => {
         let committed = new Map<string, string>();
         let pending: Step[] = [];
         let pins: { view: View; expected: Map<string, string> }[] = [];
-        store.halfway = () => assertContent(new Db(store.file).view, committed);
+        store.onHalfWritten = () => assertContent(new Db(store.file).view, committed);
         const commit = () => {
           const next = new Map(committed);
           store.commit((tx) => {
@@ -526,7 +527,7 @@ test("random puts, deletes, commits, pins and reopens match a Map", () => {
             }
             if (pending.length % 2 === 0) while (!tx.spillLeaves(3));
           }, pending.length);
-          assertContent(store.older(), committed);
+          assertContent(store.previousView(), committed);
           committed = next;
           pending = [];
         };

@@ -16,8 +16,8 @@ const confState: ConfState = {
   learnersNext: [],
   autoLeave: false,
 };
-const BASE = { index: 100, term: 5, confState };
-const AFTER = { term: 6, vote: 2n, commit: 100 };
+const LEADER_SNAPSHOT = { index: 100, term: 5, confState };
+const STATE_AFTER_RESET = { term: 6, vote: 2n, commit: 100 };
 
 function entries(from: number, to: number, term: number): WalEntry[] {
   const all: WalEntry[] = [];
@@ -46,7 +46,7 @@ class Fixture {
   }
 
   /** Creates a WAL with uncommitted entries beyond the snapshot. */
-  begin(): Wal {
+  createWal(): Wal {
     const wal = Wal.create(this.options(), Uint8Array.of(8, 1, 16, 2));
     this.append(wal, entries(1, 120, 2), { term: 2, vote: 1n, commit: 90 });
     return wal;
@@ -63,7 +63,7 @@ class Fixture {
 
   resetToSnapshot(wal: Wal): void {
     let isDone = false;
-    wal.resetToSnapshot(BASE, AFTER, (error) => {
+    wal.resetToSnapshot(LEADER_SNAPSHOT, STATE_AFTER_RESET, (error) => {
       assert.equal(error, null);
       isDone = true;
     });
@@ -74,14 +74,14 @@ class Fixture {
 describe("Wal.resetToSnapshot", () => {
   it("drops the entries beyond the snapshot and continues after it", () => {
     const fixture = new Fixture(1);
-    const wal = fixture.begin();
+    const wal = fixture.createWal();
     fixture.resetToSnapshot(wal);
     assert.equal(wal.lastIndex, 100);
     fixture.append(wal, entries(101, 103, 6), { term: 6, vote: 2n, commit: 101 });
     wal.close();
     const options = fixture.options();
     const snapshot = validSnapshots(options.disk, options.directory).at(-1)!;
-    assert.deepEqual(snapshot, BASE);
+    assert.deepEqual(snapshot, LEADER_SNAPSHOT);
     const { contents } = Wal.open(options, snapshot);
     assert.deepEqual(contents.hardState, { term: 6, vote: 2n, commit: 101 });
     assert.deepEqual(
@@ -92,10 +92,10 @@ describe("Wal.resetToSnapshot", () => {
 
   it("waits for a snapshot record that is being written", () => {
     const fixture = new Fixture(1);
-    const wal = fixture.begin();
+    const wal = fixture.createWal();
     const done: string[] = [];
     wal.saveSnapshot({ index: 80, term: 2, confState }, () => done.push("record"));
-    wal.resetToSnapshot(BASE, AFTER, () => done.push("reset"));
+    wal.resetToSnapshot(LEADER_SNAPSHOT, STATE_AFTER_RESET, () => done.push("reset"));
     assert.ok(fixture.world.runUntil(() => done.length === 2));
     assert.deepEqual(done, ["record", "reset"]);
     wal.close();
@@ -108,25 +108,25 @@ describe("Wal.resetToSnapshot", () => {
 
   it("skips older snapshot records, whether queued before or after the reset", () => {
     const fixture = new Fixture(1);
-    const wal = fixture.begin();
+    const wal = fixture.createWal();
     const done: string[] = [];
     wal.append(entries(121, 121, 2), undefined, /* mustSync */ true, () => done.push("entry"));
     wal.saveSnapshot({ index: 80, term: 2, confState }, () => done.push("waiting"));
     assert.ok(fixture.world.runUntil(() => done.includes("entry")));
-    wal.resetToSnapshot(BASE, AFTER, () => done.push("reset"));
+    wal.resetToSnapshot(LEADER_SNAPSHOT, STATE_AFTER_RESET, () => done.push("reset"));
     wal.saveSnapshot({ index: 85, term: 2, confState }, () => done.push("queued after the reset"));
     assert.ok(fixture.world.runUntil(() => done.length === 4));
     wal.saveSnapshot({ index: 90, term: 2, confState }, () => done.push("late"));
     assert.ok(fixture.world.runUntil(() => done.length === 5));
     wal.close();
     const { disk, directory } = fixture.options();
-    const recorded = readLog(disk, directory, BASE).contents.snapshots;
-    assert.deepEqual(recorded, [BASE]);
+    const recorded = readLog(disk, directory, LEADER_SNAPSHOT).contents.snapshots;
+    assert.deepEqual(recorded, [LEADER_SNAPSHOT]);
   });
 
   it("opens at the newest snapshot, even if an older record follows it", () => {
     const fixture = new Fixture(1);
-    const wal = fixture.begin();
+    const wal = fixture.createWal();
     const { isOutdated } = SnapshotRecords.prototype;
     SnapshotRecords.prototype.isOutdated = () => false;
     let isDone = false;
@@ -139,7 +139,7 @@ describe("Wal.resetToSnapshot", () => {
     wal.close();
     const options = fixture.options();
     const newest = validSnapshots(options.disk, options.directory).at(-1)!;
-    assert.deepEqual(newest, BASE);
+    assert.deepEqual(newest, LEADER_SNAPSHOT);
     assert.deepEqual(Wal.open(options, newest).contents.entries, []);
   });
 
@@ -154,16 +154,16 @@ describe("Wal.resetToSnapshot", () => {
     assert.ok(tookMs < 100, `it took ${tookMs} ms: 64 writes of zeros need 640`);
     fixture.append(wal, entries(101, 103, 6), { term: 6, vote: 2n, commit: 101 });
     wal.close();
-    assert.equal(Wal.open(options, BASE).contents.entries.length, 3);
+    assert.equal(Wal.open(options, LEADER_SNAPSHOT).contents.entries.length, 3);
   });
 
   it("is atomic across a crash", () => {
     const found = { before: 0, after: 0 };
     for (let seed = 1; seed <= 200; seed++) {
       const fixture = new Fixture(seed);
-      const wal = fixture.begin();
+      const wal = fixture.createWal();
       let isDone = false;
-      wal.resetToSnapshot(BASE, AFTER, () => {
+      wal.resetToSnapshot(LEADER_SNAPSHOT, STATE_AFTER_RESET, () => {
         isDone = true;
       });
       const steps = fixture.world.random.fork("crash").below(12);
@@ -173,9 +173,9 @@ describe("Wal.resetToSnapshot", () => {
       const options = fixture.options();
       const snapshot = validSnapshots(options.disk, options.directory).at(-1) ?? NO_SNAPSHOT;
       const { contents } = Wal.open(options, snapshot);
-      if (snapshot.index === BASE.index) {
+      if (snapshot.index === LEADER_SNAPSHOT.index) {
         found.after++;
-        assert.deepEqual(contents.hardState, AFTER);
+        assert.deepEqual(contents.hardState, STATE_AFTER_RESET);
         assert.deepEqual(contents.entries, []);
       } else {
         assert.ok(!wasDone, `seed ${seed}: an acknowledged reset was lost`);

@@ -53,7 +53,7 @@ class Fixture {
   }
 
   /** Runs until no operation is in progress. */
-  rest(): void {
+  runUntilIdle(): void {
     this.world.runUntil(() => false);
   }
 
@@ -212,12 +212,12 @@ describe("Wal", () => {
       fixture.append(wal, [entry(++index, 1, megabyte / 2)]);
       assert.equal(segments(), expected - 1);
       fixture.append(wal, [entry(++index, 1, megabyte / 2)]);
-      fixture.rest();
+      fixture.runUntilIdle();
       fixture.append(wal, [entry(++index)]);
       assert.equal(segments(), expected);
       // A preallocated segment is used in full.
       for (let at = 0; at < 3; at++) fixture.append(wal, [entry(++index, 1, megabyte)]);
-      fixture.rest();
+      fixture.runUntilIdle();
       fixture.append(wal, [entry(++index)]);
       assert.equal(segments(), expected);
       wal.close();
@@ -488,20 +488,20 @@ describe("Wal", () => {
     const fixture = new Fixture(16 << 20);
     const wal = fixture.create();
     wal.purge(2);
-    let made = 0;
+    let createdCount = 0;
     const { open } = fixture.disk;
     fixture.disk.open = (path, options) => {
-      if (options.mode === "create") made++;
+      if (options.mode === "create") createdCount++;
       return open.call(fixture.disk, path, options);
     };
     for (let index = 1; index <= 1200; index++) {
-      if (index === 600) made = 0;
+      if (index === 600) createdCount = 0;
       fixture.append(wal, [entry(index, 1, 100_000)]);
       fixture.world.runFor(1);
       wal.release(index);
     }
     // If a recycled segment is not ready in time, it is deleted and replaced, which is slow.
-    assert.equal(made, 0);
+    assert.equal(createdCount, 0);
     wal.close();
   });
 
@@ -561,14 +561,14 @@ describe("Wal when the disk fails", () => {
       fixture.append(wal, [entry(1)]);
       fixture.disk.failAt("write", 1, code);
       const seen: (string | undefined)[] = [];
-      const see = (error: Error | null): void => {
+      const recordCode = (error: Error | null): void => {
         seen.push((error as { code?: string } | null)?.code);
       };
-      wal.append([entry(2)], undefined, /* mustSync */ true, see);
-      wal.saveSnapshot({ index: 1, term: 1, confState }, see);
+      wal.append([entry(2)], undefined, /* mustSync */ true, recordCode);
+      wal.saveSnapshot({ index: 1, term: 1, confState }, recordCode);
       fixture.world.runFor(100);
-      wal.append([entry(2)], undefined, /* mustSync */ true, see);
-      wal.append([], state(1, 1), /* mustSync */ false, see);
+      wal.append([entry(2)], undefined, /* mustSync */ true, recordCode);
+      wal.append([], state(1, 1), /* mustSync */ false, recordCode);
       assert.deepEqual(seen, [code, code, code, code]);
       wal.close();
       assert.deepEqual(fixture.open().contents.entries[0], entry(1));
@@ -609,7 +609,7 @@ describe("Wal when the disk fails", () => {
     const snapshot = { index: 1, term: 1, confState };
     wal.saveSnapshot(snapshot, done);
     wal.resetToSnapshot(snapshot, state(1, 1), done);
-    fixture.rest();
+    fixture.runUntilIdle();
     assert.deepEqual(codes, ["EIO", "EIO"]);
   });
 

@@ -103,7 +103,7 @@ function authBucketsIn(dataDir: string): string[] {
   return lines;
 }
 
-async function changeAndUse(cluster: MixedCluster): Promise<void> {
+async function runAuthWorkload(cluster: MixedCluster): Promise<void> {
   for (const [seed, member] of cluster.members.entries()) {
     await cluster.makeLeader(member);
     await member.client.auth.authEnable();
@@ -137,7 +137,7 @@ for (const flavors of variants(compositions, 1)) {
     const directories: string[] = [];
     await withCluster(root, flavors, FLAGS, async (cluster) => {
       await addUsers(cluster.members[0]!.client);
-      await changeAndUse(cluster);
+      await runAuthWorkload(cluster);
       for (const member of cluster.members) {
         await member.stop();
         directories.push(member.dataDir);

@@ -47,7 +47,7 @@ for (const flavors of variants(compositions, 1)) {
  * Stops `absent` until the others have truncated the entries that it lacks, and checks that it then
  * catches up from a snapshot.
  */
-async function assertSnapshot(
+async function assertCatchesUpBySnapshot(
   cluster: MixedCluster,
   leader: MixedMember,
   absent: MixedMember,
@@ -69,9 +69,9 @@ for (const version of variants(["3.7", "3.6"] as const, 1)) {
     await withCluster(root, ["ours", version, "ours"], SHORT_LOG, async (cluster) => {
       const [first, second, third] = cluster.members as [MixedMember, MixedMember, MixedMember];
       await cluster.load(6, 500);
-      await assertSnapshot(cluster, first, second);
-      await assertSnapshot(cluster, second, first);
-      await assertSnapshot(cluster, first, third);
+      await assertCatchesUpBySnapshot(cluster, first, second);
+      await assertCatchesUpBySnapshot(cluster, second, first);
+      await assertCatchesUpBySnapshot(cluster, first, third);
     });
   });
 }

@@ -16,7 +16,7 @@ import { type ClusterMember, ProcessCluster } from "../../integration/cluster/pr
 import { OUR_ETCD } from "../../support/member-process.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
-const FULL = /^etcdserver: quota of prefix "\/jobs\/" exceeded: /;
+const QUOTA_EXCEEDED = /^etcdserver: quota of prefix "\/jobs\/" exceeded: /;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-quotas-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -44,10 +44,12 @@ test("Quorate enforces prefix quotas in a mixed cluster, and the members do not 
     await put(second, "/jobs/2");
     await awaitApplied(clients);
     for (const ours of [first, second]) {
-      await assert.rejects(put(ours, "/jobs/3"), ({ message }: Error) => FULL.test(message));
+      await assert.rejects(put(ours, "/jobs/3"), ({ message }: Error) =>
+        QUOTA_EXCEEDED.test(message),
+      );
       const requestPut = encodePutRequest({ key: bytes("/jobs/3"), value: bytes("v") });
       const txn = ours.kv.txn({ success: [{ requestPut }] });
-      await assert.rejects(txn, ({ message }: Error) => FULL.test(message));
+      await assert.rejects(txn, ({ message }: Error) => QUOTA_EXCEEDED.test(message));
       await put(ours, "/jobs/2");
       await put(ours, "/other/1");
     }
@@ -63,7 +65,7 @@ test("Quorate enforces prefix quotas in a mixed cluster, and the members do not 
       member.start();
       await cluster.untilHealthy(HEALTHY_WITHIN_MS);
       await assert.rejects(put(clients[index]!, "/jobs/4"), ({ message }: Error) =>
-        FULL.test(message),
+        QUOTA_EXCEEDED.test(message),
       );
     }
     await etcd.kv.deleteRange({ key: bytes("/jobs/"), rangeEnd: bytes("/jobs0") });
