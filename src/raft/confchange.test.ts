@@ -46,7 +46,7 @@ function stateOf(text: string): ConfState {
   };
 }
 
-function after(from: string, change: string): ConfState {
+function applyChange(from: string, change: string): ConfState {
   return confStateOf(changeConfiguration(configurationOf(stateOf(from)), changeOf(change)));
 }
 
@@ -72,7 +72,7 @@ test("each change gives the expected configuration", () => {
     ["1 2 3 | 5", "explicit +5 ~1", "2 3 5 & 1 2 3 | | 1"],
     ["1 2 & 3 4", "", "1 2"],
   ] as const) {
-    assert.deepEqual(after(from, change), stateOf(to), `(${from}) ${change}`);
+    assert.deepEqual(applyChange(from, change), stateOf(to), `(${from}) ${change}`);
   }
 });
 
@@ -87,11 +87,11 @@ test("an invalid change is fatal", () => {
     ["", "explicit +3"],
     ["1 2", "explicit -1 -2"],
   ] as const) {
-    assert.throws(() => after(from, change), InvariantError, `(${from}) ${change}`);
+    assert.throws(() => applyChange(from, change), InvariantError, `(${from}) ${change}`);
   }
-  const strange = { ...changeOf("+1"), changes: [{ type: 9 as ConfChangeType, nodeId: 1n }] };
+  const unknownType = { ...changeOf("+1"), changes: [{ type: 9 as ConfChangeType, nodeId: 1n }] };
   assert.throws(
-    () => changeConfiguration(configurationOf(stateOf("1 2")), strange),
+    () => changeConfiguration(configurationOf(stateOf("1 2")), unknownType),
     InvariantError,
   );
 });
@@ -116,11 +116,11 @@ const singles = fc.array(fc.record({ type: fc.constantFrom(0, 1, 2, 3), nodeId: 
   minLength: 1,
   maxLength: 5,
 });
-const start = fc.uniqueArray(id, { minLength: 1, maxLength: 5 });
+const initialVoters = fc.uniqueArray(id, { minLength: 1, maxLength: 5 });
 
 test("a joint change gives the same configuration as the equivalent simple changes", () => {
   fc.assert(
-    fc.property(start, singles, (voters, drawn) => {
+    fc.property(initialVoters, singles, (voters, drawn) => {
       const changes = drawn as ConfChangeSingle[];
       const from = configurationOf({ ...stateOf(""), voters });
       let simple = from;

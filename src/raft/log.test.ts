@@ -109,14 +109,20 @@ test("compactIndexForSize finds the longest suffix within a memory limit", () =>
 });
 
 test("the computed entry size equals the encoded size", () => {
-  const place = fc.oneof(fc.nat(300), fc.maxSafeNat());
+  const termOrIndex = fc.oneof(fc.nat(300), fc.maxSafeNat());
   fc.assert(
-    fc.property(place, place, fc.nat(300), fc.constantFrom(0, 1, 2), (term, index, bytes, type) => {
-      const item: Entry = { term, index, type: type as EntryType, data: new Uint8Array(bytes) };
-      const given = { term, index, type: type === 0 ? undefined : item.type };
-      const data = bytes === 0 ? undefined : item.data;
-      assert.equal(encodedEntryBytes(item), encodeEntry({ ...given, data }).length);
-    }),
+    fc.property(
+      termOrIndex,
+      termOrIndex,
+      fc.nat(300),
+      fc.constantFrom(0, 1, 2),
+      (term, index, bytes, type) => {
+        const item: Entry = { term, index, type: type as EntryType, data: new Uint8Array(bytes) };
+        const given = { term, index, type: type === 0 ? undefined : item.type };
+        const data = bytes === 0 ? undefined : item.data;
+        assert.equal(encodedEntryBytes(item), encodeEntry({ ...given, data }).length);
+      },
+    ),
   );
 });
 
@@ -140,16 +146,16 @@ test("a snapshot needs applied entries and a higher index, and compaction needs 
 
 test("an incoming snapshot clears the log and stays pending until the newest is applied", () => {
   const log = logOf([1, 1, 1]);
-  const received = (index: number) => {
+  const receiveSnapshot = (index: number) => {
     const metadata = { index, term: 2, confState };
     log.restore({ data: new Uint8Array(0), metadata }, metadata);
   };
-  received(9);
+  receiveSnapshot(9);
   assert.deepEqual([log.first, log.last, log.commit, log.lastTerm], [10, 9, 9, 2]);
   log.append(entry(2, 10));
   log.commitTo(10);
   assert.equal(log.hasCommittedToApply(), false);
-  received(20);
+  receiveSnapshot(20);
   log.snapshotApplied(9);
   assert.equal(log.pendingSnapshot?.metadata?.index, 20);
   log.snapshotApplied(20);
@@ -185,9 +191,9 @@ function overlapping(
   const first = Math.max(model.offset + 1, last + 1 - item.back);
   const known = model.terms.slice(first - model.offset - 1).slice(0, item.same);
   const newTerm = (model.terms.at(-1) ?? model.offsetTerm) + 1;
-  const isWhole = first + known.length > last;
+  const repeatsWholeTail = first + known.length > last;
   const fresh = new Array<number>(item.count).fill(newTerm);
-  return entries(first, isWhole || item.count > 0 ? [...known, ...fresh] : known);
+  return entries(first, repeatsWholeTail || item.count > 0 ? [...known, ...fresh] : known);
 }
 
 test("append, merge and compact have the same effect as on an array", () => {

@@ -108,30 +108,35 @@ test("a window behaves like a list for any sequence of operations", () => {
     fc.record({ kind: fc.constant("free" as const), back: fc.integer({ min: -3, max: 20 }) }),
     fc.record({ kind: fc.constant("clear" as const) }),
   );
-  const weighted = fc.array(action, { maxLength: 200 });
+  const actionList = fc.array(action, { maxLength: 200 });
   fc.assert(
-    fc.property(weighted, fc.integer({ min: 1, max: 40 }), fc.nat(50), (actions, count, bytes) => {
-      const window = new Inflights(count, bytes);
-      let list: { index: number; bytes: number }[] = [];
-      let last = 0;
-      for (const operation of actions) {
-        if (operation.kind === "clear") {
-          window.clear();
-          list = [];
-        } else if (operation.kind === "free") {
-          window.freeUpTo(last - operation.back);
-          list = list.filter(({ index }) => index > last - operation.back);
-        } else if (!window.isFull()) {
-          last += operation.step;
-          window.add(last, operation.bytes);
-          list.push({ index: last, bytes: operation.bytes });
+    fc.property(
+      actionList,
+      fc.integer({ min: 1, max: 40 }),
+      fc.nat(50),
+      (actions, count, bytes) => {
+        const window = new Inflights(count, bytes);
+        let list: { index: number; bytes: number }[] = [];
+        let last = 0;
+        for (const operation of actions) {
+          if (operation.kind === "clear") {
+            window.clear();
+            list = [];
+          } else if (operation.kind === "free") {
+            window.freeUpTo(last - operation.back);
+            list = list.filter(({ index }) => index > last - operation.back);
+          } else if (!window.isFull()) {
+            last += operation.step;
+            window.add(last, operation.bytes);
+            list.push({ index: last, bytes: operation.bytes });
+          }
+          const sum = list.reduce((total, entry) => total + entry.bytes, 0);
+          assert.equal(window.count, list.length);
+          assert.equal(window.bytes, sum);
+          assert.equal(window.isFull(), list.length === count || (bytes > 0 && sum >= bytes));
         }
-        const sum = list.reduce((total, entry) => total + entry.bytes, 0);
-        assert.equal(window.count, list.length);
-        assert.equal(window.bytes, sum);
-        assert.equal(window.isFull(), list.length === count || (bytes > 0 && sum >= bytes));
-      }
-    }),
+      },
+    ),
   );
 });
 

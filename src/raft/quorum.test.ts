@@ -18,10 +18,10 @@ function referenceMajority(values: readonly number[]): number {
 /** Reference implementation: enumerates all possible responses of the remaining voters. */
 function referenceVote(responses: readonly (boolean | undefined)[]): VoteResult {
   const outcomes = new Set<boolean>();
-  const open = responses.filter((response) => response === undefined).length;
-  for (let ways = 0; ways < 2 ** open; ways++) {
+  const pendingCount = responses.filter((response) => response === undefined).length;
+  for (let mask = 0; mask < 2 ** pendingCount; mask++) {
     let bit = 0;
-    const yes = responses.filter((response) => response ?? ((ways >> bit++) & 1) === 1).length;
+    const yes = responses.filter((response) => response ?? ((mask >> bit++) & 1) === 1).length;
     outcomes.add(responses.length === 0 || yes >= quorumOf(responses.length));
   }
   if (outcomes.size === 2) return "pending";
@@ -43,7 +43,7 @@ test("the majority index matches the reference implementation", () => {
 test("the vote result matches the reference implementation", () => {
   const response = fc.constantFrom(true, false, undefined);
   const responses = fc.array(response, { maxLength: 7 });
-  const countOf = (list: readonly (boolean | undefined)[]) =>
+  const resultOf = (list: readonly (boolean | undefined)[]) =>
     majorityVote(
       list.length,
       list.filter((vote) => vote === true).length,
@@ -51,14 +51,14 @@ test("the vote result matches the reference implementation", () => {
     );
   fc.assert(
     fc.property(responses, responses, (incoming, outgoing) => {
-      assert.equal(countOf(incoming), referenceVote(incoming));
+      assert.equal(resultOf(incoming), referenceVote(incoming));
       const halves = [referenceVote(incoming), referenceVote(outgoing)];
       const expected = halves.includes("lost")
         ? "lost"
         : halves.includes("pending")
           ? "pending"
           : "won";
-      assert.equal(jointVote(countOf(incoming), countOf(outgoing)), expected);
+      assert.equal(jointVote(resultOf(incoming), resultOf(outgoing)), expected);
     }),
   );
 });
@@ -75,7 +75,7 @@ const joint = fc
 
 test("a joint configuration needs a majority in both halves; learners do not count", () => {
   fc.assert(
-    fc.property(joint, ({ incoming, outgoing, learners, matches, responses: answers }) => {
+    fc.property(joint, ({ incoming, outgoing, learners, matches, responses: votes }) => {
       const configuration = configurationOf({
         voters: incoming.map(BigInt),
         votersOutgoing: outgoing.map(BigInt),
@@ -89,18 +89,18 @@ test("a joint configuration needs a majority in both halves; learners do not cou
         const at = Number(member.id);
         member.acknowledge(matches[at]!);
         positions.set(member.id, matches[at]!);
-        member.recentActive = answers[at] === true;
-        if (answers[at] !== undefined) tracker.recordVote(member.id, answers[at]);
+        member.recentActive = votes[at] === true;
+        if (votes[at] !== undefined) tracker.recordVote(member.id, votes[at]);
         // Only the first response of a member counts.
-        if (answers[at] !== undefined) tracker.recordVote(member.id, !answers[at]);
+        if (votes[at] !== undefined) tracker.recordVote(member.id, !votes[at]);
       }
       const reached = (ids: readonly number[]) => referenceMajority(ids.map((id) => matches[id]!));
       assert.equal(tracker.committed(), Math.min(reached(incoming), reached(outgoing)));
       assert.equal(tracker.quorumPosition(positions), tracker.committed());
-      const vote = (ids: readonly number[]) => referenceVote(ids.map((id) => answers[id]));
+      const vote = (ids: readonly number[]) => referenceVote(ids.map((id) => votes[id]));
       assert.equal(tracker.voteResult(), jointVote(vote(incoming), vote(outgoing)));
       const active = (ids: readonly number[]) =>
-        ids.length === 0 || ids.filter((id) => answers[id]).length >= quorumOf(ids.length);
+        ids.length === 0 || ids.filter((id) => votes[id]).length >= quorumOf(ids.length);
       assert.equal(tracker.isQuorumActive(), active(incoming) && active(outgoing));
       assert.equal(tracker.isJoint, outgoing.length > 0);
       assert.equal(tracker.isSingleton, incoming.length === 1 && outgoing.length === 0);

@@ -211,9 +211,9 @@ test("a removed leader confirms reads with the remaining voter", () => {
   assert.equal(raft.isLeader, true);
   assert.equal(raft.isOnlyVoterAndLeader, false);
   raft.readIndex(noData);
-  const asking = raft.ready();
-  assert.deepEqual(asking.readStates, []);
-  assert.ok(asking.messages.some(({ type }) => type === MessageType.MsgHeartbeat));
+  const afterRead = raft.ready();
+  assert.deepEqual(afterRead.readStates, []);
+  assert.ok(afterRead.messages.some(({ type }) => type === MessageType.MsgHeartbeat));
 });
 
 test("a change that is applied after a newer snapshot keeps the snapshot's configuration", () => {

@@ -58,33 +58,33 @@ test("a self-signed certificate is valid", () => {
 
 test("a certificate for another host gets Go's error text", () => {
   const validity = { notBeforeMs: 0, notAfterMs: Date.UTC(2066, 1, 1) };
-  const fault = (hosts: readonly string[], host: string): string | null =>
+  const errorFor = (hosts: readonly string[], host: string): string | null =>
     hostnameError(
       new X509Certificate(generateCert({ hosts, commonName: "cn.example", ...validity }).cert),
       host,
     );
   const both = ["::1", "127.0.0.1", "etcd.example", "*.nodes.example"];
   for (const host of ["::1", "127.0.0.1", "etcd.example", "a.nodes.example"]) {
-    assert.equal(fault(both, host), null);
+    assert.equal(errorFor(both, host), null);
   }
   assert.equal(
-    fault(both, "10.0.0.1"),
+    errorFor(both, "10.0.0.1"),
     "x509: certificate is valid for ::1, 127.0.0.1, not 10.0.0.1",
   );
   assert.equal(
-    fault(both, "other"),
+    errorFor(both, "other"),
     "x509: certificate is valid for etcd.example, *.nodes.example, not other",
   );
   assert.equal(
-    fault(["etcd.example"], "10.0.0.1"),
+    errorFor(["etcd.example"], "10.0.0.1"),
     "x509: cannot validate certificate for 10.0.0.1 because it doesn't contain any IP SANs",
   );
   assert.equal(
-    fault(["10.0.0.1"], "other"),
+    errorFor(["10.0.0.1"], "other"),
     "x509: certificate is not valid for any names, but wanted to match other",
   );
   assert.equal(
-    fault([], "cn.example"),
+    errorFor([], "cn.example"),
     "x509: certificate relies on legacy Common Name field, use SANs instead",
   );
 });

@@ -8,8 +8,8 @@ function hello(bytes: number, recordBytes: number): Buffer {
   message.writeUInt32BE((1 << 24) + bytes);
   const records: Buffer[] = [];
   for (let at = 0; at < message.length; at += recordBytes) {
-    const piece = message.subarray(at, at + recordBytes);
-    records.push(Buffer.from([0x16, 3, 1, piece.length >> 8, piece.length & 0xff]), piece);
+    const fragment = message.subarray(at, at + recordBytes);
+    records.push(Buffer.from([0x16, 3, 1, fragment.length >> 8, fragment.length & 0xff]), fragment);
   }
   return Buffer.concat(records);
 }

@@ -40,9 +40,9 @@ test("a warning is logged from 30 days ahead, once a day, until the file is repl
   writeFileSync(member.certFile, renewed.cert);
   clock.pass(50 * DAY_MS);
   assert.equal(warnings.length, 2);
-  const [end] = watch.files();
-  assert.deepEqual([end!.port, end!.source], ["client", member.certFile]);
-  assert.ok(Math.abs(end!.expiresUnixMs - Date.now() - 100 * DAY_MS) < DAY_MS);
+  const [file] = watch.files();
+  assert.deepEqual([file!.port, file!.source], ["client", member.certFile]);
+  assert.ok(Math.abs(file!.expiresUnixMs - Date.now() - 100 * DAY_MS) < DAY_MS);
   clock.pass(50 * DAY_MS);
   assert.equal(warnings.at(-1), "a TLS certificate has expired undefined");
   watch.close();

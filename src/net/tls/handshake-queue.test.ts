@@ -12,11 +12,11 @@ class QueueHarness {
   readonly queue: HandshakeQueue = new HandshakeQueue(
     this.clock,
     LIMITS,
-    () => this.workedMs / 1000,
+    () => this.otherWorkMs / 1000,
   );
   events: string[] = [];
   /** Time that the thread has spent on work other than handshakes. */
-  workedMs = 0;
+  otherWorkMs = 0;
   /** Time that OpenSSL needs for each handshake. */
   costMs = 0;
 
@@ -31,7 +31,7 @@ class QueueHarness {
   }
 
   /** Returns the events of one event-loop iteration. */
-  async turn(): Promise<string[]> {
+  async runIteration(): Promise<string[]> {
     this.events = [];
     await new Promise((resolve) => setImmediate(resolve));
     return this.events;
@@ -43,13 +43,13 @@ test("one handshake starts per iteration, round-robin by address", async () => {
   for (const name of ["a1", "a2"]) harness.queue.ready(harness.add(name));
   harness.queue.ready(harness.add("b1", "10.0.0.2"));
   const silent = harness.add("silent");
-  assert.deepEqual([await harness.turn(), await harness.turn()], [["a2"], ["b1"]]);
+  assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["a2"], ["b1"]]);
   // The limit of two active handshakes is reached, so the busiest address loses its oldest.
-  assert.deepEqual(await harness.turn(), ["a2: too many handshakes", "a1"]);
-  assert.deepEqual(await harness.turn(), []);
+  assert.deepEqual(await harness.runIteration(), ["a2: too many handshakes", "a1"]);
+  assert.deepEqual(await harness.runIteration(), []);
   harness.queue.ready(silent);
   harness.queue.done(silent);
-  assert.deepEqual(await harness.turn(), []);
+  assert.deepEqual(await harness.runIteration(), []);
 });
 
 test("a full queue evicts the oldest handshake of the busiest address", () => {
@@ -87,16 +87,16 @@ test("while the thread has other work, handshakes get a quarter of it", async ()
   harness.costMs = 2;
   const first = [harness.add("a"), harness.add("b")];
   for (const handshake of first) harness.queue.ready(handshake);
-  harness.workedMs = 5;
-  assert.deepEqual(await harness.turn(), ["b"]);
-  assert.deepEqual(await harness.turn(), []);
+  harness.otherWorkMs = 5;
+  assert.deepEqual(await harness.runIteration(), ["b"]);
+  assert.deepEqual(await harness.runIteration(), []);
   harness.clock.pass(5);
-  assert.deepEqual(await harness.turn(), []);
+  assert.deepEqual(await harness.runIteration(), []);
   harness.clock.pass(1);
-  assert.deepEqual(await harness.turn(), ["a"]);
+  assert.deepEqual(await harness.runIteration(), ["a"]);
   // There was no other work since, so the queue does not pause.
   for (const handshake of first) harness.queue.done(handshake);
   harness.clock.pass(100);
   for (const name of ["c", "d"]) harness.queue.ready(harness.add(name));
-  assert.deepEqual([await harness.turn(), await harness.turn()], [["d"], ["c"]]);
+  assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["d"], ["c"]]);
 });

@@ -40,7 +40,7 @@ const client = authority.issue("client", { hosts: [] });
 class TestPort {
   readonly clock: SteppedClock = new SteppedClock();
   readonly handshakes: HandshakeQueue = new HandshakeQueue(this.clock);
-  readonly refusals: string[] = [];
+  readonly rejections: string[] = [];
   readonly errors: string[] = [];
   serve: (socket: Socket) => void = (socket) => void socket.write("welcome");
   readonly #server: Server;
@@ -48,15 +48,18 @@ class TestPort {
 
   constructor(options: Partial<TlsOptions> = {}, verifiesSourceAddress = false) {
     const tls = { certFile: server.certFile, keyFile: server.keyFile, ...options };
-    const refuse = (_: string, { error = "" }: Readonly<Record<string, unknown>> = {}): void => {
-      this.refusals.push(String(error));
+    const recordRejection = (
+      _: string,
+      { error = "" }: Readonly<Record<string, unknown>> = {},
+    ): void => {
+      this.rejections.push(String(error));
     };
     const acceptor = new TlsAcceptor({
       clock: this.clock,
       log: {
         ...silentLogger,
-        debug: refuse,
-        warn: refuse,
+        debug: recordRejection,
+        warn: recordRejection,
         error: (_, fields) => void this.errors.push(String(fields?.["error"])),
       },
       tls,
@@ -86,16 +89,18 @@ class TestPort {
   /** Resolves with the socket if the client is accepted, or else with undefined. */
   connect(
     identity: Identity | undefined,
-    more: ConnectionOptions = {},
+    options: ConnectionOptions = {},
   ): Promise<Admitted | undefined> {
-    const own = identity === undefined ? {} : { cert: identity.cert, key: identity.key };
+    const credentials = identity === undefined ? {} : { cert: identity.cert, key: identity.key };
     return new Promise((resolve) => {
-      const where = { port: this.port, host: "127.0.0.1", ca: authority.cert };
-      const socket = connect({ ...where, ...own, ...more });
+      const target = { port: this.port, host: "127.0.0.1", ca: authority.cert };
+      const socket = connect({ ...target, ...credentials, ...options });
       socket.on("error", () => socket.destroy());
       socket.on("close", () => resolve(undefined));
       // The session ticket may arrive before or after the server's first bytes.
-      const session = new Promise<Buffer | undefined>((given) => socket.once("session", given));
+      const session = new Promise<Buffer | undefined>((resolveSession) =>
+        socket.once("session", resolveSession),
+      );
       socket.once("data", async () => {
         resolve({ socket, session: socket.isSessionReused() ? undefined : await session });
       });
@@ -125,7 +130,7 @@ test("a session is resumed, but not after the trusted CAs change", async () => {
   // Open connections survive, but a revoked client cannot resume its session.
   authority.revoke(client);
   assert.equal(await testPort.connect(client, { session: first!.session }), undefined);
-  assert.match(testPort.refusals.at(-1)!, /^transport: certificate serial [0-9a-f]+ revoked$/);
+  assert.match(testPort.rejections.at(-1)!, /^transport: certificate serial [0-9a-f]+ revoked$/);
   assert.equal(first!.socket.destroyed, false);
 
   const next = new CertificateAuthority(root, "next");
@@ -136,7 +141,7 @@ test("a session is resumed, but not after the trusted CAs change", async () => {
   writeFileSync(trustedCaFile, next.cert);
   assert.ok(await testPort.connect(newcomer));
   assert.equal(await testPort.connect(known, { session: admitted!.session }), undefined);
-  assert.match(testPort.refusals.at(-1)!, /x509: certificate signed by unknown authority$/);
+  assert.match(testPort.rejections.at(-1)!, /x509: certificate signed by unknown authority$/);
 });
 
 test("a client whose certificate has expired cannot resume its session", async () => {
@@ -146,7 +151,7 @@ test("a client whose certificate has expired cannot resume its session", async (
   testPort.clock.pass(Date.parse(new X509Certificate(client.cert).validTo) + 1000);
   assert.equal(await testPort.connect(client, { session: first!.session }), undefined);
   assert.match(
-    testPort.refusals.at(-1)!,
+    testPort.rejections.at(-1)!,
     /certificate has expired .* current time \S+Z is after \S+Z$/,
   );
 });
@@ -239,7 +244,7 @@ test("a certificate that fails OpenSSL's key usage check is rejected", async () 
   }
   const reason = "certificate specifies an incompatible key usage";
   assert.deepEqual(
-    testPort.refusals.map((text) => text.replace(/.*x509: /, "")),
+    testPort.rejections.map((text) => text.replace(/.*x509: /, "")),
     [`${reason} (a client certificate needs the key usage digitalSignature)`, reason, reason],
   );
 });
@@ -281,8 +286,8 @@ test("a port that requires certificates accepts only the allowed names, and repo
 });
 
 test("a client's source address must match an IP address or DNS name in its certificate", async (t) => {
-  let pointer = "";
-  t.mock.method(dns, "reverse", async () => [pointer]);
+  let ptrRecord = "";
+  t.mock.method(dns, "reverse", async () => [ptrRecord]);
   t.mock.method(dns, "lookup", async (name: string) => [
     { address: name === "here.example" ? "127.0.0.1" : "192.0.2.1", family: 4 },
   ]);
@@ -301,7 +306,7 @@ test("a client's source address must match an IP address or DNS name in its cert
     ["*.pods.example", "a.pods.example", true],
     ["*.pods.example", "evilpods.example", false],
   ] as const) {
-    pointer = reverseName;
+    ptrRecord = reverseName;
     const admitted = await testPort.connect(authority.issue("caller", { hosts: [host] }));
     assert.equal(admitted !== undefined, isAdmitted, `${host} from ${reverseName}`);
   }
@@ -351,22 +356,22 @@ test("TLS renegotiation is rejected", async () => {
   const testPort = await new TestPort().open();
   const admitted = await testPort.connect(undefined, { maxVersion: "TLSv1.2" });
   const { socket } = admitted!;
-  const isGone = new Promise((resolve) => socket.on("close", resolve));
+  const closed = new Promise((resolve) => socket.on("close", resolve));
   socket.renegotiate({}, () => {});
-  await isGone;
+  await closed;
 });
 
 test("a client that connects and sends nothing is disconnected, and delays no other client", async () => {
   const testPort = await new TestPort().open();
   const silent = dial(testPort.port, "127.0.0.1");
   silent.on("error", () => {});
-  const isGone = new Promise((resolve) => silent.on("close", resolve));
+  const closed = new Promise((resolve) => silent.on("close", resolve));
   // Send half of a ClientHello, which would start the expensive work once complete.
   silent.write(Buffer.from([0x16, 3, 1, 2, 0, 1, 0]));
   assert.ok(await testPort.connect(undefined));
   testPort.clock.pass(12_000);
-  await isGone;
-  assert.deepEqual(testPort.refusals, ["i/o timeout"]);
+  await closed;
+  assert.deepEqual(testPort.rejections, ["i/o timeout"]);
 });
 
 test("a queued handshake is removed when its client disconnects", async (t) => {

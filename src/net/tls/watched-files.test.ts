@@ -10,13 +10,13 @@ test("a symlink loop is reported once, and the previous value is kept", (t) => {
   t.after(() => rmSync(root, { recursive: true }));
   const file = join(root, "certificate");
   writeFileSync(file, "old");
-  const faults: (string | undefined)[] = [];
+  const errorCodes: (string | undefined)[] = [];
   const read = (): string => readFileSync(file, "utf8");
-  const watched = new WatchedFiles([file], read, ({ code }) => faults.push(code));
+  const watched = new WatchedFiles([file], read, ({ code }) => errorCodes.push(code));
   rmSync(file);
   symlinkSync(file, file);
   assert.deepEqual([watched.current(), watched.current()], ["old", "old"]);
-  assert.deepEqual(faults, ["ELOOP"]);
+  assert.deepEqual(errorCodes, ["ELOOP"]);
   rmSync(file);
   writeFileSync(file, "new");
   assert.equal(watched.current(), "new");

@@ -30,10 +30,10 @@ class Fixture {
     clock: this.clock,
     log: this.log,
     mvcc: this.applied.state.mvcc,
-    memory: { read: () => this.memory, collectGarbage: () => this.collect() },
+    memory: { read: () => this.memory, collectGarbage: () => this.onCollectGarbage() },
   });
 
-  collect: () => void = () => {};
+  onCollectGarbage: () => void = () => {};
 
   measure(usage: Partial<typeof this.memory>): void {
     this.memory = { ...this.memory, ...usage };
@@ -137,7 +137,7 @@ test("the watermarks also apply to V8's heap limit", () => {
 test("garbage is collected before anything is rejected", () => {
   const fixture = new Fixture();
   let count = 0;
-  fixture.collect = () => {
+  fixture.onCollectGarbage = () => {
     count++;
     fixture.memory = { ...fixture.memory, usedBytes: 0.5 * fixture.memory.limitBytes };
   };

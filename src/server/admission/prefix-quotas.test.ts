@@ -10,15 +10,15 @@ import { Code, RpcError } from "../../wire/status.ts";
 import { PrefixQuotas, PrefixUsageTracker, type QuotaReservation } from "./prefix-quotas.ts";
 import { MAX_QUOTAS, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
 
-const lost = new RpcError(Code.Unavailable, "lost");
+const proposalLost = new RpcError(Code.Unavailable, "lost");
 
 /** Reserves quota for a put. The caller must release the reservation. */
-function admitPut(quotas: PrefixQuotas, key: string, valueBytes = 1): QuotaReservation {
+function reservePut(quotas: PrefixQuotas, key: string, valueBytes = 1): QuotaReservation {
   const body = encodePutRequest({ key: bytes(key), value: new Uint8Array(valueBytes) });
-  return admitted(quotas, RequestField.Put, body);
+  return reserve(quotas, RequestField.Put, body);
 }
 
-function admitted(quotas: PrefixQuotas, field: number, body: Uint8Array): QuotaReservation {
+function reserve(quotas: PrefixQuotas, field: number, body: Uint8Array): QuotaReservation {
   const waiter = { proposedAtMs: 0, settle: () => {}, fail: () => {} };
   return quotas.reserveFor(field, body, 0, body.length, waiter);
 }
@@ -29,7 +29,7 @@ class Fixture {
   readonly quotas = new PrefixQuotas(this.applied.state.mvcc, silentLogger, this.clock);
 
   constructor(limits: Readonly<Record<string, string>> = {}) {
-    for (const [prefix, limit] of Object.entries(limits)) this.limit(prefix, limit);
+    for (const [prefix, limit] of Object.entries(limits)) this.setQuota(prefix, limit);
   }
 
   put(key: string, value = ""): void {
@@ -37,7 +37,7 @@ class Fixture {
     this.quotas.refresh();
   }
 
-  limit(prefix: string, limits: string): void {
+  setQuota(prefix: string, limits: string): void {
     this.put(QUOTA_KEY_PREFIX + prefix, limits);
   }
 
@@ -48,7 +48,7 @@ class Fixture {
 
   /** Returns why a put would be rejected, without proposing it. */
   rejection(key: string, valueBytes = 1): string | undefined {
-    const reservation = admitPut(this.quotas, key, valueBytes);
+    const reservation = reservePut(this.quotas, key, valueBytes);
     reservation.cancel();
     return reservation.rejection?.message;
   }
@@ -72,15 +72,15 @@ test("keys: a new key over the limit is rejected, existing keys may change", () 
 test("puts count while they are proposed, and afterwards only if they were applied", () => {
   for (const limits of [":2", "300"]) {
     const fixture = new Fixture({ "/jobs/": limits });
-    const first = admitPut(fixture.quotas, "/jobs/a", 100);
-    const again = admitPut(fixture.quotas, "/jobs/a", 100);
-    const second = admitPut(fixture.quotas, "/jobs/b", 100);
+    const first = reservePut(fixture.quotas, "/jobs/a", 100);
+    const again = reservePut(fixture.quotas, "/jobs/a", 100);
+    const second = reservePut(fixture.quotas, "/jobs/b", 100);
     for (const { rejection } of [first, again, second]) assert.equal(rejection, null);
     const full = /exceeded: 0 of \d+ (keys|bytes)/;
     assert.match(fixture.rejection("/jobs/c", 100) ?? "", full);
-    first.fail(lost);
+    first.fail(proposalLost);
     assert.match(fixture.rejection("/jobs/c", 100) ?? "", full, "the same key is still proposed");
-    again.fail(lost);
+    again.fail(proposalLost);
     assert.equal(fixture.rejection("/jobs/c", 100), undefined);
     second.settle(fixture.applied.put("/jobs/b", "v".repeat(100)));
     assert.equal(fixture.rejection("/jobs/c", 100), undefined);
@@ -104,7 +104,7 @@ test("bytes: the newest records at any depth under the prefix count, history doe
   const fixture = new Fixture({ "/t/x/": "2000" });
   for (let i = 0; i < 20; i++) fixture.put("/t/x/deep/k", "v".repeat(900));
   fixture.put("/t/other", "v".repeat(5000));
-  const proposed = admitPut(fixture.quotas, "/t/x/l", 900);
+  const proposed = reservePut(fixture.quotas, "/t/x/l", 900);
   assert.equal(proposed.rejection, null);
   assert.match(
     fixture.rejection("/t/x/m", 900) ?? "",
@@ -115,7 +115,7 @@ test("bytes: the newest records at any depth under the prefix count, history doe
     undefined,
     "an overwrite of the same size fits",
   );
-  proposed.fail(lost);
+  proposed.fail(proposalLost);
   assert.equal(fixture.rejection("/t/x/m", 900), undefined);
 });
 
@@ -125,14 +125,14 @@ test("a prefix without its own accounting node is measured by a scan", () => {
   for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v".repeat(5000));
   const { spaceUsage } = fixture.applied.state.mvcc;
   assert.equal(spaceUsage.tree.findExact("/tenant/a/"), undefined, "it was folded");
-  fixture.limit("/tenant/a/", "1M");
+  fixture.setQuota("/tenant/a/", "1M");
   const [state] = fixture.quotas.states;
   assert.equal(state?.tracker.keys(), 20);
   const bytesBefore = state?.tracker.bytes() ?? 0;
   assert.ok(bytesBefore > 20 * 12 && bytesBefore < 20 * 60, `${bytesBefore}`);
   fixture.delete("/tenant/a/k0", "/tenant/a/k1");
   assert.ok(state!.tracker.bytes() < bytesBefore);
-  fixture.limit("/tenant/a/", "300");
+  fixture.setQuota("/tenant/a/", "300");
   assert.match(
     fixture.rejection("/tenant/a/new") ?? "",
     /"\/tenant\/a\/" exceeded: \d+ of 300 bytes/,
@@ -180,12 +180,12 @@ test("a prefix with a quota keeps its node, however many others there are", () =
 test("a quota follows the changes of its key; an invalid one is listed with the reason", () => {
   const fixture = new Fixture();
   assert.equal(fixture.rejection("/a/k"), undefined);
-  fixture.limit("/a/", ":0");
+  fixture.setQuota("/a/", ":0");
   assert.notEqual(fixture.rejection("/a/k"), undefined);
-  fixture.limit("/a/", ":1");
+  fixture.setQuota("/a/", ":1");
   assert.equal(fixture.rejection("/a/k"), undefined);
-  fixture.limit("/a/", "much");
-  fixture.limit("/b", "1");
+  fixture.setQuota("/a/", "much");
+  fixture.setQuota("/b", "1");
   assert.deepEqual(
     fixture.quotas.states.map(({ prefix, quota }) => [prefix, typeof quota]),
     [
@@ -209,12 +209,12 @@ test("a restarted member still enforces its quotas", () => {
   const again = applied.restarted({ pinnedPrefixes: [QUOTA_KEY_PREFIX] });
   const quotas = new PrefixQuotas(again.state.mvcc, silentLogger, new ManualClock());
   quotas.refresh();
-  assert.notEqual(admitPut(quotas, "/a/k").rejection, null);
+  assert.notEqual(reservePut(quotas, "/a/k").rejection, null);
 });
 
 test("quotas beyond the maximum number are not enforced", () => {
   const fixture = new Fixture();
-  for (let i = 0; i < MAX_QUOTAS + 3; i++) fixture.limit(`/q${1000 + i}/`, ":0");
+  for (let i = 0; i < MAX_QUOTAS + 3; i++) fixture.setQuota(`/q${1000 + i}/`, ":0");
   const [last, excess] = [`/q${1000 + MAX_QUOTAS - 1}/k`, `/q${1000 + MAX_QUOTAS}/k`];
   assert.notEqual(fixture.rejection(last), undefined);
   assert.equal(fixture.rejection(excess), undefined);
@@ -226,10 +226,10 @@ test("a quota is enforced however many were set and removed before it", () => {
   // An earlier version did not enforce the next quota after 130 of them, and looped forever after
   // 3584.
   for (let i = 0; i < 5000; i++) {
-    fixture.limit(`/gone/${i}/`, ":1");
+    fixture.setQuota(`/gone/${i}/`, ":1");
     fixture.delete(`${QUOTA_KEY_PREFIX}/gone/${i}/`);
     if (i !== 130 && i !== 4999) continue;
-    fixture.limit("/jobs/", ":0");
+    fixture.setQuota("/jobs/", ":0");
     assert.notEqual(fixture.rejection("/jobs/a"), undefined, `after ${i + 1} others`);
     fixture.delete(`${QUOTA_KEY_PREFIX}/jobs/`);
     assert.equal(fixture.rejection("/jobs/a"), undefined);
@@ -242,7 +242,7 @@ test("puts in transactions are checked, nested ones too", () => {
   const { quotas } = new Fixture({ "q/": ":0" });
   const put = (key: string) => ({ requestPut: { key: bytes(key), value: bytes("") } });
   const rejection = (request: TxnRequestInit): RpcError | null =>
-    admitted(quotas, RequestField.Txn, encodeTxnRequest(request)).rejection;
+    reserve(quotas, RequestField.Txn, encodeTxnRequest(request)).rejection;
   assert.equal(rejection({ success: [put("p/a")] }), null);
   assert.notEqual(rejection({ success: [put("p/a")], failure: [put("q/a")] }), null);
   const nested = { requestTxn: { success: [put("q/b")] } };
@@ -253,10 +253,10 @@ test("a failed transaction with thousands of puts releases its reservations", ()
   const fixture = new Fixture({ "q/": ":3000" });
   const ops = Array.from({ length: 3000 }, (_, i) => ({ requestPut: { key: bytes(`q/${i}`) } }));
   const body = encodeTxnRequest({ success: ops });
-  const reservation = admitted(fixture.quotas, RequestField.Txn, body);
+  const reservation = reserve(fixture.quotas, RequestField.Txn, body);
   assert.equal(reservation.rejection, null);
   assert.match(fixture.rejection("q/more") ?? "", /exceeded: 0 of 3000 keys/);
-  reservation.fail(lost);
+  reservation.fail(proposalLost);
   fixture.clock.pass(1);
   assert.equal(fixture.rejection("q/more"), undefined);
 });

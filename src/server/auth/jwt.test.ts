@@ -40,22 +40,22 @@ for (const method of [...methods, "EdDSA"]) {
   });
 }
 
-const part = (content: object): string =>
+const encodePart = (content: object): string =>
   Buffer.from(JSON.stringify(content)).toString("base64url");
-const claims = part({ username: "root", revision: 7 });
+const claims = encodePart({ username: "root", revision: 7 });
 
 test("a token with another algorithm in its header is rejected", () => {
   const publicKey = pem(rsa.publicKey);
   const tokens = new JwtTokens({ method: "RS256", publicKey, ttlMs: 1 });
   for (const alg of ["none", "None", "", "HS256", undefined]) {
-    const signed = `${part({ alg, typ: "JWT" })}.${claims}`;
+    const signed = `${encodePart({ alg, typ: "JWT" })}.${claims}`;
     const byPublicKey = createHmac("sha256", publicKey).update(signed).digest("base64url");
     for (const signature of ["", "AA", byPublicKey]) {
       assert.equal(tokens.find(`${signed}.${signature}`, 0), undefined);
     }
   }
   // The same claims with a valid signature.
-  const signed = `${part({ alg: "RS256" })}.${claims}`;
+  const signed = `${encodePart({ alg: "RS256" })}.${claims}`;
   const signature = sign("sha256", Buffer.from(signed), rsa.privateKey).toString("base64url");
   assert.equal(tokens.find(`${signed}.${signature}`, 0)!.username, "root");
   assert.ok(tokens.issue(ANN, 0) instanceof RpcError);
@@ -65,8 +65,10 @@ test("malformed tokens are rejected", () => {
   const tokens = tokensOf("HS256");
   const make = (content: object | string): string => {
     const body =
-      typeof content === "string" ? Buffer.from(content).toString("base64url") : part(content);
-    const signed = `${part({ alg: "HS256" })}.${body}`;
+      typeof content === "string"
+        ? Buffer.from(content).toString("base64url")
+        : encodePart(content);
+    const signed = `${encodePart({ alg: "HS256" })}.${body}`;
     return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
   };
   const valid = { username: "ann", revision: 7 };
@@ -112,7 +114,7 @@ test("keys that do not match the algorithm or each other are rejected", () => {
 test("a correctly signed token is rejected if its header, times or size are wrong", () => {
   const tokens = tokensOf("HS256");
   const find = (alg: string, more: object) => {
-    const signed = `${part({ alg })}.${part({ username: "ann", revision: 7, ...more })}`;
+    const signed = `${encodePart({ alg })}.${encodePart({ username: "ann", revision: 7, ...more })}`;
     const signature = createHmac("sha256", secret).update(signed).digest("base64url");
     return tokens.find(`${signed}.${signature}`, 0);
   };

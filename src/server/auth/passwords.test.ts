@@ -101,7 +101,7 @@ test("a cached password is invalidated when it changes", () => {
 test("an unknown user takes as long as a wrong password", () => {
   const fixture = new Fixture();
   fixture.add("ann", "secret");
-  const took = ["ann", "unknown"].map((name) => {
+  const durationsMs = ["ann", "unknown"].map((name) => {
     const beganMs = fixture.clock.monotonicMs();
     let endedMs = 0;
     fixture.passwords.check(name, "guess", "host", (error) => {
@@ -111,8 +111,8 @@ test("an unknown user takes as long as a wrong password", () => {
     fixture.run();
     return endedMs - beganMs;
   });
-  assert.ok(took[0]! > 0);
-  assert.equal(took[0], took[1]);
+  assert.ok(durationsMs[0]! > 0);
+  assert.equal(durationsMs[0], durationsMs[1]);
 });
 
 test("a host that guesses passwords only delays itself, and its queue is bounded", () => {

@@ -28,7 +28,7 @@ class Harness {
   /** Changes the result of test restores. */
   tamper = (restored: ContentSummary): ContentSummary | Error => restored;
   /** While set, the backup directory does not respond, and callers queue here. */
-  hanging: (() => void)[] | undefined;
+  blockedCallers: (() => void)[] | undefined;
   clockAheadMs = 0;
 
   constructor() {
@@ -70,7 +70,7 @@ class Harness {
         done(restored instanceof Error ? restored : this.tamper(restored));
       },
       whenReachable: (_, done) =>
-        this.hanging === undefined ? done() : void this.hanging.push(done),
+        this.blockedCallers === undefined ? done() : void this.blockedCallers.push(done),
     });
     backups.start();
     return backups;
@@ -334,11 +334,11 @@ test("partial files from a crash are deleted, but not files that the operator ha
 test("a directory that hangs is reported and not touched, and the backup resumes with it", () => {
   const harness = new Harness();
   const queue: (() => void)[] = [];
-  harness.hanging = queue;
+  harness.blockedCallers = queue;
   const backups = harness.start();
   assert.match(harness.attempt(backups) ?? "", /^\/backups has not responded within/);
   assert.ok(!harness.disk.exists("/backups"));
-  harness.hanging = undefined;
+  harness.blockedCallers = undefined;
   for (const done of queue) done();
   assert.equal(harness.attempt(backups), null);
 });

@@ -22,7 +22,7 @@ function writeRound(cluster: ArchivedCluster, value = "value"): void {
 }
 
 /** Returns a cluster at revision 21, whose only full backups are at revision 1. */
-function archived(size: number): ArchivedCluster {
+function archivedCluster(size: number): ArchivedCluster {
   const cluster = new ArchivedCluster(1, size);
   for (let round = 0; round < 4; round++) writeRound(cluster);
   for (const path of cluster.bucket.files.keys()) {
@@ -34,7 +34,7 @@ function archived(size: number): ArchivedCluster {
 async function segmentAt(cluster: ArchivedCluster, revision: number): Promise<Segment> {
   const [timeline] = await readCatalog(cluster.bucket);
   return timeline!.segments.find(
-    (one) => one.revision === revision && one.toIndex > one.fromIndex,
+    (segment) => segment.revision === revision && segment.toIndex > segment.fromIndex,
   )!;
 }
 
@@ -45,7 +45,7 @@ async function verify(cluster: ArchivedCluster): Promise<string[]> {
 }
 
 test("a bad segment fails the restore and names the last recoverable point", async () => {
-  const cluster = archived(1);
+  const cluster = archivedCluster(1);
   const { files } = cluster.bucket;
   const [segment, next] = [await segmentAt(cluster, 11), await segmentAt(cluster, 16)];
   const { path } = segment;
@@ -76,7 +76,7 @@ test("a bad segment fails the restore and names the last recoverable point", asy
 });
 
 test("another member's files replace bad ones, and verify still reports those", async () => {
-  const cluster = archived(3);
+  const cluster = archivedCluster(3);
   const { files } = cluster.bucket;
   const { backups } = (await readCatalog(cluster.bucket))[0]!;
   files.set(backups.at(-1)!.name, files.get(backups.at(-1)!.name)!.subarray(0, 8192 + 32));
@@ -101,7 +101,7 @@ test("a full backup under another backup's name is rejected", async () => {
 });
 
 test("an idle cluster proves its recovery point without accumulating files", async () => {
-  const cluster = archived(1);
+  const cluster = archivedCluster(1);
   const member = cluster.member(1);
   cluster.world.runFor(20_000);
   const count = cluster.bucket.files.size;
@@ -163,7 +163,7 @@ test("a confirmation that took too long does not make a member's times reliable"
 });
 
 test("a restore continues with the other members' segments if one member has diverged", async () => {
-  const cluster = archived(3);
+  const cluster = archivedCluster(3);
   const { files } = cluster.bucket;
   const { segments } = (await readCatalog(cluster.bucket))[0]!;
   const { memberId } = await segmentAt(cluster, 11);
@@ -193,7 +193,7 @@ test("a timeline that has forked is not restored", async () => {
 });
 
 test("a restore does not select another cluster that shares the destination", async () => {
-  const cluster = archived(1);
+  const cluster = archivedCluster(1);
   const { files } = cluster.bucket;
   files.set("abc-def-20260101T000000Z-r5-k1-t0123456789ab-i9-c1.db", new Uint8Array(0));
   await assert.rejects(cluster.restore({ revision: 20 }), /backups of several clusters/);
@@ -216,7 +216,7 @@ test("a member that is killed just after a WAL snapshot continues its chain", as
 });
 
 test("resuming after an outage and a restart encodes the backlog in short steps", (t) => {
-  const cluster = archived(1);
+  const cluster = archivedCluster(1);
   cluster.bucket.status = "down";
   for (let count = 0; count < 12; count++) {
     cluster.put(cluster.leader!, "key", "v".repeat(512 << 10));
@@ -227,23 +227,26 @@ test("resuming after an outage and a restart encodes the backlog in short steps"
   cluster.bucket.status = "up";
   const append = t.mock.method(SegmentWriter.prototype, "append");
   cluster.start(1);
-  let mostPerEvent = 0;
+  let maxPerIteration = 0;
   let total = 0;
   const isEncoded = cluster.until(() => {
     const count = append.mock.calls.filter(
       ({ arguments: [{ data }] }) => data.length > 1000,
     ).length;
-    mostPerEvent = Math.max(mostPerEvent, count - total);
+    maxPerIteration = Math.max(maxPerIteration, count - total);
     total = count;
     return total >= 12;
   });
   assert.ok(isEncoded);
-  assert.ok(mostPerEvent <= MAX_STEPS_PER_SLICE, `${mostPerEvent} large entries in one iteration`);
+  assert.ok(
+    maxPerIteration <= MAX_STEPS_PER_SLICE,
+    `${maxPerIteration} large entries in one iteration`,
+  );
   cluster.awaitArchived();
 });
 
 test("the recovery point keeps aging after the wall clock steps backward", () => {
-  const cluster = archived(1);
+  const cluster = archivedCluster(1);
   cluster.bucket.status = "down";
   cluster.world.machine(1n).clock.skewMs = -3_600_000;
   cluster.world.runFor(40_000);

@@ -10,9 +10,9 @@ function member(
   id: bigint,
   name: string,
   url: string,
-  given: Partial<MemberRecord> = {},
+  overrides: Partial<MemberRecord> = {},
 ): MemberRecord {
-  return { id, name, peerUrls: [url], isLearner: false, clientUrls: [], ...given };
+  return { id, name, peerUrls: [url], isLearner: false, clientUrls: [], ...overrides };
 }
 
 /** The members as the cluster reports them: m3 was just added and has not published a name. */

@@ -14,7 +14,7 @@ const TWO = 0x22n;
 const THREE = 0x33n;
 const FOUR = 0x44n;
 
-function three(isStrict = true): MembershipFixture {
+function threeMembers(isStrict = true): MembershipFixture {
   return new MembershipFixture(isStrict)
     .withMember(LOCAL_ID, "http://1:1")
     .withMember(TWO, "http://2:2")
@@ -23,7 +23,7 @@ function three(isStrict = true): MembershipFixture {
 }
 
 test("an added member's ID comes from its URLs and the time; the response waits for raft", () => {
-  const cluster = three();
+  const cluster = threeMembers();
   const { membership, clock } = cluster;
   const response = recordResponse();
   membership.add(["http://5:5", "http://4:4"], true, response.done);
@@ -54,7 +54,7 @@ test("the last voter cannot be removed, strict check or not", () => {
 });
 
 test("a change that fails validation at apply time returns that error", () => {
-  const cluster = three();
+  const cluster = threeMembers();
   const response = recordResponse();
   cluster.membership.update(TWO, ["http://3:3"], response.done);
   cluster.settle();
@@ -65,7 +65,7 @@ test("a change that fails validation at apply time returns that error", () => {
 });
 
 test("without a leader a change waits for one until it times out", () => {
-  const cluster = three();
+  const cluster = threeMembers();
   const response = recordResponse();
   cluster.proposeResult = "unavailable";
   cluster.membership.update(TWO, ["http://2:9"], response.done);
@@ -84,7 +84,7 @@ test("without a leader a change waits for one until it times out", () => {
 });
 
 test("a stopping member fails all pending changes", () => {
-  const cluster = three();
+  const cluster = threeMembers();
   const [before, after] = [recordResponse(), recordResponse()];
   cluster.membership.update(TWO, ["http://2:9"], before.done);
   cluster.membership.stop();
@@ -93,7 +93,7 @@ test("a stopping member fails all pending changes", () => {
 });
 
 test("strict check: an addition needs a connected quorum of the new configuration", () => {
-  const cluster = three();
+  const cluster = threeMembers();
   const add = (isLearner = false) => {
     const response = recordResponse();
     cluster.membership.add(["http://4:4"], isLearner, response.done);
@@ -124,7 +124,7 @@ test("strict check: no addition while earlier added members have not started", (
 });
 
 test("strict check: a removal must leave a healthy quorum", () => {
-  const cluster = three();
+  const cluster = threeMembers();
   const remove = (id: bigint) => {
     const response = recordResponse();
     cluster.membership.remove(id, response.done);
@@ -145,7 +145,7 @@ test("strict check: a removal must leave a healthy quorum", () => {
 });
 
 test("without the strict check every change is proposed", () => {
-  const cluster = three(false);
+  const cluster = threeMembers(false);
   cluster.activeSinceMs.clear();
   cluster.membership.add(["http://4:4"], false, recordResponse().done);
   cluster.membership.remove(TWO, recordResponse().done);
@@ -155,7 +155,7 @@ test("without the strict check every change is proposed", () => {
 // --- promotion
 
 function withLearner(match: number): MembershipFixture {
-  const cluster = three().withMember(FOUR, "http://4:4", { isLearner: true });
+  const cluster = threeMembers().withMember(FOUR, "http://4:4", { isLearner: true });
   cluster.match.set(LOCAL_ID, 1000).set(TWO, 1000).set(THREE, 990).set(FOUR, match);
   return cluster;
 }

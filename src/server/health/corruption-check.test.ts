@@ -81,12 +81,12 @@ class Fixture {
     });
   }
 
-  own(revision = 0): KeyValueHash {
+  localHash(revision = 0): KeyValueHash {
     return hashOf(this.applied.state, revision);
   }
 
   /** Makes both peers return the same hash. */
-  agree(hash: PeerHash = this.own()): void {
+  setPeerHashes(hash: PeerHash = this.localHash()): void {
     this.peers.set("http://2", hash).set("http://3", hash);
   }
 
@@ -127,8 +127,8 @@ class Fixture {
 test("initial check: passes if the peers' hashes are equal or not comparable", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
-  const { hash, compactRevision } = fixture.own();
-  fixture.agree();
+  const { hash, compactRevision } = fixture.localHash();
+  fixture.setPeerHashes();
   assert.equal(fixture.checkAtStart(), null);
   fixture.peers.set("http://3", { hash: hash + 1, compactRevision: compactRevision + 1 });
   assert.equal(fixture.checkAtStart(), null);
@@ -147,18 +147,18 @@ test("initial check: passes if the peers' hashes are equal or not comparable", (
 test("initial check: fails if a peer has a different hash", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
-  fixture.agree();
-  fixture.peers.set("http://3", { ...fixture.own(), hash: 1 });
+  fixture.setPeerHashes();
+  fixture.peers.set("http://3", { ...fixture.localHash(), hash: 1 });
   assert.equal(fixture.checkAtStart(), "11 found data inconsistency with peers");
 });
 
 test("periodic check: raises the alarm for a follower with a different hash", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
-  fixture.agree();
+  fixture.setPeerHashes();
   fixture.checkNow();
   assert.deepEqual(fixture.alarms, []);
-  fixture.peers.set("http://3", { ...fixture.own(), hash: 1 });
+  fixture.peers.set("http://3", { ...fixture.localHash(), hash: 1 });
   fixture.checkNow();
   assert.deepEqual(fixture.alarms, [THREE]);
   assert.ok(fixture.lines.includes("same compact revision then hashes must match"));
@@ -167,8 +167,8 @@ test("periodic check: raises the alarm for a follower with a different hash", ()
 test("periodic check: raises the alarm for a follower that is ahead of the leader", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
-  fixture.agree();
-  fixture.peers.set("http://2", { ...fixture.own(), revision: 3 });
+  fixture.setPeerHashes();
+  fixture.peers.set("http://2", { ...fixture.localHash(), revision: 3 });
   fixture.checkNow();
   assert.deepEqual(fixture.alarms, [TWO]);
   fixture.peers.set("http://2", { hash: 1, compactRevision: 9 });
@@ -188,13 +188,13 @@ function collect(fixture: Fixture): Digests | undefined {
 test("a caught-up peer is reported as behind or ahead if its revision differs", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
-  fixture.agree();
+  fixture.setPeerHashes();
   assert.equal(new Set(collect(fixture)!.values()).size, 1);
   fixture.peers.set("http://3", [400, "mvcc: required revision is a future revision"]);
   fixture.lagging.add("http://3");
   assert.deepEqual([...collect(fixture)!.keys()], [LOCAL, TWO]);
   fixture.lagging.clear();
-  fixture.peers.set("http://2", { ...fixture.own(), revision: 3 });
+  fixture.peers.set("http://2", { ...fixture.localHash(), revision: 3 });
   assert.deepEqual([collect(fixture)!.get(TWO), collect(fixture)!.get(THREE)], ["ahead", "behind"]);
 });
 
@@ -204,7 +204,7 @@ test("after a compaction to revision 0, hashes are still requested for an explic
   fixture.applied.finishCompaction();
   fixture.applied.put("k", "v");
   // The peer has restarted, and has forgotten the compaction.
-  fixture.agree({ hash: fixture.own(2).hash, compactRevision: -1, revision: 2 });
+  fixture.setPeerHashes({ hash: fixture.localHash(2).hash, compactRevision: -1, revision: 2 });
   assert.deepEqual([...collect(fixture)!.values()], Array(3).fill(collect(fixture)!.get(LOCAL)));
   fixture.checkNow();
   assert.deepEqual(new Set(fixture.requested), new Set([2]));
@@ -214,7 +214,7 @@ test("after a compaction to revision 0, hashes are still requested for an explic
 test("hashes are not compared during a compaction, or after one while no key is live", () => {
   const fixture = new Fixture();
   const assertSkipped = (): void => {
-    fixture.agree({ ...fixture.own(), hash: 1 });
+    fixture.setPeerHashes({ ...fixture.localHash(), hash: 1 });
     assert.equal(collect(fixture), undefined);
     fixture.checkNow();
     assert.deepEqual(fixture.alarms, []);
@@ -244,15 +244,15 @@ test("compact hash check: compares the newest hash that all members have, once",
   const fixture = compacted();
   const [older, newer] = fixture.applied.state.hashes.all();
   assert.deepEqual([older?.revision, newer?.revision], [2, 3]);
-  fixture.agree(older);
+  fixture.setPeerHashes(older);
   fixture.clock.pass(30_000);
   assert.ok(fixture.lines.includes("Skipped peer's hash"));
   assert.deepEqual(fixture.requested, [3, 3, 2, 2]);
-  fixture.agree(newer);
+  fixture.setPeerHashes(newer);
   fixture.clock.pass(30_000);
   assert.ok(fixture.lines.includes("successfully checked hash on whole cluster"));
   const count = fixture.requested.filter((revision) => revision > 0).length;
-  fixture.agree();
+  fixture.setPeerHashes();
   fixture.clock.pass(29_000);
   assert.equal(fixture.requested.filter((revision) => revision === 2).length, 2);
   assert.ok(count >= 6);
@@ -262,12 +262,12 @@ test("compact hash check: compares the newest hash that all members have, once",
 test("compact hash check: raises the alarm for the minority with a different hash", () => {
   const fixture = compacted();
   const newer = fixture.applied.state.hashes.all().at(-1)!;
-  fixture.agree(newer);
+  fixture.setPeerHashes(newer);
   fixture.peers.set("http://2", { ...newer, hash: 1 });
   fixture.clock.pass(30_000);
   assert.deepEqual(fixture.alarms, [TWO]);
   // The leader itself can be the corrupt member.
-  fixture.agree({ ...newer, hash: 1 });
+  fixture.setPeerHashes({ ...newer, hash: 1 });
   fixture.clock.pass(30_000);
   assert.ok(fixture.alarms.includes(LOCAL));
 });

@@ -87,7 +87,9 @@ test("only administrators see clients, and only authenticated users see addresse
     const text = JSON.stringify(cluster.report(1, audience), (_, value) =>
       typeof value === "bigint" ? "" : value,
     );
-    return [/payroll|10\.0\.0\.21/, /10\.0\.0\.13|m\d:23/, /refused/].map((one) => one.test(text));
+    return [/payroll|10\.0\.0\.21/, /10\.0\.0\.13|m\d:23/, /refused/].map((pattern) =>
+      pattern.test(text),
+    );
   };
   assert.deepEqual(visible("admin"), [true, true, true]);
   assert.deepEqual(visible("user"), [false, true, true]);
@@ -120,9 +122,9 @@ test("a growing prefix has a projected time to exhaustion", () => {
   }
   assert.ok(cluster.awaitResponses());
   const { prefixQuotas, problems } = cluster.report(1);
-  const of = (prefix: string) => prefixQuotas.find(({ scope }) => scope === prefix)!;
-  assert.equal(Math.round(of("/jobs/").exhaustedInMs / 3600_000), 2);
-  assert.equal(of("/idle/").exhaustedInMs, -1);
+  const quotaOf = (prefix: string) => prefixQuotas.find(({ scope }) => scope === prefix)!;
+  assert.equal(Math.round(quotaOf("/jobs/").exhaustedInMs / 3600_000), 2);
+  assert.equal(quotaOf("/idle/").exhaustedInMs, -1);
   assert.match(problems[0]!.summary, /^prefix quota \/jobs\/ .* is projected to run out in/);
 });
 

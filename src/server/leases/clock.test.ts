@@ -20,7 +20,7 @@ const ID = 7n;
 const TTL_SECONDS = 10;
 const RETRY_MS = 7000;
 
-function newClock(
+function newLeaseClock(
   clock: ManualClock,
   state: AppliedState["state"],
   revokes: Waiter[],
@@ -61,7 +61,7 @@ function withExpiredLease(): { clock: ManualClock; leases: LeaseClock; revokes: 
   const clock = new ManualClock();
   const revokes: Waiter[] = [];
   const { state } = new AppliedState();
-  const leases = newClock(clock, state, revokes);
+  const leases = newLeaseClock(clock, state, revokes);
   leases.promote();
   state.leases.grant(ID, TTL_SECONDS);
   clock.pass(TTL_SECONDS * 1000 + 100);
@@ -91,7 +91,7 @@ test("a member that Raft has deposed neither revokes nor renews a lease", () => 
   const revokes: Waiter[] = [];
   const { state } = new AppliedState();
   let isLeader = true;
-  const leases = newClock(clock, state, revokes, () => isLeader);
+  const leases = newLeaseClock(clock, state, revokes, () => isLeader);
   leases.promote();
   state.leases.grant(ID, TTL_SECONDS);
   isLeader = false;
@@ -120,13 +120,13 @@ test("a new leader starts lease timers incrementally and staggers their expiry",
   const timers = new LeaseTimers();
   const perSecond = new Map<number, number>();
   let added = 0;
-  const start = new LeaseTimerStarter(state.leases, timers, 1000, (timer: LeaseTimer) => {
+  const starter = new LeaseTimerStarter(state.leases, timers, 1000, (timer: LeaseTimer) => {
     const second = Math.floor(timer.expiryMs / 1000);
     perSecond.set(second, (perSecond.get(second) ?? 0) + 1);
     timers.add(timer);
     added++;
   });
-  for (let before = 0; !start.step(); before = added) assert.ok(added - before <= 250);
+  for (let before = 0; !starter.step(); before = added) assert.ok(added - before <= 250);
   assert.equal(added, count);
   assert.equal(Math.min(...perSecond.keys()), 61);
   assert.ok(Math.max(...perSecond.values()) <= 750);
@@ -137,7 +137,7 @@ test("a lease whose timer has not started yet can be renewed; a revoked one gets
   const { state } = new AppliedState();
   const last = 9000n;
   for (let id = 1n; id <= last; id++) state.leases.grant(id, TTL_SECONDS);
-  const leases = newClock(clock, state, []);
+  const leases = newLeaseClock(clock, state, []);
   leases.promote();
   const renewed: number[] = [];
   const renewal = {
@@ -159,7 +159,7 @@ test("after a checkpoint, a renewal is acknowledged only once its reset is commi
   const clock = new ManualClock();
   const { state } = new AppliedState();
   const checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [];
-  const leases = newClock(clock, state, [], () => true, checkpoints);
+  const leases = newLeaseClock(clock, state, [], () => true, checkpoints);
   leases.promote();
   const lease = state.leases.grant(ID, 60);
   assert.ok(!(lease instanceof RpcError));
@@ -193,7 +193,7 @@ test("a lease that was renewed in time does not expire while its reset is being 
   const { state } = new AppliedState();
   const revokes: Waiter[] = [];
   const checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [];
-  const leases = newClock(clock, state, revokes, () => true, checkpoints);
+  const leases = newLeaseClock(clock, state, revokes, () => true, checkpoints);
   leases.promote();
   state.leases.grant(ID, 60);
   clock.pass(59_000);
@@ -215,7 +215,7 @@ test("a renewal also resets a checkpoint that etcd members have applied", () => 
   const clock = new ManualClock();
   const { state } = new AppliedState();
   const checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [];
-  const leases = newClock(clock, state, [], () => true, checkpoints);
+  const leases = newLeaseClock(clock, state, [], () => true, checkpoints);
   leases.promote();
   state.leases.grant(ID, 60);
   clock.pass(31_000);

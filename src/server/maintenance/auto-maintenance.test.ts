@@ -48,7 +48,7 @@ const NO_NEEDS: PeerRetentionNeeds = {
   watched: Number.POSITIVE_INFINITY,
   unknownReason: null,
 };
-const GO_MEMBER = "member f cannot report which history its watchers need";
+const UNKNOWN_NEEDS_REASON = "member f cannot report which history its watchers need";
 
 /** Runs auto-maintenance on inputs set by the test, and applies its proposals to a small store. */
 class Fixture {
@@ -60,7 +60,7 @@ class Fixture {
   needs: PeerRetentionNeeds = NO_NEEDS;
   defragmentations = 0;
   defragmentationError: Error | null = null;
-  defragmentBy: ((done: (error: Error | null) => void) => void) | undefined;
+  onDefragment: ((done: (error: Error | null) => void) => void) | undefined;
   proposed = 0;
 
   constructor(mode: AutoMaintenanceMode = "on") {
@@ -87,7 +87,7 @@ class Fixture {
           this.applied.finishCompaction();
         },
       },
-      policyInputs: (own) => ({ ...full, ...own, ...this.inputs }),
+      policyInputs: (tracked) => ({ ...full, ...tracked, ...this.inputs }),
       queryPeers: (_timeoutMs, done) => done(this.needs),
     });
   }
@@ -108,8 +108,8 @@ class Fixture {
       commit: (done?: () => void) => done?.(),
       defragment: (done: (error: Error | null) => void) => {
         fixture.defragmentations++;
-        if (fixture.defragmentBy !== undefined) {
-          fixture.defragmentBy(done);
+        if (fixture.onDefragment !== undefined) {
+          fixture.onDefragment(done);
           return;
         }
         if (fixture.defragmentationError === null)
@@ -139,7 +139,7 @@ test("compacts, then defragments, and logs each action once with the reclaimed b
 test("an ineffective defragmentation is retried with exponential backoff", () => {
   const fixture = new Fixture();
   fixture.inputs = { fileBytes: 50 * MB, inUseBytes: 10 * MB, historyBytes: 0 };
-  fixture.defragmentBy = (done) => done(null);
+  fixture.onDefragment = (done) => done(null);
   for (let second = 0; second < 3600; second++) {
     fixture.auto.check();
     fixture.clock.pass(1000);
@@ -149,19 +149,20 @@ test("an ineffective defragmentation is retried with exponential backoff", () =>
 
 test("compaction is skipped, with backoff, while a peer cannot report its needs", () => {
   const fixture = new Fixture();
-  fixture.needs = { ...NO_NEEDS, unknownReason: GO_MEMBER };
+  fixture.needs = { ...NO_NEEDS, unknownReason: UNKNOWN_NEEDS_REASON };
   for (let second = 0; second < 3600; second++) {
     fixture.auto.check();
     fixture.clock.pass(1000);
   }
   assert.equal(fixture.proposed, 0);
   assert.ok(fixture.auto.events.length >= 5 && fixture.auto.events.length <= 9);
-  for (const { result } of fixture.auto.events) assert.equal(result, `failed: ${GO_MEMBER}`);
+  for (const { result } of fixture.auto.events)
+    assert.equal(result, `failed: ${UNKNOWN_NEEDS_REASON}`);
 });
 
 test("an urgent compaction proceeds even if a peer cannot report its needs", () => {
   const fixture = new Fixture();
-  fixture.needs = { ...NO_NEEDS, unknownReason: GO_MEMBER };
+  fixture.needs = { ...NO_NEEDS, unknownReason: UNKNOWN_NEEDS_REASON };
   fixture.inputs = { inUseBytes: 97 * MB, windowRevision: 0 };
   fixture.auto.check();
   assert.deepEqual(fixture.results(), ["compact done"]);
@@ -169,13 +170,13 @@ test("an urgent compaction proceeds even if a peer cannot report its needs", () 
 
 test("a bloated file is defragmented even if a peer cannot report its needs", () => {
   const fixture = new Fixture();
-  fixture.needs = { ...NO_NEEDS, unknownReason: GO_MEMBER };
+  fixture.needs = { ...NO_NEEDS, unknownReason: UNKNOWN_NEEDS_REASON };
   fixture.inputs = { fileBytes: 300 * MB };
   fixture.auto.check();
   fixture.clock.pass(1000);
   fixture.auto.check();
   assert.deepEqual(fixture.results().slice(0, 2), [
-    `compact failed: ${GO_MEMBER}`,
+    `compact failed: ${UNKNOWN_NEEDS_REASON}`,
     "defragment done",
   ]);
 });
@@ -210,9 +211,9 @@ test("a compaction that a client has overtaken is not blamed on another member",
 test("during a defragmentation history is still compacted, but nothing else is started", () => {
   const fixture = new Fixture();
   fixture.inputs = { fileBytes: 300 * MB, inUseBytes: 8 * MB, historyBytes: 0 };
-  let copied = (): void => {};
-  fixture.defragmentBy = (done) => {
-    copied = () => done(null);
+  let finishDefragmentation = (): void => {};
+  fixture.onDefragment = (done) => {
+    finishDefragmentation = () => done(null);
   };
   fixture.auto.check();
   fixture.auto.check();
@@ -221,7 +222,7 @@ test("during a defragmentation history is still compacted, but nothing else is s
   fixture.auto.check();
   assert.deepEqual(fixture.results(), ["compact done"]);
   assert.ok(fixture.auto.isRunning);
-  copied();
+  finishDefragmentation();
   assert.deepEqual(fixture.results(), ["compact done", "defragment done"]);
 });
 
@@ -254,18 +255,18 @@ test("observe mode only logs, once an hour, and off mode does nothing", () => {
 
 test("a revision that was read is remembered for five minutes", () => {
   const readers = new RecentReaders();
-  const at = (minutes: number, compacted = -1): number =>
+  const oldestAt = (minutes: number, compacted = -1): number =>
     readers.oldest(minutes * 60_000, compacted);
   readers.record(50, 60_000);
   readers.record(70, 61_000);
-  assert.equal(at(6.02), 50);
+  assert.equal(oldestAt(6.02), 50);
   readers.record(60, 121_000);
-  assert.equal(at(6.9), 50);
-  assert.equal(at(7.1), 60);
-  assert.equal(at(7.1, 61), Number.POSITIVE_INFINITY, "compacted revisions are ignored");
-  assert.equal(at(9), Number.POSITIVE_INFINITY);
+  assert.equal(oldestAt(6.9), 50);
+  assert.equal(oldestAt(7.1), 60);
+  assert.equal(oldestAt(7.1, 61), Number.POSITIVE_INFINITY, "compacted revisions are ignored");
+  assert.equal(oldestAt(9), Number.POSITIVE_INFINITY);
   readers.record(80, 900 * 60_000);
-  assert.equal(at(900), 80);
+  assert.equal(oldestAt(900), 80);
 });
 
 test("the oldest revision of all peers wins, and an unreachable peer blocks for five minutes", () => {
@@ -275,16 +276,16 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks for 
     (id) => ({ id, peerUrls: [`http://${id}`] }) as unknown as MemberRecord,
   );
   const none = Number.POSITIVE_INFINITY;
-  const all: Record<string, PeerResponse | Error> = {
+  const defaults: Record<string, PeerResponse | Error> = {
     "http://2": retentionResponse({ revision: 40, watched: none }),
     "http://3": retentionResponse({ revision: 30, watched: 35 }),
     "http://4": retentionResponse({ revision: none, watched: none }),
   };
-  const ask = (different: Record<string, PeerResponse | Error>): PeerRetentionNeeds => {
+  const queryWith = (overrides: Record<string, PeerResponse | Error>): PeerRetentionNeeds => {
     let needs: PeerRetentionNeeds | undefined;
     const network = {
       request: (url: string, _request: object, done: (response: PeerResponse | Error) => void) =>
-        done({ ...all, ...different }[url]!),
+        done({ ...defaults, ...overrides }[url]!),
     };
     const query = { network, members, memberId: 1n, timeoutMs: 100, clock, unreachableSinceMs };
     queryRetention(query, (result) => {
@@ -292,22 +293,25 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks for 
     });
     return needs!;
   };
-  assert.deepEqual(ask({}), { revision: 30, watched: 35, unknownReason: null });
-  const go = { status: 404, headers: {}, body: Buffer.from("404 page not found\n") };
+  assert.deepEqual(queryWith({}), { revision: 30, watched: 35, unknownReason: null });
+  const etcdResponse = { status: 404, headers: {}, body: Buffer.from("404 page not found\n") };
   const malformed = { status: 200, headers: {}, body: Buffer.from("null") };
-  for (const response of [go, malformed]) {
-    assert.match(ask({ "http://3": response }).unknownReason ?? "", /^member 3 cannot report/);
+  for (const response of [etcdResponse, malformed]) {
+    assert.match(
+      queryWith({ "http://3": response }).unknownReason ?? "",
+      /^member 3 cannot report/,
+    );
   }
   const paused = { "http://3": new Error("timed out") };
   for (let minute = 0; minute < 5; minute++) {
-    const { revision, unknownReason } = ask(paused);
+    const { revision, unknownReason } = queryWith(paused);
     assert.equal(revision, 40);
     assert.match(unknownReason ?? "", /^member 3 is not responding/, `after ${minute} minutes`);
     clock.pass(60_000);
   }
-  assert.deepEqual(ask(paused), { revision: 40, watched: none, unknownReason: null });
-  assert.equal(ask({}).unknownReason, null);
-  assert.notEqual(ask(paused).unknownReason, null, "a response resets the five minutes");
+  assert.deepEqual(queryWith(paused), { revision: 40, watched: none, unknownReason: null });
+  assert.equal(queryWith({}).unknownReason, null);
+  assert.notEqual(queryWith(paused).unknownReason, null, "a response resets the five minutes");
 });
 
 test("the rate covers the last two seconds and falls to zero after a burst", () => {

@@ -9,7 +9,10 @@ import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { Compactor } from "./compactor.ts";
 
 /** Returns the longest pause of a compaction whose steps take a millisecond each. */
-function longestPauseMs(shares: { readonly used: number; readonly written: number }): number {
+function longestPauseMs(quotaFractions: {
+  readonly used: number;
+  readonly written: number;
+}): number {
   const applied = new AppliedState({ compactionBatchLimit: 10, quotaBytes: 1 << 30 });
   for (let n = 0; n < 100; n++) applied.put("key", `${n}`);
   const { state } = applied;
@@ -29,9 +32,9 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
     },
   };
   const clock = { ...timers, jobs: createJobQueues(timers) };
-  const now = (task?: () => void): void => task?.();
-  const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: shares.used * quotaBytes };
-  const backend = { ...sizes, writtenBytes: 0, commit: now, afterPrefetch: now } as Backend;
+  const runNow = (task?: () => void): void => task?.();
+  const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: quotaFractions.used * quotaBytes };
+  const backend = { ...sizes, writtenBytes: 0, commit: runNow, afterPrefetch: runNow } as Backend;
   const checkpointer = {
     mayCompactIndex: () => true,
     mayDelete: () => true,
@@ -39,7 +42,7 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
   const deps = { clock, state, backend, checkpointer, log: silentLogger };
   new Compactor({ ...deps, sleepMs: 0, hasWaitingWrites: () => false }).wake();
   tasks.shift()!();
-  backend.writtenBytes = shares.written * quotaBytes;
+  backend.writtenBytes = quotaFractions.written * quotaBytes;
   pausesMs.length = 0;
   while (tasks.length > 0) tasks.shift()!();
   assert.equal(state.compaction.current, undefined);

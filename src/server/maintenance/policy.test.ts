@@ -48,7 +48,7 @@ const at96: Partial<PolicyInputs> = {
   historyBytes: 84 * MB,
 };
 const bloated: Partial<PolicyInputs> = { fileBytes: 40 * MB, inUseBytes: 11 * MB };
-const full = { isNoSpace: true, isNoSpaceLocal: true };
+const noSpace = { isNoSpace: true, isNoSpaceLocal: true };
 const lowMemory = { maxHistoryRecords: 4_000 };
 const slowWatcher = { watchedRevision: 300 };
 
@@ -234,20 +234,20 @@ const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>
     { ...at80, fileBytes: 90 * MB, retainedRevision: 0 },
     { action: "defragment" },
   ],
-  ["NOSPACE: compacts", { ...at96, windowRevision: 0, ...full }, { action: "compact" }],
+  ["NOSPACE: compacts", { ...at96, windowRevision: 0, ...noSpace }, { action: "compact" }],
   [
     "NOSPACE: does not compact the same revision again, even if history remains",
-    { ...at96, ...full, compactRevision: 10_000 },
+    { ...at96, ...noSpace, compactRevision: 10_000 },
     { action: "none" },
   ],
   [
     "NOSPACE: disarms when usage is low, regardless of the file size",
-    { ...bloated, fileBytes: 100 * MB, ...full },
+    { ...bloated, fileBytes: 100 * MB, ...noSpace },
     { action: "disarm" },
   ],
   [
     "NOSPACE: does not disarm just below the quota",
-    { fileBytes: 95 * MB, inUseBytes: 94 * MB, liveBytes: 93 * MB, historyBytes: 0, ...full },
+    { fileBytes: 95 * MB, inUseBytes: 94 * MB, liveBytes: 93 * MB, historyBytes: 0, ...noSpace },
     { action: "warn" },
   ],
   [
@@ -319,14 +319,15 @@ test("for any input, protected history is kept and every action reclaims space",
         assert.ok(decision.revision <= given.retainedRevision);
         const isWatcherSpared = decision.revision <= given.watchedRevision;
         assert.ok(isWatcherSpared || (isUrgent && given.watchedRevision < minRevision));
-        const latest = given.writtenBytesPerMs === 0 ? CRITICAL_WATERMARK : 0.5;
-        const isShort = given.isNoSpace || given.historyRecords > given.maxHistoryRecords;
-        const isNearlyFull = given.inUseBytes >= latest * quota || isShort;
+        const minUsedFraction = given.writtenBytesPerMs === 0 ? CRITICAL_WATERMARK : 0.5;
+        const isOutOfSpaceOrMemory =
+          given.isNoSpace || given.historyRecords > given.maxHistoryRecords;
+        const isNearlyFull = given.inUseBytes >= minUsedFraction * quota || isOutOfSpaceOrMemory;
         const protectedRevision = Math.min(given.windowRevision, given.oldestReadRevision);
         assert.ok(decision.revision <= protectedRevision || (isUrgent && isNearlyFull));
         assert.ok(decision.revision > given.compactRevision);
         assert.ok(decision.revision <= given.currentRevision);
-        assert.ok(isShort || given.inUseBytes >= quota / 2);
+        assert.ok(isOutOfSpaceOrMemory || given.inUseBytes >= quota / 2);
       }
       if (decision.action === "defragment") {
         assert.ok(given.inUseBytes < given.fileBytes);

@@ -116,7 +116,7 @@ test("stop waits only for the partially applied entry", () => {
   let isStopped = false;
   fixture.queue.stop(() => (isStopped = true));
   assert.ok(!isStopped);
-  for (let turn = 0; turn < 20; turn++) fixture.clock.runIteration();
+  for (let iteration = 0; iteration < 20; iteration++) fixture.clock.runIteration();
   assert.ok(isStopped);
   assert.deepEqual(fixture.applied, [1]);
   const idle = new Fixture();

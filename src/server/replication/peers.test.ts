@@ -27,7 +27,7 @@ class Fixture {
   readonly metrics: ServerMetrics = new ServerMetrics();
   readonly peers: Peers;
   /** Changes to the transport's list of peers. */
-  readonly links: string[] = [];
+  readonly peerChanges: string[] = [];
   members: MemberRecord[] = [];
   readonly removed: Set<bigint> = new Set();
 
@@ -36,9 +36,9 @@ class Fixture {
     const network: Network = {
       ...NO_NETWORK,
       send: (messages) => void this.sent.push(...messages),
-      addPeer: (id, urls) => void this.links.push(`add ${id} ${urls}`),
-      updatePeer: (id, urls) => void this.links.push(`update ${id} ${urls}`),
-      removePeer: (id) => void this.links.push(`remove ${id}`),
+      addPeer: (id, urls) => void this.peerChanges.push(`add ${id} ${urls}`),
+      updatePeer: (id, urls) => void this.peerChanges.push(`update ${id} ${urls}`),
+      removePeer: (id) => void this.peerChanges.push(`remove ${id}`),
     };
     members.isRemoved = (id) => this.removed.has(id);
     members.find = (id) => this.members.find((member) => member.id === id);
@@ -75,14 +75,14 @@ describe("Peers", () => {
       isLearner: false,
     });
     fixture.peers.start([LOCAL, 2n, 3n, 4n].map((id) => memberOf(id)));
-    assert.deepEqual(fixture.links.splice(0), [
+    assert.deepEqual(fixture.peerChanges.splice(0), [
       "add 2 http://2",
       "add 3 http://3",
       "add 4 http://4",
     ]);
     fixture.members = [memberOf(LOCAL), memberOf(2n), memberOf(3n, "http://new"), memberOf(5n)];
     fixture.peers.onSnapshotInstalled();
-    assert.deepEqual(fixture.links, ["update 3 http://new", "remove 4", "add 5 http://5"]);
+    assert.deepEqual(fixture.peerChanges, ["update 3 http://new", "remove 4", "add 5 http://5"]);
   });
 
   it("gives Raft only messages to this member, and none from removed members", () => {
@@ -116,10 +116,16 @@ describe("Peers", () => {
 
   it("sends only the highest acknowledgment of a batch, but every rejection", () => {
     const fixture = new Fixture();
-    const answer = (index: number, reject = false): Message =>
+    const appendResponse = (index: number, reject = false): Message =>
       messageOf(MessageType.MsgAppResp, { index, reject });
     const vote = messageOf(MessageType.MsgVoteResp, { to: 3n });
-    fixture.peers.send([answer(5), answer(9), answer(4, true), vote, answer(7)]);
+    fixture.peers.send([
+      appendResponse(5),
+      appendResponse(9),
+      appendResponse(4, true),
+      vote,
+      appendResponse(7),
+    ]);
     assert.deepEqual(
       fixture.sent.map(({ type, index }) => [type, index]),
       [
@@ -141,17 +147,17 @@ describe("Peers", () => {
 
   it("warns of late heartbeats, but not across a change of leader", () => {
     const fixture = new Fixture();
-    const beat = (afterMs: number): void => {
+    const heartbeatAfter = (afterMs: number): void => {
       fixture.clock.pass(afterMs);
       fixture.peers.send([messageOf(MessageType.MsgHeartbeat, {})]);
     };
-    beat(0);
-    beat(150);
+    heartbeatAfter(0);
+    heartbeatAfter(150);
     assert.equal(fixture.metrics.heartbeatSendFailures.value, 0);
-    beat(250);
+    heartbeatAfter(250);
     assert.equal(fixture.metrics.heartbeatSendFailures.value, 1);
     fixture.peers.leaderChanged();
-    beat(5000);
+    heartbeatAfter(5000);
     assert.equal(fixture.metrics.heartbeatSendFailures.value, 1);
   });
 

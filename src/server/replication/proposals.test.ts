@@ -126,10 +126,10 @@ describe("WaiterRing", () => {
       fc.record({ kind: fc.constant("take" as const), at: fc.nat() }),
     );
     fc.assert(
-      fc.property(fc.array(step, { maxLength: 200 }), fc.boolean(), (steps, isFar) => {
+      fc.property(fc.array(step, { maxLength: 200 }), fc.boolean(), (steps, startsAtLargeId) => {
         const ring = new WaiterRing<object>();
         const model = new Map<number, object>();
-        let id = isFar ? 2 ** 47 + 123 : 0;
+        let id = startsAtLargeId ? 2 ** 47 + 123 : 0;
         for (const step of steps) {
           if (step.kind === "add") {
             const waiter = {};

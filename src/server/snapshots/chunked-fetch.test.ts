@@ -32,7 +32,7 @@ test("a transfer can be resumed only from the same database transaction", () => 
     batchIntervalMs: 100,
     batchLimit: 1000,
   });
-  const stateWith = (value: number): BackendSnapshot => {
+  const snapshotWith = (value: number): BackendSnapshot => {
     for (let key = 0; key < 100; key++) {
       backend.put(Bucket.alarm, Buffer.from(`key ${key}`), Buffer.alloc(500, value));
     }
@@ -45,7 +45,7 @@ test("a transfer can be resumed only from the same database transaction", () => 
     assert.ok(world.runUntil(() => snapshot !== undefined, 10_000));
     return snapshot!;
   };
-  const first = stateWith(1);
+  const first = snapshotWith(1);
   const whole = new Uint8Array(first.sizeBytes);
   first.read(0, whole);
   const positionBytes = 20_000;
@@ -75,7 +75,7 @@ test("a transfer can be resumed only from the same database transaction", () => 
     return { isComplete: isComplete!, bytes: contentOf(disk, "/data/part") };
   };
   assert.deepEqual(fetchFrom(first), { isComplete: true, bytes: whole });
-  assert.equal(fetchFrom(stateWith(2)).isComplete, false);
+  assert.equal(fetchFrom(snapshotWith(2)).isComplete, false);
 });
 
 test("a stopped transfer sets no timer, which would keep the process alive", () => {

@@ -77,12 +77,12 @@ test("a log snapshot is due after a number of entries, or of bytes", () => {
   };
   Object.assign(wal, { release() {} });
   Object.assign(deps, { dataDir: { removeDatabasesBefore() {} } });
-  const values = 300 * 1024 * 1024;
+  const largeWalBytes = 300 * 1024 * 1024;
   for (const [index, sizeBytes] of [
     [50, 1e6],
     [101, 2e6],
-    [102, values],
-    [103, values + 1e6],
+    [102, largeWalBytes],
+    [103, largeWalBytes + 1e6],
   ]) {
     wal.sizeBytes = sizeBytes!;
     snapshots.recordIfDue(index!);

@@ -46,7 +46,7 @@ function tamper(cluster: SmallCluster, at: number, members: readonly MemberRecor
 }
 
 /** Returns a stopped cluster of two, and its members. */
-function stopped(snapshotCount: number): [SmallCluster, readonly MemberRecord[]] {
+function stoppedCluster(snapshotCount: number): [SmallCluster, readonly MemberRecord[]] {
   const cluster = SmallCluster.started(1, 2, { snapshotCount });
   cluster.putMany(cluster.leader!, 30);
   assert.ok(cluster.awaitResponses());
@@ -61,7 +61,7 @@ for (const [what, snapshotCount] of [
   ["a snapshot and the log", 7],
 ] as const) {
   test(`a learner that was promoted stays a voter: ${what}`, () => {
-    const [cluster, members] = stopped(snapshotCount);
+    const [cluster, members] = stoppedCluster(snapshotCount);
     for (const at of [1, 2]) {
       tamper(
         cluster,
@@ -78,7 +78,7 @@ for (const [what, snapshotCount] of [
   });
 
   test(`members that were removed long ago do not vote: ${what}`, () => {
-    const [cluster, members] = stopped(snapshotCount);
+    const [cluster, members] = stoppedCluster(snapshotCount);
     const gone = [7n, 8n].map((id) => ({ ...members[0]!, id, peerUrls: [`http://gone:${id}`] }));
     for (const at of [1, 2]) tamper(cluster, at, gone);
     cluster.startAll();

@@ -54,12 +54,12 @@ test("the 99th percentile covers only the writes within one step", () => {
 
 test("a gauge has a trend only after six hours of samples", () => {
   const history = new TimeSeries();
-  const note = (hour: number): void => {
+  const recordAt = (hour: number): void => {
     history.record({ ...sample(hour * 3600_000, 0), disk_used_bytes: 1e9 + hour * 1e6 });
   };
-  for (let hour = 0; hour <= 5; hour += 1 / 360) note(hour);
+  for (let hour = 0; hour <= 5; hour += 1 / 360) recordAt(hour);
   assert.equal(history.trend("disk_used_bytes"), 0);
-  for (let hour = 5; hour <= 12; hour += 1 / 360) note(hour);
+  for (let hour = 5; hour <= 12; hour += 1 / 360) recordAt(hour);
   const perHour = history.trend("disk_used_bytes") * 3600_000;
   assert.ok(Math.abs(perHour - 1e6) < 5e4, `${perHour}`);
 });

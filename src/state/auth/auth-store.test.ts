@@ -178,14 +178,14 @@ test("if several permissions have the same key, a grant changes only the first",
   const s = new AuthFixture();
   s.user("ann", "r a", "r a b");
   s.permit("ann", "w a b");
-  const of = () =>
+  const permissions = () =>
     s.state.authStore
       .role("ann")!
       .permissions.map(({ permType, rangeEnd }) => `${permType}${rangeEnd}`);
   const { READ, WRITE } = PermissionType;
-  assert.deepEqual(of(), [`${READ}`, `${READ}b`, `${WRITE}b`]);
+  assert.deepEqual(permissions(), [`${READ}`, `${READ}b`, `${WRITE}b`]);
   s.permit("ann", "w a");
-  assert.deepEqual(of(), [`${WRITE}`, `${READ}b`, `${WRITE}b`]);
+  assert.deepEqual(permissions(), [`${WRITE}`, `${READ}b`, `${WRITE}b`]);
 });
 
 test("a role's merged ranges are cached until that role changes", () => {

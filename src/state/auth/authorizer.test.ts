@@ -36,12 +36,12 @@ test("a user can access exactly the keys that the roles allow", () => {
   assert.equal(read("a", "b"), null);
   assert.equal(read("a", "b\0"), PermissionDenied);
   assert.equal(read("a", "\0"), PermissionDenied);
-  const erase = (prevKv: boolean): unknown => {
+  const deleteError = (prevKv: boolean): unknown => {
     const request = encodeDeleteRangeRequest({ key: bytes("d"), prevKv });
     return s.apply(RequestField.DeleteRange, request).error;
   };
-  assert.equal(erase(true), PermissionDenied);
-  assert.equal(erase(false), null);
+  assert.equal(deleteError(true), PermissionDenied);
+  assert.equal(deleteError(false), null);
 });
 
 test("a request with no user, an unknown user or an old auth revision is rejected", () => {

@@ -46,7 +46,7 @@ const range = fc.tuple(key, fc.oneof(key, fc.constant("")));
 for (const [kind, granted] of Object.entries({ wellFormed, any: permission })) {
   test(`GrantedKeys agrees with etcd's interval tree for ${kind} permissions`, () => {
     const roles = fc.array(fc.array(granted, { maxLength: 8 }), { maxLength: 4 });
-    const isEqual = fc.property(roles, fc.array(range), (permissions, ranges) => {
+    const property = fc.property(roles, fc.array(range), (permissions, ranges) => {
       const all = permissions.map(roleWith);
       for (const access of ["read", "write"] as const) {
         const keys = new GrantedKeys(all, access);
@@ -57,12 +57,12 @@ for (const [kind, granted] of Object.entries({ wellFormed, any: permission })) {
         }
       }
     });
-    fc.assert(isEqual, { numRuns: 500 });
+    fc.assert(property, { numRuns: 500 });
   });
 }
 
 test("thousands of interleaved ranges from two roles jointly cover a range", () => {
-  const every = (begin: number): Role => {
+  const everyOtherRange = (begin: number): Role => {
     const permissions = Array.from({ length: 1500 }, (_, at): RolePermission => {
       const [key = "", rangeEnd = ""] = [begin + 2 * at, begin + 2 * at + 1].map((n) =>
         String(n).padStart(6, "0"),
@@ -71,9 +71,9 @@ test("thousands of interleaved ranges from two roles jointly cover a range", () 
     });
     return new Role(NO_BYTES, permissions);
   };
-  const keys = new GrantedKeys([every(0), every(1)], "read");
+  const keys = new GrantedKeys([everyOtherRange(0), everyOtherRange(1)], "read");
   assert.ok(keys.covers("000000", "003000"));
   assert.ok(!keys.covers("000000", "003002"));
   assert.ok(!keys.covers("000000", ""));
-  assert.ok(!new GrantedKeys([every(0)], "read").covers("000000", "000002"));
+  assert.ok(!new GrantedKeys([everyOtherRange(0)], "read").covers("000000", "000002"));
 });

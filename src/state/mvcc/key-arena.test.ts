@@ -7,14 +7,14 @@ import { KeyArena } from "./key-arena.ts";
 test("keys of any length stay intact while other keys are added and removed", () => {
   for (let seed = 1; seed <= 10; seed++) {
     const random = new SimRandom(seed);
-    const texts = new KeyArena();
+    const arena = new KeyArena();
     const keys: string[] = [];
     const free: number[] = [];
     for (let n = 0; n < 30_000; n++) {
       if (keys.length > free.length && random.oneIn(3)) {
         const slot = random.below(keys.length);
         if (keys[slot] === "-") continue;
-        texts.clear(slot);
+        arena.clear(slot);
         keys[slot] = "-";
         free.push(slot);
         continue;
@@ -23,27 +23,27 @@ test("keys of any length stay intact while other keys are added and removed", ()
       const key = `${"/common".repeat(seed * 5).slice(0, random.below(400))}${n}/${"\xff".repeat(length)}`;
       const slot = free.pop() ?? keys.length;
       const bytes = latin1Bytes(`<${key}>`);
-      texts.set(slot, bytes, 1, bytes.length - 1);
+      arena.set(slot, bytes, 1, bytes.length - 1);
       keys[slot] = key;
     }
     for (const [slot, key] of keys.entries()) {
       if (key === "-") continue;
-      assert.equal(texts.keyOf(slot), key);
+      assert.equal(arena.keyOf(slot), key);
       const bytes = latin1Bytes(`${key}!`);
-      assert.equal(texts.equals(slot, bytes, 0, bytes.length - 1), true);
-      assert.equal(texts.equals(slot, bytes, 0, bytes.length), false);
+      assert.equal(arena.equals(slot, bytes, 0, bytes.length - 1), true);
+      assert.equal(arena.equals(slot, bytes, 0, bytes.length), false);
       bytes[0] = 0;
-      assert.equal(texts.equals(slot, bytes, 0, bytes.length - 1), false);
+      assert.equal(arena.equals(slot, bytes, 0, bytes.length - 1), false);
     }
   }
 });
 
 test("a shared prefix is stored only once", () => {
-  const texts = new KeyArena();
+  const arena = new KeyArena();
   const count = 8 * 8192;
   for (let slot = 0; slot < count; slot++) {
     const key = latin1Bytes(`/registry/pods/production/frontend-${100_000 + slot}`);
-    texts.set(slot, key, 0, key.length);
+    arena.set(slot, key, 0, key.length);
   }
-  assert.ok(texts.memoryBytes < 12 * count, `${texts.memoryBytes / count} bytes for a key`);
+  assert.ok(arena.memoryBytes < 12 * count, `${arena.memoryBytes / count} bytes for a key`);
 });

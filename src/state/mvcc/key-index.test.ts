@@ -19,9 +19,9 @@ class CheckedIndex {
 
   tombstone(key: string): void {
     const slot = this.index.findLatin1(key);
-    const isDone = slot >= 0 && this.index.tombstone(slot, this.#main++, 0);
-    assert.equal(isDone, this.keys.get(key) === true);
-    if (isDone) this.keys.set(key, false);
+    const isDeleted = slot >= 0 && this.index.tombstone(slot, this.#main++, 0);
+    assert.equal(isDeleted, this.keys.get(key) === true);
+    if (isDeleted) this.keys.set(key, false);
   }
 
   /** Compacts everything in slices: dead keys are removed, live ones keep a revision. */
@@ -165,7 +165,7 @@ function checkRestored(savesMemory: boolean): void {
 
 const HASH_KEY = { low: 5, high: 7 };
 
-function textsOf(keys: readonly string[]): ConstructorParameters<typeof KeyTable>[0] {
+function fakeArenaOf(keys: readonly string[]): ConstructorParameters<typeof KeyTable>[0] {
   return { equals: (slot, bytes, start, end) => keys[slot] === latin1(bytes, start, end) };
 }
 
@@ -183,7 +183,7 @@ test("KeyTable finds exactly the inserted keys, even if their hashes collide", (
     fc.assert(
       fc.property(steps, (all) => {
         const keys: string[] = [];
-        const table = new Table(textsOf(keys), HASH_KEY);
+        const table = new Table(fakeArenaOf(keys), HASH_KEY);
         const slotOf = new Map<string, number>();
         for (const { name: key, isRemoval } of all) {
           const known = slotOf.get(key);
@@ -204,7 +204,7 @@ test("KeyTable finds exactly the inserted keys, even if their hashes collide", (
 
 test("KeyTable finds a key by byte range and distinguishes keys by length", () => {
   const keys = ["", "a", "ab", "abc", "abcd", "abcde", `${"x".repeat(1000)}y`, "x".repeat(1000)];
-  const table = new KeyTable(textsOf(keys), HASH_KEY);
+  const table = new KeyTable(fakeArenaOf(keys), HASH_KEY);
   for (const [slot, key] of keys.entries()) table.insert(table.hashText(key), slot);
   for (const [slot, key] of keys.entries()) {
     const bytes = latin1Bytes(`<${key}>`);
@@ -216,8 +216,8 @@ test("KeyTable finds a key by byte range and distinguishes keys by length", () =
 });
 
 test("the hash spreads similar keys, and depends on the hash key", () => {
-  const table = new KeyTable(textsOf([]), HASH_KEY);
-  const other = new KeyTable(textsOf([]), { low: 6, high: 7 });
+  const table = new KeyTable(fakeArenaOf([]), HASH_KEY);
+  const other = new KeyTable(fakeArenaOf([]), { low: 6, high: 7 });
   const shards = new Set<number>();
   const cells = new Set<number>();
   for (let n = 0; n < 4096; n++) {
@@ -234,7 +234,7 @@ test("the hash spreads similar keys, and depends on the hash key", () => {
 test("the hash resists a seed-independent collision attack", () => {
   // With a multiply-and-rotate hash, flipping bit 31 of one word and bit 12 of the next cancels out
   // under every seed, which yields 2^n colliding keys of 2n words.
-  const table = new KeyTable(textsOf([]), HASH_KEY);
+  const table = new KeyTable(fakeArenaOf([]), HASH_KEY);
   const hashes = new Set<number>();
   const bytes = new Uint8Array(8 * 14);
   for (let chosen = 0; chosen < 2 ** 14; chosen++) {
