@@ -19,7 +19,10 @@ import type { ConfState } from "./ready.ts";
 
 const context = new Uint8Array(0);
 
-/** Parses `+1 ~2 -3`; the first word may be a transition. */
+/**
+ * Parses a change such as `+1 ~2 -3`: `+` adds a voter, `~` adds a learner, `-` removes a node, and
+ * `=` updates a node. An optional first word names the transition.
+ */
 function changeOf(text: string): ConfChangeV2 {
   const words = text.split(" ").filter((word) => word !== "");
   const names = ["auto", "implicit", "explicit"];

@@ -64,7 +64,10 @@ function acknowledge(raft: Raft, from: bigint, index: number): void {
   raft.step(message({ type: MessageType.MsgAppResp, from, to: 1n, term: 1, index }));
 }
 
-/** Proposes two batches. The first is durable on the leader, and the second is being written. */
+/**
+ * Proposes entries 2 and 3 in separate batches. The first is durable on the leader, and the second
+ * is being written.
+ */
 function proposeTwoBatches(raft: Raft): Ready {
   raft.propose(Uint8Array.of(2));
   raft.advance(raft.ready());
@@ -72,6 +75,7 @@ function proposeTwoBatches(raft: Raft): Ready {
   return raft.ready();
 }
 
+/** Returns a follower whose log has one durable entry. */
 function followerOf(lead: bigint): Raft {
   const raft = newRaft();
   const entries = [{ type: EntryType.Normal, term: 1, index: 1, data: Uint8Array.of(1) }];

@@ -23,6 +23,7 @@ function entries(first: number, terms: readonly number[]): Entry[] {
   return terms.map((term, i) => entry(term, first + i));
 }
 
+/** Returns a log with entries of the given terms, after a snapshot at `index` and `term`. */
 function logOf(terms: readonly number[], index = 0, term = 0): RaftLog {
   return new RaftLog({ index, term, confState }, entries(index + 1, terms));
 }
@@ -242,7 +243,7 @@ const terms = fc
   .array(fc.nat(2), { maxLength: 12 })
   .map((steps) => steps.map((_, i) => 1 + steps.slice(0, i + 1).reduce((a, b) => a + b, 0)));
 
-test("the hint equals the result of a linear search", () => {
+test("findConflictByTerm returns the same index as a linear search", () => {
   fc.assert(
     fc.property(terms, fc.nat(14), fc.nat(14), fc.nat(12), (list, index, term, offset) => {
       const log = logOf(list);

@@ -5,7 +5,7 @@ import { InvariantError } from "../base/assert.ts";
 import { Inflights, Progress } from "./progress.ts";
 
 function progress(fields: Partial<Progress> = {}): Progress {
-  const created = new Progress(2n, 1, new Inflights(3, 0), false);
+  const created = new Progress(2n, /* next */ 1, new Inflights(3, 0), /* isLearner */ false);
   return Object.assign(created, fields);
 }
 
@@ -80,7 +80,7 @@ test("a rejection lowers `next` to the hint, unless it is stale", () => {
 
 test("sending advances `next`, and pauses after a probe with entries or with a full window", () => {
   const probing = progress({ next: 4 });
-  probing.recordSent(0, 0, 2);
+  probing.recordSent(/* count */ 0, /* bytes */ 0, /* commit */ 2);
   assert.deepEqual([probing.next, probing.isPaused(), probing.sentCommit], [4, false, 2]);
   probing.recordSent(2, 20, 3);
   assert.deepEqual([probing.next, probing.isPaused(), probing.sentCommit], [4, true, 3]);
@@ -102,7 +102,7 @@ test("a commit index is sent only if the member may have the entries for it", ()
   assert.equal(progress({ next: 5, sentCommit: 4 }).canBumpCommit(9), false);
 });
 
-test("a window behaves like a list for any sequence of operations", () => {
+test("the in-flight window behaves like a list for any sequence of operations", () => {
   const action = fc.oneof(
     fc.record({ kind: fc.constant("add" as const), bytes: fc.nat(9), step: fc.nat(3) }),
     fc.record({ kind: fc.constant("free" as const), back: fc.integer({ min: -3, max: 20 }) }),

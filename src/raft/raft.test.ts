@@ -178,6 +178,7 @@ test("the number of unconfirmed reads is limited", () => {
   drain(raft);
   for (let count = 0; count < 10_000; count++) raft.readIndex(noData);
   const heartbeat = raft.ready().messages.find((sent) => sent.type === MessageType.MsgHeartbeat);
+  // The heartbeat's context contains the sequence number of the newest waiting read.
   const position = new DataView(heartbeat!.context.buffer).getBigUint64(0, true);
   assert.equal(position, 4096n);
 });
@@ -202,7 +203,12 @@ test("a single voter serves reads locally once it has committed in its term", ()
 
 test("a removed leader confirms reads with the remaining voter", () => {
   const raft = leaderOf(1n, 2n);
-  raft.proposeConfChange({ id: 0n, type: 1, nodeId: 1n, context: noData });
+  raft.proposeConfChange({
+    id: 0n,
+    type: /* ConfChangeRemoveNode */ 1,
+    nodeId: 1n,
+    context: noData,
+  });
   drain(raft);
   raft.step(message({ type: MessageType.MsgAppResp, from: 2n, term: 1, index: 2 }));
   const ready = raft.ready();

@@ -261,6 +261,8 @@ test("changes go to watchers once per revision, before the revision is current",
   s.delete("x", "z");
   s.put("b", "2");
   s.delete("", "\0");
+  // The format is "current revision>new revision: changes". "+" is a put, "-" is a delete, and "<n"
+  // is the key's previous revision.
   assert.deepEqual(seen, [
     "1>2: a+",
     "2>3: b+",

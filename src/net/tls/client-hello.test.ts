@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ClientHello } from "./client-hello.ts";
 
-/** Returns a ClientHello of `bytes`, split into records of at most `recordBytes`. */
+/**
+ * Returns a ClientHello with a body of `bytes` bytes, split into records of at most `recordBytes`.
+ */
 function hello(bytes: number, recordBytes: number): Buffer {
   const message = Buffer.alloc(bytes + 4);
   message.writeUInt32BE((1 << 24) + bytes);

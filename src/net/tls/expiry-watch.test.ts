@@ -16,7 +16,7 @@ const DAY_MS = 24 * 3600 * 1000;
 const root = mkdtempSync(join(tmpdir(), "quorate-expiry-"));
 after(() => rmSync(root, { recursive: true }));
 
-test("a warning is logged from 30 days ahead, once a day, until the file is replaced", () => {
+test("a warning is logged daily from 30 days before expiry until the file is replaced", () => {
   const clock = new SteppedClock(Date.now());
   const warnings: string[] = [];
   const log = {
@@ -26,7 +26,7 @@ test("a warning is logged from 30 days ahead, once a day, until the file is repl
     },
   };
   const watch = new ExpiryWatch(clock, log);
-  const authority = new CertificateAuthority(root, "ca", undefined, 300);
+  const authority = new CertificateAuthority(root, "ca", undefined, /* days */ 300);
   const member = authority.issue("member", { days: 32.5 });
   watch.add("client", { ...member, trustedCaFile: authority.certFile });
   clock.pass(2 * DAY_MS);
@@ -57,7 +57,7 @@ function daysLeft(watch: ExpiryWatch): string[] {
 /** Returns an old CA, its successor, and a bundle of both. */
 function rotation(): [CertificateAuthority, CertificateAuthority, string] {
   const [old, next] = [
-    new CertificateAuthority(root, "old", undefined, 40),
+    new CertificateAuthority(root, "old", undefined, /* days */ 40),
     new CertificateAuthority(root, "next"),
   ];
   const bundle = join(root, "bundle.crt");
@@ -65,14 +65,14 @@ function rotation(): [CertificateAuthority, CertificateAuthority, string] {
   return [old, next, bundle];
 }
 
-test("the first expiry in a certificate chain counts", (t) => {
+test("the earliest expiry in a certificate chain is reported", (t) => {
   const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
   t.after(() => watch.close());
   const intermediate = new CertificateAuthority(
     root,
     "intermediate",
     new CertificateAuthority(root, "root"),
-    40,
+    /* days */ 40,
   );
   const member = intermediate.issue("member");
   writeFileSync(member.certFile, member.cert + intermediate.cert);
@@ -80,7 +80,7 @@ test("the first expiry in a certificate chain counts", (t) => {
   assert.deepEqual(daysLeft(watch), ["member CN=intermediate 40"]);
 });
 
-test("during a CA rotation, the old CA counts until the member's certificate is reissued", (t) => {
+test("during a CA rotation, the old CA is tracked until the member's certificate is reissued", (t) => {
   const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
   t.after(() => watch.close());
   const [old, next, trustedCaFile] = rotation();
@@ -91,7 +91,7 @@ test("during a CA rotation, the old CA counts until the member's certificate is 
   assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=next 300"]);
 });
 
-test("a client's certificate and its CA count until its last connection closes", async (t) => {
+test("a client's certificate and its CA are tracked until its last connection closes", async (t) => {
   const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
   t.after(() => watch.close());
   const [old, next, trustedCaFile] = rotation();
@@ -106,7 +106,7 @@ test("a client's certificate and its CA count until its last connection closes",
   assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=next 300"]);
 });
 
-test("of many clients, those that expire first are reported", () => {
+test("only the client certificates that expire first are reported", () => {
   const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
   const authority = new CertificateAuthority(root, "clients");
   for (const days of [9, 5, 7, 8, 3, 6]) {

@@ -38,13 +38,13 @@ class QueueHarness {
   }
 }
 
-test("one handshake starts per iteration, round-robin by address", async () => {
+test("one handshake starts per iteration, round-robin by address and newest first", async () => {
   const harness = new QueueHarness();
   for (const name of ["a1", "a2"]) harness.queue.ready(harness.add(name));
   harness.queue.ready(harness.add("b1", "10.0.0.2"));
   const silent = harness.add("silent");
   assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["a2"], ["b1"]]);
-  // The limit of two active handshakes is reached, so the busiest address loses its oldest.
+  // The limit of two active handshakes is reached, so the busiest address loses its oldest one.
   assert.deepEqual(await harness.runIteration(), ["a2: too many handshakes", "a1"]);
   assert.deepEqual(await harness.runIteration(), []);
   harness.queue.ready(silent);
@@ -82,7 +82,7 @@ test("a client whose ClientHello times out is rejected", () => {
   assert.equal(harness.queue.size, 0);
 });
 
-test("while the thread has other work, handshakes get a quarter of it", async () => {
+test("while the thread has other work, handshakes get 25% of its time", async () => {
   const harness = new QueueHarness();
   harness.costMs = 2;
   const first = [harness.add("a"), harness.add("b")];
@@ -94,7 +94,7 @@ test("while the thread has other work, handshakes get a quarter of it", async ()
   assert.deepEqual(await harness.runIteration(), []);
   harness.clock.pass(1);
   assert.deepEqual(await harness.runIteration(), ["a"]);
-  // There was no other work since, so the queue does not pause.
+  // The thread has done no other work since the last handshake, so the queue does not pause.
   for (const handshake of first) harness.queue.done(handshake);
   harness.clock.pass(100);
   for (const name of ["c", "d"]) harness.queue.ready(harness.add(name));

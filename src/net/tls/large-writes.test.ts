@@ -5,7 +5,8 @@ import { test } from "node:test";
 import { writeLargeBuffersSeparately } from "./large-writes.ts";
 
 /**
- * Writes buffers of these sizes to an asynchronous stream. Returns the sizes in each of its calls.
+ * Writes buffers of these sizes to an asynchronous stream. Returns the buffer sizes in each `write`
+ * or `writev` call. A write of `failingSize` bytes fails.
  */
 async function callsFor(sizes: readonly number[], failingSize = -1): Promise<number[][]> {
   const calls: number[][] = [];

@@ -121,6 +121,7 @@ interface Admitted {
 test("a session is resumed, but not after the trusted CAs change", async () => {
   const trustedCaFile = join(root, "trusted.crt");
   writeFileSync(trustedCaFile, authority.cert);
+  // Write an empty CRL.
   authority.revoke();
   const testPort = await new TestPort({ trustedCaFile, crlFile: authority.crlFile }).open();
   const first = await testPort.connect(client);
@@ -176,6 +177,7 @@ test("without a CA file, the system CAs are loaded in time slices", async (t) =>
       [...clients, newcomer].map(async (one) => (await testPort.connect(one)) !== undefined),
     );
   assert.deepEqual(await areAdmitted(), [true, true, true, false]);
+  // Changing the certificate file triggers a reload.
   writeFileSync(certFile, `${server.cert}\n`);
   assert.deepEqual(await areAdmitted(), [true, true, true, false]);
   assert.deepEqual(await areAdmitted(), [true, true, true, false]);
@@ -237,6 +239,7 @@ test("an intermediate CA in the bundle is a trust anchor", async () => {
 test("a certificate that fails OpenSSL's key usage check is rejected", async () => {
   const certificates = join(findRoot(), "test/integration/security/certificates");
   const testPort = await new TestPort({ trustedCaFile: join(certificates, "trusted.pem") }).open();
+  // "encrypts" lacks digitalSignature, and the other two lack clientAuth.
   for (const name of ["encrypts", "any", "serves"]) {
     const pem = readFileSync(join(certificates, `${name}.pem`), "latin1");
     const identity = { cert: pem, key: pem, certFile: "", keyFile: "" };
@@ -296,7 +299,10 @@ test("a client's source address must match an IP address or DNS name in its cert
     t.mock.restoreAll();
     syncBuiltinESMExports();
   });
-  const testPort = await new TestPort({ trustedCaFile: authority.certFile }, true).open();
+  const testPort = await new TestPort(
+    { trustedCaFile: authority.certFile },
+    /* verifiesSourceAddress */ true,
+  ).open();
   for (const [host, reverseName, isAdmitted] of [
     ["127.0.0.1", "", true],
     ["192.0.2.1", "", false],
@@ -317,6 +323,7 @@ test("revoking an intermediate CA rejects its clients", async () => {
   const middle = new CertificateAuthority(root, "revoked-middle", top);
   const leaf = middle.issue("leaf", { hosts: [] });
   const chain = { ...leaf, cert: leaf.cert + middle.cert };
+  // Write an empty CRL.
   top.revoke();
   const testPort = await new TestPort({ trustedCaFile: top.certFile, crlFile: top.crlFile }).open();
   const first = await testPort.connect(chain);

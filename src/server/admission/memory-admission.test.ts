@@ -205,7 +205,7 @@ test("startup warns when the key index is projected to exceed the memory limit",
   assert.equal(log.lines.length, 1);
 });
 
-test("empty leases get a share of the smaller of the memory and the heap limit", () => {
+test("the number of empty leases is limited by both the memory limit and the heap limit", () => {
   const fixture = new Fixture();
   fixture.measure({ limitBytes: GIB / 4 });
   assert.equal(fixture.admission.maxEmptyLeases, 29_491);

@@ -28,6 +28,7 @@ class Fixture {
   readonly clock = new ManualClock();
   readonly quotas = new PrefixQuotas(this.applied.state.mvcc, silentLogger, this.clock);
 
+  /** `limits` maps each prefix to its quota, in the form `BYTES[:KEYS]` or `:KEYS`. */
   constructor(limits: Readonly<Record<string, string>> = {}) {
     for (const [prefix, limit] of Object.entries(limits)) this.setQuota(prefix, limit);
   }
@@ -124,7 +125,11 @@ test("a prefix without its own accounting node is measured by a scan", () => {
   for (let i = 0; i < 20; i++) fixture.put(`/tenant/a/k${i}`, "v");
   for (let i = 0; i < 6000; i++) fixture.put(`/tenant/t${i}/k`, "v".repeat(5000));
   const { spaceUsage } = fixture.applied.state.mvcc;
-  assert.equal(spaceUsage.tree.findExact("/tenant/a/"), undefined, "it was folded");
+  assert.equal(
+    spaceUsage.tree.findExact("/tenant/a/"),
+    undefined,
+    "the node was folded into its parent",
+  );
   fixture.setQuota("/tenant/a/", "1M");
   const [state] = fixture.quotas.states;
   assert.equal(state?.tracker.keys(), 20);
@@ -156,7 +161,7 @@ test("a large prefix without its own node is scanned over several iterations", (
   const tracker = new PrefixUsageTracker(mvcc, quota.prefix, clock);
   const rejection = (): string | null => {
     const full = tracker.reserve(quota, "/tenant/key", 1);
-    tracker.release("/tenant/key", false);
+    tracker.release("/tenant/key", /* isApplied */ false);
     return full;
   };
   assert.equal(rejection(), null, "the size is not known yet");
@@ -177,7 +182,7 @@ test("a prefix with a quota keeps its node, however many others there are", () =
   assert.equal(fixture.rejection("/tenant/b/l", 10), undefined);
 });
 
-test("a quota follows the changes of its key; an invalid one is listed with the reason", () => {
+test("a quota is updated when its key changes, and an invalid quota is listed with the reason", () => {
   const fixture = new Fixture();
   assert.equal(fixture.rejection("/a/k"), undefined);
   fixture.setQuota("/a/", ":0");
@@ -223,8 +228,8 @@ test("quotas beyond the maximum number are not enforced", () => {
 
 test("a quota is enforced however many were set and removed before it", () => {
   const fixture = new Fixture();
-  // An earlier version did not enforce the next quota after 130 of them, and looped forever after
-  // 3584.
+  // Regression test: new quotas were not enforced after 130 removals, and the member looped forever
+  // after 3584 removals.
   for (let i = 0; i < 5000; i++) {
     fixture.setQuota(`/gone/${i}/`, ":1");
     fixture.delete(`${QUOTA_KEY_PREFIX}/gone/${i}/`);

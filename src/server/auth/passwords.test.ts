@@ -50,7 +50,7 @@ class Fixture {
   }
 }
 
-test("a correct password is compared once, a wrong one each time", () => {
+test("a correct password is cached, but a wrong one is compared with the hash each time", () => {
   const fixture = new Fixture();
   fixture.add("ann", "secret");
   for (const password of ["secret", "secret", "wrong", "wrong", "secret"]) {

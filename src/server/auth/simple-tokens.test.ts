@@ -5,7 +5,10 @@ import { SimpleTokens } from "./simple-tokens.ts";
 test("a token expires one TTL after its last use", () => {
   const tokens = new SimpleTokens(1000);
   tokens.add("a.1", "ann", 0);
-  assert.deepEqual(tokens.find("a.1", 5, 900), { username: "ann", authRevision: 5 });
+  assert.deepEqual(tokens.find("a.1", /* authRevision */ 5, /* nowMs */ 900), {
+    username: "ann",
+    authRevision: 5,
+  });
   assert.equal(tokens.find("a.1", 6, 1800)!.authRevision, 6);
   assert.equal(tokens.find("a.1", 6, 2800), undefined);
   assert.equal(tokens.find("a.2", 6, 0), undefined);
@@ -35,7 +38,7 @@ test("logins remove expired tokens and keep those in use", () => {
 });
 
 test("repeated logins evict only the same user's tokens, in LRU order", () => {
-  const tokens = new SimpleTokens(1000, 1000);
+  const tokens = new SimpleTokens(1000, /* maxCount */ 1000);
   tokens.add("b.0", "bo", 0);
   for (let n = 0; n < 5000; n++) {
     tokens.add(`a.${n}`, "ann", 0);
@@ -53,7 +56,7 @@ test("repeated logins evict only the same user's tokens, in LRU order", () => {
 });
 
 test("an evicted token is not served from the cache of the last lookup", () => {
-  const tokens = new SimpleTokens(1000, 1);
+  const tokens = new SimpleTokens(1000, /* maxCount */ 1);
   tokens.add("a.0", "ann", 0);
   assert.ok(tokens.find("a.0", 1, 0));
   for (let n = 1; n <= 100; n++) tokens.add(`a.${n}`, "ann", 0);

@@ -21,7 +21,7 @@ const backup = { directory: "/backups", intervalMs: INTERVAL_MS, keepCount: 3 };
 
 /** A single member with one key, and backups whose dependencies a test can manipulate. */
 class Harness {
-  readonly cluster: SmallCluster = SmallCluster.started(1, 1);
+  readonly cluster: SmallCluster = SmallCluster.started(/* seed */ 1, /* size */ 1);
   readonly member: Member = this.cluster.member(1);
   readonly disk: SimDisk = this.cluster.world.machine(1n).disk;
   readonly errorLogs: unknown[] = [];
@@ -76,7 +76,7 @@ class Harness {
     return backups;
   }
 
-  /** Waits for the attempt after the first `count`, and returns why it failed, or null. */
+  /** Waits until there have been more than `count` attempts. Returns the last error, or null. */
   attempt(backups: Backups, count = attemptsOf(backups)): string | null {
     assert.ok(this.cluster.world.runUntil(() => attemptsOf(backups) > count, 2 * INTERVAL_MS));
     return backups.lastFailure;
@@ -95,7 +95,7 @@ function attemptsOf({ results }: Backups): number {
   return results.with("good").value + results.with("failed").value;
 }
 
-/** Reads back the newest backup of a member that runs with `backup`. */
+/** Test-restores the newest backup of member number `at`. */
 function restoreLatest(cluster: SmallCluster, at: number): ContentSummary | Error {
   const { name } = cluster.member(at).backups!.latest!;
   return testRestoreInProcess(cluster.world.machine(BigInt(at)).disk, `/backups/${name}`);
@@ -153,7 +153,7 @@ test("a member without a quorum reports that, and takes the backup when the quor
   assert.equal(backups.lastFailure, null);
 });
 
-test("a member that has diverged from its peers takes no backup, and they do", () => {
+test("a member that has diverged from its peers takes no backup, but its peers do", () => {
   // Without the periodic check, no alarm is raised: the backup must notice by itself.
   const options = { backup: { ...backup, intervalMs: 5000 }, consistencyCheckMs: 0 };
   const cluster = SmallCluster.started(1, 3, options);
@@ -195,7 +195,7 @@ test("a new cluster is backed up again whenever its key count doubles, but only 
   assert.equal(keysInBackupAfter(200), 40);
 });
 
-test("a member that was restored with a bumped revision takes good backups", () => {
+test("a member that was restored with a bumped revision takes valid backups", () => {
   const cluster = new SmallCluster(1, 1, { backup });
   const machine = cluster.world.machine(1n);
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1), { bumpRevision: 1e9 });
@@ -331,7 +331,7 @@ test("partial files from a crash are deleted, but not files that the operator ha
   assert.deepEqual(harness.names(), [`${name}.gz`, backups.latest!.name]);
 });
 
-test("a directory that hangs is reported and not touched, and the backup resumes with it", () => {
+test("a directory that hangs is reported and not touched, and backups resume when it responds", () => {
   const harness = new Harness();
   const queue: (() => void)[] = [];
   harness.blockedCallers = queue;

@@ -14,7 +14,10 @@ import { recover, verifyTimeline } from "./recovery.ts";
 import { decodeSegment, SegmentWriter } from "./segment.ts";
 import { SegmentRecorder } from "./segment-recorder.ts";
 
-/** Overwrites one key five times and waits for the archive, so the key count triggers no backup. */
+/**
+ * Overwrites one key five times and waits until the writes are archived. Uses a single key because
+ * a growing key count would trigger a full backup.
+ */
 function writeRound(cluster: ArchivedCluster, value = "value"): void {
   for (let count = 0; count < 5; count++) cluster.put(cluster.leader!, "key", value);
   assert.ok(cluster.awaitResponses());
@@ -75,7 +78,7 @@ test("a bad segment fails the restore and names the last recoverable point", asy
   }
 });
 
-test("another member's files replace bad ones, and verify still reports those", async () => {
+test("a restore falls back to another member's files, and verify still reports the bad files", async () => {
   const cluster = archivedCluster(3);
   const { files } = cluster.bucket;
   const { backups } = (await readCatalog(cluster.bucket))[0]!;
@@ -100,7 +103,7 @@ test("a full backup under another backup's name is rejected", async () => {
   assert.ok(cluster.badFiles.has(backups.at(-1)!.name));
 });
 
-test("an idle cluster proves its recovery point without accumulating files", async () => {
+test("an idle cluster advances its recovery point without accumulating files", async () => {
   const cluster = archivedCluster(1);
   const member = cluster.member(1);
   cluster.world.runFor(20_000);
@@ -113,7 +116,7 @@ test("an idle cluster proves its recovery point without accumulating files", asy
   await assert.rejects(cluster.restore({ revision: 22 }), /the archive ends before it/);
 });
 
-test("a restore to a time is exact, and ignores the late times of a partitioned member", async () => {
+test("a restore to a time is exact, and ignores a partitioned member's late timestamps", async () => {
   const cluster = new ArchivedCluster(1, 3);
   const leader = cluster.leader!;
   const follower = cluster.running.find((member) => member !== leader)!;
@@ -148,7 +151,7 @@ test("a restore to a time fails if a member with a slow clock would add later wr
   await assert.rejects(cluster.restore({ unixMs }), /the members' clocks disagree/);
 });
 
-test("a confirmation that took too long does not make a member's times reliable", () => {
+test("a member's timestamps are not trusted if its catch-up confirmation took too long", () => {
   const { clock, backend, mvcc } = new ArchivedCluster(1, 1).member(1);
   const raft = { entryAt: () => undefined };
   const windowEnds: number[] = [];
@@ -199,7 +202,7 @@ test("a restore does not select another cluster that shares the destination", as
   await assert.rejects(cluster.restore({ revision: 20 }), /backups of several clusters/);
 });
 
-test("a member that is killed just after a WAL snapshot continues its chain", async () => {
+test("a member that is killed just after a WAL snapshot continues its chain of segments", async () => {
   const cluster = new ArchivedCluster(1, 1, { snapshotCount: 3 });
   for (const delayMs of [20, 50, 100, 400]) {
     cluster.putMany(cluster.leader!, 10);
@@ -331,6 +334,7 @@ test("login tokens are not archived", () => {
   assert.ok(content.includes("stored-value") && !content.includes("secret-token"));
 });
 
+/** Operations on a stopped member that make its history diverge from the archived one. */
 const BRANCHES: Record<string, (cluster: ArchivedCluster) => Promise<void> | void> = {
   "--force-new-cluster": (cluster) => runForceNewCluster(cluster, 1),
   "a restore": (cluster) => {

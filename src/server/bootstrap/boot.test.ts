@@ -41,12 +41,12 @@ function fragmentedDatabase() {
   };
   const backend = open();
   for (let main = 1; main <= RECORDS; main++) {
-    const at = backend.reserveRecord(main, 0, false, 1000);
+    const at = backend.reserveRecord(main, 0, /* tombstone */ false, 1000);
     backend.recordBuffer.fill(main, at, at + 1000);
   }
   commit(backend);
   for (let main = 1; main < RECORDS; main++) {
-    if (main % 10 !== 0) backend.deleteRecord(main, 0, false);
+    if (main % 10 !== 0) backend.deleteRecord(main, 0, /* tombstone */ false);
   }
   commit(backend);
   close(backend);
@@ -80,7 +80,7 @@ test("with free space below the threshold, startup logs that it skips defragment
   ]);
 });
 
-test("threshold 0: nothing is done", () => {
+test("a threshold of 0 disables defragmentation at startup", () => {
   const { open, lines } = fragmentedDatabase();
   const backend = open();
   const { sizeBytes } = backend;

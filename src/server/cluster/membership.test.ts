@@ -26,7 +26,7 @@ test("an added member's ID comes from its URLs and the time; the response waits 
   const cluster = threeMembers();
   const { membership, clock } = cluster;
   const response = recordResponse();
-  membership.add(["http://5:5", "http://4:4"], true, response.done);
+  membership.add(["http://5:5", "http://4:4"], /* isLearner */ true, response.done);
   const [change] = cluster.proposed;
   const second = Math.floor(clock.wallMs() / 1000);
   assert.equal(change!.nodeId, memberIdOf(["http://4:4", "http://5:5"], `${second}`));
@@ -46,7 +46,7 @@ test("an added member's ID comes from its URLs and the time; the response waits 
 });
 
 test("the last voter cannot be removed, strict check or not", () => {
-  const cluster = new MembershipFixture(false).withMember(LOCAL_ID, "http://1:1");
+  const cluster = new MembershipFixture(/* isStrict */ false).withMember(LOCAL_ID, "http://1:1");
   const response = recordResponse();
   cluster.membership.remove(LOCAL_ID, response.done);
   assert.equal(response.value, Errors.MemberNotEnoughStarted.message);
@@ -102,7 +102,7 @@ test("strict check: an addition needs a connected quorum of the new configuratio
   assert.equal(add(), "proposed");
   cluster.activeSinceMs.delete(THREE);
   assert.equal(add(), Errors.Unhealthy.message);
-  assert.equal(add(true), Errors.Unhealthy.message);
+  assert.equal(add(/* isLearner */ true), Errors.Unhealthy.message);
   cluster.activeSinceMs.set(THREE, cluster.clock.monotonicMs() - 5000);
   assert.equal(add(), Errors.Unhealthy.message);
   cluster.clock.pass(1);
@@ -120,7 +120,7 @@ test("strict check: no addition while earlier added members have not started", (
   assert.equal(add(), "proposed");
   cluster.withMember(TWO, "http://2:2", { name: "" }).connected(TWO);
   assert.equal(add(), Errors.MemberNotEnoughStarted.message);
-  assert.equal(add(true), "proposed");
+  assert.equal(add(/* isLearner */ true), "proposed");
 });
 
 test("strict check: a removal must leave a healthy quorum", () => {
@@ -145,15 +145,16 @@ test("strict check: a removal must leave a healthy quorum", () => {
 });
 
 test("without the strict check every change is proposed", () => {
-  const cluster = threeMembers(false);
+  const cluster = threeMembers(/* isStrict */ false);
   cluster.activeSinceMs.clear();
-  cluster.membership.add(["http://4:4"], false, recordResponse().done);
+  cluster.membership.add(["http://4:4"], /* isLearner */ false, recordResponse().done);
   cluster.membership.remove(TWO, recordResponse().done);
   assert.equal(cluster.proposed.length, 2);
 });
 
 // --- promotion
 
+/** Returns a cluster whose leader is at index 1000 and whose learner is at index `match`. */
 function withLearner(match: number): MembershipFixture {
   const cluster = threeMembers().withMember(FOUR, "http://4:4", { isLearner: true });
   cluster.match.set(LOCAL_ID, 1000).set(TWO, 1000).set(THREE, 990).set(FOUR, match);

@@ -74,7 +74,7 @@ test("a single member sets the cluster version immediately", () => {
   assert.equal(fixture.applied.state.storageVersion, "3.7.0");
 });
 
-test("the cluster version is the lowest of its members' and rises with them", () => {
+test("the cluster version is the lowest member version, and rises as members are upgraded", () => {
   const fixture = new Fixture("http://b", "http://c");
   fixture.versions.set("http://b", "3.6.14").set("http://c", "3.7.5");
   fixture.isLeader = false;
@@ -102,7 +102,7 @@ test("while a member cannot be reached, a new cluster has the version 3.0.0", ()
   assert.equal(fixture.clusterVersion, "3.7.0");
 });
 
-test("a downgrade lowers the version by one minor version and ends when all run it", () => {
+test("a downgrade lowers the cluster version and stays enabled until all members run it", () => {
   const fixture = new Fixture("http://b");
   fixture.versions.set("http://b", "3.7.5");
   fixture.monitor.check();

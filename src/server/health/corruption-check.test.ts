@@ -61,6 +61,7 @@ class Fixture {
       network: {
         request: (url, request, done) => {
           if (request.path === "/downgrade/enabled") {
+            // This endpoint performs a linearizable read, which fails on a lagging peer.
             const status = this.lagging.has(url) ? 500 : 200;
             done({ status, headers: {}, body: Buffer.from("false") });
             return;

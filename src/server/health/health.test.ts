@@ -34,7 +34,7 @@ test("memory is RSS against the limit of the cgroup, even if the heap is fuller"
   cluster.stats.set(1, { rssBytes: 20e6 });
   const memory = cluster
     .member(1)
-    .health.resources(false)
+    .health.resources(/* includePrefixQuotas */ false)
     .find(({ kind }) => kind === "memory")!;
   assert.deepEqual([memory.used, memory.limit], [20e6, 2e9]);
 });

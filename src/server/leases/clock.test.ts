@@ -43,7 +43,8 @@ function newLeaseClock(
     propose: (field, bytes, _start, _end, waiter) => {
       if (field === RequestField.LeaseRevoke) revokes.push(waiter);
       else {
-        // Anything that etcd members ignore must be carried by an attribute update.
+        // A checkpoint is either shared with etcd members, or private to Quorate members. A private
+        // checkpoint is carried by a member attribute update, in a field that etcd ignores.
         const isShared = field === RequestField.LeaseCheckpoint;
         const body = isShared
           ? bytes
@@ -155,7 +156,7 @@ test("a lease whose timer has not started yet can be renewed; a revoked one gets
   assert.equal(startedCount(), 8999);
 });
 
-test("after a checkpoint, a renewal is acknowledged only once its reset is committed", () => {
+test("after a checkpoint, a renewal is acknowledged only once the checkpoint's reset is committed", () => {
   const clock = new ManualClock();
   const { state } = new AppliedState();
   const checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [];
@@ -188,7 +189,7 @@ test("after a checkpoint, a renewal is acknowledged only once its reset is commi
   assert.deepEqual(renewed, [60, 60, 60]);
 });
 
-test("a lease that was renewed in time does not expire while its reset is being committed", () => {
+test("a renewed lease does not expire while its checkpoint reset is waiting to commit", () => {
   const clock = new ManualClock();
   const { state } = new AppliedState();
   const revokes: Waiter[] = [];
@@ -222,12 +223,12 @@ test("a renewal also resets a checkpoint that etcd members have applied", () => 
   const renewed: number[] = [];
   leases.renew(ID, { renewed: (ttl) => renewed.push(ttl), notPrimary: () => assert.fail() });
   // A deposed leader's shared checkpoint is applied before the private reset.
-  state.leases.checkpoint(ID, 20, false, true);
-  state.leases.checkpoint(ID, 0, true, true);
+  state.leases.checkpoint(ID, 20, /* isPrivate */ false, /* persist */ true);
+  state.leases.checkpoint(ID, 0, /* isPrivate */ true, /* persist */ true);
   checkpoints.at(-1)!.waiter.settle(new ApplyOutcome(1, 1));
   assert.deepEqual(renewed, []);
   assert.deepEqual(checkpoints.at(-1)!.checkpoints, [{ id: ID, remainingTTL: 0 }]);
-  state.leases.checkpoint(ID, 0, false, true);
+  state.leases.checkpoint(ID, 0, /* isPrivate */ false, /* persist */ true);
   checkpoints.at(-1)!.waiter.settle(new ApplyOutcome(2, 1));
   assert.deepEqual(renewed, [60]);
 });

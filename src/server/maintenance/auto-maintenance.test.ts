@@ -201,7 +201,7 @@ test("history that another member's clients need is only compacted when it is ur
   assert.equal(held.applied.state.mvcc.compactRevision, 70, "a lagging watcher is still respected");
 });
 
-test("a compaction that a client has overtaken is not blamed on another member", () => {
+test("if a client compacts first, the failure is not attributed to another member", () => {
   const fixture = new Fixture();
   fixture.applied.compact(100);
   fixture.auto.check();
@@ -257,7 +257,7 @@ test("a revision that was read is remembered for five minutes", () => {
   const readers = new RecentReaders();
   const oldestAt = (minutes: number, compacted = -1): number =>
     readers.oldest(minutes * 60_000, compacted);
-  readers.record(50, 60_000);
+  readers.record(/* revision */ 50, /* nowMs */ 60_000);
   readers.record(70, 61_000);
   assert.equal(oldestAt(6.02), 50);
   readers.record(60, 121_000);
@@ -269,7 +269,7 @@ test("a revision that was read is remembered for five minutes", () => {
   assert.equal(oldestAt(900), 80);
 });
 
-test("the oldest revision of all peers wins, and an unreachable peer blocks for five minutes", () => {
+test("the oldest revision of all peers wins, and an unreachable peer blocks compaction for five minutes", () => {
   const clock = new ManualClock();
   const unreachableSinceMs = new Map<bigint, number>();
   const members = [1n, 2n, 3n, 4n].map(
@@ -314,7 +314,7 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks for 
   assert.notEqual(queryWith(paused).unknownReason, null, "a response resets the five minutes");
 });
 
-test("the rate covers the last two seconds and falls to zero after a burst", () => {
+test("the write rate covers the last two seconds and falls to zero after a burst", () => {
   const rate = new WriteRate(2000);
   assert.equal(rate.record(1000, 0), 0);
   assert.equal(rate.record(5000, 10), 0, "too few samples");

@@ -8,7 +8,10 @@ import type { Backend } from "../../storage/backend.ts";
 import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { Compactor } from "./compactor.ts";
 
-/** Returns the longest pause of a compaction whose steps take a millisecond each. */
+/**
+ * Returns the longest pause of a compaction whose steps take a millisecond each. `used` is the size
+ * in use, and `written` is the amount written during the compaction, as fractions of the quota.
+ */
 function longestPauseMs(quotaFractions: {
   readonly used: number;
   readonly written: number;

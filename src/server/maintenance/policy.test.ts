@@ -32,6 +32,7 @@ const idle: PolicyInputs = {
   isCompacting: false,
   isDefragmenting: false,
 };
+// The number in these names is the percentage of the quota that is in use.
 const at55: Partial<PolicyInputs> = {
   fileBytes: 56 * MB,
   inUseBytes: 55 * MB,
@@ -52,6 +53,7 @@ const noSpace = { isNoSpace: true, isNoSpaceLocal: true };
 const lowMemory = { maxHistoryRecords: 4_000 };
 const slowWatcher = { watchedRevision: 300 };
 
+// "The window" is the recent history, after `windowRevision`, that normal compactions keep.
 const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>])[] = [
   ["low usage: no action", {}, { action: "none" }],
   ["low usage: history is kept", { historyBytes: 4 * MB }, { action: "none" }],
@@ -197,7 +199,7 @@ const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>
     { revision: 4000 },
   ],
   [
-    "near the quota, compacts however little the flag allows",
+    "near the quota, compacts however little the retention flag allows",
     { ...at96, retainedRevision: 20 },
     { revision: 20 },
   ],

@@ -196,7 +196,7 @@ test("GET /members/hashkv returns the hash of a revision", () => {
   assert.equal(Buffer.from(other.body).toString(), "cluster ID mismatch\n");
 });
 
-test("leases: a leader handles forwarded renewals and remaining times", () => {
+test("leases: a leader handles forwarded renewals and TimeToLive requests", () => {
   const peer = new Peer();
   const { applied, clock } = peer.cluster;
   applied.grant(7n, 60);

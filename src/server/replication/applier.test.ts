@@ -52,7 +52,7 @@ class Fixture {
     this.#applier = new Applier(deps as unknown as ApplierDeps);
   }
 
-  /** Applies an entry without data; returns how many promotions it caused. */
+  /** Applies an entry, which is empty by default. Returns how often it caused `becameLeader`. */
   apply(term: number, type: Entry["type"] = EntryType.Normal, data = NO_DATA): number {
     const before = this.promotions;
     this.#applier.apply({ term, index: this.appliedIndex + 1, type, data });
@@ -64,12 +64,13 @@ class Fixture {
   }
 }
 
-test("a leader is promoted by the first empty entry of its term, and by no other", () => {
+test("becameLeader is called only for the first empty entry of the leader's term", () => {
   const applier = new Fixture();
   assert.equal(applier.apply(1), 0, "a follower");
   Object.assign(applier.raft, { isLeader: true, term: 2 });
   assert.equal(applier.apply(1), 0, "an entry of the previous leader");
   assert.equal(applier.apply(2), 1, "the first entry of its term");
+  // Raft replaces a membership change that it rejects with an empty entry.
   assert.equal(applier.apply(2), 0, "a rejected change");
   // The member lost and regained leadership without applying an entry in between.
   applier.raft.term = 4;
@@ -84,7 +85,7 @@ test("a configuration change V2, which etcd never proposes, is fatal", () => {
   assert.match(applier.fatal.join(), /^log entry 1 .*several membership changes .* cannot apply/);
 });
 
-test("a request of a later version stops the member with a clear error and is not applied", () => {
+test("a request from a newer version stops the member with a clear error and is not applied", () => {
   const applier = new Fixture();
   const data = Uint8Array.of(0xc2, 0xb8, 0x02, 0x00); // field 5000, empty
   applier.apply(1, EntryType.Normal, data);

@@ -68,7 +68,7 @@ class Fixture {
     this.queue = new ApplyQueue(this.clock, hooks, () => this.drained++);
   }
 
-  /** Adds entries with the given numbers of slices, all in one iteration. */
+  /** Adds entries from index `first` with the given numbers of slices, all in one iteration. */
   add(first: number, ...slices: number[]): void {
     slices.forEach((count, at) => {
       const data = Uint8Array.of(count);

@@ -122,7 +122,7 @@ describe("Peers", () => {
     fixture.peers.send([
       appendResponse(5),
       appendResponse(9),
-      appendResponse(4, true),
+      appendResponse(4, /* reject */ true),
       vote,
       appendResponse(7),
     ]);

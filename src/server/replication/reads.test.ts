@@ -39,6 +39,7 @@ test("reads in a later slice wait for a partially applied entry to finish", () =
   reads.onReadStates([{ index: 5, context }]);
   assert.equal(released.length, PER_SLICE);
 
+  // An entry is partially applied, so the state is not readable.
   state.readableIndex = -1;
   clock.pass(0);
   reads.notifyApplied();

@@ -7,6 +7,7 @@ import { type LogSnapshotDeps, LogSnapshots } from "./log-snapshots.ts";
 
 const ENTRIES = 1000;
 
+/** Returns how many entries of `dataBytes` each remain in memory after the log is compacted. */
 function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?: number): number {
   const confState = {
     voters: [1n, 2n, 3n],
@@ -48,7 +49,7 @@ test("the log in memory keeps entries for slow followers, but fewer if they are 
   assert.equal(keptEntries(1.5e6), Math.floor((512 * 1024 * 1024) / 1.5e6));
 });
 
-test("while a follower receives a snapshot, the log may use an eighth of the memory", () => {
+test("while a follower receives a snapshot, the log can use 12.5% of memory, up to 2 GiB", () => {
   const GIB = 1024 ** 3;
   assert.equal(keptEntries(1.5e6, 100, 16 * GIB), ENTRIES - 100);
   assert.equal(keptEntries(1.5e6, 100, 8 * GIB), Math.floor(GIB / 1.5e6));

@@ -21,7 +21,7 @@ import { boot } from "../bootstrap/boot.ts";
 
 const DATABASE = "/data/member/snap/db";
 
-/** Changes the members in the databases of a stopped cluster, as another program would. */
+/** Writes `members` to the database of stopped member number `at`, as etcd would. */
 function tamper(cluster: SmallCluster, at: number, members: readonly MemberRecord[]): void {
   const { disk } = cluster.world.machine(BigInt(at));
   const { clock } = cluster.world.machine(BigInt(at)).start();
@@ -90,9 +90,9 @@ for (const [what, snapshotCount] of [
   });
 }
 
-test("a follower corrects the membership in a snapshot that another program wrote", () => {
+test("a follower corrects the membership in a snapshot that Quorate did not write", () => {
   const { seal } = Batch.prototype;
-  // Make the databases look as if another program had written them.
+  // Make the databases look as if etcd had written them, by omitting Quorate's index marker.
   Batch.prototype.seal = function (this: Batch): void {
     this.hasApplied = false;
     seal.call(this);

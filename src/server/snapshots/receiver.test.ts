@@ -11,7 +11,7 @@ import { SnapshotReceiver } from "./receiver.ts";
 /** The receiver syncs after each chunk of this size. */
 const CHUNK = new Uint8Array(4 << 20);
 
-/** Begins a transfer whose syncs end only when the test calls an element of `syncs`. */
+/** Begins a transfer whose syncs complete only when the test calls an element of `syncs`. */
 function transfer() {
   const world = new SimWorld(1);
   const machine = world.machine(1n);

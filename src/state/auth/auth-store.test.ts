@@ -34,6 +34,7 @@ test("users and roles are stored as in etcd", () => {
   s.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest({ name: "bo", options }));
   assert.equal(hex(store.get(Bucket.authUsers, bytes("bo"))), "0a02626f22020801");
   s.apply(RequestField.AuthRoleAdd, encodeAuthRoleAddRequest(named("r")));
+  // Grant role "r" read and write access to [b, c), and read access to a.
   s.permit("r", "rw b c");
   s.permit("r", "r a");
   assert.equal(

@@ -40,8 +40,8 @@ test("a user can access exactly the keys that the roles allow", () => {
     const request = encodeDeleteRangeRequest({ key: bytes("d"), prevKv });
     return s.apply(RequestField.DeleteRange, request).error;
   };
-  assert.equal(deleteError(true), PermissionDenied);
-  assert.equal(deleteError(false), null);
+  assert.equal(deleteError(/* prevKv */ true), PermissionDenied);
+  assert.equal(deleteError(/* prevKv */ false), null);
 });
 
 test("a request with no user, an unknown user or an old auth revision is rejected", () => {
@@ -70,8 +70,8 @@ test("only administrators can change users, and this is checked before alarms", 
   assert.equal(s.state.authStore.user("eve"), undefined);
 });
 
-/** Every way in which a transaction can access a key, and the permissions that it needs. */
 const put = (options = {}): RequestOpInit => ({ requestPut: { key: bytes("k"), ...options } });
+/** Every way in which a transaction can access a key, and the permissions that it needs. */
 const cases: readonly { readonly op: RequestOpInit; readonly needs: readonly string[] }[] = [
   { op: { requestRange: { key: bytes("k") } }, needs: ["r"] },
   { op: put(), needs: ["w"] },

@@ -13,6 +13,7 @@ const isLess = (a: Item, b: Item): boolean => a.key < b.key;
 test("items with equal keys have the same order as after Go 1.26's sort", () => {
   const cases = new GoCases();
   // Mimic granting permissions: append one item to a sorted array and sort again.
+  // The expected digests are Go's results for the same pseudorandom inputs.
   for (let round = 0; round < 300; round++) {
     const keys = cases.next(30) + 1;
     const size = cases.next(120) + 1;

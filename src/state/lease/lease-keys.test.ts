@@ -11,7 +11,7 @@ test("a lease's keys are encoded in order even if they change between steps", ()
   s.grant(1n);
   const names = Array.from({ length: KEYS }, (_, n) => `key ${(n * 2003) % KEYS}`);
   for (const name of names) s.put(name, "", { lease: 1n });
-  const job = new LeaseKeysEncoder(s.state.mvcc.index, s.state.leases.find(1n)!, 3);
+  const job = new LeaseKeysEncoder(s.state.mvcc.index, s.state.leases.find(1n)!, /* headBytes */ 3);
   job.step();
   // Detach and reattach one key, delete a key that is not collected yet, and add a new key.
   s.put(names[0]!, "");
@@ -32,7 +32,7 @@ test("a lease's keys are encoded in order even if they change between steps", ()
 test("a lease without keys has an empty list", () => {
   const s = new AppliedState();
   s.grant(1n);
-  const job = new LeaseKeysEncoder(s.state.mvcc.index, s.state.leases.find(1n)!, 3);
+  const job = new LeaseKeysEncoder(s.state.mvcc.index, s.state.leases.find(1n)!, /* headBytes */ 3);
   while (!job.step());
   assert.equal(job.bytes.length, 3);
 });

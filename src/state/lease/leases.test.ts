@@ -10,7 +10,7 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 
-/** Returns the keys by lease. */
+/** Returns the attached keys of each lease, by lease ID. */
 function attached(s: AppliedState): Record<string, string[]> {
   return Object.fromEntries(
     [...s.state.leases.all()].map((lease) => [String(lease.id), s.state.keysOf(lease)]),
@@ -98,6 +98,7 @@ test("private checkpoints stay valid only while every leader is a Quorate member
   const s = new AppliedState();
   const remaining = (from: AppliedState): number =>
     from.state.leases.remainingSeconds(from.state.leases.find(1n)!);
+  // Without a request, this applies the empty entry that starts a term.
   const apply = (to: AppliedState, term: number, request?: LeaseCheckpointRequestInit): void => {
     if (request === undefined) to.applyEntry(to.state.appliedIndex + 1, term, new Uint8Array(0));
     else to.apply(RequestField.LeaseCheckpoint, encodeLeaseCheckpointRequest(request), term);

@@ -79,8 +79,9 @@ function newGeneration(): Generation {
 
 const step = fc.record({
   kind: fc.constantFrom("put", "put", "put", "tombstone", "compact"),
-  /** 0 means another change in the same transaction, but never a put after a tombstone of it. */
+  /** The main revision's increment. 0 continues the same transaction, except after a tombstone. */
   mainStep: fc.nat(3),
+  /** For a compaction, the number of revisions to keep. */
   back: fc.nat(12),
 });
 
@@ -160,7 +161,7 @@ function check(history: KeyHistory, naive: NaiveHistory, compacted: number, main
 test("a restored key continues from its record's create revision and version", () => {
   const history = new KeyHistory();
   history.ensureRow(0);
-  history.restore(0, 40, 3, 10, 7);
+  history.restore(0, /* main */ 40, /* sub */ 3, /* created */ 10, /* version */ 7);
   assert.equal(history.find(0, 39), false);
   assert.equal(history.find(0, 40), true);
   assert.deepEqual(
