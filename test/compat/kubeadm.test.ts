@@ -55,6 +55,7 @@ function issue(name: string, subject: string, usage: string, names: string, by =
   openssl(...sign, ...ca, "-out", `${name}.crt`);
 }
 
+/** Revokes a certificate and writes the revocation list to crl.der. */
 function revoke(name: string): void {
   writeFileSync(file("index.txt"), "");
   // Go rejects a revocation list without a number.

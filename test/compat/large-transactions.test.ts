@@ -1,6 +1,6 @@
-// A large transaction guards against being applied twice by failing with an error
-// (src/client/rpc/commit-once.ts). Every member must reach that result, even one that skips the
-// transaction's reads because it has no client to respond to.
+// If a condition of a large transaction is false, the transaction aborts itself by reading a future
+// revision (src/client/rpc/commit-once.ts). Every member must abort it, even a member that skips
+// the transaction's reads because it has no client to respond to.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -14,7 +14,7 @@ import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { GoProgram, goProgram } from "./go-program.ts";
 
-/** The original bug report polls every 5 s. The test counts polls, so it can poll faster. */
+/** The test counts polls rather than time, so it can poll much faster than a real client. */
 const POLL_EVERY_MS = 50;
 const POLLS = 10;
 /** Short, but long enough for a few renewals, which happen at a third of the TTL. */
@@ -76,6 +76,7 @@ test("a waiter that watches adds nothing to the log, and neither does our tryLoc
   const session = await Session.open(member.client);
   const ours = new Candidate(session, "job");
   const applied = await appliedIndex();
+  // tryEnter implements our tryLock.
   for (let i = 0; i < POLLS; i++) assert.equal(await ours.tryEnter(), false);
   // Let some time pass while all clients are alive: two renewals of the holder's lease.
   for (let i = 0; i < 2; i++) await untilRenewed(holder.lease);
@@ -92,8 +93,8 @@ test("a waiter gets the lock after the holder has died and its lease has expired
   });
   await untilRenewed(holder.lease);
   await holder.kill();
-  // Read the remaining time first, then the lock: while the lease is alive, no other client may
-  // hold it.
+  // No other client may hold the lock while the holder's lease is alive. Sample isLocked before
+  // reading the TTL, so that the lease cannot expire between the two unnoticed.
   for (
     let left = await remainingTtl(holder.lease);
     left > 0;

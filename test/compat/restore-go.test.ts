@@ -30,6 +30,7 @@ function stock(...args: string[]): string {
   return result.stdout;
 }
 
+/** Fills a stock etcd and saves a snapshot. The first argument of `ctl` is etcdctl's stdin. */
 async function makeBackup(): Promise<{ etcd: StockEtcd; backup: string }> {
   const etcd = await StockEtcd.create(programs, root);
   await etcd.start();

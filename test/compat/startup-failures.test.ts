@@ -139,6 +139,7 @@ test("a data directory that is in use by Quorate or etcd is rejected", async () 
   for (const program of [OUR_ETCD, stockBinaries("3.7")["etcd"]!]) {
     const dataDir = mkdtempSync(join(root, "held-"));
     const holder = await MemberProcess.start(program, dataDir, ports);
+    // Unlike assertStartupFails, failedStart allows the holder to change the directory meanwhile.
     const message = await failedStart(dataDir, free, [], OUR_ETCD);
     assert.match(message, /another process has it open/);
     // Defragmentation needs a temporary file, which startup removes from an unused directory.
@@ -158,6 +159,7 @@ test("etcd waits for a data directory that Quorate is using, and opens it after 
   await holder.client.kv.put({ key: bytes("k"), value: bytes("v") });
   const etcd = MemberProcess.start(stockBinaries("3.7")["etcd"]!, dataDir, await freePorts());
   const log = (): string => readFileSync(`${dataDir}.log`, "utf8");
+  // Both servers append to the same log, so the second startup message is etcd's.
   const hasSecondStartup = (): boolean => log().split('"starting an etcd server"').length === 3;
   await until(hasSecondStartup, { ...atIntervals, what: "etcd to start" });
   // No condition shows that etcd is blocked on the lock: it logs that only after 10 seconds.

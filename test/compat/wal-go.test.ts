@@ -35,7 +35,7 @@ const clock = new NodeClock();
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
-/** Returns the keys of the puts in the log, in order. */
+/** Returns the keys of the puts in the log, in order. Type 0 is EntryNormal, 1 EntryConfChange. */
 function putKeys(entries: readonly WalEntry[]): string[] {
   return entries
     .filter(({ type, data }) => type === 0 && data.length > 0)
@@ -74,6 +74,7 @@ for (const version of ["3.7", "3.6"] as const) {
       const etcd = await StockEtcd.create(programs[version], root);
       await etcd.start("--snapshot-count", "20");
       const large = "x".repeat(1_400_000);
+      // The first argument of `ctl` is etcdctl's stdin, from which `put` reads the value.
       for (let number = 0; number < 50; number++) etcd.ctl(large, "put", `large${number}`);
       etcd.ctl(undefined, "compaction", "40");
       etcd.ctl(undefined, "put", "last", "one");

@@ -52,8 +52,8 @@ const start = (dataDir: string, flags: readonly string[]): Promise<MemberProcess
   MemberProcess.start(OUR_ETCD, dataDir, ports, flags);
 
 /**
- * Adds rounds while no kill has interrupted the work, which happens if the host was busy only while
- * the duration was measured.
+ * The kills are spread over the measured duration of the work. If a busy host inflated that
+ * measurement, all of them may come too late. We then add rounds with ever shorter delays.
  */
 const needsAnotherRound = (kill: number, interrupted: number): boolean =>
   kill < KILLS || (interrupted === 0 && kill < KILLS + MORE_KILLS);
@@ -94,7 +94,7 @@ async function expectedHash(compactRevision: number): Promise<number> {
 async function check(dataDir: string): Promise<number> {
   const member = await start(dataDir, OFF);
   const { maintenance } = member.client;
-  // An interrupted compaction resumes after the restart.
+  // A linearizable read waits until the member has replayed its log, including any compaction.
   await member.client.kv.range({ key: Buffer.from("k"), countOnly: true });
   const { hash, compactRevision } = await maintenance.hashKV({ revision: REVISIONS });
   await member.stop();
@@ -166,7 +166,7 @@ test(`${KILLS} kills during auto-maintenance lose no data`, { timeout: TIMEOUT_M
   assert.ok(interrupted > 0, "no kill interrupted auto-maintenance");
 });
 
-/** Checks that every file named like a backup can be restored and is complete. */
+/** Checks that every file named like a backup is complete and restorable. Returns their number. */
 async function checkBackups(): Promise<number> {
   const names = readdirSync(backups).filter((name) => name.endsWith(".db"));
   for (const name of names) {

@@ -52,7 +52,7 @@ async function start(dataDir: string, flags: readonly string[] = []): Promise<Me
   return MemberProcess.start(OUR_ETCD, dataDir, ports, ["--auto-maintenance=off", ...flags]);
 }
 
-/** Runs a member on its own copy of the data. */
+/** Runs a member on its own copy of the data. Returns the copy's directory. */
 async function onCopy(
   name: string,
   flags: readonly string[],
@@ -151,7 +151,7 @@ test("defrag --data-dir on a corrupted file names the page and changes nothing",
   cpSync(full, dataDir, { recursive: true });
   const path = join(dataDir, "member", "snap", "db");
   const whole = readFileSync(path);
-  // Find a leaf page of records: flags 2, and more than one element.
+  // Find a leaf page, whose flags (at offset 8) are 2, and overwrite the flags.
   let page = 20;
   while (whole.readUInt16LE(page * PAGE_BYTES + 8) !== 2) page++;
   const file = openSync(path, "r+");

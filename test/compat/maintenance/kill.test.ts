@@ -24,6 +24,7 @@ const TIMEOUT_MS = 60_000 + KILLS * 60_000;
 const REVISIONS = 20_000;
 const KEYS = 3000;
 const COMPACT_AT = 19_000;
+/** A drop of this size in the bytes in use shows that a compaction has committed deletions. */
 const FIRST_DELETED_BYTES = 1 << 20;
 /** Compacts at the pace of a busy server, so that a compaction takes a few hundred ms. */
 const FLAGS = [

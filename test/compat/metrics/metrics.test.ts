@@ -103,8 +103,8 @@ test("the size metrics change with writes, compactions and defragmentations", as
     const { kv, maintenance } = member.client;
     const key = bytes("key");
     for (let put = 0; put < 64; put++) await kv.put({ key, value: Buffer.alloc(100_000, put) });
-    // These keep the end of the file in use. A free tail would be truncated without a
-    // defragmentation.
+    // These keys keep the end of the file in use. Otherwise the member would truncate the free
+    // pages at the end, and the file would shrink before the defragmentation.
     for (const last of "abcd") await kv.put({ key: bytes(last), value: Buffer.alloc(100_000) });
     const revision = (await kv.range({ key })).header!.revision;
     // The last puts reach the file with the next commit.

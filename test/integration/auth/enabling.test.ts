@@ -77,7 +77,7 @@ test("no acknowledged write is lost while authentication is enabled", () => {
   }
   for (const [index, { accepted, errors }] of users.entries()) {
     assert.ok(accepted.length > usersBefore[index]!);
-    // These requests were sent without a user before authentication was enabled.
+    // A request that was in flight when authentication took effect has no user, and may fail.
     assert.ok(errors.every((text) => text === Errors.UserEmpty.message));
     assert.ok(errors.length <= 1);
   }

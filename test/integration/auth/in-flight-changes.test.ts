@@ -1,4 +1,6 @@
 // Tests changes to users, tokens and permissions while requests are in flight.
+// `fixture.put` and `fixture.callForError` return the error message, or "" on success.
+// `fixture.served` is the simulated member, and `fixture.run` advances its clock by milliseconds.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -233,6 +235,7 @@ test("a lease is visible to users who may read all its keys", () => {
   assert.equal(fixture.callForError("root", Lease.LeaseLeases), "");
   const renewals = [7, 8].map((id) => {
     const call = new FakeStream(() => {}, fixture.metadata("ann"));
+    // The message is an encoded LeaseKeepAliveRequest: the tag of field 1, then the lease ID.
     fixture.served.open(Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, id), 0, 2);
     fixture.run(100);
     return call.error?.message;

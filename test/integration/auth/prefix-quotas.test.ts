@@ -1,4 +1,5 @@
 // Prefix quotas count only writes that were applied, and leak nothing to unauthorized users.
+// `fixture.put` and `fixture.callForError` return the error message, or "" on success.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -15,7 +16,7 @@ const { KV, Lock } = Paths;
 const DENIED = "etcdserver: permission denied";
 const KEYS = 100;
 
-/** Puts the key if another key exists, which it does not. */
+/** Encodes a transaction that puts `key` only if "a/leader" exists. No test creates that key. */
 const ifLeader = (key: string, value = ""): Uint8Array =>
   encodeTxnRequest({
     compare: [
@@ -24,6 +25,7 @@ const ifLeader = (key: string, value = ""): Uint8Array =>
     success: [{ requestPut: { key: bytes(key), value: bytes(value) } }],
   });
 
+/** Sets a quota of "BYTES:KEYS" on the prefix "a/q/". The user mallory has no permissions. */
 function memberWithQuota(limits: string): AuthMember {
   const fixture = new AuthMember();
   fixture.addUser("mallory", "mallory-password", undefined, "root");

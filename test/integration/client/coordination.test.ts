@@ -287,6 +287,7 @@ test("an observer of an election can skip invalid values", async () => {
     }
     await observer;
   });
+  // 5 is the length of the invalid value "{oops".
   assert.deepEqual(seen, [1, 5, 2]);
 });
 

@@ -43,7 +43,7 @@ async function withoutLeader<Result>(run: () => Promise<Result>): Promise<Result
   }
 }
 
-/** Retries a failed write regardless of its outcome, as an application may if it is idempotent. */
+/** Retries a write even if its outcome is unknown, which is safe only for idempotent writes. */
 async function untilDone<Result>(write: () => Promise<Result>): Promise<Result> {
   for (let attempt = 0; ; attempt++) {
     try {

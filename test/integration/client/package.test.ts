@@ -26,9 +26,9 @@ interface Packed {
   readonly files: readonly { readonly path: string }[];
 }
 
-/** About 90% is the commands, which bundle their dependencies. The S3 client takes 620 kB. */
+/** The commands, which bundle their dependencies, make up about 90%. The S3 client is 620 kB. */
 const MAX_PACKAGE_BYTES = 2_500_000;
-/** The package has two entries, each as a module and as CommonJS. */
+/** The client's package has two entry points, each as an ES module and as CommonJS. */
 const MAX_CLIENT_PACKAGE_BYTES = 270_000;
 const repository = findRoot();
 const project = mkdtempSync(join(tmpdir(), "quorate-package-"));

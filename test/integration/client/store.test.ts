@@ -407,6 +407,7 @@ test("lists support after, descending order and keysOnly", async () => {
   assert.deepEqual(await keys({ after: "i/399", order: "ascending" }, ""), ["j"]);
   const [first] = await app.typed("", json()).list("i/", { keysOnly: true }).toArray();
   assert.deepEqual([first!.key, first!.value, first!.version], ["i/100", undefined, 1]);
+  // The annotation checks at compile time that keysOnly removes the value's type.
   const none: undefined = first!.value;
   assert.equal(none, undefined);
 });

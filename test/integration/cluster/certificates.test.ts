@@ -20,7 +20,7 @@ const POLL_MS = 20;
 const root = mkdtempSync(join(tmpdir(), "quorate-certificates-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** Writes through one member, over one long-lived connection and over new ones. */
+/** Writes through every member, over one long-lived connection each and over new connections. */
 class Writers {
   readonly failures: string[] = [];
   readonly #cluster: SecureCluster;

@@ -50,6 +50,7 @@ test(`the history stays linearizable across ${ROUNDS} faults (seed ${SEED})`, as
           workload.run(endpoint, new Lcg(random.below(2 ** 30)));
       }
       await fault.inject(cluster, random);
+      // Heal the network and restart the members that are down.
       restore(cluster, FLAGS);
       await cluster.untilHealthy(HEALTHY_WITHIN_MS);
       await workload.stop();

@@ -58,6 +58,7 @@ function copyWith(t: TestContext, ...bundles: string[]): Installation {
 
 test("the second run of a command uses the code compiled by the first", (t) => {
   const copy = copyWith(t, "etcdctl.cjs");
+  /** Runs etcdctl and returns the cache's inode number, which changes when it is rewritten. */
   const run = (...args: string[]): number => {
     const { status, stderr } = copy.run(...args);
     assert.equal(status, 0, stderr);

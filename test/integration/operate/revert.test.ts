@@ -176,6 +176,7 @@ test("a revert that fails halfway can be repeated", async () => {
   const args = `/e/ --to-revision=${await put("/e/last", "old")} --yes`;
   const expected = await list("/e/");
   await remove("/e/");
+  // A quota of 20 keys makes the revert fail partway.
   await put(`${QUOTA_KEY_PREFIX}/e/`, ":20");
   const { code, err } = await revert(args);
   assert.equal(code, 1);

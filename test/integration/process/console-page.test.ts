@@ -67,6 +67,7 @@ test("without authentication, editing requires a local client and --console=writ
   const mode = "write";
   assert.equal(await allowsEditing({ mode }), true);
   assert.equal(await allowsEditing({ mode, from: "[::1]:1" }), true);
+  // "@" is the address of a client on a Unix socket.
   assert.equal(await allowsEditing({ mode, from: "@" }), true);
   assert.equal(await allowsEditing({ mode, from: "192.0.2.1:1" }), false);
   assert.equal(await allowsEditing({ mode, from: "[2001:db8::127.0.0.1]:1" }), false);

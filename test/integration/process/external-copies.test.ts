@@ -71,6 +71,7 @@ for (const when of ["before", "during"]) {
       const batching = { batchIntervalMs: 100, batchLimit: 10_000 };
       const backend = Backend.open({ disk, clock, log, path, onFatal: assert.fail, ...batching });
       const commit = (): Promise<void> => new Promise((done) => backend.commit(done));
+      // Write 3,000 revisions of 3,000 bytes, then delete 80% of them to leave free pages.
       for (let main = 1; main <= 3000; main++) backend.reserveRecord(main, 0, false, 3000);
       await commit();
       for (let main = 1; main <= 2400; main++) backend.deleteRecord(main, 0, false);
@@ -83,7 +84,7 @@ for (const when of ["before", "during"]) {
       });
       if (when === "during") await commit().then(commit);
 
-      // The copy reads the meta pages now, and the rest after the defragmentation has had time.
+      // The copy reads the meta pages now, and the rest once the defragmentation pauses or ends.
       const descriptor = fs.openSync(path, "r");
       const metaPages = Buffer.alloc(8192);
       fs.readSync(descriptor, metaPages);

@@ -21,6 +21,7 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
+/** Spawns etcdctl. `exited` resolves to its signal or exit code, a space, and its stderr. */
 function etcdctl(endpoint: string, ...args: string[]) {
   const child = spawn(OUR_ETCDCTL, ["--endpoints", endpoint, ...args]);
   const out = collect(child.stdout);

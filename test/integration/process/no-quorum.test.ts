@@ -19,6 +19,7 @@ import { SecureCluster } from "../cluster/secure-cluster.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-no-majority-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
+/** The exit code of `etcdctl status` for a cluster in critical health. */
 const CRITICAL = 2;
 const SECRET = Buffer.from("secret");
 
@@ -52,6 +53,7 @@ test("a member that starts without a quorum serves only its status, and other cl
   );
 
   const client = new Client({ endpoints });
+  // This client identifies itself as `etcdctl status` does, so the member does not make it wait.
   const early = new Client({ endpoints, greeting: Buffer.from(STATUS_PING_PAYLOAD) });
   t.after(() => [client, early].map((each) => each.close()));
   const others = [fetch(`${url}/version`), client.maintenance.status({})];

@@ -21,6 +21,7 @@ test("signals that etcd ignores have no effect", async () => {
     member.child.kill(signal);
     await member.client.kv.put({ key: bytes("after"), value: bytes(signal) });
   }
+  // endedBy sends the signal and returns the signal that terminated the process.
   assert.equal(await member.stopAndGetSignal("SIGTERM"), "SIGTERM");
   assert.doesNotMatch(log(), /debugger|inspector/i);
 });
@@ -33,6 +34,7 @@ test("signals that etcdctl ignores do not end a watch", async () => {
   watch.stdout.on("data", (text: Buffer) => {
     output += text;
   });
+  // The "start" round sends no signal. It waits until the watch is running.
   for (const signal of ["start", ...IGNORED_SIGNALS]) {
     if (signal !== "start") watch.kill(signal as NodeJS.Signals);
     // The watch may begin after the first puts.

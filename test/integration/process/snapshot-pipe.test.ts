@@ -31,7 +31,7 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
-/** Runs a script in `root`. `$save` is the save command without its file argument. */
+/** Runs a script in `root`. `$save` is `etcdctl snapshot save`, and `$utl` is etcdutl. */
 function shell(script: string): Promise<{ code: number; out: string; err: string }> {
   const save = `${programPath("etcdctl")} --endpoints=${member.endpoint} snapshot save`;
   const env = { ...process.env, save, utl: programPath("etcdutl") };

@@ -39,6 +39,7 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
+/** Starts a proxy. Returns a client that is connected to it, and its address. */
 async function proxyWith(
   options: Partial<GrpcProxyOptions>,
   metricsUrl = "",
@@ -200,6 +201,7 @@ test("a slow watcher is detached from its group and misses no events", async () 
   const [, fast] = await open();
   const [slowCall, slow] = await open();
   await until(async () => (await watchersAtMember()) === before + 1, atIntervals);
+  // From now on, this client reads messages only when the test calls `take`.
   slowCall.isFast = false;
   const revisions: number[] = [];
   for (let n = 0; n < 20; n++) {
@@ -265,6 +267,7 @@ test("proxies with the same resolver prefix list each other as members", async (
 });
 
 test("a leasing proxy serves reads from its cache until another proxy writes", async () => {
+  // A leasing proxy sends an uncached read to the member as a transaction.
   const readsOf = async (): Promise<string | undefined> =>
     /^grpc_server_started_total\{grpc_method="Txn".* (\d+)$/m.exec(
       await page(`${member.endpoint}/metrics`),

@@ -38,6 +38,7 @@ test("every package entry point has its code and type declarations", () => {
     const { exports } = JSON.parse(text) as { exports: Record<string, unknown> };
     assert.deepEqual(Object.keys(exports), [...expected, "./package.json"]);
     const paths = JSON.stringify(exports).match(/\.\/dist[^"]*/g)!;
+    // Each entry point has code and type declarations, both for ESM and for CommonJS.
     assert.equal(paths.length, 4 * expected.length);
     for (const path of paths) readFileSync(join(findRoot(), folder, path));
   }

@@ -56,6 +56,7 @@ async function linesOf(use: (port: number, client: Client) => Promise<void>): Pr
   }
   const text = readFileSync(path, "utf8");
   assert.doesNotMatch(text, new RegExp(SECRET));
+  // SECRET in base64.
   assert.doesNotMatch(text, /c2VjcmV0LTc/);
   return text
     .trimEnd()

@@ -26,7 +26,7 @@ import { until } from "../../support/until.ts";
 
 type Fields = readonly (readonly [string, string])[];
 
-/** Both ends of an idle connection. The connection limit bounds these, not the budget. */
+/** Memory for both ends of an idle connection. The connection limit bounds it, not the budget. */
 const CONNECTION_BYTES = 20 * 1024;
 /** Compiled code and other one-time allocations. */
 const NOISE_BYTES = 512 * 1024;
@@ -125,6 +125,7 @@ async function serve(limitBytes: number) {
     });
     await Promise.all(sent);
     await until(() => server.server.acceptedConnections.value === sockets.length);
+    // Wait for 50 event-loop iterations without a change. Halfway through, run the server's sweep.
     for (let stable = 0, before = -1; stable < 50; before = held.usedBytes) {
       await new Promise(setImmediate);
       if (stable === 25) server.clock.pass(TICK_MS * TICKS_PER_SWEEP);
@@ -157,6 +158,7 @@ for (const [name, connections, build] of CASES) {
     const { held, send, close } = await serve(Number.MAX_SAFE_INTEGER);
     const input = build();
     finished.push({ input, close });
+    // The gateway loads this module on demand, which must not count toward the measurement.
     await import("ws");
     const beforeBytes = measure();
     await send(connections, input);
