@@ -12,7 +12,7 @@ async function compare(name: string, client: ClientVersion, isRetry = false): Pr
   const theirs = await record(name, "stock", client);
   const ours = await record(name, "ours", client);
   const differences = compareTranscripts(name, theirs, ours, []).map(showDifference);
-  if (differences.length > 0 && !isRetry) return compare(name, client, true);
+  if (differences.length > 0 && !isRetry) return compare(name, client, /* isRetry */ true);
   assert.equal(differences.join("\n\n"), "");
   return ours;
 }

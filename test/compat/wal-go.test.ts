@@ -57,7 +57,7 @@ function append(wal: Wal, entries: WalEntry[], term: number, vote: bigint): Prom
   const commit = entries.at(-1)!.index;
   return new Promise((resolve, reject) => {
     const done = (error: Error | null): void => (error === null ? resolve() : reject(error));
-    wal.append(entries, { term, vote, commit }, true, done);
+    wal.append(entries, { term, vote, commit }, /* mustSync */ true, done);
   });
 }
 
@@ -117,7 +117,7 @@ for (const version of ["3.7", "3.6"] as const) {
 }
 
 describe("our .snap file", () => {
-  it("is enough for etcd 3.6 to start, in place of its own", async () => {
+  it("can replace etcd 3.6's own snapshot at startup", async () => {
     const etcd = await StockEtcd.create(programs["3.6"], root);
     await etcd.start("--snapshot-count", "10");
     for (let number = 0; number < 30; number++) etcd.ctl(undefined, "put", `k${number}`, "v");
@@ -148,7 +148,7 @@ describe("our .snap file", () => {
 });
 
 describe("our WAL", () => {
-  it("is enough for etcd 3.7 to start, in many small segments", async () => {
+  it("lets etcd 3.7 start from many small segments", async () => {
     const etcd = await StockEtcd.create(programs["3.7"], root);
     const nodeID = deriveId(etcd.peerUrl, "etcd-cluster");
     const idBytes = new Uint8Array(8);

@@ -168,7 +168,7 @@ test("defrag --data-dir on a corrupted file names the page and changes nothing",
   );
 });
 
-test("an offline defragmentation frees space with both commands", async () => {
+test("offline defragmentation frees space with etcdutl, and also works with etcdctl", async () => {
   const dataDir = await onCopy("offline", [], async ({ client }) => {
     await client.kv.compact({ revision, physical: true });
   });

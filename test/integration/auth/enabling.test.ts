@@ -41,7 +41,7 @@ class Writer {
   }
 }
 
-test("no acknowledged write is lost while authentication is enabled", () => {
+test("no acknowledged write is lost while authentication is being enabled", () => {
   const plan = drawPlan(1, { members: 3, faults: [] });
   const cluster = new SimCluster({ ...plan, clientCount: 0 });
   const workload = new Workload(cluster);
@@ -90,6 +90,6 @@ test("no acknowledged write is lost while authentication is enabled", () => {
     assert.ok(accepted.length > 0);
     for (const key of accepted) assert.notEqual(member!.mvcc.index.findLatin1(key), -1, key);
   }
-  recover(cluster, false);
+  recover(cluster, /* mayLoseMinority */ false);
   runFinalChecks(cluster, workload);
 });

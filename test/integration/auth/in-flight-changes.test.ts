@@ -65,7 +65,7 @@ test("a token from before a password change is no longer valid", () => {
   assert.equal(fixture.put("ann", "a"), "");
 });
 
-test("a JWT issued before any change to the auth store must be renewed", () => {
+test("any change to the auth store invalidates the JWTs that were issued before it", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
   const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, tokens } });
   assert.equal(fixture.put("ann", "a"), "");

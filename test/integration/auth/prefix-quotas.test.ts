@@ -28,7 +28,7 @@ const ifLeader = (key: string, value = ""): Uint8Array =>
 /** Sets a quota of "BYTES:KEYS" on the prefix "a/q/". The user mallory has no permissions. */
 function memberWithQuota(limits: string): AuthMember {
   const fixture = new AuthMember();
-  fixture.addUser("mallory", "mallory-password", undefined, "root");
+  fixture.addUser("mallory", "mallory-password", /* range */ undefined, /* by */ "root");
   fixture.logIn("mallory", "mallory-password");
   assert.equal(fixture.put("root", "quorate.io/quotas/a/q/", { value: bytes(limits) }), "");
   return fixture;

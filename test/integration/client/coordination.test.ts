@@ -118,7 +118,7 @@ test("throwIfLost detects an expired lease after the event loop was blocked", as
   await assert.rejects(blocked, { code: "LockLost" });
 });
 
-test("a session can stop waiting for a lock", async () => {
+test("a caller can abort its wait for a lock", async () => {
   const app = newStore();
   await using held = await app.lock("nightly");
   assert.ok(held.token > 0);

@@ -88,7 +88,9 @@ test("--force-new-cluster: the remaining member continues alone", async () => {
 /** Corrupts a stopped member by deleting one revision from its history. */
 function corrupt({ config }: ClusterMember, revision: number): Promise<void> {
   const path = join(config.dataDir, "member", "snap", "db");
-  return changeDatabase(path, (backend) => backend.deleteRecord(revision, 0, false));
+  return changeDatabase(path, (backend) =>
+    backend.deleteRecord(revision, /* sub */ 0, /* tombstone */ false),
+  );
 }
 
 test("a corrupted member fails the initial check, and the periodic check raises CORRUPT", async () => {
@@ -111,7 +113,7 @@ test("a corrupted member fails the initial check, and the periodic check raises 
     m3.start(flags);
     const alarmed = await withClient(m2, async ({ maintenance }) => {
       for (let check = 0; check < ALARM_CHECKS; check++) {
-        const { alarms } = await maintenance.alarm({ action: 0 });
+        const { alarms } = await maintenance.alarm({ action: /* GET */ 0 });
         if (alarms.length > 0) return alarms;
         await pause();
       }
@@ -136,7 +138,8 @@ test("v3 discovery: members find each other through keys in another etcd", async
       ["m1", "m2"].map(async (name) => {
         const dataDir = join(directory, name);
         const ports = await freePorts();
-        return MemberProcess.start(OUR_ETCD, dataDir, ports, [...flags, "--name", name], true);
+        const args = [...flags, "--name", name];
+        return MemberProcess.start(OUR_ETCD, dataDir, ports, args, /* discovers */ true);
       }),
     );
     started.push(...members);

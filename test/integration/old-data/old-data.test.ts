@@ -32,7 +32,7 @@ test("a member starts on the data directory of a killed etcd 3.5", async (t) => 
     assert.deepEqual(await read(client, "often", 9), ["8, version 8"]);
     assert.deepEqual(await read(client, "gone"), []);
     assert.deepEqual(await read(client, "gone", 15), ["soon, version 1"]);
-    await assert.rejects(read(client, "often", 7), { code: 11 });
+    await assert.rejects(read(client, "often", 7), { code: /* OutOfRange: compacted */ 11 });
     const lease = await client.lease.leaseTimeToLive({ id: 77n, keys: true });
     assert.deepEqual(
       lease.keys.map((key) => `${Buffer.from(key)}`),

@@ -29,14 +29,14 @@ test("cluster setup, then certificate renewal and CA rotation without a restart"
   await assert.rejects(hosts.run("n1", `${shop} --command-timeout 300ms get /shop/open`));
 });
 
-test("backups", async (t) => {
+test("the backup guide's commands succeed", async (t) => {
   const hosts = hostsFor(t);
   await hosts.startCluster({ ETCD_BACKUP_INTERVAL: "1s" });
   await hosts.run("n1", "etcdctl put saved 1");
   await hosts.runGuide("backup");
 });
 
-test("upgrade and downgrade", async (t) => {
+test("the upgrade guide's commands upgrade each host and enable a downgrade", async (t) => {
   const hosts = hostsFor(t);
   await hosts.startCluster();
   // The directory also holds the package for another architecture and Debian's own.
@@ -57,7 +57,7 @@ const ABSENT = [
   "quorate_resource_exhaustion_seconds",
 ];
 
-test("what monitoring asks, and the metrics that alerts and pages name", async (t) => {
+test("the metrics in the monitoring guide, the alerts and the dashboard exist", async (t) => {
   const hosts = hostsFor(t);
   await hosts.startCluster({
     ETCD_BACKUP_DIR: "/var/backups/etcd",

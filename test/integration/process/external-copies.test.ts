@@ -30,12 +30,14 @@ for (const how of ["hard-linked", "open"]) {
     const root = scratch(t);
     const directory = join(root, "wal");
     const options = { disk, clock, log: silentLogger, directory, segmentBytes: 16_384 };
-    const wal = Wal.create(options, Uint8Array.of(8, 1, 16, 2));
-    wal.purge(2);
+    const wal = Wal.create(options, /* metadata */ Uint8Array.of(8, 1, 16, 2));
+    wal.purge(/* maxSegments */ 2);
     const archived = new Map<string, { file: string | number; content: Buffer }>();
     for (let index = 1; archived.size < 10; index++) {
       const entry = { index, term: 1, type: 0, data: new Uint8Array(1000).fill(index) } as const;
-      assert.ifError(await new Promise((done) => wal.append([entry], undefined, true, done)));
+      assert.ifError(
+        await new Promise((done) => wal.append([entry], undefined, /* mustSync */ true, done)),
+      );
       for (const { name } of listSegments(disk, directory).slice(0, -1)) {
         if (archived.has(name)) continue;
         const path = join(directory, name);

@@ -43,7 +43,7 @@ test("with auto-maintenance, all writes succeed", async (t) => {
   assert.match(run(inspect!), /compact \d+ +done.*\/demo\//s);
 });
 
-test("without it, the writes fail until the manual recovery", async (t) => {
+test("without auto-maintenance, writes fail until the manual recovery", async (t) => {
   const run = await startMember(t, "--auto-maintenance=off");
   assert.match(run(write!), /^(OK\n){10,25}[^O].*database space exceeded/s);
   run(recover!);
