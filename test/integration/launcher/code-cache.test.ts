@@ -72,7 +72,8 @@ test("the second run of a command uses the code compiled by the first", (t) => {
   const third = run("--help");
   assert.equal(run(), third, "the root help was not cached as a command");
 
-  // V8 validates a cache only by source length, which a new release may leave unchanged.
+  // V8 validates a cache only by source length, which a new release may leave unchanged. The
+  // loader therefore also compares the digest at the end of the bundle.
   const program = join(copy.programs, "etcdctl.cjs");
   const next = readFileSync(program, "latin1").replaceAll(ETCD_VERSION, "9.9.9");
   writeFileSync(program, next.replace(/[0-9a-f]{16}$/, "0".repeat(16)), "latin1");
