@@ -101,7 +101,7 @@ async function serve(limitBytes: number) {
     [Paths.Watch.Watch, { kind: "bidi-stream", open: () => handler }],
   ]);
   const clock = new SteppedClock();
-  const held = new SharedBudget(clock, limitBytes);
+  const budget = new SharedBudget(clock, limitBytes);
   const metrics = new GrpcMetrics(methods);
   const limits = defaultLimits;
   const gateway = new JsonGateway({
@@ -110,9 +110,9 @@ async function serve(limitBytes: number) {
     methods,
     limits,
     metrics,
-    budget: held,
+    budget,
   });
-  const server = new TestServer({ methods, gateway, budget: held });
+  const server = new TestServer({ methods, gateway, budget });
   const port = Number((await server.listen()).split(":")[1]);
   const sockets: Socket[] = [];
 
@@ -126,20 +126,20 @@ async function serve(limitBytes: number) {
     await Promise.all(sent);
     await until(() => server.server.acceptedConnections.value === sockets.length);
     // Wait for 50 event-loop iterations without a change. Halfway through, run the server's sweep.
-    for (let stable = 0, before = -1; stable < 50; before = held.usedBytes) {
+    for (let stable = 0, before = -1; stable < 50; before = budget.usedBytes) {
       await new Promise(setImmediate);
       if (stable === 25) server.clock.pass(TICK_MS * TICKS_PER_SWEEP);
-      stable = held.usedBytes === before ? stable + 1 : 0;
+      stable = budget.usedBytes === before ? stable + 1 : 0;
     }
   }
 
   async function close(): Promise<void> {
     for (const socket of sockets) socket.destroy();
     await server.close();
-    await until(() => held.usedBytes === 0);
+    await until(() => budget.usedBytes === 0);
   }
 
-  return { held, send, close };
+  return { budget, send, close };
 }
 
 /** Returns the bytes in use. V8 frees array buffers after the collection that finds them dead. */
@@ -155,7 +155,7 @@ after(() => Promise.all(finished.map(({ close }) => close())));
 
 for (const [name, connections, build] of CASES) {
   test(`the budget charges what unfinished requests hold: ${name}`, async (t) => {
-    const { held, send, close } = await serve(Number.MAX_SAFE_INTEGER);
+    const { budget, send, close } = await serve(Number.MAX_SAFE_INTEGER);
     const input = build();
     finished.push({ input, close });
     // The gateway loads this module on demand, which must not count toward the measurement.
@@ -163,20 +163,20 @@ for (const [name, connections, build] of CASES) {
     const beforeBytes = measure();
     await send(connections, input);
     const measuredBytes = measure() - beforeBytes;
-    const report = `charged ${held.usedBytes}, measured ${measuredBytes}, sent ${input.length}`;
+    const report = `charged ${budget.usedBytes}, measured ${measuredBytes}, sent ${input.length}`;
     t.diagnostic(report);
     const unchargedBytes = connections * CONNECTION_BYTES + NOISE_BYTES;
-    assert.ok(measuredBytes <= held.usedBytes + unchargedBytes, report);
-    assert.ok(held.usedBytes <= MAX_OVERCHARGE * measuredBytes, report);
+    assert.ok(measuredBytes <= budget.usedBytes + unchargedBytes, report);
+    assert.ok(budget.usedBytes <= MAX_OVERCHARGE * measuredBytes, report);
   });
 }
 
 test("a full budget evicts requests whose only cost is their headers", async () => {
   const limitBytes = 256 * 1024;
   for (const [name, connections, build] of CASES) {
-    const { held, send, close } = await serve(limitBytes);
+    const { budget, send, close } = await serve(limitBytes);
     await send(Math.min(connections, 20), build());
-    await until(() => held.evictionCount > 0 && held.usedBytes <= limitBytes, {
+    await until(() => budget.evictionCount > 0 && budget.usedBytes <= limitBytes, {
       what: name,
       waitMs: 20_000,
     });
@@ -185,7 +185,7 @@ test("a full budget evicts requests whose only cost is their headers", async () 
 });
 
 test("an idle HTTP/2 connection keeps nothing of its last request's headers", async (t) => {
-  const { held, send, close } = await serve(Number.MAX_SAFE_INTEGER);
+  const { budget, send, close } = await serve(Number.MAX_SAFE_INTEGER);
   t.after(close);
   const block = grpc([["user-agent", "a".repeat(16_000)], ...fields(250, 13)]);
   const input = Buffer.concat([
@@ -195,6 +195,6 @@ test("an idle HTTP/2 connection keeps nothing of its last request's headers", as
   const beforeBytes = measure();
   await send(200, input);
   const measuredBytes = measure() - beforeBytes;
-  assert.equal(held.usedBytes, 0);
+  assert.equal(budget.usedBytes, 0);
   assert.ok(measuredBytes <= 200 * CONNECTION_BYTES + NOISE_BYTES, `measured ${measuredBytes}`);
 });
