@@ -43,15 +43,21 @@ function makeCa(name: string): void {
   openssl(...request, "-keyout", `${name}.key`, "-out", `${name}.crt`, "-subj", `/CN=${name}`);
 }
 
-function issue(name: string, subject: string, usage: string, names: string, by = "etcd-ca"): void {
+function issue(
+  name: string,
+  subject: string,
+  usage: string,
+  altNames: string,
+  caName = "etcd-ca",
+): void {
   const request = ["req", "-newkey", "rsa:2048", "-nodes", "-subj", subject];
   openssl(...request, "-keyout", `${name}.key`, "-out", `${name}.csr`);
-  const more = names === "" ? "" : `subjectAltName=${names}\n`;
+  const altNamesLine = altNames === "" ? "" : `subjectAltName=${altNames}\n`;
   const extensions =
     "keyUsage=critical,digitalSignature,keyEncipherment\nbasicConstraints=CA:false\n";
-  writeFileSync(file(`${name}.ext`), `${extensions}extendedKeyUsage=${usage}\n${more}`);
+  writeFileSync(file(`${name}.ext`), `${extensions}extendedKeyUsage=${usage}\n${altNamesLine}`);
   const sign = ["x509", "-req", "-in", `${name}.csr`, "-days", "365", "-CAcreateserial"];
-  const ca = ["-CA", `${by}.crt`, "-CAkey", `${by}.key`, "-extfile", `${name}.ext`];
+  const ca = ["-CA", `${caName}.crt`, "-CAkey", `${caName}.key`, "-extfile", `${name}.ext`];
   openssl(...sign, ...ca, "-out", `${name}.crt`);
 }
 
@@ -62,18 +68,18 @@ function revoke(name: string): void {
   writeFileSync(file("number"), "01\n");
   const settings = "database=index.txt\ncrlnumber=number\ndefault_md=sha256\ndefault_crl_days=30\n";
   writeFileSync(file("ca.cnf"), `[ca]\ndefault_ca=own\n[own]\n${settings}`);
-  const own = ["ca", "-config", "ca.cnf", "-keyfile", "etcd-ca.key", "-cert", "etcd-ca.crt"];
-  openssl(...own, "-revoke", `${name}.crt`);
-  openssl(...own, "-gencrl", "-out", "crl.pem");
+  const caArgs = ["ca", "-config", "ca.cnf", "-keyfile", "etcd-ca.key", "-cert", "etcd-ca.crt"];
+  openssl(...caArgs, "-revoke", `${name}.crt`);
+  openssl(...caArgs, "-gencrl", "-out", "crl.pem");
   openssl("crl", "-in", "crl.pem", "-outform", "DER", "-out", "crl.der");
 }
 
 before(() => {
   makeCa("etcd-ca");
   makeCa("foreign-ca");
-  const names = "DNS:localhost,DNS:node1,IP:127.0.0.1,IP:0:0:0:0:0:0:0:1";
-  issue("server", "/CN=node1", "serverAuth,clientAuth", names);
-  issue("peer", "/CN=node1", "serverAuth,clientAuth", names);
+  const altNames = "DNS:localhost,DNS:node1,IP:127.0.0.1,IP:0:0:0:0:0:0:0:1";
+  issue("server", "/CN=node1", "serverAuth,clientAuth", altNames);
+  issue("peer", "/CN=node1", "serverAuth,clientAuth", altNames);
   const group = "/O=kubeadm:cluster-admins";
   issue("healthcheck-client", `${group}/CN=kube-etcd-healthcheck-client`, "clientAuth", "");
   issue("revoked", "/CN=revoked", "clientAuth", "");
@@ -162,14 +168,14 @@ function run(program: string, args: readonly string[]): Promise<CommandResult> {
 /** Returns what a user and a script see: the last error, the response and the exit code. */
 async function runProbe(program: string, port: number, probe: Probe): Promise<string[]> {
   const { host = "127.0.0.1", ca = "etcd-ca", identity, timeout = "3s" } = probe;
-  const own =
+  const certFlags =
     identity === undefined
       ? []
       : [`--cert=${file(`${identity}.crt`)}`, `--key=${file(`${identity}.key`)}`];
   const args = [`--endpoints=https://${host}:${port}`, `--cacert=${file(`${ca}.crt`)}`];
   const { stdout, stderr, status } = await run(program, [
     ...args,
-    ...own,
+    ...certFlags,
     `--command-timeout=${timeout}`,
     "endpoint",
     "health",
@@ -177,8 +183,8 @@ async function runProbe(program: string, port: number, probe: Probe): Promise<st
   const error = /latest balancer error: (.*)"\}/.exec(stderr)?.[1] ?? "";
   // With TLS 1.3, a client learns that its certificate was rejected only after the handshake. Go's
   // client is already writing by then.
-  const isLate = /error reading server preface|write tcp/.test(error);
-  const reason = isLate ? "rejected after the handshake" : error;
+  const isRejectedAfterHandshake = /error reading server preface|write tcp/.test(error);
+  const reason = isRejectedAfterHandshake ? "rejected after the handshake" : error;
   const response = (
     stdout +
     stderr

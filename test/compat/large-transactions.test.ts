@@ -13,7 +13,7 @@ import { checkLargeTransactions } from "../integration/client/large-transactions
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 
-const START_MS = 120_000;
+const HEALTHY_WITHIN_MS = 120_000;
 
 test("large transactions work at each member of a mixed cluster, and all members agree", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), "quorate-large-"));
@@ -24,10 +24,10 @@ test("large transactions work at each member of a mixed cluster, and all members
     rmSync(directory, { recursive: true, force: true });
   });
   for (const member of cluster.members) member.start();
-  await cluster.untilHealthy(START_MS);
-  for (const [at, endpoint] of cluster.endpoints.entries()) {
+  await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+  for (const [index, endpoint] of cluster.endpoints.entries()) {
     await using etcd = await connect(endpoint);
-    await checkLargeTransactions(etcd.namespace(`${at}/`));
+    await checkLargeTransactions(etcd.namespace(`${index}/`));
   }
   const contents = [];
   for (const endpoint of cluster.endpoints) {

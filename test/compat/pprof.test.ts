@@ -33,15 +33,15 @@ test("go tool pprof -top shows where time and memory are used", async () => {
   const member = await MemberProcess.start(OUR_ETCD, dataDir, await freePorts(), [
     "--enable-pprof",
   ]);
-  const pages = `http://${member.endpoint}/debug/pprof`;
+  const pprofUrl = `http://${member.endpoint}/debug/pprof`;
   let isDone = false;
   const work = async (): Promise<void> => {
     while (!isDone) await (await fetch(`http://${member.endpoint}/metrics`)).text();
   };
   const working = work();
   try {
-    assert.match(await top(`${pages}/profile?seconds=2`), /Type: cpu[\s\S]*\brenderMetric/);
-    assert.match(await top(`${pages}/heap`), /Type: inuse_space[\s\S]*\(off-heap buffers/);
+    assert.match(await top(`${pprofUrl}/profile?seconds=2`), /Type: cpu[\s\S]*\brenderMetric/);
+    assert.match(await top(`${pprofUrl}/heap`), /Type: inuse_space[\s\S]*\(off-heap buffers/);
   } finally {
     isDone = true;
     await working;

@@ -19,8 +19,8 @@ after(() => rmSync(root, { recursive: true, force: true }));
 /** Runs our etcdutl in this process. */
 async function ours(...args: string[]): Promise<string> {
   const console = new MemoryConsole();
-  const world = { console, disk: new NodeDisk(), clock: new NodeClock() };
-  assert.equal(await runEtcdutl(args, world), 0, console.errors);
+  const deps = { console, disk: new NodeDisk(), clock: new NodeClock() };
+  assert.equal(await runEtcdutl(args, deps), 0, console.errors);
   return console.output.toString();
 }
 
@@ -66,7 +66,7 @@ describe("a backup of etcd 3.7", () => {
   it("can be restored by our etcdutl for etcd, with or without a revision bump", async () => {
     const { etcd, backup } = await makeBackup();
     const before = (await ours("hashkv", backup)).split(",")[0];
-    for (const more of [[], ["--bump-revision", "1000", "--mark-compacted"]]) {
+    for (const bumpFlags of [[], ["--bump-revision", "1000", "--mark-compacted"]]) {
       rmSync(etcd.dataDir, { recursive: true });
       await ours(
         "snapshot",
@@ -76,12 +76,12 @@ describe("a backup of etcd 3.7", () => {
         "--name=m",
         `--initial-cluster=m=${etcd.peerUrl}`,
         `--initial-advertise-peer-urls=${etcd.peerUrl}`,
-        ...more,
+        ...bumpFlags,
       );
       await etcd.start();
       assert.equal(etcd.ctl(undefined, "get", "last", "--print-value-only"), "one\n");
       const hash = JSON.parse(etcd.ctl(undefined, "endpoint", "hashkv", "-w", "json"))[0].HashKV;
-      if (more.length === 0) assert.equal(String(hash.hash), before);
+      if (bumpFlags.length === 0) assert.equal(String(hash.hash), before);
       else assert.equal(hash.compact_revision, hash.hash_revision);
       etcd.ctl(undefined, "put", "after", "it");
       await etcd.stop();

@@ -53,26 +53,26 @@ function modifiedCopy(change: (dataDir: string) => void): string {
   return copy;
 }
 
-function flip(path: string, offset: number): void {
+function flipBit(path: string, offset: number): void {
   const all = readFileSync(path);
   const file = openSync(path, "r+");
   writeSync(file, Buffer.of(all[offset]! ^ 0x10), 0, 1, offset);
 }
 
-function last(directory: string, suffix: string): string {
+function lastFile(directory: string, suffix: string): string {
   const names = readdirSync(directory).filter((name) => name.endsWith(suffix));
   return join(directory, names.sort().at(-1)!);
 }
 
 test("a flipped bit in the WAL is reported", async () => {
-  const dataDir = modifiedCopy((copy) => flip(last(join(copy, "member/wal"), ".wal"), 900));
+  const dataDir = modifiedCopy((copy) => flipBit(lastFile(join(copy, "member/wal"), ".wal"), 900));
   const message = await assertStartupFails(dataDir, ports);
   assert.match(message, /member\/wal\/0000000000000000-0000000000000000\.wal at byte \d+/);
   assert.match(message, /backup/);
 });
 
 test("a flipped bit in a .snap file is reported", async () => {
-  const dataDir = modifiedCopy((copy) => flip(last(join(copy, "member/snap"), ".snap"), 60));
+  const dataDir = modifiedCopy((copy) => flipBit(lastFile(join(copy, "member/snap"), ".snap"), 60));
   const message = await assertStartupFails(dataDir, ports);
   assert.match(message, /member\/snap\/\w+-\w+\.snap\b.* (at byte|offset) \d+/);
   assert.match(message, /move the file away/);
@@ -80,8 +80,8 @@ test("a flipped bit in a .snap file is reported", async () => {
 
 test("a database with two corrupted meta pages is rejected", async () => {
   const dataDir = modifiedCopy((copy) => {
-    flip(join(copy, "member/snap/db"), 40);
-    flip(join(copy, "member/snap/db"), PAGE_BYTES + 40);
+    flipBit(join(copy, "member/snap/db"), 40);
+    flipBit(join(copy, "member/snap/db"), PAGE_BYTES + 40);
   });
   const message = await assertStartupFails(dataDir, ports);
   assert.match(message, /member\/snap\/db/);
@@ -92,7 +92,7 @@ test("a database with two corrupted meta pages is rejected", async () => {
 test("if one meta page is corrupted, the other is used", async () => {
   for (const page of [0, 1]) {
     const dataDir = modifiedCopy((copy) =>
-      flip(join(copy, "member/snap/db"), page * PAGE_BYTES + 40),
+      flipBit(join(copy, "member/snap/db"), page * PAGE_BYTES + 40),
     );
     const member = await MemberProcess.start(OUR_ETCD, dataDir, ports);
     const { count } = await member.client.kv.range({ key: bytes("k"), rangeEnd: bytes("l") });
@@ -103,7 +103,7 @@ test("if one meta page is corrupted, the other is used", async () => {
 
 test("a torn WAL tail is repaired with a warning", async () => {
   const dataDir = modifiedCopy((copy) => {
-    const wal = last(join(copy, "member/wal"), ".wal");
+    const wal = lastFile(join(copy, "member/wal"), ".wal");
     const all = readFileSync(wal);
     let end = all.length;
     while (all[end - 1] === 0) end--;
@@ -189,8 +189,13 @@ test("a WAL and a database from different clusters are rejected", async () => {
 
 test("an initialized member ignores the --initial-cluster flags, as in etcd", async () => {
   const identities: string[] = [];
-  const renamed = ["--initial-cluster-token", "another", "--initial-cluster-state", "existing"];
-  for (const flags of [[], renamed]) {
+  const changedFlags = [
+    "--initial-cluster-token",
+    "another",
+    "--initial-cluster-state",
+    "existing",
+  ];
+  for (const flags of [[], changedFlags]) {
     const dataDir = modifiedCopy(() => {});
     const member = await MemberProcess.start(OUR_ETCD, dataDir, ports, flags);
     const { header } = await member.client.maintenance.status();

@@ -22,12 +22,12 @@ import { SEED } from "../../support/seed.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 4));
-const MORE_KILLS = 8;
+const MAX_EXTRA_KILLS = 8;
 /** Ten times the usual duration, so that a hang fails the test instead of blocking CI. */
 const TIMEOUT_MS = 60_000 + KILLS * 60_000;
 const REVISIONS = 12_000;
 const KEYS = 1000;
-const OFF = ["--auto-maintenance=off"];
+const NO_AUTO_MAINTENANCE = ["--auto-maintenance=off"];
 /** With this quota, the file is above all auto-maintenance watermarks. */
 const AUTO_MAINTENANCE = [
   "--quota-backend-bytes",
@@ -38,12 +38,12 @@ const AUTO_MAINTENANCE = [
 const BIN = dirname(OUR_ETCD);
 
 const root = mkdtempSync(join(tmpdir(), "quorate-auto-maintenance-kill-"));
-const full = join(root, "full");
-const killed = join(root, "killed");
+const filledDir = join(root, "full");
+const killedDir = join(root, "killed");
 const backups = join(root, "backups");
 const random = new Lcg(SEED);
 /** Expected hashes by compact revision; -1 stands for a store that was not compacted. */
-const expected = new Map<number, number>();
+const expectedHashes = new Map<number, number>();
 let ports: Ports;
 
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -56,7 +56,7 @@ const start = (dataDir: string, flags: readonly string[]): Promise<MemberProcess
  * measurement, all of them may come too late. We then add rounds with ever shorter delays.
  */
 const needsAnotherRound = (kill: number, interrupted: number): boolean =>
-  kill < KILLS || (interrupted === 0 && kill < KILLS + MORE_KILLS);
+  kill < KILLS || (interrupted === 0 && kill < KILLS + MAX_EXTRA_KILLS);
 
 async function fill({ client }: MemberProcess): Promise<void> {
   for (let i = 1; i < REVISIONS; ) {
@@ -71,28 +71,28 @@ async function fill({ client }: MemberProcess): Promise<void> {
 
 /** Returns the hash of the same data after an uninterrupted compaction at this revision. */
 async function expectedHash(compactRevision: number): Promise<number> {
-  const known = expected.get(compactRevision);
+  const known = expectedHashes.get(compactRevision);
   if (known !== undefined) return known;
   const dataDir = join(root, "reference");
-  cpSync(full, dataDir, { recursive: true });
-  let member = await start(dataDir, OFF);
+  cpSync(filledDir, dataDir, { recursive: true });
+  let member = await start(dataDir, NO_AUTO_MAINTENANCE);
   if (compactRevision > 0) {
     await member.client.kv.compact({ revision: compactRevision, physical: true });
     // The hash may change with a restart, in etcd too. The killed stores are also hashed after a
     // restart.
     await member.stop();
-    member = await start(dataDir, OFF);
+    member = await start(dataDir, NO_AUTO_MAINTENANCE);
   }
   const { hash } = await member.client.maintenance.hashKV({ revision: REVISIONS });
   await member.stop();
   rmSync(dataDir, { recursive: true });
-  expected.set(compactRevision, hash);
+  expectedHashes.set(compactRevision, hash);
   return hash;
 }
 
 /** Starts the member again, checks its data and stops it. Returns its compact revision. */
-async function check(dataDir: string): Promise<number> {
-  const member = await start(dataDir, OFF);
+async function restartAndCheck(dataDir: string): Promise<number> {
+  const member = await start(dataDir, NO_AUTO_MAINTENANCE);
   const { maintenance } = member.client;
   // A linearizable read waits until the member has replayed its log, including any compaction.
   await member.client.kv.range({ key: Buffer.from("k"), countOnly: true });
@@ -111,7 +111,7 @@ async function check(dataDir: string): Promise<number> {
 }
 
 function removeRoundFiles(): void {
-  for (const path of [killed, `${killed}.log`, backups]) {
+  for (const path of [killedDir, `${killedDir}.log`, backups]) {
     rmSync(path, { recursive: true, force: true });
   }
 }
@@ -119,14 +119,14 @@ function removeRoundFiles(): void {
 /** Copies the data to a directory without files from the previous round. */
 function freshCopy(): string {
   removeRoundFiles();
-  cpSync(full, killed, { recursive: true });
+  cpSync(filledDir, killedDir, { recursive: true });
   mkdirSync(backups);
-  return killed;
+  return killedDir;
 }
 
 before(async () => {
   ports = await freePorts();
-  const member = await start(full, OFF);
+  const member = await start(filledDir, NO_AUTO_MAINTENANCE);
   await fill(member);
   await member.stop();
 });
@@ -152,7 +152,7 @@ test(`${KILLS} kills during auto-maintenance lose no data`, { timeout: TIMEOUT_M
   await waitForMaintenance(first);
   const durationMs = performance.now() - startMs;
   await first.stop();
-  assert.ok((await check(killed)) > 0);
+  assert.ok((await restartAndCheck(killedDir)) > 0);
   let interrupted = 0;
   for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
     const member = await start(freshCopy(), AUTO_MAINTENANCE);
@@ -160,7 +160,7 @@ test(`${KILLS} kills during auto-maintenance lose no data`, { timeout: TIMEOUT_M
     const done = await actionsOf(member);
     await member.kill();
     if (done.at(-1) !== "defragment") interrupted++;
-    await check(killed);
+    await restartAndCheck(killedDir);
   }
   console.log(`# ${KILLS} kills, ${interrupted} before auto-maintenance had finished`);
   assert.ok(interrupted > 0, "no kill interrupted auto-maintenance");
@@ -188,7 +188,7 @@ async function checkBackups(): Promise<number> {
 test(`${KILLS} kills during a backup leave only complete backups`, {
   timeout: TIMEOUT_MS,
 }, async () => {
-  const flags = [...OFF, "--backup-dir", backups, "--backup-interval", "1h"];
+  const flags = [...NO_AUTO_MAINTENANCE, "--backup-dir", backups, "--backup-interval", "1h"];
   await start(freshCopy(), flags).then(async (member) => {
     while ((await checkBackups()) === 0) await pause(50);
     await member.stop();
@@ -199,7 +199,7 @@ test(`${KILLS} kills during a backup leave only complete backups`, {
     await pause(random.spread(kill, KILLS, 800));
     await member.kill();
     if ((await checkBackups()) === 0) interrupted++;
-    await check(killed);
+    await restartAndCheck(killedDir);
   }
   console.log(`# ${KILLS} kills, ${interrupted} before the backup was complete`);
   assert.ok(interrupted > 0, "no kill interrupted a backup");
@@ -224,24 +224,24 @@ const exitCodeOf = (child: ChildProcess): Promise<number | null> =>
     : new Promise((resolve) => child.once("exit", (code) => resolve(code)));
 
 test(`${KILLS} kills during etcdctl reclaim lose no data`, { timeout: TIMEOUT_MS }, async () => {
-  let member = await start(freshCopy(), OFF);
+  let member = await start(freshCopy(), NO_AUTO_MAINTENANCE);
   const startMs = performance.now();
   assert.equal(await exitCodeOf(reclaim(member)), 0);
   const durationMs = performance.now() - startMs;
   await member.stop();
-  assert.equal(await check(killed), REVISIONS);
+  assert.equal(await restartAndCheck(killedDir), REVISIONS);
   let interrupted = 0;
   for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
-    member = await start(freshCopy(), OFF);
+    member = await start(freshCopy(), NO_AUTO_MAINTENANCE);
     const command = reclaim(member);
     await pause(random.spread(kill, KILLS, durationMs));
     if (kill % 2 === 0) await member.kill();
     else command.kill("SIGKILL");
     if ((await exitCodeOf(command)) !== 0) interrupted++;
     if (kill % 2 === 1) await member.kill();
-    await check(killed);
+    await restartAndCheck(killedDir);
     // An uninterrupted rerun must succeed.
-    member = await start(killed, OFF);
+    member = await start(killedDir, NO_AUTO_MAINTENANCE);
     assert.equal(await exitCodeOf(reclaim(member)), 0);
     await member.stop();
   }

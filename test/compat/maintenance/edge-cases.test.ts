@@ -27,8 +27,8 @@ const FUTURE = { message: "etcdserver: mvcc: required revision is a future revis
 const PAGE_BYTES = 4096;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-maintenance-"));
-const full = join(root, "full");
-const tools = dirname(OUR_ETCD);
+const filledDir = join(root, "full");
+const binDir = dirname(OUR_ETCD);
 let ports: Ports;
 let revision = 0;
 
@@ -36,7 +36,7 @@ after(() => rmSync(root, { recursive: true, force: true }));
 
 before(async () => {
   ports = await freePorts();
-  const member = await start(full);
+  const member = await start(filledDir);
   for (let round = 0; round < 20; round++) {
     const puts = Array.from({ length: 100 }, (_, i) =>
       member.client.kv.put({ key: bytes(`key ${i}`), value: Buffer.alloc(4000, round) }),
@@ -59,7 +59,7 @@ async function onCopy(
   use: (member: MemberProcess, dataDir: string) => Promise<void>,
 ): Promise<string> {
   const dataDir = join(root, name);
-  cpSync(full, dataDir, { recursive: true });
+  cpSync(filledDir, dataDir, { recursive: true });
   const member = await start(dataDir, flags);
   try {
     await use(member, dataDir);
@@ -69,7 +69,7 @@ async function onCopy(
   return dataDir;
 }
 
-async function noSpaceAlarms({ client }: MemberProcess): Promise<number> {
+async function alarmCount({ client }: MemberProcess): Promise<number> {
   return (await client.maintenance.alarm({ action: AlarmAction.GET })).alarms.length;
 }
 
@@ -82,7 +82,7 @@ test("with a quota below the file's size, a member reads, deletes and compacts, 
     assert.equal((await kv.range({ key })).kvs.length, 1);
     assert.equal((await kv.deleteRange({ key })).deleted, 1);
     await kv.compact({ revision, physical: true });
-    assert.equal(await noSpaceAlarms(member), 1);
+    assert.equal(await alarmCount(member), 1);
   });
   // Raising the quota does not disarm the alarm.
   const member = await start(dataDir);
@@ -90,10 +90,10 @@ test("with a quota below the file's size, a member reads, deletes and compacts, 
     const { kv, maintenance } = member.client;
     await assert.rejects(kv.put({ key, value: key }), NO_SPACE);
     await maintenance.defragment();
-    const alarms = { action: AlarmAction.DEACTIVATE, memberID: 0n, alarm: AlarmType.NONE };
+    const disarm = { action: AlarmAction.DEACTIVATE, memberID: 0n, alarm: AlarmType.NONE };
     for (const { memberID, alarm } of (await maintenance.alarm({ action: AlarmAction.GET })).alarms)
-      await maintenance.alarm({ ...alarms, memberID, alarm });
-    assert.equal(await noSpaceAlarms(member), 0);
+      await maintenance.alarm({ ...disarm, memberID, alarm });
+    assert.equal(await alarmCount(member), 0);
     await kv.put({ key, value: key });
   } finally {
     await member.stop();
@@ -133,7 +133,7 @@ test("compactions and defragmentations can be requested at the same time", async
 });
 
 function etcdutl(...args: string[]): { status: number | null; stderr: string } {
-  const { status, stderr } = spawnSync(join(tools, "etcdutl"), args, { encoding: "utf8" });
+  const { status, stderr } = spawnSync(join(binDir, "etcdutl"), args, { encoding: "utf8" });
   return { status, stderr };
 }
 
@@ -148,7 +148,7 @@ test("defrag --data-dir rejects the directory of a running member", async () => 
 
 test("defrag --data-dir on a corrupted file names the page and changes nothing", () => {
   const dataDir = join(root, "corrupted");
-  cpSync(full, dataDir, { recursive: true });
+  cpSync(filledDir, dataDir, { recursive: true });
   const path = join(dataDir, "member", "snap", "db");
   const whole = readFileSync(path);
   // Find a leaf page, whose flags (at offset 8) are 2, and overwrite the flags.
@@ -176,7 +176,7 @@ test("offline defragmentation frees space with etcdutl, and also works with etcd
   const before = readFileSync(path).length;
   assert.equal(etcdutl("defrag", "--data-dir", dataDir).status, 0);
   assert.ok(readFileSync(path).length < before);
-  const legacy = spawnSync(join(tools, "etcdctl"), ["defrag", "--data-dir", dataDir]);
+  const legacy = spawnSync(join(binDir, "etcdctl"), ["defrag", "--data-dir", dataDir]);
   assert.equal(legacy.status, 0);
   const flags = ["--bootstrap-defrag-threshold-megabytes=1"];
   const member = await start(dataDir, flags);

@@ -18,7 +18,7 @@ import { SEED } from "../../support/seed.ts";
 import { until } from "../../support/until.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 6));
-const MORE_KILLS = 8;
+const MAX_EXTRA_KILLS = 8;
 /** Ten times the usual duration, so that a hang fails the test instead of blocking CI. */
 const TIMEOUT_MS = 60_000 + KILLS * 60_000;
 const REVISIONS = 20_000;
@@ -39,9 +39,9 @@ const FINISHED = /finished scheduled compaction/;
 const RESUMED = /resume scheduled compaction/;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-maintenance-"));
-const full = join(root, "full");
-const compacted = join(root, "compacted");
-const killed = join(root, "killed");
+const filledDir = join(root, "full");
+const compactedDir = join(root, "compacted");
+const killedDir = join(root, "killed");
 const random = new Lcg(SEED);
 let ports: Ports;
 let expectedHash = 0;
@@ -77,7 +77,7 @@ async function hashOf({ client }: MemberProcess): Promise<number> {
  * work to begin instead.
  */
 const needsAnotherRound = (kill: number, interrupted: number): boolean =>
-  kill < KILLS || (interrupted === 0 && kill < KILLS + MORE_KILLS);
+  kill < KILLS || (interrupted === 0 && kill < KILLS + MAX_EXTRA_KILLS);
 
 function logOf(dataDir: string): string {
   return existsSync(`${dataDir}.log`) ? readFileSync(`${dataDir}.log`, "utf8") : "";
@@ -94,11 +94,11 @@ function checkFile(dataDir: string): void {
 
 before(async () => {
   ports = await freePorts();
-  let member = await start(full);
+  let member = await start(filledDir);
   await fill(member);
   await member.stop();
-  cpSync(full, compacted, { recursive: true });
-  member = await start(compacted);
+  cpSync(filledDir, compactedDir, { recursive: true });
+  member = await start(compactedDir);
   fullBytes = (await member.client.maintenance.status()).dbSizeInUse;
   let startMs = performance.now();
   await member.client.kv.compact({ revision: COMPACT_AT, physical: true });
@@ -106,7 +106,7 @@ before(async () => {
   expectedHash = await hashOf(member);
   await member.stop();
   const defragmented = join(root, "defragmented");
-  cpSync(compacted, defragmented, { recursive: true });
+  cpSync(compactedDir, defragmented, { recursive: true });
   member = await start(defragmented);
   startMs = performance.now();
   await member.client.maintenance.defragment();
@@ -126,22 +126,23 @@ async function killAndCheck(
   delay: (member: MemberProcess) => Promise<unknown>,
   finish: (member: MemberProcess) => Promise<boolean>,
 ): Promise<boolean> {
-  cpSync(from, killed, { recursive: true });
-  let member = await start(killed);
+  cpSync(from, killedDir, { recursive: true });
+  let member = await start(killedDir);
   const begun = begin(member).catch(() => {});
   await delay(member);
   await member.kill();
   await begun;
-  const log = logOf(killed);
-  const isHalfway = DEFRAGMENTING.test(log) && !/"finished defragmenting directory"/.test(log);
-  rmSync(`${killed}.log`);
-  member = await start(killed);
-  const wasInterrupted = (await finish(member)) || isHalfway;
+  const log = logOf(killedDir);
+  const wasDefragmenting =
+    DEFRAGMENTING.test(log) && !/"finished defragmenting directory"/.test(log);
+  rmSync(`${killedDir}.log`);
+  member = await start(killedDir);
+  const wasInterrupted = (await finish(member)) || wasDefragmenting;
   assert.equal(await hashOf(member), expectedHash);
   await member.stop();
-  checkFile(killed);
-  rmSync(killed, { recursive: true });
-  rmSync(`${killed}.log`);
+  checkFile(killedDir);
+  rmSync(killedDir, { recursive: true });
+  rmSync(`${killedDir}.log`);
   return wasInterrupted;
 }
 
@@ -155,7 +156,7 @@ async function untilFirstDeletions({ client }: MemberProcess): Promise<void> {
 }
 
 function untilDefragmenting(): Promise<void> {
-  return until(() => DEFRAGMENTING.test(logOf(killed)));
+  return until(() => DEFRAGMENTING.test(logOf(killedDir)));
 }
 
 test(`a compaction completes after each of ${KILLS} kills`, {
@@ -165,13 +166,13 @@ test(`a compaction completes after each of ${KILLS} kills`, {
   for (let kill = 0; needsAnotherRound(kill, interrupted); kill++) {
     const delayMs = random.spread(kill, KILLS, compactionMs);
     const delay = kill < KILLS ? () => pause(delayMs) : untilFirstDeletions;
-    const wasInterrupted = await killAndCheck(full, compact, delay, async (member) => {
+    const wasInterrupted = await killAndCheck(filledDir, compact, delay, async (member) => {
       // The kill may have come before the compaction was in the log.
       await compact(member).catch((error: Error) => {
         assert.equal(error.message, "etcdserver: mvcc: required revision has been compacted");
       });
-      const wasResumed = RESUMED.test(logOf(killed));
-      while (wasResumed && !FINISHED.test(logOf(killed))) await pause(5);
+      const wasResumed = RESUMED.test(logOf(killedDir));
+      while (wasResumed && !FINISHED.test(logOf(killedDir))) await pause(5);
       return wasResumed;
     });
     if (wasInterrupted) interrupted++;
@@ -186,7 +187,7 @@ test(`${KILLS} kills during a defragmentation lose no data`, { timeout: TIMEOUT_
     const delayMs = random.spread(kill, KILLS, defragmentationMs);
     const begin = ({ client }: MemberProcess): Promise<unknown> => client.maintenance.defragment();
     const delay = kill < KILLS ? () => pause(delayMs) : untilDefragmenting;
-    if (await killAndCheck(compacted, begin, delay, async () => false)) interrupted++;
+    if (await killAndCheck(compactedDir, begin, delay, async () => false)) interrupted++;
   }
   console.log(`# ${KILLS} kills, ${interrupted} defragmentations were interrupted`);
   assert.ok(interrupted > 0, "no kill interrupted a defragmentation");

@@ -47,7 +47,7 @@ test("no acknowledged write is lost while authentication is being enabled", () =
   const workload = new Workload(cluster);
   for (const node of cluster.nodes) cluster.start(node);
   assert.ok(cluster.runUntil(() => cluster.nodes.every(({ isReady }) => isReady), TIMEOUT_MS));
-  const users = [1, 2, 3].map((number) => new Writer(cluster, number, "root"));
+  const rootWriters = [1, 2, 3].map((number) => new Writer(cluster, number, "root"));
   const anonymous = [4, 5, 6].map((number) => new Writer(cluster, number, ""));
   cluster.runFor(80);
 
@@ -64,29 +64,29 @@ test("no acknowledged write is lost while authentication is being enabled", () =
   }
   // Let the requests in progress finish.
   cluster.runFor(60);
-  const before = anonymous.map(({ accepted }) => accepted.length);
-  const usersBefore = users.map(({ accepted }) => accepted.length);
+  const anonymousBefore = anonymous.map(({ accepted }) => accepted.length);
+  const rootBefore = rootWriters.map(({ accepted }) => accepted.length);
   cluster.runFor(80);
 
   assert.deepEqual(
     anonymous.map(({ accepted }) => accepted.length),
-    before,
+    anonymousBefore,
   );
   for (const { errors } of anonymous) {
     assert.deepEqual([...new Set(errors)], [Errors.UserEmpty.message]);
   }
-  for (const [index, { accepted, errors }] of users.entries()) {
-    assert.ok(accepted.length > usersBefore[index]!);
+  for (const [index, { accepted, errors }] of rootWriters.entries()) {
+    assert.ok(accepted.length > rootBefore[index]!);
     // A request that was in flight when authentication took effect has no user, and may fail.
     assert.ok(errors.every((text) => text === Errors.UserEmpty.message));
     assert.ok(errors.length <= 1);
   }
-  for (const writer of [...users, ...anonymous]) writer.isStopped = true;
+  for (const writer of [...rootWriters, ...anonymous]) writer.isStopped = true;
   // A follower may not have applied yet what another member has acknowledged.
   const { member } = cluster.nodes[0]!;
   const acknowledgedIndex = cluster.oracle.index;
   assert.ok(cluster.runUntil(() => member!.status.appliedIndex >= acknowledgedIndex, TIMEOUT_MS));
-  for (const { accepted } of [...users, ...anonymous]) {
+  for (const { accepted } of [...rootWriters, ...anonymous]) {
     assert.ok(accepted.length > 0);
     for (const key of accepted) assert.notEqual(member!.mvcc.index.findLatin1(key), -1, key);
   }

@@ -17,7 +17,7 @@ const DENIED = "etcdserver: permission denied";
 const KEYS = 100;
 
 /** Encodes a transaction that puts `key` only if "a/leader" exists. No test creates that key. */
-const ifLeader = (key: string, value = ""): Uint8Array =>
+const conditionalPut = (key: string, value = ""): Uint8Array =>
   encodeTxnRequest({
     compare: [
       { key: bytes("a/leader"), target: CompareTarget.VERSION, result: CompareResult.GREATER },
@@ -38,7 +38,7 @@ test("transactions whose comparison fails consume no quota", () => {
   for (const limits of [`:${KEYS}`, "10K"]) {
     const fixture = memberWithQuota(limits);
     for (let i = 0; i < KEYS + 1; i++) {
-      fixture.mustCall("ann", KV.Txn, ifLeader(`a/q/${i}`, "v".repeat(200)));
+      fixture.mustCall("ann", KV.Txn, conditionalPut(`a/q/${i}`, "v".repeat(200)));
     }
     assert.equal(fixture.put("ann", "a/q/real"), "");
   }
@@ -57,16 +57,19 @@ test("an exhausted quota reveals neither keys nor sizes to an unauthorized user"
   for (const key of ["a/q/secret", "a/q/other"]) {
     for (const size of [1, 500, 5000]) {
       assert.equal(fixture.put("mallory", key, { value: new Uint8Array(size) }), DENIED);
-      const txn = ifLeader(key, "v".repeat(size));
+      const txn = conditionalPut(key, "v".repeat(size));
       assert.equal(fixture.callForError("mallory", KV.Txn, txn), DENIED);
       // A large transaction takes a different path, which checks its keys incrementally.
-      const large = ifLeader(key, "v".repeat(20_000 + size));
+      const large = conditionalPut(key, "v".repeat(20_000 + size));
       assert.equal(fixture.callForError("mallory", KV.Txn, large), DENIED);
     }
   }
   const lock = encodeLockRequest({ name: bytes("a/q") });
   assert.equal(fixture.callForError("mallory", Lock.Lock, lock), DENIED);
-  assert.match(fixture.callForError("ann", KV.Txn, ifLeader("a/q/more")), /exceeded: 1 of 1 keys/);
-  const large = ifLeader("a/q/secret", "v".repeat(20_000));
+  assert.match(
+    fixture.callForError("ann", KV.Txn, conditionalPut("a/q/more")),
+    /exceeded: 1 of 1 keys/,
+  );
+  const large = conditionalPut("a/q/secret", "v".repeat(20_000));
   assert.match(fixture.callForError("ann", KV.Txn, large), /exceeded: \d+ of 1024 bytes/);
 });

@@ -88,12 +88,12 @@ test("closing completes in-flight writes and releases locks and registrations", 
 
 test("a lock stays held while its callback is still running after close", async () => {
   const etcd = await connect(cluster.endpoints);
-  let end = (): void => {};
-  const work = etcd.lock("going/on", () => new Promise<void>((resolve) => (end = resolve)));
+  let finishWork = (): void => {};
+  const work = etcd.lock("going/on", () => new Promise<void>((resolve) => (finishWork = resolve)));
   await until(async () => (await observer.count("going/")) === 1);
   await etcd.close();
   assert.equal(await observer.tryLock("going/on"), undefined);
-  end();
+  finishWork();
   await assert.rejects(work, { code: "LockLost" });
   assert.equal(
     await observer.count("going/"),

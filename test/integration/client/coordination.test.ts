@@ -60,12 +60,13 @@ test("the holder of a lost lock is notified, and its writes are rejected", async
 
 test("a callback that the lock's signal aborts fails with LockLost", async () => {
   const app = newStore();
-  const waits = ({ signal }: { readonly signal: AbortSignal }) => sleep(60_000, "", { signal });
-  const works = [
-    app.lock("work", waits, { ttlSeconds: 2 }),
-    app.election("work/leader").lead("a", waits, { ttlSeconds: 2 }),
+  const waitForAbort = ({ signal }: { readonly signal: AbortSignal }) =>
+    sleep(60_000, "", { signal });
+  const calls = [
+    app.lock("work", waitForAbort, { ttlSeconds: 2 }),
+    app.election("work/leader").lead("a", waitForAbort, { ttlSeconds: 2 }),
   ];
-  const rejected = works.map((work) => assert.rejects(work, { code: "LockLost" }));
+  const rejected = calls.map((work) => assert.rejects(work, { code: "LockLost" }));
   await until(async () => (await app.count("work/")) === 2);
   for await (const { lease } of app.list("work/")) {
     await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${lease}`) });
@@ -155,7 +156,7 @@ test("one candidate leads, and all others see its value", async () => {
 test("a registration is recreated after its lease is lost", async () => {
   const app = newStore();
   const lost: string[] = [];
-  const end = member.etcd.on("leaseLost", ({ lease }) => lost.push(lease));
+  const unsubscribe = member.etcd.on("leaseLost", ({ lease }) => lost.push(lease));
   const registration = await app.register("web/a", "10.0.0.1", { ttlSeconds: TTL_SECONDS });
   const first = registration.lease!;
   assert.equal((await app.entry("web/a"))!.lease, first);
@@ -168,7 +169,7 @@ test("a registration is recreated after its lease is lost", async () => {
   assert.equal(await app.get("web/a"), "10.0.0.2");
   await registration.close();
   assert.equal(await app.get("web/a"), undefined);
-  end();
+  unsubscribe();
 });
 
 test("conflicting transactions run again, and no update is lost", async () => {
@@ -315,13 +316,13 @@ test("a registered key that is not UTF-8 is recreated after it is deleted", asyn
 test("an update waits for re-registration after the lease is lost", async () => {
   const app = newStore();
   const lost: string[] = [];
-  const end = member.etcd.on("leaseLost", ({ key }) => lost.push(key));
+  const unsubscribe = member.etcd.on("leaseLost", ({ key }) => lost.push(key));
   await using registration = await app.register("web/a", "1", { ttlSeconds: 60 });
   await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${registration.lease}`) });
   await registration.update("2");
   assert.equal(await app.get("web/a"), "2");
   assert.deepEqual(lost, ["web/a"]);
-  end();
+  unsubscribe();
 });
 
 test("aborting the signal passed to register does not affect later updates", async () => {

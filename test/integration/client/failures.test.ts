@@ -44,7 +44,7 @@ async function withoutLeader<Result>(run: () => Promise<Result>): Promise<Result
 }
 
 /** Retries a write even if its outcome is unknown, which is safe only for idempotent writes. */
-async function untilDone<Result>(write: () => Promise<Result>): Promise<Result> {
+async function retryWrite<Result>(write: () => Promise<Result>): Promise<Result> {
   for (let attempt = 0; ; attempt++) {
     try {
       return await write();
@@ -58,7 +58,7 @@ async function untilDone<Result>(write: () => Promise<Result>): Promise<Result> 
 test("a bulk write and a list continue when the leader stops in the middle", async () => {
   const app = etcd.namespace("bulk/");
   const pairs = Array.from({ length: 3000 }, (_, n) => [`k${10_000 + n}`, `v${n}`] as const);
-  await withoutLeader(() => untilDone(() => app.putAll(pairs)));
+  await withoutLeader(() => retryWrite(() => app.putAll(pairs)));
   const seen: string[] = [];
   for await (const { key } of app.list()) {
     if (seen.push(key) === 150) await withoutLeader(async () => {});
@@ -75,7 +75,7 @@ test("transactions and locks survive the loss of the leader", async () => {
   await withoutLeader(() =>
     app.lock("l", async ({ token }) => {
       assert.ok(token > 0);
-      await untilDone(() =>
+      await retryWrite(() =>
         app.transaction(async (tx) => {
           tx.put("count", String(Number(await tx.get("count")) + 1));
         }),
@@ -150,13 +150,13 @@ test("a mirror is stale for as long as its only member has no leader", async (t)
   await using client = await connect(cluster.endpoints[0]!);
   using mirror = await client.mirror("stale/");
   const others = cluster.members.slice(1);
-  const start = () => Promise.all(others.splice(0).map((member) => member.start()));
-  t.after(start);
+  const startOthers = () => Promise.all(others.splice(0).map((member) => member.start()));
+  t.after(startOthers);
   for (const member of others) await member.stop();
   // The member accepts the watch on a new connection, but receives no changes without a leader.
   await client.once("connected");
   await client.count("stale/", { serializable: true });
   await until(() => mirror.staleMs > 4_000, atIntervals);
-  await start();
+  await startOthers();
   await until(() => mirror.staleMs === 0, atIntervals);
 });

@@ -9,7 +9,7 @@ import { connect, type Etcd, isEtcdError } from "../../../src/client/index.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { type ClusterMember, ProcessCluster } from "../cluster/process-cluster.ts";
 
-const QUICK = ["--heartbeat-interval=50", "--election-timeout=500"];
+const FAST_ELECTIONS = ["--heartbeat-interval=50", "--election-timeout=500"];
 const HEALTHY_MS = 60_000;
 
 async function leaderOf({ members }: ProcessCluster): Promise<ClusterMember> {
@@ -38,7 +38,7 @@ test("idempotent writes survive a leader failure, and creates apply at most once
     await cluster.close();
     rmSync(directory, { recursive: true });
   });
-  for (const member of cluster.members) member.start(QUICK);
+  for (const member of cluster.members) member.start(FAST_ELECTIONS);
   await cluster.untilHealthy(performance.now() + HEALTHY_MS);
   await using etcd = await connect(cluster.endpoints);
   let isOver = false;
@@ -56,7 +56,7 @@ test("idempotent writes survive a leader failure, and creates apply at most once
     const leader = await leaderOf(cluster);
     await leader.stop("SIGKILL");
     await etcd.put("a", "1", { retry: "idempotent", timeoutMs: 60_000 });
-    leader.start(QUICK);
+    leader.start(FAST_ELECTIONS);
     await cluster.untilHealthy(performance.now() + HEALTHY_MS);
   }
   isOver = true;

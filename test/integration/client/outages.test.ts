@@ -6,11 +6,11 @@ import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { OUTAGES, OutageFixture } from "./outages.ts";
 
-let world: OutageFixture;
+let fixture: OutageFixture;
 before(async () => {
-  world = await OutageFixture.start();
+  fixture = await OutageFixture.start();
 });
-after(() => world.close());
+after(() => fixture.close());
 
 for (const [name, isPartial] of [
   ["a follower is cut off from its peers", true],
@@ -20,15 +20,15 @@ for (const [name, isPartial] of [
   ["cut: to all members", false],
 ] as const) {
   test(`watches, mirrors, locks, elections, reads and writes recover: ${name}`, async () => {
-    await OUTAGES.find((outage) => outage.name === name)!.inject(world);
+    await OUTAGES.find((outage) => outage.name === name)!.inject(fixture);
     // If another member is reachable, everything must recover during the fault. Otherwise there is
     // nothing to wait for, and the outage lasts longer than the client's liveness timeouts.
-    if (isPartial) await world.untilAllProgress();
+    if (isPartial) await fixture.untilAllProgress();
     else await sleep(3_000);
-    world.heal();
-    await world.untilAllProgress();
+    fixture.heal();
+    await fixture.untilAllProgress();
     assert.deepEqual(
-      world.workloads.filter(({ stopReason }) => stopReason !== undefined),
+      fixture.workloads.filter(({ stopReason }) => stopReason !== undefined),
       [],
     );
   });

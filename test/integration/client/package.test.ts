@@ -63,14 +63,20 @@ test("the package is small and contains no tests", () => {
 
 test("the client's package is small, complete and has no dependencies", () => {
   const folder = join(repository, "packages", "client");
-  const alone = join(project, "alone");
-  const installed = join(alone, "node_modules", "quorate-client");
+  const clientProject = join(project, "alone");
+  const installed = join(clientProject, "node_modules", "quorate-client");
   mkdirSync(installed, { recursive: true });
-  const args = ["pack", "--ignore-scripts", "--json", "--pack-destination", alone];
+  const args = ["pack", "--ignore-scripts", "--json", "--pack-destination", clientProject];
   const output = execFileSync("npm", args, { cwd: folder, encoding: "utf8" });
   const [{ filename, size }] = JSON.parse(output) as [Packed];
   assert.ok(size < MAX_CLIENT_PACKAGE_BYTES, `${size} bytes`);
-  execFileSync("tar", ["-xzf", join(alone, filename), "-C", installed, "--strip-components=1"]);
+  execFileSync("tar", [
+    "-xzf",
+    join(clientProject, filename),
+    "-C",
+    installed,
+    "--strip-components=1",
+  ]);
   const manifest = JSON.parse(readFileSync(join(installed, "package.json"), "utf8"));
   assert.equal(
     manifest.dependencies ?? manifest.optionalDependencies ?? manifest.peerDependencies,
@@ -140,9 +146,9 @@ test("two copies of the client in one process recognize each other's errors", ()
 
 test("the quorate command runs etcd, etcdctl and etcdutl, and creates symlinks for them", () => {
   const quorate = join(modules, "quorate", "bin", "quorate");
-  const names = join(project, "names");
-  mkdirSync(names);
-  execFileSync(quorate, ["link", names]);
+  const linkDir = join(project, "names");
+  mkdirSync(linkDir);
+  execFileSync(quorate, ["link", linkDir]);
   const commands = {
     etcd: ["--version"],
     etcdctl: ["ctl", "version"],
@@ -151,7 +157,7 @@ test("the quorate command runs etcd, etcdctl and etcdutl, and creates symlinks f
   for (const [name, args] of Object.entries(commands)) {
     const output = execFileSync(quorate, args, { encoding: "utf8" });
     assert.match(output, new RegExp(`^${name} version: `, "i"));
-    assert.equal(execFileSync(join(names, name), args.slice(-1), { encoding: "utf8" }), output);
+    assert.equal(execFileSync(join(linkDir, name), args.slice(-1), { encoding: "utf8" }), output);
   }
 });
 

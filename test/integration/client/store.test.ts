@@ -86,8 +86,8 @@ test("a schema validates reads and writes, whose types may differ", async () => 
   };
   const schema: Schema<Date, string> = { "~standard": { version: 1, vendor: "test", validate } };
   // arktype schemas are functions.
-  for (const one of [schema, Object.assign(() => {}, schema)]) {
-    const dates = app.typed("dates/", json(one));
+  for (const variant of [schema, Object.assign(() => {}, schema)]) {
+    const dates = app.typed("dates/", json(variant));
     await dates.put("a", "2026-01-02");
     assert.equal((await dates.get("a"))!.getFullYear(), 2026);
     assert.equal(await app.get("dates/a"), '"2026-01-02"');
@@ -102,11 +102,11 @@ test("a schema validates reads and writes, whose types may differ", async () => 
 
 test("onInvalid skips, reports or throws on entries that cannot be decoded", async () => {
   const app = newStore();
-  const odd = Uint8Array.of(0xff);
+  const nonUtf8Key = Uint8Array.of(0xff);
   await app.putAll([
     ["a", "1"],
     ["b", "no JSON"],
-    [odd, "2"],
+    [nonUtf8Key, "2"],
   ]);
   const numbers = app.typed("", json<number>());
   const modRevision = (await app.entry("b"))!.revision;
@@ -128,7 +128,7 @@ test("onInvalid skips, reports or throws on entries that cannot be decoded", asy
   const value = new TextEncoder().encode("no JSON");
   assert.deepEqual(seen, [
     { key: "b", value, revision: modRevision },
-    { key: odd, value: new TextEncoder().encode("2"), revision: modRevision },
+    { key: nonUtf8Key, value: new TextEncoder().encode("2"), revision: modRevision },
   ]);
   const lenient = numbers.with({ onInvalid: "skip" });
   assert.deepEqual(await lenient.getMany(["a", "b"]), [1, undefined]);
@@ -264,24 +264,24 @@ test("concurrent updates are all applied", async () => {
 test("hundreds of concurrent writers to one key all succeed", async () => {
   // The timeout includes the wait in the queue, which is long on a busy machine.
   const counters = newStore().with({ timeoutMs: 0 }).typed("counters/", json<number>());
-  const each = Array.from({ length: 400 });
+  const writers = Array.from({ length: 400 });
   await counters.put("a", 0);
-  await Promise.all(each.map(() => counters.update("a", (count) => count + 1)));
+  await Promise.all(writers.map(() => counters.update("a", (count) => count + 1)));
   assert.equal(await counters.get("a"), 400);
   const add = (): Promise<void> =>
     counters.transaction(async (tx) => tx.put("a", (await tx.get("a"))! + 1));
-  await Promise.all(each.map(add));
+  await Promise.all(writers.map(add));
   assert.equal(await counters.get("a"), 800);
 });
 
 test("a nested update of the same key does not deadlock, and a queued update can abort", async () => {
   const app = newStore();
   await app.put("a", "1");
-  let isInner = false;
+  let hasNested = false;
   const outer = app.update("a", async (value) => {
-    if (!isInner) {
-      isInner = true;
-      await app.update("a", (own) => `${own}2`);
+    if (!hasNested) {
+      hasNested = true;
+      await app.update("a", (innerValue) => `${innerValue}2`);
     }
     return `${value}3`;
   });

@@ -15,7 +15,7 @@ import { SecureCluster, type SecureMember } from "./secure-cluster.ts";
 
 /** How many new connections to make to each member between two steps. */
 const NEW_CONNECTIONS = 5;
-const POLL_MS = 20;
+const WRITE_INTERVAL_MS = 20;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-certificates-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -38,7 +38,7 @@ class Writers {
   }
 
   /** Resolves when each member has served several connections opened after this call. */
-  async settled(): Promise<void> {
+  async untilNewConnections(): Promise<void> {
     const targets = this.#cluster.members.map(({ name }) => [
       name,
       this.#countOf(name) + NEW_CONNECTIONS,
@@ -80,7 +80,7 @@ class Writers {
     } catch (error) {
       this.failures.push(`${name}: ${error}`);
     }
-    await sleep(POLL_MS);
+    await sleep(WRITE_INTERVAL_MS);
   }
 }
 
@@ -92,13 +92,13 @@ test("no request fails during a CA rotation, and the old CA is rejected afterwar
   const cluster = await SecureCluster.start(root, [OUR_ETCD, OUR_ETCD, OUR_ETCD], old);
   const writers = new Writers(cluster);
   try {
-    await writers.settled();
+    await writers.untilNewConnections();
     writeFileSync(cluster.trustedFile, old.cert + next.cert);
-    await writers.settled();
+    await writers.untilNewConnections();
     cluster.installCertificates(next);
-    await writers.settled();
+    await writers.untilNewConnections();
     writeFileSync(cluster.trustedFile, next.cert);
-    await writers.settled();
+    await writers.untilNewConnections();
     await writers.stop();
     assert.deepEqual(writers.failures, []);
 

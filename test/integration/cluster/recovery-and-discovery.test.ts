@@ -16,7 +16,7 @@ import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 const POLL_MS = 50;
-const ALARM_CHECKS = 600;
+const MAX_ALARM_POLLS = 600;
 const BINARIES = [OUR_ETCD, OUR_ETCD, OUR_ETCD];
 
 const root = mkdtempSync(join(tmpdir(), "quorate-recovery-"));
@@ -112,7 +112,7 @@ test("a corrupted member fails the initial check, and the periodic check raises 
 
     m3.start(flags);
     const alarmed = await withClient(m2, async ({ maintenance }) => {
-      for (let check = 0; check < ALARM_CHECKS; check++) {
+      for (let check = 0; check < MAX_ALARM_POLLS; check++) {
         const { alarms } = await maintenance.alarm({ action: /* GET */ 0 });
         if (alarms.length > 0) return alarms;
         await pause();

@@ -31,7 +31,7 @@ interface Installation {
 }
 
 /** Copies bin/ and the given bundles to an empty directory. */
-function copyWith(t: TestContext, ...bundles: string[]): Installation {
+function installBundles(t: TestContext, ...bundles: string[]): Installation {
   const folder = mkdtempSync(join(tmpdir(), "quorate-code-"));
   t.after(() => rmSync(folder, { recursive: true }));
   cpSync(join(findRoot(), "bin"), join(folder, "bin"), { recursive: true });
@@ -57,7 +57,7 @@ function copyWith(t: TestContext, ...bundles: string[]): Installation {
 }
 
 test("the second run of a command uses the code compiled by the first", (t) => {
-  const copy = copyWith(t, "etcdctl.cjs");
+  const copy = installBundles(t, "etcdctl.cjs");
   /** Runs etcdctl and returns the cache's inode number, which changes when it is rewritten. */
   const run = (...args: string[]): number => {
     const { status, stderr } = copy.run(...args);
@@ -81,14 +81,14 @@ test("the second run of a command uses the code compiled by the first", (t) => {
 });
 
 test("the cache records command names, but no other arguments", (t) => {
-  const copy = copyWith(t, "etcdctl.cjs");
+  const copy = installBundles(t, "etcdctl.cjs");
   assert.equal(copy.run("--password", "hunter", "--user", "root:hunter", "version").status, 0);
   const [names] = readFileSync(copy.cache(), "latin1").split(" ", 1);
   assert.match(names!, /^[0-9a-f]{16},version$/);
 });
 
 test("the server reuses its code cache on the second startup", async (t) => {
-  const copy = copyWith(t, "etcd.cjs", "passwords.cjs");
+  const copy = installBundles(t, "etcd.cjs", "passwords.cjs");
   symlinkSync(join(findRoot(), "node_modules"), join(copy.folder, "node_modules"));
   const ports = await freePorts();
   const startAndStop = async (): Promise<number> => {

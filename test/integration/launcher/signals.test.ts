@@ -19,7 +19,6 @@ test("a SIGHUP that was ignored at startup stays ignored, as nohup expects", asy
   member.child.kill("SIGHUP");
   await member.client.kv.put({ key: bytes("after"), value: bytes("SIGHUP") });
   // SIGINT and SIGTERM stop etcd even if the shell ignores them, as for "etcd &" in a script.
-  // endedBy sends the signal and returns the signal that terminated the process.
   assert.equal(await member.stopAndGetSignal("SIGINT"), "SIGINT");
   assert.match(log(), /closed etcd server/);
 });

@@ -48,7 +48,7 @@ test("the upgrade guide's commands upgrade each host and enable a downgrade", as
 });
 
 /** Metrics that a healthy cluster without TLS or continuous backup does not have. */
-const ABSENT = [
+const ABSENT_METRICS = [
   "etcd_debugging_server_alarms",
   "quorate_auto_maintenance_actions_total",
   "quorate_backup_continuous_failing",
@@ -78,9 +78,9 @@ test("the metrics in the monitoring guide, the alerts and the dashboard exist", 
   const absent = [...new Set(names.map((name) => name.replace(/_bucket$/, "")))].filter(
     (name) => !metrics.includes(`\n# TYPE ${name} `),
   );
-  assert.deepEqual(absent.sort(), ABSENT);
-  const rows = read("src/api/metrics/metrics.ts") + read("src/daemon/telemetry/metrics.ts");
-  for (const name of absent) assert.match(rows, RegExp(`${name}:`));
+  assert.deepEqual(absent.sort(), ABSENT_METRICS);
+  const definitions = read("src/api/metrics/metrics.ts") + read("src/daemon/telemetry/metrics.ts");
+  for (const name of absent) assert.match(definitions, RegExp(`${name}:`));
   for (const [, name] of metrics.matchAll(/# TYPE (quorate_\w+)/g)) {
     assert.ok(reference.includes(`\`${name}\``), `the metrics reference lacks ${name}`);
   }

@@ -24,8 +24,8 @@ test("a command that runs longer than the TTL keeps its lock", async () => {
     const { count } = await member.client.kv.range({ key: bytes("l/"), rangeEnd: bytes("l0") });
     return count;
   };
-  const end = join(root, "end");
-  const program = `echo started; while [ ! -e '${end}' ]; do sleep 0.1; done`;
+  const stopFile = join(root, "end");
+  const program = `echo started; while [ ! -e '${stopFile}' ]; do sleep 0.1; done`;
   const etcdctl = spawn(
     join(dirname(OUR_ETCD), "etcdctl"),
     [
@@ -46,7 +46,7 @@ test("a command that runs longer than the TTL keeps its lock", async () => {
   const { id } = await member.client.lease.leaseGrant({ ttl: 2 * TTL_SECONDS });
   await until(async () => (await member.client.lease.leaseTimeToLive({ id })).ttl < 0, atIntervals);
   const held = await holders();
-  writeFileSync(end, "");
+  writeFileSync(stopFile, "");
   const [code] = await once(etcdctl, "exit");
   const left = await holders();
   await member.stop();

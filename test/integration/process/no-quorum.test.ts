@@ -54,10 +54,10 @@ test("a member that starts without a quorum serves only its status, and other cl
 
   const client = new Client({ endpoints });
   // This client identifies itself as `etcdctl status` does, so the member does not make it wait.
-  const early = new Client({ endpoints, greeting: Buffer.from(STATUS_PING_PAYLOAD) });
-  t.after(() => [client, early].map((each) => each.close()));
-  const others = [fetch(`${url}/version`), client.maintenance.status({})];
-  await assert.rejects(early.kv.put({ key: SECRET }), { message: /has not joined/ });
+  const statusClient = new Client({ endpoints, greeting: Buffer.from(STATUS_PING_PAYLOAD) });
+  t.after(() => [client, statusClient].map((each) => each.close()));
+  const waitingCalls = [fetch(`${url}/version`), client.maintenance.status({})];
+  await assert.rejects(statusClient.kv.put({ key: SECRET }), { message: /has not joined/ });
   const headers = { "Quorate-Console": "1", connection: "close" };
   const call = async (path: string, body?: object): Promise<number> => {
     const post = body === undefined ? {} : { method: "POST", body: JSON.stringify(body) };
@@ -71,10 +71,13 @@ test("a member that starts without a quorum serves only its status, and other cl
     call("/v3/maintenance/snapshot", {}),
     call("/debug/pprof/heap"),
   ]);
-  assert.deepEqual(await Promise.race([responses, ...others]), [200, 200, 503, 503, 503, 503]);
+  assert.deepEqual(
+    await Promise.race([responses, ...waitingCalls]),
+    [200, 200, 503, 503, 503, 503],
+  );
   cluster.members[1]!.start();
-  await Promise.all(others);
-  await early.kv.range({ key: SECRET });
+  await Promise.all(waitingCalls);
+  await statusClient.kv.range({ key: SECRET });
 });
 
 test("with TLS and authentication, a leaderless member reports its status without addresses", async (t) => {
@@ -82,8 +85,8 @@ test("with TLS and authentication, a leaderless member reports its status withou
   const issuer = new CertificateAuthority(folder, "authority");
   const cluster = await SecureCluster.start(folder, [OUR_ETCD, OUR_ETCD], issuer);
   t.after(() => cluster.close());
-  const [last, other] = [cluster.members[0]!, cluster.members[1]!];
-  const client = cluster.connect(last);
+  const [survivor, other] = [cluster.members[0]!, cluster.members[1]!];
+  const client = cluster.connect(survivor);
   await client.kv.put({ key: SECRET, value: SECRET });
   await client.auth.userAdd({ name: "root", password: "words" });
   await client.auth.userGrantRole({ user: "root", role: "root" });
@@ -96,7 +99,7 @@ test("with TLS and authentication, a leaderless member reports its status withou
   const call = (method: string, body: object, identity: object = { cert, key }): Promise<string> =>
     new Promise((resolve, reject) => {
       const options = { method: "POST", headers: { "Quorate-Console": "1" }, ca, ...identity };
-      request(`${last.endpoint}/v3/${method}`, { ...options, agent: false }, (response) => {
+      request(`${survivor.endpoint}/v3/${method}`, { ...options, agent: false }, (response) => {
         response.toArray().then((chunks) => resolve(chunks.join("")), reject);
       })
         .on("error", reject)
@@ -111,18 +114,18 @@ test("with TLS and authentication, a leaderless member reports its status withou
   const withAddress = /Error seen by m1: dial tcp 127\.0\.0\.1:\d+: connect: connection refused/;
   const redacted = /Error seen by m1: connection refused/;
   await other.stop("SIGKILL");
-  assert.match(await untilCritical(last.endpoint, ...flags), withAddress);
+  assert.match(await untilCritical(survivor.endpoint, ...flags), withAddress);
   assert.match(
-    await untilCritical(last.endpoint, ...flags, "--user=root:words"),
+    await untilCritical(survivor.endpoint, ...flags, "--user=root:words"),
     /m2 is unreachable/,
   );
   assert.doesNotMatch(await call("admin/status", {}), /127\.0\.0\.1|checksum/);
   assert.match(await call("kv/range", read), /user name is empty/);
 
-  await last.stop();
-  cluster.restart(last);
-  assert.match(await untilCritical(last.endpoint, ...flags), redacted);
-  assert.match(await untilCritical(last.endpoint, ...flags, "--user=root:words"), redacted);
+  await survivor.stop();
+  cluster.restart(survivor);
+  assert.match(await untilCritical(survivor.endpoint, ...flags), redacted);
+  assert.match(await untilCritical(survivor.endpoint, ...flags, "--user=root:words"), redacted);
   assert.match(await call("admin/status", {}), /"status":"CRITICAL"/);
   assert.match(await call("kv/range", read), /has not joined/);
   await assert.rejects(call("admin/status", {}, {}));

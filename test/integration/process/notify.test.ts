@@ -19,17 +19,17 @@ after(() => rmSync(root, { recursive: true, force: true }));
 for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
   const kind = name.startsWith("@") ? "an abstract socket" : "a file system socket";
   test(`the main process reports its state to systemd on ${kind}`, async () => {
-    const manager = new NotifySocket(name);
+    const systemd = new NotifySocket(name);
     const dataDir = mkdtempSync(join(root, "data-"));
     const environment = `export NOTIFY_SOCKET='${name}' WATCHDOG_USEC=200000 WATCHDOG_PID=$$`;
     const program = writeWrapperScript(join(dataDir, "unit"), environment);
     const member = await MemberProcess.start(program, join(dataDir, "m"), await freePorts());
-    await manager.until(/^READY=1$/);
-    await manager.until(/^WATCHDOG=1$/);
+    await systemd.until(/^READY=1$/);
+    await systemd.until(/^WATCHDOG=1$/);
     await member.stop();
-    await manager.until(/^STOPPING=1$/);
-    manager.close();
-    const states = manager.received.flatMap(({ lines }) => lines);
+    await systemd.until(/^STOPPING=1$/);
+    systemd.close();
+    const states = systemd.received.flatMap(({ lines }) => lines);
     const order = [/^EXTEND_TIMEOUT_USEC=\d+$/, /^READY=1$/, /^WATCHDOG=1$/, /^STOPPING=1$/];
     const positions = order.map((line) => states.findIndex((state) => line.test(state)));
     assert.deepEqual(
@@ -38,7 +38,7 @@ for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
       states.join(" "),
     );
     assert.ok(!positions.includes(-1), states.join(" "));
-    for (const { pid, lines } of manager.received) {
+    for (const { pid, lines } of systemd.received) {
       assert.equal(pid, member.child.pid, `${lines} did not come from the main process`);
     }
     const log = readFileSync(join(dataDir, "m.log"), "utf8");
@@ -49,14 +49,14 @@ for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
 for (const proxy of ["gateway", "grpc-proxy"]) {
   test(`etcd ${proxy} notifies systemd when it is ready`, async () => {
     const name = join(root, proxy);
-    const manager = new NotifySocket(name);
-    after(() => manager.close());
+    const systemd = new NotifySocket(name);
+    after(() => systemd.close());
     const args = [proxy, "start", `--listen-addr=127.0.0.1:${await freePort()}`];
     args.push(`--endpoints=127.0.0.1:${await freePort()}`);
     const env = { ...process.env, NOTIFY_SOCKET: name };
     const child = spawn(OUR_ETCD, args, { env, stdio: "ignore" });
     after(() => child.kill());
-    assert.equal((await manager.until(/^READY=1$/)).pid, child.pid);
+    assert.equal((await systemd.until(/^READY=1$/)).pid, child.pid);
   });
 }
 

@@ -12,14 +12,14 @@ import { InProcessMember } from "../security/in-process-member.ts";
 test("a member responds to probes while it waits for a quorum", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "quorate-probes-"));
   const [peer, client, metrics] = [await freePort(), await freePort(), await freePort()];
-  const [absent, missing] = [await freePort(), await freePort()];
+  const [m2Port, m3Port] = [await freePort(), await freePort()];
   const url = (port: number): string => `http://127.0.0.1:${port}`;
   const stop = await InProcessMember.startWithoutQuorum([
     `--data-dir=${join(folder, "m1")}`,
     "--name=m1",
     `--listen-peer-urls=${url(peer)}`,
     `--initial-advertise-peer-urls=${url(peer)}`,
-    `--initial-cluster=m1=${url(peer)},m2=${url(absent)},m3=${url(missing)}`,
+    `--initial-cluster=m1=${url(peer)},m2=${url(m2Port)},m3=${url(m3Port)}`,
     `--listen-client-urls=${url(client)}`,
     `--advertise-client-urls=${url(client)}`,
     `--listen-metrics-urls=${url(metrics)}`,

@@ -21,7 +21,6 @@ test("signals that etcd ignores have no effect", async () => {
     member.child.kill(signal);
     await member.client.kv.put({ key: bytes("after"), value: bytes(signal) });
   }
-  // endedBy sends the signal and returns the signal that terminated the process.
   assert.equal(await member.stopAndGetSignal("SIGTERM"), "SIGTERM");
   assert.doesNotMatch(log(), /debugger|inspector/i);
 });

@@ -40,7 +40,7 @@ after(async () => {
 });
 
 /** Starts a proxy. Returns a client that is connected to it, and its address. */
-async function proxyWith(
+async function startProxy(
   options: Partial<GrpcProxyOptions>,
   metricsUrl = "",
 ): Promise<[Client, string]> {
@@ -113,7 +113,7 @@ test("the gateway forwards connections and skips a member that is down", async (
 });
 
 test("clients use keys, transactions, watches, leases and locks through the proxy", async () => {
-  const [client, address] = await proxyWith({ advertisedUrl: "http://proxy.test:23790" });
+  const [client, address] = await startProxy({ advertisedUrl: "http://proxy.test:23790" });
   const { id: lease } = await client.lease.leaseGrant({ ttl: 60 });
   const watch = client.watcher({ key: bytes("w/"), rangeEnd: bytes("w0") });
   const first = watch[Symbol.asyncIterator]().next();
@@ -127,21 +127,24 @@ test("clients use keys, transactions, watches, leases and locks through the prox
   assert.equal((await client.kv.range({ key: bytes("w/1") })).count, 0);
   const health = await fetch(`http://${address}/health`);
   assert.deepEqual(await health.json(), { health: "true", reason: "" });
-  assert.match(await page(`${address}/proxy/metrics`), /^etcd_grpc_proxy_cache_hits_total 0$/m);
-  assert.match(await page(`${address}/metrics`), /^etcd_server_has_leader 1$/m);
+  assert.match(
+    await fetchText(`${address}/proxy/metrics`),
+    /^etcd_grpc_proxy_cache_hits_total 0$/m,
+  );
+  assert.match(await fetchText(`${address}/metrics`), /^etcd_server_has_leader 1$/m);
 });
 
-async function page(address: string): Promise<string> {
+async function fetchText(address: string): Promise<string> {
   return (await fetch(`http://${address}`)).text();
 }
 
 async function watchersAtMember(): Promise<number> {
-  const metrics = await page(`${member.endpoint}/metrics`);
+  const metrics = await fetchText(`${member.endpoint}/metrics`);
   return Number(/^etcd_debugging_mvcc_watcher_total (\d+)$/m.exec(metrics)![1]);
 }
 
 test("watchers are coalesced into one upstream watcher, and each sees every change once", async () => {
-  const [client, address] = await proxyWith({});
+  const [client, address] = await startProxy({});
   const before = await watchersAtMember();
   const range = { key: bytes("many/"), rangeEnd: bytes("many0") };
   const put = async (n: number): Promise<number> =>
@@ -177,7 +180,7 @@ test("watchers are coalesced into one upstream watcher, and each sees every chan
   }
   await until(async () => (await watchersAtMember()) === before + 1, atIntervals);
   assert.match(
-    await page(`${address}/proxy/metrics`),
+    await fetchText(`${address}/proxy/metrics`),
     /^etcd_grpc_proxy_watchers_coalescing_total 9$/m,
   );
   for (const watcher of watchers) watcher.close();
@@ -185,8 +188,8 @@ test("watchers are coalesced into one upstream watcher, and each sees every chan
 });
 
 test("a slow watcher is detached from its group and misses no events", async () => {
-  const members = dial({ endpoints: [member.endpoint], healthChecks: true });
-  const watches = new WatchCoalescer(members, () => {});
+  const upstream = dial({ endpoints: [member.endpoint], healthChecks: true });
+  const watches = new WatchCoalescer(upstream, () => {});
   const before = await watchersAtMember();
   /** Opens a stream with two watchers of the same key, and returns what it receives. */
   const open = async (): Promise<[FakeStream, WatchResponse[]]> => {
@@ -222,11 +225,11 @@ test("a slow watcher is detached from its group and misses no events", async () 
     assert.deepEqual([seenBy(received, 0), seenBy(received, 1)], [revisions, revisions]);
   }
   await until(async () => (await watchersAtMember()) === before + 1, atIntervals);
-  members.close();
+  upstream.close();
 });
 
 test("a watch stream reports progress and rejects the same requests as a member", async () => {
-  const [client] = await proxyWith({ namespace: "progress/" });
+  const [client] = await startProxy({ namespace: "progress/" });
   const stream = await client.watch.watch();
   const next = async () => (await stream.next())!;
   stream.send({ createRequest: { key: bytes("a") } });
@@ -257,8 +260,8 @@ test("a watch stream reports progress and rejects the same requests as a member"
 
 test("proxies with the same resolver prefix list each other as members", async () => {
   const resolver = { resolverPrefix: "proxies", resolverTtlSeconds: 5 };
-  const [first, address] = await proxyWith(resolver);
-  const [, other] = await proxyWith(resolver);
+  const [first, address] = await startProxy(resolver);
+  const [, other] = await startProxy(resolver);
   const expected = [address, other].sort();
   await until(async () => {
     const { members } = await first.cluster.memberList();
@@ -268,12 +271,12 @@ test("proxies with the same resolver prefix list each other as members", async (
 
 test("a leasing proxy serves reads from its cache until another proxy writes", async () => {
   // A leasing proxy sends an uncached read to the member as a transaction.
-  const readsOf = async (): Promise<string | undefined> =>
+  const txnCount = async (): Promise<string | undefined> =>
     /^grpc_server_started_total\{grpc_method="Txn".* (\d+)$/m.exec(
-      await page(`${member.endpoint}/metrics`),
+      await fetchText(`${member.endpoint}/metrics`),
     )?.[1];
-  const [first] = await proxyWith({ leasingPrefix: "leases/" });
-  const [other] = await proxyWith({ leasingPrefix: "leases/" });
+  const [first] = await startProxy({ leasingPrefix: "leases/" });
+  const [other] = await startProxy({ leasingPrefix: "leases/" });
   const read = async (client: Client): Promise<string> =>
     text((await client.kv.range({ key: bytes("leased") })).kvs[0]!.value);
   await first.kv.put({ key: bytes("leased"), value: bytes("1") });
@@ -282,9 +285,9 @@ test("a leasing proxy serves reads from its cache until another proxy writes", a
     await read(first);
     return (await member.client.kv.range({ key: bytes("leases/leased") })).count === 1;
   }, atIntervals);
-  const before = await readsOf();
+  const before = await txnCount();
   for (let n = 0; n < 10; n++) assert.equal(await read(first), "1");
-  assert.equal(await readsOf(), before);
+  assert.equal(await txnCount(), before);
   await other.kv.put({ key: bytes("leased"), value: bytes("2") });
   assert.equal(await read(first), "2");
   await first.kv.txn({ success: [{ requestPut: { key: bytes("leased"), value: bytes("3") } }] });
@@ -302,7 +305,7 @@ test("watches, leases and reads resume after a full outage", async () => {
   const start = (): Promise<MemberProcess> =>
     MemberProcess.start(OUR_ETCD, join(root, "m2"), ports);
   let single = await start();
-  const [client] = await proxyWith({ endpoints: [single.endpoint] });
+  const [client] = await startProxy({ endpoints: [single.endpoint] });
   const { id } = await client.lease.leaseGrant({ ttl: 60 });
   const renewals = await client.lease.leaseKeepAlive();
   const watcher = client.watcher({ key: bytes("a") });
@@ -332,7 +335,7 @@ test("--experimental-enable-grpc-logging logs requests and responses", async () 
     lines.push(`${message} ${JSON.stringify(fields)}`);
   };
   const log = { ...silentLogger, info };
-  const [client] = await proxyWith({ logsMessages: true, isOrdered: true, log });
+  const [client] = await startProxy({ logsMessages: true, isOrdered: true, log });
   await client.kv.range({ key: bytes("logged"), serializable: true });
   await client.lease.leaseKeepAliveOnce(1n).catch(() => {});
   assert.deepEqual(
@@ -347,7 +350,7 @@ test("--experimental-enable-grpc-logging logs requests and responses", async () 
 });
 
 test("a namespace hides its prefix and all keys outside it", async () => {
-  const [client] = await proxyWith({ namespace: "tenant/" });
+  const [client] = await startProxy({ namespace: "tenant/" });
   await member.client.kv.put({ key: bytes("other"), value: bytes("0") });
   await client.kv.put({ key: bytes("a"), value: bytes("1") });
   const inside = await client.kv.range({ key: bytes("\0"), rangeEnd: bytes("\0") });
@@ -384,7 +387,7 @@ test("the proxy's client certificate must not have a common name", () => {
 });
 
 test("a large response is not cached", async () => {
-  const [client] = await proxyWith({});
+  const [client] = await startProxy({});
   const key = bytes("large");
   for (const letter of ["a", "b"]) {
     await member.client.kv.put({ key, value: Buffer.alloc(100_000, letter) });
@@ -394,7 +397,7 @@ test("a large response is not cached", async () => {
 });
 
 test("a malformed request does not affect other requests", async () => {
-  const [client, address] = await proxyWith({ namespace: "tenant/" });
+  const [client, address] = await startProxy({ namespace: "tenant/" });
   const caller = dial({ endpoints: [address] });
   const malformed = {
     encode: () => Uint8Array.of(0x0a, 0x05),
@@ -416,12 +419,12 @@ test("after a full outage, the gateway uses the first member that recovers", asy
   const port = await freePort();
   const options = { retryDelayMs: 3_600_000, log: silentLogger };
   const gateway = new Gateway({ ...options, endpoints: [`127.0.0.1:${port}`] });
-  const back = new Gateway({ ...options, endpoints: [member.endpoint] });
+  const recovered = new Gateway({ ...options, endpoints: [member.endpoint] });
   after(() => gateway.close());
-  after(() => back.close());
+  after(() => recovered.close());
   const url = `http://127.0.0.1:${await gateway.listen("127.0.0.1:0")}/health`;
   await assert.rejects(fetch(url));
-  await back.listen(`127.0.0.1:${port}`);
+  await recovered.listen(`127.0.0.1:${port}`);
   assert.equal((await fetch(url)).status, 200);
 });
 
@@ -437,13 +440,13 @@ async function memberWithRoot(name: string): Promise<MemberProcess> {
 test("a proxy is healthy when its members require authentication", async () => {
   const upstream = await memberWithRoot("healthy");
   await upstream.client.auth.authEnable();
-  const [, address] = await proxyWith({ endpoints: [upstream.endpoint] });
+  const [, address] = await startProxy({ endpoints: [upstream.endpoint] });
   await until(async () => (await fetch(`http://${address}/health`)).ok, atIntervals);
 });
 
 test("after authentication is enabled, a leasing proxy serves nothing to unauthenticated clients", async () => {
   const upstream = await memberWithRoot("leasing");
-  const [client] = await proxyWith({ endpoints: [upstream.endpoint], leasingPrefix: "leases/" });
+  const [client] = await startProxy({ endpoints: [upstream.endpoint], leasingPrefix: "leases/" });
   const [before, secret] = [{ key: bytes("before") }, { key: bytes("secret") }];
   await until(async () => {
     await client.kv.range(before);
@@ -462,7 +465,7 @@ test("after authentication is enabled, a leasing proxy serves nothing to unauthe
 });
 
 test("a canceled watcher does not block progress notifications", async () => {
-  const [client] = await proxyWith({});
+  const [client] = await startProxy({});
   const stream = await client.watch.watch({ timeoutMs: WAIT_MS });
   stream.send({ createRequest: { key: bytes("stays") } });
   stream.send({ createRequest: { key: bytes("goes") } });
@@ -473,14 +476,14 @@ test("a canceled watcher does not block progress notifications", async () => {
 });
 
 test("keepalives are not queued without bound while no member responds", async () => {
-  const [client] = await proxyWith({ endpoints: [`127.0.0.1:${await freePort()}`] });
+  const [client] = await startProxy({ endpoints: [`127.0.0.1:${await freePort()}`] });
   const stream = await client.lease.leaseKeepAlive({ timeoutMs: WAIT_MS });
   for (let n = 0; n <= 100_000; n++) stream.send({ id: 1n });
   await assert.rejects(stream.next(), { message: /too many requests/ });
 });
 
 test("an oversized token fails only its own call", async () => {
-  const [client] = await proxyWith({});
+  const [client] = await startProxy({});
   const { id } = await client.lease.leaseGrant({ ttl: 60 });
   const { id: waiter } = await client.lease.leaseGrant({ ttl: 60 });
   const name = bytes("token-lock");
@@ -495,7 +498,7 @@ test("an oversized token fails only its own call", async () => {
 });
 
 test("thousands of pipelined watch requests do not end the stream", async () => {
-  const [client] = await proxyWith({});
+  const [client] = await startProxy({});
   const stream = await client.watch.watch();
   const count = 1500;
   for (let n = 0; n <= count; n++) stream.send({ createRequest: { key: bytes("burst") } });
@@ -511,7 +514,7 @@ test("a proxied watch continues after its token has become invalid", async () =>
   await upstream.client.auth.authEnable();
   const port = await freePort();
   const link = await LinkProxy.listen(port, Number(upstream.endpoint.split(":").at(-1)));
-  const [, address] = await proxyWith({ endpoints: [`127.0.0.1:${port}`] });
+  const [, address] = await startProxy({ endpoints: [`127.0.0.1:${port}`] });
   const login = { username: "root", password: "words" };
   const client = new Client({ endpoints: [address], ...login });
   const direct = new Client({ endpoints: [upstream.endpoint], ...login });
@@ -540,7 +543,7 @@ function invoke(client: Client, path: string, request: object): Promise<Record<s
 }
 
 test("locks and elections stay inside the namespace", async () => {
-  const [client] = await proxyWith({ namespace: "locks/" });
+  const [client] = await startProxy({ namespace: "locks/" });
   const outside = { key: bytes("foreign/key") };
   await member.client.kv.put({ ...outside, value: bytes("secret") });
   await assert.rejects(invoke(client, Paths.Election.Leader, { name: bytes("foreign") }), {
@@ -566,7 +569,7 @@ test("locks and elections stay inside the namespace", async () => {
 });
 
 test("a namespace rejects snapshots and the admin API, which cover all keys", async () => {
-  const [client] = await proxyWith({ namespace: "tenant/" });
+  const [client] = await startProxy({ namespace: "tenant/" });
   await assert.rejects(client.maintenance.snapshot().next(), { code: Code.PermissionDenied });
   for (const path of Object.values(Paths.Admin)) {
     await assert.rejects(invoke(client, path, {}), { code: Code.Unimplemented }, path);
@@ -590,8 +593,8 @@ test("incomplete TLS flags are an error, not a plaintext proxy", async () => {
 
 test("the metrics port does not serve profiles", async () => {
   const metricsUrl = `http://127.0.0.1:${await freePort()}`;
-  const [, address] = await proxyWith({ pprof: () => plainText(200, "profile") }, metricsUrl);
-  assert.equal(await page(`${address}/debug/pprof/`), "profile");
+  const [, address] = await startProxy({ pprof: () => plainText(200, "profile") }, metricsUrl);
+  assert.equal(await fetchText(`${address}/debug/pprof/`), "profile");
   assert.equal((await fetch(`${metricsUrl}/debug/pprof/`)).status, 404);
 });
 
@@ -607,7 +610,7 @@ test("endpoint sync does not replace TLS endpoints with plaintext ones", async (
   const info = (_: string, fields?: Fields): void => {
     synced ??= fields?.["endpoints"];
   };
-  await proxyWith({
+  await startProxy({
     endpoints: [`127.0.0.1:${tlsPort}`],
     upstreamTls: { rejectUnauthorized: false },
     syncIntervalMs: 50,

@@ -25,7 +25,9 @@ const SECRET = "secret-7";
 type Line = Readonly<Record<string, unknown>>;
 
 /** Starts a member that writes `audit.log`, makes some calls, stops it and returns the lines. */
-async function linesOf(use: (port: number, client: Client) => Promise<void>): Promise<Line[]> {
+async function recordAuditLog(
+  use: (port: number, client: Client) => Promise<void>,
+): Promise<Line[]> {
   const server = ca.issue("server");
   const ports = await freePorts();
   const url = `https://127.0.0.1:${ports.client}`;
@@ -78,7 +80,7 @@ function putOverJson(port: number, { cert, key }: Identity): Promise<void> {
 test("audit records have the caller, keys and result, but no values or passwords", async () => {
   const [key, value] = [Buffer.from("k"), Buffer.from(SECRET)];
   const range = { key: Buffer.from("a"), rangeEnd: Buffer.from("b") };
-  const lines = await linesOf(async (port, client) => {
+  const lines = await recordAuditLog(async (port, client) => {
     const { auth, kv } = client;
     const probe = { encode: () => new Uint8Array(), decode: () => undefined };
     await client.engine.unary({ ...probe, path: Paths.Health.Check, effect: "read" }, {});

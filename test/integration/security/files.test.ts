@@ -38,13 +38,13 @@ test("directories have mode 0700 and files 0600, including certificates, keys an
     `--initial-advertise-peer-urls=${peer}`,
     `--initial-cluster=default=${peer}`,
   ]);
-  const quorate = new Client({ endpoints: [client], tls: { rejectUnauthorized: false } });
+  const tlsClient = new Client({ endpoints: [client], tls: { rejectUnauthorized: false } });
   try {
     for (let count = 0; count < 20; count++) {
-      await quorate.kv.put({ key: Buffer.from("k"), value: Buffer.from("v") });
+      await tlsClient.kv.put({ key: Buffer.from("k"), value: Buffer.from("v") });
     }
   } finally {
-    quorate.close();
+    tlsClient.close();
     await member.stop();
     process.umask(umask);
   }

@@ -32,7 +32,7 @@ const CONNECTION_BYTES = 20 * 1024;
 const NOISE_BYTES = 512 * 1024;
 const MAX_OVERCHARGE = 8;
 
-const HELLO = Buffer.concat([PREFACE, frame(FrameType.Settings, 0, 0)]);
+const CLIENT_PREFACE = Buffer.concat([PREFACE, frame(FrameType.Settings, 0, 0)]);
 
 function fields(count: number, valueBytes: number): Fields {
   return Array.from({ length: count }, (_, at) => [`x-header-no-${at}`, "v".repeat(valueBytes)]);
@@ -44,7 +44,7 @@ function jsonHeaders(path: string): Fields {
 
 /** Encodes `count` streams with the same header block. None of them sends a body. */
 function streams(count: number, block: Buffer): Buffer {
-  const frames: Buffer[] = [HELLO];
+  const frames: Buffer[] = [CLIENT_PREFACE];
   for (let id = 1; id < 2 * count; id += 2) {
     for (let at = 0; at < block.length; at += DEFAULT_MAX_FRAME_BYTES) {
       const end = at + DEFAULT_MAX_FRAME_BYTES;
@@ -75,7 +75,7 @@ const UPGRADE: Fields = [
 ];
 /** A header block that never ends. */
 const OPEN_BLOCK = Buffer.concat([
-  HELLO,
+  CLIENT_PREFACE,
   frame(FrameType.Headers, 0, 1, Buffer.alloc(DEFAULT_MAX_FRAME_BYTES)),
   frame(FrameType.Continuation, 0, 1, Buffer.alloc(DEFAULT_MAX_FRAME_BYTES)),
 ]);
