@@ -241,6 +241,7 @@ function forecast(member: AdminDeps): ForecastResponseInit {
   const rates = usage.timeSeries.rates(sizes);
   const { quotaBytes } = state.quota;
   const inputs = member.autoMaintenance.policyInputs();
+  // The size that the file would have if it held only live data.
   const liveFileBytes = estimateDefragmentedBytes({
     ...inputs,
     historyBytes: 0,

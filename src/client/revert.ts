@@ -90,8 +90,8 @@ const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reas
 };
 
 /**
- * The default --max-txn-ops is 128. The outer transaction uses one operation per key, and must
- * leave one more for the operation inside a nested transaction.
+ * The default --max-txn-ops is 128. Each key takes one operation of the outer transaction (its
+ * nested transaction). The put or delete inside the nested transactions counts as one more.
  */
 const MAX_BATCH_KEYS = 127;
 /** Stays below the default --max-request-bytes of 1.5 MiB. */

@@ -1,6 +1,9 @@
 // The Ready cycle. `takeReady` drains the accumulated effects from the core (the state of the Raft
 // algorithm), and `advance` records that the server has persisted and applied them. A member's own
 // entries and votes count only after `advance`, so every quorum is a quorum of durable copies.
+//
+// `log.persisting` is the index of the last entry that a Ready has handed to the server for
+// writing. `log.applying` is the index of the last entry handed over for applying.
 
 import { pushAll } from "../base/lists.ts";
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
@@ -68,6 +71,7 @@ export function takeReady(core: Core): OutstandingReady {
   };
   log.persisting = log.last;
   log.pendingSnapshotInProgress = log.pendingSnapshot !== undefined;
+  // This Ready includes any pending snapshot, so the configuration from before it can be dropped.
   core.supersededConfiguration = undefined;
   const selfVotes = core.selfVotes;
   core.selfVotes = [];
@@ -147,6 +151,7 @@ function takeMessagesIf(core: Core, matches: (message: Message) => boolean): Mes
   const { messages } = core;
   if (messages.length === 0 || !messages.some(matches)) return [];
   core.messages = messages.filter((message) => !matches(message));
+  // The queued MsgProp may be about to be sent, so later proposals must not be added to it.
   core.forwardBatch = undefined;
   return messages.filter(matches);
 }

@@ -118,6 +118,7 @@ function stepLeader(core: Core, message: Message): void {
     return;
   }
   if (type === MessageType.MsgTransferLeader) {
+    // A leader that has resigned keeps the successor that `resign` chose.
     if (!core.mustNotLead) transferLeadership(core, message.from);
     return;
   }
@@ -457,6 +458,7 @@ export function tickLeader(core: Core): void {
     if (core.options.checkQuorum) checkQuorum(core);
     // Abort a leadership transfer that has timed out, and accept proposals again.
     core.leadTransferee = 0n;
+    // A leader that has resigned steps down if no successor has taken over by now.
     if (core.mustNotLead && core.role === "leader") becomeFollower(core, core.term, 0n);
   }
   if (core.role === "leader" && core.heartbeatElapsed >= core.options.heartbeatTicks) {

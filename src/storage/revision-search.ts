@@ -64,6 +64,7 @@ export function findRevision(
   found.start = keyStart + keySize;
   found.end = keyStart + length;
   found.tombstone = keySize === TOMBSTONE_KEY_BYTES;
+  // `compareAt` reads 17 bytes whatever the key's length, so a shorter key is a false match.
   return keySize >= REVISION_BYTES;
 }
 

@@ -51,6 +51,7 @@ export function runForCall(
   let failure: { readonly error: unknown } | undefined;
   const step = (): boolean => {
     if (call.isCanceled) return true;
+    // Once the limiter has admitted the job, it is not asked again during this time slice.
     needsAdmission &&= !memory.canProceed(holder!);
     try {
       return !needsAdmission && job.step();

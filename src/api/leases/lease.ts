@@ -87,7 +87,7 @@ export function leaseMethods(member: Lessor): [string, Method][] {
   ];
 }
 
-/** Responds to a LeaseGrant, and tells the limit on empty leases when the grant has ended. */
+/** Responds to a LeaseGrant. Also clears `isPending`, which the limit on empty leases reads. */
 class GrantWaiter extends ProposalWaiter {
   readonly #grant: AdmittedGrant;
 
@@ -155,6 +155,7 @@ function timeToLive(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveReq
       serveTimeToLive(member, call, request);
     });
   };
+  // Make the read linearizable. If `readyOrWait` returns false, it calls `ready` or `fail` later.
   if (member.reads.readyOrWait({ ready, fail: call.fail.bind(call) })) ready();
 }
 

@@ -64,6 +64,7 @@ async function run(signals: StopSignals): Promise<void> {
     restart: () =>
       void launch({
         ...loadedConfig,
+        // Start as an existing member, which ignores the initial cluster.
         memberInitialized: true,
         config: { ...loadedConfig.config, forceNewCluster: false },
       }),

@@ -73,8 +73,9 @@ export class Leadership {
   }
 
   /**
-   * Only a transfer at shutdown passes `onDisconnected`, which is called instead of `done` if `to`
-   * disconnects. Such a transfer also succeeds if a member other than `to` becomes the new leader.
+   * Passing `onDisconnected` marks a transfer at shutdown, which differs in two ways. If `to`
+   * disconnects, `onDisconnected` is called instead of `done`. And the transfer succeeds as soon as
+   * any other member leads, even if that member is not `to`.
    */
   #move(to: bigint, done: (error: RpcError | null) => void, onDisconnected?: () => void): void {
     const { clock, log, network, raft, members, memberId, options, wake } = this.#deps;

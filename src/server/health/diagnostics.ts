@@ -1,15 +1,15 @@
 // Lets a client fetch one member's time series, event log and client activity through any member.
 //
-// A browser can usually reach only the member that served the console, because the console's
-// content security policy and the other members' certificates block the rest. That member therefore
-// fetches the data over the peer connection. Each request names one member, so that a member that
-// is down delays only its own response.
+// A browser can usually reach only the member that served the console. The console's content
+// security policy and the other members' certificates prevent it from connecting to the others. So
+// the serving member fetches their data over the peer connection. Each request names one member, so
+// that a member that is down delays only its own response.
 //
 //   GET /quorate/diagnostics/<report>?member=<ID in decimal>  ─►  the Admin API's response message
 //
-// Events and client activity can contain key names and client identities. The caller's token is
-// therefore forwarded and the receiving member checks it, just as when a learner promotion is
-// forwarded. Thus access to the peer port is not enough to read them.
+// Events and client activity can contain key names and client identities, so access to the peer
+// port must not be enough to read these two reports. The caller's token is forwarded and the
+// receiving member checks it, just as when a learner promotion is forwarded.
 
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
 import type { Members } from "../../state/members.ts";
@@ -105,6 +105,7 @@ export class Diagnostics {
       respond(textResponse(400, "unknown report or wrong member ID"));
       return;
     }
+    // Present the peer request as a client call, so that the forwarded token gets the usual check.
     const caller = {
       metadata: (name: string) => headers[name],
       transport: "grpc",

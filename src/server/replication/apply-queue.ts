@@ -7,9 +7,9 @@
 //   add ─► fits in the current slice ─► applied immediately ─► applied()
 //     └──► queued ─► slice ─ yield ─ slice … ────────────────► applied() after each, then onDrained
 //
-// Entries are always applied in log order. Applying also pauses while the backend has too many
-// uncommitted changes. The WAL can be faster than the database, so those changes would otherwise
-// exhaust memory.
+// Entries are always applied in log order. Applying also pauses while the backend is overloaded:
+// it has too many changes that are not yet in the database file. The WAL can be faster than the
+// database, so those changes would otherwise exhaust memory.
 
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
@@ -42,12 +42,12 @@ export interface ApplyHooks {
    * resumes waiting reads.
    */
   applied(): void;
-  /** True while the backend has too many uncommitted changes. */
+  /** True while the backend has too many changes that are not yet in the database file. */
   readonly isOverloaded: boolean;
   /**
-   * Calls `task` when applying can continue. If the last step needed records that were not cached,
-   * that is once they have been read from disk. Between entries, it also waits until the backend is
-   * no longer overloaded. If there is nothing to wait for, it calls `task` immediately.
+   * Calls `task` when applying can continue, which may be immediately. It waits for disk reads if
+   * the last step needed records that were not cached. Between entries, it also waits until the
+   * backend is no longer overloaded.
    */
   whenReady(task: () => void): void;
   /** The reading of the monotonic clock after the last entry was applied. */

@@ -85,13 +85,13 @@ export class IndexCheckpointer {
   /** The value of `backend.writtenBytes` when writing of the latest completed checkpoint began. */
   #writtenBytesAtCheckpoint: number;
   #isSaving = false;
-  /** The compaction progress that the checkpoint reflects. */
+  /** How far compaction had progressed in the key index that the current checkpoint holds. */
   #compactionProgress: CompactionProgress;
   /** The revision of the last compaction that waited for a checkpoint. */
   #triedRevision = 0;
   /** The revision of the last compaction that called `mayCompactIndex`. */
   #begunRevision = 0;
-  /** Set at shutdown, when the checkpoint may use the whole thread. */
+  /** Set at shutdown, when encoding a checkpoint no longer has to yield after every few keys. */
   #isShuttingDown = false;
   /** Callbacks waiting for the running checkpoint. */
   readonly #waiting: (() => void)[] = [];
@@ -168,6 +168,7 @@ export class IndexCheckpointer {
     // A new checkpoint would still need the records that the compaction has not scanned yet.
     if (!isUrgent && !isScanned) return false;
     const isWorthwhile = backend.sizeInUseBytes >= this.#thresholdBytes;
+    // The pause is waived if the current checkpoint was written during this same compaction.
     const hasPaused =
       progress.revision === revision || this.#hasPausedLongEnough(COMPACTION_PAUSE_FACTOR);
     const mayTry = this.#triedRevision !== revision && hasPaused;
@@ -256,8 +257,8 @@ export class IndexCheckpointer {
   }
 
   /**
-   * Encodes a few keys per event-loop iteration. Whenever a section of the checkpoint file is
-   * complete, waits until it is written.
+   * Encodes a few keys per event-loop iteration. Whenever a section of the checkpoint is complete,
+   * writes it as one part of the file and waits for that write.
    */
   #write(
     checkpoint: IndexCheckpointWriter,

@@ -7,6 +7,9 @@
 //
 // A checkpoint is a log entry that records a lease's remaining TTL, so that a new leader does not
 // restart the full TTL.
+//
+// A put with a lease requires permission on all keys that are attached to that lease. Each lease
+// lists its latest attachments, so that a repeated check can skip the keys it has already seen.
 
 import { assert } from "../../base/assert.ts";
 import { IncrementalSort } from "../../base/incremental-sort.ts";
@@ -162,8 +165,8 @@ export class Leases implements LeaseAttachments {
    */
   checkpoint(id: bigint, remainingTtl: number, isPrivate: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);
-    // A private checkpoint must not overwrite a shared checkpoint, because the leader still has to
-    // reset the shared checkpoint on etcd members.
+    // A private checkpoint must not overwrite a shared checkpoint. The leader would no longer know
+    // that etcd members hold a checkpoint, which it must reset when the lease is renewed.
     if (lease === undefined || (isPrivate && hasSharedCheckpoint(lease))) return;
     lease.remainingTtl = remainingTtl;
     lease.checkpointEpoch = isPrivate && remainingTtl > 0 ? this.epoch.number : 0;
@@ -236,6 +239,7 @@ function trackAttachment(lease: Lease, slot: number): void {
 }
 
 function countWrite(lease: Lease, writtenBytes: number): void {
+  // 0 means that startup is rebuilding the attachment, which is not a write.
   if (writtenBytes === 0) return;
   lease.writes++;
   lease.writtenBytes += writtenBytes;
@@ -258,8 +262,8 @@ function newLease(id: bigint, ttl: number): Lease {
 // Tracks whether private lease checkpoints, which only Quorate members apply, are still valid.
 //
 // A Quorate leader checkpoints remaining TTLs in the log, and resets a lease's checkpoint through
-// the log before it acknowledges a renewal. Both kinds of entry are private, because etcd members
-// that applied them would expire leases early.
+// the log before it acknowledges a renewal. Checkpoints and resets are both private, because etcd
+// members that applied them would expire leases early.
 //
 // An etcd leader renews leases without writing to the log, which leaves the checkpoints outdated.
 // They are therefore valid only during an unbroken sequence of Quorate leaders. Each such sequence

@@ -27,6 +27,7 @@ export interface ContentSummary {
 export function summarize(mvcc: Mvcc): ContentSummary {
   return {
     revision: mvcc.currentRevision,
+    // Starting at "\0" skips only the empty key.
     keyCount: mvcc.index.countLive(/* from */ "\0", /* to */ undefined),
     checksum: mvcc.checksums.sum,
   };

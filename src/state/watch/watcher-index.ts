@@ -118,7 +118,7 @@ export class WatcherIndex {
     if (watchers.length === 0) this.#removeGroup(group);
   }
 
-  /** Appends the groups whose range contains the key. */
+  /** Fills `found`, which must be empty, with the groups whose range contains the key. */
   find(key: string, found: WatcherGroup[]): void {
     const exact = this.#exact.get(key);
     if (exact !== undefined) found.push(exact);
