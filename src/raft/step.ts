@@ -436,7 +436,10 @@ function reset(core: Core, term: number): void {
   core.randomizedElectionTicks = electionTicks + randomBelow(electionTicks);
   core.tracker.resetVotes();
   for (const member of core.tracker.members) {
-    member.reset(core.log.last + 1, member === core.tracker.self ? core.log.last : 0);
+    member.reset(
+      /* next */ core.log.last + 1,
+      /* match */ member === core.tracker.self ? core.log.last : 0,
+    );
   }
   core.pendingConfIndex = 0;
   core.uncommittedBytes = 0;
