@@ -183,9 +183,9 @@ function writersResponse(
     uptimeMs: Math.round(usage.uptimeMs),
     writers: rows.map((row): WriterInit => {
       // `row.counts` is indexed by `WriteKind`.
-      const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
+      const [puts = 0, txns = 0, deletes = 0, leaseWrites = 0] = row.counts;
       const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
-      return { ...row, puts, txns, deletes, leases: leaseCount, idleMs };
+      return { ...row, puts, txns, deletes, leases: leaseWrites, idleMs };
     }),
     writes: usage.writers.totalWrites,
     bytes: usage.writers.bytes,
@@ -306,8 +306,8 @@ class BusiestLeases implements Job {
     for (let remaining = LEASES_PER_STEP; remaining > 0; remaining--) {
       const { value: lease, done } = this.#iterator.next();
       if (done === true) return true;
-      const last = this.leases[this.#max - 1];
-      if (lease.writes > (last?.writes ?? 0)) this.#insert(lease);
+      const leastBusy = this.leases[this.#max - 1];
+      if (lease.writes > (leastBusy?.writes ?? 0)) this.#insert(lease);
     }
     return false;
   }

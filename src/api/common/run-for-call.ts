@@ -41,7 +41,7 @@ export function runForCall(
   job: ClosableJob,
   done: () => void,
 ): void {
-  const memory = limiterFor(member);
+  const limiter = limiterFor(member);
   const holder = isHolder(job) ? job : undefined;
   /**
    * True from the end of a time slice until the response memory limiter allows the job to continue.
@@ -52,7 +52,7 @@ export function runForCall(
   const step = (): boolean => {
     if (call.isCanceled) return true;
     // Once the limiter has admitted the job, it is not asked again during this time slice.
-    needsAdmission &&= !memory.canProceed(holder!);
+    needsAdmission &&= !limiter.canProceed(holder!);
     try {
       return !needsAdmission && job.step();
     } catch (error) {
@@ -63,16 +63,16 @@ export function runForCall(
   // The job queue calls this between time slices, and queues the next slice when `task` is called.
   const whenReady = (task: () => void): void => {
     if (needsAdmission) {
-      memory.wait(task);
+      limiter.wait(task);
       return;
     }
-    if (holder !== undefined) memory.update(holder);
+    if (holder !== undefined) limiter.update(holder);
     needsAdmission = holder !== undefined;
     member.mvcc.records.afterPrefetch(task);
   };
   const end = (): void => {
     job.close?.();
-    if (holder !== undefined) memory.release(holder);
+    if (holder !== undefined) limiter.release(holder);
     try {
       if (failure !== undefined) throw failure.error;
       if (!call.isCanceled) done();
@@ -93,10 +93,10 @@ function isHolder(job: ClosableJob): job is MemoryHolder & ClosableJob {
 const limiters = new WeakMap<ServiceContext, ResponseMemoryLimiter>();
 
 function limiterFor(member: ServiceContext): ResponseMemoryLimiter {
-  let memory = limiters.get(member);
-  if (memory === undefined) {
-    memory = new ResponseMemoryLimiter(scaleToMemory(member.options, MAX_RESPONSE_MEMORY_BYTES));
-    limiters.set(member, memory);
+  let limiter = limiters.get(member);
+  if (limiter === undefined) {
+    limiter = new ResponseMemoryLimiter(scaleToMemory(member.options, MAX_RESPONSE_MEMORY_BYTES));
+    limiters.set(member, limiter);
   }
-  return memory;
+  return limiter;
 }

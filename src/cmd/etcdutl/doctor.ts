@@ -19,7 +19,7 @@ import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { recoveryAdvice } from "../../server/bootstrap/advice.ts";
 import { type BootOptions, boot } from "../../server/bootstrap/boot.ts";
 import { V2DataError } from "../../server/bootstrap/v2-data.ts";
-import { loggedMembers } from "../../server/snapshots/logged-members.ts";
+import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
 import { type ContentSummary, loadFile, summarize } from "../../state/mvcc/content-summary.ts";
@@ -589,7 +589,7 @@ function checkMembers(
   members.restore();
   const index = records.get("meta", MetaKey.consistentIndex);
   try {
-    const walMembers = loggedMembers({
+    const walMembers = membersFromWal({
       disk,
       snapDirectory,
       entries,

@@ -14,7 +14,7 @@ import { HandshakeQueue } from "../tls/handshake-queue.ts";
 import { requiresClientCertificate, type TlsOptions } from "../tls/options.ts";
 import { readCredentials } from "../tls/read-credentials.ts";
 import { verificationError } from "../tls/tls-error-text.ts";
-import { WatchedContext } from "../tls/watched-files.ts";
+import { ReloadingTlsContext } from "../tls/watched-files.ts";
 
 export interface PeerTlsDeps {
   readonly clock: Clock;
@@ -36,7 +36,7 @@ function warnIfNotClientAuth({ certFile }: PeerTlsOptions, log: Logger): void {
 
 export class PeerTls {
   readonly #options: PeerTlsOptions;
-  readonly #context: WatchedContext;
+  readonly #context: ReloadingTlsContext;
   /**
    * Undefined if the member has no certificate and therefore uses TLS only for outgoing
    * connections.
@@ -62,7 +62,7 @@ export class PeerTls {
         onSecure: (socket) => this.#onSecure(socket),
         onRejected: () => {},
       });
-    this.#context = new WatchedContext(
+    this.#context = new ReloadingTlsContext(
       { ...options, ...clientPair },
       /* verifiesRemote */ !options.isSelfSigned,
       clock,

@@ -33,7 +33,7 @@ import { writeLargeBuffersSeparately } from "./large-writes.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
 import { readCredentials } from "./read-credentials.ts";
 import { chainErrorText, tlsErrorText, verificationError } from "./tls-error-text.ts";
-import { WatchedContext, WatchedFiles } from "./watched-files.ts";
+import { ReloadingTlsContext, WatchedFiles } from "./watched-files.ts";
 
 export interface TlsAcceptorOptions {
   readonly clock: Clock;
@@ -83,7 +83,7 @@ const CLOSED: Error & { readonly code: string } = Object.assign(new Error(), {
 export class TlsAcceptor {
   readonly #options: TlsAcceptorOptions;
   readonly #requiresCertificate: boolean;
-  readonly #context: WatchedContext;
+  readonly #context: ReloadingTlsContext;
   readonly #revocationList: WatchedFiles<RevocationList | undefined>;
   /** Sockets that have not completed the handshake. */
   readonly #pending = new Set<Socket>();
@@ -94,7 +94,7 @@ export class TlsAcceptor {
     checkOptions(tls);
     this.#options = options;
     this.#requiresCertificate = requiresClientCertificate(tls);
-    this.#context = new WatchedContext(tls, this.#requiresCertificate, clock, log);
+    this.#context = new ReloadingTlsContext(tls, this.#requiresCertificate, clock, log);
     this.#revocationList = watchRevocationList(tls.crlFile ?? "", log);
   }
 

@@ -64,8 +64,9 @@ function fileStamp(file: string): string {
 // A TLS context that is rebuilt when its certificate, key or CA files change.
 //
 // OpenSSL takes 100 ms to parse the system's 150 CAs, and each context needs its own copy. A port
-// without --trusted-ca-file uses those CAs. To avoid blocking the event loop, `WatchedContext` adds
-// them to a new context one at a time, and returns the old context until the new one is complete.
+// without --trusted-ca-file uses those CAs. To avoid blocking the event loop, `ReloadingTlsContext`
+// adds them to a new context one at a time, and returns the old context until the new one is
+// complete.
 
 /** The native part of a context, which Node's types do not describe. */
 interface NativeContext {
@@ -78,7 +79,7 @@ interface PartialContext {
   readonly pendingCas: string[];
 }
 
-export class WatchedContext {
+export class ReloadingTlsContext {
   readonly #clock: Clock;
   readonly #files: WatchedFiles<PartialContext>;
   #newest: PartialContext;

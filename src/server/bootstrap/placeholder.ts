@@ -13,7 +13,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
 import { readLogSteps, type WalSnapshot } from "../../storage/wal/read-log.ts";
-import { loggedMembers, snapFileMembers } from "../snapshots/logged-members.ts";
+import { membersFromWal, snapFileMembers } from "../snapshots/logged-members.ts";
 
 /**
  * Returns the path of the placeholder. The next startup removes the file, because its name begins
@@ -68,6 +68,6 @@ export function hasPeers(
   // Term 1 belongs to the bootstrap or restore. The first election begins term 2.
   if (hardState === undefined || hardState.term < 2) return false;
   const logged = { disk, snapDirectory, snapshot, entries, maxLearners };
-  const members = loggedMembers({ ...logged, appliedIndex: Number.POSITIVE_INFINITY });
+  const members = membersFromWal({ ...logged, appliedIndex: Number.POSITIVE_INFINITY });
   return members !== undefined && members.all().length > 1;
 }

@@ -121,9 +121,11 @@ export class Diagnostics {
     if (report === "activity") this.#encodeActivity(done);
     else if (report === "events") done(encodeEventsResponse({ events: this.#events() }));
     else {
-      const ring = usage.timeSeries[report];
-      const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - ring.lastMs));
-      done(encodeTimeSeriesResponse({ endUnixMs, stepMs: ring.stepMs, series: ring.series() }));
+      const samples = usage.timeSeries[report];
+      const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - samples.lastMs));
+      done(
+        encodeTimeSeriesResponse({ endUnixMs, stepMs: samples.stepMs, series: samples.series() }),
+      );
     }
   }
 

@@ -115,7 +115,7 @@ export class LoopCallbacks implements LoopHooks {
     this.#deps.quarantine.enter(error);
   }
 
-  get nowMs(): number {
+  get lastAppliedAtMs(): number {
     return this.#deps.time.nowMs;
   }
 

@@ -62,9 +62,9 @@ class Fixture {
       applied: () => {
         this.trace += " |";
       },
-      nowMs: 0,
+      lastAppliedAtMs: 0,
     };
-    Object.defineProperty(hooks, "nowMs", { get: () => this.clock.nowMs });
+    Object.defineProperty(hooks, "lastAppliedAtMs", { get: () => this.clock.nowMs });
     this.queue = new ApplyQueue(this.clock, hooks, () => this.drained++);
   }
 

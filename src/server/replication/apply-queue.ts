@@ -51,7 +51,7 @@ export interface ApplyHooks {
    */
   whenReady(task: () => void): void;
   /** The reading of the monotonic clock after the last entry was applied. */
-  readonly nowMs: number;
+  readonly lastAppliedAtMs: number;
 }
 
 export class ApplyQueue {
@@ -115,7 +115,11 @@ export class ApplyQueue {
       if (this.#clock.monotonicMs() >= this.#sliceEndMs) break;
       this.#isPartial = !this.#hooks.applyNextPart();
     }
-    if (!this.#isPartial && this.#hooks.nowMs < this.#sliceEndMs && !this.#hooks.isOverloaded)
+    if (
+      !this.#isPartial &&
+      this.#hooks.lastAppliedAtMs < this.#sliceEndMs &&
+      !this.#hooks.isOverloaded
+    )
       return;
     this.#isBehind = true;
     this.#continueLater();

@@ -22,7 +22,7 @@ import { type Clock, type Disk, type Random, removeQuietly, type Timer } from ".
 import {
   type CompactionJob,
   type CompactionProgress,
-  hasScanned,
+  coversCompaction,
 } from "../../state/mvcc/compaction.ts";
 import type { IndexCheckpointWriter } from "../../state/mvcc/index-checkpoint.ts";
 import type { State, StateLoader } from "../../state/state.ts";
@@ -164,7 +164,7 @@ export class IndexCheckpointer {
     const progress = this.#compactionProgress;
     if (this.#isSaving && !isUrgent) return false;
     // A checkpoint that was written after the compaction scanned the records does not need them.
-    if (backend.checkpointId === 0 || hasScanned(progress, revision)) return true;
+    if (backend.checkpointId === 0 || coversCompaction(progress, revision)) return true;
     // A new checkpoint would still need the records that the compaction has not scanned yet.
     if (!isUrgent && !isScanned) return false;
     const isWorthwhile = backend.sizeInUseBytes >= this.#thresholdBytes;

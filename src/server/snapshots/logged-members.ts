@@ -53,7 +53,7 @@ export function correctMembers({
   readonly state: Pick<State, "members">;
   readonly dataDir: Pick<DataDir, "snapDirectory">;
 }): void {
-  const logged = loggedMembers({ ...deps, snapDirectory: dataDir.snapDirectory });
+  const logged = membersFromWal({ ...deps, snapDirectory: dataDir.snapDirectory });
   if (logged === undefined) return;
   const corrections = state.members.corrections(logged);
   state.members.correct(corrections);
@@ -69,7 +69,7 @@ export function correctMembers({
  *
  * @throws SnapError if the `.snap` file is corrupted
  */
-export function loggedMembers(deps: LoggedMembersDeps): Members | undefined {
+export function membersFromWal(deps: LoggedMembersDeps): Members | undefined {
   const { entries, appliedIndex, maxLearners } = deps;
   const dumped = snapFileMembers(deps);
   if (dumped === undefined) return undefined;

@@ -58,7 +58,7 @@ export function fullyScanned(revision: number): CompactionProgress {
 }
 
 /** Reports whether `progress` covers every record that a compaction to `revision` deletes. */
-export function hasScanned(progress: CompactionProgress, revision: number): boolean {
+export function coversCompaction(progress: CompactionProgress, revision: number): boolean {
   return progress.revision >= revision && progress.main > revision;
 }
 

@@ -21,7 +21,7 @@
 import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { MAX_PREFIX_NODES } from "../accounting/prefix-tree.ts";
-import { type CompactionProgress, hasScanned } from "./compaction.ts";
+import { type CompactionProgress, coversCompaction } from "./compaction.ts";
 import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
 import { KeyHistory } from "./key-history.ts";
 import type { Mvcc } from "./mvcc.ts";
@@ -161,7 +161,7 @@ export class IndexCheckpointWriter {
     // Startup resumes an unfinished compaction scan from `counted`. That is impossible if the
     // compaction has deleted records since the checkpoint began.
     const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
-    if (hasDeleted && !hasScanned(counted, counted.revision)) return false;
+    if (hasDeleted && !coversCompaction(counted, counted.revision)) return false;
     const isUncompacted = index.compactCount === this.#compactCount;
     return (
       index === this.#index && isUncompacted && spaceUsage.tree.pruneCount === this.#pruneCount

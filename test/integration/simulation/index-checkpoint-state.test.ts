@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Job } from "../../../src/base/job.ts";
 import { COLUMN_COUNT, ROOT } from "../../../src/state/accounting/prefix-tree.ts";
-import { type CompactionProgress, hasScanned } from "../../../src/state/mvcc/compaction.ts";
+import { type CompactionProgress, coversCompaction } from "../../../src/state/mvcc/compaction.ts";
 import { KeyValueHashJob } from "../../../src/state/mvcc/hash.ts";
 import {
   IndexCheckpointError,
@@ -149,7 +149,7 @@ class Workload {
     const job = compaction.current;
     if (job === undefined) return;
     if (this.#random.oneIn(100)) this.saved = undefined;
-    job.mayDelete = this.saved === undefined || hasScanned(this.saved.progress, job.revision);
+    job.mayDelete = this.saved === undefined || coversCompaction(this.saved.progress, job.revision);
     compaction.step();
   }
 
@@ -183,7 +183,7 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
     if (job === undefined) counts.idle++;
     else if (saved.progress.revision < job.revision)
       counts[job.isScanned ? "scanned" : "scheduled"]++;
-    else counts[hasScanned(saved.progress, job.revision) ? "deleting" : "scanning"]++;
+    else counts[coversCompaction(saved.progress, job.revision) ? "deleting" : "scanning"]++;
     const loaded = open(applied.store, saved.sections);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();
