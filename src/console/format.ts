@@ -10,7 +10,7 @@ export function formatCount(count: number): string {
   return numbers.format(count);
 }
 
-/** Returns "1,235" or "0.12": an integer from 10 up, and two significant digits below that. */
+/** Returns "1,235" or "0.12". Rounds to an integer, or to two significant digits if below 10. */
 export function formatRounded(value: number): string {
   return numbers.format(value >= 10 ? Math.round(value) : Number(value.toPrecision(2)));
 }

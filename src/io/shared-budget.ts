@@ -7,7 +7,7 @@
 //                          responses, open streams. Clients cannot exhaust memory by stalling.
 //   ResponseMemoryLimiter
 //                 delays   Responses under construction (api/common/response-memory.ts). They
-//                          finish without the client, so they take turns instead of failing.
+//                          finish without the client's help, so they can wait for one another.
 //   MemoryAdmission
 //                 rejects  Keys and leases (server/admission/memory-admission.ts), which cannot be
 //                          evicted. Prevents an OOM crash loop. Before it rejects writes, it
@@ -54,8 +54,8 @@ const EVICTED_FRACTION = 1 / 8;
 /** `setHeadroom` never lowers the limit below this fraction of the initial limit. */
 const MIN_LIMIT_FRACTION = 1 / 8;
 /**
- * `setHeadroom` raises its minimum limit by this multiple of the long-lived bytes, so that lowering
- * the limit does not evict watches.
+ * `setHeadroom` keeps the limit above this multiple of the long-lived bytes (added to the minimum
+ * from `MIN_LIMIT_FRACTION`), so that lowering the limit does not evict watches.
  */
 const LONG_LIVED_FACTOR = 4;
 

@@ -93,7 +93,7 @@ export class Gateway {
     }
     const others = untried.filter((candidate) => candidate !== target);
     // Keep dialing even if the client disconnects, so that a dead host is detected even when
-    // clients have short timeouts.
+    // clients have short timeouts. The last target has no dial timeout.
     const member = this.#connect(target, { hasTimeout: others.length > 0 });
     const failOver = (error: Error): void => {
       this.#deactivate(target, error);

@@ -69,7 +69,7 @@ export class Leasing {
   readonly #upstream: CallEngine;
   readonly #kv: Kv;
   readonly #log: Logger;
-  /** The namespace and the leasing prefix, as Latin-1 strings. */
+  /** The proxy's --namespace and its leasing prefix, as Latin-1 strings. */
   readonly #namespace: string;
   readonly #prefix: string;
   #session: Session | undefined;

@@ -46,7 +46,7 @@ export function isOnlyVoterAndLeader(core: Core): boolean {
     return false;
   }
   // The only voter (`incoming[0]`) may be another member, if this leader was removed from the
-  // cluster. This leader must then confirm reads with that voter, which may already lead.
+  // cluster. That voter might have become the leader, so this member must confirm reads with it.
   return core.tracker.incoming[0] === core.tracker.self;
 }
 

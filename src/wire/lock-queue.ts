@@ -134,7 +134,7 @@ export function awaitLock<Read extends QueueRead>(
   const check = (): void =>
     reader.search(position.createRevision, (predecessor) => {
       if (predecessor.kv) follow(predecessor);
-      // The lease may have expired during the wait, and a later session may hold the lock.
+      // Check that our key still exists. If its lease expired, a later session may hold the lock.
       else position.confirm((current) => (current === position.createRevision ? then() : expire()));
     });
   const follow = (predecessor: Read): void =>

@@ -48,7 +48,7 @@ interface AuthBackend extends ServiceContext, Proposer {
 const ROOT_PERMISSION = encodePermission({
   permType: PermissionType.READWRITE,
   key: new Uint8Array(0),
-  rangeEnd: new Uint8Array(1),
+  rangeEnd: new Uint8Array(1), // "\0": no upper bound.
 });
 
 /** The methods whose requests are proposed unmodified, with their field in the log entry. */
@@ -177,7 +177,7 @@ function sendRole(member: AuthBackend, call: UnaryCall, name: string): void {
   if (error !== null) call.fail(error);
   else if (role === undefined) call.fail(Errors.RoleNotFound);
   else {
-    const permissions = role.permissions.map(({ message }) => message);
+    const permissions = role.permissions.map(({ message }) => message); // Already encoded.
     const listCall = { member, call, method: Paths.Auth.RoleGet };
     sendPermissions(listCall, name === ROOT ? [ROOT_PERMISSION] : permissions);
   }
@@ -205,8 +205,8 @@ const STEP_BYTES = 50_000;
 /** Fixed overhead per item, counted against `STEP_BYTES`. */
 const ITEM_OVERHEAD_BYTES = 50;
 /**
- * The sort's budget for each step counts element moves. Comparing this many characters is charged
- * as one move.
+ * Each step of the sort has a budget, measured in element moves. Comparing this many characters
+ * costs as much as one move.
  */
 const CHARACTERS_PER_MOVE = 64;
 

@@ -68,7 +68,9 @@ export class RangeResponder {
    * Starts streaming a large response. Returns false if the range is small or cannot be streamed.
    */
   #tryStream(bytes: Uint8Array, view: RangeView): boolean {
+    // Only transports that can stream a response have `sendFrom`.
     if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
+    // The callback runs later, if a Raft snapshot is about to replace the store.
     const sizedRange = new SizedRange(this.#member.mvcc, bytes, view, () => streamedRange.abort());
     const isMeasured = sizedRange.measure(FIRST_STEP_MEASURED_KEYS);
     if (isMeasured && sizedRange.sizeBytes <= MAX_IN_PLACE_BYTES) {
@@ -96,10 +98,12 @@ export class RangeResponder {
 
   #send(): void {
     const member = this.#member;
+    // `chunks`, if not null, holds the KeyValues that earlier steps have already encoded.
     const { count: unencodedCount, encoded: chunks } = this.#result.kvs;
     const count = (chunks?.count ?? 0) + unencodedCount;
     const send = chunks === null ? sendRange : sendRangeChunks;
     const sizeBytes = send(member, this.#call, this.#result);
+    // `slowRequests` compares against a cached time (`nowMs`), so refresh it.
     member.slowRequests.updateClock(member.clock.monotonicMs());
     this.#observe(count, sizeBytes, member.slowRequests.nowMs - this.#startMs);
   }

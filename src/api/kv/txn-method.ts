@@ -140,8 +140,8 @@ class TxnWaiter implements Waiter {
 
 /**
  * Maximum total operations per request, including nested ones, unless `--max-txn-ops` is higher.
- * etcd only limits the operations along each path from the outer transaction to a nested one, so a
- * request can contain 98,000 in total. Validating 10,000 operations takes a few milliseconds.
+ * etcd only limits the operations along each path from the outer transaction to a nested one, which
+ * allows tens of thousands in one request. Validating 10,000 operations takes a few milliseconds.
  */
 export const MAX_TOTAL_TXN_OPS = 10_000;
 /**
@@ -353,6 +353,7 @@ function isFastPathOp(r: Reader, branch: Branch): boolean {
   const start = r.at;
   const end = start + length;
   r.at = end;
+  // The put or range must be the only field of the RequestOp.
   if (end !== r.end) return false;
   branch.ops++;
   if (tag === RANGE_TAG) {
@@ -442,6 +443,7 @@ function sendTxn(
   const { template: header, term } = member.headers;
   const headBytes = header.size(result.revision, term);
   const body = new TxnResponseEncoder(result);
+  // `measureStep` computes part of the response's size, and returns true once the size is known.
   if (body.measureStep() && body.sizeBytes <= MAX_IN_PLACE_BYTES) {
     const at = call.reserve(headBytes + body.sizeBytes);
     writeTxnBody(result, call.buffer, header.write(call.buffer, at, result.revision, term));

@@ -25,8 +25,8 @@ const MAX_QUEUED_MESSAGES = 4096;
 /** Keeps a stalled follower from exhausting the leader's memory. Raft resends dropped messages. */
 const MAX_QUEUED_BYTES = 64 * 1024 * 1024;
 /**
- * Keepalive messages ("link heartbeats") sent per read timeout. With three, two can be late without
- * causing a timeout.
+ * The number of keepalive messages ("link heartbeats") to send in each read timeout period. Two of
+ * the three can be late without causing a timeout.
  */
 export const HEARTBEATS_PER_TIMEOUT = 3;
 
@@ -127,6 +127,7 @@ export class StreamWriter {
     const link = this.#link;
     if (link === null) return false;
     this.#link = null;
+    // `close` returns true if messages may have been lost, and Raft must then be told.
     if (link.close()) this.#deps.context.local.onUnreachable(this.#deps.peerId);
     return true;
   }

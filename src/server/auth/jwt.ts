@@ -129,6 +129,7 @@ const CURVES: Readonly<Record<string, string>> = {
   ES512: "secp521r1",
 };
 
+/** The signing algorithms, which etcd calls methods. Captures the family and the hash size. */
 const METHOD = /^(HS|RS|PS|ES)(256|384|512)$|^EdDSA$/;
 
 export function isJwtMethod(method: string): boolean {
@@ -137,6 +138,7 @@ export function isJwtMethod(method: string): boolean {
 
 /** @throws Error if the keys are missing or do not suit the algorithm */
 function signerOf(options: JwtOptions): Signer {
+  // `family` and `bits` are undefined for EdDSA.
   const [, family, bits] = METHOD.exec(options.method) ?? [];
   if (family === "HS") return hmac(`sha${bits}`, options.privateKey);
   const { publicKey, privateKey } = keysOf(options);

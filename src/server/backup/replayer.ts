@@ -1,7 +1,7 @@
-// Rebuilds a past state in a scratch database: downloads a full backup, and applies the Raft
-// entries archived by continuous backup to it with the same code that a member uses. After each
-// entry, the checksum of the keys must equal the one that the member recorded, so entries from a
-// different history of the cluster are rejected.
+// Rebuilds a past state in a scratch database. The replayer downloads a full backup, and then
+// applies the Raft entries that continuous backup has archived, using the same code as a member.
+// After each entry, the checksum of the keys must equal the checksum that the member recorded. This
+// rejects entries from a different history of the cluster.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -20,8 +20,8 @@ import { writeSnapshot } from "./backups.ts";
 import type { ArchivedEntry } from "./segment.ts";
 
 /**
- * The replay commits whenever `MAX_UNCOMMITTED_BYTES` have accumulated. These limits are so high
- * that the backend never commits on its own.
+ * Batch limits so high that the backend never commits on its own. Instead, the replayer commits
+ * whenever `MAX_UNCOMMITTED_BYTES` have accumulated.
  */
 const BATCH = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
 const MAX_UNCOMMITTED_BYTES = 32 << 20;
@@ -150,7 +150,7 @@ export class Replayer {
   }
 
   #checkMatchesBackup({ revision, keyCount, base }: FullBackup): void {
-    // Only a backup that was taken with continuous backup has `base`, with its checksum and index.
+    // `base` has the backup's checksum and Raft index. It is absent if continuous backup was off.
     const found = summarize(this.state.mvcc);
     const expected = summaryText({
       revision,
@@ -162,6 +162,7 @@ export class Replayer {
     }
   }
 
+  /** Waits until the pages that the last step needed have been read from disk. */
   #prefetch(): Promise<void> {
     return new Promise((resolve) => this.#backend.afterPrefetch(resolve, /* isUrgent */ true));
   }

@@ -22,9 +22,9 @@ import { decodeRenewalBatch, encodeRenewalBatch, RETRY_SENTINEL } from "./renewa
 /** Maximum size of a request, as in etcd. A valid one contains only an ID and a flag. */
 const MAX_REQUEST_BYTES = 64 * 1024;
 /**
- * How long the response to a batch waits for renewals that are blocked until a log entry is
- * applied. The renewal of an expired lease waits for the lease's revocation, which may take much
- * longer, and must not hold up the renewals of other clients.
+ * The maximum time to delay the response to a batch. Some renewals must wait for a log entry to be
+ * applied. For example, the renewal of an expired lease waits for its revocation. That can take a
+ * long time, and must not hold up the renewals of other clients.
  */
 const BATCH_WAIT_MS = 250;
 

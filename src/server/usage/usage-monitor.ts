@@ -42,6 +42,7 @@ interface ProcessSample {
   readonly longestStallMs: number;
   readonly requests: RequestTotals;
   readonly peerRoundTripSeconds?: readonly Histogram[];
+  /** The data directory's file system is first. */
   readonly disks: readonly { readonly usedBytes: number }[];
 }
 
@@ -122,6 +123,7 @@ export class UsageMonitor {
     clock.jobs.internal.run(job, { operation: "key usage scan", peer: null }, () => {
       if (this.#isStopped) return;
       this.#cachedScan = { result: scan, atMs: clock.monotonicMs() };
+      // Call one waiter per step.
       const responses = Job.fromPhases(
         this.#scanWaiters.splice(0).map((waiter) => () => void waiter(scan)),
       );
@@ -162,7 +164,7 @@ export class UsageMonitor {
       history_bytes: historyBytes,
       index_bytes: state.mvcc.memoryBytes,
       rss_bytes: rssBytes,
-      // Cumulative CPU time. `SampleRing` converts its increase to a percentage of elapsed time.
+      // Cumulative CPU time. The time series stores its increase as a percentage of elapsed time.
       cpu_percent: cpuMs,
       disk_used_bytes: stats?.disks[0]?.usedBytes ?? -1,
       longest_stall_us: 1000 * longestStallMs,

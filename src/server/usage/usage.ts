@@ -71,6 +71,7 @@ function newRow(
     sums: tree.counters.slice(node * COLUMN_COUNT, (node + 1) * COLUMN_COUNT),
     largestBytes: scan?.largestBytes[node] ?? 0,
     largestKey: scan?.largestKeyOf(node) ?? "",
+    // A folded child is a prefix that has no node of its own and is counted in its parent.
     isTruncated: tree.hasFoldedChildren(node),
   };
 }

@@ -390,8 +390,8 @@ export class WatchableStore {
   }
 
   /**
-   * Reports whether the stream can accept a response. A stream that is over its budget is blocked
-   * until it has mostly drained.
+   * Reports whether the stream can accept a response. If the stream is over its budget, this method
+   * also marks it as blocked until it has mostly drained.
    */
   #canSend(stream: WatchStream): boolean {
     if (stream.isClosed || stream.isBlocked) return false;

@@ -4,7 +4,8 @@
 // all leaves of a tree are at the same depth.
 //
 // The check is a generator, so that a running member can spread it over many event-loop iterations.
-// It bypasses the page cache, which could mask corruption on disk, and it reuses its buffers.
+// It bypasses our cache of parsed pages (page-cache.ts), which could mask corruption on disk, and
+// it reuses its buffers.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { Job } from "../../base/job.ts";
@@ -201,6 +202,7 @@ class StateChecker {
       page = this.#readPage(id, depth);
     };
     try {
+      // `tryFromCache` aborts `read` if the page is not in the OS page cache.
       if (this.#source.tryFromCache === undefined) read();
       else this.#source.tryFromCache(read);
     } catch (error) {
@@ -213,6 +215,7 @@ class StateChecker {
 
   #readPage(id: number, depth: number): Page {
     const pageSize = this.#pageSize;
+    // Pages 0 and 1 are the meta pages.
     if (id < 2 || id >= this.#pageCount) throw new BoltError("is beyond the high-water mark");
     if (this.#reached.has(id)) throw new BoltError("is referenced more than once");
     if (!this.#readAhead.read(id, this.#firstPage)) throw new BoltError(BEYOND_FILE);

@@ -5,9 +5,9 @@
 //
 //   bytes ─► JsonScanner ─ key, scalar, open, close ─► JsonMessageReader ─► NestedOutput
 //
-// Clients see the error messages, so they match Go's, including line and column. The space after
-// "proto:" is a no-break space in some Go builds and a regular space in others. Go parses the whole
-// value before it checks any field, so a later syntax error takes precedence over a field error.
+// Error messages reach clients, so we copy Go's wording, including the line and column. Go parses
+// the whole value before it checks any field, so a later syntax error takes precedence over a field
+// error.
 
 import {
   type FieldDescriptor,
@@ -325,6 +325,7 @@ export class JsonMessageReader implements JsonEvents {
 const QUOTE = 34;
 /** The first letter of `null`. */
 const NULL_FIRST_BYTE = 0x6e;
+/** Go puts either a no-break space or a regular space after "proto:", depending on the build. */
 const ERROR_PREFIX = "proto:\u00a0";
 
 const nameTables = new WeakMap<MessageDescriptor, ReadonlyMap<string, FieldDescriptor>>();
