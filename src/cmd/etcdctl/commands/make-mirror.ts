@@ -66,7 +66,7 @@ async function destinationOptions(
       unreachable.add(text);
       const message = "destination is unreachable; retrying";
       session.console.err(
-        logLine("warn", "", "make-mirror.ts", message, { endpoint: text, error }),
+        logLine("warn", /* name */ "", "make-mirror.ts", message, { endpoint: text, error }),
       );
     },
     tls: await tlsOptions({ ...flags, skipVerify: false, serverName: undefined }),
@@ -198,7 +198,7 @@ The number of keys copied so far is printed every 30 seconds.`,
         );
       }
       const options = await destinationOptions(session, flags, endpoint);
-      const destination = await session.openClient(options, "etcd-client");
+      const destination = await session.openClient(options, /* loggerName */ "etcd-client");
       const mirror = new Mirror(await session.client(), destination, flags);
       report(session, mirror);
       try {
