@@ -41,7 +41,7 @@ import { Paths } from "../wire/generated/services.ts";
 import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { runForCall } from "./common/run-for-call.ts";
+import { runJobForCall } from "./common/run-for-call.ts";
 import { unaryRpc } from "./common/send.ts";
 
 /**
@@ -76,7 +76,7 @@ export function adminMethods(member: AdminDeps): [string, Method][] {
     }),
     unaryRpc(Paths.Admin.Writers, (call, { limit }, respond) => {
       const busiest = new BusiestLeases(member.state.leases.all(), MAX_REPORTED_LEASES);
-      runForCall(member, call, Paths.Admin.Writers, busiest, () => {
+      runJobForCall(member, call, Paths.Admin.Writers, busiest, () => {
         respond(writersResponse(member, limit, busiest.leases));
       });
     }),

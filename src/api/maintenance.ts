@@ -34,7 +34,7 @@ import { type Method, type StreamCall, type UnaryCall, unary } from "../wire/rpc
 import { Code, RpcError } from "../wire/status.ts";
 import { alarmName } from "./common/alarm-name.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { runForCall } from "./common/run-for-call.ts";
+import { runJobForCall } from "./common/run-for-call.ts";
 import {
   afterReadBarrier,
   type Encoder,
@@ -72,7 +72,7 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
     unaryRpc(Paths.Maintenance.Status, (_call, _request, respond) => respond(status(member))),
     unaryRpc(Paths.Maintenance.Hash, (call, _request, respond) => {
       member.backend.startHash((job) => {
-        runForCall(member, call, Paths.Maintenance.Hash, job, () => {
+        runJobForCall(member, call, Paths.Maintenance.Hash, job, () => {
           respond({ header: member.headers.encode(), hash: job.value });
         });
       });

@@ -34,7 +34,7 @@ test("a full budget evicts the largest account and never rejects a new one", () 
   assert.deepEqual(harness.evicted, [], "eviction must be asynchronous");
   harness.clock.pass(1);
   assert.deepEqual(harness.evicted, ["large"]);
-  assert.equal(late.heldBytes, 150);
+  assert.equal(late.chargedBytes, 150);
   assert.equal(harness.budget.usedBytes, 250);
 });
 
@@ -119,7 +119,7 @@ test("a closed account ignores later charges", () => {
   account.close();
   account.charge(-200);
   account.charge(50);
-  assert.equal(account.heldBytes, 0);
+  assert.equal(account.chargedBytes, 0);
   assert.equal(harness.budget.usedBytes, 0);
 });
 

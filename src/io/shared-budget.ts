@@ -119,9 +119,10 @@ export class SharedBudget {
   /** Records a change of an account's balance. Only `MemoryAccount` may call this method. */
   recordChange(account: MemoryAccount, bytes: number): void {
     this.usedBytes += bytes;
-    if (account.heldBytes + account.longLivedBytes === 0) this.#accounts.delete(account);
+    if (account.chargedBytes + account.longLivedBytes === 0) this.#accounts.delete(account);
     // Restart the account's age when it releases memory, or when it held nothing before.
-    if (bytes < 0 || account.heldBytes === bytes) account.lastReleaseMs = this.#clock.monotonicMs();
+    if (bytes < 0 || account.chargedBytes === bytes)
+      account.lastReleaseMs = this.#clock.monotonicMs();
     if (bytes < 0) return;
     this.#accounts.add(account);
     this.#evictIfOverLimit();
@@ -177,7 +178,7 @@ export class SharedBudget {
 /** The memory charged to one connection or request. */
 export class MemoryAccount {
   /** The memory recorded with `charge`. It does not include `longLivedBytes`. */
-  heldBytes = 0;
+  chargedBytes = 0;
   /** See `setLongLivedBytes`. */
   longLivedBytes = 0;
   /** When the account last released memory. */
@@ -196,7 +197,7 @@ export class MemoryAccount {
   /** Charges `bytes` to the account. A negative value releases memory. */
   charge(bytes: number): void {
     if (bytes === 0 || this.#isClosed) return;
-    this.heldBytes += bytes;
+    this.chargedBytes += bytes;
     this.#budget.recordChange(this, bytes);
   }
 
@@ -211,14 +212,14 @@ export class MemoryAccount {
 
   /** Releases all memory. Later charges are ignored. */
   close(): void {
-    this.charge(-this.heldBytes);
+    this.charge(-this.chargedBytes);
     this.setLongLivedBytes(0);
     this.#isClosed = true;
   }
 
   evictionScoreAt(nowMs: number): number {
     return (
-      this.heldBytes * (BASE_AGE_MS + nowMs - this.lastReleaseMs) +
+      this.chargedBytes * (BASE_AGE_MS + nowMs - this.lastReleaseMs) +
       this.longLivedBytes * BASE_AGE_MS
     );
   }

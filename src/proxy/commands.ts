@@ -14,7 +14,7 @@ import { discoverEndpoints } from "../net/srv-endpoints.ts";
 import { selfCertFiles } from "../net/tls/auto-tls.ts";
 import { commonNameOf } from "../net/tls/certificate-checks.ts";
 import type { TlsOptions } from "../net/tls/options.ts";
-import { readCredentials } from "../net/tls/read-credentials.ts";
+import { readTlsFile } from "../net/tls/read-tls-file.ts";
 
 const DEFAULT_LISTEN_ADDRESS = "127.0.0.1:23790";
 const DEFAULT_ENDPOINT = "127.0.0.1:2379";
@@ -110,7 +110,7 @@ function clientTlsFlags(
     }
     if (cert.value === "" && ca.value === "" && !skipVerify.value) return undefined;
     if (cert.value !== "") rejectCommonName(cert.value);
-    const file = (path: string) => (path === "" ? undefined : () => readCredentials(path));
+    const file = (path: string) => (path === "" ? undefined : () => readTlsFile(path));
     const files = { cert: file(cert.value), key: file(key.value), ca: file(ca.value) };
     const tls = { ...files, rejectUnauthorized: !skipVerify.value };
     // Fail at startup on unusable files, rather than on every later connection.
@@ -129,7 +129,7 @@ function clientTlsFlags(
  * proxy's clients as that user.
  */
 function rejectCommonName(certFile: string): void {
-  const name = commonNameOf(new (nodeCrypto().X509Certificate)(readCredentials(certFile)));
+  const name = commonNameOf(new (nodeCrypto().X509Certificate)(readTlsFile(certFile)));
   if (name !== "") throw new Error(`cert has non empty Common Name (${name}): ${certFile}`);
 }
 
@@ -160,14 +160,14 @@ function listenerTlsFlags(
     "allowed cipher suites, named as in Go's crypto/tls",
   );
   return async (log, address) => {
-    const rules = {
+    const tlsSettings = {
       trustedCaFile: trustedCaFile.value,
       crlFile: crlFile.value,
       minVersion: minVersion.value,
       maxVersion: maxVersion.value,
       cipherSuites: cipherSuites.value,
     };
-    const problem = checkTls(rules);
+    const problem = checkTls(tlsSettings);
     if (problem !== undefined) throw new Error(problem);
     if (isAutomatic.value && validity.value === 0n) {
       throw new Error("selfSignedCertValidity is invalid,it should be greater than 0");
@@ -176,7 +176,7 @@ function listenerTlsFlags(
       log.warn("--client-crl-file has no effect, because --trusted-ca-file is not set");
     }
     if (certFile.value !== "" || keyFile.value !== "") {
-      return { certFile: certFile.value, keyFile: keyFile.value, ...rules };
+      return { certFile: certFile.value, keyFile: keyFile.value, ...tlsSettings };
     }
     if (!isAutomatic.value) {
       if (trustedCaFile.value !== "") {
@@ -200,7 +200,7 @@ function listenerTlsFlags(
       clock: new SystemClock(),
       log,
     });
-    return { ...files, ...rules };
+    return { ...files, ...tlsSettings };
   };
 }
 
@@ -316,9 +316,9 @@ With --namespace, clients are transparently confined to the keys under a prefix.
     const findMembers = endpointFlags(flags);
     const membersTls = clientTlsFlags(flags);
     const serverTls = listenerTlsFlags(flags);
-    const resolver = resolverFlags(flags);
-    const service = serviceFlags(flags);
-    const connections = connectionFlags(flags);
+    const resolverOptions = resolverFlags(flags);
+    const serviceOptions = serviceFlags(flags);
+    const connectionOptions = connectionFlags(flags);
     const address = flags.string(
       "listen-addr",
       DEFAULT_LISTEN_ADDRESS,
@@ -332,7 +332,7 @@ With --namespace, clients are transparently confined to the keys under a prefix.
     );
     const isDebug = flags.boolean("debug", false, "enable debug logging");
     return async ({ log, ready }) => {
-      const registration = resolver(advertised.value);
+      const registration = resolverOptions(advertised.value);
       const logger = log(isDebug.value ? "debug" : "info");
       const { GrpcProxy } = await import("./grpc-proxy.ts");
       const endpoints = await findMembers();
@@ -343,8 +343,8 @@ With --namespace, clients are transparently confined to the keys under a prefix.
         tls: await serverTls(logger, address.value),
         advertisedUrl: advertised.value,
         ...registration,
-        ...(await service()),
-        ...connections(),
+        ...(await serviceOptions()),
+        ...connectionOptions(),
       });
       await proxy.serve(address.value, metrics.value);
       logger.info("started gRPC proxy", { address: address.value });

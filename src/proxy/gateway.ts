@@ -94,24 +94,24 @@ export class Gateway {
     const others = untried.filter((candidate) => candidate !== target);
     // Keep dialing even if the client disconnects, so that a dead host is detected even when
     // clients have short timeouts. The last target has no dial timeout.
-    const member = this.#connect(target, { hasTimeout: others.length > 0 });
+    const upstream = this.#connect(target, { hasTimeout: others.length > 0 });
     const failOver = (error: Error): void => {
       this.#deactivate(target, error);
       this.#forward(client, others);
     };
-    member.once("error", failOver);
-    member.once("connect", () => {
-      member.off("error", failOver);
+    upstream.once("error", failOver);
+    upstream.once("connect", () => {
+      upstream.off("error", failOver);
       if (client.destroyed) {
-        member.destroy();
+        upstream.destroy();
         return;
       }
-      member.once("error", (error: NodeJS.ErrnoException) => {
+      upstream.once("error", (error: NodeJS.ErrnoException) => {
         if (error.code === "ETIMEDOUT") this.#deactivate(target, error);
       });
-      client.once("close", () => member.destroy());
-      member.once("close", () => client.destroy());
-      client.pipe(member).pipe(client);
+      client.once("close", () => upstream.destroy());
+      upstream.once("close", () => client.destroy());
+      client.pipe(upstream).pipe(client);
     });
   }
 
@@ -125,11 +125,11 @@ export class Gateway {
   #retryAll(): void {
     for (const target of this.#targets) {
       if (!target.isDown) continue;
-      const member = this.#connect(target, { hasTimeout: true });
-      member.once("connect", () => {
+      const upstream = this.#connect(target, { hasTimeout: true });
+      upstream.once("connect", () => {
         target.isDown = false;
         this.#options.log.info("activated endpoint", { address: target.address });
-        member.destroy();
+        upstream.destroy();
       });
     }
   }

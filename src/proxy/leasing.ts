@@ -237,7 +237,7 @@ export class Leasing {
         const response = await this.#kv.txn(
           {
             compare: written.map((item, index) =>
-              this.#noNewerLeasingKey(item, createRevisions[index]! + 1),
+              this.#leasingKeysCreatedBefore(item, createRevisions[index]! + 1),
             ),
             success: [request],
             failure: written.map((item) => ({ requestRange: this.#leasingKeysOf(item) })),
@@ -281,7 +281,7 @@ export class Leasing {
   }
 
   /** Returns a compare that holds if the range's leasing keys all predate `createRevision`. */
-  #noNewerLeasingKey(written: WriteRange, createRevision: number): CompareInit {
+  #leasingKeysCreatedBefore(written: WriteRange, createRevision: number): CompareInit {
     const { LESS } = CompareResult;
     const { CREATE } = CompareTarget;
     return { result: LESS, target: CREATE, createRevision, ...this.#leasingKeysOf(written) };

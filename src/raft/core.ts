@@ -103,7 +103,7 @@ export class Core {
   voteRetries = 0;
   reads: ReadQueue = newReadQueue();
   /** Requests that arrived before this leader had committed an entry of its own term. */
-  pendingReads: ReadRequest[] = [];
+  deferredReads: ReadRequest[] = [];
 
   /**
    * The configuration that was replaced by an incoming snapshot, retained until the snapshot is

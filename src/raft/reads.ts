@@ -33,10 +33,10 @@ export function requestRead(core: Core, from: bigint, context: Uint8Array): void
   const request: ReadRequest = { from, context, index: core.log.commit };
   if (hasCommittedInTerm(core)) {
     confirmOrEnqueue(core, request);
-  } else if (core.pendingReads.length < MAX_WAITING_READS) {
+  } else if (core.deferredReads.length < MAX_WAITING_READS) {
     // Until it commits an entry in its own term, a leader's commit index may be stale. That
     // includes a single voter after a restart, because the commit index is not synced to disk.
-    core.pendingReads.push(request);
+    core.deferredReads.push(request);
   }
 }
 
@@ -58,10 +58,10 @@ function confirmOrEnqueue(core: Core, request: ReadRequest): void {
 }
 
 /** Resumes the requests that were waiting for the leader's first commit in its term. */
-export function releasePendingReads(core: Core): void {
-  if (core.pendingReads.length === 0 || !hasCommittedInTerm(core)) return;
-  const requests = core.pendingReads;
-  core.pendingReads = [];
+export function resumeDeferredReads(core: Core): void {
+  if (core.deferredReads.length === 0 || !hasCommittedInTerm(core)) return;
+  const requests = core.deferredReads;
+  core.deferredReads = [];
   for (const request of requests) {
     request.index = core.log.commit;
     confirmOrEnqueue(core, request);

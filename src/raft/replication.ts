@@ -17,7 +17,7 @@ import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
 import { type Core, messageTo } from "./core.ts";
 import { payloadBytes, UNKNOWN_TERM } from "./log.ts";
 import type { Progress } from "./progress.ts";
-import { releasePendingReads } from "./reads.ts";
+import { resumeDeferredReads } from "./reads.ts";
 
 /**
  * The number of election timeouts without a response (30 s by default) after which a member is
@@ -130,6 +130,6 @@ export function advanceCommit(core: Core): void {
   const index = core.tracker.committed();
   if (index <= core.log.commit || !core.log.matches(index, core.term)) return;
   core.log.commitTo(index);
-  releasePendingReads(core);
+  resumeDeferredReads(core);
   core.appendsPending = true;
 }

@@ -130,7 +130,7 @@ export class WatchScheduler {
    * Runs one delivery step, records its latency and returns the number of responses. The time is
    * divided evenly among the responses, because reading the clock for each would be too expensive.
    */
-  #runStep(method: "flush" | "continueDelivery" | "step", beganMs: number): number {
+  #runStep(method: "flush" | "continueDelivery" | "continueCatchUp", beganMs: number): number {
     const store = this.#store;
     const { eventsSent, responsesSent } = store;
     store[method]();
@@ -197,7 +197,7 @@ export class WatchScheduler {
     if (this.#isStopped || !store.hasCatchUpWork) return;
     stallMeter.label("history for watchers");
     const beganMs = this.#clock.monotonicMs();
-    this.#runStep("step", beganMs);
+    this.#runStep("continueCatchUp", beganMs);
     if (!store.hasCatchUpWork) return;
     const tookMs = this.#clock.monotonicMs() - beganMs;
     this.#isCatchUpScheduled = true;

@@ -27,7 +27,7 @@ import type { Method, UnaryCall } from "../../wire/rpc.ts";
 import { unary } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "../common/context.ts";
-import { runForCall } from "../common/run-for-call.ts";
+import { runJobForCall } from "../common/run-for-call.ts";
 import {
   afterReadBarrier,
   ProposalWaiter,
@@ -226,7 +226,7 @@ function sendSorted(listCall: ListCall, names: readonly string[]): void {
     return compareUtf8(left, right);
   };
   const sort = new IncrementalSort(names.length, compare, budget);
-  runForCall(listCall.member, listCall.call, listCall.method, sort, () => {
+  runJobForCall(listCall.member, listCall.call, listCall.method, sort, () => {
     const sorted = Array.from(sort.order, (index) => names[index]!);
     sendNames(listCall, sorted);
   });
@@ -266,5 +266,5 @@ function sendList<Item extends { readonly length: number }>(
     sizeBytes += chunk.length;
     return next === items.length;
   };
-  runForCall(member, call, method, { step }, () => sendChunks(call, chunks, sizeBytes));
+  runJobForCall(member, call, method, { step }, () => sendChunks(call, chunks, sizeBytes));
 }

@@ -1,5 +1,5 @@
-// Runs long work for an RPC in time slices on the member's `JobQueue`. `runForCall` ties the job to
-// the call: it handles cancellation and errors, waits for database pages to be prefetched, and
+// Runs long work for an RPC in time slices on the member's `JobQueue`. `runJobForCall` ties the job
+// to the call: it handles cancellation and errors, waits for database pages to be prefetched, and
 // applies the response memory limit.
 
 import type { Job } from "../../base/job.ts";
@@ -34,7 +34,7 @@ interface ClosableJob extends Job {
  * Runs `job` to completion and then calls `done`, possibly synchronously. `done` is not called if
  * the client cancels the call or a step throws. An exception fails the call.
  */
-export function runForCall(
+export function runJobForCall(
   member: ServiceContext,
   call: FailableCall,
   method: string,

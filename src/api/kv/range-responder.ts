@@ -22,7 +22,7 @@ import {
   writeRangeResponseTail,
 } from "../../wire/kv-responses.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
-import { runForCall } from "../common/run-for-call.ts";
+import { runJobForCall } from "../common/run-for-call.ts";
 import { failWith, MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
 
@@ -93,7 +93,7 @@ export class RangeResponder {
     const result = this.#result;
     const reader = openRange(this.#member.mvcc, bytes, view, result);
     const job = new RangeJob(reader, result, KEYS_PER_STEP);
-    runForCall(this.#member, this.#call, METHOD, job, () => this.#send());
+    runJobForCall(this.#member, this.#call, METHOD, job, () => this.#send());
   }
 
   #send(): void {

@@ -28,7 +28,7 @@ import { PutView, RangeView, viewPut, viewRange } from "../../wire/kv-requests.t
 import { Reader } from "../../wire/protobuf/reader.ts";
 import type { UnaryCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { runForCall } from "../common/run-for-call.ts";
+import { runJobForCall } from "../common/run-for-call.ts";
 import { checkResponseSize, MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import { failWrite, type KvBackend } from "./backend.ts";
 import { checkPut, checkRange, checkRangeView } from "./validate.ts";
@@ -334,9 +334,9 @@ export function fastPathTxnCost(
       r.at += length;
       compares++;
     } else if (tag === SUCCESS_TAG || tag === FAILURE_TAG) {
-      const outer = r.enter();
+      const outerEnd = r.enter();
       if (!isFastPathOp(r, tag === SUCCESS_TAG ? success : failure)) return -1;
-      r.leave(outer);
+      r.leave(outerEnd);
     } else return -1;
   }
   if (success.puts + failure.puts === 0) return -1;
@@ -385,7 +385,7 @@ function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
 function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   const { mvcc } = member;
   const startedMs = member.clock.monotonicMs();
-  const record = (sizeBytes: number): void => {
+  const recordStats = (sizeBytes: number): void => {
     const durationMs = member.clock.monotonicMs() - startedMs;
     member.activity.finishRead(call.clientInfo, {
       method: METHOD,
@@ -397,7 +397,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   const job = new TxnJob(mvcc, member.leaseExists, bytes, 0, bytes.length, READ_ONLY_OPTIONS);
   const respond = (): void => {
     if (job.result instanceof RpcError) call.fail(job.result);
-    else sendTxn(member, call, job.result, record);
+    else sendTxn(member, call, job.result, recordStats);
   };
   if (job.step()) {
     respond();
@@ -417,7 +417,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
       mvcc.pins.remove(compactRevision);
     },
   };
-  runForCall(member, call, METHOD, pinnedJob, respond);
+  runJobForCall(member, call, METHOD, pinnedJob, respond);
 }
 
 const tooLarge = new RpcError(
@@ -451,10 +451,10 @@ function sendTxn(
     onSent(headBytes + body.sizeBytes);
     return;
   }
-  runForCall(member, call, METHOD, { step: () => body.measureStep() }, () => {
+  runJobForCall(member, call, METHOD, { step: () => body.measureStep() }, () => {
     const sizeBytes = headBytes + body.sizeBytes;
     if (!checkResponseSize(call, sizeBytes)) return;
-    runForCall(member, call, METHOD, body, () => {
+    runJobForCall(member, call, METHOD, body, () => {
       const head = new Uint8Array(headBytes);
       header.write(head, 0, result.revision, term);
       sendChunks(call, [head, ...body.chunks], sizeBytes);

@@ -29,7 +29,7 @@ import { sizeBig, sizeNumber, writeBig, writeNumber } from "../../wire/protobuf/
 import type { StreamCall, StreamHandler } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { hasElectionTimeoutElapsed } from "../common/context.ts";
-import { runForCall } from "../common/run-for-call.ts";
+import { runJobForCall } from "../common/run-for-call.ts";
 import type { Lessor } from "./lessor.ts";
 
 const ID_TAG = 2 << 3;
@@ -189,7 +189,7 @@ export class KeepAliveCall implements StreamHandler {
    */
   #checkKeys(job: LeaseCheckJob): void {
     this.#isCheckingKeys = true;
-    runForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, job, () => {
+    runJobForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, job, () => {
       this.#restart(({ result }) => result instanceof LeaseCheckJob);
       this.#isCheckingKeys = false;
       this.#pump();

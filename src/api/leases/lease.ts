@@ -30,7 +30,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { sizeBig, sizeDelimited, writeBig, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { runForCall } from "../common/run-for-call.ts";
+import { runJobForCall } from "../common/run-for-call.ts";
 import { type Encoder, ProposalWaiter, send, sendHeadAndRest, unaryRpc } from "../common/send.ts";
 import { type AdmittedGrant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
@@ -195,7 +195,7 @@ function sendTimeToLive(
   }
   const keys = new LeaseKeysEncoder(member.mvcc.index, lease, /* headBytes */ 0);
   const job = { step: () => keys.step() };
-  runForCall(member, call, Paths.Lease.LeaseTimeToLive, job, () => {
+  runJobForCall(member, call, Paths.Lease.LeaseTimeToLive, job, () => {
     sendHeadAndRest(call, encodeLeaseTimeToLiveResponse(response), keys.bytes);
   });
 }
@@ -230,7 +230,7 @@ function listLeases(member: Lessor, call: UnaryCall): void {
   const list = new LeaseList(member.leases, (lease) => leaseClock.expiryMs(lease));
   const method = Paths.Lease.LeaseLeases;
   checkReadable(member, call, method, member.leases.all(), () => {
-    runForCall(member, call, method, list, () => {
+    runJobForCall(member, call, method, list, () => {
       sendHeadAndRest(
         call,
         encodeLeaseLeasesResponse({ header: member.headers.encode() }),
@@ -265,7 +265,7 @@ function checkReadable(
     }
     return false;
   };
-  runForCall(member, call, method, { step }, () => {
+  runJobForCall(member, call, method, { step }, () => {
     if (rejection === null) then();
     else call.fail(rejection);
   });

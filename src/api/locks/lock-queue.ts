@@ -47,7 +47,7 @@ import {
 import type { Caller, Method, UnaryCall } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { hasElectionTimeoutElapsed, type ServiceContext } from "../common/context.ts";
-import { type FailableCall, runForCall } from "../common/run-for-call.ts";
+import { type FailableCall, runJobForCall } from "../common/run-for-call.ts";
 import { unaryRpc } from "../common/send.ts";
 
 /** What the Lock and Election services need from the member. */
@@ -479,7 +479,7 @@ export function searchQueue(
   const result = new RangeResult();
   const reader = openRange(mvcc, bytes, view, result, mvcc.currentRevision);
   const job = { step: () => reader.step(KEYS_PER_STEP), close: () => reader.close() };
-  runForCall(member, call, "lock queue search", job, () => {
+  runJobForCall(member, call, "lock queue search", job, () => {
     then(result.kvs.count === 0 ? undefined : queueKey(result.kvs.at(0)));
   });
 }

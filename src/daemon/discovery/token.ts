@@ -14,7 +14,7 @@ import { Client } from "../../client/rpc/client.ts";
 import { errorText } from "../../client/rpc/error-text.ts";
 import { prefixEnd } from "../../client/rpc/key-range.ts";
 import type { Clock } from "../../io/io.ts";
-import { readCredentials } from "../../net/tls/read-credentials.ts";
+import { readTlsFile } from "../../net/tls/read-tls-file.ts";
 import { idText } from "../../state/members.ts";
 import { EventType, type KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
@@ -204,7 +204,7 @@ class Discovery {
 function connect(config: DiscoveryConfig): Client {
   const { certFile, keyFile, trustedCaFile, insecureSkipVerify, insecureTransport } = config;
   const file = (path: string): Uint8Array | undefined =>
-    path === "" ? undefined : readCredentials(path);
+    path === "" ? undefined : readTlsFile(path);
   const isSecure =
     certFile !== "" || trustedCaFile !== "" || insecureSkipVerify || !insecureTransport;
   const colon = config.user.indexOf(":");

@@ -295,7 +295,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#account.setLongLivedBytes(this.#reader.headMemoryBytes);
     const unreadBytes = this.#pendingInput.length + this.#reader.bufferBytes;
     const heldBytes = this.socket.writableLength + unreadBytes;
-    this.#account.charge(heldBytes - this.#account.heldBytes);
+    this.#account.charge(heldBytes - this.#account.chargedBytes);
   }
 
   /**
@@ -310,7 +310,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
     this.#isClosed = this.#isHijacked = true;
     this.#exchange = null;
     // The new owner of the socket still refers to the request, so its headers stay charged.
-    this.#account.charge(-this.#account.heldBytes);
+    this.#account.charge(-this.#account.chargedBytes);
     this.#account.setLongLivedBytes(this.#reader.headMemoryBytes);
     socket.once("close", () => this.#account.close());
     this.#owner.onClosed(this);

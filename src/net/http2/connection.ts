@@ -206,7 +206,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
   evict(untilMs: number): void {
     // Resetting streams frees neither unfinished frames nor output that is queued in the socket. So
     // close the connection if it has no streams, or if that output is most of its memory.
-    if (this.#streams.size === 0 || this.#backlogBytes * 2 > this.#account.heldBytes)
+    if (this.#streams.size === 0 || this.#backlogBytes * 2 > this.#account.chargedBytes)
       this.destroy();
     else {
       this.#streams.evict(untilMs);

@@ -185,7 +185,8 @@ export class OpenStreams implements StreamConnection {
   /** Resets the largest streams until half of the memory is freed or `untilMs` is reached. */
   evict(untilMs: number): void {
     const streams = this.table.all();
-    const thresholdBytes = (this.account.heldBytes + this.#extraHeaderBytes) / streams.length / 2;
+    const thresholdBytes =
+      (this.account.chargedBytes + this.#extraHeaderBytes) / streams.length / 2;
     for (const stream of streams) {
       // The threshold is half of the average per stream, so the streams that are skipped here
       // together hold less than half of the memory.

@@ -87,14 +87,14 @@ export class Outbox {
   }
 
   /**
-   * Batches items under one timer. `delayMs` after the first item was added, the timer calls `end`
-   * for every item.
+   * Batches items under one timer. `delayMs` after the first item was added, the timer calls
+   * `onTimeout` for every item.
    */
-  #addToTimedBatch<T>(waiting: T[], item: T, delayMs: number, end: (item: T) => void): void {
+  #addToTimedBatch<T>(waiting: T[], item: T, delayMs: number, onTimeout: (item: T) => void): void {
     waiting.push(item);
     if (waiting.length > 1) return;
     this.clock.after(delayMs, () => {
-      for (const item of waiting.splice(0)) end(item);
+      for (const item of waiting.splice(0)) onTimeout(item);
     });
   }
 

@@ -46,7 +46,7 @@ export class RequestBodies {
     exchange.body = {
       onData: (chunk) => {
         if (isDone) return;
-        if (account.heldBytes + chunk.length <= maxBytes) {
+        if (account.chargedBytes + chunk.length <= maxBytes) {
           account.charge(chunk.length);
           input.append(chunk);
         } else reject("http: request body too large");

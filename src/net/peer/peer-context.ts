@@ -31,7 +31,7 @@ export interface PeerContext {
   readonly log: Logger;
   readonly metrics: PeerMetrics;
   readonly timeouts: PeerTimeouts;
-  readonly pool: OutputBufferPool;
+  readonly bufferPool: OutputBufferPool;
   readonly client: HttpClient;
   /** The local member's identity, and its handlers for incoming traffic. */
   readonly local: PeerHandlers;

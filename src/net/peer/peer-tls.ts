@@ -12,7 +12,7 @@ import { TlsAcceptor } from "../tls/acceptor.ts";
 import { allowlistError, allowsClientAuth, hostnameError } from "../tls/certificate-checks.ts";
 import { HandshakeQueue } from "../tls/handshake-queue.ts";
 import { requiresClientCertificate, type TlsOptions } from "../tls/options.ts";
-import { readCredentials } from "../tls/read-credentials.ts";
+import { readTlsFile } from "../tls/read-tls-file.ts";
 import { verificationError } from "../tls/tls-error-text.ts";
 import { ReloadingTlsContext } from "../tls/watched-files.ts";
 
@@ -28,7 +28,7 @@ export interface PeerTlsDeps {
  * otherwise appear only in their logs.
  */
 function warnIfNotClientAuth({ certFile }: PeerTlsOptions, log: Logger): void {
-  if (allowsClientAuth(new X509Certificate(readCredentials(certFile)))) return;
+  if (allowsClientAuth(new X509Certificate(readTlsFile(certFile)))) return;
   const reason = "its extended key usage lacks clientAuth";
   const fields = { "cert-file": certFile, reason };
   log.warn("other members will reject this member's certificate", fields);

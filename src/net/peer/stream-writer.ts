@@ -150,7 +150,7 @@ class Link {
   ) {
     this.#socket = socket;
     this.#encoder = encoder;
-    this.#output = new ChunkedOutput(socket, context.pool);
+    this.#output = new ChunkedOutput(socket, context.bufferPool);
     this.#closeTimeoutMs = context.timeouts.writeMs;
     // Disable the HTTP request timeouts. `tick` detects a peer that does not read.
     socket.setTimeout(0);

@@ -109,7 +109,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       localId,
       metrics: this.metrics,
       timeouts: this.#timeouts,
-      pool: new OutputBufferPool(),
+      bufferPool: new OutputBufferPool(),
       client: this.#client,
       local: handlers,
       requestHeaders: () => peerRequestHeaders(handlers),

@@ -31,7 +31,7 @@ import { ClientHello } from "./client-hello.ts";
 import type { HandshakeQueue } from "./handshake-queue.ts";
 import { writeLargeBuffersSeparately } from "./large-writes.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
-import { readCredentials } from "./read-credentials.ts";
+import { readTlsFile } from "./read-tls-file.ts";
 import { chainErrorText, tlsErrorText, verificationError } from "./tls-error-text.ts";
 import { ReloadingTlsContext, WatchedFiles } from "./watched-files.ts";
 
@@ -323,7 +323,7 @@ function watchRevocationList(
   log: Logger,
 ): WatchedFiles<RevocationList | undefined> {
   const read = (): RevocationList | undefined =>
-    crlFile === "" ? undefined : new RevocationList(readCredentials(crlFile));
+    crlFile === "" ? undefined : new RevocationList(readTlsFile(crlFile));
   return new WatchedFiles([crlFile], read, (error) =>
     log.warn("failed to read certificate revocation list", { "crl-file": crlFile, error }),
   );

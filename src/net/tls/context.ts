@@ -5,7 +5,7 @@ import type { SecureContext, SecureContextOptions } from "node:tls";
 import { nodeTls } from "../lazy-node.ts";
 import { RevocationList } from "./certificate-checks.ts";
 import { checkOptions, requiresClientCertificate, type TlsOptions } from "./options.ts";
-import { readCredentials } from "./read-credentials.ts";
+import { readTlsFile } from "./read-tls-file.ts";
 
 /** The last line of a PEM block. */
 const PEM_END = /-----END [A-Z0-9 ]+-----/;
@@ -31,7 +31,7 @@ export function checkTlsFiles(tls: TlsOptions): void {
     checkPair(contextOptions(pair, /* verifiesRemote */ false), clientCertFile, clientKeyFile);
   }
   // The constructor throws if the file cannot be parsed.
-  if (crlFile !== "") new RevocationList(readCredentials(crlFile));
+  if (crlFile !== "") new RevocationList(readTlsFile(crlFile));
 }
 
 function checkPair(options: ContextOptions, certFile: string, keyFile: string): void {
@@ -98,7 +98,7 @@ function withFileNames(certFile: string, keyFile: string, use: () => void): void
 
 /** Reads a PEM file and rejects it if it is partially written, which OpenSSL would not notice. */
 function readPem(path: string): Buffer {
-  const content = readCredentials(path);
+  const content = readTlsFile(path);
   const text = content.toString("latin1");
   const isComplete = text.split("-----BEGIN ").length === text.split(PEM_END).length;
   if (!isComplete) throw new Error(`incomplete PEM data in ${path}`);
@@ -161,7 +161,7 @@ export function systemCas(): Buffer | undefined {
   const chosen = process.env["SSL_CERT_FILE"] ?? "";
   for (const path of chosen === "" ? SYSTEM_CA_PATHS : [chosen]) {
     try {
-      return readCredentials(path);
+      return readTlsFile(path);
     } catch {
       // Try the next location.
     }

@@ -14,7 +14,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import type { TlsOptions } from "./options.ts";
-import { readCredentials } from "./read-credentials.ts";
+import { readTlsFile } from "./read-tls-file.ts";
 import { WatchedFiles } from "./watched-files.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -205,7 +205,7 @@ export class ExpiryWatch {
 
 function watchFile(path: string): PemFile {
   const read = (): X509Certificate[] =>
-    (readCredentials(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? []).map(
+    (readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? []).map(
       (pem) => new X509Certificate(pem),
     );
   return { path, certificates: new WatchedFiles([path], read, () => {}) };

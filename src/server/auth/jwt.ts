@@ -98,14 +98,14 @@ export class JwtTokens {
     // Another program may have issued the token. Without an `exp` claim it never expires, as in
     // etcd.
     const { username, revision, exp = Infinity, nbf = 0 } = decode(claims) ?? {};
-    if (typeof username !== "string" || !isCounter(revision)) return undefined;
+    if (typeof username !== "string" || !isNonNegativeInteger(revision)) return undefined;
     if (typeof exp !== "number" || typeof nbf !== "number") return undefined;
     const authInfo = { username, authRevision: revision };
     return { authInfo, notBeforeMs: nbf * 1000, expiresMs: exp * 1000 };
   }
 }
 
-function isCounter(value: unknown): value is number {
+function isNonNegativeInteger(value: unknown): value is number {
   return Number.isSafeInteger(value) && (value as number) >= 0;
 }
 

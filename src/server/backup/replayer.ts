@@ -113,7 +113,7 @@ export class Replayer {
     if (entry.type === EntryType.Normal) {
       const outcome = apply(state, index, term, entry.data);
       while (outcome.continuation !== null && !applyNextPart(state, outcome))
-        await this.#prefetch();
+        await this.#waitForPages();
     } else {
       state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
     }
@@ -125,7 +125,7 @@ export class Replayer {
     // Without compaction, a day of history might not fit in memory or within the quota.
     while (state.compaction.current !== undefined) {
       state.compaction.step();
-      await this.#prefetch();
+      await this.#waitForPages();
       if (this.#backend.isOverloaded) await this.#commit();
     }
     if (this.#backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) await this.#commit();
@@ -163,7 +163,7 @@ export class Replayer {
   }
 
   /** Waits until the pages that the last step needed have been read from disk. */
-  #prefetch(): Promise<void> {
+  #waitForPages(): Promise<void> {
     return new Promise((resolve) => this.#backend.afterPrefetch(resolve, /* isUrgent */ true));
   }
 

@@ -233,7 +233,7 @@ const MIN_REWRITES = 1000;
  */
 const RECENT_REVISIONS_RATIO = 0.05;
 const MAX_REWRITTEN_KEYS = 5;
-const MIN_LOCK_ROUNDS = 100;
+const MIN_LOCK_ATTEMPTS = 100;
 /** A prefix is a polled lock only if at most this fraction of its created keys still exists. */
 const MAX_REMAINING_LOCKS_RATIO = 0.1;
 const MIN_EMPTY_LEASES = 100;
@@ -329,12 +329,12 @@ function prefixPatterns({ space, consecutiveGrowthMinutes }: PatternInput): Find
 }
 
 function isPolledLock(counterOf: (column: number) => number): boolean {
-  const rounds = counterOf(Column.LockCreates);
+  const lockAttempts = counterOf(Column.LockCreates);
   return (
-    rounds >= MIN_LOCK_ROUNDS &&
-    rounds >= 0.5 * counterOf(Column.Creates) &&
+    lockAttempts >= MIN_LOCK_ATTEMPTS &&
+    lockAttempts >= 0.5 * counterOf(Column.Creates) &&
     counterOf(Column.Deletes) >= (1 - MAX_REMAINING_LOCKS_RATIO) * counterOf(Column.Creates) &&
-    counterOf(Column.Keys) <= MAX_REMAINING_LOCKS_RATIO * rounds
+    counterOf(Column.Keys) <= MAX_REMAINING_LOCKS_RATIO * lockAttempts
   );
 }
 

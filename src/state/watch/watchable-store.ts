@@ -40,7 +40,7 @@ interface WatchableStoreDeps {
   readonly term: () => number;
   /** Larger responses are split for watchers that allow it. */
   readonly fragmentBytes: number;
-  /** Called when there is work for `continueDelivery` or `step`. */
+  /** Called when there is work for `continueDelivery` or `continueCatchUp`. */
   readonly onWork: () => void;
   /**
    * Called with the next revision of an unsynced watcher that is removed, because its client is
@@ -128,7 +128,7 @@ export class WatchableStore {
     return this.#synced.sentRevision;
   }
 
-  /** True if `step` has work to do. */
+  /** True if `continueCatchUp` has work to do. */
   get hasCatchUpWork(): boolean {
     return this.#catchUp.hasWork || this.#closedStreams.size > 0;
   }
@@ -140,7 +140,10 @@ export class WatchableStore {
     return stream;
   }
 
-  /** Closes a stream whose client has disconnected. `step` removes its watchers incrementally. */
+  /**
+   * Closes a stream whose client has disconnected. `continueCatchUp` removes its watchers
+   * incrementally.
+   */
   closeStream(stream: WatchStream): void {
     if (stream.isClosed) return;
     stream.isClosed = true;
@@ -306,7 +309,7 @@ export class WatchableStore {
   /**
    * Removes watchers of closed streams, or sends the next part of the history to unsynced watchers.
    */
-  step(): void {
+  continueCatchUp(): void {
     if (this.#closedStreams.size > 0) {
       this.#removeClosedWatchers();
       return;

@@ -175,7 +175,7 @@ class Mirror {
 }
 
 /** Periodically prints the number of keys copied, until the mirror stops. */
-async function report(session: CtlSession, mirror: Mirror): Promise<void> {
+async function reportPeriodically(session: CtlSession, mirror: Mirror): Promise<void> {
   for (;;) {
     await session.deps.sleep(REPORT_MS);
     if (mirror.isStopped) return;
@@ -200,7 +200,7 @@ The number of keys copied so far is printed every 30 seconds.`,
       const options = await destinationOptions(session, flags, endpoint);
       const destination = await session.openClient(options, /* loggerName */ "etcd-client");
       const mirror = new Mirror(await session.client(), destination, flags);
-      report(session, mirror);
+      reportPeriodically(session, mirror);
       try {
         const skipsSync = skipsInitialSync(flags);
         await mirror.follow(skipsSync ? Number(flags.rev.value) : (await mirror.copy()) + 1);

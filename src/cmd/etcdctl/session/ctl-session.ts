@@ -15,7 +15,7 @@ import { failureLogger } from "../../../client/rpc/failure-logger.ts";
 import type { ClientTls } from "../../../net/grpc/client-tls.ts";
 import { discoverEndpoints } from "../../../net/srv-endpoints.ts";
 import { systemCas } from "../../../net/tls/context.ts";
-import { readCredentials } from "../../../net/tls/read-credentials.ts";
+import { readTlsFile } from "../../../net/tls/read-tls-file.ts";
 import { Code } from "../../../wire/status.ts";
 import type { Console, OutputChunk } from "../../common/console.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
@@ -309,7 +309,7 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
 /** @throws FileError */
 function readPem(path: string): Uint8Array {
   try {
-    return readCredentials(path);
+    return readTlsFile(path);
   } catch (error) {
     throw new FileError("open", path, error);
   }

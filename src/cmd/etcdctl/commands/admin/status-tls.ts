@@ -7,7 +7,7 @@ import { X509Certificate } from "node:crypto";
 import { connect } from "node:tls";
 import { parseEndpoint } from "../../../../client/rpc/dial.ts";
 import { PEM_CERTIFICATE_PATTERN } from "../../../../net/tls/certificate-checks.ts";
-import { readCredentials } from "../../../../net/tls/read-credentials.ts";
+import { readTlsFile } from "../../../../net/tls/read-tls-file.ts";
 
 const HANDSHAKE_TIMEOUT_MS = 2000;
 
@@ -128,7 +128,7 @@ function fetchCertificate(endpoint: string): Promise<X509Certificate | undefined
 
 function readCertificates(path: string): X509Certificate[] {
   if (path === "") return [];
-  const blocks = readCredentials(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
+  const blocks = readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
   return blocks.map((pem) => new X509Certificate(pem));
 }
 

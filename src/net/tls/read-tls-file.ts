@@ -9,7 +9,7 @@ const pipeContents = new Map<string, Buffer>();
  *
  * @throws Error if the file is unreadable
  */
-export function readCredentials(path: string): Buffer {
+export function readTlsFile(path: string): Buffer {
   const cached = pipeContents.get(path);
   if (cached !== undefined) return cached;
   const content = readFileSync(path);

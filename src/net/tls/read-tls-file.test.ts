@@ -4,8 +4,8 @@ import { test } from "node:test";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 
 test("a pipe can be read repeatedly", { skip: process.platform === "win32" }, () => {
-  const module = new URL("./read-credentials.ts", import.meta.url);
-  const script = `import { readCredentials as read } from "${module}";
+  const module = new URL("./read-tls-file.ts", import.meta.url);
+  const script = `import { readTlsFile as read } from "${module}";
     console.log(read("/dev/stdin") + "," + read("/dev/stdin"));`;
   const node = [process.execPath, ...TYPESCRIPT_ARGS, "--input-type=module", "-e", script];
   const { stdout } = spawnSync("sh", ["-c", 'printf pem | "$@"', "sh", ...node], {
