@@ -98,8 +98,8 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
       afterReadBarrier(member, call, () => runDowngrade(member, call, action, version));
     }),
     unaryRpc(Paths.Maintenance.MoveLeader, (call, { targetID }, respond) => {
+      // As in etcd, the response has no header.
       if (!member.isLeader()) call.fail(Errors.NotLeader);
-      // etcd sends no header here.
       else
         member.moveLeader(targetID, (error) => (error === null ? respond({}) : call.fail(error)));
     }),

@@ -4,6 +4,8 @@
 // page cache are synchronous, because a round trip to the pool costs more than the system call.
 // Files with the `durable` option are opened with O_DSYNC, because a write followed by fdatasync
 // would take two round trips, each of which waits a full event-loop iteration under load.
+//
+// Completion callbacks run through `stallMeter`, which times them to detect event-loop stalls.
 
 import * as fs from "node:fs";
 import { constants, devNull } from "node:os";

@@ -30,6 +30,7 @@ export function hasUnixDatagrams(): boolean {
 
 /**
  * Sends one datagram without waiting. `to` is a path, or an abstract name that begins with "@".
+ * The caller must first check `hasUnixDatagrams`, which loads the libc functions.
  * @throws Error with a `code`: EAGAIN when the receiver's queue is full
  */
 export function sendUnixDatagram(to: string, text: string): void {

@@ -625,6 +625,7 @@ function archiveMetrics(archiver: Archiver): Metric[] {
 
 function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean): Iterable<Sample> {
   const rows = prefixRows(mvcc.spaceUsage, "", PREFIX_DEPTH, /* scan */ undefined)!;
+  // The first row is for the empty prefix, so it covers all keys.
   const total = rows[0]!.sums[column]!;
   // A prefix at the deepest level reports the total of its subtree. To avoid double counting, a
   // shorter prefix reports only the keys that are directly under it.

@@ -1,6 +1,9 @@
 // A store's write operations. A write becomes a transaction if it is conditional or if the store
 // has a guard (a fencing condition that allows writes only while a lock is held). A write with a
 // TTL first obtains a lease.
+//
+// `Scope` (scope.ts) holds what all of a store's operations share: the connection, the key prefix
+// and the encoding of keys and values.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { Timer } from "../../io/io.ts";

@@ -30,6 +30,7 @@ export async function runEtcdctl(
   }
 }
 
+/** Environment variables that `etcdctl watch` reads although they match no flag. */
 const watchVariables = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 async function reportError(error: unknown, deps: CtlDeps): Promise<number> {
@@ -37,6 +38,7 @@ async function reportError(error: unknown, deps: CtlDeps): Promise<number> {
     if (error.text !== undefined) deps.console.err(`Error: ${error.text}\n`);
     return error.code;
   }
+  // These modules are imported lazily, so that commands that make no RPC do not load them.
   const { RpcError } = await import("../../wire/status.ts");
   if (!(error instanceof RpcError)) throw error;
   const { errorText } = await import("../../client/rpc/error-text.ts");

@@ -125,6 +125,7 @@ export async function prepareRestore(
  */
 function revisionBump({ bumpRevision, markCompacted }: RestoreFlags): number {
   const bump = Number(bumpRevision.value);
+  // The two flags must be given together.
   if (bump > 0 !== markCompacted.value) {
     // This is etcd's message, including the wrong name for --bump-revision.
     throw badArguments("--mark-compacted required if --revision-bump > 0");

@@ -14,6 +14,7 @@ async function findDeletedKeys(prefix: string, abort: AbortSignal) {
   const latest = new Map<string, Deletion>();
   let isTruncated = false;
   for await (const deletion of replayDeletions({ prefix }, abort)) {
+    // Reinsert the key, so that the map stays ordered by the time of deletion.
     latest.delete(deletion.key);
     latest.set(deletion.key, deletion);
     if (latest.size > MAX_DELETED_KEYS) {

@@ -36,6 +36,7 @@ const STANDARD_OUTPUTS = ["default", "stderr", "stdout"];
 /** @throws ParseError */
 export function parseRotation(json: string, outputs: readonly string[]): RotationConfig {
   if (outputs.filter((output) => !STANDARD_OUTPUTS.includes(output)).length !== 1) {
+    // This is etcd's message, including the wrong name for --log-rotation-config-json.
     throw new ParseError(
       "--log-outputs requires a single file path when --log-rotate-config-json is defined",
     );
@@ -206,6 +207,7 @@ export class RotatingFile {
 
 /** Compresses a file. The .gz name appears only when the file is complete. */
 async function compress(path: string): Promise<void> {
+  // Load zlib only when it is needed.
   const { createGzip } = createRequire(import.meta.url)("node:zlib") as typeof import("node:zlib");
   const partial = `${path}${GZIP_SUFFIX}.tmp`;
   const target = createWriteStream(partial, { mode: PERMISSIONS });

@@ -209,6 +209,7 @@ function requestClientInfo({ clientInfo, headers }: HttpExchange): ClientInfo {
     clientInfo.commonName,
     headers["user-agent"] ?? "",
   );
+  // Per-connection state is keyed by the connection's ClientInfo, not by this request's copy.
   info.connection = clientInfo;
   return info;
 }

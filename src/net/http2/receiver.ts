@@ -170,6 +170,7 @@ export class Http2Receiver {
       if (dataEnd < dataStart) throw protocolError("padding larger than the frame");
     }
     const isEnd = (flags & Flag.EndStream) !== 0;
+    // `remainingBodyBytes` is -1 if the request has no content-length.
     if (stream.remainingBodyBytes >= 0) {
       stream.remainingBodyBytes -= dataEnd - dataStart;
       if (stream.remainingBodyBytes < 0 || (isEnd && stream.remainingBodyBytes > 0)) {
@@ -379,8 +380,8 @@ export class Http2Receiver {
     if (length !== 4) throw sizeError("RST_STREAM");
     if (this.#isIdle(streamId)) throw protocolError("RST_STREAM on an idle stream");
     const stream = this.#streams.find(streamId);
-    // A reset counts toward the flood limit only if the stream has not had a response. Resetting is
-    // the normal way to end a watch, so it does not matter how long ago that response was sent.
+    // Resetting is the normal way to end a watch. A reset therefore counts toward the flood limit
+    // only if the server has never responded on the stream.
     const wasServed = stream?.headSent === true;
     if (stream !== undefined) this.#streams.remove(stream);
     if (!wasServed) this.#countReset();
@@ -398,11 +399,12 @@ export class Http2Receiver {
     }
   }
 
+  /** Reports whether the client has not opened this stream yet ("idle" in RFC 9113, 5.1). */
   #isIdle(streamId: number): boolean {
     return streamId > this.lastStreamId || (streamId & 1) === 0;
   }
 
-  /** Resets a stream that violated the protocol. */
+  /** Resets a stream because of a stream error, and counts the reset toward the flood limit. */
   #failStream(streamId: number, code: ErrorCode): void {
     this.#streams.reset(streamId, code);
     this.#countReset();

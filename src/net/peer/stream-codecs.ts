@@ -180,6 +180,7 @@ export class MsgAppEncoder implements StreamEncoder {
         at = next;
         continue;
       }
+      // Write the entry without its data, which follows as a separate buffer.
       output.length = writeEntryHead(entry, bytes, entryAt);
       writeLength(bytes, at, output.length - entryAt + data.length);
       size += output.length - start + data.length;

@@ -1,7 +1,7 @@
 // Searches and prunes the directory in which this member stores its continuous-backup segments,
-// which are files of archived Raft entries (segment.ts). A segment's name starts with its timeline,
-// the ID of one history of the cluster (a restore starts a new one), followed by its last Raft
-// index. The directory gains up to 21,600 files a day, so it is read in pages, and only as far as
+// which are files of archived Raft entries (segment.ts). A segment's name starts with its timeline
+// and its last Raft index. A timeline is the ID of one history of the cluster; a restore starts a
+// new one. The directory gains up to 21,600 files a day, so it is read in pages, and only as far as
 // necessary.
 
 import type { Done } from "../../io/io.ts";
@@ -48,6 +48,8 @@ export function pruneSegments(
   retained: readonly BackupFile[],
   done: Done,
 ): void {
+  // For each timeline, the Raft index of its oldest retained backup. A backup's `base` is its
+  // position in a timeline, if it has one.
   const oldestIndexes = new Map<string, number>();
   for (const { timeline, index } of retained.flatMap(({ base }) => base ?? [])) {
     oldestIndexes.set(timeline, Math.min(index, oldestIndexes.get(timeline) ?? index));

@@ -242,10 +242,7 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
 // query from the key index during the scan, and cache a result only if finding it required a long
 // search through the key's revisions.
 
-/**
- * A lookup in a key's history is cached if the number of nodes that it visited exceeds this
- * threshold.
- */
+/** A lookup is cached if it visited more than this number of revisions in the key's history. */
 const LONG_WALK_NODES = 64;
 
 export class KeepSet {

@@ -43,6 +43,7 @@ interface Notification {
 export class KeyListeners {
   readonly #exact = new Map<string, Set<KeyListener>>();
   readonly #ranges = new IntervalTree<Set<KeyListener>>();
+  /** A scratch array that `enqueue` reuses. */
   readonly #found: Set<KeyListener>[] = [];
   #queue: Notification[] = [];
   #queueHead = 0;

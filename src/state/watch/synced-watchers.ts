@@ -1,17 +1,17 @@
 // Delivers changes to synced watchers. As in etcd, a synced watcher receives changes as they are
 // applied, while an unsynced watcher has to catch up by reading history. Sending one change to
 // 100,000 watchers takes about 500 ms, so delivery is incremental. Changes applied in the meantime
-// are queued, which keeps the watchers synced. The fan-out matches events to watchers and sends the
-// responses.
+// are queued, so that the watchers can stay synced. The fan-out (fan-out.ts) indexes the watchers
+// by key, matches events to them and sends the responses.
 //
 //   changes ─ usually ───────────────► fan-out ──► responses, a few thousand per step
 //      └───── during a delivery ─► queue ──┘ ▲
 //                                            └─ watchers created during the delivery join here
 //
 // Invariant: all synced watchers share one position. They have been sent everything up to
-// `sentRevision`, except for the events pending in the fan-out (fan-out.ts). A watcher that is
-// created during a delivery is treated as a "future" watcher: it waits until its start revision is
-// the next revision to be delivered.
+// `sentRevision`, except for the events pending in the fan-out. A watcher that is created during a
+// delivery is treated as a "future" watcher: it waits until its start revision is the next revision
+// to be delivered.
 //
 // If the queue overflows, or a transaction has too many changes for `TxnChanges` to list, events
 // are dropped. All synced watchers then receive the events before the first dropped revision and
@@ -138,7 +138,10 @@ export class SyncedWatchers implements DeliveryGate {
     }
   }
 
-  /** Called after a snapshot has replaced the store, which was at `oldRevision`. */
+  /**
+   * Called after a snapshot has replaced the store, which was at `oldRevision`. The changes after
+   * that revision are treated as dropped events, so all synced watchers become unsynced.
+   */
   onStoreReplaced(oldRevision: number): void {
     if (!this.isDelivering) {
       this.isDelivering = true;
@@ -167,6 +170,7 @@ export class SyncedWatchers implements DeliveryGate {
         if (this.#watchersToUnsync !== undefined) return;
       }
       remaining = this.#admitFuture(remaining);
+      // More future watchers are due. They must join before any further events are offered.
       if (this.#future.firstRevision <= this.#offeredRevision + 1) continue;
       if (this.#offeredRevision === this.#mvcc.currentRevision) {
         this.isDelivering = false;

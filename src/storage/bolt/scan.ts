@@ -120,7 +120,10 @@ class ExtentReader {
     return this.#leaf(at, header);
   }
 
-  /** Returns how many pages to read for this child and those that follow it. */
+  /**
+   * Returns how many pages to read for this child and those that follow it. Also doubles the
+   * read-ahead for the next call.
+   */
   #runLength(parent: Page, index: number, id: number): number {
     let last = id;
     for (let at = index + 1; at < parent.count; at++) {

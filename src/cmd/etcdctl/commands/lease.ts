@@ -200,9 +200,8 @@ export const leaseList: CommandBody<CtlSession> = {
 };
 
 /**
- * Reproduces the error that etcd's etcdctl prints for `lease revoke -w protobuf`, because it cannot
- * encode that response. The message includes a pointer, for which we print the base address of Go's
- * heap.
+ * etcd's etcdctl cannot encode the response of `lease revoke -w protobuf`. This function reproduces
+ * its error. The message includes a pointer, for which we print the base address of Go's heap.
  */
 function protobufUnsupportedError({ header }: LeaseRevokeResponse): Exit {
   const dump = `&{{{} [] [] 0xc000000000} ${headerText(header)} [] 0}`;
