@@ -25,7 +25,7 @@ async function findDeletedKeys(prefix: string, abort: AbortSignal) {
   abort.throwIfAborted();
   const candidates = [...latest.values()].reverse();
   // With an empty range end, `readKeys` reads just that key.
-  const existing = await Promise.all(candidates.map(({ key }) => readKeys(key, "", 1)));
+  const existing = await Promise.all(candidates.map(({ key }) => readKeys(key, "", /* limit */ 1)));
   return { deletions: candidates.filter((_, i) => existing[i]!.length === 0), isTruncated };
 }
 

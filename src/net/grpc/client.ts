@@ -293,7 +293,14 @@ export class Channel implements Connection {
     const fail = (text: string): void =>
       this.#onFailure(session, this.#state === "ready" ? text : errorPrefix + text);
     socket.on("error", (error) =>
-      fail(dialErrorText(error, address, errorPrefix === "", this.#dialer?.errorText)),
+      fail(
+        dialErrorText(
+          error,
+          address,
+          /* isConnecting */ errorPrefix === "",
+          this.#dialer?.errorText,
+        ),
+      ),
     );
     socket.on("close", () => {
       fail("EOF");

@@ -194,7 +194,7 @@ export class SyncedWatchers implements DeliveryGate {
   #join(watcher: Watcher): void {
     assert(this.#fanOut.isEmpty, "watcher joined while older events were pending: ID", watcher.id);
     watcher.state = "synced";
-    this.#fanOut.index.add(watcher, /* since */ 0);
+    this.#fanOut.index.add(watcher, /* startRevision */ 0);
   }
 
   get #isQueueFull(): boolean {

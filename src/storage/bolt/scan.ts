@@ -52,7 +52,13 @@ export function scanBucket(
   visit: VisitEntry,
   memory: ScanMemory = freshMemory,
 ): boolean {
-  return scanPage(bucket.rootPage(), from, new ExtentReader(bucket.cache, memory), visit, 0);
+  return scanPage(
+    bucket.rootPage(),
+    from,
+    new ExtentReader(bucket.cache, memory),
+    visit,
+    /* depth */ 0,
+  );
 }
 
 function scanPage(
