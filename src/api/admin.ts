@@ -128,7 +128,7 @@ function usageResponse(
     findings: findings(member, mostWritten),
     dbSize: backend.sizeBytes,
     dbSizeInUse: backend.sizeInUseBytes,
-    dbSizeQuota: member.state.quota.quotaBytesOrZero,
+    dbSizeQuota: member.state.quota.reportedQuotaBytes,
     compactRevision: Math.max(0, mvcc.compactRevision),
   };
 }
@@ -255,7 +255,7 @@ function forecast(member: AdminDeps): ForecastResponseInit {
     windowMs: Math.round(rates.windowMs),
     dbSize: sizes.fileBytes,
     dbSizeInUse: sizes.inUseBytes,
-    dbSizeQuota: member.state.quota.quotaBytesOrZero,
+    dbSizeQuota: member.state.quota.reportedQuotaBytes,
     liveBytes: sizes.liveBytes,
     historyBytes: sizes.historyBytes,
     inUseBytesPerHour: perHour(rates.inUseBytesPerMs),

@@ -45,7 +45,7 @@ import {
 } from "./common/send.ts";
 
 /** What the Maintenance service needs from the member. */
-interface MaintenanceBackend extends ServiceContext, Proposer {
+interface MaintenanceContext extends ServiceContext, Proposer {
   readonly reads: ReadBarrier;
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly status: MemberStatus;
@@ -67,7 +67,7 @@ interface MaintenanceBackend extends ServiceContext, Proposer {
  */
 const MAX_ALARMS = 1000;
 
-export function maintenanceMethods(member: MaintenanceBackend): [string, Method][] {
+export function maintenanceMethods(member: MaintenanceContext): [string, Method][] {
   return [
     unaryRpc(Paths.Maintenance.Status, (_call, _request, respond) => respond(status(member))),
     unaryRpc(Paths.Maintenance.Hash, (call, _request, respond) => {
@@ -124,7 +124,7 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
   ];
 }
 
-function status(member: MaintenanceBackend): StatusResponseInit {
+function status(member: MaintenanceContext): StatusResponseInit {
   const raft = member.status.raftStatus();
   return {
     header: member.headers.encode(),
@@ -138,13 +138,13 @@ function status(member: MaintenanceBackend): StatusResponseInit {
     dbSizeInUse: member.backend.sizeInUseBytes,
     isLearner: member.status.isLearner,
     storageVersion: member.state.storageVersion ?? "",
-    dbSizeQuota: member.state.quota.quotaBytesOrZero,
+    dbSizeQuota: member.state.quota.reportedQuotaBytes,
     downgradeInfo: member.state.members.downgrade,
   };
 }
 
 /** Returns the errors that `etcdctl endpoint status` shows in its ERRORS column. */
-function statusErrors(member: MaintenanceBackend, leader: bigint): string[] {
+function statusErrors(member: MaintenanceContext, leader: bigint): string[] {
   const errors = leader === 0n ? [Errors.NoLeader.message] : [];
   for (const { memberID, alarm: type } of member.status.alarms) {
     errors.push(`memberID:${memberID}  alarm:${alarmName(type)}`);
@@ -152,7 +152,7 @@ function statusErrors(member: MaintenanceBackend, leader: bigint): string[] {
   return errors;
 }
 
-function alarmWaiter(member: MaintenanceBackend, call: UnaryCall): ProposalWaiter {
+function alarmWaiter(member: MaintenanceContext, call: UnaryCall): ProposalWaiter {
   return new ProposalWaiter(call, (outcome) => {
     sendBytes(
       call,
@@ -180,7 +180,7 @@ const encoder: Encoder<SnapshotResponseInit> = {
   write: writeSnapshotResponse,
 };
 
-function snapshotMethod(member: MaintenanceBackend): Method {
+function snapshotMethod(member: MaintenanceContext): Method {
   return {
     kind: "server-stream",
     handle: (call) => {
@@ -196,7 +196,7 @@ function snapshotMethod(member: MaintenanceBackend): Method {
 }
 
 class SnapshotStream {
-  readonly #member: MaintenanceBackend;
+  readonly #member: MaintenanceContext;
   readonly #call: StreamCall;
   readonly #hash = createHash("sha256");
   /** Reused for every blob, because allocating each would cause constant garbage collection. */
@@ -207,7 +207,7 @@ class SnapshotStream {
   #prefetchedBytes = 0;
   isCanceled = false;
 
-  constructor(member: MaintenanceBackend, call: StreamCall) {
+  constructor(member: MaintenanceContext, call: StreamCall) {
     this.#member = member;
     this.#call = call;
     this.#startedAtMs = member.clock.monotonicMs();
@@ -294,7 +294,7 @@ class SnapshotStream {
 const unknownAction = new RpcError(Code.Unknown, "etcdserver: unknown method");
 
 function runDowngrade(
-  member: MaintenanceBackend,
+  member: MaintenanceContext,
   call: UnaryCall,
   action: number,
   version: string,
@@ -330,7 +330,7 @@ function runDowngrade(
 }
 
 function rejectDowngrade(
-  member: MaintenanceBackend,
+  member: MaintenanceContext,
   call: UnaryCall,
   action: number,
   error: RpcError,
@@ -355,7 +355,7 @@ function validateTarget(version: string, clusterVersion: string | undefined): st
 }
 
 function setDowngrade(
-  member: MaintenanceBackend,
+  member: MaintenanceContext,
   call: UnaryCall,
   request: { readonly enabled: boolean; readonly ver: string },
   respond: () => void,

@@ -1,11 +1,11 @@
 // Redacts passwords from command lines before they appear in logs, /debug/vars or the process list.
 
 /** Matches the flags whose value is a password. */
-const PASSWORD = /^(--?[\w-]*password)(=.*)?$/s;
+const PASSWORD_FLAG = /^(--?[\w-]*password)(=.*)?$/s;
 /** Matches `NAME:PASSWORD`, either alone or after a flag such as `--user=`. */
-const USER = /^(--?(?:[\w-]*-)?user=)?([^:]*):.+$/s;
+const USER_CREDENTIAL = /^(--?(?:[\w-]*-)?user=)?([^:]*):.+$/s;
 /** A positional credential, as in `etcdctl user add NAME:PASSWORD`. */
-const NEW_USER = /^([^-:][^:]*):.+$/s;
+const POSITIONAL_CREDENTIAL = /^([^-:][^:]*):.+$/s;
 /** The password in a URL, as in `https://NAME:PASSWORD@host`. */
 const URL_PASSWORD = /(:\/\/[^\s/:@]*):[^\s/@]+@/g;
 
@@ -34,13 +34,13 @@ function redactCredentialArgs(words: readonly string[]): string[] {
   const userAddArgsAt = words.findIndex((_, at) => isUserAddAt(at - 2));
   return words.map((word, at) => {
     const previousWord = words[at - 1] ?? "";
-    if (PASSWORD.test(previousWord) && !previousWord.includes("=")) return "***";
-    const [, flag, value] = PASSWORD.exec(word) ?? [];
+    if (PASSWORD_FLAG.test(previousWord) && !previousWord.includes("=")) return "***";
+    const [, flag, value] = PASSWORD_FLAG.exec(word) ?? [];
     if (flag !== undefined) return value === undefined || value === "=" ? word : `${flag}=***`;
-    if (userAddArgsAt >= 0 && at >= userAddArgsAt && NEW_USER.test(word))
-      return word.replace(NEW_USER, "$1:***");
+    if (userAddArgsAt >= 0 && at >= userAddArgsAt && POSITIONAL_CREDENTIAL.test(word))
+      return word.replace(POSITIONAL_CREDENTIAL, "$1:***");
     // What remains to redact is the value in `--user=VALUE` or `--user VALUE`.
     if (!/^--?(?:[\w-]*-)?user(?:=|$)/.test(word.includes("=") ? word : previousWord)) return word;
-    return word.replace(USER, "$1$2:***");
+    return word.replace(USER_CREDENTIAL, "$1$2:***");
   });
 }

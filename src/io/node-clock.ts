@@ -4,10 +4,10 @@ import { SystemClock } from "./system-clock.ts";
 /** A member's clock. It times every task with `stallMeter` to detect event-loop stalls. */
 export class NodeClock extends SystemClock {
   constructor() {
-    super(runStep);
+    super(runTimed);
   }
 }
 
-function runStep(task: () => void): void {
+function runTimed(task: () => void): void {
   stallMeter.run(task);
 }

@@ -275,17 +275,18 @@ function isOnNetwork(path: string): boolean {
   }
 }
 
-function truncateGradually(descriptor: number, endBytes: number, done: Done): void {
+function truncateGradually(descriptor: number, targetBytes: number, done: Done): void {
   fs.fstat(descriptor, (failure, stats) => {
-    if (failure !== null || stats.size <= endBytes) {
+    if (failure !== null || stats.size <= targetBytes) {
       done(failure);
       return;
     }
     const beganMs = performance.now();
-    fs.ftruncate(descriptor, Math.max(endBytes, stats.size - TRUNCATE_STEP_BYTES), (error) => {
+    fs.ftruncate(descriptor, Math.max(targetBytes, stats.size - TRUNCATE_STEP_BYTES), (error) => {
       if (error !== null) done(error);
       // Pause for as long as the step took, to leave half of the time to other writes.
-      else setTimeout(truncateGradually, performance.now() - beganMs, descriptor, endBytes, done);
+      else
+        setTimeout(truncateGradually, performance.now() - beganMs, descriptor, targetBytes, done);
     });
   });
 }

@@ -26,7 +26,7 @@ import { type Lease, Leases } from "./lease/leases.ts";
 import { type ConfState, encodeConfState, Members } from "./members.ts";
 import type { ChangesHook } from "./mvcc/changes.ts";
 import { Compaction, type CompactionProgress } from "./mvcc/compaction.ts";
-import { HashStorage, hashError, type KeyValueHash, KeyValueHashJob } from "./mvcc/hash.ts";
+import { checkHashRevision, HashStorage, type KeyValueHash, KeyValueHashJob } from "./mvcc/hash.ts";
 import { IndexCheckpointWriter } from "./mvcc/index-checkpoint.ts";
 import { KeyIndex } from "./mvcc/key-index.ts";
 import { Mvcc } from "./mvcc/mvcc.ts";
@@ -253,7 +253,7 @@ export class State {
   startHashKv(revision: number): KeyValueHash | KeyValueHashJob | RpcError {
     const stored = this.hashes.find(revision);
     if (stored !== undefined) return stored;
-    return hashError(this.mvcc, revision) ?? new KeyValueHashJob(this.mvcc, revision);
+    return checkHashRevision(this.mvcc, revision) ?? new KeyValueHashJob(this.mvcc, revision);
   }
 }
 

@@ -42,7 +42,7 @@ describe("DataDir", () => {
       disk.failAt(operation, 1, "EIO");
       Job.runSync(directory.purgeSnapshots(1));
       disk.failAt(operation, 1, "EIO");
-      directory.removeDatabasesBefore(2);
+      directory.removeReceivedDbsBefore(2);
     }
     Job.runSync(directory.purgeSnapshots(1));
     assert.deepEqual(disk.list(directory.snapDirectory), ["0000000000000002.snap.db"]);
@@ -97,7 +97,7 @@ describe("DataDir", () => {
       disk.open(directory.receivedDatabasePath(index), { mode: "create" }).close();
     }
     assert.equal(directory.useReceivedDatabase(7), true);
-    directory.removeDatabasesBefore(7);
+    directory.removeReceivedDbsBefore(7);
     assert.deepEqual(disk.list(directory.snapDirectory), ["db"]);
   });
 

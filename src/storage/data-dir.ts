@@ -17,7 +17,7 @@ import {
   checkSnapshots,
   type LogSnapshot,
   purgeSnapshots,
-  removeDatabasesBefore,
+  removeReceivedDbsBefore,
   snapshotDbFileName,
   writeSnapshot,
 } from "./snapshot/snapshots.ts";
@@ -142,8 +142,10 @@ export class DataDir {
     return true;
   }
 
-  removeDatabasesBefore(index: number): void {
-    this.#tryRemove(() => removeDatabasesBefore(this.#disk, this.#log, this.snapDirectory, index));
+  removeReceivedDbsBefore(index: number): void {
+    this.#tryRemove(() =>
+      removeReceivedDbsBefore(this.#disk, this.#log, this.snapDirectory, index),
+    );
   }
 
   /** Logs and ignores failures, because the files are unused and the next startup retries. */

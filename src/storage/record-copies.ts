@@ -176,7 +176,7 @@ class LeafReader {
 
   /** @throws BoltError if the page is corrupted */
   #leaf(id: number, at: number, count: number): Page {
-    const cached = this.#cache.cached(id);
+    const cached = this.#cache.pageIfCached(id);
     if (cached !== undefined) return cached;
     if (id >= this.#firstPageId + this.#pageCount) this.#read(id, this.#runLength(id, at, count));
     const pageSize = this.#pageSize;

@@ -333,7 +333,7 @@ test("failed attempts are logged with number, method and error", async () => {
   const lines: unknown[] = [];
   const log: Logger = { ...silentLogger, warn: (message, fields) => lines.push([message, fields]) };
   const connection = new FakeConnection(inSequence(Errors.EmptyKey));
-  connection.peer = {
+  connection.addresses = {
     remoteAddress: "127.0.0.1",
     remotePort: 1,
     localAddress: "127.0.0.1",

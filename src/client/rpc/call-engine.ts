@@ -354,7 +354,7 @@ export class CallEngine {
           method: method.path,
           attempt,
           error: reason === "" ? error : new RpcError(error.code, connectionErrorMessage(reason)),
-          peer: route?.connection.peer,
+          peer: route?.connection.addresses,
         });
         if (attempt + 1 >= MAX_ATTEMPTS) throw error;
         // The server rejects a bad token before processing the call, so even a write can be

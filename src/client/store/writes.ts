@@ -154,8 +154,8 @@ export class Writes<Value, Input> {
   }
 
   /**
-   * Runs `write` with the lease that the options specify. A newly granted lease is revoked if the
-   * write returns false or has definitely failed. In all other cases the lease expires after its
+   * Runs `send` with the lease that the options specify. A newly granted lease is revoked if
+   * `send` returns false or has definitely failed. In all other cases the lease expires after its
    * TTL, because nothing keeps it alive.
    */
   async #withLease<Result>(
@@ -163,11 +163,11 @@ export class Writes<Value, Input> {
     puts: readonly PutRequest[],
     compare: readonly CompareInit[],
     options: PutOptions | undefined,
-    write: (lease: bigint, options: WriteOptions | undefined) => Promise<Result>,
+    send: (lease: bigint, options: WriteOptions | undefined) => Promise<Result>,
   ): Promise<Result> {
     const { ttlSeconds, lease } = options ?? {};
     if (ttlSeconds === undefined || puts.length === 0)
-      return await write(parseLeaseId(lease), options);
+      return await send(parseLeaseId(lease), options);
     if (lease !== undefined) throw new TypeError('pass either "ttlSeconds" or "lease", not both');
     const scope = this.#scope;
     const { engine, guard } = scope.options;
@@ -184,7 +184,7 @@ export class Writes<Value, Input> {
           .catch(() => {});
     };
     try {
-      const result = await write(id, { ...options, ...deadline.requestOptions() });
+      const result = await send(id, { ...options, ...deadline.requestOptions() });
       if (result === false) await revoke();
       return result;
     } catch (error) {

@@ -6,8 +6,8 @@ import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
 import { loadFile } from "../../state/mvcc/content-summary.ts";
 import {
+  checkHashRevision,
   HashStorage,
-  hashError,
   type KeyValueHash,
   KeyValueHashJob,
 } from "../../state/mvcc/hash.ts";
@@ -29,7 +29,7 @@ function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
   for (const progress of unfinishedCompactions) {
     if (progress.revision > 0) compaction.resume(progress);
   }
-  const error = hashError(mvcc, revision);
+  const error = checkHashRevision(mvcc, revision);
   if (error !== null) return error;
   const job = new KeyValueHashJob(mvcc, revision);
   while (!job.step(HASH_BATCH));

@@ -10,10 +10,10 @@ import { type Deletion, readKeys, replayDeletions } from "./kv.ts";
 const MAX_DELETED_KEYS = 200;
 
 /** Returns the most recently deleted keys that have not been recreated, newest first. */
-async function findDeletedKeys(prefix: string, abort: AbortSignal) {
+async function findDeletedKeys(prefix: string, signal: AbortSignal) {
   const latest = new Map<string, Deletion>();
   let isTruncated = false;
-  for await (const deletion of replayDeletions({ prefix }, abort)) {
+  for await (const deletion of replayDeletions({ prefix }, signal)) {
     // Reinsert the key, so that the map stays ordered by the time of deletion.
     latest.delete(deletion.key);
     latest.set(deletion.key, deletion);
@@ -22,7 +22,7 @@ async function findDeletedKeys(prefix: string, abort: AbortSignal) {
       isTruncated = true;
     }
   }
-  abort.throwIfAborted();
+  signal.throwIfAborted();
   const candidates = [...latest.values()].reverse();
   // With an empty range end, `readKeys` reads just that key.
   const existing = await Promise.all(candidates.map(({ key }) => readKeys(key, "", /* limit */ 1)));

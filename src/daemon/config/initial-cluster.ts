@@ -134,16 +134,18 @@ async function diffUrls(
   }
   if (advertised.every((url, index) => url.text === listed[index]!.text)) return undefined;
   try {
-    const left = await Promise.all(advertised.map((url) => resolveUrl(url, resolve)));
-    const right = await Promise.all(listed.map((url) => resolveUrl(url, resolve)));
+    const resolvedAdvertised = await Promise.all(advertised.map((url) => resolveUrl(url, resolve)));
+    const resolvedListed = await Promise.all(listed.map((url) => resolveUrl(url, resolve)));
     // A host with several addresses matches a URL with any one of them.
-    const unmatched = left.filter((urls) => {
-      const index = right.findIndex((others) => others.some((url) => urls.includes(url)));
-      if (index >= 0) right.splice(index, 1);
+    const unmatched = resolvedAdvertised.filter((urls) => {
+      const index = resolvedListed.findIndex((others) => others.some((url) => urls.includes(url)));
+      if (index >= 0) resolvedListed.splice(index, 1);
       return index < 0;
     });
     if (unmatched.length === 0) return undefined;
-    const [a, b] = [unmatched, right].map((list) => list.map((urls) => urls[0]!).sort()[0]!);
+    const [a, b] = [unmatched, resolvedListed].map(
+      (list) => list.map((urls) => urls[0]!).sort()[0]!,
+    );
     return `resolved urls: ${quote(a!)} != ${quote(b!)}`;
   } catch (error) {
     return (error as Error).message;

@@ -70,7 +70,7 @@ function parseObject(json: string): Readonly<Record<string, unknown>> {
     throw new ParseError(`improperly formatted log rotation config: ${reason}`);
   }
   if (typeof value === "object" && !Array.isArray(value)) return { ...value };
-  const what = Array.isArray(value) ? "array" : goName(value);
+  const what = Array.isArray(value) ? "array" : goTypeName(value);
   throw new ParseError(
     `invalid log rotation config: json: cannot unmarshal ${what} into Go value of type ` +
       "embed.logRotationConfig",
@@ -89,14 +89,14 @@ function readSetting<T>(
   if (value === undefined || value === null) return undefined;
   const isValid = type === "number" ? Number.isInteger(value) : typeof value === type;
   if (isValid) return value as T;
-  const what = typeof value === "number" ? `number ${value}` : goName(value);
+  const what = typeof value === "number" ? `number ${value}` : goTypeName(value);
   throw new ParseError(
     `invalid log rotation config: json: cannot unmarshal ${what} into Go struct field ` +
       `logRotationConfig.Logger.${name} of type ${goType}`,
   );
 }
 
-function goName(value: unknown): string {
+function goTypeName(value: unknown): string {
   return typeof value === "boolean" ? "bool" : typeof value;
 }
 

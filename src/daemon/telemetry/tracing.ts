@@ -262,7 +262,7 @@ const SERVER_ERROR_CODES: ReadonlySet<Code> = new Set([
 ]);
 
 function endRpcSpan(span: Span, { error }: CallResult): void {
-  span.setAttribute("rpc.response.status_code", conventionalName(error));
+  span.setAttribute("rpc.response.status_code", grpcStatusName(error));
   if (error !== null && SERVER_ERROR_CODES.has(error.code)) {
     span.setStatus({ code: SpanStatusCode.ERROR, message: error.message });
   }
@@ -270,7 +270,7 @@ function endRpcSpan(span: Span, { error }: CallResult): void {
 }
 
 /** Returns the status name as spelled in the gRPC specification, such as OUT_OF_RANGE. */
-function conventionalName(error: RpcError | null): string {
+function grpcStatusName(error: RpcError | null): string {
   if (error === null) return "OK";
   if (error.code === Code.Canceled) return "CANCELLED";
   return codeName(error.code)

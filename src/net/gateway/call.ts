@@ -45,7 +45,7 @@ export interface GatewayPeer {
 export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly transport = "gateway";
   readonly metrics: GatewayCallMetrics;
-  readonly account: MemoryAccount;
+  readonly memoryAccount: MemoryAccount;
   readonly #peer: GatewayPeer;
   readonly #output: GatewayOutput;
   readonly #context: GatewayContext;
@@ -79,8 +79,8 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.#responseDescriptor = options.response;
     this.#isUnary = options.isUnary;
     this.#onDone = options.onDone;
-    this.account = options.context.budget.open(options.peer.network, this);
-    this.#messages = new GatewayMessages({ ...options, account: this.account });
+    this.memoryAccount = options.context.budget.open(options.peer.network, this);
+    this.#messages = new GatewayMessages({ ...options, account: this.memoryAccount });
   }
 
   get remoteAddress(): string {
@@ -127,8 +127,11 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   sendChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
-    this.account.charge(sizeBytes);
-    this.sendFrom(sizeBytes, new BufferedResponse(chunks, () => this.account.charge(-sizeBytes)));
+    this.memoryAccount.charge(sizeBytes);
+    this.sendFrom(
+      sizeBytes,
+      new BufferedResponse(chunks, () => this.memoryAccount.charge(-sizeBytes)),
+    );
   }
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
@@ -171,7 +174,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   }
 
   charge(bytes: number): void {
-    this.account.charge(bytes);
+    this.memoryAccount.charge(bytes);
   }
 
   /** Fails the call from outside the method, for instance after a timeout. */
@@ -183,7 +186,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   close(): void {
     this.#largeResponse?.close();
     this.#messages.close();
-    this.account.close();
+    this.memoryAccount.close();
     if (!this.#isDone) this.#finish(/* endedByMethod */ false, Code.Canceled);
   }
 
@@ -380,7 +383,7 @@ export class GatewayRequest {
   }
 
   #setChargedBytes(bytes: number): void {
-    this.#call.account.charge(bytes - this.#chargedBytes);
+    this.#call.memoryAccount.charge(bytes - this.#chargedBytes);
     this.#chargedBytes = bytes;
   }
 

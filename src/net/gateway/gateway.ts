@@ -126,7 +126,7 @@ export class JsonGateway {
       onText: (bytes: Uint8Array): void => incoming.push(bytes),
       onClose: (): void => call.close(),
     };
-    webSocket.listen(sink, call.account, this.#options.clock.jobs.clients, peer.clientInfo);
+    webSocket.listen(sink, call.memoryAccount, this.#options.clock.jobs.clients, peer.clientInfo);
   }
 
   /**
@@ -177,7 +177,7 @@ export class JsonGateway {
     if (!call.isCanceled) {
       this.#context.calls.add(call);
       // A call's JSON reader and printer use about as much memory as an HTTP/2 stream.
-      call.account.setLongLivedBytes(STREAM_MEMORY_BYTES);
+      call.memoryAccount.setLongLivedBytes(STREAM_MEMORY_BYTES);
     }
     return { call, incoming };
   }

@@ -127,7 +127,10 @@ test("a unary call sends one framed message and returns the response", async () 
   assert.equal(Buffer.from(bytes).toString(), "world");
   assert.deepEqual(Buffer.concat(parts), Buffer.from("\0\0\0\0\x05hello", "latin1"));
   assert.equal(seen[":path"], "/a.B/C");
-  assert.equal(seen[":authority"], `${channel.peer?.remoteAddress}:${channel.peer?.remotePort}`);
+  assert.equal(
+    seen[":authority"],
+    `${channel.addresses?.remoteAddress}:${channel.addresses?.remotePort}`,
+  );
   assert.equal(seen["content-type"], "application/grpc");
   const { te, token } = seen;
   assert.deepEqual([te, token], ["trailers", "t"]);

@@ -64,7 +64,7 @@ export interface Connection {
   /** Why the last attempt failed, or "". */
   readonly lastError: string;
   /** The connection's addresses, or undefined unless the state is "ready". */
-  readonly peer: SocketAddresses | undefined;
+  readonly addresses: SocketAddresses | undefined;
   /**
    * A counter that increases while bulk data is being transferred in either direction; see
    * `ClientSession.progress`.
@@ -140,7 +140,7 @@ export class Channel implements Connection {
     return this.#lastError;
   }
 
-  get peer(): SocketAddresses | undefined {
+  get addresses(): SocketAddresses | undefined {
     return this.#state === "ready" ? this.#socket : undefined;
   }
 

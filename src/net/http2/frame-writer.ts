@@ -54,12 +54,12 @@ export class FrameWriter implements Flushable {
   }
 
   /** Returns false if the window would exceed 2^31-1. */
-  addWindow(bytes: number): boolean {
+  tryAddWindow(bytes: number): boolean {
     this.windowBytes += bytes;
     return this.windowBytes <= MAX_WINDOW_BYTES;
   }
 
-  addStreamWindow(stream: Http2Stream, bytes: number): boolean {
+  tryAddStreamWindow(stream: Http2Stream, bytes: number): boolean {
     stream.sendWindowDelta += bytes;
     return stream.sendWindowBytes <= MAX_WINDOW_BYTES;
   }

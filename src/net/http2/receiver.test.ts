@@ -12,13 +12,13 @@ test("control frames are limited until a response is sent or a second has passed
   const guard = new FloodGuard();
   const fill = (responses: number): void => {
     for (let count = 0; count < MAX_CONTROL_FRAMES_PER_SECOND; count++) {
-      assert.ok(guard.onControlFrame(responses));
+      assert.ok(guard.allowControlFrame(responses));
     }
   };
   fill(0);
-  assert.equal(guard.onControlFrame(0), false);
+  assert.equal(guard.allowControlFrame(0), false);
   fill(1);
-  assert.equal(guard.onControlFrame(1), false);
+  assert.equal(guard.allowControlFrame(1), false);
   guard.onSecond(1);
   fill(1);
 });
@@ -26,11 +26,11 @@ test("control frames are limited until a response is sent or a second has passed
 test("after a burst, resets are limited to one per response plus a fixed rate", () => {
   const guard = new FloodGuard();
   guard.onSecond(500);
-  for (let count = 0; count < MAX_RESET_BURST; count++) assert.ok(guard.onReset(500));
-  assert.equal(guard.onReset(500), false);
-  assert.ok(guard.onReset(502));
-  assert.equal(guard.onReset(502), false);
+  for (let count = 0; count < MAX_RESET_BURST; count++) assert.ok(guard.allowReset(500));
+  assert.equal(guard.allowReset(500), false);
+  assert.ok(guard.allowReset(502));
+  assert.equal(guard.allowReset(502), false);
   guard.onSecond(502);
-  for (let count = 1; count < MAX_RESETS_PER_SECOND; count++) assert.ok(guard.onReset(502));
-  assert.equal(guard.onReset(502), false);
+  for (let count = 1; count < MAX_RESETS_PER_SECOND; count++) assert.ok(guard.allowReset(502));
+  assert.equal(guard.allowReset(502), false);
 });

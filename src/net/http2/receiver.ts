@@ -92,7 +92,7 @@ export class Http2Receiver {
   onSecond(nowMs: number): void {
     this.#flood.onSecond(this.#sender.responseCount);
     const { requestMemory } = this.#streams;
-    if (requestMemory.count > 0) requestMemory.sweep(nowMs);
+    if (requestMemory.count > 0) requestMemory.checkStalls(nowMs);
   }
 
   onFrame(
@@ -249,7 +249,7 @@ export class Http2Receiver {
     head.endsStream = (flags & Flag.EndStream) !== 0;
     if (streamId > this.lastStreamId) this.#onRequest(streamId, head);
     else this.#onLaterHeaders(streamId, head);
-    if (head.memoryBytes > HEADER_ALLOWANCE_BYTES) head.release();
+    if (head.memoryBytes > HEADER_ALLOWANCE_BYTES) head.dropFields();
   }
 
   /** Handles HEADERS that do not open a stream. */
@@ -320,7 +320,7 @@ export class Http2Receiver {
     if (increment < MIN_USEFUL_WINDOW_UPDATE_BYTES) this.#countControlFrame();
     if (streamId === 0) {
       if (increment === 0) throw protocolError("WINDOW_UPDATE with an increment of 0");
-      if (this.#sender.addWindow(increment)) return;
+      if (this.#sender.tryAddWindow(increment)) return;
       throw new ConnectionError(ErrorCode.FlowControlError, "connection window too large");
     }
     const stream = this.#streams.find(streamId);
@@ -333,7 +333,7 @@ export class Http2Receiver {
       this.#failStream(streamId, ErrorCode.ProtocolError);
       return;
     }
-    if (!this.#sender.addStreamWindow(stream, increment)) {
+    if (!this.#sender.tryAddStreamWindow(stream, increment)) {
       this.#failStream(streamId, ErrorCode.FlowControlError);
     }
   }
@@ -354,13 +354,13 @@ export class Http2Receiver {
     this.#countControlFrame();
     this.hasPeerSettings = true;
     const sender = this.#sender;
-    const windowBytes = sender.peerInitialWindowBytes;
+    const oldWindowBytes = sender.peerInitialWindowBytes;
     applySettings(sender, bytes, start, end);
     // Acknowledge first, so that the client applies the new window before data that needs it
     // arrives.
     sender.sendFrame(FrameType.Settings, Flag.Ack, /* streamId */ 0, new Uint8Array(0));
-    if (sender.peerInitialWindowBytes <= windowBytes) return;
-    if (!this.#flood.onWindowsGrown()) throw floodError("too many window size changes");
+    if (sender.peerInitialWindowBytes <= oldWindowBytes) return;
+    if (!this.#flood.allowWindowGrowth()) throw floodError("too many window size changes");
     sender.onPeerWindowGrown();
   }
 
@@ -411,11 +411,11 @@ export class Http2Receiver {
   }
 
   #countReset(): void {
-    if (!this.#flood.onReset(this.#sender.responseCount)) throw floodError("too many resets");
+    if (!this.#flood.allowReset(this.#sender.responseCount)) throw floodError("too many resets");
   }
 
   #countControlFrame(): void {
-    if (!this.#flood.onControlFrame(this.#sender.responseCount))
+    if (!this.#flood.allowControlFrame(this.#sender.responseCount))
       throw floodError("too many frames");
   }
 }
@@ -468,7 +468,7 @@ export class FloodGuard {
   #windowGrowths = 0;
 
   /** Counts a control frame. Returns false above the limit. */
-  onControlFrame(responseCount: number): boolean {
+  allowControlFrame(responseCount: number): boolean {
     if (responseCount !== this.#responsesAtLastFrame) {
       this.#responsesAtLastFrame = responseCount;
       this.#controlFrames = 0;
@@ -479,13 +479,13 @@ export class FloodGuard {
   /**
    * Counts a stream that the peer reset or that had a stream error. Returns false above the limit.
    */
-  onReset(responseCount: number): boolean {
+  allowReset(responseCount: number): boolean {
     this.#refillResets(responseCount, /* extraTokens */ 0);
     return --this.#resetTokens >= 0;
   }
 
   /** Counts a SETTINGS frame that enlarges all stream windows. Returns false above the limit. */
-  onWindowsGrown(): boolean {
+  allowWindowGrowth(): boolean {
     return ++this.#windowGrowths <= MAX_WINDOW_GROWTHS_PER_SECOND;
   }
 

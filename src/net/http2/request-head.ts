@@ -60,7 +60,7 @@ export class RequestHead implements FieldSink {
   }
 
   /** Drops all references to fields. `reset` skips this for speed and leaves stale entries. */
-  release(): void {
+  dropFields(): void {
     this.reset();
     this.fields.length = 0;
   }

@@ -76,7 +76,7 @@ test("a stalled message is aborted, but a queued or progressing message is not",
   for (let nowMs = 1000; nowMs <= REQUEST_STALL_MS; nowMs += 1000) {
     growing.receivedBytes++;
     large.receivedBytes++;
-    memory.sweep(nowMs);
+    memory.checkStalls(nowMs);
   }
   assert.equal(stuck.isStalled, true);
   assert.equal(growing.isStalled, false);

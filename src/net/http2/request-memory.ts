@@ -53,7 +53,7 @@ export class RequestMemory {
    * Calls `onStalled` for each admitted message that has received no bytes for `REQUEST_STALL_MS`.
    * Called about once a second.
    */
-  sweep(nowMs: number): void {
+  checkStalls(nowMs: number): void {
     for (const [message, progress] of this.#partial) {
       if (message.receivedBytes !== progress.receivedBytes || this.#waiting.has(message)) {
         progress.receivedBytes = message.receivedBytes;

@@ -229,8 +229,8 @@ export class Http2Sender {
   }
 
   /** Grows the connection's send window. Returns false if it would exceed 2^31-1. */
-  addWindow(bytes: number): boolean {
-    if (!this.#frames.addWindow(bytes)) return false;
+  tryAddWindow(bytes: number): boolean {
+    if (!this.#frames.tryAddWindow(bytes)) return false;
     this.#queue.pump();
     return true;
   }
@@ -240,8 +240,8 @@ export class Http2Sender {
     this.#queue.unblockAll();
   }
 
-  addStreamWindow(stream: Http2Stream, bytes: number): boolean {
-    if (!this.#frames.addStreamWindow(stream, bytes)) return false;
+  tryAddStreamWindow(stream: Http2Stream, bytes: number): boolean {
+    if (!this.#frames.tryAddStreamWindow(stream, bytes)) return false;
     if (stream.hasQueuedData || stream.unsentResponse !== null) {
       this.#queue.markReady(stream);
       this.#queue.pump();

@@ -168,7 +168,7 @@ export class MsgAppEncoder implements StreamEncoder {
     output.ensure(maxSize);
     let { bytes, length: start } = output;
     let at = start;
-    let size = 0;
+    let earlierBytes = 0;
     bytes[at++] = Kind.Entries;
     at = writeLength(bytes, at, entries.length);
     for (const entry of entries) {
@@ -183,7 +183,7 @@ export class MsgAppEncoder implements StreamEncoder {
       // Write the entry without its data, which follows as a separate buffer.
       output.length = writeEntryHead(entry, bytes, entryAt);
       writeLength(bytes, at, output.length - entryAt + data.length);
-      size += output.length - start + data.length;
+      earlierBytes += output.length - start + data.length;
       output.appendZeroCopy(data);
       ({ bytes, length: start } = output);
       at = start;
@@ -191,7 +191,7 @@ export class MsgAppEncoder implements StreamEncoder {
     at = writeLength(bytes, at, message.commit);
     output.length = at;
     this.#index += entries.length;
-    return size + at - start;
+    return earlierBytes + at - start;
   }
 
   #encodeMessage(message: Message, output: FrameOutput): number {

@@ -92,10 +92,10 @@ export class ReconfigCheck {
    */
   #countConnected(members: readonly MemberRecord[]): number {
     const { clock, network, memberId } = this.#deps;
-    const beforeMs = clock.monotonicMs() - MIN_CONNECTED_MS;
+    const cutoffMs = clock.monotonicMs() - MIN_CONNECTED_MS;
     const isConnected = ({ id }: MemberRecord): boolean => {
       const sinceMs = network.activeSinceMs(id);
-      return id === memberId || (sinceMs !== undefined && sinceMs < beforeMs);
+      return id === memberId || (sinceMs !== undefined && sinceMs < cutoffMs);
     };
     return members.filter(isConnected).length;
   }

@@ -77,7 +77,7 @@ test("a log snapshot is due after a number of entries, or of bytes", () => {
     snapshots.onSnapshotInstalled(index);
   };
   Object.assign(wal, { release() {} });
-  Object.assign(deps, { dataDir: { removeDatabasesBefore() {} } });
+  Object.assign(deps, { dataDir: { removeReceivedDbsBefore() {} } });
   const largeWalBytes = 300 * 1024 * 1024;
   for (const [index, sizeBytes] of [
     [50, 1e6],

@@ -125,7 +125,7 @@ export class LogSnapshots {
    */
   onSnapshotInstalled(index: number): void {
     this.#isInstallingSnapshot = false;
-    this.#deps.dataDir.removeDatabasesBefore(index + 1);
+    this.#deps.dataDir.removeReceivedDbsBefore(index + 1);
   }
 
   /**
@@ -250,7 +250,9 @@ export class LogSnapshots {
       if (options.maxWals > 0) wal.purge(options.maxWals);
       // Delete databases that were received from the leader but never installed. Raft ignores a
       // snapshot that arrives too late, which leaves its database file on disk.
-      dataDir.removeDatabasesBefore(Math.min(this.#diskSnapshotIndex, backend.durableAppliedIndex));
+      dataDir.removeReceivedDbsBefore(
+        Math.min(this.#diskSnapshotIndex, backend.durableAppliedIndex),
+      );
       if (options.maxSnapshots <= 0) {
         this.#schedulePurge();
         return;

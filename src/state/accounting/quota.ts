@@ -35,7 +35,7 @@ export class Quota {
   }
 
   /** The quota as Status reports it; 0 means none. */
-  get quotaBytesOrZero(): number {
+  get reportedQuotaBytes(): number {
     return Number.isFinite(this.quotaBytes) ? this.quotaBytes : 0;
   }
 

@@ -120,7 +120,7 @@ export class KeyValueHashJob {
   readonly #records = new RecordScan(/* fromMain */ 1);
   #isOpen = true;
 
-  /** The caller must have checked the revision with `hashError`. */
+  /** The caller must have checked the revision with `checkHashRevision`. */
   constructor(mvcc: Mvcc, revision: number) {
     this.#mvcc = mvcc;
     this.#compactRevision = mvcc.compactRevision;
@@ -187,7 +187,7 @@ export class KeyValueHashJob {
 }
 
 /** Returns the error for hashing at `revision`, or null if the revision is valid. */
-export function hashError(mvcc: Mvcc, revision: number): RpcError | null {
+export function checkHashRevision(mvcc: Mvcc, revision: number): RpcError | null {
   if (revision > mvcc.currentRevision) return Errors.FutureRev;
   return revision > 0 && revision < mvcc.compactRevision ? Errors.Compacted : null;
 }

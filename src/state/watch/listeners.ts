@@ -29,11 +29,11 @@ const MAX_QUEUED_EVENTS = 10_000;
 /** A queued event and the listeners to call for it. */
 interface Notification {
   /** The current subscribers of the key or range. */
-  readonly set: ReadonlySet<KeyListener>;
+  readonly subscribers: ReadonlySet<KeyListener>;
   readonly event: KeyEvent | null;
   /**
-   * A copy of `set`, taken before the first listener is called, because listeners may subscribe and
-   * unsubscribe during the calls.
+   * A copy of `subscribers`, taken before the first listener is called, because listeners may
+   * subscribe and unsubscribe during the calls.
    */
   listeners: readonly KeyListener[] | undefined;
   /** The index in `listeners` of the next one to call. */
@@ -111,7 +111,7 @@ export class KeyListeners {
 
   #callNext(): void {
     const notification = this.#queue[this.#queueHead]!;
-    notification.listeners ??= [...notification.set];
+    notification.listeners ??= [...notification.subscribers];
     const listener = notification.listeners[notification.next++];
     if (
       notification.next >= notification.listeners.length &&
@@ -120,10 +120,11 @@ export class KeyListeners {
       this.#queue = [];
       this.#queueHead = 0;
     }
-    if (listener !== undefined && notification.set.has(listener)) listener(notification.event);
+    if (listener !== undefined && notification.subscribers.has(listener))
+      listener(notification.event);
   }
 }
 
 function newNotification(set: ReadonlySet<KeyListener>, event: KeyEvent | null): Notification {
-  return { set, event, listeners: undefined, next: 0 };
+  return { subscribers: set, event, listeners: undefined, next: 0 };
 }

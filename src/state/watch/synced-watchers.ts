@@ -169,7 +169,7 @@ export class SyncedWatchers implements DeliveryGate {
         remaining = this.#unsyncAll(remaining);
         if (this.#watchersToUnsync !== undefined) return;
       }
-      remaining = this.#admitFuture(remaining);
+      remaining = this.#activateDueWatchers(remaining);
       // More future watchers are due. They must join before any further events are offered.
       if (this.#future.firstRevision <= this.#offeredRevision + 1) continue;
       if (this.#offeredRevision === this.#mvcc.currentRevision) {
@@ -216,7 +216,7 @@ export class SyncedWatchers implements DeliveryGate {
    * whose start revision has already passed become unsynced. Returns what is left of `budget`, the
    * amount of work allowed in this step.
    */
-  #admitFuture(budget: number): number {
+  #activateDueWatchers(budget: number): number {
     let remaining = budget;
     const next = this.#offeredRevision + 1;
     while (remaining > 0) {

@@ -88,7 +88,7 @@ function withOverflowLeaves(ids: readonly number[]): PageCache {
 test("large leaves use little cache, and only if they are reread soon", () => {
   const ids = Array.from({ length: 1000 }, (_, at) => 10 + 10 * at);
   const cache = withOverflowLeaves(ids);
-  const cachedCount = (): number => ids.filter((id) => cache.cached(id) !== undefined).length;
+  const cachedCount = (): number => ids.filter((id) => cache.pageIfCached(id) !== undefined).length;
   for (const id of [...ids, ...ids]) cache.transientPage(id);
   assert.equal(cachedCount(), 0);
   for (const id of ids) cache.page(id);

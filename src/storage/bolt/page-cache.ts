@@ -118,7 +118,7 @@ export class PageCache {
   }
 
   /** Returns the page only if it is already cached, so that scans do not pollute the cache. */
-  cached(id: number): Page | undefined {
+  pageIfCached(id: number): Page | undefined {
     return this.#pages.get(id);
   }
 

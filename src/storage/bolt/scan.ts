@@ -114,7 +114,7 @@ class ExtentReader {
   child(parent: Page, index: number): Page {
     const id = parent.child(index);
     if (id < this.#firstPageId || id >= this.#firstPageId + this.#pageCount) {
-      const cached = this.#cache.cached(id);
+      const cached = this.#cache.pageIfCached(id);
       if (cached !== undefined) return cached;
       this.#readExtent(id, this.#runLength(parent, index, id));
     }

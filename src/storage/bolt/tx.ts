@@ -85,7 +85,7 @@ export class Tx implements TreeStore {
   readPage(id: number): Page {
     assert(!this.wasWritten(id), "transaction read a page that it has written", id);
     const { cache } = this.#db;
-    return cache.cached(id) ?? this.memory.readPage(cache.source, this.pageSize, id);
+    return cache.pageIfCached(id) ?? this.memory.readPage(cache.source, this.pageSize, id);
   }
 
   /** Runs `read` without blocking on the disk. Aborts it and returns false on a cache miss. */

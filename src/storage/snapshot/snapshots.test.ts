@@ -11,7 +11,7 @@ import {
   listSnapshots,
   purgeSnapshots,
   readSnapshot,
-  removeDatabasesBefore,
+  removeReceivedDbsBefore,
   SnapError,
   writeSnapshot,
 } from "./snapshots.ts";
@@ -253,7 +253,7 @@ describe(".snap files", () => {
     purge.step();
     assert.equal(fixture.disk.list("/s").length, 7, "one step removes one file");
     Job.runSync(purge);
-    removeDatabasesBefore(fixture.disk, fixture.log, "/s", 4);
+    removeReceivedDbsBefore(fixture.disk, fixture.log, "/s", 4);
     assert.deepEqual(fixture.disk.list("/s"), [
       "0000000000000002-0000000000000002.snap",
       "0000000000000002-0000000000000003.snap",

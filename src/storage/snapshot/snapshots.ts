@@ -136,7 +136,7 @@ export function snapshotDbFileName(index: number): string {
 }
 
 /** Removes received databases older than `index`, which have been superseded. */
-export function removeDatabasesBefore(
+export function removeReceivedDbsBefore(
   disk: Disk,
   log: Logger,
   directory: string,

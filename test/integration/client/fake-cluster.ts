@@ -389,7 +389,7 @@ export class FakeConnection implements Connection {
   readonly #listeners: (() => void)[] = [];
   #state: ChannelState = "idle";
   lastError = "";
-  peer: SocketAddresses | undefined;
+  addresses: SocketAddresses | undefined;
   progress = 0;
   /** If false, the connection stays down until `become("ready")`. */
   readonly isUp: boolean;
