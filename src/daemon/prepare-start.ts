@@ -108,8 +108,9 @@ function parseDiscoveredCluster(found: string): ClusterUrls {
 }
 
 /**
- * Returns the configured cluster if it is still valid, and otherwise an empty map. It is needed to
- * bootstrap again if the first startup was interrupted before anything was committed.
+ * Returns --initial-cluster for a member that already has data, or an empty map if that flag is no
+ * longer valid. The member needs the list to bootstrap again if its first startup was interrupted
+ * before anything was committed.
  */
 async function clusterForRetry(config: EtcdConfig): Promise<ClusterUrls> {
   try {

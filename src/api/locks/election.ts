@@ -134,6 +134,7 @@ class ObserveCall extends QueueCall {
     this.#call = call;
     whenReadable(queue.member, call, prefix, () => {
       if (this.isClosed) return;
+      // Fail this call later if its user loses permission to read the keys.
       queue.reauthorizer.add(this);
       this.listen(prefix, queueRangeEnd(prefix));
       awaitLeader(this, /* last */ undefined, this.#send);

@@ -47,7 +47,10 @@ const MAX_RECONNECT_BACKOFF_MS = 60_000;
 const OVERLOAD_WINDOW_MS = 10_000;
 /** How long non-retryable calls keep waiting for an unhealthy member, which may only be busy. */
 const GRACE_MS = 250;
-/** Replaces `GRACE_MS` when no other member is healthy. The server times out writes after 7 s. */
+/**
+ * Replaces `GRACE_MS` when no other member is healthy. For comparison, the server's own timeout for
+ * writes is 7 s.
+ */
 const LAST_MEMBER_GRACE_MS = 5_000;
 
 const UNRESPONSIVE = new RpcError(Code.Unavailable, "the member is not responding");
@@ -138,9 +141,9 @@ export class HealthChecker {
   }
 
   /**
-   * Fails over the calls on a connection that is draining, for example after GOAWAY. Its state is
-   * then "failed", but it still has open calls. Probes are no longer sent on that connection, and
-   * an open watch would delay the member's shutdown.
+   * Fails over the retryable calls on a connection that is draining, for example after GOAWAY. Such
+   * a connection is in state "failed" but still has open calls. It is no longer probed, so nothing
+   * else would move those calls, and an open watch would delay the member's shutdown.
    */
   #failOverDraining({ connection, calls }: Route): void {
     if (connection.state !== "failed" || calls.size === 0) return;

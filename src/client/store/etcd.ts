@@ -111,6 +111,7 @@ export class Etcd extends Store<string, string | Uint8Array> {
     try {
       // Any response from the KV service, even PermissionDenied, proves that the server is etcd.
       const request = { key: Uint8Array.of(0), serializable: true, countOnly: true };
+      // Allow `connectTimeoutMs` for connecting, and as long again for the response.
       const deadline = anySignal(signal, AbortSignal.timeout(2 * connectTimeoutMs));
       await new Kv(this.#engine).range(request, { connectTimeoutMs, signal: deadline });
     } catch (thrown) {

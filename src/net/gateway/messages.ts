@@ -14,8 +14,8 @@ import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import type { GatewayOutput } from "./http-output.ts";
 
 /**
- * Maximum size of a message that is converted to JSON in one step. At this size, a message with
- * many small fields takes 5 ms.
+ * Maximum size of a message that is converted to JSON in one step. Converting a message of this
+ * size takes 5 ms if it has many small fields.
  */
 export const MAX_UNCHUNKED_BYTES: number = 256 * 1024;
 

@@ -146,7 +146,8 @@ export class WebSocketOutput implements GatewayOutput {
     };
     webSocket.on("message", (data: Buffer) => {
       pendingInput.push(data, LINE_END);
-      // If earlier messages are still queued, the job that is passing them on also takes this one.
+      // Each message adds two items. If earlier items are still queued, the job that is passing
+      // them to `sink` will also pass this message.
       if (pendingInput.length > 2) return;
       webSocket.pause();
       const label = { operation: "WebSocket", peer };

@@ -151,6 +151,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
       failure = error;
     }
     this.#sender.uncork();
+    // `longLivedBytes` is the amount that `#chargeStreams` last recorded.
     if (this.#streams.memoryBytes > this.#account.longLivedBytes + MAX_UNCHARGED_BYTES) {
       this.#chargeStreams();
     }
@@ -262,6 +263,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
   }
 
   #sendSettings(): void {
+    // Each setting is a big-endian 16-bit ID followed by a 32-bit value.
     const bytes = new Uint8Array(12);
     bytes[1] = Setting.MaxConcurrentStreams;
     writeUint32(bytes, 2, this.#receiver.maxStreams);

@@ -28,7 +28,7 @@ const EMPTY = Buffer.alloc(0);
 export class OutputBuffer {
   bytes: Uint8Array = EMPTY;
   length = 0;
-  /** True when the socket's backlog is above the limit, until its "drain" event (see `onDrain`). */
+  /** True from when the backlog exceeds `MAX_SOCKET_BACKLOG_BYTES` until `onDrain` is called. */
   isBacklogged = false;
   /** Total bytes passed to the socket, for detecting a stalled client and for tests. */
   writtenBytes = 0;

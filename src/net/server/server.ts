@@ -99,7 +99,10 @@ export class ClientServer {
   readonly #queues: readonly JobQueue[];
   readonly #listeners: Listener[] = [];
   readonly #connections = new Set<Http2Connection>();
-  /** Every accepted connection, including those in a TLS handshake or speaking HTTP/1.1. */
+  /**
+   * Every accepted connection, including those in a TLS handshake or speaking HTTP/1.1. They are
+   * grouped by client network (an IPv4 address or an IPv6 /64 prefix).
+   */
   readonly #sockets = new FairQueue<Socket>();
   /** Sockets whose protocol is not known yet, with their deadlines. */
   readonly #sniffDeadlines = new Map<Socket, number>();
@@ -151,7 +154,8 @@ export class ClientServer {
             log,
             tls,
             endpoint: "client",
-            // The pattern can recognize a browser's request only in HTTP/1.1, which is plain text.
+            // `admitsOnly` matches HTTP/1.1 request text, so steer browsers away from HTTP/2 while
+            // that restriction applies.
             prefersHttp1: () => this.#admitsOnly !== undefined,
             verifiesSourceAddress: options.verifiesSourceAddress === true,
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
@@ -253,7 +257,8 @@ export class ClientServer {
     this.#sockets.add(network, socket);
     if (this.#sockets.size > this.#limits.maxConnections) {
       this.refusedConnections.add();
-      // Drop the newest connection of the network that has the most connections.
+      // Drop the newest connection of the network that has the most connections. In a tie, this
+      // socket's network loses.
       const newest = this.#sockets.evictNewest(network)!;
       newest.destroy();
       if (newest === socket) return;

@@ -12,8 +12,8 @@
 //                                compacting more slowly than its peers
 //   in use + write > 2 × quota   delay the write for seconds, then reject it
 //
-// Old revisions within the period set by --auto-compaction-retention must not be compacted, so with
-// that flag a write may exceed the quota only while a compaction is running.
+// Old revisions within the period set by --auto-compaction-retention must not be compacted. With
+// that flag, a delayed write is allowed to exceed the quota only while a compaction is running.
 //
 // Without auto-maintenance, the quota is compared with the file size, as in etcd.
 
@@ -25,13 +25,14 @@ import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
 
 /**
- * How long a write waits for a compaction before it may exceed the quota. A compaction can take a
- * second on a busy host. With this delay, a client that writes 100 KB values gets 400 KB/s.
+ * How long a write waits for a compaction before it is allowed to exceed the quota. A compaction
+ * can take a second on a busy host. Meanwhile, this delay limits a client to four sequential writes
+ * per second.
  */
 const MAX_COMPACTION_WAIT_MS = 250;
 /** The database may grow to this multiple of the quota while compaction is behind. */
 const MAX_QUOTA_MULTIPLE = 2;
-/** The quota may be exceeded only if reclaimable history is at least this fraction of the quota. */
+/** Writes are allowed to exceed the quota only if history takes at least this fraction of it. */
 const MIN_RECLAIMABLE_HISTORY_RATIO = 0.05;
 
 interface QuotaAdmissionDeps {
@@ -82,7 +83,7 @@ export class QuotaAdmission {
 
 /** Returns the size of the file's free pages and history, which auto-maintenance can reclaim. */
 export function reclaimableBytes(backend: Backend, mvcc: Mvcc): number {
-  // Use a lower bound for live data, so that a put that might fit is never rejected.
+  // Take the lower of two estimates of live data. An overestimate could reject a put that fits.
   const usedBytes = backend.sizeInUseBytes + backend.uncommittedBytes;
   const liveBytes = Math.min(usedBytes, mvcc.spaceUsage.total(Column.LiveBytes));
   return Math.max(0, backend.sizeBytes - liveBytes);

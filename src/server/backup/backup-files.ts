@@ -26,7 +26,7 @@ interface ArchiveBase {
   readonly timeline: string;
   /** The index of the last entry that the backup contains. */
   readonly index: number;
-  /** The checksum of the backup's live keys. See `ContentSummary`. */
+  /** The checksum of the backup's live keys, as computed in state/mvcc/content-summary.ts. */
   readonly checksum: number;
 }
 

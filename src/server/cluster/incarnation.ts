@@ -19,8 +19,8 @@
 // - A peer that was in the restored membership is "unverified" until one of these is true:
 //   - Our own membership shows it as published.
 //   - Its member list is empty, or shows the peer itself as unpublished.
-//   - We have not published yet, and its member list also shows us as unpublished. In that case we
-//     were restored later than the peer.
+//   - Both our membership and its member list show us as unpublished. We were then restored later
+//     than the peer, which may have published in the meantime.
 //   - An admitted peer vouches for it.
 // - A peer that is not in our membership is admitted if an admitted peer vouches for it.
 // - A peer that --force-new-cluster removed is never admitted.

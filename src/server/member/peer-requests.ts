@@ -4,11 +4,15 @@
 //   GET  /version              GET /members            POST /members/promote/<ID in decimal>
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
 //
-// Quorate adds these paths under /quorate/. Each is followed by the file that implements it:
+// Quorate adds these paths:
 //
-//   checksums     health/consistency-check.ts        leases        leases/renewal-batch.ts
-//   repair        health/repair.ts                   diagnostics   health/diagnostics.ts
-//   retention     maintenance/auto-maintenance.ts    join/         auto-join/protocol.ts
+//   path                    implemented in
+//   /quorate/checksums      health/consistency-check.ts
+//   /quorate/diagnostics    health/diagnostics.ts
+//   /quorate/repair         health/repair.ts
+//   /quorate/leases         leases/renewal-batch.ts
+//   /quorate/retention      maintenance/auto-maintenance.ts
+//   /quorate/join/          auto-join/protocol.ts
 //
 // Requests for snapshot chunks are handled before they get here (snapshots/chunked-fetch.ts).
 
@@ -286,8 +290,8 @@ function withoutZeros(fields: Readonly<Record<string, number>>): Record<string, 
 }
 
 /**
- * Strips "etcdserver: " to get the message of etcd's store errors, such as "mvcc: required revision
- * …".
+ * Returns the error message without the "etcdserver: " prefix, which etcd omits from the store
+ * errors that it sends to peers.
  */
 function withoutPrefix({ message }: RpcError): string {
   return message.replace(/^etcdserver: /, "");

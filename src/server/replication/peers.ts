@@ -45,8 +45,8 @@ export interface PeersDeps {
   readonly receiver: SnapshotReceiver;
   readonly sender: SnapshotSender;
   /**
-   * True if this member is quarantined (out of service because its database is corrupted). It then
-   * accepts repair snapshots, which bypass Raft.
+   * True if this member is quarantined (out of service because its database is corrupted) and is
+   * waiting to be repaired. It then accepts repair snapshots, which bypass Raft.
    */
   readonly isRepairing?: boolean;
   readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;

@@ -70,9 +70,9 @@ export interface LogSnapshotDeps {
   readonly options: LogSnapshotOptions;
   readonly snapshotIndex: number;
   /**
-   * Called before a snapshot is saved. Continuous backup, which archives log entries, can delay the
-   * snapshot by calling `proceed` later. It needs this because a member that restarts cannot read
-   * the entries before its latest snapshot.
+   * Called before a snapshot is saved. Continuous backup delays `proceed` until it has archived the
+   * entries up to `index`, because a member that restarts cannot read the entries before its latest
+   * snapshot.
    */
   readonly beforeTruncation?: (index: number, proceed: () => void) => void;
   readonly fatal: (error: Error) => void;
@@ -136,7 +136,8 @@ export class LogSnapshots {
     const { raft, wal } = this.#deps;
     const term = raft.termAt(index);
     // Raft discards its log as soon as it accepts a snapshot from the leader, which can be before
-    // the older entries are applied. Their terms (-1) and configuration are then unknown.
+    // the older entries are applied. `termAt` then returns -1 for those entries, and the
+    // configuration at `index` is unknown.
     if (this.#isInstallingSnapshot || term < 0) return;
     const isDue = !this.#isSaving && !this.isSuspended && this.#isDue(index);
     if (isDue) this.saveNow(index, term);

@@ -6,7 +6,8 @@
 // only older revisions go into a linked list. Both live in typed arrays, so a put creates no
 // garbage.
 //
-// `main` and `sub` are the two parts of a revision, and `created` is the key's create revision.
+// `main` and `sub` are the two parts of a revision, `created` is the key's create revision, and
+// `list` points to the first node of the list.
 //
 //   row of a slot (32 bytes)                       node (16 bytes), newest first
 //   ┌──────┬─────────┬─────────┬─────┬──────┐      ┌──────┬─────┬──────┐   ┌──────┬─────┬──────┐
@@ -31,8 +32,9 @@ import { assert } from "../../base/assert.ts";
 const ROW_BITS = 13;
 const SEGMENT_ROWS = 1 << ROW_BITS;
 const ROW_MASK = SEGMENT_ROWS - 1;
-/** Size of a row in 64-bit words; `sub` and `list` share the fourth. */
+/** Size of a row in doubles. `sub` and `list` are 32-bit words that share the fourth double. */
 const ROW_WORDS = 4;
+/** Offsets within a row, in doubles. */
 const MAIN = 0;
 const CREATED = 1;
 const VERSION = 2;
@@ -40,8 +42,8 @@ const VERSION = 2;
 const SUB = 6;
 const LIST = 7;
 
-// A node takes two 64-bit words. `main` is the first. Counted in 32-bit words, `sub` is at offset 2
-// and `next` is at offset 3.
+// A node is the size of two doubles, and `main` is the first. Counted in 32-bit words, `sub` is at
+// offset 2 and `next` is at offset 3.
 const NODE_BITS = 14;
 const SEGMENT_NODES = 1 << NODE_BITS;
 const NODE_MASK = SEGMENT_NODES - 1;

@@ -1,7 +1,7 @@
 // Rebuilds the in-memory MVCC state at startup by scanning the records in revision order. Keys go
-// into the hash table as they are read and are sorted once at the end, which is several times
-// faster than inserting each in order. The key index identifies each key by a number, called its
-// slot.
+// into the key index's hash table as they are read, and are sorted once at the end. That is several
+// times faster than keeping them sorted throughout. The key index identifies each key by a number,
+// called its slot.
 //
 // An index checkpoint is a saved copy of the key index (index-checkpoint.ts). If there is one, it
 // is loaded first and only the later records are read. The caller must ensure that the checkpoint
@@ -29,7 +29,8 @@ const ATTACHMENTS_PER_STEP = 512;
 const SPOT_CHECK_KEYS = 64;
 
 /**
- * Returns the next section of a checkpoint, or undefined at the end. @throws IndexCheckpointError
+ * Returns the next section of a checkpoint, or undefined at the end.
+ * @throws IndexCheckpointError
  */
 export type CheckpointSource = () => Uint8Array | undefined;
 
@@ -224,6 +225,7 @@ export class Restore {
     mvcc.currentRevision = Math.max(mvcc.currentRevision, finished, scheduled);
     const progress = this.#compactionProgress;
     if (progress.revision > finished) this.unfinishedCompactions.push(progress);
+    // A scan position of (0, 0) means that the scheduled compaction has not started.
     if (scheduled > progress.revision)
       this.unfinishedCompactions.push({ revision: scheduled, main: 0, sub: 0 });
   }
@@ -249,7 +251,8 @@ export class Restore {
     this.recordCount++;
     this.readBytes += end - start;
     if (this.#loader !== undefined) {
-      // The checkpoint may already include this record's change to the index.
+      // Clients kept writing while the checkpoint was taken, so the loaded index may already
+      // include this record. In that case, only the space usage totals are missing it.
       const existingSlot = index.find(bytes, view.keyStart, view.keyEnd);
       if (existingSlot >= 0 && index.history.hasChangeSince(existingSlot, main, sub)) {
         spaceUsage.countReplayedRecord(existingSlot, tombstone, end - start);

@@ -502,9 +502,9 @@ class ReplayCollector {
     const entries = this.#entries;
     const at = index - this.#base.index - 1;
     if (at < 0) {
-      // The entry is at or before the base, but it still overwrites all later entries. (etcd's
-      // replay keeps those overwritten entries, so an etcd member can vote as if its log were older
-      // than the log that it has acknowledged.)
+      // The entry is at or before the base, but it still overwrites all later entries. etcd's
+      // replay keeps the overwritten entries, which have older terms. An etcd member can therefore
+      // vote as if its log were older than the log that it has acknowledged.
       this.#truncate(0);
       while ((this.#smallApplied.at(-1)?.index ?? 0) >= index) this.#smallApplied.pop();
       this.#base = this.#from;
@@ -607,6 +607,7 @@ class ReplayCollector {
 function decodeState(reader: SegmentReader): HardState {
   const { bytes, dataStart, dataEnd } = reader;
   const state: HardState = { term: 0, vote: 0n, commit: 0 };
+  // A hard state begins with the protobuf tag of its term.
   if (bytes[dataStart] !== 0x08) throw reader.corruptionError("malformed hard state record");
   const fields = new Reader(bytes, dataStart, dataEnd);
   while (fields.at < fields.end) {
@@ -785,10 +786,12 @@ export class SegmentReader {
   #classifyInvalid(start: number, length: number): "torn" {
     const bodyAt = start + LENGTH_WORD_BYTES;
     const end = bodyAt + Math.max(0, length);
-    // Only zeros follow the length word, so treating it as a torn write cannot discard a record.
+    // If only zeros follow the length word, treating it as a torn write cannot discard a record.
     if (this.#isZero(bodyAt, this.#sizeBytes))
       return this.#torn("trailing garbage after the last record");
     if (length < 0) throw this.corruptionError("invalid record length");
+    // If the record header extends into the next sector and that sector was never written, the
+    // header cannot be compared with the length word.
     const sectorEnd = start - (start % SECTOR_BYTES) + SECTOR_BYTES;
     const headerEnd = Math.min(bodyAt + MAX_HEADER_BYTES, end);
     const nextEnd = Math.min(end, sectorEnd + SECTOR_BYTES, this.#sizeBytes);
@@ -814,6 +817,7 @@ export class SegmentReader {
     return this.#parse(at, at + length);
   }
 
+  /** Returns "torn", or throws if this segment is not the last and so cannot be torn. */
   #torn(reason: string): "torn" {
     if (!this.#isLast) throw this.corruptionError(`${reason} in a segment that is not the last`);
     return "torn";

@@ -86,13 +86,13 @@ export class CtlSession {
     return this.flags.lookup(name)?.value === true;
   }
 
-  /** Returns the client for all endpoints. @throws Exit */
+  /** Opens a client for all endpoints. @throws Exit */
   async client(): Promise<CallEngine> {
     const config = await this.config();
     return this.openClient(config, CLIENT_NAME);
   }
 
-  /** Returns a client for one endpoint. `overrides` take precedence over the flags. @throws Exit */
+  /** Opens a client for one endpoint. `overrides` take precedence over the flags. @throws Exit */
   async clientFor(endpoint: string, overrides: Partial<ClientOptions> = {}): Promise<CallEngine> {
     const config = await this.config();
     return this.openClient({ ...config, ...overrides, endpoints: [endpoint] }, CLIENT_NAME);
