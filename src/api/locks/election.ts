@@ -145,7 +145,9 @@ class ObserveCall extends QueueCall {
     const call = this.#call;
     if (call.queuedBytes > MAX_QUEUED_BYTES) {
       // `leader` may be stale by the time the stream has drained, so look it up again then.
-      call.whenDrained(MAX_QUEUED_BYTES / 2, () => awaitLeader(this, undefined, this.#send));
+      call.whenDrained(MAX_QUEUED_BYTES / 2, () =>
+        awaitLeader(this, /* last */ undefined, this.#send),
+      );
       return;
     }
     const header = this.queue.member.headers.encode(leader.revision);

@@ -167,7 +167,7 @@ export class WebSocketOutput implements GatewayOutput {
   }
 
   respond(json: string): void {
-    this.responseChunk(json, true);
+    this.responseChunk(json, /* isLast */ true);
   }
 
   responseChunk(text: string, isLast: boolean): void {

@@ -246,8 +246,8 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
 
   onPing(hasStreams: boolean): void {
     const nowMs = this.#streams.nowMs();
-    if (this.#keepalive.onPing(nowMs, hasStreams, this.#sender.sentFrameCount)) return;
-    throw new ConnectionError(ErrorCode.EnhanceYourCalm, "too_many_pings");
+    const isAllowed = this.#keepalive.onPing(nowMs, hasStreams, this.#sender.sentFrameCount);
+    if (!isAllowed) throw new ConnectionError(ErrorCode.EnhanceYourCalm, "too_many_pings");
   }
 
   onPingAck(bytes: Uint8Array, start: number): void {

@@ -142,7 +142,8 @@ export class Restore {
    * whose records have not been deleted from the database yet.
    */
   get #compactionProgress(): CompactionProgress {
-    return this.#loader?.compactionProgress ?? fullyScanned(this.#compactRevisions[0]!);
+    const [finished] = this.#compactRevisions;
+    return this.#loader?.compactionProgress ?? fullyScanned(finished!);
   }
 
   /** The database's finished and scheduled compact revisions, each -1 if absent. */
