@@ -51,7 +51,7 @@ export async function prepareStart(
   const { config, log, memberInitialized } = loaded;
   if (memberInitialized) {
     if (config.forceNewCluster) await forceNewCluster({ ...deps, log, options: config });
-    return { initialCluster: await clusterForRetry(config), joined: undefined };
+    return { initialCluster: await clusterForRestart(config), joined: undefined };
   }
   if (config.autoJoin) {
     // With --force-new-cluster still set, the first restart after joining would split this member
@@ -112,7 +112,7 @@ function parseDiscoveredCluster(found: string): ClusterUrls {
  * longer valid. The member needs the list to bootstrap again if its first startup was interrupted
  * before anything was committed.
  */
-async function clusterForRetry(config: EtcdConfig): Promise<ClusterUrls> {
+async function clusterForRestart(config: EtcdConfig): Promise<ClusterUrls> {
   try {
     const cluster = parseClusterUrls(config.initialCluster);
     // With --auto-join, a member that is not listed in --initial-cluster needs that list to

@@ -30,7 +30,7 @@
 
 import { Fifo } from "../base/fifo.ts";
 import type { Job } from "../base/job.ts";
-import { type Peer, stallMeter } from "./stall-meter.ts";
+import { type Requester, stallMeter } from "./stall-meter.ts";
 
 /**
  * The maximum length of a slice, which is also the latency that a slice adds to other requests.
@@ -48,7 +48,7 @@ export const MAX_STEPS_PER_SLICE = 8;
 /** Identifies a job, and the client or peer that it runs for, in `stallMeter` reports. */
 export interface JobLabel {
   readonly operation: string;
-  readonly peer: Peer | null;
+  readonly peer: Requester | null;
 }
 
 /** One slice of a long-running task. It should return by the monotonic time `untilMs`. */

@@ -26,7 +26,7 @@ const MIN_REPORT_INTERVAL_MS = 1000;
 const WINDOW_MS = 60_000;
 
 /** The client or peer on whose behalf the work runs. */
-export interface Peer {
+export interface Requester {
   readonly remoteAddress: string;
 }
 
@@ -53,10 +53,10 @@ export class StallMeter {
   #beganMs = 0;
   #partBeganMs = 0;
   #operation = "";
-  #peer: Peer | null = null;
+  #peer: Requester | null = null;
   #longestPartMs = 0;
   #longestOperation = "";
-  #longestPeer: Peer | null = null;
+  #longestPeer: Requester | null = null;
   #longestStep = NO_STALL;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
   #windowStartMs = 0;
@@ -89,7 +89,7 @@ export class StallMeter {
   }
 
   /** Starts a new part of the current step, labeled with its operation and its client or peer. */
-  label(operation: string, peer: Peer | null = null): void {
+  label(operation: string, peer: Requester | null = null): void {
     const nowMs = this.#nowMs();
     this.#endPart(nowMs);
     this.#partBeganMs = nowMs;

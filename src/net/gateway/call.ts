@@ -147,7 +147,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
       output: this.#output,
       printer: new JsonMessagePrinter(this.#responseDescriptor, sizeBytes, "spaced"),
       source,
-      write: (text, isLast) => this.#output.responseChunk(text, isLast),
+      write: (text, isLast) => this.#output.sendResponseChunk(text, isLast),
     });
     return this.#largeResponse;
   }

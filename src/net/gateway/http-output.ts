@@ -16,7 +16,7 @@ export interface GatewayOutput {
   /** Sends the response of a unary call. */
   respond(json: string): void;
   /** Sends a part of a large response. */
-  responseChunk(text: string, isLast: boolean): void;
+  sendResponseChunk(text: string, isLast: boolean): void;
   /** Sends an error instead of the response. */
   fail(error: RpcError): void;
   /** Sends one message of a stream, whose JSON may be split into chunks. */
@@ -54,7 +54,7 @@ export class HttpOutput implements GatewayOutput {
     this.#exchange.respond(200, JSON_HEADERS, json);
   }
 
-  responseChunk(text: string, isLast: boolean): void {
+  sendResponseChunk(text: string, isLast: boolean): void {
     this.#begin();
     this.#exchange.write([Buffer.from(text)]);
     if (isLast) this.#exchange.end();

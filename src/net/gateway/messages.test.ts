@@ -37,10 +37,10 @@ class FakeOutput implements GatewayOutput {
   }
 
   respond(json: string): void {
-    this.responseChunk(json, /* isLast */ true);
+    this.sendResponseChunk(json, /* isLast */ true);
   }
 
-  responseChunk(text: string, isLast: boolean): void {
+  sendResponseChunk(text: string, isLast: boolean): void {
     this.#write(text);
     if (isLast) this.outcome = "end";
   }

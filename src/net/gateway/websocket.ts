@@ -9,7 +9,7 @@ import type { Duplex } from "node:stream";
 import type { WebSocket, WebSocketServer } from "ws";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { MemoryAccount } from "../../io/shared-budget.ts";
-import { type Peer, stallMeter } from "../../io/stall-meter.ts";
+import { type Requester, stallMeter } from "../../io/stall-meter.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import { DrainWatcher } from "../http1/exchange.ts";
@@ -123,7 +123,7 @@ export class WebSocketOutput implements GatewayOutput {
    * Starts passing messages to `sink`, in chunks, as a job on `queue`. The memory held by unparsed
    * input and unsent output is counted against `account`.
    */
-  listen(sink: WebSocketSink, account: MemoryAccount, queue: JobQueue, peer: Peer): void {
+  listen(sink: WebSocketSink, account: MemoryAccount, queue: JobQueue, peer: Requester): void {
     this.#account = account;
     const webSocket = this.#webSocket;
     let receivedBytes = 0;
@@ -167,10 +167,10 @@ export class WebSocketOutput implements GatewayOutput {
   }
 
   respond(json: string): void {
-    this.responseChunk(json, /* isLast */ true);
+    this.sendResponseChunk(json, /* isLast */ true);
   }
 
-  responseChunk(text: string, isLast: boolean): void {
+  sendResponseChunk(text: string, isLast: boolean): void {
     this.#send(text, isLast);
     if (isLast) this.end();
   }

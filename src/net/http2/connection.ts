@@ -293,7 +293,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
   }
 
   #sweep(nowMs: number): void {
-    this.#receiver.onSecond(nowMs);
+    this.#receiver.sweep(nowMs);
     const ageMs = nowMs - this.#openedMs;
     if (!this.#receiver.hasPeerSettings && ageMs >= PREFACE_TIMEOUT_MS) {
       this.destroy();

@@ -89,7 +89,7 @@ export class Http2Receiver {
     return this.#block.sizeBytes;
   }
 
-  onSecond(nowMs: number): void {
+  sweep(nowMs: number): void {
     this.#flood.onSecond(this.#sender.responseCount);
     const { requestMemory } = this.#streams;
     if (requestMemory.count > 0) requestMemory.checkStalls(nowMs);

@@ -63,7 +63,7 @@ export class QuotaAdmission {
    * Reports whether a request that has waited for `waitedMs` can stop waiting for space and add
    * `bytes` to the database. Without auto-maintenance, requests never wait.
    */
-  hasSpace(bytes: number, waitedMs: number): boolean {
+  canPropose(bytes: number, waitedMs: number): boolean {
     const { quota, mvcc, alarms, compaction } = this.#state;
     const { quotaBytes } = quota;
     const neededBytes = this.usedBytes + bytes;

@@ -28,7 +28,7 @@ export interface BackupSourceDeps {
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   readonly consistency: Pick<
     ConsistencyCheck,
-    "probePeers" | "lastResponses" | "isSuspect" | "localSamples"
+    "probePeers" | "lastResponses" | "mayHaveDiverged" | "localSamples"
   >;
 }
 
@@ -110,7 +110,7 @@ export class BackupSource {
       const hasAlarm = state.alarms
         .list(AlarmType.CORRUPT)
         .some(({ memberID }) => memberID === memberId || memberID === 0n);
-      if (local?.differs || consistency.isSuspect)
+      if (local?.differs || consistency.mayHaveDiverged)
         done(new Error("this member's data does not match a majority of its peers"));
       else if (hasAlarm) done(new Error("the CORRUPT alarm is active for this member"));
       else done(local === undefined ? 0 : compared.size - 1);

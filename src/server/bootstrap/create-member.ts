@@ -132,7 +132,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     admission: {
       check: (field, bytes, start, end, entryBytes, mustWait) =>
         admission.checkProposal(field, bytes, start, end, entryBytes, mustWait),
-      hasSpace: (bytes, waitedMs) => quotaAdmission.hasSpace(bytes, waitedMs),
+      canPropose: (bytes, waitedMs) => quotaAdmission.canPropose(bytes, waitedMs),
       raiseNoSpace: (then) => spaceAlarm.raiseAndReject(then),
     },
   });

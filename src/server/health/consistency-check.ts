@@ -132,7 +132,7 @@ export class ConsistencyCheck {
   }
 
   /** True while the latest comparison suggests that this member may have diverged. */
-  get isSuspect(): boolean {
+  get mayHaveDiverged(): boolean {
     const { memberId } = this.#deps;
     return this.#checksumDetector.isSuspect(memberId) || this.#hashKvDetector.isSuspect(memberId);
   }

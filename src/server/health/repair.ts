@@ -191,17 +191,17 @@ export function handleRepairRequest(
     readonly memberId: bigint;
     readonly sender: Pick<SnapshotSender, "isSendingTo" | "sendForRepair">;
     /** True if the consistency check suggests that this member's own data may have diverged. */
-    readonly isSuspect: boolean;
+    readonly mayHaveDiverged: boolean;
   },
 ): PeerResponse {
-  const { members, memberId, sender, isSuspect } = deps;
+  const { members, memberId, sender, mayHaveDiverged } = deps;
   if (method !== "GET" && method !== "POST") return methodNotAllowed("GET, POST");
   const requestedId = new URLSearchParams(path.split("?", 2)[1]).get("member");
   const to = members.all().find(({ id }) => id !== memberId && idText(id) === requestedId)?.id;
   if (to === undefined) return textResponse(400, "unknown member");
   if (sender.isSendingTo(to)) return textResponse(200, "sending");
   if (method === "GET") return textResponse(410, "no transfer in progress");
-  if (isSuspect) return textResponse(503, "its data may have diverged");
+  if (mayHaveDiverged) return textResponse(503, "its data may have diverged");
   sender.sendForRepair(to);
   return textResponse(200, "sending");
 }

@@ -78,7 +78,7 @@ class Peer {
       metrics: new ServerMetrics(),
       auth: { checkAdminCall: () => this.denial },
       consistency: {
-        isSuspect: false,
+        mayHaveDiverged: false,
         handleRequest: () => ({ status: 200, headers: {}, body: new Uint8Array(0) }),
       },
     });

@@ -51,7 +51,7 @@ interface PeerRequestsDeps {
   readonly metrics: ServerMetrics;
   readonly leaseClock: LeaseClock;
   readonly promotion: LearnerPromotion;
-  readonly consistency: Pick<ConsistencyCheck, "handleRequest" | "isSuspect">;
+  readonly consistency: Pick<ConsistencyCheck, "handleRequest" | "mayHaveDiverged">;
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly applied: AppliedWait;
   readonly memberId: bigint;
@@ -132,7 +132,7 @@ export class PeerRequests {
             members,
             memberId,
             sender,
-            isSuspect: consistency.isSuspect,
+            mayHaveDiverged: consistency.mayHaveDiverged,
           }),
         );
         break;
@@ -234,7 +234,7 @@ export class PeerRequests {
     }
     hashKv(this.#deps, revision, (result) => {
       if (result instanceof RpcError) {
-        const error = withoutPrefix(result);
+        const error = storeErrorText(result);
         log.warn("failed to get hashKV", { "requested-revision": revision, error });
         respond(textResponse(400, error));
         return;
@@ -293,6 +293,6 @@ function withoutZeros(fields: Readonly<Record<string, number>>): Record<string, 
  * Returns the error message without the "etcdserver: " prefix, which etcd omits from the store
  * errors that it sends to peers.
  */
-function withoutPrefix({ message }: RpcError): string {
+function storeErrorText({ message }: RpcError): string {
   return message.replace(/^etcdserver: /, "");
 }

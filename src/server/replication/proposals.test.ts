@@ -25,7 +25,7 @@ function proposalsTo(raft: Raft, clock = new ManualClock()): Proposals {
     timeouts: { errorFor: () => Errors.Timeout },
     admission: {
       check: (...proposal) => admission.checkProposal(...proposal),
-      hasSpace: () => true,
+      canPropose: () => true,
       raiseNoSpace() {},
     },
     appliedIndex: () => 0,

@@ -134,7 +134,7 @@ interface ProposalAdmission {
     mustWait: boolean,
   ): RpcError | null;
   /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
-  hasSpace(bytes: number, waitedMs: number): boolean;
+  canPropose(bytes: number, waitedMs: number): boolean;
   /** Raises the NOSPACE alarm, then calls `then`. */
   raiseNoSpace(then: () => void): void;
 }
@@ -261,10 +261,10 @@ export class Proposals implements Proposer, ProposalLoad {
     start: number,
     end: number,
   ): boolean {
-    const hasSpace =
+    const canPropose =
       this.#awaitingSpace.length === 0 &&
-      this.#admission.hasSpace(this.#proposedBytes + sizeBytes, /* waitedMs */ 0);
-    return !hasSpace && requestCostBytes(field, bytes, start, end) > 0;
+      this.#admission.canPropose(this.#proposedBytes + sizeBytes, /* waitedMs */ 0);
+    return !canPropose && requestCostBytes(field, bytes, start, end) > 0;
   }
 
   /** Proposes the waiting requests that fit now, and rejects those that have waited too long. */
@@ -278,13 +278,13 @@ export class Proposals implements Proposer, ProposalLoad {
       const waiter = this.#waiters.get(low);
       // A request that has already failed has no waiter. It counts as overdue and is dropped below.
       const waitedMs = nowMs - (waiter?.proposedAtMs ?? 0);
-      const hasSpace =
+      const canPropose =
         this.#raft.lead !== 0n &&
-        this.#admission.hasSpace(this.#proposedBytes + data.length, waitedMs);
-      if (!hasSpace && waitedMs < MAX_SPACE_WAIT_MS) break;
+        this.#admission.canPropose(this.#proposedBytes + data.length, waitedMs);
+      if (!canPropose && waitedMs < MAX_SPACE_WAIT_MS) break;
       this.#awaitingSpaceBytes -= data.length;
       if (waiter === undefined) continue;
-      if (hasSpace) {
+      if (canPropose) {
         this.#trackProposed(waiter, data.length);
         this.#proposeToRaft(data, low);
       } else this.#admission.raiseNoSpace(() => this.#fail(low, Errors.NoSpace));

@@ -33,7 +33,7 @@ const ROW_BITS = 13;
 const SEGMENT_ROWS = 1 << ROW_BITS;
 const ROW_MASK = SEGMENT_ROWS - 1;
 /** Size of a row in doubles. `sub` and `list` are 32-bit words that share the fourth double. */
-const ROW_WORDS = 4;
+const ROW_DOUBLES = 4;
 /** Offsets within a row, in doubles. */
 const MAIN = 0;
 const CREATED = 1;
@@ -102,29 +102,29 @@ export class KeyHistory {
 
   get memoryBytes(): number {
     return (
-      8 * (this.#rows.length * SEGMENT_ROWS * ROW_WORDS + this.#nodes.length * SEGMENT_NODES * 2)
+      8 * (this.#rows.length * SEGMENT_ROWS * ROW_DOUBLES + this.#nodes.length * SEGMENT_NODES * 2)
     );
   }
 
   /** Ensures that `slot` has a row. New slots must be added in ascending order. */
   ensureRow(slot: number): void {
     if (slot >>> ROW_BITS === this.#rows.length)
-      this.#rows.push(newSegment(SEGMENT_ROWS * ROW_WORDS));
+      this.#rows.push(newSegment(SEGMENT_ROWS * ROW_DOUBLES));
   }
 
   isLive(slot: number): boolean {
-    return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_WORDS + VERSION]! > 0;
+    return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_DOUBLES + VERSION]! > 0;
   }
 
   /** Returns the main revision of the newest change, which may be a tombstone. */
   modRevision(slot: number): number {
-    return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_WORDS + MAIN]!;
+    return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_DOUBLES + MAIN]!;
   }
 
   /** Reports whether the key's newest change is at or after (`main`, `sub`). */
   hasChangeSince(slot: number, main: number, sub: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const newest = doubles[row + MAIN]!;
     return newest > main || (newest === main && words[2 * row + SUB]! >= sub);
   }
@@ -132,7 +132,7 @@ export class KeyHistory {
   /** Finds the newest revision. Returns false when it is a tombstone. */
   findNewest(slot: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version <= 0) return false;
     this.foundMainRevision = doubles[row + MAIN]!;
@@ -146,7 +146,7 @@ export class KeyHistory {
   find(slot: number, atMain: number): boolean {
     this.visitedNodeCount = 0;
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     if (doubles[row + MAIN]! <= atMain) return this.findNewest(slot);
     let created = doubles[row + CREATED]!;
     let version = Math.abs(doubles[row + VERSION]!) - 1;
@@ -180,7 +180,7 @@ export class KeyHistory {
 
   put(slot: number, main: number, sub: number): void {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version !== 0) this.#demoteNewest(doubles, words, row, main, sub);
     doubles[row + MAIN] = main;
@@ -196,7 +196,7 @@ export class KeyHistory {
   /** Records a deletion. Returns false when the key does not exist. */
   tombstone(slot: number, main: number, sub: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version <= 0) return false;
     this.#demoteNewest(doubles, words, row, main, sub);
@@ -209,7 +209,7 @@ export class KeyHistory {
   /** Initializes a slot from the key's first record at startup. */
   restore(slot: number, main: number, sub: number, created: number, version: number): void {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     doubles[row + MAIN] = main;
     doubles[row + CREATED] = created;
     doubles[row + VERSION] = version + 1;
@@ -221,15 +221,15 @@ export class KeyHistory {
     this.restore(slot, main, sub, /* created */ 0, /* version */ 1);
     const { doubles } = this.#rows[slot >>> ROW_BITS]!;
     // Deleted, with a last KeyValue.version of 0 (see the encoding at the top of this file).
-    doubles[(slot & ROW_MASK) * ROW_WORDS + VERSION] = -2;
+    doubles[(slot & ROW_MASK) * ROW_DOUBLES + VERSION] = -2;
   }
 
   /** Drops all revisions of the slot. */
   clear(slot: number): void {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
-    this.#freeList(words[2 * row + LIST]!);
-    doubles.fill(0, row, row + ROW_WORDS);
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    this.#releaseList(words[2 * row + LIST]!);
+    doubles.fill(0, row, row + ROW_DOUBLES);
   }
 
   /**
@@ -239,7 +239,7 @@ export class KeyHistory {
    */
   compact(slot: number, atMain: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     if (doubles[row + VERSION]! < 0 && doubles[row + MAIN]! < atMain) {
       this.foundMainRevision = 0;
       return true;
@@ -250,12 +250,12 @@ export class KeyHistory {
     }
     const lastRetained = this.findKeptByCompaction(slot, atMain);
     if (lastRetained === 0) {
-      this.#freeList(words[2 * row + LIST]!);
+      this.#releaseList(words[2 * row + LIST]!);
       words[2 * row + LIST] = 0;
     } else {
       const segment = this.#nodes[lastRetained >>> NODE_BITS]!;
       const next = 4 * (lastRetained & NODE_MASK) + 3;
-      this.#freeList(segment.words[next]!);
+      this.#releaseList(segment.words[next]!);
       segment.words[next] = 0;
     }
     return false;
@@ -271,7 +271,7 @@ export class KeyHistory {
    */
   findKeptByCompaction(slot: number, atMain: number): number {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const closed = doubles[row + VERSION]! < 0;
     this.foundMainRevision = 0;
     this.foundVersion = 1;
@@ -326,7 +326,7 @@ export class KeyHistory {
   /** Visits all revisions, newest first. */
   forEach(slot: number, visit: (main: number, sub: number, tombstone: boolean) => void): void {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version === 0) return;
     visit(doubles[row + MAIN]!, words[2 * row + SUB]!, version < 0);
@@ -346,11 +346,11 @@ export class KeyHistory {
    */
   copyRow(slot: number, target: KeyHistory, to: number, maxNodes: number): number {
     const { doubles } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_WORDS;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     target.ensureRow(to);
     const copy = target.#rows[to >>> ROW_BITS]!;
-    const at = (to & ROW_MASK) * ROW_WORDS;
-    for (let word = 0; word < ROW_WORDS; word++) copy.doubles[at + word] = doubles[row + word]!;
+    const at = (to & ROW_MASK) * ROW_DOUBLES;
+    for (let word = 0; word < ROW_DOUBLES; word++) copy.doubles[at + word] = doubles[row + word]!;
     const list = copy.words[2 * at + LIST]!;
     if (list === 0) return 0;
     copy.words[2 * at + LIST] = target.#nodeCount;
@@ -374,7 +374,7 @@ export class KeyHistory {
 
   /** Returns a view of `count` rows starting at `slot`, which must be the first in its segment. */
   rowsAt(slot: number, count: number): Float64Array {
-    return this.#rows[slot >>> ROW_BITS]!.doubles.subarray(0, count * ROW_WORDS);
+    return this.#rows[slot >>> ROW_BITS]!.doubles.subarray(0, count * ROW_DOUBLES);
   }
 
   /**
@@ -405,8 +405,8 @@ export class KeyHistory {
    * segment but the last must be full.
    */
   loadRows(saved: Float64Array): boolean {
-    this.#rows.push(segmentOf(saved, SEGMENT_ROWS * ROW_WORDS));
-    for (let at = VERSION; at < saved.length; at += ROW_WORDS) if (saved[at]! <= 0) return false;
+    this.#rows.push(segmentOf(saved, SEGMENT_ROWS * ROW_DOUBLES));
+    for (let at = VERSION; at < saved.length; at += ROW_DOUBLES) if (saved[at]! <= 0) return false;
     return true;
   }
 
@@ -475,7 +475,7 @@ export class KeyHistory {
   }
 
   /** Frees a whole list in O(1). */
-  #freeList(list: number): void {
+  #releaseList(list: number): void {
     if (list !== 0) this.#freeLists.push(list);
   }
 

@@ -181,10 +181,10 @@ test("a mismatch that the next comparison does not confirm has no effect", () =>
   const { checksums } = member.mvcc;
   const original = checksums.at(0);
   checksums.set(0, original + 1);
-  assert.ok(cluster.until(() => member.consistency.isSuspect));
+  assert.ok(cluster.until(() => member.consistency.mayHaveDiverged));
   checksums.set(0, original);
   cluster.world.runFor(60_000);
-  assert.ok(!member.status.isQuarantined && !member.consistency.isSuspect);
+  assert.ok(!member.status.isQuarantined && !member.consistency.mayHaveDiverged);
   assertHealed(cluster);
 });
 
