@@ -147,7 +147,7 @@ test("files written by bbolt can be read and changed", async () => {
   }
 });
 
-test("after our first commit, a scan finds that the pages of bbolt's freelist are free", async () => {
+test("after our first commit, a scan finds the pages that stored bbolt's freelist unused", async () => {
   const path = newPath();
   const options = ["--write-mode", "rnd", "--value-size", "3000", "--count", "2000"];
   tool(bbolt, "bench", "--work", "--path", path, "--batch-size", "100", ...options);

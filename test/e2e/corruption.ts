@@ -94,7 +94,7 @@ function corrupt(): string {
 
 async function injectFault(): Promise<void> {
   if (random.oneIn(4)) {
-    await victim.untilHealthy(performance.now() + TIMEOUT_MS);
+    await victim.untilHealthy(TIMEOUT_MS);
     // Only the leader accepts this request.
     const request = { targetID: victim.config.id };
     await Promise.allSettled(clients.map(({ maintenance }) => maintenance.moveLeader(request)));
@@ -115,7 +115,7 @@ async function injectFault(): Promise<void> {
   await until(isDetectedOrScrubbed, atIntervals);
   const isDetected = occurrences(DETECTED) > 0;
   if (isDetected) await until(() => occurrences(REPAIRED) > 0, atIntervals);
-  await victim.untilHealthy(performance.now() + TIMEOUT_MS);
+  await victim.untilHealthy(TIMEOUT_MS);
   count(
     `${kind}, ${whileRunning ? "running" : "stopped"}: ${isDetected ? "repaired" : "harmless"}`,
   );

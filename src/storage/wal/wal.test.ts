@@ -630,8 +630,10 @@ describe("Wal when the disk fails", () => {
     const fixture = new Fixture();
     fixture.create().close();
     fixture.disk.failAt("read", 1, "EIO");
-    assert.throws(() => fixture.open(), { code: "EIO" });
-    assert.ok(!(new Error("x") instanceof WalError));
+    assert.throws(
+      () => fixture.open(),
+      (error: NodeJS.ErrnoException) => error.code === "EIO" && !(error instanceof WalError),
+    );
     fixture.open().wal.close();
   });
 });

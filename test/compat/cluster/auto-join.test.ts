@@ -62,7 +62,7 @@ test("members are replaced in a cluster with etcd", { timeout: 300_000 }, async 
   await until(() => isReplaced(m3), atIntervals);
 
   await wipe(stock);
-  await m2.untilHealthy(performance.now() + TIMEOUT_MS);
+  await m2.untilHealthy(TIMEOUT_MS);
   const replacement = etcdctl("member", "replace", "m1", "--yes");
   await Promise.race([replacement, once(replacement.child.stdout!, "data")]);
   stock.start(["--initial-cluster-state=existing"]);

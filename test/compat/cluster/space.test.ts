@@ -79,8 +79,7 @@ for (const [name, third] of [
       ];
       await absent.stop();
       // The stopped member may have been the leader, so allow time for an election.
-      const deadline = performance.now() + HEALTHY_WITHIN_MS;
-      for (const member of [first, second]) await member.untilHealthy(deadline);
+      for (const member of [first, second]) await member.untilHealthy(HEALTHY_WITHIN_MS);
       await fill(clients[0]!);
       const listed = await clients[1]!.maintenance.alarm({ action: AlarmAction.GET });
       assert.equal(listed.alarms[0]!.alarm, AlarmType.NOSPACE);
@@ -93,7 +92,7 @@ for (const [name, third] of [
       assert.equal(await isHealthy(first), true);
 
       absent.start(flagsOf(absent));
-      await absent.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
+      await absent.untilHealthy(HEALTHY_WITHIN_MS);
       const { kvs } = await clients[2]!.kv.range({ key: bytes("filled") });
       assert.equal(kvs[0]!.value.length, VALUE.length);
       // The restarted member's file has not been defragmented, so that member might have raised its

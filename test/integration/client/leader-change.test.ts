@@ -39,7 +39,7 @@ test("idempotent writes survive a leader failure, and creates apply at most once
     rmSync(directory, { recursive: true });
   });
   for (const member of cluster.members) member.start(FAST_ELECTIONS);
-  await cluster.untilHealthy(performance.now() + HEALTHY_MS);
+  await cluster.untilHealthy(HEALTHY_MS);
   await using etcd = await connect(cluster.endpoints);
   let isOver = false;
   const writers = Array.from({ length: 10 }, (_, n) => write(etcd, `w${n}`, () => isOver));
@@ -57,7 +57,7 @@ test("idempotent writes survive a leader failure, and creates apply at most once
     await leader.stop("SIGKILL");
     await etcd.put("a", "1", { retry: "idempotent", timeoutMs: 60_000 });
     leader.start(FAST_ELECTIONS);
-    await cluster.untilHealthy(performance.now() + HEALTHY_MS);
+    await cluster.untilHealthy(HEALTHY_MS);
   }
   isOver = true;
   const counts = await Promise.all(writers);

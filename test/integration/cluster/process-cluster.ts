@@ -80,7 +80,7 @@ export class ProcessCluster {
   /** Resolves when every member serves a linearizable read. */
   async untilHealthy(timeoutMs: number): Promise<void> {
     const deadline = performance.now() + timeoutMs;
-    for (const member of this.members) await member.untilHealthy(deadline);
+    for (const member of this.members) await member.untilHealthy(deadline - performance.now());
   }
 
   async close(): Promise<void> {
@@ -167,7 +167,8 @@ export class ClusterMember {
     await within(this.#exited, `${this.config.name}'s own exit`);
   }
 
-  async untilHealthy(deadline: number): Promise<void> {
+  async untilHealthy(timeoutMs: number): Promise<void> {
+    const deadline = performance.now() + timeoutMs;
     const client = new Client({ endpoints: [this.endpoint] });
     try {
       for (;;) {

@@ -72,13 +72,13 @@ test("--force-new-cluster: the remaining member continues alone", async () => {
     assert.equal(await valueAt(m2, "k"), "v");
     await Promise.all([m1.stop(), m2.stop(), m3.stop()]);
     m2.start(["--force-new-cluster"]);
-    await m2.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
+    await m2.untilHealthy(HEALTHY_WITHIN_MS);
     assert.deepEqual(await namesOf(m2), ["m2"]);
     assert.equal(await valueAt(m2, "k"), "v");
     await withClient(m2, ({ kv }) => kv.put({ key: bytes("k"), value: bytes("alone") }));
     await m2.stop("SIGTERM");
     m2.start();
-    await m2.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
+    await m2.untilHealthy(HEALTHY_WITHIN_MS);
     assert.deepEqual(await namesOf(m2), ["m2"]);
     assert.equal(await valueAt(m2, "k"), "alone");
     assert.ok(!m1.isRunning && !m3.isRunning);
