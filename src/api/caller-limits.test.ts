@@ -121,7 +121,7 @@ test("JSON gateway requests share their connection's limit, even with different 
     gateway.handle(exchange as never);
     exchange.body.onData(Buffer.from("{}"));
     exchange.body.onEnd();
-    clock.pass(1);
+    clock.advance(1);
   };
   const connection = newConnection();
   for (const agent of ["a", "b", "c"]) put(connection, agent);

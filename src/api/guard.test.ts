@@ -53,11 +53,11 @@ test("streams that require a leader are closed in batches after a leaderless gra
   const harness = new Harness();
   harness.open(10_000, "true");
   harness.open(10, "false");
-  harness.pass(10 * ELECTION_MS);
+  harness.advance(10 * ELECTION_MS);
   harness.status.hasLeader = false;
-  harness.pass(2 * ELECTION_MS);
+  harness.advance(2 * ELECTION_MS);
   assert.equal(harness.errors.length, 0);
-  harness.pass(2 * ELECTION_MS);
+  harness.advance(2 * ELECTION_MS);
   assert.equal(harness.errors.length, 10_000);
   assert.equal(harness.canceledCount, 10_000);
   assert.ok(harness.errors.every((error) => error === Errors.NoLeader));

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
-import { served } from "../../test/simulation/watch/served-member.ts";
+import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { KeyValueHashJob } from "../state/mvcc/hash.ts";
 import { HashJob } from "../storage/backend.ts";
 import { encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
@@ -11,7 +11,7 @@ const { KV, Maintenance } = Paths;
 const KEYS = 30_000;
 
 test("a hash stops when its client disconnects, so that it does not block compaction", () => {
-  const server = served();
+  const server = startServedMember();
   const { mvcc, backend } = server.member;
   const calls = Array.from({ length: KEYS }, (_, at) =>
     server.call(KV.Put, encodePutRequest({ key: Buffer.from(`k${at}`) })),
@@ -30,7 +30,7 @@ test("a hash stops when its client disconnects, so that it does not block compac
 });
 
 test("a read error while hashing the store fails only that call", (t) => {
-  const server = served();
+  const server = startServedMember();
   const { mvcc, backend } = server.member;
   const before = backend.readTxCount;
   for (const job of [KeyValueHashJob, HashJob]) {

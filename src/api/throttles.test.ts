@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SmallCluster } from "../../test/simulation/small-cluster.ts";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
-import { served } from "../../test/simulation/watch/served-member.ts";
+import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { silentLogger } from "../base/log.ts";
 import { METHOD_PERMISSIONS } from "../server/admission/method-permissions.ts";
 import { THROTTLED_METHODS } from "../server/admission/method-policy.ts";
@@ -155,7 +155,7 @@ test("a throttle covers every way of writing, and no read", () => {
 });
 
 test("a throttle selects an authenticated user, and expires while authentication is enabled", () => {
-  const server = served();
+  const server = startServedMember();
   const call = (path: string, request: Uint8Array, token?: string): FakeUnary => {
     const pending = server.call(path, request, new FakeUnary(token === undefined ? {} : { token }));
     assert.ok(server.world.runUntil(() => pending.isDone, MINUTE_MS));

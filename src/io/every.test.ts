@@ -8,16 +8,16 @@ test("tasks with the same period run together until they are canceled", () => {
   const runs: string[] = [];
   const note = (name: string) => (): void => void runs.push(`${name} ${clock.monotonicMs()}`);
   const first = every(clock, 100, note("first"));
-  clock.pass(130);
+  clock.advance(130);
   const second = every(clock, 100, note("second"));
   every(clock, 70, note("other"));
-  clock.pass(80);
+  clock.advance(80);
   assert.deepEqual(runs, ["first 100", "first 200", "second 200", "other 200"]);
   first.cancel();
-  clock.pass(100);
+  clock.advance(100);
   second.cancel();
   second.cancel();
-  clock.pass(300);
+  clock.advance(300);
   assert.deepEqual(runs.slice(4), [
     "other 270",
     "second 300",
@@ -34,7 +34,7 @@ test("a task that throws or cancels itself does not stop the others", () => {
     throw new Error("fault");
   });
   every(clock, 100, () => runs++);
-  assert.throws(() => clock.pass(100), /fault/);
-  clock.pass(200);
+  assert.throws(() => clock.advance(100), /fault/);
+  clock.advance(200);
   assert.equal(runs, 2);
 });

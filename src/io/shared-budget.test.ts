@@ -32,7 +32,7 @@ test("a full budget evicts the largest account and never rejects a new one", () 
   harness.hold("large", "b", 850);
   const late = harness.hold("late", "c", 150);
   assert.deepEqual(harness.evicted, [], "eviction must be asynchronous");
-  harness.clock.pass(1);
+  harness.clock.advance(1);
   assert.deepEqual(harness.evicted, ["large"]);
   assert.equal(late.chargedBytes, 150);
   assert.equal(harness.budget.usedBytes, 250);
@@ -44,7 +44,7 @@ test("onFull reports the highest-scoring network at most once a minute", () => {
   harness.budget.onFull = (network) => networks.push(network);
   for (let at = 0; at < 90; at++) {
     harness.hold("attacker", "b", 1001);
-    harness.clock.pass(1000);
+    harness.clock.advance(1000);
   }
   assert.deepEqual(networks, ["b", "b"]);
 });
@@ -53,7 +53,7 @@ test("the scores of a network's connections are summed", () => {
   const harness = new Harness();
   harness.hold("honest", "a", 200);
   for (let at = 0; at < 90; at++) harness.hold("attacker", "b", 10);
-  harness.clock.pass(1);
+  harness.clock.advance(1);
   assert.ok(!harness.evicted.includes("honest"));
   // Eviction frees an eighth of the limit, so the next charge does not trigger another scan.
   assert.equal(harness.budget.usedBytes, 870);
@@ -64,12 +64,12 @@ test("within a network, a stalled account is evicted before a larger active one"
   const busy = harness.hold("busy", "proxy", 500);
   harness.hold("stuck", "proxy", 300);
   for (let at = 0; at < 30; at++) {
-    harness.clock.pass(1000);
+    harness.clock.advance(1000);
     busy.charge(-100);
     busy.charge(100);
   }
   harness.hold("late", "proxy", 250);
-  harness.clock.pass(1);
+  harness.clock.advance(1);
   assert.deepEqual(harness.evicted, ["stuck"]);
 });
 
@@ -85,11 +85,11 @@ test("partial eviction is repeated and stays within a time slice", () => {
     },
   });
   account.charge(1200);
-  clock.pass(1);
+  clock.advance(1);
   assert.equal(calls, 4);
   assert.equal(budget.usedBytes, 800);
   account.charge(150);
-  clock.pass(1);
+  clock.advance(1);
   assert.equal(calls, 4, "not above the limit");
 });
 
@@ -108,7 +108,7 @@ test("eviction runs before queued jobs", () => {
       if (slices > 20) assert.deepEqual(harness.evicted, ["large"]);
     });
   }
-  harness.clock.pass(1);
+  harness.clock.advance(1);
   assert.equal(slices, 100);
 });
 
@@ -126,10 +126,10 @@ test("a closed account ignores later charges", () => {
 test("the score of long-lived memory does not grow with time", () => {
   const harness = new Harness();
   harness.hold("watches", "a", 0).setLongLivedBytes(300);
-  harness.clock.pass(1_000_000);
+  harness.clock.advance(1_000_000);
   const late = harness.hold("attacker", "b", 0);
   late.setLongLivedBytes(800);
-  harness.clock.pass(1);
+  harness.clock.advance(1);
   assert.deepEqual(harness.evicted, ["attacker"]);
   assert.equal(harness.budget.usedBytes, 300);
 });
@@ -141,11 +141,11 @@ test("lowering the limit evicts charged memory but not long-lived memory", () =>
   // `setHeadroom` returns true while eviction is in progress.
   assert.ok(!harness.budget.setHeadroom(100));
   assert.ok(harness.budget.setHeadroom(-100));
-  harness.clock.pass(1);
+  harness.clock.advance(1);
   assert.deepEqual(harness.evicted, ["attacker"]);
   assert.ok(!harness.budget.setHeadroom(-1000));
   harness.hold("late", "b", 500);
-  harness.clock.pass(1);
+  harness.clock.advance(1);
   assert.deepEqual(harness.evicted, ["attacker", "late"]);
   harness.budget.setHeadroom(1000);
   assert.equal(harness.budget.limitBytes, LIMIT_BYTES);

@@ -42,7 +42,7 @@ export class ManualClock implements Clock {
   }
 
   /** Advances the time and runs the timers that are due, in order. */
-  pass(durationMs: number): void {
+  advance(durationMs: number): void {
     const untilMs = this.#nowMs + durationMs;
     for (;;) {
       const next = this.#timers.reduce<PendingTimer | undefined>(

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
-import { served } from "../../../test/simulation/watch/served-member.ts";
+import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Member } from "../../server/member/member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
@@ -11,7 +11,7 @@ import { usageMetrics } from "../metrics/metrics.ts";
 import { clientHttpHandler, startingHttpHandler } from "./endpoints.ts";
 import type { Metric } from "./exposition.ts";
 
-const { member: idleMember } = served();
+const { member: idleMember } = startServedMember();
 
 function fetchPath(
   path: string,
@@ -68,7 +68,7 @@ async function scrape(member: Member): Promise<string> {
 
 test("metrics omit key and client names with authentication or possible DNS rebinding", async () => {
   const request = encodePutRequest({ key: Buffer.from("api/x"), value: Buffer.from("1") });
-  const open = served();
+  const open = startServedMember();
   open.call(Paths.KV.Put, request);
   open.world.runFor(1000);
   const all = await scrape(open.member);
@@ -104,7 +104,7 @@ test("/metrics is rendered in slices, and waiting requests share one rendering",
   const first = fetchPath();
   assert.ok(count > 0 && count < 500, `${count} in the first slice`);
   const later = [fetchPath(), fetchPath()];
-  clock.pass(1);
+  clock.advance(1);
   const page = await first;
   const [second, third] = await Promise.all(later);
   assert.equal(count, 2000);

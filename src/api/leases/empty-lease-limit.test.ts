@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
 import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
-import { served } from "../../../test/simulation/watch/served-member.ts";
+import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { heldBytes } from "../../../test/support/net/work-meter.ts";
 import { EMPTY_LEASE_BYTES } from "../../server/admission/memory-admission.ts";
 import {
@@ -54,7 +54,7 @@ test("a user who hoards empty leases is rejected, and other users are not", () =
 });
 
 test("the estimated size of an empty lease matches the measured heap", () => {
-  const { member } = served();
+  const { member } = startServedMember();
   const count = 10_000;
   const beforeBytes = heldBytes();
   for (let id = 1; id <= count; id++) member.state.leases.grant(BigInt(id), 9e9);

@@ -14,7 +14,7 @@ test("writers keep waiting while their queue advances, and proceed when it stall
     return end;
   });
   const pass = async (ms: number): Promise<void> => {
-    clock.pass(ms);
+    clock.advance(ms);
     await new Promise(setImmediate);
   };
   await pass(1500);

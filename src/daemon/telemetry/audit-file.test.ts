@@ -36,7 +36,7 @@ test("after a rename the lines go into a new file", async () => {
   file.add("one\n");
   await untilWritten(file, 1);
   renameSync(path, `${path}.1`);
-  clock.pass(1000);
+  clock.advance(1000);
   file.add("two\n");
   await untilWritten(file, 2);
   file.close();

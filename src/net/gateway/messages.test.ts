@@ -146,8 +146,8 @@ test("a client that stops reading gets no more chunks and is disconnected after 
   assert.ok(producedBytes < large.length / 2);
   output.readAll();
   await until(() => source.producedBytes > producedBytes);
-  harness.clock.pass(LARGE_RESPONSE_STALL_MS);
-  harness.clock.pass(LARGE_RESPONSE_STALL_MS);
+  harness.clock.advance(LARGE_RESPONSE_STALL_MS);
+  harness.clock.advance(LARGE_RESPONSE_STALL_MS);
   assert.equal(output.outcome, "broken");
   assert.equal(source.closedCount, 1);
 });

@@ -229,10 +229,10 @@ test("malformed timeouts are rejected, and calls fail when their timeout expires
     isDone = true;
   });
   await target.until(() => target.held.length > held);
-  target.clock.pass(4900);
+  target.clock.advance(4900);
   const one = target.held.at(-1)!;
   assert.equal(one.isCanceled, false);
-  target.clock.pass(200);
+  target.clock.advance(200);
   assert.equal(one.isCanceled, true);
   assert.equal(status(await pending), "4 context deadline exceeded");
   assert.equal(isDone, true);

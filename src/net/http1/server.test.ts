@@ -58,7 +58,7 @@ async function connect(
           exchange.body = {
             onData(bytes) {
               slowBytes += bytes.length;
-              clock.pass(SLICE_MS);
+              clock.advance(SLICE_MS);
             },
             onEnd: () => exchange.end(),
             onClosed() {},
@@ -99,7 +99,7 @@ async function connect(
 /** Advances the clock and sweeps the server's connections. */
 function pass(server: Http1Server, ms: number): void {
   for (let passed = 0; passed < ms; passed += 1000) {
-    clock.pass(1000);
+    clock.advance(1000);
     server.sweep(clock.monotonicMs());
   }
 }
@@ -496,7 +496,7 @@ test("the socket stays paused while input is pending, even after resume or the n
     const read = (bytes: number): void => {
       readBytes += bytes;
       aheadBytes = Math.max(aheadBytes, attacker.consumedBytes - readBytes);
-      clock.pass(SLICE_MS);
+      clock.advance(SLICE_MS);
     };
     const server = new Http1Server(clock, budget, (exchange) => {
       const onData = ({ length }: Uint8Array): void => {

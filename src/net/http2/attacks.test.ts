@@ -290,7 +290,7 @@ test("an attacker's idle streams are evicted, and older streams of other clients
   const attackers = [1, 2, 3].map(() => new RawClient(to).handshake());
   for (const one of attackers) open(one, 900);
   await smallServer.until(() => smallServer.streams.length === 2800);
-  smallServer.clock.pass(TICK_MS);
+  smallServer.clock.advance(TICK_MS);
   await smallServer.until(() => smallServer.server.budget.usedBytes <= 1000 * STREAM_MEMORY_BYTES);
   const openCount = smallServer.streams.filter(({ isCanceled }) => !isCanceled).length;
   assert.ok(openCount <= 1100, `${openCount} streams are open`);
@@ -326,7 +326,7 @@ test("a client that stops reading its socket is disconnected, and its queue stay
   await target.until(() => target.server.budget.usedBytes > 10 << 20);
   const bytes = target.server.budget.usedBytes;
   assert.ok(bytes < 300 * 256 * 1024);
-  for (let at = 0; at <= WRITE_STALL_MS + 2000; at += 1000) target.clock.pass(1000);
+  for (let at = 0; at <= WRITE_STALL_MS + 2000; at += 1000) target.clock.advance(1000);
   await target.until(() => target.server.connectionCount === 0);
   client.destroy();
 });
@@ -376,7 +376,7 @@ test("a stalled partial message is aborted after a timeout", async () => {
     target.server.budget.usedBytes <= 10 * 4096,
     "only received bytes are charged, not the announced length",
   );
-  for (let at = 0; at <= REQUEST_STALL_MS + 2000; at += 1000) target.clock.pass(1000);
+  for (let at = 0; at <= REQUEST_STALL_MS + 2000; at += 1000) target.clock.advance(1000);
   const { fields } = await client.response(19);
   assert.equal(fields.get("grpc-status"), "1");
   assert.equal(target.server.budget.usedBytes, 0);
@@ -391,9 +391,9 @@ test("connections that send nothing, or half a preface, are closed", async () =>
   prefaceOnly.send(PREFACE);
   await target.until(() => target.server.connectionCount === 3);
   await prefaceOnly.frame(FrameType.Settings, 0);
-  target.clock.pass(PREFACE_TIMEOUT_MS - 1000);
+  target.clock.advance(PREFACE_TIMEOUT_MS - 1000);
   assert.equal(target.server.connectionCount, 3);
-  target.clock.pass(2000);
+  target.clock.advance(2000);
   await Promise.all([silent.closed(), half.closed(), prefaceOnly.closed()]);
 });
 
@@ -401,7 +401,7 @@ test("a client that never acknowledges SETTINGS is disconnected", async () => {
   const client = new RawClient(address);
   client.send(PREFACE, frame(FrameType.Settings, 0, 0));
   await client.frame(FrameType.Settings, 0);
-  target.clock.pass(SETTINGS_ACK_TIMEOUT_MS + 1000);
+  target.clock.advance(SETTINGS_ACK_TIMEOUT_MS + 1000);
   assert.equal(await client.goAwayCode(), ErrorCode.SettingsTimeout);
 });
 
@@ -410,7 +410,7 @@ test("a client that stays after GOAWAY is disconnected", async () => {
   client.socket.allowHalfOpen = true;
   client.send(frame(FrameType.Data, 0, 0));
   assert.equal(await client.goAwayCode(), ErrorCode.ProtocolError);
-  target.clock.pass(LINGER_MS + 2 * TICK_MS);
+  target.clock.advance(LINGER_MS + 2 * TICK_MS);
   await target.until(() => target.server.connectionCount === 0);
   client.destroy();
 });

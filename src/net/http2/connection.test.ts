@@ -164,7 +164,7 @@ test("no sequence of frames causes an exception or a leak", () => {
       harness.socket.writableLength = 0;
       harness.socket.emit("drain");
       for (let at = 0; at < 30; at++) {
-        harness.clock.pass(100);
+        harness.clock.advance(100);
         harness.connection.tick(harness.clock.monotonicMs(), at % 10 === 0);
       }
       harness.close();
@@ -330,7 +330,7 @@ test("after the last response of a drain, further frames get no response", () =>
   );
   harness.connection.drain();
   for (let at = 0; at < 30; at++) {
-    harness.clock.pass(100);
+    harness.clock.advance(100);
     harness.connection.tick(harness.clock.monotonicMs(), /* isSweep */ false);
   }
   assert.equal(harness.socket.isEnded, false);
@@ -579,7 +579,7 @@ test("ping acknowledgments are flushed soon if the pending response is late", ()
   for (let round = 1; round <= 3; round++) {
     harness.connection.receive(pings(1));
     assert.equal(harness.socket.written.length, round - 1);
-    harness.clock.pass(10);
+    harness.clock.advance(10);
     assert.equal(harness.socket.written.length, round);
   }
   harness.close();
@@ -620,18 +620,18 @@ const acks = (harness: Harness): number =>
 test("the acknowledgment of a ping after a small response is delayed but eventually sent", () => {
   const { harness, call } = afterOneCall();
   harness.connection.receive(pings(1));
-  harness.clock.pass(15);
+  harness.clock.advance(15);
   assert.equal(acks(harness), 0);
-  harness.clock.pass(10);
+  harness.clock.advance(10);
   assert.deepEqual(writes(harness), [[FrameType.Ping]], "sent alone if there is no response");
   call(3);
   harness.connection.receive(pings(1));
   assert.equal(acks(harness), 2, "immediate if the last ping was long ago");
-  harness.clock.pass(10);
+  harness.clock.advance(10);
   call(5);
   harness.connection.receive(pings(1));
   assert.equal(acks(harness), 2, "the next one is delayed again");
-  harness.clock.pass(25);
+  harness.clock.advance(25);
   assert.equal(acks(harness), 3);
   harness.close();
 });
@@ -639,7 +639,7 @@ test("the acknowledgment of a ping after a small response is delayed but eventua
 test("a delayed ping acknowledgment is sent with the next response", () => {
   const { harness } = afterOneCall();
   harness.connection.receive(pings(1));
-  harness.clock.pass(20);
+  harness.clock.advance(20);
   assert.equal(acks(harness), 0);
   const head = frame(
     FrameType.Headers,
@@ -711,7 +711,7 @@ test("only a few ping acknowledgments are delayed, and all are sent in order", (
     call(id, 1);
   }
   assert.ok(payloads.length > 0, "some acknowledgments must have been sent already");
-  harness.clock.pass(30);
+  harness.clock.advance(30);
   collect();
   assert.deepEqual(payloads, [3, 5, 7, 9, 11, 13, 15, 17, 19, 21]);
   harness.close();

@@ -31,7 +31,7 @@ function receivedBytes(client: RawClient, streamId: number): number {
 async function settle(client: RawClient): Promise<void> {
   const count = client.framesOf(FrameType.Ping, 0).length;
   client.send(frame(FrameType.Ping, 0, 0, Buffer.alloc(8)));
-  const time = setInterval(() => target.clock.pass(5), 1);
+  const time = setInterval(() => target.clock.advance(5), 1);
   await client.until(() => client.framesOf(FrameType.Ping, 0).length > count);
   clearInterval(time);
 }
@@ -203,7 +203,7 @@ test("a blocked response is dropped at its deadline", async () => {
   client.send(client.headers(1, grpcHeaders("/test.T/Echo", ["grpc-timeout", "1S"])));
   client.send(client.data(1, message(Buffer.from("x")), /* isEnd */ true));
   await settle(client);
-  target.clock.pass(1200);
+  target.clock.advance(1200);
   assert.equal(await client.resetCode(1), ErrorCode.Cancel);
   assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();

@@ -142,7 +142,7 @@ test("clients that do not read hold one small chunk each and delay no other clie
   assert.equal(body.length, 255 * 1024 + 255 * 256 + 5);
   const perClientBytes = LARGE_RESPONSE_CHUNK_BYTES / 2;
   // A sweep charges each socket's backlog to the budget.
-  server.clock.pass(TICK_MS * TICKS_PER_SWEEP);
+  server.clock.advance(TICK_MS * TICKS_PER_SWEEP);
   const { usedBytes, longLivedBytes } = server.server.budget;
   const heldBytes = usedBytes - longLivedBytes;
   assert.ok(heldBytes <= 21 * perClientBytes + 2 * LARGE_RESPONSE_CHUNK_BYTES, `${heldBytes}`);
@@ -160,7 +160,7 @@ test("a response whose window stays closed is aborted after a minute", async () 
   await client.frame(FrameType.Data, 1);
   assert.equal(server.server.largeResponses.count, 1);
   const second = TICK_MS * TICKS_PER_SWEEP;
-  server.clock.pass(LARGE_RESPONSE_STALL_MS + second);
+  server.clock.advance(LARGE_RESPONSE_STALL_MS + second);
   assert.equal(await client.resetCode(1), ErrorCode.Cancel);
   assert.equal(server.server.largeResponses.count, 0);
   assert.equal(CountingSource.open, 0);

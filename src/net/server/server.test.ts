@@ -555,7 +555,7 @@ test("closing sends two GOAWAYs, lets calls finish, and then closes the connecti
   assert.equal(client.framesOf(FrameType.Headers, 1).length, 2);
   assert.equal(client.framesOf(FrameType.Headers, 3).length, 2);
   await target.until(() => target.server.connectionCount === 0);
-  target.clock.pass(100);
+  target.clock.advance(100);
   await closed;
   await assert.rejects(requestHttp1(address, "/health"), /ECONNREFUSED/);
 });
@@ -573,13 +573,13 @@ test("closing does not wait longer than the grace period", async (t) => {
     isClosed = true;
   });
   for (let at = 0; at < DRAIN_PING_TIMEOUT_MS + 2 * TICK_MS; at += TICK_MS)
-    target.clock.pass(TICK_MS);
+    target.clock.advance(TICK_MS);
   await client.until(() => lastStreamIds(client).length === 2);
   assert.deepEqual(lastStreamIds(client), [0x7fff_ffff, 1], "sent even if the PING is unanswered");
-  target.clock.pass(3000);
+  target.clock.advance(3000);
   assert.equal(isClosed, false);
   await target.until(() => {
-    target.clock.pass(500);
+    target.clock.advance(500);
     return isClosed;
   });
   await closed;
@@ -596,7 +596,7 @@ test("the server pings an idle client and closes the connection if it stays sile
   const client = new RawClient(address).handshake();
   await client.frame(FrameType.Settings, 0);
   const step = (ms: number): void => {
-    for (let at = 0; at < ms; at += TICK_MS) target.clock.pass(TICK_MS);
+    for (let at = 0; at < ms; at += TICK_MS) target.clock.advance(TICK_MS);
   };
   step(9000);
   assert.equal(client.framesOf(FrameType.Ping, 0).length, 0);

@@ -29,21 +29,21 @@ test("a warning is logged daily from 30 days before expiry until the file is rep
   const authority = new CertificateAuthority(root, "ca", undefined, /* days */ 300);
   const member = authority.issue("member", { days: 32.5 });
   watch.add("client", { ...member, trustedCaFile: authority.certFile });
-  clock.pass(2 * DAY_MS);
+  clock.advance(2 * DAY_MS);
   assert.deepEqual(warnings, []);
-  clock.pass(2 * DAY_MS);
+  clock.advance(2 * DAY_MS);
   assert.deepEqual(warnings, [
     "a TLS certificate expires soon 29",
     "a TLS certificate expires soon 28",
   ]);
   const renewed = authority.issue("renewed", { days: 100 });
   writeFileSync(member.certFile, renewed.cert);
-  clock.pass(50 * DAY_MS);
+  clock.advance(50 * DAY_MS);
   assert.equal(warnings.length, 2);
   const [file] = watch.files();
   assert.deepEqual([file!.port, file!.source], ["client", member.certFile]);
   assert.ok(Math.abs(file!.expiresUnixMs - Date.now() - 100 * DAY_MS) < DAY_MS);
-  clock.pass(50 * DAY_MS);
+  clock.advance(50 * DAY_MS);
   assert.equal(warnings.at(-1), "a TLS certificate has expired undefined");
   watch.close();
 });

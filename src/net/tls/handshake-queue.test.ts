@@ -24,7 +24,7 @@ class QueueHarness {
     return this.queue.add({ remoteAddress } as Socket, {
       begin: () => {
         this.events.push(name);
-        this.clock.pass(this.costMs);
+        this.clock.advance(this.costMs);
       },
       reject: (reason) => this.events.push(`${name}: ${reason}`),
     });
@@ -73,12 +73,12 @@ test("an IPv6 network counts as one address", () => {
 test("a client whose ClientHello times out is rejected", () => {
   const harness = new QueueHarness();
   harness.add("silent");
-  harness.clock.pass(9000);
+  harness.clock.advance(9000);
   harness.add("later");
   assert.deepEqual(harness.events, []);
-  harness.clock.pass(2000);
+  harness.clock.advance(2000);
   assert.deepEqual(harness.events, ["silent: i/o timeout"]);
-  harness.clock.pass(9000);
+  harness.clock.advance(9000);
   assert.equal(harness.queue.size, 0);
 });
 
@@ -90,13 +90,13 @@ test("while the thread has other work, handshakes get 25% of its time", async ()
   harness.otherWorkMs = 5;
   assert.deepEqual(await harness.runIteration(), ["b"]);
   assert.deepEqual(await harness.runIteration(), []);
-  harness.clock.pass(5);
+  harness.clock.advance(5);
   assert.deepEqual(await harness.runIteration(), []);
-  harness.clock.pass(1);
+  harness.clock.advance(1);
   assert.deepEqual(await harness.runIteration(), ["a"]);
   // The thread has done no other work since the last handshake, so the queue does not pause.
   for (const handshake of first) harness.queue.done(handshake);
-  harness.clock.pass(100);
+  harness.clock.advance(100);
   for (const name of ["c", "d"]) harness.queue.ready(harness.add(name));
   assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["d"], ["c"]]);
 });

@@ -149,7 +149,7 @@ test("a client whose certificate has expired cannot resume its session", async (
   const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
   const first = await testPort.connect(client);
   assert.ok(await testPort.connect(client, { session: first!.session }));
-  testPort.clock.pass(Date.parse(new X509Certificate(client.cert).validTo) + 1000);
+  testPort.clock.advance(Date.parse(new X509Certificate(client.cert).validTo) + 1000);
   assert.equal(await testPort.connect(client, { session: first!.session }), undefined);
   assert.match(
     testPort.rejections.at(-1)!,
@@ -376,7 +376,7 @@ test("a client that connects and sends nothing is disconnected, and delays no ot
   // Send half of a ClientHello, which would start the expensive work once complete.
   silent.write(Buffer.from([0x16, 3, 1, 2, 0, 1, 0]));
   assert.ok(await testPort.connect(undefined));
-  testPort.clock.pass(12_000);
+  testPort.clock.advance(12_000);
   await closed;
   assert.deepEqual(testPort.rejections, ["i/o timeout"]);
 });

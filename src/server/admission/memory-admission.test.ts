@@ -38,7 +38,7 @@ class Fixture {
   measure(usage: Partial<typeof this.memory>): void {
     this.memory = { ...this.memory, ...usage };
     for (let n = 0; n < 2; n++) {
-      this.clock.pass(10_000);
+      this.clock.advance(10_000);
       this.admission.update();
     }
   }
@@ -123,7 +123,7 @@ test("fast growth of the index is noticed before the next scheduled measurement"
   fixture.measure({ usedBytes: 0.1 * GIB });
   for (let n = 0; n < 1500; n++) fixture.applied.put(`${n}${"k".repeat(3000)}`, "1");
   fixture.memory = { ...fixture.memory, usedBytes: 0.9 * GIB };
-  fixture.clock.pass(100);
+  fixture.clock.advance(100);
   fixture.admission.update();
   assert.ok(fixture.rejectsPut("new"));
 });
@@ -168,7 +168,7 @@ test("client buffers are evicted before new keys are rejected", () => {
   const admission = new MemoryAdmission({ clock, log, mvcc: fixture.applied.state.mvcc, memory });
   for (let n = 0; n < 100; n++) {
     admission.update();
-    clock.pass(100);
+    clock.advance(100);
     assert.ok(!admission.isExhausted);
   }
 });

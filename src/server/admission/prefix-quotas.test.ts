@@ -87,7 +87,7 @@ test("puts count while they are proposed, and afterwards only if they were appli
     assert.equal(fixture.rejection("/jobs/c", 100), undefined);
     fixture.put("/jobs/c", "v".repeat(100));
     // Writes through other members are noticed when the cached size expires.
-    fixture.clock.pass(100);
+    fixture.clock.advance(100);
     assert.match(
       fixture.rejection("/jobs/d", 100) ?? "",
       /exceeded: (2 of 2 keys|\d+ of 300 bytes)/,
@@ -166,7 +166,7 @@ test("a large prefix without its own node is scanned over several iterations", (
   };
   assert.equal(rejection(), null, "the size is not known yet");
   assert.ok(visited < keys, `${visited} keys in the first iteration`);
-  clock.pass(1);
+  clock.advance(1);
   assert.equal(visited, keys);
   assert.match(rejection() ?? "", /^\d{6,} of 300000 bytes$/);
 });
@@ -262,6 +262,6 @@ test("a failed transaction with thousands of puts releases its reservations", ()
   assert.equal(reservation.rejection, null);
   assert.match(fixture.rejection("q/more") ?? "", /exceeded: 0 of 3000 keys/);
   reservation.fail(proposalLost);
-  fixture.clock.pass(1);
+  fixture.clock.advance(1);
   assert.equal(fixture.rejection("q/more"), undefined);
 });

@@ -29,7 +29,7 @@ class Fixture {
 
   /** Runs the hasher until every request has its response. */
   run(): void {
-    this.clock.pass(100_000);
+    this.clock.advance(100_000);
   }
 
   add(name: string, password: string): void {

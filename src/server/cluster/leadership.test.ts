@@ -15,7 +15,7 @@ function stoppingLeader() {
     .withMember(LOCAL_ID, "http://1:1")
     .withMember(TWO, "http://2:2")
     .withMember(THREE, "http://3:3");
-  cluster.connected(TWO).clock.pass(1);
+  cluster.connected(TWO).clock.advance(1);
   cluster.connected(THREE);
   const targets: bigint[] = [];
   const raft = {
@@ -43,36 +43,36 @@ function stoppingLeader() {
 
 test("at shutdown, the leader transfers to the longest-connected voter and waits for it", () => {
   const leader = stoppingLeader();
-  leader.clock.pass(1000);
+  leader.clock.advance(1000);
   assert.deepEqual([leader.targets, leader.isDone], [[TWO], false]);
   leader.raft.lead = TWO;
   // It keeps running briefly to forward proposals.
-  leader.clock.pass(100);
+  leader.clock.advance(100);
   assert.equal(leader.isDone, false);
-  leader.clock.pass(200);
+  leader.clock.advance(200);
   assert.equal(leader.isDone, true);
 });
 
 test("if the next leader stops too, another member takes over", () => {
   const leader = stoppingLeader();
   leader.activeSinceMs.delete(TWO);
-  leader.clock.pass(100);
+  leader.clock.advance(100);
   assert.deepEqual([leader.targets, leader.isDone], [[TWO, THREE], false]);
 });
 
 test("if all other members stop too, the leader does not wait for a timeout", () => {
   const leader = stoppingLeader();
   leader.activeSinceMs.clear();
-  leader.clock.pass(100);
+  leader.clock.advance(100);
   assert.equal(leader.isDone, true);
 });
 
 test("shutdown proceeds if a member other than the transferee is elected", () => {
   const leader = stoppingLeader();
   leader.raft.lead = 0n;
-  leader.clock.pass(100);
+  leader.clock.advance(100);
   assert.equal(leader.isDone, false);
   leader.raft.lead = THREE;
-  leader.clock.pass(300);
+  leader.clock.advance(300);
   assert.equal(leader.isDone, true);
 });

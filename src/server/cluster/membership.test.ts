@@ -69,14 +69,14 @@ test("without a leader a change waits for one until it times out", () => {
   const response = recordResponse();
   cluster.proposeResult = "unavailable";
   cluster.membership.update(TWO, ["http://2:9"], response.done);
-  cluster.clock.pass(100);
+  cluster.clock.advance(100);
   cluster.membership.tick();
   assert.equal(cluster.proposed.length, 0);
   cluster.proposeResult = "ok";
   cluster.membership.tick();
   cluster.membership.tick();
   assert.equal(cluster.proposed.length, 1);
-  cluster.clock.pass(7000);
+  cluster.clock.advance(7000);
   cluster.membership.tick();
   assert.equal(response.value, Errors.Timeout.message);
   cluster.settle();
@@ -105,7 +105,7 @@ test("strict check: an addition needs a connected quorum of the new configuratio
   assert.equal(add(/* isLearner */ true), Errors.Unhealthy.message);
   cluster.activeSinceMs.set(THREE, cluster.clock.monotonicMs() - 5000);
   assert.equal(add(), Errors.Unhealthy.message);
-  cluster.clock.pass(1);
+  cluster.clock.advance(1);
   assert.equal(add(), "proposed");
 });
 
@@ -189,7 +189,7 @@ test("the leader checks a learner only after applying all committed entries", ()
   cluster.commitIndex = cluster.applied.state.appliedIndex + 1;
   cluster.promotion.promote(FOUR, response.done);
   assert.equal(cluster.proposed.length, 0);
-  cluster.clock.pass(1000);
+  cluster.clock.advance(1000);
   assert.equal(response.value, Errors.TimeoutWaitAppliedIndex.message);
 });
 
@@ -204,7 +204,7 @@ test("a follower forwards to the leader, and retries when the response is not us
   ];
   const response = recordResponse();
   cluster.promotion.promote(FOUR, response.done);
-  cluster.clock.pass(1000);
+  cluster.clock.advance(1000);
   assert.deepEqual(response.value, ["http://x:1"]);
   assert.equal(cluster.peerRequests.length, 3);
   assert.equal(cluster.peerRequests[0]!.url, "http://2:2");
@@ -219,13 +219,13 @@ test("a promotion whose response was lost succeeds and happens once", () => {
   cluster.responses = [() => new Error("read: connection reset by peer"), rejected, rejected];
   const response = recordResponse();
   cluster.promotion.promote(FOUR, response.done);
-  cluster.clock.pass(100);
+  cluster.clock.advance(100);
   assert.equal(cluster.peerRequests.length, 2);
   // This member has not applied the promotion yet.
   assert.deepEqual([response.value], [undefined]);
   cluster.membership.promote(FOUR, recordResponse().done);
   cluster.settle();
-  cluster.clock.pass(100);
+  cluster.clock.advance(100);
   assert.equal(response.value?.length, 4);
 });
 
@@ -250,8 +250,8 @@ test("a promotion on a follower without a leader times out", () => {
   cluster.lead = 0n;
   const response = recordResponse();
   cluster.promotion.promote(FOUR, response.done);
-  cluster.clock.pass(6999);
+  cluster.clock.advance(6999);
   assert.equal(response.value, undefined);
-  cluster.clock.pass(1);
+  cluster.clock.advance(1);
   assert.equal(response.value, Errors.NoLeader.message);
 });

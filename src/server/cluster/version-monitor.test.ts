@@ -84,10 +84,10 @@ test("the cluster version is the lowest member version, and rises as members are
   fixture.monitor.check();
   assert.equal(fixture.clusterVersion, "3.6.0");
   fixture.versions.set("http://b", undefined);
-  fixture.clock.pass(4000);
+  fixture.clock.advance(4000);
   assert.equal(fixture.clusterVersion, "3.6.0");
   fixture.versions.set("http://b", "3.8.0-alpha.0");
-  fixture.clock.pass(4000);
+  fixture.clock.advance(4000);
   assert.equal(fixture.clusterVersion, "3.7.0");
   assert.equal(fixture.applied.state.storageVersion, "3.7.0");
 });
@@ -98,7 +98,7 @@ test("while a member cannot be reached, a new cluster has the version 3.0.0", ()
   assert.equal(fixture.clusterVersion, "3.0.0");
   assert.equal(fixture.applied.state.storageVersion, undefined);
   fixture.versions.set("http://b", "3.7.0");
-  fixture.clock.pass(4000);
+  fixture.clock.advance(4000);
   assert.equal(fixture.clusterVersion, "3.7.0");
 });
 
@@ -107,10 +107,10 @@ test("a downgrade lowers the cluster version and stays enabled until all members
   fixture.versions.set("http://b", "3.7.5");
   fixture.monitor.check();
   fixture.downgradeTo("3.6.0");
-  fixture.clock.pass(4000);
+  fixture.clock.advance(4000);
   assert.equal(fixture.clusterVersion, "3.6.0");
   assert.equal(fixture.applied.state.storageVersion, "3.6.0");
-  fixture.clock.pass(20_000);
+  fixture.clock.advance(20_000);
   // This member itself still runs the newer version.
   assert.equal(fixture.applied.state.members.downgrade.enabled, true);
   assert.equal(fixture.clusterVersion, "3.6.0");
@@ -121,7 +121,7 @@ test("a downgrade by more than one minor version is not performed", () => {
   fixture.versions.set("http://b", "3.7.5");
   fixture.monitor.check();
   fixture.downgradeTo("3.5.0");
-  fixture.clock.pass(8000);
+  fixture.clock.advance(8000);
   assert.equal(fixture.clusterVersion, "3.7.0");
 });
 
@@ -131,6 +131,6 @@ test("the leader ends a completed downgrade", () => {
   fixture.applied.apply(RequestField.ClusterVersionSet, request);
   // An older server that has become leader: the downgrade's target is its own version.
   fixture.downgradeTo("3.7.0");
-  fixture.clock.pass(5000);
+  fixture.clock.advance(5000);
   assert.equal(fixture.applied.state.members.downgrade.enabled, false);
 });

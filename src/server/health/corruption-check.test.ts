@@ -96,7 +96,7 @@ class Fixture {
     this.check.checkAtStart((error) => {
       result = error?.message ?? null;
     });
-    this.clock.pass(0);
+    this.clock.advance(0);
     assert.ok(result !== undefined);
     return result;
   }
@@ -106,7 +106,7 @@ class Fixture {
     this.check.checkNow(() => {
       isDone = true;
     });
-    this.clock.pass(0);
+    this.clock.advance(0);
     assert.ok(isDone);
   }
 
@@ -182,7 +182,7 @@ function collect(fixture: Fixture): Digests | undefined {
   fixture.check.collectHashes((collected) => {
     digests = collected;
   });
-  fixture.clock.pass(0);
+  fixture.clock.advance(0);
   return digests;
 }
 
@@ -246,15 +246,15 @@ test("compact hash check: compares the newest hash that all members have, once",
   const [older, newer] = fixture.applied.state.hashes.all();
   assert.deepEqual([older?.revision, newer?.revision], [2, 3]);
   fixture.setPeerHashes(older);
-  fixture.clock.pass(30_000);
+  fixture.clock.advance(30_000);
   assert.ok(fixture.lines.includes("Skipped peer's hash"));
   assert.deepEqual(fixture.requested, [3, 3, 2, 2]);
   fixture.setPeerHashes(newer);
-  fixture.clock.pass(30_000);
+  fixture.clock.advance(30_000);
   assert.ok(fixture.lines.includes("successfully checked hash on whole cluster"));
   const count = fixture.requested.filter((revision) => revision > 0).length;
   fixture.setPeerHashes();
-  fixture.clock.pass(29_000);
+  fixture.clock.advance(29_000);
   assert.equal(fixture.requested.filter((revision) => revision === 2).length, 2);
   assert.ok(count >= 6);
   assert.deepEqual(fixture.alarms, []);
@@ -265,11 +265,11 @@ test("compact hash check: raises the alarm for the minority with a different has
   const newer = fixture.applied.state.hashes.all().at(-1)!;
   fixture.setPeerHashes(newer);
   fixture.peers.set("http://2", { ...newer, hash: 1 });
-  fixture.clock.pass(30_000);
+  fixture.clock.advance(30_000);
   assert.deepEqual(fixture.alarms, [TWO]);
   // The leader itself can be the corrupt member.
   fixture.setPeerHashes({ ...newer, hash: 1 });
-  fixture.clock.pass(30_000);
+  fixture.clock.advance(30_000);
   assert.ok(fixture.alarms.includes(LOCAL));
 });
 
@@ -278,6 +278,6 @@ test("compact hash check: raises a cluster-wide alarm if there is no majority", 
   const newer = fixture.applied.state.hashes.all().at(-1)!;
   fixture.peers.set("http://2", { ...newer, hash: 1 });
   fixture.peers.set("http://3", { ...newer, hash: 2 });
-  fixture.clock.pass(30_000);
+  fixture.clock.advance(30_000);
   assert.deepEqual(fixture.alarms, [0n]);
 });

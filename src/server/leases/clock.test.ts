@@ -65,7 +65,7 @@ function withExpiredLease(): { clock: ManualClock; leases: LeaseClock; revokes: 
   const leases = newLeaseClock(clock, state, revokes);
   leases.promote();
   state.leases.grant(ID, TTL_SECONDS);
-  clock.pass(TTL_SECONDS * 1000 + 100);
+  clock.advance(TTL_SECONDS * 1000 + 100);
   assert.equal(revokes.length, 1);
   return { clock, leases, revokes };
 }
@@ -73,7 +73,7 @@ function withExpiredLease(): { clock: ManualClock; leases: LeaseClock; revokes: 
 function revokesAfter(error: RpcError): number {
   const { clock, revokes } = withExpiredLease();
   revokes[0]!.fail(error);
-  clock.pass(10 * RETRY_MS);
+  clock.advance(10 * RETRY_MS);
   return revokes.length;
 }
 
@@ -102,7 +102,7 @@ test("a member that Raft has deposed neither revokes nor renews a lease", () => 
     notPrimary: () => responses.push("not primary"),
   });
   assert.deepEqual(responses, ["not primary"]);
-  clock.pass(TTL_SECONDS * 1000 + 100);
+  clock.advance(TTL_SECONDS * 1000 + 100);
   assert.equal(revokes.length, 0);
 });
 
@@ -110,7 +110,7 @@ test("a leader that is elected again revokes the expired leases that still exist
   const { clock, leases, revokes } = withExpiredLease();
   revokes[0]!.fail(Errors.Timeout);
   leases.promote();
-  clock.pass(TTL_SECONDS * 1000 + 2000);
+  clock.advance(TTL_SECONDS * 1000 + 2000);
   assert.equal(revokes.length, 2);
 });
 
@@ -152,7 +152,7 @@ test("a lease whose timer has not started yet can be renewed; a revoked one gets
   const startedCount = (): number =>
     [...state.leases.all()].filter((lease) => leases.expiryMs(lease) > 0).length;
   assert.ok(startedCount() < 8999);
-  clock.pass(1);
+  clock.advance(1);
   assert.equal(startedCount(), 8999);
 });
 
@@ -169,10 +169,10 @@ test("after a checkpoint, a renewal is acknowledged only once the checkpoint's r
     renewed: (ttlSeconds: number) => renewed.push(ttlSeconds),
     notPrimary: () => assert.fail("unexpected notPrimary"),
   };
-  clock.pass(20_000);
+  clock.advance(20_000);
   leases.renew(ID, renewal);
   assert.deepEqual([renewed, checkpoints], [[60], []], "a timely renewal writes no entry");
-  clock.pass(40_000);
+  clock.advance(40_000);
   const remaining = checkpoints.map(
     ({ quorateCheckpoints }) => quorateCheckpoints[0]?.remainingTTL,
   );
@@ -182,7 +182,7 @@ test("after a checkpoint, a renewal is acknowledged only once the checkpoint's r
   assert.equal(checkpoints[1]?.quorateCheckpoints[0]?.remainingTTL, 0);
   checkpoints[1].waiter.fail(proposalDropped);
   assert.deepEqual(renewed, [60]);
-  clock.pass(1000);
+  clock.advance(1000);
   checkpoints[2]!.waiter.settle(new ApplyOutcome(1, 1));
   assert.deepEqual(renewed, [60, 60]);
   leases.renew(ID, renewal);
@@ -197,7 +197,7 @@ test("a renewed lease does not expire while its checkpoint reset is waiting to c
   const leases = newLeaseClock(clock, state, revokes, () => true, checkpoints);
   leases.promote();
   state.leases.grant(ID, 60);
-  clock.pass(59_000);
+  clock.advance(59_000);
   let renewedSeconds = -1;
   leases.renew(ID, {
     renewed: (ttlSeconds) => {
@@ -206,7 +206,7 @@ test("a renewed lease does not expire while its checkpoint reset is waiting to c
     notPrimary: () => assert.fail("unexpected notPrimary"),
   });
   // The disk is slow, so the old expiry passes before the reset is committed.
-  clock.pass(5000);
+  clock.advance(5000);
   assert.deepEqual([renewedSeconds, revokes.length], [-1, 0]);
   checkpoints.at(-1)!.waiter.settle(new ApplyOutcome(1, 1));
   assert.deepEqual([renewedSeconds, revokes.length], [60, 0]);
@@ -219,7 +219,7 @@ test("a renewal also resets a checkpoint that etcd members have applied", () => 
   const leases = newLeaseClock(clock, state, [], () => true, checkpoints);
   leases.promote();
   state.leases.grant(ID, 60);
-  clock.pass(31_000);
+  clock.advance(31_000);
   const renewed: number[] = [];
   leases.renew(ID, { renewed: (ttl) => renewed.push(ttl), notPrimary: () => assert.fail() });
   // A deposed leader's shared checkpoint is applied before the private reset.

@@ -33,7 +33,7 @@ test("a client with thousands of renewals does not delay other clients", () => {
     fail: () => rejected++,
   };
   for (let count = 0; count < 60_000; count++) forwarding.renew(7n, "runaway:1", renewal);
-  clock.pass(100);
+  clock.advance(100);
   const concurrent = pending.length;
   assert.ok(concurrent < 1000, `${concurrent} connections to the leader`);
   assert.ok(rejected > 0);
@@ -41,7 +41,7 @@ test("a client with thousands of renewals does not delay other clients", () => {
   forwarding.renew(1n, "honest:1", { ...renewal, renewed: (ttl) => ttls.push(ttl) });
   const body = encodeLeaseKeepAliveResponse({ id: 1n, ttl: 10 });
   for (const done of pending.splice(0)) done({ status: 200, headers: {}, body });
-  clock.pass(0);
+  clock.advance(0);
   for (const done of pending.splice(0)) done({ status: 200, headers: {}, body });
   assert.deepEqual(ttls, [10]);
   assert.equal(renewed, 2 * concurrent - 1);

@@ -123,7 +123,7 @@ class Fixture {
 test("compacts, then defragments, and logs each action once with the reclaimed bytes", () => {
   const fixture = new Fixture();
   fixture.auto.check();
-  fixture.clock.pass(1000);
+  fixture.clock.advance(1000);
   assert.deepEqual(fixture.results(), ["compact done", "defragment done"]);
   assert.deepEqual(
     fixture.lines.map((fields) => fields["reclaimed-bytes"]),
@@ -132,7 +132,7 @@ test("compacts, then defragments, and logs each action once with the reclaimed b
   assert.equal(fixture.auto.reclaimedBytes.value, 144 * MB);
   assert.equal(fixture.auto.actions.with("compact", "done").value, 1);
   fixture.auto.check();
-  fixture.clock.pass(3600_000);
+  fixture.clock.advance(3600_000);
   assert.equal(fixture.auto.events.length, 2, "no further actions");
 });
 
@@ -142,7 +142,7 @@ test("an ineffective defragmentation is retried with exponential backoff", () =>
   fixture.onDefragment = (done) => done(null);
   for (let second = 0; second < 3600; second++) {
     fixture.auto.check();
-    fixture.clock.pass(1000);
+    fixture.clock.advance(1000);
   }
   assert.ok(fixture.defragmentations >= 5 && fixture.defragmentations <= 9);
 });
@@ -152,7 +152,7 @@ test("compaction is skipped, with backoff, while a peer cannot report its needs"
   fixture.needs = { ...NO_NEEDS, unknownReason: UNKNOWN_NEEDS_REASON };
   for (let second = 0; second < 3600; second++) {
     fixture.auto.check();
-    fixture.clock.pass(1000);
+    fixture.clock.advance(1000);
   }
   assert.equal(fixture.proposed, 0);
   assert.ok(fixture.auto.events.length >= 5 && fixture.auto.events.length <= 9);
@@ -173,7 +173,7 @@ test("a bloated file is defragmented even if a peer cannot report its needs", ()
   fixture.needs = { ...NO_NEEDS, unknownReason: UNKNOWN_NEEDS_REASON };
   fixture.inputs = { fileBytes: 300 * MB };
   fixture.auto.check();
-  fixture.clock.pass(1000);
+  fixture.clock.advance(1000);
   fixture.auto.check();
   assert.deepEqual(fixture.results().slice(0, 2), [
     `compact failed: ${UNKNOWN_NEEDS_REASON}`,
@@ -231,10 +231,10 @@ test("a defragmentation that fails on a full disk is logged and retried later", 
   fixture.inputs = { fileBytes: 300 * MB, inUseBytes: 8 * MB, historyBytes: 0 };
   fixture.defragmentationError = new Error("ENOSPC");
   fixture.auto.check();
-  fixture.clock.pass(1000);
+  fixture.clock.advance(1000);
   fixture.auto.check();
   assert.deepEqual(fixture.results(), ["defragment failed: ENOSPC"]);
-  fixture.clock.pass(30_000);
+  fixture.clock.advance(30_000);
   fixture.defragmentationError = null;
   fixture.auto.check();
   assert.equal(fixture.results().at(-1), "defragment done");
@@ -244,7 +244,7 @@ test("observe mode only logs, once an hour, and off mode does nothing", () => {
   const fixture = new Fixture("observe");
   for (let minute = 0; minute < 90; minute++) {
     fixture.auto.check();
-    fixture.clock.pass(60_000);
+    fixture.clock.advance(60_000);
   }
   assert.deepEqual(fixture.results(), ["compact observed", "compact observed"]);
   assert.equal(fixture.proposed + fixture.defragmentations, 0);
@@ -307,7 +307,7 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
     const { revision, unknownReason } = queryWith(paused);
     assert.equal(revision, 40);
     assert.match(unknownReason ?? "", /^member 3 is not responding/, `after ${minute} minutes`);
-    clock.pass(60_000);
+    clock.advance(60_000);
   }
   assert.deepEqual(queryWith(paused), { revision: 40, watched: none, unknownReason: null });
   assert.equal(queryWith({}).unknownReason, null);

@@ -91,7 +91,7 @@ class Peer {
       found = response;
     });
     this.cluster.settle();
-    this.cluster.clock.pass(0);
+    this.cluster.clock.advance(0);
     assert.ok(found !== undefined, "no response");
     return found;
   }
@@ -163,7 +163,7 @@ test("promotion: errors have the status codes that etcd's members expect", () =>
   peer.requests.handle({ method: "POST", path: "/members/promote/68" }, (response) => {
     status500 = response.status;
   });
-  cluster.clock.pass(1000);
+  cluster.clock.advance(1000);
   assert.equal(status500, 500);
 });
 
@@ -212,13 +212,13 @@ test("leases: a leader handles forwarded renewals and TimeToLive requests", () =
   peer.leaseClock.promote();
   assert.deepEqual(renew(8n), [404, "lease not found\n"]);
   assert.equal(remaining(8n).status, 404);
-  clock.pass(1000);
+  clock.advance(1000);
   const body = encodeLeaseKeepAliveRequest({ id: 7n });
   const renewed = peer.send({ method: "POST", path: "/leases", body });
   assert.equal(renewed.headers["content-type"], "application/protobuf");
   const { id, ttl } = decodeLeaseKeepAliveResponse(renewed.body);
   assert.deepEqual([id, ttl], [7n, 60]);
-  clock.pass(1500);
+  clock.advance(1500);
   const response = decodeLeaseInternalResponse(remaining(7n).body).leaseTimeToLiveResponse;
   assert.deepEqual([response?.id, response?.ttl, response?.grantedTTL], [7n, 58, 60]);
 });
@@ -241,6 +241,6 @@ test("leases: invalid requests are rejected, and a member that is behind times o
   peer.requests.handle({ method: "POST", path: "/leases", body }, (response) => {
     late = response;
   });
-  peer.cluster.clock.pass(1000);
+  peer.cluster.clock.advance(1000);
   assert.equal(late?.status, 408);
 });

@@ -37,12 +37,12 @@ test("a wait ends when the entries that were committed at its start are applied"
 test("each wait ends exactly once, whether by an apply, its timeout or shutdown", () => {
   const fixture = new Fixture();
   fixture.waitAt(1);
-  fixture.clock.pass(1000);
+  fixture.clock.advance(1000);
   fixture.waitAt(2);
   fixture.waitAt(3);
   fixture.apply(2);
   fixture.applied.stop();
-  fixture.clock.pass(1000);
+  fixture.clock.advance(1000);
   fixture.apply(3);
   assert.deepEqual(fixture.results, ["1 false", "2 true", "3 false"]);
 });

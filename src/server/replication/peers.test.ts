@@ -148,7 +148,7 @@ describe("Peers", () => {
   it("warns of late heartbeats, but not across a change of leader", () => {
     const fixture = new Fixture();
     const heartbeatAfter = (afterMs: number): void => {
-      fixture.clock.pass(afterMs);
+      fixture.clock.advance(afterMs);
       fixture.peers.send([messageOf(MessageType.MsgHeartbeat, {})]);
     };
     heartbeatAfter(0);

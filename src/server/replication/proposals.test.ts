@@ -74,9 +74,9 @@ test("proposals that wait for a leader count as uncommitted", () => {
   put();
   put();
   assert.deepEqual(rejections, [Errors.RequestTooManyRequests.message]);
-  clock.pass(60_000);
+  clock.advance(60_000);
   proposals.expire();
-  clock.pass(1000);
+  clock.advance(1000);
   assert.equal(rejections.length, 2, "the first one has timed out");
   put();
   assert.equal(rejections.length, 2);
@@ -94,9 +94,9 @@ test("a proposal lost in a leader change fails soon after the new leader's first
       fail: ({ message }) => void failed.push(`${name}: ${message}`),
     });
   const pass = (ms: number): void => {
-    clock.pass(ms);
+    clock.advance(ms);
     proposals.expire();
-    clock.pass(1);
+    clock.advance(1);
   };
   proposals.onLeaderKnown();
   proposals.onFirstCommitInTerm(1);

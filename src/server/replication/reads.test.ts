@@ -41,13 +41,13 @@ test("reads in a later slice wait for a partially applied entry to finish", () =
 
   // An entry is partially applied, so the state is not readable.
   state.readableIndex = -1;
-  clock.pass(0);
+  clock.advance(0);
   reads.notifyApplied();
   assert.equal(released.length, PER_SLICE);
 
   state.readableIndex = 6;
   reads.notifyApplied();
-  clock.pass(0);
+  clock.advance(0);
   assert.deepEqual(
     released,
     Array.from({ length: count }, (_, at) => at),
@@ -76,7 +76,7 @@ test("a slow ReadIndex is logged with etcd's text", () => {
   reads.wait({ ready() {}, fail() {} });
   reads.maybeStartRound();
   for (const delayMs of [400, 100, 7000]) {
-    clock.pass(delayMs);
+    clock.advance(delayMs);
     reads.tick();
   }
   assert.deepEqual(

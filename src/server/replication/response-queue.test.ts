@@ -18,7 +18,7 @@ test("thousands of responses are sent in order, over several iterations", () => 
   assert.equal(sent.length, PER_SLICE);
   queue.add([count], (item) => sent.push(item));
   assert.equal(sent.length, PER_SLICE, "later ones do not overtake");
-  clock.pass(0);
+  clock.advance(0);
   assert.deepEqual(
     sent,
     Array.from({ length: count + 1 }, (_, at) => at),

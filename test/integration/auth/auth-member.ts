@@ -25,7 +25,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
-import { type ServedMember, served } from "../../simulation/watch/served-member.ts";
+import { type ServedMember, startServedMember } from "../../simulation/watch/served-member.ts";
 import type { SimWorld } from "../../simulation/world.ts";
 
 const TIMEOUT_MS = 60_000;
@@ -44,7 +44,7 @@ export class AuthMember {
 
   /** Creates two users: root, and ann, who may read and write all keys that begin with "a". */
   constructor(options: Partial<MemberOptions> = {}, log: Logger = silentLogger) {
-    this.served = served(options, 1, log);
+    this.served = startServedMember(options, 1, log);
     const { loopHooks: callbacks } = this.served.member;
     const { apply } = callbacks;
     callbacks.apply = (entry) => {

@@ -32,7 +32,7 @@ import {
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { Code } from "../../../src/wire/status.ts";
 import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
-import { served } from "../../simulation/watch/served-member.ts";
+import { startServedMember } from "../../simulation/watch/served-member.ts";
 import { AuthMember, bytes } from "./auth-member.ts";
 
 const { Auth, KV, Lease, Lock, Election, Watch } = Paths;
@@ -288,7 +288,7 @@ test("users can see themselves and their roles", () => {
 });
 
 test("while authentication is disabled, tokens are ignored", () => {
-  const member = served();
+  const member = startServedMember();
   const call = new FakeStream(() => {}, { token: "x" });
   member.open(Watch.Watch, call);
   const read = new FakeUnary({ token: "x" });

@@ -205,7 +205,7 @@ test("a slow watcher is detached from its group and misses no events", async () 
   const [slowCall, slow] = await open();
   await until(async () => (await watchersAtMember()) === before + 1, atIntervals);
   // From now on, this client reads messages only when the test calls `read`.
-  slowCall.isFast = false;
+  slowCall.readsImmediately = false;
   const revisions: number[] = [];
   for (let n = 0; n < 20; n++) {
     const put = { key: bytes("slow"), value: new Uint8Array(200_000) };

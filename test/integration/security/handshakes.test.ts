@@ -49,7 +49,7 @@ async function silentAfterAnHour(t: TestContext): Promise<number> {
   let closed = 0;
   for (const socket of sockets) socket.on("error", () => {}).on("close", () => closed++);
   await target.until(() => target.server.connectionCount === FLOOD);
-  target.clock.pass(HOUR_MS);
+  target.clock.advance(HOUR_MS);
   // The clients see the closed connections only in a later event-loop iteration.
   for (let iteration = 0; iteration < 1000 && closed < FLOOD; iteration++) {
     await new Promise((resolve) => setImmediate(resolve));

@@ -128,7 +128,7 @@ async function serve(limitBytes: number) {
     // Wait for 50 event-loop iterations without a change. Halfway through, run the server's sweep.
     for (let stable = 0, before = -1; stable < 50; before = budget.usedBytes) {
       await new Promise(setImmediate);
-      if (stable === 25) server.clock.pass(TICK_MS * TICKS_PER_SWEEP);
+      if (stable === 25) server.clock.advance(TICK_MS * TICKS_PER_SWEEP);
       stable = budget.usedBytes === before ? stable + 1 : 0;
     }
   }

@@ -28,7 +28,7 @@ import { Paths } from "../../../src/wire/generated/services.ts";
 import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
 import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
-import { served } from "../../simulation/watch/served-member.ts";
+import { startServedMember } from "../../simulation/watch/served-member.ts";
 
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
 
@@ -75,7 +75,7 @@ class PullCall extends FakeUnary {
 
 /** Creates a member whose values cycle through the given sizes. */
 function filledMember(keys: number, valueBytes: readonly number[]) {
-  const member = served({ maxRequestBytes: 8 << 20 });
+  const member = startServedMember({ maxRequestBytes: 8 << 20 });
   for (let i = 0; i < keys; i++) {
     // Values sort in a different order than their keys.
     const value = Buffer.alloc(valueBytes[i % valueBytes.length]!, (i * 31) % 251);
@@ -281,7 +281,7 @@ for (const [when, readable] of [
   ["a later", 2500],
 ] as const) {
   test(`an unreadable page in ${when} slice fails only the range`, () => {
-    const member = served({ maxTxnOps: 3000 });
+    const member = startServedMember({ maxTxnOps: 3000 });
     const { mvcc } = member.member;
     const puts = Array.from({ length: 3000 }, (_, i) => {
       return { requestPut: { key: Buffer.from(`key ${i}`), value: Buffer.alloc(100) } };
@@ -331,7 +331,7 @@ class StreamedRange {
   });
 
   constructor(member: Fixture, request: RangeRequestInit, isFast = true) {
-    this.call.isFast = isFast;
+    this.call.readsImmediately = isFast;
     member.callServerStream(Paths.KV.RangeStream, encodeRangeRequest(request), this.call);
     member.world.runFor(1000);
   }
@@ -392,7 +392,7 @@ test("a stream whose client does not read delays neither compaction nor a snapsh
   const key = Buffer.from("key 004999");
   member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest({ key }));
   member.world.runFor(1000);
-  resumed!.call.isFast = true;
+  resumed!.call.readsImmediately = true;
   resumed!.call.read(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
   assert.deepEqual(resumed!.kvs, before.kvs, "the stream did not resume at its revision");

@@ -58,8 +58,8 @@ export class SimWatchers {
     else if (draw < 8) this.#cancelSome(client);
     else {
       const { call } = client;
-      call.isFast = random.oneIn(2);
-      call.read(call.isFast ? TAKE_ALL : 1 + random.below(5));
+      call.readsImmediately = random.oneIn(2);
+      call.read(call.readsImmediately ? TAKE_ALL : 1 + random.below(5));
     }
   }
 
@@ -79,7 +79,7 @@ export class SimWatchers {
     const live = this.#streams.filter(isAlive);
     const isCaughtUp = (): boolean => {
       for (const { client } of live) {
-        client.call.isFast = true;
+        client.call.readsImmediately = true;
         client.call.read(TAKE_ALL);
       }
       return live.every(({ node }) => node.member!.watch.lag().watchers === 0);

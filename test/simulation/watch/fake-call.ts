@@ -14,7 +14,7 @@ export class FakeStream implements StreamCall {
   heldBytes = 0;
   isCanceled = false;
   /** True if the client reads messages immediately. */
-  isFast = true;
+  readsImmediately = true;
   error: RpcError | undefined;
   hasEnded = false;
   readonly #onMessage: (bytes: Uint8Array) => void;
@@ -53,7 +53,7 @@ export class FakeStream implements StreamCall {
     const message = this.buffer.subarray(3, this.buffer.length - 4);
     this.#queue.push(message);
     this.queuedBytes += message.length;
-    if (this.isFast) this.read(Number.POSITIVE_INFINITY);
+    if (this.readsImmediately) this.read(Number.POSITIVE_INFINITY);
   }
 
   end(): void {

@@ -27,9 +27,9 @@ import { scaled } from "../../support/scale.ts";
 import { memberOptions } from "../member-options.ts";
 import { SimWorld } from "../world.ts";
 import { FakeStream } from "./fake-call.ts";
-import { ServedMember, served } from "./served-member.ts";
+import { ServedMember, startServedMember } from "./served-member.ts";
 
-type Served = ReturnType<typeof served>;
+type Served = ReturnType<typeof startServedMember>;
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const GRANT = "/etcdserverpb.Lease/LeaseGrant";
@@ -68,7 +68,7 @@ function openKeepAlive(member: Served): { renew: (id: bigint) => void; ttls: num
 }
 
 test("invalid IDs and TTLs are rejected or adjusted, as in etcd", () => {
-  const member = served();
+  const member = startServedMember();
   assert.deepEqual([grant(member, 1n, 0), grant(member, 2n, -5), grant(member, 3n, 1)], [2, 2, 2]);
   assert.equal(grant(member, 4n, 9_000_000_000), 9_000_000_000);
   const grantError = (id: bigint, ttl: number): string =>
@@ -80,7 +80,7 @@ test("invalid IDs and TTLs are rejected or adjusted, as in etcd", () => {
 });
 
 test("clients that renew without reading are charged for their memory and do not block other renewals", () => {
-  const member = served();
+  const member = startServedMember();
   grant(member, 1n, 30);
   const request = encodeLeaseKeepAliveRequest({ id: 7n });
   const slowClients = Array.from({ length: 110 }, () => {
@@ -103,7 +103,7 @@ test("clients that renew without reading are charged for their memory and do not
 
 test("a renewal after a revoke reports that the lease does not exist", () => {
   for (const isRenewedFirst of [true, false]) {
-    const member = served();
+    const member = startServedMember();
     grant(member, 1n, 30);
     put(member, "k", 1n);
     const { renew, ttls } = openKeepAlive(member);
@@ -124,7 +124,7 @@ test("a renewal after a revoke reports that the lease does not exist", () => {
 });
 
 test("a renewal between expiry and its revoke does not bring the lease back", () => {
-  const member = served();
+  const member = startServedMember();
   grant(member, 1n, 5);
   const { renew, ttls } = openKeepAlive(member);
   member.world.runUntil(() => member.member.leaseClock.remainingSeconds(lease(member)) === 0);
@@ -139,7 +139,7 @@ function lease(member: Served): Parameters<Served["member"]["leaseClock"]["remai
 }
 
 test("the lock of a dead client is released after the TTL, not before", () => {
-  const member = served();
+  const member = startServedMember();
   for (const id of [1n, 2n]) grant(member, id, id === 1n ? 10 : 1000);
   const lock = (id: bigint): Uint8Array => encodeLockRequest({ name: bytes("l"), lease: id });
   const path = "/v3lockpb.Lock/Lock";
@@ -160,7 +160,7 @@ test("the lock of a dead client is released after the TTL, not before", () => {
 });
 
 test("a wall clock jump neither expires nor extends a lease", () => {
-  const member = served();
+  const member = startServedMember();
   grant(member, 1n, 10);
   const before = ttlOf(member, 1n);
   for (const jumpMs of [86_400_000, -2 * 86_400_000]) {

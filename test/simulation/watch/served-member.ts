@@ -95,7 +95,7 @@ export class ServedMember {
 }
 
 /** Returns a running member in its own world. */
-export function served(
+export function startServedMember(
   overrides: Partial<MemberOptions> = {},
   seed = 1,
   log: Logger = silentLogger,

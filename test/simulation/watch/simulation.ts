@@ -156,7 +156,7 @@ export class WatchSimulation {
 
   #connect(): WatchClient {
     const client = new WatchClient(this.member, this.#methods);
-    client.call.isFast = !this.#random.oneIn(3);
+    client.call.readsImmediately = !this.#random.oneIn(3);
     this.#clients.push(client);
     return client;
   }
@@ -308,8 +308,8 @@ export class WatchSimulation {
 
   #changeSpeed(): void {
     const { call } = this.#pickClient();
-    call.isFast = !call.isFast;
-    if (call.isFast) call.read(Number.POSITIVE_INFINITY);
+    call.readsImmediately = !call.readsImmediately;
+    if (call.readsImmediately) call.read(Number.POSITIVE_INFINITY);
   }
 
   /** Replaces a client that disappears without closing its watchers. */
@@ -324,7 +324,7 @@ export class WatchSimulation {
     const isCaughtUp = (): boolean => {
       this.#observe();
       for (const { call } of this.#clients) {
-        call.isFast = true;
+        call.readsImmediately = true;
         call.read(Number.POSITIVE_INFINITY);
       }
       const { proposals, watch } = this.member;

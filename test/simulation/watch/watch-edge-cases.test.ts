@@ -13,10 +13,10 @@ import {
   encodeCompactionRequest,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import type { WatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
-import { served } from "./served-member.ts";
+import { startServedMember } from "./served-member.ts";
 import { WatchClient } from "./watch-client.ts";
 
-type Served = ReturnType<typeof served>;
+type Served = ReturnType<typeof startServedMember>;
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const key = bytes("k");
@@ -35,9 +35,9 @@ function revisions(received: readonly { response: WatchResponse }[]): number[] {
 }
 
 test("a watcher that never reads uses bounded memory, and delays no other watcher", () => {
-  const member = served();
+  const member = startServedMember();
   const [stuck, other] = [client(member), client(member)];
-  stuck.call.isFast = false;
+  stuck.call.readsImmediately = false;
   const [stuckWatch, otherWatch] = [stuck.watch({ key }), other.watch({ key })];
   member.world.runFor(100);
   const value = new Uint8Array(64 * 1024);
@@ -50,14 +50,14 @@ test("a watcher that never reads uses bounded memory, and delays no other watche
   });
   const { maxStreamBytes, responseBytes } = defaultWatchLimits(0);
   assert.ok(stuck.call.queuedBytes <= maxStreamBytes + responseBytes, `${stuck.call.queuedBytes}`);
-  stuck.call.isFast = true;
+  stuck.call.readsImmediately = true;
   stuck.call.read(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
   assert.deepEqual(revisions(stuckWatch.received), written);
 });
 
 test("a watcher of a compacted revision is canceled with the compact revision", () => {
-  const member = served();
+  const member = startServedMember();
   for (let i = 0; i < 5; i++) put(member);
   const request = encodeCompactionRequest({ revision: 4 });
   member.invoke("/etcdserverpb.KV/Compact", request, decodeCompactionResponse);
@@ -77,7 +77,7 @@ test("a watcher of a compacted revision is canceled with the compact revision", 
 });
 
 test("a watcher of a future revision gets no earlier events", () => {
-  const member = served();
+  const member = startServedMember();
   const watch = client(member).watch({ key, startRevision: 5 });
   for (let i = 0; i < 5; i++) put(member);
   member.world.runFor(100);
@@ -85,7 +85,7 @@ test("a watcher of a future revision gets no earlier events", () => {
 });
 
 test("a stream reports progress only once all its watchers have reached their start revisions", () => {
-  const member = served();
+  const member = startServedMember();
   const stream = client(member);
   const [now, later] = [stream.watch({ key }), stream.watch({ key, startRevision: 2 })];
   const isNotified = (): boolean => {
@@ -101,7 +101,7 @@ test("a stream reports progress only once all its watchers have reached their st
 });
 
 test("a stream with many watchers coalesces simultaneous progress requests", () => {
-  const member = served();
+  const member = startServedMember();
   const stream = client(member);
   const watches = Array.from({ length: 1000 }, () => stream.watch({ key }));
   member.world.runFor(100);
@@ -111,7 +111,7 @@ test("a stream with many watchers coalesces simultaneous progress requests", () 
 });
 
 test("one stream can have 10,000 watchers with distinct IDs", () => {
-  const member = served();
+  const member = startServedMember();
   const stream = client(member);
   const watches = Array.from({ length: 10_000 }, () => stream.watch({ key }));
   member.world.runFor(100);
@@ -128,7 +128,7 @@ test("one stream can have 10,000 watchers with distinct IDs", () => {
 });
 
 test("an invalid watcher gets one response with both created and canceled set, as in etcd", () => {
-  const member = served();
+  const member = startServedMember();
   const stream = client(member);
   const first = stream.watch({ key, watchId: 7 });
   const rejected = [
@@ -158,7 +158,7 @@ test("an invalid watcher gets one response with both created and canceled set, a
 });
 
 test("catch-up responses carry the store's current revision, as in etcd", () => {
-  const member = served();
+  const member = startServedMember();
   let current = 0;
   for (let i = 0; i < 1100; i++) current = put(member);
   const watch = client(member).watch({ key, startRevision: 1 });

@@ -59,7 +59,7 @@ export class TestServer {
       isDone = true;
     });
     await this.until(() => {
-      this.clock.pass(20);
+      this.clock.advance(20);
       return isDone;
     });
   }
