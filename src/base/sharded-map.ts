@@ -57,6 +57,7 @@ export class ShardedMap<Key extends number | bigint, Value> {
    */
   *keys(): IterableIterator<Key> {
     for (const shard of this.#shards) {
+      // After a split or `clear`, this loop is still reading the old Map, which misses deletions.
       for (const key of shard.keys()) if (this.has(key)) yield key;
     }
   }
@@ -69,7 +70,7 @@ export class ShardedMap<Key extends number | bigint, Value> {
     const shards = this.#shards;
     if (shards.length === 1) return shards[0]!;
     const low = typeof key === "bigint" ? Number(BigInt.asUintN(32, key)) : key;
-    // Mix in the high bits, because client-chosen IDs often have trailing zeros.
+    // Mix the upper 16 bits into the lower 16, because client-chosen IDs often end in zero bits.
     const hash = Math.imul(low ^ (low >>> 16), GOLDEN);
     return shards[SHARD_BY_PREFIX[hash >>> (32 - PREFIX_BITS)]!]!;
   }

@@ -30,8 +30,8 @@ export function detectSupervisor(
 ): string {
   const unit = /\/system\.slice\/(?:.*\/)?([^/\n]+)\.service$/m.exec(cgroups)?.[1];
   // Every descendant of a service inherits its cgroup and environment, so a member started by cron
-  // or a CI runner appears to be in their unit. The unit belongs to this member only if systemd
-  // started this process or its parent (a launcher). SYSTEMD_EXEC_PID exists since systemd 248.
+  // appears to be in cron's unit. The unit belongs to this member only if systemd started this
+  // process or its parent (a launcher). SYSTEMD_EXEC_PID exists since systemd 248.
   const { INVOCATION_ID, SYSTEMD_EXEC_PID } = environment;
   const isMainProcess =
     SYSTEMD_EXEC_PID === undefined

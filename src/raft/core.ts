@@ -3,7 +3,7 @@
 //   raft.ts         public API and startup              ready-cycle.ts  Ready and advance
 //   step.ts         messages, elections, ticks, roles   proposals.ts    proposal admission
 //   replication.ts  appends and the commit rule         reads.ts        ReadIndex, heartbeats
-//   membership.ts   configuration changes               ready.ts        the server interface
+//   membership.ts   configuration changes               ready.ts        types used by the server
 //
 // Nothing here blocks, reads a clock or does I/O. Effects (messages, entries to persist, entries to
 // apply) accumulate in this state and are returned in the next Ready.

@@ -41,6 +41,7 @@ export function handleProposal(core: Core, message: Message): ProposeResult {
   if (!leaderAcceptsProposals(core)) return "unavailable";
   if (!fitsUncommittedLimit(core, bytes)) return "dropped";
   for (const entry of message.entries) appendProposal(core, entry.type, entry.data);
+  // The follower has a client waiting, so send it the commit index as soon as these entries commit.
   core.tracker.get(message.from)?.recordAwaitedCommit(core.log.last);
   return "ok";
 }

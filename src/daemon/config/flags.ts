@@ -1041,7 +1041,8 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     ...UNSAFE_FLAGS,
     ...DEPRECATED_FLAGS,
   });
-  // Custom listen URLs require explicit advertise URLs, because the default would be wrong.
+  // Custom listen URLs require explicit advertise URLs, because the default would be wrong. The
+  // default is then replaced by an empty list, which check-config.ts rejects.
   const isAdvertiseUrlMissing =
     source === "flags" &&
     values.isSet("listen-client-urls") &&

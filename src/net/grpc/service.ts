@@ -36,6 +36,7 @@ export class GrpcService {
   readonly #context: GrpcCallContext;
 
   constructor(methods: MethodTable, maxMessageBytes: number, metrics: GrpcMetrics) {
+    // The metrics number the methods in the order of `methods`, as `#routes` does.
     this.#routeByPath = metrics.indexByPath;
     for (const [path, method] of methods) {
       this.#services.add(path.slice(1, path.lastIndexOf("/")));
@@ -78,7 +79,7 @@ export class GrpcService {
       const text = "received header list size exceeds limit";
       return respondWithError(stream, 431, new RpcError(Code.ResourceExhausted, text));
     }
-    // -1 means "no deadline" if the header is absent, and MALFORMED if it is present.
+    // A timeout of -1 means "no deadline" if the header is absent, and MALFORMED if it is present.
     const timeoutMs = head.grpcTimeout === null ? -1 : cachedTimeoutMs(head.grpcTimeout);
     if (head.grpcTimeout !== null && timeoutMs === MALFORMED) {
       return respondWithError(stream, 400, malformedTimeout(head.grpcTimeout.value));

@@ -1,5 +1,5 @@
-// Translates OpenSSL and Node errors into Go's wording, because operators and scripts search for it
-// in etcd's logs and etcdctl's output.
+// Translates OpenSSL and Node errors into Go's messages, because operators and scripts search
+// etcd's logs and etcdctl's output for those messages.
 
 /** Descriptions of TLS alerts received from the other side, by their number in RFC 8446. */
 const alertTexts: Readonly<Record<number, string>> = {

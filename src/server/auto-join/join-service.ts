@@ -92,6 +92,8 @@ export class JoinService {
     const { clusterId, members } = this.#deps;
     const state = (): JoinResult => ({ isEmpty: false, clusterId, members: members.all() });
     this.#channel.receive(request, respond, ({ action, members: [joiner], query }, done) => {
+      // "prepare" asks an empty member to help bootstrap a new cluster. "probe" and "announce" only
+      // get this member's state as their response (protocol.ts).
       if (action === "prepare") done(new Error("it is a member of a cluster"));
       else if (action !== "admit") done(state());
       else if (this.#isAdmitting) done(new Error("another admission is in progress"));
@@ -115,9 +117,9 @@ export class JoinService {
     const disconnected = all
       .filter(({ id }) => id !== self.id && network.activeSinceMs(id) === undefined)
       .map(({ peerUrls }) => peerUrls);
-    // The founders are the members in --initial-cluster. If none of them is in the membership, even
-    // briefly while one is replaced, announce to them too. Without the announcement, they would not
-    // learn that this cluster exists, and could bootstrap a second one.
+    // The founders are the members in --initial-cluster. The membership may contain none of them,
+    // if only while one is being replaced. In that case, announce to the founders too. Otherwise
+    // they would not learn that this cluster exists, and could bootstrap a second one.
     const hasFounder = all.some(({ name }) => options.initialCluster.has(name));
     const founders = hasFounder ? [] : options.initialCluster.values();
     for (const urls of [...disconnected, ...founders]) {
@@ -214,7 +216,7 @@ export class JoinService {
   }
 
   /**
-   * Proposes this learner's promotion if it lags by less than an election timeout. The learner
+   * Proposes this learner's promotion if it can catch up within one election timeout. The learner
    * makes the proposal itself, because asking the leader to promote it would require an
    * administrator's token when auth is enabled.
    */

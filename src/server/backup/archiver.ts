@@ -15,8 +15,8 @@
 // Invariants:
 // - Segments are uploaded one at a time, in log order, and are never modified.
 // - Apply never waits for the destination. If the queue overflows, it is dropped and a new chain
-//   starts, which can be replayed only once there is a full backup from at or after the chain's
-//   start.
+//   starts. That chain can be replayed only on top of a full backup that is no older than the
+//   chain's start.
 // - After a restart, the chain continues with entries from the WAL. While the destination is
 //   healthy, entries are not removed from the WAL until they are archived (`whenArchived`).
 
@@ -368,6 +368,7 @@ export class Archiver {
         const missing = entries.slice(last.toIndex + 1 - firstIndex, appliedIndex + 1 - firstIndex);
         // Continue the old chain only if the missing entries fit in the queue.
         if (payloadBytes(missing) <= maxQueueBytes) {
+          // The segments recorded since startup share `chain`, so they join the old chain too.
           chain.start = last.chainStart;
           if (missing.length > 0) {
             this.#recover(missing, startup, () => this.#finishResume(timeline));
@@ -382,6 +383,7 @@ export class Archiver {
   /** Queues the entries that were applied but not archived before the last shutdown. */
   #recover(entries: readonly Entry[], startup: StartupState, done: () => void): void {
     const steps = recoverSegmentSteps(startup.chain, entries, startup);
+    // A step returns true to end the job.
     const step = (): boolean => {
       const { done: isEncoded, value: segment } = steps.next();
       if (!isEncoded) return this.#isStopped;

@@ -62,6 +62,7 @@ export function createBackupServices(
         latestBackup: () => backups.latest,
       })
     : undefined;
+  // A full backup for S3, or an encrypted one, is first written and verified in this directory.
   const stagingDirectory = `${dirname(dataDir.snapDirectory)}/quorate-backup`;
   const backups = new Backups({
     ...deps,

@@ -76,7 +76,8 @@ export class BackupSource {
   ): void {
     const { backend, state } = this.#deps;
     let expected: ContentSummary;
-    // A cut closes the backend's open batch for a commit, and the snapshot reflects that commit.
+    // The snapshot reflects the backend's next commit. The "cut" is the moment at which the open
+    // batch is closed for that commit.
     backend.atNextCut(() => {
       expected = summarize(state.mvcc);
     });

@@ -60,7 +60,7 @@ interface Cluster extends ClusterObservation {
   readonly reporter: string;
   readonly voters: readonly MemberHealth[];
   readonly hasQuorum: boolean;
-  /** The members that responded with a report. The reports of the other members are stale. */
+  /** The members that are reachable and have sent a report. Any other member's report is stale. */
   readonly reporting: readonly ReportingMember[];
 }
 
@@ -592,6 +592,7 @@ function archiveProblems(cluster: Cluster): Problem[] {
 // Performance.
 
 function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
+  // Put the reporter first, because `sumRejections` returns the throttles of the first member.
   const ownEntries = reporting.filter(({ id }) => id === reporterId);
   const others = reporting.filter(({ id }) => id !== reporterId);
   const throttles = sumRejections([...ownEntries, ...others].map(({ report }) => report.throttles));

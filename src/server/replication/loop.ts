@@ -11,9 +11,9 @@
 //
 // Some peer messages need not wait for the write in progress: acknowledgments that commit
 // previously written entries, heartbeats and forwarded requests. They are handled during the write
-// (`Raft.earlyReady`). A slow disk therefore does not cause an election. If a write stalls for
-// several election timeouts and a follower has stored those entries, the leader transfers
-// leadership to that follower.
+// (`Raft.earlyReady`). A slow disk therefore does not cause an election. If the leader's write
+// stalls for several election timeouts and a follower has stored the same entries, the leader
+// transfers leadership to that follower.
 //
 // Entries that are slow to apply wait in a queue (apply-queue.ts) while the loop continues. The
 // loop waits for that queue to drain in three cases: when the queue is full, after a conf change
@@ -39,7 +39,7 @@ import type { Snapshot } from "../../wire/generated/messages/raft.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 import { type ApplyHooks, ApplyQueue } from "./apply-queue.ts";
 
-/** Callbacks of the loop; `LoopCallbacks` implements them. */
+/** Callbacks of the loop, implemented in member/loop-callbacks.ts. */
 export interface LoopHooks extends ApplyHooks {
   /** Called before the loop takes a Ready, to submit the batched reads to Raft. */
   beforeReady(): void;

@@ -45,10 +45,12 @@ export class LeaseKeysEncoder implements Job {
   }
 
   step(): boolean {
+    // There are three phases: collect the keys, sort them, and write them to `#target`.
     if (this.#sort === undefined) this.#collect();
     else if (this.#target !== undefined) return this.#write();
     else if (this.#sort.step()) {
-      // Bypass Buffer's pool, because a long-lived view would pin it. Every byte is overwritten.
+      // Bypass Buffer's pool, because a long-lived result would keep the pool's memory alive. The
+      // buffer need not be zeroed, because every byte of the result is overwritten.
       this.#target = Buffer.allocUnsafeSlow(this.#size);
       this.#size = this.#headBytes;
     }

@@ -25,8 +25,8 @@ export class RevisionPins {
   }
 
   /**
-   * Aborts the readers in `abortCallbacks`, which a slow client could stall. All other readers
-   * finish on their own.
+   * Aborts the readers that a slow client could stall. Only those readers register in
+   * `abortCallbacks`. All others finish on their own.
    */
   abortReaders(): void {
     for (const abort of [...this.abortCallbacks]) abort();

@@ -492,6 +492,7 @@ function matchesOperator({ result }: CompareView, ordering: number): boolean {
     case CompareResult.LESS:
       return ordering < 0;
     default:
+      // As in etcd, a compare with an unknown operator holds.
       return true;
   }
 }
@@ -506,6 +507,7 @@ function readCompare(bytes: Uint8Array, start: number, end: number, compare: Com
   compare.unionField = 0;
   while (r.at < end) {
     const tag = r.tag();
+    // The fields of Compare: 1 is `result` (the operator), 2 is `target` and 3 is `key`.
     switch (tag) {
       case 1 << 3:
         compare.result = r.int32();

@@ -24,8 +24,9 @@ import { encodeV2Store, type V2Membership } from "./v2-store.ts";
 
 const DATABASE_NAME = /^([0-9a-f]{16})\.snap\.db$/;
 /**
- * Permissions of the files that `etcdutl snapshot restore` creates, as in etcd. The umask applies,
- * and other users cannot enter the directory. Files that a member writes have mode 0600.
+ * Permissions of the files that `etcdutl snapshot restore` creates, as in etcd. They are safe,
+ * because the umask applies and other users cannot enter the directory. Files that a member writes
+ * have mode 0600.
  */
 export const RESTORED_PERMISSIONS = 0o666;
 
