@@ -92,7 +92,7 @@ class Input {
 
   async line(): Promise<string> {
     for (;;) {
-      const end = this.#buffer.indexOf(10);
+      const end = this.#buffer.indexOf(/* newline */ 10);
       if (end >= 0 || !(await this.#fill())) {
         const line = end < 0 ? this.#buffer : this.#buffer.subarray(0, end + 1);
         this.#buffer = this.#buffer.subarray(line.length);

@@ -403,7 +403,10 @@ function holdsForMissing(compare: CompareView): boolean {
   if (compare.target === CompareTarget.VALUE) return false;
   if (compare.target === CompareTarget.LEASE)
     return matchesOperator(compare, compareNumbers(0n, operandLease(compare)));
-  return matchesOperator(compare, compareIndexedField(compare, 0, 0, 0));
+  return matchesOperator(
+    compare,
+    compareIndexedField(compare, /* version */ 0, /* createRevision */ 0, /* modRevision */ 0),
+  );
 }
 
 /**
