@@ -102,10 +102,10 @@ export class TxnPlan implements Job {
       if (typeof result !== "boolean") this.#compareJob = result;
       else if (!result) frame.holds = false;
     } else if (tag === frame.takenTag) {
-      const outer = r.enter();
+      const outerEnd = r.enter();
       this.#readOp(r);
       frame.at = r.at;
-      r.leave(outer);
+      r.leave(outerEnd);
     } else {
       r.skip(tag);
       frame.at = r.at;
@@ -184,9 +184,9 @@ export class TxnWalker {
         r.at += length;
         if (!visitor.compare(r.bytes, r.at - length, r.at)) return false;
       } else if (tag === SUCCESS_TAG || tag === FAILURE_TAG) {
-        const outer = r.enter();
+        const outerEnd = r.enter();
         if (!this.#visitOp(visitor)) return false;
-        r.leave(outer);
+        r.leave(outerEnd);
       } else r.skip(tag);
     }
     return true;
@@ -209,9 +209,9 @@ export class TxnWalker {
 
   /** Visits the nested transaction at the reader's position. */
   visitNested(visitor: TxnVisitor): boolean {
-    const outer = this.#reader.enter();
+    const outerEnd = this.#reader.enter();
     const shouldContinue = this.visit(visitor);
-    this.#reader.leave(outer);
+    this.#reader.leave(outerEnd);
     return shouldContinue;
   }
 
@@ -226,9 +226,9 @@ export class TxnWalker {
         r.skip(tag);
         continue;
       }
-      const outer = r.enter();
+      const outerEnd = r.enter();
       const costBytes = this.#opCostBytes();
-      r.leave(outer);
+      r.leave(outerEnd);
       if (tag === SUCCESS_TAG) success += costBytes;
       else failure += costBytes;
     }
@@ -253,9 +253,9 @@ export class TxnWalker {
 
   /** Returns the cost of the nested transaction at the reader's position. */
   nestedCostBytes(): number {
-    const outer = this.#reader.enter();
+    const outerEnd = this.#reader.enter();
     const costBytes = this.costBytes();
-    this.#reader.leave(outer);
+    this.#reader.leave(outerEnd);
     return costBytes;
   }
 }
