@@ -120,7 +120,7 @@ export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
  * each socket gets one chunk at a time. Reading ahead takes up to 512 KiB per response, so it costs
  * at most 32 MiB in total.
  */
-export const MAX_READ_AHEAD_RESPONSES = 64;
+export const MAX_FULL_CHUNK_RESPONSES = 64;
 /** A streamed response is aborted if the client reads nothing within this timeout. */
 export const LARGE_RESPONSE_STALL_MS = 60_000;
 

@@ -92,7 +92,7 @@ export class MembershipFixture {
       raft,
       memberId: LOCAL_ID,
       membership: this.membership,
-      applied: this.appliedWait,
+      appliedWait: this.appliedWait,
     });
   }
 

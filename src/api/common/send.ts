@@ -126,7 +126,7 @@ export class ProposalWaiter implements Waiter {
  * the same error as in grpc-go.
  */
 export function failWith(
-  member: Pick<ServiceContext, "log">,
+  context: Pick<ServiceContext, "log">,
   method: string,
   call: Caller & { fail(error: RpcError): void },
   error: unknown,
@@ -137,7 +137,7 @@ export function failWith(
     call.fail(new RpcError(Code.Internal, errorMessage));
   } else {
     const { remoteAddress } = call.clientInfo;
-    call.fail(toInternalError(member.log, error, { method, "remote-addr": remoteAddress }));
+    call.fail(toInternalError(context.log, error, { method, "remote-addr": remoteAddress }));
   }
 }
 

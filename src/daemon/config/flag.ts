@@ -159,7 +159,10 @@ export const sortedList: FlagType<readonly string[]> = {
 };
 
 /** Like `sortedList`, but a configuration file gives it as one comma-separated string. */
-export const sortedListAsString: FlagType<readonly string[]> = { ...sortedList, goType: "string" };
+export const sortedListFromString: FlagType<readonly string[]> = {
+  ...sortedList,
+  goType: "string",
+};
 
 export const gates: FlagType<GateSettings> = flagType("string", parseGates, formatGates);
 

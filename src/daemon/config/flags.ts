@@ -31,7 +31,7 @@ import {
   origins,
   type ServerFlag,
   sortedList,
-  sortedListAsString,
+  sortedListFromString,
   text,
   uint,
   uint32,
@@ -807,7 +807,7 @@ const SECURITY_FLAGS = {
   ),
   hostWhitelist: flag(
     "host-whitelist",
-    sortedListAsString,
+    sortedListFromString,
     ["*"],
     "Host header values accepted in plaintext HTTP requests; * allows all.",
   ),

@@ -23,7 +23,7 @@ import {
   LARGE_RESPONSE_BATCH_BYTES,
   LARGE_RESPONSE_CHUNK_BYTES,
   LARGE_RESPONSE_STALL_MS,
-  MAX_READ_AHEAD_RESPONSES,
+  MAX_FULL_CHUNK_RESPONSES,
 } from "../limits.ts";
 import { ErrorCode } from "./frames.ts";
 import type { Http2Stream } from "./stream.ts";
@@ -65,7 +65,7 @@ export class ResponseScheduler {
    * backlog. Otherwise chunks have a quarter of the full size.
    */
   get #hasFewResponses(): boolean {
-    return this.count <= MAX_READ_AHEAD_RESPONSES;
+    return this.count <= MAX_FULL_CHUNK_RESPONSES;
   }
 
   begin(stream: Http2Stream): void {

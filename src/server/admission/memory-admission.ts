@@ -25,7 +25,7 @@ import { latin1 } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
-import { type Mvcc, rangeEndText } from "../../state/mvcc/mvcc.ts";
+import { decodeRangeEnd, type Mvcc } from "../../state/mvcc/mvcc.ts";
 import { OpField, TxnWalker } from "../../state/txn/txn-plan.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, viewDelete, viewPut } from "../../wire/kv-requests.ts";
@@ -328,7 +328,7 @@ export class MemoryAdmission {
     const { keyStart, keyEnd, rangeEndStart, rangeEndEnd } = deletion;
     if (rangeEndStart === rangeEndEnd) return 0;
     const from = latin1(bytes, keyStart, keyEnd);
-    const to = rangeEndText(bytes, rangeEndStart, rangeEndEnd);
+    const to = decodeRangeEnd(bytes, rangeEndStart, rangeEndEnd);
     const count = index.countLive(from, to);
     const sampleCount = index.collectLive(from, to, sampledSlots, SAMPLE_KEYS);
     let keyBytes = 0;

@@ -371,7 +371,7 @@ export class Archiver {
           // The segments recorded since startup share `chain`, so they join the old chain too.
           chain.start = last.chainStart;
           if (missing.length > 0) {
-            this.#recover(missing, startup, () => this.#finishResume(timeline));
+            this.#queueUnarchived(missing, startup, () => this.#finishResume(timeline));
             return;
           }
         }
@@ -381,7 +381,7 @@ export class Archiver {
   }
 
   /** Queues the entries that were applied but not archived before the last shutdown. */
-  #recover(entries: readonly Entry[], startup: StartupState, done: () => void): void {
+  #queueUnarchived(entries: readonly Entry[], startup: StartupState, done: () => void): void {
     const steps = recoverSegmentSteps(startup.chain, entries, startup);
     // A step returns true to end the job.
     const step = (): boolean => {

@@ -333,7 +333,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     raft,
     members,
     membership,
-    applied: appliedWait,
+    appliedWait,
     reconfigCheck,
   });
   const { isAutoJoined } = booted;

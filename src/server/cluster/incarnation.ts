@@ -60,7 +60,8 @@ const PROBE_INTERVAL_MS = 200;
 const PROBE_TIMEOUT_MS = 2000;
 const WARNING_INTERVAL_MS = 60_000;
 /** The error of a request to a peer that is not admitted. */
-export const PREVIOUS_INCARNATION = "the member belongs to a previous incarnation of the cluster";
+export const PREVIOUS_INCARNATION_MESSAGE =
+  "the member belongs to a previous incarnation of the cluster";
 
 /** The content of member/quorate-incarnation. Without that file, the guard is off. */
 interface Admissions {
@@ -146,7 +147,7 @@ class IncarnationGuard implements Network {
       onSnapshot: (message) =>
         this.#checkSender(message.from)
           ? handlers.onSnapshot(message)
-          : new RejectingSink(new Error(PREVIOUS_INCARNATION)),
+          : new RejectingSink(new Error(PREVIOUS_INCARNATION_MESSAGE)),
     });
   }
 
@@ -190,7 +191,7 @@ class IncarnationGuard implements Network {
         !(response instanceof Error) &&
         this.#unverifiedPeers().some((id) => this.#peers.get(id)!.includes(url)) &&
         (!isJustRestored || isPublished(members.find(memberId)));
-      done(isDiscarded ? new Error(PREVIOUS_INCARNATION) : response);
+      done(isDiscarded ? new Error(PREVIOUS_INCARNATION_MESSAGE) : response);
     });
   }
 

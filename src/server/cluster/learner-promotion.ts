@@ -51,7 +51,7 @@ interface LearnerPromotionDeps {
   readonly membership: Membership;
   readonly raft: Pick<Raft, "status" | "isLeader" | "lead">;
   readonly network: Pick<Network, "request">;
-  readonly applied: AppliedWait;
+  readonly appliedWait: AppliedWait;
   readonly reconfigCheck: ReconfigCheck | undefined;
   readonly options: { readonly electionMs: number };
 }
@@ -86,8 +86,8 @@ export class LearnerPromotion {
   }
 
   #promoteLocally(id: bigint, done: MembersDone): void {
-    const { applied, reconfigCheck, membership } = this.#deps;
-    applied.wait((isApplied) => {
+    const { appliedWait, reconfigCheck, membership } = this.#deps;
+    appliedWait.wait((isApplied) => {
       const rejection = isApplied ? this.#checkReady(id) : Errors.TimeoutWaitAppliedIndex;
       const error = rejection ?? reconfigCheck?.checkPromotion(id) ?? null;
       if (error !== null) done(error);

@@ -37,7 +37,7 @@ import {
   usageText,
 } from "../../wire/health-report.ts";
 import { selectorText, sumRejections } from "../admission/throttle-keys.ts";
-import { PREVIOUS_INCARNATION } from "../cluster/incarnation.ts";
+import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
 
 /** What one member knows about the cluster. */
 interface ClusterObservation {
@@ -207,7 +207,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
     lastContactMs < 0
       ? `no contact since ${reporter} started ${shortDurationText(uptimeMs)} ago`
       : `last contact ${shortDurationText(lastContactMs)} ago`;
-  if (probeError === PREVIOUS_INCARNATION) {
+  if (probeError === PREVIOUS_INCARNATION_MESSAGE) {
     return newProblem("member-previous-incarnation", {
       severity: "WARNING",
       memberId: id,
@@ -461,8 +461,8 @@ function resourceProblems({ reporting, prefixQuotas, alarms }: Cluster): Problem
     if (alsoAffected.length > 0) problem.details.push(`Also affected: ${listOf(alsoAffected)}.`);
     return problem;
   });
-  const fullPrefixes = prefixQuotas.filter(({ severity }) => severity !== "");
-  return [...problems, ...fullPrefixes.map((quota) => resourceProblem(quota, undefined))];
+  const affectedQuotas = prefixQuotas.filter(({ severity }) => severity !== "");
+  return [...problems, ...affectedQuotas.map((quota) => resourceProblem(quota, undefined))];
 }
 
 function resourceProblem(resource: Resource, member: MemberHealth | undefined): Problem {

@@ -17,7 +17,7 @@ const KEYS_TAG = (5 << 3) | 2;
 
 export class LeaseKeysEncoder implements Job {
   readonly #index: KeyIndex;
-  readonly #attached: Iterator<number>;
+  readonly #keySlots: Iterator<number>;
   readonly #headBytes: number;
   /**
    * The collected keys. They are stored as strings, because a key's slot (its ID in the key index)
@@ -28,20 +28,20 @@ export class LeaseKeysEncoder implements Job {
   #count = 0;
   #sort: IncrementalSort | undefined;
   /** While keys are collected, the size to allocate. While they are written, the write offset. */
-  #size: number;
+  #endOffset: number;
   #target: Uint8Array | undefined;
-  #written = 0;
+  #keysWritten = 0;
 
   /** Reserves `headBytes` before the keys for the caller to fill. */
   constructor(index: KeyIndex, lease: Lease, headBytes: number) {
     this.#index = index;
-    this.#attached = lease.keySlots.keys();
-    this.#size = this.#headBytes = headBytes;
+    this.#keySlots = lease.keySlots.keys();
+    this.#endOffset = this.#headBytes = headBytes;
   }
 
   /** The reserved bytes followed by the encoded keys. Valid once `step` has returned true. */
   get bytes(): Uint8Array {
-    return this.#target!.subarray(0, this.#size);
+    return this.#target!.subarray(0, this.#endOffset);
   }
 
   step(): boolean {
@@ -51,8 +51,8 @@ export class LeaseKeysEncoder implements Job {
     else if (this.#sort.step()) {
       // Bypass Buffer's pool, because a long-lived result would keep the pool's memory alive. The
       // buffer need not be zeroed, because every byte of the result is overwritten.
-      this.#target = Buffer.allocUnsafeSlow(this.#size);
-      this.#size = this.#headBytes;
+      this.#target = Buffer.allocUnsafeSlow(this.#endOffset);
+      this.#endOffset = this.#headBytes;
     }
     return false;
   }
@@ -63,7 +63,7 @@ export class LeaseKeysEncoder implements Job {
    */
   #collect(): void {
     for (let remaining = KEYS_PER_STEP; remaining > 0; remaining--) {
-      const { value: slot, done } = this.#attached.next();
+      const { value: slot, done } = this.#keySlots.next();
       if (done === true) {
         this.#sort = new IncrementalSort(this.#count, (a, b) => {
           const [keyA, keyB] = [this.#keyAt(a), this.#keyAt(b)];
@@ -75,7 +75,7 @@ export class LeaseKeysEncoder implements Job {
       const at = this.#count++;
       if (at >>> BLOCK_BITS === this.#blocks.length) this.#blocks.push([]);
       this.#blocks[at >>> BLOCK_BITS]!.push(key);
-      this.#size += 1 + sizeDelimited(key.length);
+      this.#endOffset += 1 + sizeDelimited(key.length);
     }
   }
 
@@ -86,16 +86,16 @@ export class LeaseKeysEncoder implements Job {
   #write(): boolean {
     const target = this.#target!;
     const { order } = this.#sort!;
-    const end = Math.min(this.#count, this.#written + KEYS_PER_STEP);
-    let at = this.#size;
-    for (; this.#written < end; this.#written++) {
-      const key = this.#keyAt(order[this.#written]!);
+    const end = Math.min(this.#count, this.#keysWritten + KEYS_PER_STEP);
+    let at = this.#endOffset;
+    for (; this.#keysWritten < end; this.#keysWritten++) {
+      const key = this.#keyAt(order[this.#keysWritten]!);
       // A key that was detached and attached again was collected twice.
-      if (this.#written > 0 && key === this.#keyAt(order[this.#written - 1]!)) continue;
+      if (this.#keysWritten > 0 && key === this.#keyAt(order[this.#keysWritten - 1]!)) continue;
       target[at] = KEYS_TAG;
       at = writeLatin1(key, target, writeUint32(target, at + 1, key.length));
     }
-    this.#size = at;
+    this.#endOffset = at;
     return end === this.#count;
   }
 }

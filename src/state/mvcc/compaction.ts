@@ -30,7 +30,7 @@ import { writeNumber } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { type HashStorage, isRecordKept, KeepSet, KeyValueHasher, keyOfRecord } from "./hash.ts";
 import type { Mvcc } from "./mvcc.ts";
-import { RecordScan, recordCost, type ScanVisitor } from "./record-store.ts";
+import { RecordScan, type ScanVisitor, workUnitsOf } from "./record-store.ts";
 
 /** Index keys per step: about 0.5 ms at ten revisions per key. */
 const INDEX_STEP_KEYS = 512;
@@ -294,7 +294,7 @@ export class Compaction {
     for (
       ;
       remaining > 0 && pendingDeletes.next();
-      remaining -= recordCost(pendingDeletes.sizeBytes)
+      remaining -= workUnitsOf(pendingDeletes.sizeBytes)
     ) {
       records.deleteRecord(pendingDeletes.main, pendingDeletes.sub, pendingDeletes.tombstone);
       this.deletedTotal++;

@@ -323,6 +323,6 @@ export class Mvcc {
 }
 
 /** Decodes a non-empty `range_end`. Returns undefined for "\0", which means no upper bound. */
-export function rangeEndText(bytes: Uint8Array, start: number, end: number): string | undefined {
+export function decodeRangeEnd(bytes: Uint8Array, start: number, end: number): string | undefined {
   return end - start === 1 && bytes[start] === 0 ? undefined : latin1(bytes, start, end);
 }

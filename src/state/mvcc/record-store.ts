@@ -16,7 +16,7 @@ const BYTES_PER_COST_UNIT = 4096;
  * Returns how many small records a record of `sizeBytes` counts as. Incremental jobs use this to
  * limit the work that they do in one step.
  */
-export function recordCost(sizeBytes: number): number {
+export function workUnitsOf(sizeBytes: number): number {
   return 1 + Math.floor(sizeBytes / BYTES_PER_COST_UNIT);
 }
 
@@ -106,7 +106,7 @@ export class RecordScan {
       visit(main, sub, tombstone, bytes, start, end);
       this.#main = main;
       this.#sub = sub + 1;
-      remaining -= recordCost(end - start);
+      remaining -= workUnitsOf(end - start);
       return remaining > 0;
     };
     const read = (): void => records.scanRecords(this.#main, this.#sub, next, this.#memory);

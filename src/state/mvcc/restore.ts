@@ -22,7 +22,7 @@ import {
   type LeaseLookup,
 } from "./index-checkpoint.ts";
 import type { LeaseAttachments, Mvcc } from "./mvcc.ts";
-import { recordCost } from "./record-store.ts";
+import { workUnitsOf } from "./record-store.ts";
 
 const ATTACHMENTS_PER_STEP = 512;
 /** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
@@ -99,7 +99,7 @@ export class Restore {
           this.#fromSub = sub;
           return false;
         }
-        remaining -= recordCost(end - start);
+        remaining -= workUnitsOf(end - start);
         this.#add(main, sub, tombstone, bytes, start, end);
         return true;
       },

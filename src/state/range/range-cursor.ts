@@ -7,7 +7,7 @@ import { type KeyValueView, writeKeyValueOf } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import type { KeyHistory } from "../mvcc/key-history.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
-import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
+import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
 import type { RangeResult } from "./range.ts";
 
 /** Reports whether a key with these revisions passes the filters. */
@@ -110,7 +110,7 @@ export abstract class KeyScan {
     this.#to =
       view.rangeEndStart === view.rangeEndEnd
         ? `${from}\0`
-        : rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
+        : decodeRangeEnd(bytes, view.rangeEndStart, view.rangeEndEnd);
     this.#scanLimit = scanLimitOf(view);
     this.#isKeyOrder = isKeyOrder(view);
     // The index's counts of live keys apply only to the newest revision, and are inconsistent while

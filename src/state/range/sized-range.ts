@@ -19,7 +19,7 @@ import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import { KVS_TAG } from "../../wire/kv-responses.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
-import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
+import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
 import { isKeyOrder, passesFilters } from "./range-cursor.ts";
 
 /**
@@ -75,7 +75,7 @@ export class SizedRange {
     this.headerRevision = mvcc.readRevision;
     this.#revision = view.revision > 0 ? view.revision : this.headerRevision;
     this.#startKey = latin1(bytes, view.keyStart, view.keyEnd);
-    this.#endKey = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
+    this.#endKey = decodeRangeEnd(bytes, view.rangeEndStart, view.rangeEndEnd);
     this.#nextKey = this.#startKey;
     // The index's counts of live keys apply only to the newest revision, and are inconsistent while
     // a write transaction is paused between steps.

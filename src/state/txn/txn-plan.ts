@@ -15,8 +15,8 @@ import { CompareResult, CompareTarget } from "../../wire/generated/messages/rpc-
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
 import { putCostBytes } from "../accounting/quota.ts";
-import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
-import { recordCost } from "../mvcc/record-store.ts";
+import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
+import { workUnitsOf } from "../mvcc/record-store.ts";
 
 const COMPARE_TAG = (1 << 3) | 2;
 const SUCCESS_TAG = (2 << 3) | 2;
@@ -344,7 +344,7 @@ class CompareJob implements Job {
   readonly #to: string | undefined;
   readonly #slots: Uint32Array;
   #from: string;
-  #isEmpty = true;
+  #isRangeEmpty = true;
 
   constructor(mvcc: Mvcc, bytes: Uint8Array, start: number, end: number, revision: number) {
     const compare = this.#compare;
@@ -355,7 +355,7 @@ class CompareJob implements Job {
     this.#from = latin1(bytes, compare.keyStart, compare.keyEnd);
     const { rangeEndStart, rangeEndEnd } = compare;
     const isOneKey = rangeEndStart === rangeEndEnd;
-    this.#to = isOneKey ? `${this.#from}\0` : rangeEndText(bytes, rangeEndStart, rangeEndEnd);
+    this.#to = isOneKey ? `${this.#from}\0` : decodeRangeEnd(bytes, rangeEndStart, rangeEndEnd);
     this.#slots = new Uint32Array(mvcc.keysPerStep);
   }
 
@@ -368,10 +368,10 @@ class CompareJob implements Job {
     records.tryFromCache(() => {
       for (let remaining = slots.length; at < count && remaining > 0 && this.holds; at++) {
         if (!index.history.find(slots[at]!, this.#revision)) continue;
-        this.#isEmpty = false;
+        this.#isRangeEmpty = false;
         this.holds = holdsForKey(this.#mvcc, slots[at]!, this.#compare, this.#bytes);
         if (needsRecord(this.#compare))
-          remaining -= recordCost(records.foundEnd - records.foundStart);
+          remaining -= workUnitsOf(records.foundEnd - records.foundStart);
       }
     });
     if (!this.holds) return true;
@@ -383,7 +383,7 @@ class CompareJob implements Job {
       this.#from = `${index.keyOf(slots[count - 1]!)}\0`;
       return false;
     }
-    if (this.#isEmpty) this.holds = holdsForMissing(this.#compare);
+    if (this.#isRangeEmpty) this.holds = holdsForMissing(this.#compare);
     return true;
   }
 }

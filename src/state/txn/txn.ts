@@ -23,7 +23,7 @@ import {
 } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
-import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
+import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
 import { openRange, RangeJob, RangeResult, rangeOne } from "../range/range.ts";
 import { OpField, TxnPlan } from "./txn-plan.ts";
 import { OpResult, TxnResult } from "./txn-result.ts";
@@ -383,7 +383,7 @@ export class DeleteJob implements Job {
     this.#mvcc = mvcc;
     this.#previous = previous;
     this.#from = latin1(bytes, view.keyStart, view.keyEnd);
-    this.#to = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
+    this.#to = decodeRangeEnd(bytes, view.rangeEndStart, view.rangeEndEnd);
     this.#slots = new Uint32Array(mvcc.writeKeysPerStep);
     mvcc.metrics.deletes.value++;
   }

@@ -24,7 +24,7 @@
 import type { RecordVisitor } from "../../storage/overlay.ts";
 import { keyOfRecord } from "../mvcc/hash.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
-import { recordCost } from "../mvcc/record-store.ts";
+import { workUnitsOf } from "../mvcc/record-store.ts";
 import { type EventChunks, type EventSender, PreviousRecordCache } from "./event-sender.ts";
 import { type DeliveryGate, FanOut } from "./fan-out.ts";
 import { SOCKET_WRITE_COST, type Watcher, type WatchLimits, type WatchStream } from "./watcher.ts";
@@ -283,7 +283,7 @@ export class CatchUp implements DeliveryGate {
         this.#isBeforeLargeRevision = true;
         return false;
       }
-      records += recordCost(end - start);
+      records += workUnitsOf(end - start);
       const key = keyOfRecord(bytes, start, end);
       if (fanOut.offer(main, key, tombstone, bytes, start, end, previousCache))
         matchedBytes += end - start;

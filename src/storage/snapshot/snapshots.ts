@@ -248,7 +248,7 @@ export function decodeSnapFile(path: string, bytes: Uint8Array): LoadedSnapshot 
     throw new SnapError(path, offset, "the checksum of the data does not match");
   }
   // Compare with a re-encoding, to detect bit flips that the decoder would ignore.
-  if (!isSame(encodeEnvelope({ crc, data }), bytes)) {
+  if (!bytesEqual(encodeEnvelope({ crc, data }), bytes)) {
     throw new SnapError(path, 0, "its envelope is not canonically encoded");
   }
   const snapshot = decode(path, "its content", () => decodeSnapshot(data));
@@ -258,7 +258,7 @@ export function decodeSnapFile(path: string, bytes: Uint8Array): LoadedSnapshot 
   return { path, index, term, confState, data: snapshot.data };
 }
 
-function isSame(left: Uint8Array, right: Uint8Array): boolean {
+function bytesEqual(left: Uint8Array, right: Uint8Array): boolean {
   return Buffer.compare(left, right) === 0;
 }
 
