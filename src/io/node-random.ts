@@ -55,6 +55,7 @@ export class NodeRandom implements Random {
 
 /** Generates the secret key for a hash table with client-chosen keys, to prevent hash flooding. */
 export function randomHashKey(random: Random): HashKey {
-  // Because of the fork, a simulation draws only one value from `random`'s sequence.
+  // The high half comes from a fork, so that a key consumes only one value of `random`'s sequence
+  // in a simulation.
   return { low: random.below(2 ** 32), high: random.fork("hash key").below(2 ** 32) };
 }

@@ -71,7 +71,7 @@ export class Store {
   #afterPrefetches: (() => void) | undefined;
 
   /**
-   * If `loadsFreelist` is false, the caller must run `freelistScan`, unless it only reads.
+   * If `loadsFreelist` is false, the caller must run `freelistScan` before writing to the store.
    * @throws DatabaseCorruptedError
    */
   constructor(file: File, loadsFreelist = true) {
@@ -130,6 +130,7 @@ export class Store {
 
   /** Grows the file to hold `pageCount` pages, plus headroom. */
   growTo(pageCount: number): void {
+    // As in bbolt, the file holds at least one page more than is allocated.
     const neededBytes = (pageCount + 1) * this.db.pageSize;
     if (neededBytes <= this.#fileSizeBytes) return;
     this.#fileSizeBytes = fileLengthFor(neededBytes);
@@ -359,7 +360,8 @@ interface StoreSummary {
   /** The newest revision in bucket `key`. */
   readonly lastRevision: number;
   /**
-   * The ID of the index checkpoint that matches this database, or 0. See `Backend.checkpointId`.
+   * The ID of the checkpoint (a saved copy of the in-memory key index) that matches this database,
+   * or 0. See `Backend.checkpointId`.
    */
   readonly checkpointId: number;
 }
@@ -403,7 +405,7 @@ function readLastMainRevision(store: Store): number {
 // valid only if their txid matches the meta page's.
 
 interface CommitHint {
-  /** The ID of the index checkpoint that matches this database, or 0. It is not a Raft index. */
+  /** See `StoreSummary.checkpointId`. */
   readonly checkpointId: number;
   readonly txid: number;
   /** The number of free pages as of the previous commit, or 0 if it was unknown. */

@@ -4,9 +4,9 @@
 //
 // A member that was paused may see its client at the front of the queue even though the client's
 // lease has expired and another client holds the lock. A client that had to wait is therefore
+// granted the lock only after a read barrier (the ReadIndex check of a linearizable read).
 //
 // As in etcd, the lock and election services report errors with the gRPC code Unknown.
-// granted the lock only after a read barrier (the ReadIndex check of a linearizable read).
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
@@ -370,6 +370,7 @@ class Contender extends QueueCall {
       if (error === Errors.Stopped) this.fail(error);
       else this.confirm(then);
     };
+    // If `readyOrWait` returns false, it calls `ready` or `fail` later.
     if (member.reads.readyOrWait({ ready, fail })) ready();
   }
 

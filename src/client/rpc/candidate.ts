@@ -117,6 +117,7 @@ export class Candidate {
     try {
       const join = joinQueueTxn({ key: this.key, lease, value }, reads);
       const { header, responses } = await this.#kv.txn(join, waitOptions);
+      // The last two responses belong to `reads`: this session's key, then the queue's first key.
       createRevision = createRevisionOf(responses.at(-2));
       if (createRevisionOf(responses.at(-1)) === createRevision) this.#header = header;
       else await this.#awaitOwnership(createRevision, waitOptions);
@@ -268,7 +269,7 @@ interface QueueObservation {
 
 /** Reads a lock or election queue through Range and Watch RPCs. */
 class RemoteReader implements QueueReader<QueueObservation> {
-  /** Rejects the promise of the current `run` call, which sets this field. */
+  /** Rejects the promise that the latest call to `run` returned. */
   fail!: (error: unknown) => void;
   /** The watch on the most recently seen key, while it is open. */
   openWatch: AsyncGenerator<QueueHead, undefined> | undefined;
@@ -294,6 +295,7 @@ class RemoteReader implements QueueReader<QueueObservation> {
     readFirstKey(new Kv(this.#engine), range, this.#options).then(then).catch(this.fail);
   }
 
+  /** Reads the first key in the queue, or the last key created before the revision `before`. */
   search(before: number | undefined, then: (observation: QueueObservation) => void): void {
     this.read(queueRangeRequest(this.#prefix, before), (observation) => {
       if (observation.kv && this.#options.rejectUnleased) throwIfUnleased(observation.kv);

@@ -79,6 +79,7 @@ export class Ownership<Value = string, Input = Value> {
     this.throwIfLost = () => {
       if (session.signal.aborted || session.leftMs <= 0) throw lostError();
     };
+    // The guard is the fencing condition that the new store attaches to its writes.
     const guard = {
       key: candidate.key,
       token: this.token,
@@ -93,8 +94,8 @@ export class Ownership<Value = string, Input = Value> {
    */
   async use<Result>(run: (ownership: this) => Promise<Result> | Result): Promise<Result> {
     // The lock must not pass to another client while `run` is running. When the client is closed,
-    // it calls `close` on everything in `leases`, which would revoke the session's lease. So
-    // replace the session there with an entry whose `close` only waits for `run` and the release.
+    // it calls `close` on every entry of `engine.leases`, and closing the session would revoke its
+    // lease. So replace the session's entry with one that only waits for `run` and the release.
     this.#session.detach();
     const { leases } = this.#session.engine;
     const work = this.#runAndRelease(run);

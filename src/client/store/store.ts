@@ -433,6 +433,7 @@ export class Store<Value = string, Input = Value> {
     return (await this.#readRange("get", key, { key: this.#scope.encodeKey(key) }, options)).kvs[0];
   }
 
+  /** Sends a Range request. `name` is the caller's key or prefix, for error messages. */
   #readRange(
     verb: "count" | "get",
     name: Key,

@@ -24,8 +24,9 @@ export function useQuery<T>(method: string, body: object, intervalMs: number): Q
 }
 
 /**
- * Polls an Admin method once per member, through the connected member. The results are in the order
- * of `health.members`. The query as a whole fails only if the connected member's own request fails.
+ * Polls an Admin method once per member, through the member that serves this page. The results are
+ * in the order of `health.members`. The query as a whole fails only if the request for the serving
+ * member (`health.reporter_id`) fails.
  */
 export function useMemberQuery<T>(
   health: HealthReport,

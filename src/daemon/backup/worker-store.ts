@@ -17,6 +17,7 @@ const MAX_CHUNKS_PER_MESSAGE = 20;
 type OnResult = (result: string[] | Error) => void;
 
 export class WorkerStore implements BackupStore {
+  /** The worker's code in a bundled build, or the URL of its file in the source tree. */
   readonly #source = workerSource("backup-worker.cjs", new URL("./worker.ts", import.meta.url));
   readonly #options: DestinationOptions;
   readonly #pending = new Map<number, OnResult>();

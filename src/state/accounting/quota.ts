@@ -44,14 +44,16 @@ export class Quota {
     const remainingBytes = this.quotaBytes - this.#store.sizeBytes;
     return (
       costBytes === 0 ||
-      costBytes < remainingBytes ||
+      costBytes < remainingBytes || // Fast path that avoids computing the reclaimable bytes.
       costBytes < remainingBytes + this.#reclaimableBytes()
     );
   }
 }
 
+/** A scratch view that `putCostBytes` reuses. */
 const put = new PutView();
 
+/** Returns the cost of the PutRequest that is encoded in `bytes[start, end)`. */
 export function putCostBytes(bytes: Uint8Array, start: number, end: number): number {
   viewPut(bytes, start, end, put);
   return putCostForLengths(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);

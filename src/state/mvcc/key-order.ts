@@ -152,8 +152,8 @@ function lowerBound(heads: Int32Array, from: number, to: number, head: number): 
 // keys) and no fourth level is needed. The live counts let `countLive` work without visiting the
 // keys in the range. Groups and leaves are searched with `AbbreviatedKeys`.
 //
-// A position (group, leaf, offset) is valid only until the next change, so incremental scans
-// remember their next key and seek to it again.
+// A position (a group, a leaf, and an index in that leaf) is valid only until the next change, so
+// incremental scans remember their next key and seek to it again.
 
 export const LEAF_SLOTS = 256;
 const GROUP_LEAVES = 256;
@@ -372,6 +372,7 @@ export class KeyOrder {
     for (let at = 0; at < slots.length; at += LEAF_SLOTS) {
       const leaf = new Leaf(this.#keyOf, slots.subarray(at, at + LEAF_SLOTS));
       leaf.liveCount = areLive ? leaf.size : this.#countLiveSlots(leaf, 0, leaf.size);
+      // Fill groups to only 75%, which leaves room for later leaf splits.
       if (group === undefined || group.size >= (GROUP_LEAVES * 3) / 4) {
         group = new Group();
         this.#groups.push(group);

@@ -1,5 +1,6 @@
 // Building blocks for multi-key reads: RangeRequest option handling, the index scan, the record
-// loader, and the cursor for key order. See range.ts for an overview.
+// loader, and the cursor for key order. A read runs in steps of bounded work, so that it does not
+// block the event loop. See range.ts for an overview.
 
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
@@ -120,7 +121,7 @@ export abstract class KeyScan {
     this.nextScanKey = this.#isTotalKnown && view.countOnly ? undefined : from;
   }
 
-  /** Handles a selected key, whose revision is in the `found*` fields of `history`. */
+  /** Handles a selected key. The `found*` fields of `history` describe the key as of `revision`. */
   protected abstract onKeySelected(slot: number, history: KeyHistory): void;
 
   /** Visits up to `budget` keys. Returns the budget used. */
@@ -305,6 +306,7 @@ export class RecordLoader {
     return Math.max(1, remainingBudget);
   }
 
+  /** Returns the positions sorted by revision, or undefined if they are already in that order. */
   #byRevision(): number[] | undefined {
     const mainRevisions = this.#mainRevisions;
     const subRevisions = this.#subRevisions;
@@ -374,7 +376,7 @@ export class RangeCursor extends KeyScan {
     if (this.#keysOnlyEncoder === null) {
       this.#loader.add(slot, foundMainRevision, foundSubRevision);
       const { spaceUsage } = this.mvcc;
-      // Sizes are known only for each key's newest record, so older records add no weight.
+      // Sizes are known only for each key's newest record, so older records add no load cost.
       if (history.modRevision(slot) === foundMainRevision)
         this.loadCost += spaceUsage.sizeOf(slot) / BYTES_PER_COST_UNIT;
       return;

@@ -1,8 +1,8 @@
 // Fans events out to watchers. Watchers with the same range and options form a group (see
-// watcher-index.ts). `offer` matches an event against the groups, and adds the event to the batch
-// if any group wants it. `deliver` then sends each group its events. Watchers that are up to date
-// (synced) and watchers that are catching up from history (unsynced) use separate `FanOut`
-// instances.
+// watcher-index.ts). `offer` matches an event against the groups. If any group wants the event, it
+// is stored once, in an `EventBatch` that all groups share. `deliver` then sends each group its
+// events. Watchers that are up to date (synced) and watchers that are catching up from history
+// (unsynced) use separate `FanOut` instances.
 //
 // A response always contains whole revisions. Small revisions are batched, because one response
 // with 50 events is cheaper for a client than 50 responses.
@@ -61,7 +61,7 @@ export class FanOut {
     return this.isEmpty ? Number.POSITIVE_INFINITY : this.#batch.revisions[0]!;
   }
 
-  /** True when the pending events fill a response. */
+  /** True when the pending events may fill a response. Each event is counted as one revision. */
   get isFull(): boolean {
     const { count, sizeBytes } = this.#batch;
     return count >= this.#limits.responseRevisions || sizeBytes >= this.#limits.responseBytes;

@@ -40,7 +40,7 @@ export interface Relocation {
   readonly to: number;
   /**
    * A page ID. A node moves only if enough consecutive pages are free below this ID or below the
-   * node's current page.
+   * node's current page ID, whichever is higher.
    */
   readonly targetLimit: number;
   /**
@@ -193,6 +193,7 @@ export class Tree {
     for (let depth = 0; !top.isLeaf && top.inodes.length === 1; depth = checkedNextDepth(depth)) {
       freePage(this.#store, top);
       const onlyChild = top.inodes[0]!;
+      // A page that this transaction wrote cannot be read back, so only its ID is kept as the root.
       if (onlyChild.child === undefined && this.#store.wasWritten(onlyChild.page)) {
         this.#rootPage = onlyChild.page;
         this.root = undefined;
@@ -334,7 +335,7 @@ export class Tree {
       if (store.nodesTouched >= workEnd || !store.tryFromCache(read))
         return bytes.slice(at, at + keySize);
       if (levels === 1) {
-        // Merging may have shifted the next leaf to this index.
+        // Visit this index again, because merging may have shifted the next leaf to it.
         if (this.#relocateLeaf(node, i, relocation)) i--;
         continue;
       }
@@ -404,6 +405,7 @@ export class Tree {
       : this.#levelsFrom(page.child(0), checkedNextDepth(depth));
   }
 
+  /** Reports whether the loaded children are leaves. Returns false if no child is loaded. */
   #childrenAreLeaves(node: Node): boolean {
     const changed = node.inodes.find((inode) => inode.child !== undefined);
     return changed?.child?.isLeaf === true;

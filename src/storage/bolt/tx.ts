@@ -124,7 +124,7 @@ export class Tx implements TreeStore {
     for (const [name, bucket] of this.#buckets) this.#spillBucket(rootBucket, name, bucket);
     rootBucket.rebalance();
     const root = rootBucket.spill();
-    // We do not store the freelist, so free the pages of one that the previous state has stored.
+    // We do not store the freelist. If the previous state has a stored freelist, free its pages.
     if (this.#meta.freelist !== FREELIST_ABSENT) {
       const run = this.#db.freelistPages();
       this.free(run.start, run.count);
