@@ -168,7 +168,7 @@ export class Lock<Value = string, Input = Value> extends Ownership<Value, Input>
     makeStore: MakeStore<Value, Input>,
     options: LeaseOptions = {},
   ): Promise<Lock<Value, Input>> {
-    const acquisition = await acquireOwnership(scope, "lock", name, undefined, options);
+    const acquisition = await acquireOwnership(scope, "lock", name, /* value */ undefined, options);
     return new Lock(scope, makeStore, acquisition, name);
   }
 
@@ -215,7 +215,7 @@ export class Leadership<Value = string, Input = Value> extends Ownership<Value, 
   ) {
     super(scope, makeStore, acquisition, name);
     this.proclaim = (value) =>
-      scope.call("proclaim", name, "write", undefined, (call) =>
+      scope.call("proclaim", name, "write", /* options */ undefined, (call) =>
         acquisition.candidate.proclaim(scope.encodeValue(name, value), call),
       );
   }

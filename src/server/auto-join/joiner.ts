@@ -188,7 +188,8 @@ export class Joiner {
     if (clusterIds.size > 1) {
       const list = running.map(({ peer, state }) => `${peer.name}: ${idText(state.clusterId)}`);
       this.#retryLater(`the peers belong to different clusters (${list.join("; ")})`);
-    } else if (clusterIds.has(this.#preparedClusterId) && isListed) this.#decide(undefined);
+    } else if (clusterIds.has(this.#preparedClusterId) && isListed)
+      this.#decide(/* joined */ undefined);
     else if (running.length > 0) {
       // Ask the members in rotation, because one of them may be cut off from the quorum.
       this.#requestAdmission(running[this.#admissionAttempts++ % running.length]!.peer);
@@ -253,7 +254,7 @@ export class Joiner {
       (results) => {
         const failures = results.filter((failure) => failure !== undefined);
         if (!this.#areAllPeersEmpty) failures.push("a running member has announced itself");
-        if (failures.length === 0) this.#decide(undefined);
+        if (failures.length === 0) this.#decide(/* joined */ undefined);
         else
           this.#retryLater(
             `not all initial members are ready to bootstrap (${failures.join("; ")})`,

@@ -201,7 +201,7 @@ export class KeysOnlyEncoder {
     // biome-ignore format: twelve arguments are easier to read on two lines
     this.#at = writeKeyValueOf(
       target, start, target, keyStart, keyEnd, createRevision, modRevision, version,
-      target, 0, 0, 0n,
+      target, /* valueStart */ 0, /* valueEnd */ 0, /* lease */ 0n,
     );
     kvs.push(target, start, this.#at);
   }
@@ -213,7 +213,7 @@ export class KeysOnlyEncoder {
     // biome-ignore format: twelve arguments are easier to read on two lines
     this.#at = writeKeyValueOf(
       target, start, record, view.keyStart, view.keyEnd, view.createRevision, view.modRevision,
-      view.version, record, 0, 0, view.lease,
+      view.version, record, /* valueStart */ 0, /* valueEnd */ 0, view.lease,
     );
     kvs.push(target, start, this.#at);
   }
