@@ -168,6 +168,7 @@ export class LockQueue {
   /** Stops tracking a call that was granted the lock or has left. Does not delete its key. */
   untrack(contender: Contender): void {
     this.#waiting.delete(contender);
+    // Despite its name, `onCancel` only stops observing the queue. The call stays open.
     contender.onCancel();
   }
 

@@ -78,6 +78,7 @@ export class Candidate {
     this.#session = session;
     this.#kv = new Kv(session.engine);
     this.#prefix = queuePrefix(name);
+    // `session.name` is the lease ID in hex.
     this.key = Buffer.concat([this.#prefix, bytes(session.name)]);
   }
 
@@ -183,6 +184,7 @@ export class Candidate {
 
   #awaitOwnership(createRevision: number, options: WaitOptions): Promise<void> {
     const reader = new RemoteReader(this.#session.engine, this.#prefix, options);
+    // `awaitLock` calls `confirm` to check that this session's key still exists.
     const confirm = (then: (createRevision: number) => void): void =>
       reader.read({ key: this.key }, ({ header, kv }) => {
         this.#header = header;
@@ -202,7 +204,7 @@ export class Candidate {
         createRevision > 0 ? remove : { success: remove.success },
         options,
       );
-      await withTimeout(this.#session.engine.clock, removed, CLEANUP_TIMEOUT_MS, undefined);
+      await withTimeout(this.#session.engine.clock, removed, CLEANUP_TIMEOUT_MS);
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
     }

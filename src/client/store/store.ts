@@ -59,6 +59,7 @@ export class Store<Value = string, Input = Value> {
   constructor(scope: Scope<Value, Input>) {
     this.#scope = scope;
     this.#writes = new Writes(scope);
+    // Lets a transaction that spans several stores look up the private scope of each.
     scopes.set(this, scope);
   }
 

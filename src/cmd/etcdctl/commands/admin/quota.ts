@@ -86,6 +86,7 @@ async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promi
   let usage: PrefixUsage | undefined;
   try {
     const request = { prefix, depth: 1 };
+    // The response lists the requested prefix first.
     [usage] = (
       await queryFirstWorking(session, (admin) => admin.usage(request, session.callOptions))
     ).prefixes;
