@@ -3,7 +3,7 @@
 import { bytesOf, byteText } from "../../src/cli/byte-text.ts";
 import { type ClientOptions, dial } from "../../src/client/rpc/dial.ts";
 import { type Console, type OutputChunk, toBytes } from "../../src/cmd/common/console.ts";
-import { rootCommand } from "../../src/cmd/etcdctl/root.ts";
+import { commandTree } from "../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../src/cmd/etcdctl/run.ts";
 import type { CtlDeps } from "../../src/cmd/etcdctl/session/ctl-session.ts";
 import {
@@ -72,7 +72,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     onStarted: () => {},
     nowMs: () => clock.monotonicMs(),
   };
-  const code = await runEtcdctl(rootCommand(), words, deps);
+  const code = await runEtcdctl(commandTree(), words, deps);
   const outBytes = console.output;
   return {
     code,

@@ -28,7 +28,7 @@ import {
   encodeHashKVResponse,
   encodeStatusResponse,
 } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { rootCommand } from "./root.ts";
+import { commandTree } from "./root.ts";
 
 /** The commands in upstream etcdctl. */
 const ETCD_COMMANDS: Readonly<Record<string, string>> = {
@@ -48,7 +48,7 @@ const ETCD_COMMANDS: Readonly<Record<string, string>> = {
 };
 
 test("Quorate's commands do not make etcd's abbreviations ambiguous", () => {
-  const { root } = rootCommand();
+  const { root } = commandTree();
   const groups = [root, ...root.commands!.filter(({ name }) => Object.hasOwn(ETCD_COMMANDS, name))];
   for (const { name: group, commands = [] } of groups) {
     const known = ETCD_COMMANDS[group]!.split(" ");

@@ -7,12 +7,12 @@ import type { CallEngine } from "../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../client/rpc/dial.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
 import { processConsole } from "../common/console.ts";
-import { rootCommand } from "./root.ts";
+import { commandTree } from "./root.ts";
 import { runEtcdctl } from "./run.ts";
 import type { CtlDeps } from "./session/ctl-session.ts";
 import { Interrupts } from "./session/interrupts.ts";
 
-const tree = rootCommand();
+const tree = commandTree();
 
 /** Returns the name of the command that `words` select, for the code cache in bin/load.cjs. */
 export function commandOf(words: readonly string[]): string {

@@ -20,7 +20,7 @@ const groups: readonly CommandGroup[] = [
 ];
 
 /** Returns a fresh command tree. */
-export function rootCommand(): CtlRoot {
+export function commandTree(): CtlRoot {
   const globals = defineGlobals();
   const commands = topLevelCommands().map((command) => {
     const { name, short, commands: children } = command;

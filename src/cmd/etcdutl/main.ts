@@ -6,11 +6,11 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { processConsole } from "../common/console.ts";
 import { Interrupts } from "../etcdctl/session/interrupts.ts";
-import { rootCommand, runEtcdutl } from "./root.ts";
+import { commandTree, runEtcdutl } from "./root.ts";
 
 /** Returns the name of the subcommand that the arguments select. Called by bin/load.cjs. */
 export function commandOf(words: readonly string[]): string {
-  return commandName(rootCommand().root, words);
+  return commandName(commandTree().root, words);
 }
 
 export async function main(): Promise<void> {

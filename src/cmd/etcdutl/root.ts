@@ -95,7 +95,7 @@ const commands: readonly Command<UtlSession>[] = [
   },
 ];
 
-export function rootCommand(): { root: Command<UtlSession>; globals: UtlGlobals } {
+export function commandTree(): { root: Command<UtlSession>; globals: UtlGlobals } {
   const flags = new FlagSet();
   const globals: UtlGlobals = {
     flags,
@@ -125,7 +125,7 @@ const USAGE_ERROR = /^Error: [\s\S]*?(?=^Run '|^Usage:)/m;
 
 /** Returns the exit code. */
 export async function runEtcdutl(words: readonly string[], deps: UtlDeps): Promise<number> {
-  const { root, globals } = rootCommand();
+  const { root, globals } = commandTree();
   const { console } = deps;
   const streams = {
     out: (text: string) => console.out(text),

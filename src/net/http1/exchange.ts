@@ -105,7 +105,7 @@ export class DrainWatcher {
   }
 
   /** The highest threshold that any task is waiting for, or -1. */
-  get belowBytes(): number {
+  get maxThresholdBytes(): number {
     return this.#waiting.reduce((max, { belowBytes }) => Math.max(max, belowBytes), -1);
   }
 

@@ -155,10 +155,10 @@ class StreamExchange implements HttpExchange, StreamSink {
    * again.
    */
   #watchStream(): void {
-    const { belowBytes } = this.#drain;
-    // `belowBytes` is -1 if no callback is waiting.
-    if (this.#isClosed || belowBytes < 0) return;
-    this.#stream.whenDrained(belowBytes, () => {
+    const { maxThresholdBytes } = this.#drain;
+    // `maxThresholdBytes` is -1 if no callback is waiting.
+    if (this.#isClosed || maxThresholdBytes < 0) return;
+    this.#stream.whenDrained(maxThresholdBytes, () => {
       this.#drain.check();
       this.#watchStream();
     });

@@ -51,12 +51,15 @@ export class Quota {
 }
 
 /** A scratch view that `putCostBytes` reuses. */
-const put = new PutView();
+const putView = new PutView();
 
 /** Returns the cost of the PutRequest that is encoded in `bytes[start, end)`. */
 export function putCostBytes(bytes: Uint8Array, start: number, end: number): number {
-  viewPut(bytes, start, end, put);
-  return putCostForLengths(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
+  viewPut(bytes, start, end, putView);
+  return putCostForLengths(
+    putView.keyEnd - putView.keyStart,
+    putView.valueEnd - putView.valueStart,
+  );
 }
 
 export function putCostForLengths(keyLength: number, valueLength: number): number {

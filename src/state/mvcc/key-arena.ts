@@ -186,8 +186,8 @@ export class KeyArena {
       usedBytes: bytes.length,
       deadBytes: 0,
       slotCount: lengths.length,
-      starts: padArray(starts, Uint32Array, BLOCK_SLOTS),
-      lengths: padArray(lengths, Uint16Array, BLOCK_SLOTS),
+      starts: padToLength(starts, Uint32Array, BLOCK_SLOTS),
+      lengths: padToLength(lengths, Uint16Array, BLOCK_SLOTS),
     });
     for (const [slot, text] of long) this.#setLong(slot, text);
   }
@@ -222,7 +222,7 @@ function newBlock(slots = BLOCK_SLOTS): Block {
 type WordArray = Int32Array | Uint32Array | Uint16Array;
 
 /** Returns `saved` if it has `length` elements, otherwise a zero-padded copy of that length. */
-export function padArray<T extends WordArray>(
+export function padToLength<T extends WordArray>(
   saved: T,
   Kind: new (length: number) => T,
   length: number,

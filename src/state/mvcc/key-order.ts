@@ -2,7 +2,7 @@
 // slot, an integer ID. A key is live if it is not deleted at the current revision.
 
 import { pushAll } from "../../base/lists.ts";
-import { padArray } from "./key-arena.ts";
+import { padToLength } from "./key-arena.ts";
 import type { KeyHistory } from "./key-history.ts";
 
 // Binary search over a short sorted list using abbreviated keys. A key's abbreviation, or "head",
@@ -195,7 +195,7 @@ class Leaf extends AbbreviatedKeys {
 
   insert(at: number, slot: number, key: string): void {
     if (at === 0) this.#first = key;
-    this.slots = padArray(this.slots, Uint32Array, LEAF_SLOTS);
+    this.slots = padToLength(this.slots, Uint32Array, LEAF_SLOTS);
     this.slots.copyWithin(at + 1, at, this.size);
     this.slots[at] = slot;
     this.insertHead(at, key);
@@ -208,7 +208,7 @@ class Leaf extends AbbreviatedKeys {
   }
 
   append(slots: Uint32Array): void {
-    this.slots = padArray(this.slots, Uint32Array, LEAF_SLOTS);
+    this.slots = padToLength(this.slots, Uint32Array, LEAF_SLOTS);
     this.slots.set(slots, this.size);
     this.size += slots.length;
     this.rebuild();

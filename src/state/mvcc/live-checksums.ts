@@ -5,7 +5,7 @@
 // compare their data in constant time: it depends only on the applied entries, not on how far a
 // member has compacted or whether it got its data from the log, a snapshot or a backup.
 
-import { padArray } from "./key-arena.ts";
+import { padToLength } from "./key-arena.ts";
 
 /** Checksums are stored in chunks, so that growing never copies all of them. */
 const CHUNK_BITS = 13;
@@ -46,7 +46,7 @@ export class LiveChecksums {
    * the last must have `CHUNK_SLOTS` elements.
    */
   load(saved: Int32Array): void {
-    this.#chunks.push(padArray(saved, Int32Array, CHUNK_SLOTS));
+    this.#chunks.push(padToLength(saved, Int32Array, CHUNK_SLOTS));
   }
 
   /** Finishes loading. `sum` is the sum of all loaded checksums. */

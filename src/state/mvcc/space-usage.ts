@@ -27,7 +27,7 @@ import {
   PrefixTree,
   type SavedTree,
 } from "../accounting/prefix-tree.ts";
-import { padArray } from "./key-arena.ts";
+import { padToLength } from "./key-arena.ts";
 
 /** Per-slot data is stored in blocks, so that growing never copies all of it. */
 const BLOCK_BITS = 13;
@@ -183,8 +183,8 @@ export class SpaceUsage {
   load(sizes: Uint32Array, nodes: Uint16Array): void {
     this.slotCount += sizes.length;
     this.#blocks.push({
-      sizes: padArray(sizes, Uint32Array, BLOCK_SLOTS),
-      nodes: padArray(nodes, Uint16Array, BLOCK_SLOTS),
+      sizes: padToLength(sizes, Uint32Array, BLOCK_SLOTS),
+      nodes: padToLength(nodes, Uint16Array, BLOCK_SLOTS),
     });
   }
 

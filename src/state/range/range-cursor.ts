@@ -288,7 +288,8 @@ export class RecordLoader {
 
   #load(budget: number): number {
     const count = this.#count;
-    if (this.#next === 0 && count >= MIN_SORTED_BATCH) this.#loadOrder = this.#byRevision();
+    if (this.#next === 0 && count >= MIN_SORTED_BATCH)
+      this.#loadOrder = this.#positionsByRevision();
     const { records } = this.#mvcc;
     let remainingBudget = budget;
     while (this.#next < count) {
@@ -307,7 +308,7 @@ export class RecordLoader {
   }
 
   /** Returns the positions sorted by revision, or undefined if they are already in that order. */
-  #byRevision(): number[] | undefined {
+  #positionsByRevision(): number[] | undefined {
     const mainRevisions = this.#mainRevisions;
     const subRevisions = this.#subRevisions;
     let isSorted = true;

@@ -349,7 +349,7 @@ export class EventBatch {
   }
 
   /** Returns a copy of the bytes encoded so far. */
-  copyArena(): Uint8Array {
+  copyEncodedBytes(): Uint8Array {
     return this.arena.slice(0, this.#arenaUsedBytes);
   }
 

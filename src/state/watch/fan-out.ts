@@ -153,7 +153,7 @@ export class FanOut {
     });
     if (!isEncoded) return;
     this.#pendingGroups = [];
-    const bytes = batch.copyArena();
+    const bytes = batch.copyEncodedBytes();
     for (const group of groups) {
       const { starts, ends } = group.wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
       let start = starts[group.pending[0]!]!;

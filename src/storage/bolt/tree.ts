@@ -452,7 +452,7 @@ class Merger {
       } else if (this.#isUnderfull(child)) {
         const merged = this.#mergeAt(parent, i);
         if (merged >= 0) i = merged - 1;
-      } else if (this.#shouldShareLeaf(inodes[i - 1]?.child, child)) {
+      } else if (this.#shouldSharePages(inodes[i - 1]?.child, child)) {
         this.#join(parent, --i);
       }
     }
@@ -468,7 +468,7 @@ class Merger {
    * Reports whether two leaves with one large value each should share their pages. Only modified
    * leaves qualify, because they are rewritten anyway.
    */
-  #shouldShareLeaf(left: Node | undefined, right: Node): boolean {
+  #shouldSharePages(left: Node | undefined, right: Node): boolean {
     if (left?.isLeaf !== true || left.inodes.length !== 1 || right.inodes.length !== 1)
       return false;
     const addedBytes = inodeSize(right.inodes[0]!);
@@ -585,8 +585,8 @@ class NodeWriter {
     const remainingPages = Math.ceil(
       ((node.inodes.length - from) * (size / (to - from || 1))) / pageSize,
     );
-    const expected = Math.min(Math.max(remainingPages, 1), MAX_EXPECTED_PAGES);
-    const slot = output.allocatePages(pageCount, expected);
+    const expectedPages = Math.min(Math.max(remainingPages, 1), MAX_EXPECTED_PAGES);
+    const slot = output.allocatePages(pageCount, expectedPages);
     writeNode(node, from, to, slot, pageCount - 1);
     this.#store.nodesTouched += Math.ceil(size / BYTES_PER_WORK);
     const first = node.inodes[from];

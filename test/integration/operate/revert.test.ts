@@ -10,7 +10,7 @@ import { Client } from "../../../src/client/rpc/client.ts";
 import { dial } from "../../../src/client/rpc/dial.ts";
 import { Admin } from "../../../src/client/rpc/generated/admin.ts";
 import { prefixEnd } from "../../../src/client/rpc/key-range.ts";
-import { rootCommand } from "../../../src/cmd/etcdctl/root.ts";
+import { commandTree } from "../../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../../src/cmd/etcdctl/run.ts";
 import type { EmbeddedCluster } from "../../../src/embed/embedded.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
@@ -61,7 +61,7 @@ async function revert(args: string, atPrompt?: () => Promise<unknown>, { endpoin
   console.readLine = () => atPrompt!().then(() => "y\n");
   const words = ["revert", `--endpoints=${endpoints}`, ...args.split(" ")];
   const clients: { close(): void }[] = [];
-  const code = await runEtcdctl(rootCommand(), words, {
+  const code = await runEtcdctl(commandTree(), words, {
     console,
     environment: {},
     open: async (options) => {

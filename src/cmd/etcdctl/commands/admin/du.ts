@@ -12,7 +12,7 @@ import {
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { queryFirstWorking } from "./endpoints.ts";
+import { queryWithFailover } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
 
 const HEADERS = [
@@ -138,7 +138,7 @@ member has detected, such as a key that is rewritten very often.`,
         prefix: bytesOf(args[0] ?? ""),
         depth: depth.changed ? Number(depth.value) : 0,
       };
-      const response = await queryFirstWorking(session, (admin) =>
+      const response = await queryWithFailover(session, (admin) =>
         admin.usage(request, session.callOptions),
       );
       session.show(usageView(response, depth.changed ? undefined : Number(DEFAULT_DEPTH)));

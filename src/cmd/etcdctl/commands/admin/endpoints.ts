@@ -103,7 +103,7 @@ export async function queryAny<Response>(
 }
 
 /** Returns the response from the first working endpoint in --endpoints. Throws like `queryAny`. */
-export async function queryFirstWorking<Response>(
+export async function queryWithFailover<Response>(
   session: CtlSession,
   request: Request<Response>,
 ): Promise<Response> {

@@ -19,7 +19,7 @@ import { Code } from "../../../../wire/status.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { codeOf, EndpointClient, queryFirstWorking } from "./endpoints.ts";
+import { codeOf, EndpointClient, queryWithFailover } from "./endpoints.ts";
 
 /**
  * Warns about members that may not enforce quotas or throttles. Members that run etcd replicate
@@ -88,7 +88,7 @@ log. This command shows the log of the first endpoint that responds.`,
     if (args.length > 0) throw badArguments("auto-maintenance command accepts no arguments");
     session.show(
       actionsView(
-        await queryFirstWorking(session, (admin) => admin.maintenanceLog(session.callOptions)),
+        await queryWithFailover(session, (admin) => admin.maintenanceLog(session.callOptions)),
       ),
     );
   },
@@ -145,7 +145,7 @@ live data reaches the quota, you must delete keys or raise the quota.`,
     if (args.length > 0) throw badArguments("forecast command accepts no arguments");
     session.show(
       forecastView(
-        await queryFirstWorking(session, (admin) => admin.forecast(session.callOptions)),
+        await queryWithFailover(session, (admin) => admin.forecast(session.callOptions)),
       ),
     );
   },

@@ -28,7 +28,7 @@ import { badArguments, Exit, ExitCode, onlyArgument } from "../../../common/exit
 import { confirmationView, messageView, tableView, type View } from "../../../common/printers.ts";
 import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { codeOf, queryFirstWorking } from "./endpoints.ts";
+import { codeOf, queryWithFailover } from "./endpoints.ts";
 import { keyText, warnIfNotEnforced } from "./maintenance.ts";
 
 const HEADERS = ["prefix", "size", "size limit", "keys", "key limit", "status"];
@@ -59,7 +59,7 @@ export const quotaList: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("quota list command accepts no arguments");
     session.show(
-      quotasView(await queryFirstWorking(session, (admin) => admin.quotas(session.callOptions))),
+      quotasView(await queryWithFailover(session, (admin) => admin.quotas(session.callOptions))),
     );
   },
 };
@@ -88,7 +88,7 @@ async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promi
     const request = { prefix, depth: 1 };
     // The response lists the requested prefix first.
     [usage] = (
-      await queryFirstWorking(session, (admin) => admin.usage(request, session.callOptions))
+      await queryWithFailover(session, (admin) => admin.usage(request, session.callOptions))
     ).prefixes;
   } catch (error) {
     // NotFound means that the prefix is empty, or has too little data for the member to track its

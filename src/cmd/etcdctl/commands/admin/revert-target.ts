@@ -19,7 +19,7 @@ import { isError, RpcError } from "../../../../wire/status.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { endpointClients, queryAll, queryFirstWorking } from "./endpoints.ts";
+import { endpointClients, queryAll, queryWithFailover } from "./endpoints.ts";
 
 /** The keys to revert (those under one prefix), as the running cluster has them. */
 export interface Keyspace {
@@ -136,7 +136,7 @@ async function findRevisionAtTime(
  * members report none.
  */
 async function reportedArchives(session: CtlSession): Promise<ArchiveHealth[]> {
-  const health = await queryFirstWorking(session, (admin) =>
+  const health = await queryWithFailover(session, (admin) =>
     admin.status(session.callOptions),
   ).catch((error: unknown) => {
     if (error instanceof Exit && error.code === ExitCode.BadFeature) return undefined;
