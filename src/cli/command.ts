@@ -151,6 +151,7 @@ export function findCommand<Context>(
     flags.boolean("help", false, "", { short: "h" });
     const at = firstPositional(rest, flags);
     const next = at < 0 ? undefined : findChild(subcommands(path), rest[at]!);
+    // `help` is left in `rest`, because execute.ts handles it separately (see `isHelp`).
     if (next === undefined || next === helpCommand) return { path, rest };
     path = [...path, next];
     rest = [...rest.slice(0, at), ...rest.slice(at + 1)];
@@ -187,6 +188,7 @@ export async function prepare<Context>(
   const ownFlags = new FlagSet();
   const parentFlags = inheritedFlags(path);
   const run = body.prepare(ownFlags);
+  // The root's persistent flags always count as inherited, even for the root itself.
   if (command.persistentFlags !== undefined && path.length > 1)
     ownFlags.addAll(command.persistentFlags);
   ownFlags.boolean("help", false, `help for ${command.name}`, { short: "h" });

@@ -77,8 +77,8 @@ export function onProxyReady(signals: StopSignals, log: ProcessLogger, stop: Sto
 //   in both cases               end by re-raising the signal, so that the parent sees why we exited
 //
 // SIGHUP stays ignored if it was ignored at startup (nohup). As in etcd, SIGTERM and SIGINT are
-// handled even if they were ignored at startup, as SIGINT is when a shell without job control runs
-// a command in the background. bin/load.cjs handles the signals that etcd ignores.
+// handled even if they were ignored at startup. (A shell without job control starts background
+// commands with SIGINT ignored.) bin/load.cjs handles the signals that etcd ignores.
 
 /** Go's signal names, which appear in etcd's log. */
 const STOP_SIGNALS = { SIGTERM: "terminated", SIGINT: "interrupt", SIGHUP: "hangup" } as const;
@@ -136,7 +136,7 @@ export class StopSignals {
 //   shutting down        STOPPING=1
 
 const EXTENSION_PERIOD_MS = 10_000;
-/** Each extension is 60 s, so that an event-loop stall can safely delay the next message. */
+/** Much longer than the period, so that startup survives a stall that delays the next extension. */
 const EXTENSION_US = 60_000_000;
 /** Time allowed for reaching a quorum after the data is loaded: systemd's default start timeout. */
 const LAST_EXTENSION_US = 90_000_000;

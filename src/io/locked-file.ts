@@ -21,7 +21,7 @@ interface Mapping {
 
 /**
  * The mlock binding, including the asynchronous variant that koffi (the FFI package) provides.
- * Locking reads the whole file, so it must not run on the main thread.
+ * mlock has to read the whole file into memory, so it must not run on the main thread.
  */
 type Locker = LibcFunction & {
   async(address: number, size: number, done: (error: unknown, result: number) => void): void;

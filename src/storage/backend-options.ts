@@ -20,19 +20,19 @@ export interface BackendOptions {
   /** The number of changes that triggers a commit immediately. */
   readonly batchLimit: number;
   /**
-   * The size of the uncommitted batch at which the backend reports overload, to slow writes down.
-   * Default: `OVERLOAD_BYTES`.
+   * Once the uncommitted batch reaches this size, the backend reports overload, which slows writes
+   * down. Default: `OVERLOAD_BYTES`.
    */
   readonly overloadBytes?: number | undefined;
   /**
-   * If the file is at least this large, a missing freelist is rebuilt in the background. See
-   * `StoreOptions` in store.ts.
+   * If the file has no stored freelist, a scan rebuilds it. For a file of at least this size, the
+   * freelist scan runs in the background. See `StoreOptions` in store.ts.
    */
   readonly backgroundScanMinBytes?: number | undefined;
   /**
-   * The maximum time that `Backend.open` waits for the scan that finds the free pages. After that
-   * time, the scan continues in the background. `open` waits only if the file does not record its
-   * free page count. Default: no limit.
+   * The maximum time that `Backend.open` waits for the freelist scan. After that time, the scan
+   * continues in the background. `open` waits only if the file does not record its free page count.
+   * Default: no limit.
    */
   readonly freelistScanWaitMs?: number | undefined;
   /**

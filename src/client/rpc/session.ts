@@ -50,8 +50,8 @@ export class Session {
   /** Sends the session's calls. */
   readonly engine: CallEngine;
   /**
-   * Resolves when the lease has expired or may have expired, and when the client is closed, which
-   * ends the renewals. It never resolves after a call to this session's `close` or `orphan`.
+   * Resolves when the lease has expired or may have expired. It also resolves when the client is
+   * closed, because renewals then stop. It never resolves after this session's `close` or `orphan`.
    */
   readonly lost: Promise<void>;
   readonly #service: Lease;

@@ -160,6 +160,7 @@ ${LOCATION_HELP}`,
       let problemCount = 0;
       await archive.open(session, locationOf(args), async (all, deps, badFiles) => {
         const id = archive.timelineId();
+        // If there are no timelines, `selectTimeline` throws the error that says so.
         const isAll = id === undefined && all.length > 0;
         for (const timeline of isAll ? all : [selectTimeline(all, id, /* target */ undefined)]) {
           badFiles.clear();

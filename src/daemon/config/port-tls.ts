@@ -52,8 +52,8 @@ async function makeOptions(
   // error if the certificate files are missing.
   if (port === "client" && !hasSecureClientUrl(config)) return undefined;
   if (tls.certFile !== "" || tls.keyFile !== "") {
-    // As in etcd: without a trusted CA file, the peers' certificates may be issued for the
-    // discovery domain.
+    // As in etcd: without a trusted CA file, a peer's certificate is also accepted if it was issued
+    // for the discovery domain instead of the peer's host.
     const serverName = port === "peer" && tls.trustedCaFile === "" ? config.discoverySrv : "";
     return { ...tls, isSelfSigned: false, serverName };
   }

@@ -68,7 +68,7 @@ export class ChunkSender implements ResponseFeeder {
     }
     const frames = this.#frames;
     if (frames.windowBytes <= 0) {
-      // The connection's window is exhausted. The queue serves its ready streams when it reopens.
+      // The connection's window is exhausted. The queue resumes the stream when the window reopens.
       this.#queue.markReady(stream);
       return -1;
     }

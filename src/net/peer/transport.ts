@@ -279,6 +279,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       this.#incoming.delete(network, address);
     });
     if (this.#incoming.size <= MAX_INCOMING_CONNECTIONS) return;
+    // Evict the oldest connection of the host that has the most connections.
     const oldest = this.#incoming.evictOldest()!;
     this.#incomingSockets.get(oldest)!.destroy();
     this.#incomingSockets.delete(oldest);
@@ -312,6 +313,7 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     const periodMs = this.#timeouts.readMs / HEARTBEATS_PER_TIMEOUT;
     this.#timer = this.#options.clock.after(periodMs, () => {
       for (const peer of this.#peers.values()) peer.tick();
+      // Enforce the timeouts of incoming connections.
       this.#server?.sweep(this.#options.clock.monotonicMs());
       this.#scheduleTick();
     });

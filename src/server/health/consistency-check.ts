@@ -247,6 +247,7 @@ export class ConsistencyCheck {
     const { readableIndex, mvcc } = this.#deps.state;
     if (readableIndex < 0) return undefined;
     const { currentRevision, checksums } = mvcc;
+    // `fingerprint` is the peer protocol's name for the checksum.
     return { index: readableIndex, revision: currentRevision, fingerprint: checksums.sum };
   }
 
@@ -264,6 +265,7 @@ export class ConsistencyCheck {
     const read = (response: PeerResponse): { body?: ChecksumResponse } =>
       parseChecksumResponse(response, clusterId);
     const onFailure = (url: string, error: Error): void => this.#logForeignCluster(url, error);
+    // Request a slightly older sample, so that peers with a little replication lag also have it.
     const path = `${CHECKSUMS_PATH}?index=${this.history.laggingSample?.index ?? 0}`;
     const request = { method: "GET", path, timeoutMs } as const;
     const probeOne = (member: MemberRecord, onResponse: (result: ProbeResult) => void): void =>

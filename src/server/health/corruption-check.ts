@@ -68,7 +68,7 @@ type Revisions = Pick<Mvcc, "currentRevision" | "compactRevision">;
 export class CorruptionCheck {
   readonly #deps: CorruptionCheckDeps;
   readonly #compactHashes: CompactHashCheck;
-  /** The timers of the periodic check (index 0) and the compact hash check (index 1). */
+  /** The timers of the periodic check and the compact hash check, in that order. */
   readonly #timers: (Timer | undefined)[] = [];
   #isStopped = false;
 
@@ -251,8 +251,8 @@ export class CorruptionCheck {
   }
 
   /**
-   * Repeats a check while this member is the leader. Runs never overlap. `at` is the index of the
-   * check's timer in `#timers`.
+   * Repeats a check while this member is the leader. Runs never overlap. `timerSlot` is the
+   * position of the check's timer in `#timers`.
    */
   #repeat(at: number, intervalMs: number, check: (done: () => void) => void): void {
     this.#timers[at] = this.#deps.clock.after(intervalMs, () => {
@@ -679,6 +679,7 @@ export function hashKv(
     }
   };
   const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
+  // The job shares the time slices of the queue for client requests.
   clock.jobs.clients.run({ step, whenReady }, { operation: "HashKV", peer: null }, () => {
     job.close();
     if (isCanceled()) return;

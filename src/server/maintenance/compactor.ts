@@ -50,6 +50,8 @@ const MAX_COMMIT_BYTES = 4 << 20;
 class CompactionMetrics {
   readonly keys: Counter = new Counter();
   readonly lastUnixSeconds: Gauge = new Gauge();
+  // As in etcd's metrics, a "pause" here is the time for which a slice blocks other work. It is not
+  // the sleep between slices.
   readonly indexPauseMs: Histogram = new Histogram(exponentialBounds(0.5, 2, 14));
   readonly pauseMs: Histogram = new Histogram(exponentialBounds(1, 2, 13));
   readonly totalMs: Histogram = new Histogram(exponentialBounds(100, 2, 14));
@@ -93,7 +95,7 @@ export class Compactor {
     this.#checkpointer = deps.checkpointer;
   }
 
-  /** Called when a compaction was scheduled, or when a restart has interrupted one. */
+  /** Starts working on the current compaction, if there is one. Called when one is scheduled. */
   readonly wake = (): void => {
     if (this.#isRunning || this.#isStopped || this.#state.compaction.current === undefined) return;
     this.#isRunning = true;
@@ -162,8 +164,8 @@ export class Compactor {
   };
 
   /**
-   * Schedules the next slice of records. If too many deletions are uncommitted or the backend is
-   * overloaded, it commits first.
+   * Schedules the next slice of records. Commits first if the backend is overloaded, or if too many
+   * deletions are uncommitted and no writes are waiting for space.
    */
   #continueAfter(pauseMs: number): void {
     const pause = (): void => {

@@ -80,8 +80,8 @@ export class FileRecords implements RecordStore {
   }
 
   /**
-   * Ignores the write. In a read-only store, `put` is called only to write the scheduled compact
-   * revision, which the file already contains.
+   * Ignores the write. In a read-only store, `put` is called only to record the revision of the
+   * scheduled compaction. The file already contains that revision.
    */
   put(): void {}
 
