@@ -320,7 +320,7 @@ export class GrpcProxy {
     if (!this.#options.logsMessages) return this.#stream(path, call);
     const observed = new ObservedStreamCall(
       call,
-      () => {},
+      /* onEnded */ () => {},
       (bytes, start, end) => this.#logMessage(path, call, "response", bytes.slice(start, end)),
     );
     const handler = this.#stream(path, observed);

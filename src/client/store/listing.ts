@@ -109,7 +109,9 @@ export async function* readPages<Value>(
   if (after !== undefined) range = rangeAfter(range, scope.encodeKey(after), isDescending);
   const read = (limit: number): Promise<RangeResponse> => {
     const request = { ...range, revision, limit, serializable, keysOnly, sortOrder };
-    return scope.call("list", prefix, "read", options, (call) => scope.kv.range(request, call));
+    return scope.call(/* verb */ "list", prefix, /* effect */ "read", options, (call) =>
+      scope.kv.range(request, call),
+    );
   };
   let next = remaining > 0 ? read(Math.min(FIRST_PAGE_KEYS, remaining)) : undefined;
   while (next !== undefined) {

@@ -92,10 +92,12 @@ export class CorruptionCheck {
         "local-member-id": idText(memberId),
         interval: `${options.corruptCheckMs / 1000}s`,
       });
-      this.#repeat(0, options.corruptCheckMs, (done) => this.checkNow(done));
+      this.#repeat(/* timerSlot */ 0, options.corruptCheckMs, (done) => this.checkNow(done));
     }
     if (options.compactHashCheckMs > 0) {
-      this.#repeat(1, options.compactHashCheckMs, (done) => this.#compactHashes.check(done));
+      this.#repeat(/* timerSlot */ 1, options.compactHashCheckMs, (done) =>
+        this.#compactHashes.check(done),
+      );
     }
   }
 
