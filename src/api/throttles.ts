@@ -67,7 +67,7 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
     call.fail(invalid("set either a positive writes_per_second or block"));
   } else if (durationMs < -1 || durationMs > MAX_RATE_OR_DURATION) {
     call.fail(invalid("duration_ms is out of range"));
-  } else if (!isActive(member, selector) && member.throttles.active.length >= MAX_THROTTLES) {
+  } else if (!hasThrottle(member, selector) && member.throttles.active.length >= MAX_THROTTLES) {
     const message = `etcdserver: ${MAX_THROTTLES} throttles are already active; remove one first`;
     call.fail(new RpcError(Code.ResourceExhausted, message));
   } else if (member.alarms.isActive(AlarmType.NOSPACE)) {
@@ -92,7 +92,7 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
 }
 
 function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector): void {
-  if (isActive(member, selector)) {
+  if (hasThrottle(member, selector)) {
     const request = encodeDeleteRangeRequest({ key: throttleKey(selector) });
     propose(member, call, RequestField.DeleteRange, request);
     return;
@@ -119,7 +119,7 @@ function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {
   sendBytes(call, encodeThrottleResponse({ header, throttles: throttles.active }));
 }
 
-function isActive({ throttles }: ThrottleAdmin, selector: ClientSelector): boolean {
+function hasThrottle({ throttles }: ThrottleAdmin, selector: ClientSelector): boolean {
   throttles.refresh();
   const name = encodeSelector(selector);
   return throttles.active.some((throttle) => encodeSelector(throttle.selector) === name);

@@ -14,7 +14,7 @@ export function architectureName(): string {
   return architectures[process.arch] ?? process.arch;
 }
 
-export function runtimeName(): string {
+export function goVersionText(): string {
   return `none (Node.js ${process.version})`;
 }
 
@@ -22,7 +22,7 @@ export function versionText(): string {
   return [
     `etcd Version: ${ETCD_VERSION}`,
     "Git SHA: none (Quorate, etcd in TypeScript)",
-    `Go Version: ${runtimeName()}`,
+    `Go Version: ${goVersionText()}`,
     `Go OS/Arch: ${process.platform}/${architectureName()}`,
     `Quorate Version: ${PRODUCT_VERSION}`,
     "",

@@ -20,7 +20,7 @@ import {
 import type { Metric } from "../api/http/exposition.ts";
 import { memberMetrics } from "../api/metrics/metrics.ts";
 import { pushAll } from "../base/lists.ts";
-import { runtimeName } from "../cli/product-version.ts";
+import { goVersionText } from "../cli/product-version.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
 import { stallMeter } from "../io/stall-meter.ts";
@@ -178,7 +178,7 @@ export class ClientPorts {
     const { loaded, peerMetrics, clock } = this.#deps;
     const { config } = loaded;
     const api = new Api(member, loaded.log);
-    const serverInfo = { runtimeVersion: runtimeName(), featureGates: featureGateStates(config) };
+    const serverInfo = { runtimeVersion: goVersionText(), featureGates: featureGateStates(config) };
     const grpcMetrics = new GrpcMetrics(api.methods, config.metrics === "extensive");
     this.#grpcMetrics = grpcMetrics;
     pushAll(this.#metrics, [

@@ -41,13 +41,13 @@ export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger
   const notifier = SystemdNotifier.of(process.env, log);
   return {
     disk,
-    onLoading: () => notifier.opening(),
+    onLoading: () => notifier.loading(),
     onAwaitingQuorum(stop) {
       signals.onStop(() => {
         notifier.stopping();
         return stop();
       });
-      notifier.waiting();
+      notifier.awaitingQuorum();
     },
     onReady() {
       notifier.ready();
@@ -166,14 +166,14 @@ class SystemdNotifier {
   }
 
   /** Called when the member starts loading its data. */
-  opening(): void {
+  loading(): void {
     const extend = (): void => this.#notify(`EXTEND_TIMEOUT_USEC=${EXTENSION_US}`);
     this.#notify(`STATUS=reading the data directory\nEXTEND_TIMEOUT_USEC=${EXTENSION_US}`);
     this.#extensionTimer = setInterval(extend, EXTENSION_PERIOD_MS).unref();
   }
 
   /** Called when the data is loaded. The rest of startup depends on the other members. */
-  waiting(): void {
+  awaitingQuorum(): void {
     clearInterval(this.#extensionTimer);
     const status = "STATUS=waiting for a quorum";
     this.#notify(`${status}\nEXTEND_TIMEOUT_USEC=${LAST_EXTENSION_US}`);

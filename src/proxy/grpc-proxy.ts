@@ -257,8 +257,8 @@ export class GrpcProxy {
     if (rejection !== undefined) throw rejection;
     const translate = translationOf(path, this.#options.namespace);
     const translated = translate.request(bytes);
-    const key = path === Paths.KV.Range ? this.#cacheKey(call, translated) : "";
-    const cached = key === "" ? undefined : this.#cache.get(key);
+    const cacheKey = path === Paths.KV.Range ? this.#cacheKey(call, translated) : "";
+    const cached = cacheKey === "" ? undefined : this.#cache.get(cacheKey);
     if (cached !== undefined && this.#clock.monotonicMs() - cached.atMs < CACHE_TTL_MS) {
       this.#cacheHits.add(1);
       return cached.response;
@@ -273,7 +273,7 @@ export class GrpcProxy {
     const isOrdered = this.#options.isOrdered && path === Paths.KV.Range;
     const response = await (isOrdered ? this.#readMonotonically(forward) : forward());
     const result = translate.response(response);
-    if (key !== "") this.#addToCache(key, result);
+    if (cacheKey !== "") this.#addToCache(cacheKey, result);
     return result;
   }
 
@@ -431,12 +431,12 @@ export class GrpcProxy {
   }
 
   #proxyMetrics(): Metric[] {
-    const { savedWatchers, savedResponses } = this.#watches;
+    const { coalescedWatchers, coalescedResponses } = this.#watches;
     return [
       ...gauges({
         etcd_grpc_proxy_watchers_coalescing_total: [
           "Number of client watchers coalesced into a shared upstream watcher.",
-          savedWatchers,
+          coalescedWatchers,
         ],
         etcd_grpc_proxy_cache_keys_total: ["Number of cached responses.", () => this.#cache.size],
         etcd_grpc_proxy_cache_hits_total: ["Total reads served from the cache.", this.#cacheHits],
@@ -448,7 +448,7 @@ export class GrpcProxy {
       ...counters({
         etcd_grpc_proxy_events_coalescing_total: [
           "Total upstream watch responses saved by coalescing.",
-          savedResponses,
+          coalescedResponses,
         ],
       }),
     ];

@@ -54,8 +54,8 @@ export const MAX_QUEUED_BYTES: number = 1 << 20;
 
 export class WatchCoalescer {
   /** The number of upstream watchers saved by coalescing. */
-  readonly savedWatchers: Gauge = new Gauge();
-  readonly savedResponses: Counter = new Counter();
+  readonly coalescedWatchers: Gauge = new Gauge();
+  readonly coalescedResponses: Counter = new Counter();
   readonly upstream: CallEngine;
   /** Strips the namespace prefix from events. */
   readonly translate: (response: WatchResponse) => void;
@@ -104,7 +104,7 @@ export class WatchCoalescer {
       client.nextRevision = Math.max(client.nextRevision, merged.nextRevision);
       survivor.add(client);
     }
-    this.savedWatchers.add(1);
+    this.coalescedWatchers.add(1);
     merged.close();
     // Some clients may be waiting for a progress notification that the closed watch requested.
     survivor.requestProgress();
@@ -144,7 +144,7 @@ class UpstreamWatch {
     this.clients.delete(client);
     client.watch = undefined;
     if (this.clients.size === 0) this.close();
-    else this.#coalescer.savedWatchers.add(-1);
+    else this.#coalescer.coalescedWatchers.add(-1);
   }
 
   close(): void {
@@ -202,7 +202,7 @@ class UpstreamWatch {
     const first = response.events[0]!.kv!.modRevision;
     this.nextRevision = response.events.at(-1)!.kv!.modRevision + 1;
     this.#coalescer.translate(response);
-    this.#coalescer.savedResponses.add(this.clients.size - 1);
+    this.#coalescer.coalescedResponses.add(this.clients.size - 1);
     // Encode once, without a watch ID (protobuf omits 0). `sendEncoded` appends each client's ID.
     const message = encodeWatchResponse({ ...response, watchId: 0 });
     for (const client of this.clients) {

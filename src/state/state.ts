@@ -142,7 +142,7 @@ export class State {
    * between two of its steps.
    */
   startIndexCheckpoint(): IndexCheckpointWriter | undefined {
-    if (this.mvcc.isPaused) return undefined;
+    if (this.mvcc.isTxnPaused) return undefined;
     return new IndexCheckpointWriter(this.mvcc, this.leases, this.compaction);
   }
 
@@ -207,7 +207,7 @@ export class State {
    * Reads at a revision are not affected by a partially applied entry.
    */
   get readableIndex(): number {
-    return this.mvcc.isPaused ? -1 : this.records.appliedIndex;
+    return this.mvcc.isTxnPaused ? -1 : this.records.appliedIndex;
   }
 
   /**

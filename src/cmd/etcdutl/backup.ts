@@ -161,8 +161,9 @@ ${LOCATION_HELP}`,
       await archive.open(session, locationOf(args), async (all, deps, badFiles) => {
         const id = archive.timelineId();
         // If there are no timelines, `selectTimeline` throws the error that says so.
-        const isAll = id === undefined && all.length > 0;
-        for (const timeline of isAll ? all : [selectTimeline(all, id, /* target */ undefined)]) {
+        const verifiesAll = id === undefined && all.length > 0;
+        const selected = verifiesAll ? all : [selectTimeline(all, id, /* target */ undefined)];
+        for (const timeline of selected) {
           badFiles.clear();
           const problems = await verifyTimeline(deps, timeline);
           const count = problems.length + badFiles.size;

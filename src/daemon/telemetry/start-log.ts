@@ -7,7 +7,7 @@ import { formatDuration, formatDurationMs } from "../../base/duration-text.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
-import { architectureName, runtimeName } from "../../cli/product-version.ts";
+import { architectureName, goVersionText } from "../../cli/product-version.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import type { Stall } from "../../io/stall-meter.ts";
 import { SUPPORTS_REUSE_PORT } from "../../net/server/listener.ts";
@@ -55,7 +55,7 @@ export function logStart(
   log.info("starting an etcd server", {
     "etcd-version": ETCD_VERSION,
     "git-sha": `none (Quorate ${PRODUCT_VERSION})`,
-    "go-version": runtimeName(),
+    "go-version": goVersionText(),
     "go-os": process.platform,
     "go-arch": architectureName(),
     "max-cpu-set": availableParallelism(),

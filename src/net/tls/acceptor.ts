@@ -66,7 +66,7 @@ interface ServerSocket extends TLSSocket {
 }
 
 /** The state of one incoming connection. */
-interface Attempt {
+interface ConnectionAttempt {
   /** The remote address. It is saved because a closed socket no longer reports it. */
   readonly address: string;
   /** True once the handshake has completed or the client was rejected. */
@@ -121,7 +121,7 @@ export class TlsAcceptor {
     this.#pending.add(socket);
     socket.on("close", releaseHandshake);
     hello.read(received, (error) => {
-      if (error === null) handshakes.ready(handshake);
+      if (error === null) handshakes.markReady(handshake);
       else {
         handshakes.done(handshake);
         reject(error);
@@ -148,7 +148,7 @@ export class TlsAcceptor {
   }
 
   /** Runs the handshake, and calls `onHandshakeDone` when OpenSSL has completed it. */
-  #runHandshake(raw: Socket, attempt: Attempt, onHandshakeDone: () => void): void {
+  #runHandshake(raw: Socket, attempt: ConnectionAttempt, onHandshakeDone: () => void): void {
     const { endpoint, log } = this.#options;
     const socket = new (nodeTls().TLSSocket)(raw, {
       isServer: true,
@@ -194,7 +194,7 @@ export class TlsAcceptor {
    * Calls `onSecure` if the client passes all checks, synchronously unless a DNS lookup is needed.
    * @throws Error as a rejection of the returned promise
    */
-  async #verifyClient(socket: ServerSocket, attempt: Attempt): Promise<void> {
+  async #verifyClient(socket: ServerSocket, attempt: ConnectionAttempt): Promise<void> {
     const certificate = socket.getPeerX509Certificate();
     if (certificate === undefined) {
       if (this.#requiresCertificate) this.#reject(socket, attempt, NO_CERTIFICATE);
@@ -225,7 +225,7 @@ export class TlsAcceptor {
 
   async #checkSourceAddress(
     socket: TLSSocket,
-    attempt: Attempt,
+    attempt: ConnectionAttempt,
     certificate: X509Certificate,
   ): Promise<void> {
     const address = socket.remoteAddress?.replace(/^::ffff:/, "");
@@ -237,7 +237,7 @@ export class TlsAcceptor {
 
   #reject(
     socket: TLSSocket & { readonly servername?: string | false | null },
-    { address }: Attempt,
+    { address }: ConnectionAttempt,
     error: string,
     certificate?: X509Certificate,
   ): void {
@@ -298,17 +298,17 @@ class ClientHelloReader {
   }
 
   readonly #onData = (chunk: Buffer): void => {
-    const found = this.#hello.push(chunk);
+    const helloState = this.#hello.push(chunk);
     if (this.#isComplete) {
       // More data arrived after the ClientHello, although a well-behaved client waits for the
       // server's reply. Stop reading, to bound the buffered input.
       this.#stop();
       return;
     }
-    if (found === "partial") return;
+    if (helloState === "partial") return;
     this.#isComplete = true;
     this.#done(
-      found === "complete" ? null : "tls: first record does not look like a TLS handshake",
+      helloState === "complete" ? null : "tls: first record does not look like a TLS handshake",
     );
   };
 

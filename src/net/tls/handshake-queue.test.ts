@@ -40,14 +40,14 @@ class QueueHarness {
 
 test("one handshake starts per iteration, round-robin by address and newest first", async () => {
   const harness = new QueueHarness();
-  for (const name of ["a1", "a2"]) harness.queue.ready(harness.add(name));
-  harness.queue.ready(harness.add("b1", "10.0.0.2"));
+  for (const name of ["a1", "a2"]) harness.queue.markReady(harness.add(name));
+  harness.queue.markReady(harness.add("b1", "10.0.0.2"));
   const silent = harness.add("silent");
   assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["a2"], ["b1"]]);
   // The limit of two active handshakes is reached, so the busiest address loses its oldest one.
   assert.deepEqual(await harness.runIteration(), ["a2: too many handshakes", "a1"]);
   assert.deepEqual(await harness.runIteration(), []);
-  harness.queue.ready(silent);
+  harness.queue.markReady(silent);
   harness.queue.done(silent);
   assert.deepEqual(await harness.runIteration(), []);
 });
@@ -86,7 +86,7 @@ test("while the thread has other work, handshakes get 25% of its time", async ()
   const harness = new QueueHarness();
   harness.costMs = 2;
   const first = [harness.add("a"), harness.add("b")];
-  for (const handshake of first) harness.queue.ready(handshake);
+  for (const handshake of first) harness.queue.markReady(handshake);
   harness.otherWorkMs = 5;
   assert.deepEqual(await harness.runIteration(), ["b"]);
   assert.deepEqual(await harness.runIteration(), []);
@@ -97,6 +97,6 @@ test("while the thread has other work, handshakes get 25% of its time", async ()
   // The thread has done no other work since the last handshake, so the queue does not pause.
   for (const handshake of first) harness.queue.done(handshake);
   harness.clock.advance(100);
-  for (const name of ["c", "d"]) harness.queue.ready(harness.add(name));
+  for (const name of ["c", "d"]) harness.queue.markReady(harness.add(name));
   assert.deepEqual([await harness.runIteration(), await harness.runIteration()], [["d"], ["c"]]);
 });

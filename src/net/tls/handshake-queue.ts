@@ -1,9 +1,9 @@
 // Admission control for the TLS handshakes of all ports. A handshake is the most expensive work
 // that an unauthenticated client can cause, about 1 ms with an RSA key, and one thread serves all
 // clients. The queue therefore starts one handshake per event-loop iteration. The diagram shows the
-// states of a handshake, and the calls (add, ready, begin, done) that move it between them:
+// states of a handshake, and the calls (add, markReady, begin, done) that change its state:
 //
-//   add ─► awaiting ClientHello ─ ready ─► queued ─ begin ─► in progress ─ done ─►
+//   add ─► awaiting ClientHello ─ markReady ─► queued ─ begin ─► in progress ─ done ─►
 //
 // While the thread has other work, handshakes get 25% of its time: after each handshake, the queue
 // pauses for three times as long as the handshake took. Addresses are served round-robin, and each
@@ -100,7 +100,7 @@ export class HandshakeQueue {
   }
 
   /** Called when the complete ClientHello has arrived. */
-  ready(handshake: Handshake): void {
+  markReady(handshake: Handshake): void {
     if (!this.#all.has(handshake)) return;
     this.#ready.add(handshake.network, handshake);
     this.#schedule();

@@ -385,7 +385,7 @@ test("a queued handshake is removed when its client disconnects", async (t) => {
   const testPort = await new TestPort().open();
   const { handshakes } = testPort;
   // The handshake is never scheduled.
-  const ready = t.mock.method(handshakes, "ready", () => {});
+  const ready = t.mock.method(handshakes, "markReady", () => {});
   const client = connect({ port: testPort.port, host: "127.0.0.1", ca: authority.cert });
   client.on("error", () => {});
   await until(() => ready.mock.callCount() === 1);

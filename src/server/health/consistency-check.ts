@@ -46,8 +46,8 @@ const HASH_PAUSE_PER_BYTE_MS = 0.01;
 /** Delay before the comparison that confirms a mismatch. */
 const CONFIRMATION_DELAY_MS = 1000;
 /** Timeout of a restored member's requests to its peers. */
-const FIRST_CONTACT_TIMEOUT_MS = 1000;
-const FIRST_CONTACT_RETRY_MS = 200;
+const RESTORE_PROBE_TIMEOUT_MS = 1000;
+const RESTORE_PROBE_RETRY_MS = 200;
 
 interface ConsistencyCheckDeps {
   readonly clock: Clock;
@@ -217,7 +217,7 @@ export class ConsistencyCheck {
       done(null);
       return;
     }
-    this.#probe(this.#peers(), FIRST_CONTACT_TIMEOUT_MS, (results) => {
+    this.#probe(this.#peers(), RESTORE_PROBE_TIMEOUT_MS, (results) => {
       const different = findConflictingPeer(results, restored);
       if (different !== undefined) {
         done(restoreMismatchMessage(memberId, different.member));
@@ -228,7 +228,7 @@ export class ConsistencyCheck {
         if (!this.#hasLoggedWait)
           log.info("waiting to compare the restored data with other members");
         this.#hasLoggedWait = true;
-        this.#timer = clock.after(FIRST_CONTACT_RETRY_MS, () => this.compareIfRestored(done));
+        this.#timer = clock.after(RESTORE_PROBE_RETRY_MS, () => this.compareIfRestored(done));
         return;
       }
       const unsupported = unsupportedPeers(results);

@@ -223,7 +223,7 @@ export class CorruptionCheck {
   get #canCompare(): boolean {
     const { mvcc, compaction } = this.#deps.state;
     // While a transaction is partially applied, the count of live keys matches no revision.
-    return !mvcc.isPaused && compaction.current === undefined && this.#isHashStable;
+    return !mvcc.isTxnPaused && compaction.current === undefined && this.#isHashStable;
   }
 
   /**
@@ -256,10 +256,10 @@ export class CorruptionCheck {
    * Repeats a check while this member is the leader. Runs never overlap. `timerSlot` is the
    * position of the check's timer in `#timers`.
    */
-  #repeat(at: number, intervalMs: number, check: (done: () => void) => void): void {
-    this.#timers[at] = this.#deps.clock.after(intervalMs, () => {
+  #repeat(timerSlot: number, intervalMs: number, check: (done: () => void) => void): void {
+    this.#timers[timerSlot] = this.#deps.clock.after(intervalMs, () => {
       const scheduleNext = (): void => {
-        if (!this.#isStopped) this.#repeat(at, intervalMs, check);
+        if (!this.#isStopped) this.#repeat(timerSlot, intervalMs, check);
       };
       if (this.#deps.isLeader()) check(scheduleNext);
       else scheduleNext();

@@ -204,7 +204,7 @@ export class Compaction {
     const job = this.#jobs[0];
     this.#stepRecordCount = 0;
     if (job === undefined) return "idle";
-    if (this.#mvcc.isPaused || this.#mvcc.pins.hasBelow(job.revision)) return "blocked";
+    if (this.#mvcc.isTxnPaused || this.#mvcc.pins.hasBelow(job.revision)) return "blocked";
     if (job.fromKey !== undefined) {
       // After an index checkpoint is loaded, keys cannot be removed until all of them have been
       // added to the index's hash table.

@@ -134,7 +134,7 @@ export class IndexCheckpointWriter {
     { stepKeys = STEP_KEYS, isComplete = true }: { stepKeys?: number; isComplete?: boolean } = {},
   ) {
     this.#slots = new Uint32Array(stepKeys);
-    assert(!mvcc.isPaused, "index checkpoint started during a paused transaction");
+    assert(!mvcc.isTxnPaused, "index checkpoint started during a paused transaction");
     this.#mvcc = mvcc;
     this.#leases = leases;
     const { currentRevision: revision, index, spaceUsage } = mvcc;

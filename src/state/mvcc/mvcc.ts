@@ -96,7 +96,7 @@ export class Mvcc {
   readonly #changes: TxnChanges;
   readonly #pinnedPrefixes: readonly string[];
   #isWriting = false;
-  #isPaused = false;
+  #isTxnPaused = false;
 
   constructor(deps: {
     records: RecordStore;
@@ -130,23 +130,23 @@ export class Mvcc {
    * The revision that a read sees. Inside a transaction, this includes the transaction's changes.
    */
   get readRevision(): number {
-    const seesChanges = this.#isWriting && !this.#isPaused && this.#changes.count > 0;
+    const seesChanges = this.#isWriting && !this.#isTxnPaused && this.#changes.count > 0;
     return this.currentRevision + (seesChanges ? 1 : 0);
   }
 
   /** True between the slices of a write transaction, when reads must not see its changes. */
-  get isPaused(): boolean {
-    return this.#isPaused;
+  get isTxnPaused(): boolean {
+    return this.#isTxnPaused;
   }
 
   /** Pauses the transaction after a slice, so that reads can run. */
   pause(): void {
-    this.#isPaused = true;
+    this.#isTxnPaused = true;
   }
 
   /** Continues the transaction with the next slice. */
   resume(): void {
-    this.#isPaused = false;
+    this.#isTxnPaused = false;
   }
 
   /**
@@ -160,7 +160,7 @@ export class Mvcc {
 
   /** Takes over the in-memory state of `other`, which was restored from a replacement database. */
   adopt(other: Mvcc): void {
-    const isFree = !this.#isWriting && !this.#isPaused && this.pins.count === 0;
+    const isFree = !this.#isWriting && !this.#isTxnPaused && this.pins.count === 0;
     assert(isFree, "the store was replaced while a transaction or a reader was using it");
     this.index = other.index;
     this.spaceUsage = other.spaceUsage;

@@ -116,7 +116,7 @@ export abstract class KeyScan {
     this.#isKeyOrder = isKeyOrder(view);
     // The index's counts of live keys apply only to the newest revision, and are inconsistent while
     // a write transaction is paused between steps.
-    this.#isTotalKnown = this.revision === mvcc.readRevision && !mvcc.isPaused;
+    this.#isTotalKnown = this.revision === mvcc.readRevision && !mvcc.isTxnPaused;
     if (this.#isTotalKnown) result.total = mvcc.index.countLive(from, this.#to);
     this.nextScanKey = this.#isTotalKnown && view.countOnly ? undefined : from;
   }

@@ -79,7 +79,7 @@ export class SizedRange {
     this.#nextKey = this.#startKey;
     // The index's counts of live keys apply only to the newest revision, and are inconsistent while
     // a write transaction is paused between steps.
-    this.#isTotalKnown = this.#revision === this.headerRevision && !mvcc.isPaused;
+    this.#isTotalKnown = this.#revision === this.headerRevision && !mvcc.isTxnPaused;
     if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#startKey, this.#endKey);
     this.#onAbort = onAbort;
     mvcc.pins.add(this.#revision);

@@ -24,7 +24,7 @@ async function longestBurst(): Promise<number> {
   let started = 0;
   const steps = { begin: () => started++, reject() {} };
   for (let count = 0; count < FLOOD; count++) {
-    queue.ready(queue.add({ remoteAddress: "10.0.0.1" } as Socket, steps));
+    queue.markReady(queue.add({ remoteAddress: "10.0.0.1" } as Socket, steps));
   }
   let longest = started;
   while (started < FLOOD) {
@@ -63,7 +63,7 @@ test("handshakes start one at a time, and silent connections time out", async (t
 });
 
 test("the check detects a mutant that starts all handshakes concurrently", async (t) => {
-  t.mock.method(HandshakeQueue.prototype, "ready", (handshake: Handshake) => {
+  t.mock.method(HandshakeQueue.prototype, "markReady", (handshake: Handshake) => {
     handshake.steps.begin();
   });
   assert.equal(await longestBurst(), FLOOD);
