@@ -277,7 +277,7 @@ function releaseOnCompletion(call: UnaryCall, permit: Permit): UnaryCall {
  * leader. One check runs per election timeout.
  */
 const MAX_LEADERLESS_CHECKS = 3;
-/** The number of streams that one job step checks. Closing all of them takes about 0.5 ms. */
+/** The number of streams to check before yielding. Closing all of them takes about 0.5 ms. */
 const STREAMS_PER_STEP = 200;
 
 interface MonitoredStream {
@@ -335,7 +335,7 @@ class RequireLeaderMonitor {
       const { value: stream, done } = remaining.next();
       if (done === true) return true;
       const { call, handler } = stream;
-      // There is no callback for streams that end normally, so they are pruned here.
+      // `onCancel` is not called for a stream that ends normally, so ended streams are pruned here.
       if (!isLeaderLost && !call.isCanceled) continue;
       this.#streams.delete(stream);
       if (call.isCanceled) continue;

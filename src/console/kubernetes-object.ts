@@ -68,6 +68,7 @@ function decodeMessage(bytes: Uint8Array, fields: string): Record<string, JsonVa
     const value = decodeField(reader, tag, type);
     // Kubernetes also encodes unset strings. Omit them, as kubectl does.
     if (separator === ":" && value === "") continue;
+    // For a field of type "count", show only the number of occurrences, as in "3 not shown".
     if (type === "count")
       object[name] = `${Number.parseInt(String(existing ?? 0), 10) + 1} not shown`;
     else if (existing === undefined) object[name] = separator === "*" ? [value] : value;

@@ -18,8 +18,8 @@ const PAGE: URL = new URL(
 );
 
 /**
- * The attribute that tells the page whether to offer writes without authentication. The value
- * "here" enables them.
+ * The attribute that tells the page whether to offer writes without authentication, as it appears
+ * in the file. Setting it to `data-changes="here"` enables such writes.
  */
 const WRITE_MODE_ATTRIBUTE = 'data-changes=""';
 

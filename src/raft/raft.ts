@@ -6,7 +6,7 @@
 //       tick  step  propose  readIndex
 //         └─────┴──────┬─────────┘
 //                ┌─────▼─────┐   ready()    ┌───────────────────────────────────────┐
-//                │   Raft    │ ───────────► │ server: persist, send, apply, confirm │
+//                │   Raft    │ ───────────► │ server: persist, send, apply          │
 //                └───────────┘ ◄─────────── └───────────────────────────────────────┘
 //                               advance(ready)
 //
@@ -235,7 +235,7 @@ export class Raft {
   /** Sends the deferred commit index updates. Call it when the expected entries did not arrive. */
   flushCommitUpdates(): void {
     const core = this.#core;
-    // A commit index that a client is waiting for is never deferred, so mark it as awaited.
+    // Pretend that a client is waiting for the commit index, because such updates are not deferred.
     for (const member of core.tracker.members) member.recordAwaitedCommit(core.log.commit);
     core.appendsPending ||= core.role === "leader";
   }

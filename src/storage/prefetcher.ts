@@ -56,7 +56,7 @@ export class Prefetcher implements PageSource {
   #isInAttempt = false;
   #isFetching = false;
 
-  /** `prefetch` wraps the file's method and keeps the file open while a fetch is in flight. */
+  /** `prefetch` must call `file.prefetch` and keep the file open until the fetch has completed. */
   constructor(file: File, prefetch: File["prefetch"]) {
     this.#prefetch = prefetch;
     this.#file = file;

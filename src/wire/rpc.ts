@@ -26,7 +26,7 @@ export class ClientInfo {
   readonly commonName: string;
   /** The `user-agent` of the first request. */
   agent: string;
-  /** The usage statistics (server/usage/) cache their entry for this client here. */
+  /** Caches this client's row in the usage statistics (server/usage/). */
   usageRow: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.

@@ -272,6 +272,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
   #requestReadIndex(): void {
     const { member } = this.#stream;
     this.#confirmationRequestedAtMs = member.clock.monotonicMs();
+    // `readyOrWait` returns true if no round trip is needed. Otherwise it calls `ready` or `fail`.
     if (member.reads.readyOrWait(this)) this.ready();
   }
 

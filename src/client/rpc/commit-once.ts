@@ -123,6 +123,7 @@ async function sendHedged(
       else failureResponse = response;
     } catch (error) {
       const isRetryable = error instanceof RpcError && error.code === Code.Unavailable;
+      // `Unreachable` means that the request was never sent, so it cannot have been applied.
       if (isRetryable && !(error instanceof Unreachable)) ambiguousError = error;
       else fatalError = error;
       // This attempt may have been applied, regardless of how the others end.
@@ -140,6 +141,8 @@ async function sendHedged(
     await waitForAny(attempts, clock, isUndecided ? waitMs : undefined);
     if (successResponse !== undefined) return successResponse;
     if (attempts.size > 0) continue;
+    // All attempts have ended without success. If one of them may have been applied, report that
+    // uncertainty, even if another attempt got a definite error or a failed comparison.
     if (fatalError !== undefined) throw ambiguousError ?? fatalError;
     if (failureResponse !== undefined && ambiguousError === undefined) return failureResponse;
     if (failureResponse !== undefined || deadlineMs - clock.monotonicMs() <= MAX_BACKOFF_MS)

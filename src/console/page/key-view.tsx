@@ -34,6 +34,7 @@ const TABS = [
   ["history", "History"],
 ] as const;
 
+/** `name` is the key, as a string with one character per byte. */
 export function KeyView(props: { readonly name: string; readonly onWrite: () => void }) {
   const { name } = props;
   // The value may be large, so poll only the metadata and fetch the value when the key changes.

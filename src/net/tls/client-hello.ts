@@ -1,8 +1,8 @@
 // Reassembles a TLS ClientHello. Handshakes are expensive, so they take turns in a queue
-// (handshake-queue.ts). A connection enters that queue only once its ClientHello is complete, so
-// that OpenSSL does the expensive work during the connection's turn. If connections entered
-// earlier, many clients could withhold the last byte until their turn has passed and then send it
-// simultaneously, bypassing the queue.
+// (handshake-queue.ts). A connection gets a turn only once its ClientHello is complete. This
+// ensures that OpenSSL does the expensive work during that turn. Otherwise, many clients could
+// withhold the last byte until their turns have passed and then send it simultaneously, bypassing
+// the queue.
 //
 //   record  = { 0x16, version (2 bytes), length (2 bytes), a fragment of the message }
 //   message = { 0x01, length (3 bytes), … }

@@ -130,6 +130,7 @@ export class HandshakeQueue {
     this.#waiting.delete(handshake.network, handshake);
     if (this.#active.size >= this.#limits.active) this.#evictFrom(this.#active);
     this.#active.add(handshake.network, handshake);
+    // A pause of N - 1 times the handshake's duration limits handshakes to 1/N of the time.
     const pauseFactor = this.#isBusy() ? HANDSHAKE_CPU_DIVISOR - 1 : 0;
     const beganMs = this.#clock.monotonicMs();
     handshake.steps.begin();

@@ -28,7 +28,7 @@ class CallerUsage {
     this.#bucket = limits.rate > 0 ? new TokenBucket(limits.rate, nowMs) : undefined;
   }
 
-  /** Reports whether a request may begin. */
+  /** Reports whether a request may begin. A limit of 0 means unlimited. */
   canAdmit(sizeBytes: number, nowMs: number): boolean {
     const { requests, bytes } = this.#limits;
     if (requests > 0 && this.#requests >= requests) return false;
@@ -110,7 +110,7 @@ export class CallerLimiter {
     const { connectionLimits, userLimits } = this.#deps.options;
     const usages: CallerUsage[] = [];
     if (isLimited(connectionLimits)) {
-      // JSON gateway requests each have their own `clientInfo`, but share its `connection`.
+      // Each JSON gateway request has its own `clientInfo`, so use `connection` as the key.
       const { connection } = call.clientInfo;
       let usage = this.#connections.get(connection);
       if (usage === undefined) {

@@ -116,7 +116,7 @@ export class Backups {
     this.#deps = deps;
     this.#store = deps.staging?.store ?? directoryStore(deps.disk, deps.options.directory);
     this.#workDirectory = deps.staging?.directory ?? deps.options.directory;
-    // Prometheus sees the first failure as an increase only if it has scraped the zero before.
+    // Export both counters from the start. Prometheus misses an increase if it never scraped the 0.
     for (const result of ["good", "failed"]) this.results.with(result);
     this.#prefix = `${deps.clusterId.toString(16)}-${deps.memberId.toString(16)}-`;
   }

@@ -1,7 +1,7 @@
 // Opens a data directory and builds the member's WAL, backend, state machine and Raft node.
 //
 //   no WAL, new cluster   derive the IDs from the configuration, create the WAL, raft.bootstrap
-//                         (with --auto-join, the initial members have agreed on random IDs instead)
+//                         (with --auto-join, use random IDs that the initial members agreed on)
 //   no WAL, joining       take the IDs from the cluster (join.ts), and start with an empty log
 //   existing WAL          read the entries after the newest valid snapshot record, and resume from
 //                         the backend's applied index
@@ -108,10 +108,10 @@ const RECORDS_PER_STEP = 5000;
 /** Time between two log lines about the progress of loading the key index. */
 const PROGRESS_LOG_INTERVAL_MS = 1000;
 /**
- * How long loading the key index runs before the part loaded so far is first saved to a file (a
- * partial index checkpoint). A supervisor may kill a slow startup, and the next startup then
- * resumes from the checkpoint. Writing the checkpoint can take as long as the startup has taken so
- * far, and must finish before the process is killed.
+ * Time spent loading the key index before the first partial index checkpoint, a file with the part
+ * loaded so far, is written. If a supervisor kills a slow startup, the next startup resumes from
+ * that checkpoint. The delay is short because the write must finish before the kill, and can take
+ * as long as the load has taken so far.
  */
 const FIRST_CHECKPOINT_MS = 5000;
 /** The next partial checkpoint is due when the time spent loading has grown by this factor. */
@@ -278,8 +278,9 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
   const booted = isRestart
     ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
     : bootstrap(deps, walOptions, { backend, dataDir, founders });
-  // Record that a WAL now exists. Do so even without --auto-join if an earlier startup left an
-  // unused identity file. If the WAL were lost later, that file would make this member look new.
+  // The identity file holds the member ID that --auto-join chose. Mark the ID as used now that a
+  // WAL exists. Otherwise the file would make this member look new if the WAL were lost later.
+  // This applies even without --auto-join, if an earlier startup left an unused file behind.
   if (options.autoJoin || identityFile.readUnused()) identityFile.markUsed();
   return {
     ...booted,
@@ -504,9 +505,9 @@ type BootedRaft = Pick<
 >;
 
 /**
- * Reports whether a crash interrupted the first startup of a new cluster's member. Nothing was
- * committed, so the member can be bootstrapped again. The result is false for a member that joined
- * an existing cluster, because such a member gets its log from the leader.
+ * Reports whether a crash interrupted the first startup of a new cluster's member before anything
+ * was committed. Such a member can be bootstrapped again. Returns false for a member that joined an
+ * existing cluster, because it gets its log from the leader.
  */
 function* canBootstrapAgain(
   { disk, directory }: WalOptions,
@@ -596,6 +597,8 @@ function* restart(
   const readOptions = {
     appliedIndex,
     retainBytes: needsApplied ? options.catchupBytes : 0,
+    // If etcd wrote the database last, the code below also searches the applied entries for v2 keys
+    // and membership changes. It looks only at small entries.
     includeSmallApplied: !wasLastAppliedByQuorate(backend),
   };
   const { wal, contents } = yield* Wal.openSteps(walOptions, snapshot, readOptions);
@@ -654,7 +657,7 @@ interface RaftInitialState {
     readonly learnersNext: bigint[];
     readonly autoLeave: boolean;
   };
-  /** The entry before the first one that Raft knows. */
+  /** The position of the entry that precedes the first entry in Raft's log. */
   readonly base: { readonly index: number; readonly term: number };
   readonly applied: number;
 }
@@ -764,9 +767,10 @@ function parseRestoredFile(text: string): ChecksumSample | undefined {
   }
 }
 
-// --bootstrap-defrag-threshold-megabytes defragments at startup, before any client is served.
-
-/** Defragments if the free pages add up to at least the threshold. */
+/**
+ * Defragments at startup, before any client is served, if the free pages add up to at least
+ * --bootstrap-defrag-threshold-megabytes.
+ */
 export function* defragmentAtStart(
   backend: Backend,
   options: Pick<MemberOptions, "bootstrapDefragThresholdBytes">,

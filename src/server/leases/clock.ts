@@ -43,8 +43,8 @@ import type { ReadWaiter } from "../replication/reads.ts";
 /** Maximum number of revokes per second, as in etcd. */
 const REVOKES_PER_SECOND = 1000;
 /**
- * Renewing a checkpointed lease first commits an entry that clears the checkpoint. If that fails,
- * the renewal is retried after this delay.
+ * Renewing a checkpointed lease first commits an entry that clears ("resets") the checkpoint. If
+ * the reset fails, the renewal is retried after this delay.
  */
 const RESET_RETRY_MS = 50;
 /** The number of in-flight revokes allowed regardless of their key count, as in etcd. */
@@ -286,7 +286,7 @@ export class LeaseClock implements LeaseListener {
       this.#outstandingKeys += timer.lease.keySlots.size;
     }
     if (expired.length > 0) this.#confirmAndRevoke(expired);
-    // If no more revokes may be in flight, the next completed revoke arms the timer instead.
+    // If no more revokes may be in flight, the next revoke to complete arms the wakeup instead.
     if (this.#hasRevokeCapacity) this.#armWakeup();
   };
 

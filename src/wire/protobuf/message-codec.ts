@@ -3,6 +3,9 @@
 //
 // A field's tag is its number times 8, plus its wire type: 0 for a varint, and 2 for
 // length-delimited data.
+//
+// A descriptor lists its fields twice: `fields` is in encoding order, and `declaredFields` is in
+// the order of the .proto file.
 
 import { type FieldDescriptor, isLengthDelimited, type MessageDescriptor } from "./descriptor.ts";
 import { EMPTY_BYTES, Reader } from "./reader.ts";

@@ -381,8 +381,8 @@ const MIN_PAGE_KEYS = 16;
 /** While few keys are being skipped, the page size doubles up to this limit. */
 const MAX_PAGE_KEYS = 4096;
 /**
- * Minimum number of skipped keys for which the page size is reset to MIN_PAGE_KEYS. Reading that
- * number of keys takes longer than sending another request.
+ * Skipping at least this many keys resets the page size to MIN_PAGE_KEYS, because reading so many
+ * keys takes longer than sending another request.
  */
 const LARGE_SKIP_KEYS = 256;
 
