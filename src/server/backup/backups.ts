@@ -363,7 +363,7 @@ export class Backups {
 
   #list(done: (names: string[] | Error) => void): void {
     this.#awaitDirectory(() => {
-      this.#store.list("", {}, (names) => {
+      this.#store.list(/* directory */ "", /* options */ {}, (names) => {
         if (!this.#isStopped) done(names);
       });
     });
