@@ -89,7 +89,7 @@ export class Guard {
             const rejection = this.#admit(policy, call, "stream");
             if (rejection === null) return this.#isolateErrors(path, call, method.open(call));
             call.fail(rejection);
-            return { ...noStream, onMessage() {}, onEnd() {} };
+            return { ...NOOP_CANCELABLE, onMessage() {}, onEnd() {} };
           },
         };
     }
@@ -147,7 +147,7 @@ export class Guard {
     } catch (error) {
       this.#failWith(policy.path, call, error);
     }
-    return noStream;
+    return NOOP_CANCELABLE;
   }
 
   /**
@@ -262,7 +262,7 @@ interface Cancelable {
 
 type ServerStreamHandler = Extract<Method, { kind: "server-stream" }>["handle"];
 
-const noStream: Cancelable = { onCancel() {} };
+const NOOP_CANCELABLE: Cancelable = { onCancel() {} };
 
 /**
  * Wraps a call so that its permit is released when it ends. A permit is the share of the
@@ -335,7 +335,7 @@ class RequireLeaderMonitor {
       const { value: stream, done } = remaining.next();
       if (done === true) return true;
       const { call, handler } = stream;
-      // `onCancel` is not called for a stream that ends normally, so ended streams are pruned here.
+      // Prune streams that ended normally. They get no `onCancel` call, but `isCanceled` is true.
       if (!isLeaderLost && !call.isCanceled) continue;
       this.#streams.delete(stream);
       if (call.isCanceled) continue;

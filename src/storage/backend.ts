@@ -427,7 +427,7 @@ export class Backend {
    * changed.
    * @throws CorruptionError
    */
-  checkRecordsSum(computed: number): void {
+  verifyRecordsChecksum(computed: number): void {
     const { checksums } = this.#queue;
     checksums.calibrate(checksums.records, computed);
     expectChecksum("records", checksums.records, computed);

@@ -73,8 +73,8 @@ export class Prefetcher implements PageSource {
 
   read(target: Uint8Array, position: number): number {
     const { length } = target;
-    const mayMiss = this.#isInAttempt && this.#waiting.length < MAX_QUEUE_LENGTH;
-    if (!mayMiss || this.#isFetched(position, length)) return this.#file.read(target, position);
+    const canAbort = this.#isInAttempt && this.#waiting.length < MAX_QUEUE_LENGTH;
+    if (!canAbort || this.#isFetched(position, length)) return this.#file.read(target, position);
     if (this.#file.readCached(target, position)) return length;
     this.#lastMiss = { position, lengthBytes: Math.max(length, MIN_FETCH_BYTES) };
     this.#waiting.push(this.#lastMiss);

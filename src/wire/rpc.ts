@@ -57,8 +57,8 @@ export interface Caller {
   /** "grpc" or "gateway" (JSON over HTTP/1.1). */
   readonly transport: "grpc" | "gateway";
   /**
-   * True once the client has disconnected or canceled the call, or the deadline has passed. Any
-   * response is then dropped.
+   * True once the client has disconnected or canceled the call, the deadline has passed, or the
+   * call has completed. Any further response is then dropped.
    */
   readonly isCanceled: boolean;
 }

@@ -64,7 +64,7 @@ export class KeepAliveCall implements StreamHandler {
   readonly member: Lessor;
   readonly call: StreamCall;
   isClosed = false;
-  readonly #inFlight: RenewalsInFlight;
+  readonly #memberInFlight: RenewalsInFlight;
   /** One item per request; requests for the same lease may refer to the same renewal. */
   readonly #queued = new Fifo<PipelinedRenewal>();
   /** The renewals that wait in `#queued` and have not been started, by lease. */
@@ -75,13 +75,13 @@ export class KeepAliveCall implements StreamHandler {
   #chargedCount = 0;
   #isPumping = false;
   #isWaitingForDrain = false;
-  #isCheckingKeys = false;
+  #isCheckingPermissions = false;
   #isHalfClosed = false;
 
   constructor(member: Lessor, call: StreamCall, inFlight: RenewalsInFlight) {
     this.member = member;
     this.call = call;
-    this.#inFlight = inFlight;
+    this.#memberInFlight = inFlight;
   }
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {
@@ -110,7 +110,7 @@ export class KeepAliveCall implements StreamHandler {
     if (renewal.result !== undefined) return;
     renewal.result = result;
     renewal.completedAtMs = this.member.clock.monotonicMs();
-    this.#inFlight.count--;
+    this.#memberInFlight.count--;
     if (renewal === this.#window.first) this.#pump();
   }
 
@@ -135,7 +135,7 @@ export class KeepAliveCall implements StreamHandler {
 
   /** Returns false if no queued request can start now. */
   #startNext(): boolean {
-    const maxWindow = this.#inFlight.count < MAX_MEMBER_IN_FLIGHT ? MAX_WINDOW : MIN_WINDOW;
+    const maxWindow = this.#memberInFlight.count < MAX_MEMBER_IN_FLIGHT ? MAX_WINDOW : MIN_WINDOW;
     if (this.#queued.length === 0 || this.#window.length >= maxWindow || this.#isWaitingForDrain) {
       return false;
     }
@@ -160,18 +160,18 @@ export class KeepAliveCall implements StreamHandler {
 
   #start(renewal: PipelinedRenewal): void {
     renewal.result = undefined;
-    this.#inFlight.count++;
+    this.#memberInFlight.count++;
     renewal.start();
   }
 
   /** Handles the result of the oldest renewal. Returns false if there is none yet. */
   #respondToFirst(): boolean {
     const renewal = this.#window.first;
-    if (renewal?.result === undefined || this.#isCheckingKeys) return false;
+    if (renewal?.result === undefined || this.#isCheckingPermissions) return false;
     const { result } = renewal;
     // A LeaseCheckJob is an RpcError that means "run this job, then check the permissions again".
     if (result instanceof LeaseCheckJob) {
-      this.#checkKeys(result);
+      this.#runPermissionCheck(result);
     } else if (typeof result !== "number") {
       this.onCancel();
       this.call.fail(result);
@@ -187,11 +187,11 @@ export class KeepAliveCall implements StreamHandler {
    * Runs the job that checks the user's permissions on a lease with many keys, and then restarts
    * the renewals that needed this kind of check. A stream runs only one of these jobs at a time.
    */
-  #checkKeys(job: LeaseCheckJob): void {
-    this.#isCheckingKeys = true;
+  #runPermissionCheck(job: LeaseCheckJob): void {
+    this.#isCheckingPermissions = true;
     runJobForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, job, () => {
       this.#restart(({ result }) => result instanceof LeaseCheckJob);
-      this.#isCheckingKeys = false;
+      this.#isCheckingPermissions = false;
       this.#pump();
     });
   }

@@ -115,7 +115,7 @@ async function sendHedged(
   let failureResponse: TxnResponse | undefined;
   let ambiguousError: RpcError | undefined;
   let fatalError: unknown;
-  const send = async (remainingMs: number): Promise<void> => {
+  const sendAttempt = async (remainingMs: number): Promise<void> => {
     const timeoutMs = Number.isFinite(remainingMs) ? Math.max(1, remainingMs) : undefined;
     try {
       const response = await kv.txn(commit, { ...options, timeoutMs, idempotent: false });
@@ -135,7 +135,9 @@ async function sendHedged(
     // A false condition stays false, so another attempt would get the same result.
     const isUndecided = failureResponse === undefined && fatalError === undefined;
     if (isUndecided && (remainingMs > MAX_BACKOFF_MS || ambiguousError === undefined)) {
-      const attempt: Promise<void> = send(remainingMs).finally(() => attempts.delete(attempt));
+      const attempt: Promise<void> = sendAttempt(remainingMs).finally(() =>
+        attempts.delete(attempt),
+      );
       attempts.add(attempt);
     }
     await waitForAny(attempts, clock, isUndecided ? waitMs : undefined);

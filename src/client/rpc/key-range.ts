@@ -4,7 +4,7 @@
  * The special key "\0". Used as `rangeEnd`, it means that the range has no upper bound. Used as
  * both `key` and `rangeEnd`, it selects all keys.
  */
-export const EVERYTHING_AFTER: Uint8Array = Uint8Array.of(0);
+export const NO_UPPER_BOUND: Uint8Array = Uint8Array.of(0);
 
 /** The first key in byte order, "\0". A key cannot be empty. */
 export const SMALLEST_KEY: Uint8Array = Uint8Array.of(0);
@@ -19,5 +19,5 @@ export function prefixEnd(prefix: Uint8Array): Uint8Array {
     return end;
   }
   // The prefix consists only of 0xff bytes, so the range has no upper bound.
-  return EVERYTHING_AFTER;
+  return NO_UPPER_BOUND;
 }

@@ -45,7 +45,7 @@ export interface MirrorEvents<Value> {
 }
 
 /** Maximum backoff before reloading after an error. */
-const RETRY_MS = 1_000;
+const MAX_BACKOFF_MS = 1_000;
 
 /** A put or delete as the server reports it. */
 interface RawChange {
@@ -181,7 +181,7 @@ export class Mirror<Value = string>
         if (isEtcdError(error, "Compacted")) continue;
         if (String(error) !== lastReportedError) this.emit("error", error);
         lastReportedError = String(error);
-        await this.#scope.sleepWithJitter(RETRY_MS);
+        await this.#scope.sleepWithJitter(MAX_BACKOFF_MS);
       } finally {
         this.#staleSinceMs = engine.clock.monotonicMs() - this.staleMs;
         this.#watcher = undefined;

@@ -22,7 +22,11 @@ import { V2DataError } from "../../server/bootstrap/v2-data.ts";
 import { membersFromWal } from "../../server/snapshots/logged-members.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
-import { type ContentSummary, loadFile, summarize } from "../../state/mvcc/content-summary.ts";
+import {
+  type ContentSummary,
+  loadMvccFromFile,
+  summarize,
+} from "../../state/mvcc/content-summary.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
@@ -292,7 +296,7 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
   let content: ContentSummary | undefined;
   if (problems.length === 0) {
     new FileRecords(store).scanRecords(/* fromMain */ 1, /* fromSub */ 0, scan.visit);
-    const { mvcc } = loadFile(store, randomHashKey(new NodeRandom()));
+    const { mvcc } = loadMvccFromFile(store, randomHashKey(new NodeRandom()));
     checkAccounting(mvcc, path, scan, report);
     content = summarize(mvcc);
   }
@@ -516,7 +520,7 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
       report.corrupted(wal, text);
     }
     report.ok(`WAL: entries ${from.index + 1} to ${lastIndex}, term ${term}, commit ${commit}`);
-    const entries = [...contents.smallApplied, ...contents.entries];
+    const entries = [...contents.smallAppliedEntries, ...contents.entries];
     return { firstIndex: from.index + 1, lastIndex, commit, term, isTorn: tail.torn, entries };
   } catch (error) {
     if (!(error instanceof WalError)) throw error;

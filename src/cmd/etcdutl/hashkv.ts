@@ -4,7 +4,7 @@
 import type { CommandBody } from "../../cli/command.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
-import { loadFile } from "../../state/mvcc/content-summary.ts";
+import { loadMvccFromFile } from "../../state/mvcc/content-summary.ts";
 import {
   checkHashRevision,
   HashStorage,
@@ -23,7 +23,7 @@ const HASH_BATCH = 10_000;
 const COMPACTION_BATCH = 1000;
 
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
-  const { mvcc, unfinishedCompactions } = loadFile(store, randomHashKey(new NodeRandom()));
+  const { mvcc, unfinishedCompactions } = loadMvccFromFile(store, randomHashKey(new NodeRandom()));
   const compaction = new Compaction(mvcc, new HashStorage(), COMPACTION_BATCH);
   // Resuming advances the compact revision, which is all that the hash needs. The jobs never run.
   for (const progress of unfinishedCompactions) {

@@ -50,7 +50,7 @@ interface JoinServiceDeps {
   readonly members: Members;
   readonly membership: Pick<Membership, "addMember" | "remove" | "promote">;
   /** Returns true if a linearizable read can be served now. Otherwise calls `waiter` later. */
-  readonly confirmRead: (waiter: ReadWaiter) => boolean;
+  readonly readyOrWait: (waiter: ReadWaiter) => boolean;
   /**
    * False if an operator added this member. It then does not promote itself, because the operator
    * may want it to remain a learner.
@@ -245,8 +245,8 @@ export class JoinService {
 
   /** Waits until this member has applied everything that is committed now. */
   #catchUp(done: Done): void {
-    const { raft, confirmRead } = this.#deps;
+    const { raft, readyOrWait } = this.#deps;
     if (raft.lead === 0n) done(new Error(NO_QUORUM));
-    else if (confirmRead({ ready: done, fail: ({ message }) => done(new Error(message)) })) done();
+    else if (readyOrWait({ ready: done, fail: ({ message }) => done(new Error(message)) })) done();
   }
 }

@@ -25,7 +25,7 @@ export interface BackupSourceDeps {
   readonly backend: Backend;
   readonly raft: Pick<Raft, "lead">;
   /** Returns true if a linearizable read may run now. Otherwise it notifies `waiter` later. */
-  readonly confirmRead: (waiter: ReadWaiter) => boolean;
+  readonly readyOrWait: (waiter: ReadWaiter) => boolean;
   readonly consistency: Pick<
     ConsistencyCheck,
     "probePeers" | "lastResponses" | "mayHaveDiverged" | "localSamples"
@@ -57,13 +57,13 @@ export class BackupSource {
    * of this call. This is the barrier of a linearizable read, retried until it succeeds.
    */
   awaitCaughtUp(done: () => void): void {
-    const { clock, confirmRead, raft } = this.#deps;
+    const { clock, readyOrWait, raft } = this.#deps;
     if (this.#isStopped) return;
     const retry = (): void => {
       if (!this.#isStopped) clock.after(CATCH_UP_RETRY_MS, () => this.awaitCaughtUp(done));
     };
     if (raft.lead === 0n) retry();
-    else if (confirmRead({ ready: done, fail: retry })) done();
+    else if (readyOrWait({ ready: done, fail: retry })) done();
   }
 
   /**

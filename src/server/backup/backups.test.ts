@@ -62,7 +62,7 @@ class Harness {
         state: member.state,
         backend: member.backend,
         raft: { lead: member.id },
-        confirmRead: (waiter) => member.reads.readyOrWait(waiter),
+        readyOrWait: (waiter) => member.reads.readyOrWait(waiter),
         consistency: member.consistency,
       }),
       testRestore: (path, done) => {

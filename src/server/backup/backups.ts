@@ -25,7 +25,7 @@ import { Counter, Family } from "../../base/metrics.ts";
 import { type Clock, type Disk, type File, removeQuietly, type Timer } from "../../io/io.ts";
 import {
   type ContentSummary,
-  loadFile,
+  loadMvccFromFile,
   summarize,
   summaryText,
 } from "../../state/mvcc/content-summary.ts";
@@ -129,7 +129,7 @@ export class Backups {
   /** Starts the schedule. The first backup is due immediately, unless a recent one exists. */
   start(): void {
     const { clock, options } = this.#deps;
-    this.#list((names) => {
+    this.#listFiles((names) => {
       const wallMs = clock.wallMs();
       const files = this.#ownBackups(names, wallMs);
       const newest = files.at(-1);
@@ -158,10 +158,10 @@ export class Backups {
     // After a failure, wait for the backoff (`#dueAtMs`) even if an early backup is needed.
     const isNeeded = this.lastFailure === null && (isEarlyDue || archiver?.needsFullBackup);
     if (nowMs >= this.#dueAtMs || isNeeded) this.#beginAttempt();
-    else this.#schedule();
+    else this.#schedulePoll();
   }
 
-  #schedule(): void {
+  #schedulePoll(): void {
     const leftMs = this.#dueAtMs - this.#deps.clock.monotonicMs();
     this.#setTimer(Math.max(1, Math.min(POLL_MS, Math.ceil(leftMs))), () => this.#poll());
   }
@@ -195,7 +195,7 @@ export class Backups {
     this.#reportIfStuck(CATCH_UP_TIMEOUT_MS, "this member has not caught up with a leader");
     source.awaitCaughtUp(() => {
       // Do not copy the database unless the destination is accessible.
-      this.#list((names) => {
+      this.#listFiles((names) => {
         const error = names instanceof Error ? names : catchError(() => this.#prepareDirectory());
         if (error !== null) this.#fail(error);
         else if (archiver === undefined) takeSnapshot();
@@ -296,14 +296,14 @@ export class Backups {
     this.latestBytes = sizeBytes;
     this.#latestMs = startedMs;
     this.lastFailure = null;
-    this.#list((names) => {
+    this.#listFiles((names) => {
       // Sort as of the new backup's time, so that it is last even if the clock has jumped.
       const files = this.#ownBackups(names, file.unixMs);
       if (!(names instanceof Error)) this.#deleteExpired(names, files, file);
       this.#planEarlyBackup(files.length > 0 ? files : [file]);
       this.#retryMs = MIN_RETRY_MS;
       this.#dueAtMs = clock.monotonicMs() + options.intervalMs;
-      this.#schedule();
+      this.#schedulePoll();
     });
   }
 
@@ -331,7 +331,7 @@ export class Backups {
     this.#recordFailure(error.message);
     this.#dueAtMs = clock.monotonicMs() + Math.min(this.#retryMs, options.intervalMs);
     this.#retryMs = Math.min(2 * this.#retryMs, MAX_RETRY_MS);
-    this.#schedule();
+    this.#schedulePoll();
   }
 
   #recordFailure(failure: string): void {
@@ -361,7 +361,7 @@ export class Backups {
     if (!this.#isStopped) this.#timer = this.#deps.clock.after(delayMs, task);
   }
 
-  #list(done: (names: string[] | Error) => void): void {
+  #listFiles(done: (names: string[] | Error) => void): void {
     this.#awaitDirectory(() => {
       this.#store.list(/* directory */ "", /* options */ {}, (names) => {
         if (!this.#isStopped) done(names);
@@ -459,7 +459,7 @@ export function testRestoreInProcess(disk: Disk, path: string): ContentSummary |
     try {
       const [problem] = store.checkIntegrity();
       if (problem !== undefined) return new Error(problem);
-      return summarize(loadFile(store, /* hashKey */ { low: 0, high: 0 }).mvcc);
+      return summarize(loadMvccFromFile(store, /* hashKey */ { low: 0, high: 0 }).mvcc);
     } finally {
       store.closeWhenUnused();
     }

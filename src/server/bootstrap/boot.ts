@@ -69,17 +69,17 @@ import {
   openCheckpoint,
   writePartialCheckpoint,
 } from "../snapshots/index-checkpointer.ts";
-import { correctMembers } from "../snapshots/logged-members.ts";
+import { correctMembersFromWal } from "../snapshots/logged-members.ts";
 import { addRecoveryAdvice } from "./advice.ts";
-import { checkLearners } from "./join.ts";
+import { checkLearnerLimit } from "./join.ts";
 import {
   type BackendOptionName,
   checkDatabaseIsNew,
   checkHasDatabase,
   checkWalMatches,
-  checkWalStart,
   installReceivedDatabase,
   openBackendSteps,
+  requireWalSnapshot,
 } from "./log-and-database.ts";
 import { fillPlaceholder, hasPeers, placeholderPath } from "./placeholder.ts";
 import { findV2Keys, V2DataError } from "./v2-data.ts";
@@ -447,6 +447,7 @@ function* loadStateFrom(
     const tookMs = nowMs - beganMs;
     const revision = loader.state.mvcc.currentRevision;
     if (loader.recordCount === 0) firstRevision = revision;
+    // Estimate the remaining time from the number of revisions loaded so far.
     const leftMs =
       (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - firstRevision);
     if (nowMs - loggedAtMs >= PROGRESS_LOG_INTERVAL_MS) {
@@ -472,7 +473,7 @@ function* loadStateFrom(
     }
     yield;
   }
-  if (checkpoint === undefined) backend.checkRecordsSum(loader.recordsSum);
+  if (checkpoint === undefined) backend.verifyRecordsChecksum(loader.recordsSum);
   const { recordCount, readBytes } = loader;
   const fields = { records: recordCount, checkpoint: checkpoint !== undefined };
   log.info("loaded the key index", fields);
@@ -588,17 +589,17 @@ function* restart(
 ): Generator<undefined, BootedRaft> {
   const { log, io, options } = deps;
   const { appliedIndex } = backend;
-  const snapshot = checkWalStart(snapshotRecords, appliedIndex, state, dataDir);
+  const snapshot = requireWalSnapshot(snapshotRecords, appliedIndex, state, dataDir);
   dataDir.checkSnapshots(snapshotRecords);
   const { voters, learners } = state.members.confState();
   const hasFollowers = voters.length + learners.length > 1;
   // Followers and continuous backup may still need entries that this member has applied.
-  const needsApplied = hasFollowers || options.backup?.isContinuous === true;
+  const retainsAppliedEntries = hasFollowers || options.backup?.isContinuous === true;
   const readOptions = {
     appliedIndex,
-    retainBytes: needsApplied ? options.catchupBytes : 0,
-    // If etcd wrote the database last, the code below also searches the applied entries for v2 keys
-    // and membership changes. It looks only at small entries.
+    retainBytes: retainsAppliedEntries ? options.catchupBytes : 0,
+    // If etcd wrote the database last, the code below searches the applied entries for v2 keys and
+    // membership changes. To save memory, only small entries are loaded for that search.
     includeSmallApplied: !wasLastAppliedByQuorate(backend),
   };
   const { wal, contents } = yield* Wal.openSteps(walOptions, snapshot, readOptions);
@@ -606,16 +607,16 @@ function* restart(
   checkWalMatches(contents, appliedIndex, state, dataDir);
   if (!wasLastAppliedByQuorate(backend)) {
     const { maxLearners } = options;
-    const entries = [...contents.smallApplied, ...contents.entries];
+    const entries = [...contents.smallAppliedEntries, ...contents.entries];
     const v2Keys = findV2Keys(readV2Dump(io.disk, dataDir.snapDirectory, snapshot.index), entries);
     if (v2Keys.length > 0) {
       if (!options.discardsV2Data) throw new V2DataError(v2Keys);
       log.warn("discarding the keys of the v2 store", { keys: v2Keys.length });
     }
     const replay = { snapshot, entries, appliedIndex, maxLearners };
-    correctMembers({ ...replay, disk: io.disk, log, state, dataDir });
+    correctMembersFromWal({ ...replay, disk: io.disk, log, state, dataDir });
   }
-  checkLearners(state.members.all(), options.maxLearners);
+  checkLearnerLimit(state.members.all(), options.maxLearners);
   const hardState = contents.hardState ?? EMPTY_RAFT_STATE.hardState;
   const { base } = contents;
   const commit = Math.max(hardState.commit, base.index);

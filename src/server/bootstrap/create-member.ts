@@ -106,7 +106,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const wake = (): void => loop.wake();
   const fatal = (error: Error): void => lifecycle.reportFatal(error);
   const restart = (): void => lifecycle.restart();
-  const confirmRead = (waiter: ReadWaiter): boolean => reads.readyOrWait(waiter);
+  const readyOrWait = (waiter: ReadWaiter): boolean => reads.readyOrWait(waiter);
 
   // --- Proposals and reads
 
@@ -217,7 +217,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     // With this feature gate, lease checkpoints use the format that etcd members also apply.
     sharesCheckpoints: options.leaseCheckpoint,
     propose: proposals.propose,
-    confirmRead,
+    readyOrWait,
     isLeader,
     term: () => raft.term,
     systemUser: () => auth.systemUser,
@@ -347,7 +347,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       raft,
       members,
       membership,
-      confirmRead,
+      readyOrWait,
       isAutoJoined,
     });
 
@@ -389,7 +389,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     network,
     state,
     proposals,
-    confirmRead,
+    readyOrWait,
     isLeader,
   });
   const consistency: ConsistencyCheck = new ConsistencyCheck({
@@ -429,7 +429,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       backend,
       consistency,
       events,
-      confirmRead,
+      readyOrWait,
       requestPeerTimelines: (done) => health.requestPeerTimelines(done),
     },
     deps,
@@ -471,7 +471,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     members,
     auth,
     applied: appliedWait,
-    confirmRead,
+    readyOrWait,
     leaseClock,
     promotion,
     consistency,

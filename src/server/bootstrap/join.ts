@@ -58,7 +58,7 @@ export async function joinCluster(deps: JoinDeps): Promise<JoinedCluster> {
   if (!(await isCompatible(deps, cluster, memberId))) {
     throw new Error("incompatible with current running cluster");
   }
-  checkLearners(cluster.members, options.maxLearners);
+  checkLearnerLimit(cluster.members, options.maxLearners);
   const local = cluster.members.find(({ id }) => id === memberId);
   if (local !== undefined && local.clientUrls.length > 0) {
     // Client URLs are published at startup, so this member has run before. Only warn, because
@@ -90,7 +90,7 @@ export async function checkNotBootstrapped(
  * Throws if the cluster has more learners than this member allows, because this member would reject
  * entries that the others apply.
  */
-export function checkLearners(members: readonly MemberRecord[], maxLearners: number): void {
+export function checkLearnerLimit(members: readonly MemberRecord[], maxLearners: number): void {
   if (members.filter(({ isLearner }) => isLearner).length <= maxLearners) return;
   throw new Error("membership: too many learner members in cluster");
 }

@@ -85,7 +85,7 @@ export function checkDatabaseIsNew(
  *
  * @throws UnusableDataError if there is none, or if the database is older than it
  */
-export function checkWalStart(
+export function requireWalSnapshot(
   snapshotRecords: readonly WalSnapshot[],
   appliedIndex: number,
   state: State,

@@ -76,7 +76,7 @@ class Fixture {
       proposals: {
         propose: (_field, bytes) => void this.alarms.push(decodeAlarmRequest(bytes).memberID),
       },
-      confirmRead: () => true,
+      readyOrWait: () => true,
       isLeader: () => true,
       options: { electionMs: 1000, corruptCheckMs: 60_000, compactHashCheckMs: 30_000 },
     });

@@ -53,7 +53,7 @@ interface CorruptionCheckDeps {
   readonly clusterId: bigint;
   readonly proposals: Proposer;
   /** Returns true if a linearizable read may be served now. Otherwise it calls `waiter` later. */
-  readonly confirmRead: (waiter: ReadWaiter) => boolean;
+  readonly readyOrWait: (waiter: ReadWaiter) => boolean;
   readonly isLeader: () => boolean;
   readonly options: {
     readonly electionMs: number;
@@ -140,7 +140,7 @@ export class CorruptionCheck {
 
   /** Compares the other members with this leader, and raises the alarm for those that differ. */
   checkNow(done: () => void): void {
-    const { log, state, confirmRead } = this.#deps;
+    const { log, state, readyOrWait } = this.#deps;
     if (!this.#canCompare) {
       done();
       return;
@@ -167,7 +167,7 @@ export class CorruptionCheck {
       }
       this.#fetchHashes(first.revision, /* subset */ undefined, (peers) => {
         const ready = (): void => compare(first, peers);
-        if (confirmRead({ ready, fail: failed })) ready();
+        if (readyOrWait({ ready, fail: failed })) ready();
       });
     });
   }
@@ -177,7 +177,7 @@ export class CorruptionCheck {
    * comparable. Passes undefined if no comparison is possible right now.
    */
   collectHashes(done: (digests: Digests | undefined) => void): void {
-    const { state, memberId, confirmRead } = this.#deps;
+    const { state, memberId, readyOrWait } = this.#deps;
     if (!this.#canCompare) {
       done(undefined);
       return;
@@ -187,7 +187,7 @@ export class CorruptionCheck {
       for (const { id, response } of peers) {
         // Replication lag cannot explain a peer that is behind or ahead, so either counts as a
         // mismatch. Before it responded, the peer had applied every entry that this member hashed
-        // (`#awaitCaughtUp`). This member has since caught up with the peer (`confirmRead`).
+        // (`#awaitCaughtUp`). This member has since caught up with the peer (`readyOrWait`).
         if (response === Errors.FutureRev) digests.set(id, "behind");
         else if (response instanceof RpcError || response instanceof Error) continue;
         else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
@@ -208,7 +208,7 @@ export class CorruptionCheck {
       this.#awaitCaughtUp(others, (caughtUp) => {
         this.#fetchHashes(local.revision, caughtUp, (peers) => {
           const ready = (): void => collect(local, peers);
-          if (confirmRead({ ready, fail: () => done(undefined) })) ready();
+          if (readyOrWait({ ready, fail: () => done(undefined) })) ready();
         });
       });
     });

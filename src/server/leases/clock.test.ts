@@ -37,7 +37,7 @@ function newLeaseClock(
     sharesCheckpoints: false,
     memberId: 1n,
     options: { name: "m1", clientUrls: [] },
-    confirmRead: () => true,
+    readyOrWait: () => true,
     isLeader,
     systemUser: () => NO_USER,
     propose: (field, bytes, _start, _end, waiter) => {

@@ -81,7 +81,7 @@ interface LeaseClockDeps extends CheckpointDeps {
    * Confirms leadership with a ReadIndex request. Returns true if the caller can proceed
    * immediately, and otherwise notifies `waiter` later.
    */
-  readonly confirmRead: (waiter: ReadWaiter) => boolean;
+  readonly readyOrWait: (waiter: ReadWaiter) => boolean;
   /**
    * Reports whether Raft considers this member the leader. When leadership is lost, this returns
    * false even before `demote` is called.
@@ -103,7 +103,8 @@ export class LeaseClock implements LeaseListener {
   readonly #expiredWithRenewals = new Set<LeaseTimer>();
   /** Starts the timers after a promotion. Undefined once all have been started. */
   #starter: LeaseTimerStarter | undefined;
-  #isPrimary = false;
+  /** True between `promote` and `demote`. */
+  #isPromoted = false;
   /** The revokes in flight, with the number of keys that each deletes. */
   readonly #outstanding = new Map<LeaseTimer, number>();
   /** The total number of keys that the revokes in flight delete. */
@@ -127,13 +128,13 @@ export class LeaseClock implements LeaseListener {
    * the leader.
    */
   get isPrimary(): boolean {
-    return this.#isPrimary && this.#deps.isLeader();
+    return this.#isPromoted && this.#deps.isLeader();
   }
 
   /** Called when this member is the leader and has applied all entries of earlier terms. */
   promote(): void {
     this.demote();
-    this.#isPrimary = true;
+    this.#isPromoted = true;
     if (this.#leases.count > 0) this.#checkpoints.announceResetSupport();
     const earliestExpiryMs = this.#clock.monotonicMs() + this.#deps.electionMs;
     const starter = new LeaseTimerStarter(this.#leases, this.#timers, earliestExpiryMs, (timer) =>
@@ -152,8 +153,8 @@ export class LeaseClock implements LeaseListener {
 
   /** Called when this member has lost leadership. */
   demote(): void {
-    if (!this.#isPrimary) return;
-    this.#isPrimary = false;
+    if (!this.#isPromoted) return;
+    this.#isPromoted = false;
     this.#wakeup?.cancel();
     this.#wakeupAtMs = Number.POSITIVE_INFINITY;
     this.#starter = undefined;
@@ -214,7 +215,7 @@ export class LeaseClock implements LeaseListener {
   granted(lease: Lease): void {
     this.metrics.granted.add();
     this.metrics.ttlSeconds.observe(lease.ttl);
-    if (!this.#isPrimary) return;
+    if (!this.#isPromoted) return;
     this.#add(new LeaseTimer(lease, this.#clock.monotonicMs() + lease.ttl * 1000));
     this.#armWakeup();
   }
@@ -262,7 +263,7 @@ export class LeaseClock implements LeaseListener {
   }
 
   #armWakeup(): void {
-    if (!this.#isPrimary || this.#isStopped) return;
+    if (!this.#isPromoted || this.#isStopped) return;
     const dueAtMs = Math.min(this.#timers.nextDueAtMs, this.#checkpoints.nextDueAtMs);
     const atMs = Math.max(dueAtMs, this.#lastBatchMs + REVOKE_BATCH_INTERVAL_MS);
     if (atMs >= this.#wakeupAtMs) return;
@@ -282,6 +283,7 @@ export class LeaseClock implements LeaseListener {
       const [timer] = this.#timers.takeExpired(nowMs, /* limit */ 1);
       if (timer === undefined) break;
       expired.push(timer);
+      // `keySlots` has one element per key that is attached to the lease.
       this.#outstanding.set(timer, timer.lease.keySlots.size);
       this.#outstandingKeys += timer.lease.keySlots.size;
     }
@@ -310,7 +312,7 @@ export class LeaseClock implements LeaseListener {
         for (const timer of expired) this.#onRevokeDone(timer);
       },
     };
-    if (this.#deps.confirmRead(waiter)) waiter.ready();
+    if (this.#deps.readyOrWait(waiter)) waiter.ready();
   }
 
   #revoke(timer: LeaseTimer): void {
@@ -322,6 +324,7 @@ export class LeaseClock implements LeaseListener {
     }
     const body = encodeLeaseRevokeRequest({ id });
     const waiter: Waiter = {
+      // `settle` is called when the entry has been applied, whether or not it succeeded.
       settle: ({ error }) => {
         if (error === null) this.metrics.expired.add();
         this.#onRevokeDone(timer);

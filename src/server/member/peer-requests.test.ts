@@ -41,7 +41,7 @@ class Peer {
     this.cluster = new MembershipFixture().withMember(LOCAL_ID, "http://1:1");
     const { clock, applied, promotion, appliedWait } = this.cluster;
     const { state } = applied;
-    const confirmRead = (waiter: ReadWaiter): boolean => {
+    const readyOrWait = (waiter: ReadWaiter): boolean => {
       if (this.readError !== undefined) waiter.fail(this.readError);
       return this.readError === undefined;
     };
@@ -49,7 +49,7 @@ class Peer {
       clock,
       log: silentLogger,
       leases: state.leases,
-      confirmRead,
+      readyOrWait,
       electionMs: 1000,
       retryMs: 500,
       sharesCheckpoints: false,
@@ -70,7 +70,7 @@ class Peer {
       promotion,
       applied: appliedWait,
       leaseClock: this.leaseClock,
-      confirmRead,
+      readyOrWait,
       status: { isQuarantined: false },
       maintenance: { handleRetentionRequest: () => assert.fail("unexpected request") },
       sender: undefined as never,

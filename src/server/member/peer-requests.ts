@@ -62,7 +62,7 @@ interface PeerRequestsDeps {
   /** Undefined without --auto-join. */
   readonly joinService?: Pick<JoinService, "handleRequest"> | undefined;
   /** Returns true if a linearizable read can be served now. Otherwise calls `waiter` later. */
-  readonly confirmRead: (waiter: ReadWaiter) => boolean;
+  readonly readyOrWait: (waiter: ReadWaiter) => boolean;
 }
 
 type Respond = (response: PeerResponse) => void;
@@ -208,7 +208,7 @@ export class PeerRequests {
   }
 
   #downgradeEnabled(respond: Respond): void {
-    const { confirmRead, members } = this.#deps;
+    const { readyOrWait, members } = this.#deps;
     const ready = (): void => {
       const body = Buffer.from(String(members.downgrade.enabled));
       const headers = { "content-type": "text/plain" };
@@ -216,7 +216,7 @@ export class PeerRequests {
     };
     const fail = ({ message }: RpcError): void =>
       respond(this.#withClusterId(textResponse(500, `failed linearized read: ${message}`)));
-    if (confirmRead({ ready, fail })) ready();
+    if (readyOrWait({ ready, fail })) ready();
   }
 
   #hashKv(request: PeerRequest, respond: Respond): void {

@@ -37,7 +37,7 @@ import { MAX_STARTUP_READ_BYTES, type MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { checkpointPath, discardCheckpoint, openCheckpoint } from "./index-checkpointer.ts";
 import type { LogSnapshots } from "./log-snapshots.ts";
-import { correctMembers } from "./logged-members.ts";
+import { correctMembersFromWal } from "./logged-members.ts";
 
 /** Records read per step: about half a millisecond. */
 const RECORDS_PER_STEP = 250;
@@ -277,7 +277,7 @@ export class SnapshotInstaller {
       // etcd wrote this database, and some etcd versions leave an outdated member list in it.
       const position = { snapshot: { index }, entries: [], appliedIndex: index };
       const { maxLearners } = options;
-      correctMembers({ ...position, maxLearners, disk, log, state, dataDir });
+      correctMembersFromWal({ ...position, maxLearners, disk, log, state, dataDir });
     }
     log.info("restored mvcc store", { "current-rev": state.mvcc.currentRevision });
     watch.onStoreReplaced(previousRevision);

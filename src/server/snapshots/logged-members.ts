@@ -43,7 +43,7 @@ interface LoggedMembersDeps {
 }
 
 /** Corrects the membership in a database that etcd wrote, and logs each correction. */
-export function correctMembers({
+export function correctMembersFromWal({
   log,
   state,
   dataDir,

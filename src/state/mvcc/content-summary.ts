@@ -42,7 +42,7 @@ export function summaryText({ revision, keyCount, checksum }: ContentSummary): s
  * Builds a read-only store from a database file, as a member does at startup. It blocks until all
  * records are read, so it is meant for offline tools.
  */
-export function loadFile(
+export function loadMvccFromFile(
   store: Store,
   hashKey: HashKey,
 ): { readonly mvcc: Mvcc; readonly unfinishedCompactions: Restore["unfinishedCompactions"] } {

@@ -40,7 +40,7 @@ export interface WalContents {
    * The small entries that precede `entries` and were left out of it. Empty unless
    * `includeSmallApplied` was set.
    */
-  readonly smallApplied: readonly WalEntry[];
+  readonly smallAppliedEntries: readonly WalEntry[];
   /** The index of the last entry, or of the snapshot if none follow it. */
   readonly lastIndex: number;
   /** The size of all entries after the snapshot, including overwritten and omitted entries. */
@@ -65,7 +65,8 @@ export interface WalReadOptions {
   /** How many bytes of the newest applied entries to return anyway, for lagging followers. */
   readonly retainBytes?: number | undefined;
   /**
-   * If true, small applied entries that are left out of `entries` are returned in `smallApplied`.
+   * If true, small applied entries that are left out of `entries` are returned in
+   * `smallAppliedEntries`.
    */
   readonly includeSmallApplied?: boolean;
 }
@@ -488,7 +489,7 @@ class ReplayCollector {
       base: { index, term },
       entries: this.#entries,
       lastIndex,
-      smallApplied: this.#smallApplied,
+      smallAppliedEntries: this.#smallApplied,
       sizeBytes: this.#sizeBytes,
       snapshots: this.#snapshots,
     };

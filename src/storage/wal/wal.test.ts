@@ -414,7 +414,7 @@ describe("Wal", () => {
       const { base, entries, lastIndex } = contents;
       assert.ok(base.index <= appliedIndex, `seed ${seed}: all unapplied entries are returned`);
       assert.deepEqual(entries, all.entries.slice(base.index));
-      assert.deepEqual(contents.smallApplied, all.entries.slice(0, base.index));
+      assert.deepEqual(contents.smallAppliedEntries, all.entries.slice(0, base.index));
       assert.equal(base.term, all.entries[base.index - 1]?.term ?? 0);
       assert.equal(lastIndex, last);
       const stored = entries.filter(({ index }) => index <= appliedIndex);

@@ -2,7 +2,7 @@ import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { parseInt64, quote } from "../../../cli/go-text.ts";
-import { EVERYTHING_AFTER, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
+import { NO_UPPER_BOUND, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import { newKeyValue } from "../../../wire/generated/messages/kv.ts";
 import {
@@ -70,8 +70,8 @@ function keyRange(args: readonly string[], range: { prefix: boolean; fromKey: bo
     );
   }
   // An empty key means the smallest possible key.
-  if (key.length === 0) return { key: SMALLEST_KEY, rangeEnd: EVERYTHING_AFTER };
-  return { key, rangeEnd: range.prefix ? prefixEnd(key) : EVERYTHING_AFTER };
+  if (key.length === 0) return { key: SMALLEST_KEY, rangeEnd: NO_UPPER_BOUND };
+  return { key, rangeEnd: range.prefix ? prefixEnd(key) : NO_UPPER_BOUND };
 }
 
 function parseConsistency(text: string): { serializable: boolean } {
@@ -89,7 +89,7 @@ interface GetFlags {
 
 /** Defines the flags of `get`, which `txn` also accepts. */
 export function defineGetFlags(flags: FlagSet): GetFlags {
-  const level = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
+  const consistency = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
   const order = flags.string("order", "", "sort order: ASCEND or DESCEND");
   const sortBy = flags.string("sort-by", "", "sort field: CREATE, KEY, MODIFY, VALUE or VERSION");
   const limit = flags.integer("limit", 0n, "maximum number of keys to return");
@@ -128,7 +128,7 @@ export function defineGetFlags(flags: FlagSet): GetFlags {
           "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         );
       }
-      const { serializable } = parseConsistency(level.value);
+      const { serializable } = parseConsistency(consistency.value);
       return {
         ...range,
         serializable,
@@ -449,12 +449,12 @@ line that ends with a slash, so the command is fast even on a large keyspace.`,
   example: `  etcdctl ls
   etcdctl ls /registry/`,
   prepare(flags) {
-    const level = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
+    const consistency = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
     const rev = flags.integer("rev", 0n, "revision to read at");
     return async (session, args) => {
       const [name = ""] = args;
       if (args.length > 1) throw badArguments("ls command takes one prefix");
-      const { serializable } = parseConsistency(level.value);
+      const { serializable } = parseConsistency(consistency.value);
       const kv = new Kv(await session.client());
       const common = { serializable, revision: Number(rev.value), keysOnly: true };
       const read: ReadRange = (range) => kv.range({ ...range, ...common }, session.callOptions);

@@ -5,7 +5,7 @@ import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
 import { Auth } from "../../../client/rpc/generated/auth.ts";
-import { EVERYTHING_AFTER, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
+import { NO_UPPER_BOUND, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
 import {
   type PermissionType,
   PermissionType_DESCRIPTOR,
@@ -47,7 +47,7 @@ export function defineRangeFlags(flags: FlagSet): (words: readonly string[]) => 
       const flag = prefix.value ? "--prefix" : "--from-key";
       throw badArguments(`unexpected endkey argument with ${flag} flag`);
     }
-    return { key: first, rangeEnd: prefix.value ? prefixEnd(key) : EVERYTHING_AFTER };
+    return { key: first, rangeEnd: prefix.value ? prefixEnd(key) : NO_UPPER_BOUND };
   };
 }
 
