@@ -7,7 +7,7 @@ export interface Limits {
   readonly maxMessageBytes: number;
   /** --max-concurrent-streams, per connection. */
   readonly maxConcurrentStreams: number;
-  /** --grpc-keepalive-min-time: a client that keeps pinging more often is disconnected. */
+  /** --grpc-keepalive-min-time: a client that keeps pinging faster than this is disconnected. */
   readonly keepaliveMinTimeMs: number;
   /** --grpc-keepalive-interval: idle time before the server pings; 0 disables pings. */
   readonly keepaliveIntervalMs: number;
@@ -86,8 +86,8 @@ export const MAX_HEADER_LIST_BYTES: number = 32 * 1024;
 export const MAX_RESET_BURST: number = MAX_CONNECTION_STREAMS;
 export const MAX_RESETS_PER_SECOND = 1000;
 /**
- * Limits control frames per second while no response is sent, against PING, SETTINGS and PRIORITY
- * floods.
+ * Limits control frames per second, against PING, SETTINGS and PRIORITY floods. Each response that
+ * the server sends resets the count.
  */
 export const MAX_CONTROL_FRAMES_PER_SECOND = 10_000;
 /**
@@ -95,7 +95,7 @@ export const MAX_CONTROL_FRAMES_PER_SECOND = 10_000;
  * blocked streams. A client's bandwidth estimator doubles the window about eight times in total.
  */
 export const MAX_WINDOW_GROWTHS_PER_SECOND = 20;
-/** A smaller WINDOW_UPDATE counts toward the control frame limit, like a PING. */
+/** A WINDOW_UPDATE with a smaller increment counts toward the control frame limit, like a PING. */
 export const MIN_USEFUL_WINDOW_UPDATE_BYTES = 1024;
 
 /** New streams are rejected while a connection's queued response bytes exceed this limit. */
@@ -111,8 +111,8 @@ export const LARGE_RESPONSE_CHUNK_BYTES: number = 256 * 1024;
 /** Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. */
 export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
 /**
- * A socket gets no more chunks while its backlog exceeds this. This backlog is enough to saturate a
- * fast link.
+ * A socket gets no more chunks while it has more unsent bytes than this. The amount is enough to
+ * saturate a fast link.
  */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /**
@@ -129,7 +129,10 @@ export const MAX_LARGE_REQUEST_BYTES: number = 64 * MIB;
 /** A partially received request is aborted if no more of it arrives within this timeout. */
 export const REQUEST_STALL_MS = 60_000;
 
-/** Limits connections held until the server is ready. Matches the kernel's accept backlog. */
+/**
+ * Limits the connections that wait for the server to become ready. Matches the kernel's accept
+ * backlog.
+ */
 export const MAX_WAITING_CONNECTIONS = 4096;
 
 /** Timeout for a client's first bytes, and then again for its SETTINGS frame. */

@@ -130,7 +130,8 @@ export class Backend {
 
   /**
    * Looks up a record. Returns false if it does not exist or is a tombstone. If the result is true,
-   * the value is `foundBytes[foundStart, foundEnd)`.
+   * the value is `foundBytes[foundStart, foundEnd)`. `use` says how long the caller needs those
+   * bytes: indefinitely ("retain", the default) or only until the next read ("borrow").
    */
   findRecord(main: number, sub: number, use?: RecordUse): boolean {
     const found = this.#found;
@@ -333,6 +334,7 @@ export class Backend {
   setSizeInUseEstimate(bytes: number): void {
     const { freelist, pageSize } = this.#queue.store.db;
     if (freelist.hasPageCount) return;
+    // No free pages are counted yet, so `sizeInUseBytes` is too high by the size of the free pages.
     freelist.setEstimate(Math.max(0, Math.floor((this.sizeInUseBytes - bytes) / pageSize)));
   }
 
@@ -406,6 +408,7 @@ export class Backend {
   verify(): { readonly job: Verification; readonly finish: () => Error | null } {
     const { store, checksums } = this.#queue;
     const view = store.pin();
+    // `records` is the running checksum of all records. Until `isKnown`, it reflects only changes.
     const { records, isKnown } = checksums;
     const job = new Verification(store.prefetcher, view);
     const finish = (): Error | null => {
@@ -569,6 +572,7 @@ export class HashJob implements Job {
   /** Returns the remaining entry budget, which is positive only if the bucket is finished. */
   #hashBucket(maxEntries: number): number {
     const name = this.#bucketNames[this.#bucketIndex]!;
+    // Hash the bucket's name only at the start of the bucket, not when resuming.
     const nameBytes = Buffer.from(this.#resumeKey === null ? name : "");
     let crc = crc32c(nameBytes, 0, nameBytes.length, this.#crc);
     const isMeta = name === Bucket.meta;

@@ -64,7 +64,7 @@ export class Balancer {
     return this.#routes.length;
   }
 
-  /** Returns the last connection error, or "" if there is none. */
+  /** Returns the latest error of the first connection that has one, or "" if none has. */
   get lastError(): string {
     return this.#routes.map(({ connection }) => connection.lastError).find(Boolean) ?? "";
   }
@@ -147,6 +147,7 @@ export class Balancer {
 
   #checkMembers(): void {
     this.#healthCheckTimer = undefined;
+    // `run` returns undefined if no call is open. The next `#select` then restarts the checks.
     const delayMs = this.#isClosed ? undefined : this.#healthChecker?.run();
     if (delayMs !== undefined) this.#checkLater(delayMs);
   }

@@ -61,7 +61,8 @@ interface TtlWrite {
 }
 
 /**
- * Returns a new or freshly renewed lease for a write with `ttlSeconds`.
+ * Returns a new or freshly renewed lease for a write with `ttlSeconds`. `isNew` is true only if
+ * this call is known to have created the lease. The caller may then revoke it if the write fails.
  *
  * Granting a new lease for each write would leave the previous lease behind until it expires, so
  * rewriting a key renews its current lease instead. However, the current lease could also belong to
@@ -106,7 +107,7 @@ export async function obtainTtlLease(
     );
     return { id, isNew: true };
   } catch (error) {
-    // An earlier attempt of this call already granted the lease.
+    // The ID is taken, almost certainly by an earlier attempt of this call.
     if (!isEtcdError(error, "LeaseExist")) throw error;
     return { id, isNew: false };
   }

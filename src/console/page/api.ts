@@ -153,6 +153,7 @@ function handleErrorResponse(text: string, token: string | undefined): ApiError 
   }
   const { message = text.trim(), code = UNKNOWN } = status;
   const isAnonymous = token === undefined && message.includes("user name is empty");
+  // Compare the tokens, so that a late response to an old request cannot end a newer session.
   if ((isAnonymous || code === UNAUTHENTICATED) && token === session.peek()?.token) {
     if (loginPrompt.peek() === "none") loginPrompt.value = token ? "expired" : "required";
     session.value = undefined;

@@ -371,6 +371,7 @@ function checkFiles(tls: TlsConfig): void {
 /** @throws ParseError */
 function checkCipherSuites(names: readonly string[]): void {
   try {
+    // Converting the names to OpenSSL's throws for an invalid name. The result is not needed here.
     openSslCiphers(names);
   } catch (error) {
     throw new ParseError((error as Error).message);

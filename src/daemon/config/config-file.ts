@@ -114,8 +114,8 @@ function isUrlList(name: string): boolean {
 type Json = Readonly<Record<string, unknown>>;
 
 /**
- * Applies the file's settings to `values`. Returns the keys that have a value but were ignored
- * because they are unknown.
+ * Applies the file's settings to `values`. Returns the unknown keys, except those whose value is
+ * null, "" or false, because ignoring them is harmless.
  *
  * @throws ParseError, FileUrlError
  */
@@ -129,7 +129,8 @@ export async function applyConfigFile(path: string, values: FlagValues): Promise
   }
   const settings = document as Json;
   const ignored = applyGroup("", settings, values);
-  // An empty group usually means that its options are not indented under it.
+  // An empty group usually means that its options are not indented under it. For the client group,
+  // `checkMisplaced` reports that mistake.
   if (settings["peer-transport-security"] === null) {
     throw new ParseError("invalid peer-transport-security");
   }

@@ -6,6 +6,7 @@ import type { HeaderKind } from "./header-kind.ts";
 
 /** The size that HPACK adds to each entry of a table (RFC 7541, 4.1). */
 export const ENTRY_OVERHEAD_BYTES = 32;
+/** The initial value of `HeaderField.parsed`. It is not -1, because -1 can be a parsed value. */
 export const NOT_PARSED = -2;
 
 export class HeaderField {

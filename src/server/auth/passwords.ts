@@ -166,6 +166,7 @@ export class Passwords {
 
   #runNextJob(): void {
     if (this.#isBusy) return;
+    // Newest first, because under overload the oldest requests have probably timed out.
     const job = this.#queue.popNewest();
     if (job === undefined) return;
     this.#isBusy = true;

@@ -18,10 +18,10 @@
 // finishedCompactRev differ, so the job runs again, which is safe because it is idempotent. This
 // module has no clock: the server calls `step` and paces the record scan.
 //
-// Auto-maintenance compacts on its own, which could break scripts that compact to a revision and
-// abort on an error. A client's request therefore succeeds if no client has requested that revision
-// or a later one before, even if auto-maintenance has already compacted past it. While
-// auto-maintenance is ahead of the clients, the meta bucket stores the highest revision that
+// A script may compact to a revision and abort on an error. Such a script must not break just
+// because auto-maintenance has already compacted past that revision. A client's request therefore
+// fails with ErrCompacted only if a client has already requested that revision or a later one.
+// While auto-maintenance is ahead of the clients, the meta bucket stores the highest revision that
 // clients have requested.
 
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
@@ -38,6 +38,7 @@ const INDEX_STEP_KEYS = 512;
 const MAX_RECORDS_PER_STEP = 200;
 /** The ratio of the records that one step may delete to the records that it may scan. */
 const DELETES_PER_SCANNED_RECORD = 4;
+/** Receives the slots (IDs in the key index) of the keys that one step compacts. */
 const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
 
 /**
@@ -114,7 +115,8 @@ export class CompactionJob {
  * The result of `Compaction.step`:
  *
  * - idle: nothing is scheduled.
- * - blocked: a revision is pinned, a transaction is paused, or `mayDelete` is false. Retry later.
+ * - blocked: a revision is pinned, a write transaction is partially applied (`Mvcc.isPaused`), or
+ *   `mayDelete` is false. Retry later.
  * - index: continue immediately.
  * - records: continue after sleeping for `batchFraction` of the interval between batches.
  * - finished: a job has completed.
@@ -290,6 +292,7 @@ export class Compaction {
   #deleteRecords({ pendingDeletes }: CompactionJob): void {
     const { records } = this.#mvcc;
     const before = this.deletedTotal;
+    // A large record counts as several records against this budget (`recordCost`).
     let remaining = DELETES_PER_SCANNED_RECORD * this.#maxStepRecords;
     for (
       ;

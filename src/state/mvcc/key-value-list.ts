@@ -17,6 +17,7 @@ export class KeyValueList implements KeyValueColumns {
   count = 0;
   /** Already encoded KeyValues that precede the entries. Null until the list first gets large. */
   encoded: KeyValueChunks | null = null;
+  /** True while `flushIfLarge` has moved only some of the entries into `encoded`. */
   #isEncoding = false;
 
   /**

@@ -42,6 +42,7 @@ const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 export const bigScratch: BigUint64Array = new BigUint64Array(1);
 const bigSignedScratch = new BigInt64Array(bigScratch.buffer);
 export const wordScratch: Uint32Array = new Uint32Array(bigScratch.buffer);
+/** The indexes of the two words in `wordScratch`, which depend on the CPU's byte order. */
 export const LOW_WORD: number = new Uint8Array(new Uint32Array([1]).buffer)[0] === 1 ? 0 : 1;
 export const HIGH_WORD: number = 1 - LOW_WORD;
 
@@ -262,7 +263,8 @@ export class Reader {
       // Inside groups, Go accepts larger field numbers than elsewhere.
       const field = (this.high >>> 0) * 2 ** 29 + (this.low >>> 3);
       if (field === 0 || field > 0x7fff_ffff) throw malformed();
-      // Wire type 3 starts a group, and wire type 4 ends one.
+      // Wire type 3 starts a group, and wire type 4 ends one. Any other type can be passed to
+      // `skip` in place of a tag, because `skip` then ignores the field number.
       if (type === 3) {
         if (open.push(field) > MAX_GROUP_DEPTH) throw malformed();
       } else if (type !== 4) this.skip(type);
