@@ -120,7 +120,7 @@ export function startingHttpHandler(
   metrics: readonly Metric[],
   currentReason?: () => string | undefined,
 ): HttpHandler {
-  const page = new MetricsPage(clock, metrics, () => false);
+  const page = new MetricsPage(clock, metrics, /* includeNames */ () => false);
   return (request) => {
     const { path } = request;
     const reason = currentReason?.() ?? "the member is still loading its data";
@@ -150,7 +150,7 @@ function metricsEndpoint(
   includeNames: () => boolean,
 ): (request: HttpRequest) => Promise<HttpResponse> {
   const page = new MetricsPage(clock, metrics, includeNames);
-  const redacted = new MetricsPage(clock, metrics, () => false);
+  const redacted = new MetricsPage(clock, metrics, /* includeNames */ () => false);
   return (request) => (request.mayBeDnsRebinding === true ? redacted : page).request();
 }
 

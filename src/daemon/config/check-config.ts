@@ -201,7 +201,7 @@ function checkOtherSettings(config: EtcdConfig, log: Logger): string | undefined
     );
   }
   if (config.compactHashCheckMs <= 0) {
-    const given = formatDuration(config.compactHashCheckMs * 1e6);
+    const given = formatDuration(/* nanoseconds */ config.compactHashCheckMs * 1e6);
     return `--compact-hash-check-time must be >0 (set to ${given})`;
   }
   if (config.name === "default") {

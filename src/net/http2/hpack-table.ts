@@ -163,7 +163,7 @@ export function writeInteger(
  * are latin1.
  */
 export function writeString(target: Uint8Array, at: number, text: string): number {
-  const offset = writeInteger(target, at, 0x7f, 0x00, text.length);
+  const offset = writeInteger(target, at, /* mask */ 0x7f, /* pattern */ 0x00, text.length);
   for (let index = 0; index < text.length; index++) {
     target[offset + index] = text.charCodeAt(index);
   }

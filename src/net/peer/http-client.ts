@@ -94,7 +94,7 @@ export class HttpClient implements DialOptions {
     };
     // If a pooled connection is reset, a GET is retried once. A POST is never retried, because the
     // peer may have processed it, and a proposal would then be applied twice.
-    send(call.method === "GET");
+    send(/* canRetry */ call.method === "GET");
     return cancel;
   }
 
