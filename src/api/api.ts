@@ -44,7 +44,7 @@ function serviceMethods(member: Member): [string, Method][] {
   const { clock, log, options, mvcc, state, backend, status, reads, admission, auth } = member;
   const { propose } = member.proposals;
   const { membership, promotion, reauthorizer, nextLeaseId } = member;
-  const headers = new ResponseHeaders(member.header, status);
+  const headers = new ResponseHeaders(member.headerTemplate, status);
   const context: ServiceContext = { clock, log, options, mvcc, headers };
 
   const { activity } = member.usage;
@@ -52,7 +52,7 @@ function serviceMethods(member: Member): [string, Method][] {
   const kv = new KvService({
     ...context,
     metrics: member.metrics,
-    slowRequests: new SlowRequests(context, member.time, activity),
+    slowRequests: new SlowRequests(context, member.cachedTime, activity),
     reads,
     admission,
     authorizeRead: (call, field, bytes, start, end) => {

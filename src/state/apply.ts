@@ -47,7 +47,7 @@ import { LEASE_COST_BYTES, PUT_OVERHEAD_BYTES, putCostBytes } from "./accounting
 import { LeaseCheckJob } from "./auth/permissions.ts";
 import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/requests.ts";
 import { DeleteLeaseKeysJob } from "./lease/leases.ts";
-import { compareMinor, idText, isVersion } from "./members.ts";
+import { compareMajorMinor, idText, isVersion } from "./members.ts";
 import { KeyValueList } from "./mvcc/key-value-list.ts";
 import { ApplyOutcome } from "./outcome.ts";
 import { RangeResult, range } from "./range/range.ts";
@@ -407,7 +407,7 @@ const leaseRevoke: Handler["handle"] = (state, bytes, start, end, outcome) => {
 const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, end, { term }) => {
   const request = decodeLeaseCheckpointRequest(bytes, start, end);
   const version = members.clusterVersion;
-  const persist = version !== undefined && compareMinor(version, "3.6") >= 0;
+  const persist = version !== undefined && compareMajorMinor(version, "3.6") >= 0;
   for (const { id, remainingTTL } of request.checkpoints) {
     leases.checkpoint(id, remainingTTL, /* isPrivate */ false, persist);
   }

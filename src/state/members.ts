@@ -80,7 +80,7 @@ export class Members {
       this.#removed.add(BigInt(`0x${textDecoder.decode(key)}`));
     });
     const version = this.#records.get(Bucket.cluster, ClusterKey.clusterVersion);
-    if (version !== undefined) this.#useClusterVersion(textDecoder.decode(version));
+    if (version !== undefined) this.#checkAndSetVersion(textDecoder.decode(version));
     const downgrade = this.#records.get(Bucket.cluster, ClusterKey.downgrade);
     if (downgrade !== undefined) this.downgrade = decodeDowngrade(downgrade);
   }
@@ -160,11 +160,12 @@ export class Members {
       this.#remove(nodeId);
       return;
     }
-    const { isPromote, ...added } = decodeChangeContext(change)!;
-    const known = this.#members.get(nodeId);
-    if (isPromote) known!.isLearner = false;
-    else if (change.type === ConfChangeType.ConfChangeUpdateNode) known!.peerUrls = added.peerUrls;
-    this.#save(known ?? added);
+    const { isPromote, ...proposed } = decodeChangeContext(change)!;
+    const existing = this.#members.get(nodeId);
+    if (isPromote) existing!.isLearner = false;
+    else if (change.type === ConfChangeType.ConfChangeUpdateNode)
+      existing!.peerUrls = proposed.peerUrls;
+    this.#save(existing ?? proposed);
   }
 
   /** Sets a member's published name and client URLs. Returns false if the ID was never a member. */
@@ -180,7 +181,7 @@ export class Members {
   /**
    * Returns the differences between this membership and `logged`, which was rebuilt from the log.
    */
-  corrections(logged: Members): MemberCorrection[] {
+  findCorrections(logged: Members): MemberCorrection[] {
     const found: MemberCorrection[] = [];
     for (const { id, name, isLearner, peerUrls, clientUrls } of this.all()) {
       const loggedMember = logged.find(id);
@@ -217,11 +218,11 @@ export class Members {
 
   /** Reports whether a cluster of this version is too new for this member. */
   isVersionTooNew(clusterVersion: string): boolean {
-    return compareMinor(this.#serverVersion, clusterVersion) < 0;
+    return compareMajorMinor(this.#serverVersion, clusterVersion) < 0;
   }
 
   setClusterVersion(version: string): void {
-    this.#useClusterVersion(version);
+    this.#checkAndSetVersion(version);
     this.#records.put(Bucket.cluster, ClusterKey.clusterVersion, encoder.encode(version));
   }
 
@@ -243,7 +244,7 @@ export class Members {
     this.#records.put(Bucket.members, encoder.encode(idText(member.id)), encodeMember(member));
   }
 
-  #useClusterVersion(version: string): void {
+  #checkAndSetVersion(version: string): void {
     if (this.isVersionTooNew(version)) {
       throw new InvariantError(
         "invalid downgrade; server version is lower than determined cluster version " +
@@ -292,7 +293,7 @@ export function encodeConfState(state: ConfState): Uint8Array {
 }
 
 /** Compares two versions by major and minor number only. */
-export function compareMinor(a: string, b: string): number {
+export function compareMajorMinor(a: string, b: string): number {
   const [aMajor = 0, aMinor = 0] = a.split(".").map(Number);
   const [bMajor = 0, bMinor = 0] = b.split(".").map(Number);
   return aMajor - bMajor || aMinor - bMinor;

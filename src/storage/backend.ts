@@ -335,7 +335,7 @@ export class Backend {
     const { freelist, pageSize } = this.#queue.store.db;
     if (freelist.hasPageCount) return;
     // No free pages are counted yet, so `sizeInUseBytes` is too high by the size of the free pages.
-    freelist.setEstimate(Math.max(0, Math.floor((this.sizeInUseBytes - bytes) / pageSize)));
+    freelist.setFreePageEstimate(Math.max(0, Math.floor((this.sizeInUseBytes - bytes) / pageSize)));
   }
 
   /**
@@ -408,7 +408,7 @@ export class Backend {
   verify(): { readonly job: Verification; readonly finish: () => Error | null } {
     const { store, checksums } = this.#queue;
     const view = store.pin();
-    // `records` is the running checksum of all records. Until `isKnown`, it reflects only changes.
+    // `records` is the checksum of all records. It has an arbitrary offset if `isKnown` is false.
     const { records, isKnown } = checksums;
     const job = new Verification(store.prefetcher, view);
     const finish = (): Error | null => {
@@ -418,7 +418,7 @@ export class Backend {
       // file has been replaced since the verification began.
       if (result instanceof Error && store === this.#queue.store) this.#reportCorruption(result);
       if (result instanceof Error) return result;
-      if (result !== undefined && !isKnown) checksums.calibrate(records, result.records);
+      if (result !== undefined && !isKnown) checksums.setSumIfUnknown(records, result.records);
       return null;
     };
     return { job, finish };
@@ -432,7 +432,7 @@ export class Backend {
    */
   verifyRecordsChecksum(computed: number): void {
     const { checksums } = this.#queue;
-    checksums.calibrate(checksums.records, computed);
+    checksums.setSumIfUnknown(checksums.records, computed);
     expectChecksum("records", checksums.records, computed);
   }
 
@@ -487,7 +487,7 @@ export class Backend {
     );
     assert(isUnchanged && batches.length === 1, "defragmentation of a database that has changes");
     const options = { ...this.#options, metrics: this.metrics, store };
-    this.#queue.useCopy(yield* defragmentOffline(options));
+    this.#queue.switchToCopy(yield* defragmentOffline(options));
   }
 
   /**

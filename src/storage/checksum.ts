@@ -162,7 +162,7 @@ export function checksumText(checksum: number): string {
  * The sums of an open database, kept up to date from commit to commit. If another program wrote the
  * file last, the `records` sum is unknown and commits store no sums. Changes to that sum are still
  * tracked, relative to an arbitrary starting value, so that the current sum can be derived once a
- * full scan has computed the true sum of an earlier state (see `calibrate`).
+ * full scan has computed the true sum of an earlier state (see `setSumIfUnknown`).
  */
 export class RunningChecksums {
   /** False while `records` is relative to an arbitrary starting value. */
@@ -201,7 +201,7 @@ export class RunningChecksums {
    * Makes the `records` sum known, given the true sum of an earlier state. `computed` is that true
    * sum, from a full scan. `relative` is the value that `records` had in the same state.
    */
-  calibrate(relative: number, computed: number): void {
+  setSumIfUnknown(relative: number, computed: number): void {
     if (this.isKnown) return;
     this.records = (this.records + computed - relative) | 0;
     this.isKnown = true;

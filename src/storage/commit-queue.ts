@@ -227,7 +227,7 @@ export class CommitQueue {
   }
 
   /** Switches to a defragmented copy of the file. Only valid before any change has been made. */
-  useCopy(store: Store): void {
+  switchToCopy(store: Store): void {
     this.#store = store;
   }
 

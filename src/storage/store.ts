@@ -277,7 +277,7 @@ function prepareBackgroundScan(
   const hint = readCommitHint(db);
   if (hasStoredFreelist || db.sizeBytes < backgroundScanMinBytes || hint === undefined)
     return false;
-  db.freelist.setEstimate(hint.freePageCount);
+  db.freelist.setFreePageEstimate(hint.freePageCount);
   return true;
 }
 

@@ -124,7 +124,7 @@ export function startingHttpHandler(
   return (request) => {
     const { path } = request;
     const reason = currentReason?.() ?? "the member is still loading its data";
-    if (path === "/metrics") return page.request();
+    if (path === "/metrics") return page.scrape();
     if (path === "/health") {
       return plainText(503, `${JSON.stringify({ health: "false", reason })}\n`);
     }
@@ -151,7 +151,7 @@ function metricsEndpoint(
 ): (request: HttpRequest) => Promise<HttpResponse> {
   const page = new MetricsPage(clock, metrics, includeNames);
   const redacted = new MetricsPage(clock, metrics, /* includeNames */ () => false);
-  return (request) => (request.mayBeDnsRebinding === true ? redacted : page).request();
+  return (request) => (request.mayBeDnsRebinding === true ? redacted : page).scrape();
 }
 
 /** The number of metrics rendered in one step of the rendering job (about 0.5 ms). */
@@ -180,7 +180,7 @@ class MetricsPage {
     this.#includeNames = includeNames;
   }
 
-  request(): Promise<HttpResponse> {
+  scrape(): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
       this.#waiting.push({ resolve, reject });
       this.#render();
@@ -194,18 +194,18 @@ class MetricsPage {
     const chunks = renderMetrics(this.#metrics, this.#includeNames());
     const headers = [["Content-Type", METRICS_CONTENT_TYPE]] as const;
     let text = "";
-    let page: HttpResponse | undefined;
+    let response: HttpResponse | undefined;
     const render = (): boolean => {
-      for (let remaining = METRICS_PER_STEP; remaining > 0 && page === undefined; remaining--) {
+      for (let remaining = METRICS_PER_STEP; remaining > 0 && response === undefined; remaining--) {
         const { value, done } = chunks.next();
-        if (done === true) page = { status: 200, headers, body: Buffer.from(text) };
+        if (done === true) response = { status: 200, headers, body: Buffer.from(text) };
         else text += value;
       }
-      return page !== undefined;
+      return response !== undefined;
     };
     // Sending a response copies the body, so each step of the job sends only one response.
     const send = (): boolean => {
-      scrapers.shift()?.resolve(page!);
+      scrapers.shift()?.resolve(response!);
       return scrapers.length === 0;
     };
     const { step } = Job.fromPhases([render, send]);

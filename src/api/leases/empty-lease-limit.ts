@@ -63,7 +63,7 @@ export class EmptyLeaseLimit {
     let grants = this.#grants.get(userOrHost) ?? [];
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) {
       grants = grants.filter(
-        (grant) => grant.isPending || leases.find(grant.id)?.keySlots.size === 0,
+        (earlier) => earlier.isPending || leases.find(earlier.id)?.keySlots.size === 0,
       );
     }
     this.#grants.set(userOrHost, grants);

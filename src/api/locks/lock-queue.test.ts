@@ -44,7 +44,7 @@ test("a long queue is searched in slices, even if the holder leaves during the s
   assert.deepEqual(Buffer.from(decodeLeaderResponse(call.response!).kv!.key), keyOf(oldest));
   const later = new FakeUnary();
   let found: string | undefined;
-  const headers = new ResponseHeaders(server.member.header, server.member.status);
+  const headers = new ResponseHeaders(server.member.headerTemplate, server.member.status);
   searchQueue({ ...server.member, headers }, later, { prefix: "queue/" }, (first) => {
     found = first?.key;
   });

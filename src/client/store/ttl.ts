@@ -90,10 +90,10 @@ export async function obtainTtlLease(
   const callInScope = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
     scope.call("lease for", name, "read", deadline.requestOptions(), run);
   try {
-    const current = await callInScope((options) => currentLease(scope.kv, write, options));
-    if (current >> 32n === tag) {
-      await callInScope((options) => service.leaseKeepAliveOnce(current, options));
-      return { id: current, isNew: false };
+    const currentId = await callInScope((options) => currentLease(scope.kv, write, options));
+    if (currentId >> 32n === tag) {
+      await callInScope((options) => service.leaseKeepAliveOnce(currentId, options));
+      return { id: currentId, isNew: false };
     }
   } catch (error) {
     // The lease has just expired, or the user has write permission but not read permission.

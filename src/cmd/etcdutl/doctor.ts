@@ -602,7 +602,7 @@ function checkMembers(
       appliedIndex: index === undefined ? 0 : readUint64(index),
     });
     if (walMembers === undefined) return;
-    const corrections = members.corrections(walMembers);
+    const corrections = members.findCorrections(walMembers);
     for (const { id, description: what } of corrections) {
       const text = `member ${idText(id)} is out of date in the database: according to the WAL, it ${what}`;
       report.error(database, text, MEMBERSHIP_ADVICE);

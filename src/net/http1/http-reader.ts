@@ -179,12 +179,12 @@ export class HttpReader {
     if (this.#state === "data" || this.#state === "until-eof") return this.#readData();
     if (this.#state === "data-end") return this.#readDataEnd();
     const isHead = this.#state === "head";
-    const before = this.#input.at;
+    const lineStart = this.#input.at;
     const line = this.#readLine(isHead ? MAX_HEAD_BYTES - this.#headBytes : MAX_LINE_BYTES);
     if (line === null) return false;
     if (!isHead) this.#onChunkLine(line);
     else {
-      this.#headBytes += this.#input.at - before;
+      this.#headBytes += this.#input.at - lineStart;
       this.#onHeadLine(line);
     }
     return true;
@@ -195,7 +195,7 @@ export class HttpReader {
     const { bytes, at, end } = this.#input;
     const found = bytes.subarray(at + this.#searchedBytes, end).indexOf(LF);
     const length = found < 0 ? end - at : this.#searchedBytes + found;
-    if (length >= maxBytes) throw this.#tooLong();
+    if (length >= maxBytes) throw this.#tooLongError();
     this.#searchedBytes = found < 0 ? length : 0;
     if (found < 0) return null;
     this.#input.consumeTo(at + length + 1);
@@ -222,11 +222,11 @@ export class HttpReader {
     const value = trimWhitespace(line.slice(colon + 1));
     if (!NAME.test(name)) throw new HttpParseError(400, "invalid header name");
     if (!VALUE.test(value)) throw new HttpParseError(400, "invalid header value");
-    if (++this.#headerCount > MAX_HEADERS) throw this.#tooLong();
+    if (++this.#headerCount > MAX_HEADERS) throw this.#tooLongError();
     const key = name.toLowerCase();
     this.#nameBytes += key.length;
-    const before = this.#headers[key];
-    this.#headers[key] = before === undefined ? value : `${before}, ${value}`;
+    const earlierValues = this.#headers[key];
+    this.#headers[key] = earlierValues === undefined ? value : `${earlierValues}, ${value}`;
   }
 
   #beginBody(): void {
@@ -255,13 +255,13 @@ export class HttpReader {
   #readData(): boolean {
     const { bytes, at, end } = this.#input;
     const isUntilEof = this.#state === "until-eof";
-    const next = isUntilEof ? end : Math.min(end, at + this.#remainingBytes);
-    if (next === at) return false;
-    this.#input.consumeTo(next);
-    if (!isUntilEof) this.#remainingBytes -= next - at;
+    const dataEnd = isUntilEof ? end : Math.min(end, at + this.#remainingBytes);
+    if (dataEnd === at) return false;
+    this.#input.consumeTo(dataEnd);
+    if (!isUntilEof) this.#remainingBytes -= dataEnd - at;
     const isEnd = !isUntilEof && this.#remainingBytes === 0;
     if (isEnd && this.#isChunked) this.#state = "data-end";
-    this.#hooks.onBody(at === 0 && next === bytes.length ? bytes : bytes.subarray(at, next));
+    this.#hooks.onBody(at === 0 && dataEnd === bytes.length ? bytes : bytes.subarray(at, dataEnd));
     if (isEnd && !this.#isChunked) this.#end();
     return true;
   }
@@ -293,7 +293,7 @@ export class HttpReader {
     this.#hooks.onEnd();
   }
 
-  #tooLong(): HttpParseError {
+  #tooLongError(): HttpParseError {
     if (this.#state !== "head") return malformedChunk();
     return new HttpParseError(431, "Request Header Fields Too Large");
   }

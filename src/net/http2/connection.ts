@@ -158,7 +158,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     if (failure !== undefined) this.#fail(failure);
     const isResponseDue = this.#streams.pendingResponseCount > 0;
     // A TLS socket emits one "data" event per record, so more input from the same read may follow.
-    this.#sender.flushAfterInput(isResponseDue, /* isPartial */ this.isSecure);
+    this.#sender.flushAfterInput(isResponseDue, /* moreMayFollow */ this.isSecure);
     if (this.#output.isBacklogged) this.#socket.pause();
   }
 

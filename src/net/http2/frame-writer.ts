@@ -260,7 +260,7 @@ class PingAcks implements HeldAcks {
    * `sentFrameCount` is the number of HEADERS and DATA frames sent so far. `hasBlockedData` is true
    * if data is blocked by flow control.
    */
-  onPing(
+  acknowledge(
     payload: Uint8Array,
     sentFrameCount: number,
     hasBlockedData: boolean,

@@ -220,7 +220,12 @@ export class Http2Sender {
   }
 
   sendPingAck(payload: Uint8Array, nowMs: number): void {
-    this.#frames.acks.onPing(payload, this.#frames.sentFrameCount, this.#hasBlockedData(), nowMs);
+    this.#frames.acks.acknowledge(
+      payload,
+      this.#frames.sentFrameCount,
+      this.#hasBlockedData(),
+      nowMs,
+    );
   }
 
   /** Sends a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
@@ -274,13 +279,13 @@ export class Http2Sender {
    * are not held back while flow control is blocking data, because the client needs them to grow
    * its windows.
    *
-   * Otherwise, if more input from the same socket read may follow (`isPartial`), the output is
+   * Otherwise, if more input from the same socket read may follow (`moreMayFollow`), the output is
    * treated like a complete response: `Outbox` decides when to flush it.
    */
-  flushAfterInput(isResponseDue: boolean, isPartial: boolean): void {
+  flushAfterInput(isResponseDue: boolean, moreMayFollow: boolean): void {
     const { acks, output } = this.#frames;
     if (isResponseDue && !this.#hasBlockedData() && acks.hasOnlyAcks) acks.waitForResponse();
-    else if (!isPartial) this.flush();
+    else if (!moreMayFollow) this.flush();
     else if (output.length > 0) this.#frames.onResponseComplete();
   }
 

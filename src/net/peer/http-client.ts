@@ -48,8 +48,8 @@ type ResponseCallback = (response: PeerResponse | Error) => void;
 export class HttpClient implements DialOptions {
   readonly tls: PeerTls | undefined;
   readonly localAddress: string | undefined;
-  #plain: Agent | null = null;
-  #secure: { readonly agent: Agent; readonly context: SecureContext | undefined } | null = null;
+  #plainPool: Agent | null = null;
+  #securePool: { readonly agent: Agent; readonly context: SecureContext | undefined } | null = null;
 
   constructor({ tls, localAddress }: DialOptions) {
     this.tls = tls;
@@ -125,13 +125,13 @@ export class HttpClient implements DialOptions {
   }
 
   close(): void {
-    this.#plain?.destroy();
-    this.#secure?.agent.destroy();
+    this.#plainPool?.destroy();
+    this.#securePool?.agent.destroy();
   }
 
   #plainAgent(): Agent {
-    this.#plain ??= new (nodeHttp().Agent)(AGENT_OPTIONS);
-    return this.#plain;
+    this.#plainPool ??= new (nodeHttp().Agent)(AGENT_OPTIONS);
+    return this.#plainPool;
   }
 
   /**
@@ -139,10 +139,10 @@ export class HttpClient implements DialOptions {
    * are not reused, but requests in flight on them still finish.
    */
   #secureAgent(context: SecureContext | undefined): Agent {
-    if (this.#secure === null || this.#secure.context !== context) {
-      this.#secure = { agent: new (nodeHttps().Agent)(AGENT_OPTIONS), context };
+    if (this.#securePool === null || this.#securePool.context !== context) {
+      this.#securePool = { agent: new (nodeHttps().Agent)(AGENT_OPTIONS), context };
     }
-    return this.#secure.agent;
+    return this.#securePool.agent;
   }
 }
 

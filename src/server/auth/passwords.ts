@@ -101,9 +101,9 @@ export class Passwords {
       for (const caller of callers) caller(error);
     };
     this.#enqueue(host, {
-      run: (next) => {
+      run: (startNextJob) => {
         this.#deps.hasher.matches(password, hash, (result) => {
-          next();
+          startNextJob();
           const isMatch = result === true && user !== undefined;
           if (isMatch) this.#cache(username, key);
           finish(isMatch ? null : Errors.AuthFailed);
@@ -120,9 +120,9 @@ export class Passwords {
       return;
     }
     this.#enqueue(host, {
-      run: (next) => {
+      run: (startNextJob) => {
         this.#deps.hasher.hash(password, this.#deps.cost, (hash) => {
-          next();
+          startNextJob();
           if (hash instanceof Error) done(new RpcError(Code.Unknown, hash.message));
           else done(Buffer.from(hash).toString("base64"));
         });

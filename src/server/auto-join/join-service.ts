@@ -14,7 +14,7 @@ import type { Logger } from "../../base/log.ts";
 import { every } from "../../io/every.ts";
 import type { Clock, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { compareMinor, idText, type MemberRecord, type Members } from "../../state/members.ts";
+import { compareMajorMinor, idText, type MemberRecord, type Members } from "../../state/members.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Membership } from "../cluster/membership.ts";
 import { type MemberOptions, MIN_CLUSTER_VERSION } from "../options.ts";
@@ -161,7 +161,7 @@ export class JoinService {
       return new JoinRejection(STATUS_REMOVED, "the member ID has been removed from the cluster");
     const clusterVersion = members.clusterVersion ?? MIN_CLUSTER_VERSION;
     // The negation also rejects a malformed version, for which the comparison returns NaN.
-    if (!(compareMinor(version, clusterVersion) >= 0)) {
+    if (!(compareMajorMinor(version, clusterVersion) >= 0)) {
       return new Error(`version ${version} is older than the cluster version ${clusterVersion}`);
     }
     // A member has no name until it has started for the first time.

@@ -8,7 +8,7 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
-import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
+import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import {
   clusterVersionOf,
   fetchVersions,
@@ -208,12 +208,12 @@ async function isCompatible(
       log.warn("failed to parse cluster version of remote member", fields);
       continue;
     }
-    if (compareMinor(version, lowest) < 0) {
+    if (compareMajorMinor(version, lowest) < 0) {
       const text = "cluster version of remote member is not compatible; too low";
       log.warn(text, { ...fields, "minimum-cluster-version-supported": lowest });
       return false;
     }
-    if (compareMinor(version, highest) > 0) {
+    if (compareMajorMinor(version, highest) > 0) {
       const text = "cluster version of remote member is not compatible; too high";
       log.warn(text, { ...fields, "maximum-cluster-version-supported": highest });
       return false;

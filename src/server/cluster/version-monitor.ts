@@ -11,7 +11,7 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
-import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
+import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import {
   encodeClusterVersionSetRequest,
@@ -72,7 +72,7 @@ export class VersionMonitor {
   syncStorageVersion(): void {
     const { state, log } = this.#deps;
     const { clusterVersion, downgrade } = state.members;
-    if (clusterVersion === undefined || compareMinor(clusterVersion, "3.6") < 0) return;
+    if (clusterVersion === undefined || compareMajorMinor(clusterVersion, "3.6") < 0) return;
     const current = state.storageVersion;
     if (current === clusterVersion) return;
     log.info("cluster version differs from storage version.", {
@@ -126,11 +126,11 @@ export class VersionMonitor {
         log.warn("failed to parse server version of remote member", fields);
         return undefined;
       }
-      if (compareMinor(ETCD_VERSION, version) < 0) {
+      if (compareMajorMinor(ETCD_VERSION, version) < 0) {
         const local = { "local-member-version": ETCD_VERSION };
         log.warn("leader found higher-versioned member", { ...local, ...fields });
       }
-      if (lowest === undefined || compareMinor(version, lowest) < 0) lowest = version;
+      if (lowest === undefined || compareMajorMinor(version, lowest) < 0) lowest = version;
     }
     return lowest;
   }
@@ -140,9 +140,10 @@ export class VersionMonitor {
     const { clusterVersion, downgrade } = this.#deps.state.members;
     if (clusterVersion === undefined) return lowest ?? MIN_CLUSTER_VERSION;
     if (lowest === undefined) return undefined;
-    if (!downgrade.enabled) return compareMinor(clusterVersion, lowest) < 0 ? lowest : undefined;
+    if (!downgrade.enabled)
+      return compareMajorMinor(clusterVersion, lowest) < 0 ? lowest : undefined;
     const target = downgrade.targetVersion;
-    if (compareMinor(target, clusterVersion) === 0) return undefined;
+    if (compareMajorMinor(target, clusterVersion) === 0) return undefined;
     for (const [name, version] of [
       ["cluster-version", clusterVersion],
       ["minimal-server-version", lowest],
@@ -201,7 +202,7 @@ export class VersionMonitor {
     for (const { id, versions } of all) {
       const version = clusterVersionOf(versions?.etcdserver ?? "");
       if (version === undefined) return false;
-      if (compareMinor(version, target) === 0) continue;
+      if (compareMajorMinor(version, target) === 0) continue;
       this.#deps.log.warn("remotes server has mismatching etcd version", {
         "remote-member-id": idText(id),
         "current-server-version": version,

@@ -20,7 +20,7 @@
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
 import { quorumOf } from "../../raft/quorum.ts";
-import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
+import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { jsonResponse, requestAll, requestPeer } from "../peer-http.ts";
@@ -329,7 +329,7 @@ export class ConsistencyCheck {
   #compareHashes(quarantined: readonly bigint[], done: () => void): void {
     const { clock, corruption, state } = this.#deps;
     // etcd before 3.6 can compute different hashes after a compaction.
-    const isComparable = compareMinor(state.members.clusterVersion ?? "3.0.0", "3.6") >= 0;
+    const isComparable = compareMajorMinor(state.members.clusterVersion ?? "3.0.0", "3.6") >= 0;
     const isDue =
       clock.monotonicMs() >= this.#hashesDueAtMs ||
       this.#hashKvDetector.needsConfirmation ||

@@ -371,7 +371,7 @@ export class HistoryWindow {
    * Returns the revision that was current when the window began. All responses sent since then
    * carry newer revisions. Returns undefined if this process has not run for that long.
    */
-  revision(nowMs: number): number | undefined {
+  startRevision(nowMs: number): number | undefined {
     const last = this.#samples.at(-1);
     const floodStart = this.#floodStart;
     if (last === undefined || floodStart === undefined) return undefined;

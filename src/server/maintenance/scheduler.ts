@@ -132,11 +132,11 @@ export class MaintenanceScheduler {
   /** Handles a peer's query for the history that this member's clients still need. */
   handleRetentionRequest(): PeerResponse {
     const nowMs = this.#deps.clock.monotonicMs();
-    const watched = this.#deps.watch.oldestUnsentRevision();
-    const windowRevision = this.#historyWindow.revision(nowMs) ?? Number.POSITIVE_INFINITY;
+    const watchedRevision = this.#deps.watch.oldestUnsentRevision();
+    const windowRevision = this.#historyWindow.startRevision(nowMs) ?? Number.POSITIVE_INFINITY;
     return retentionResponse({
-      revision: Math.min(watched, windowRevision, this.#oldestReadRevision(nowMs)),
-      watched,
+      revision: Math.min(watchedRevision, windowRevision, this.#oldestReadRevision(nowMs)),
+      watched: watchedRevision,
     });
   }
 
@@ -174,7 +174,7 @@ export class MaintenanceScheduler {
       maxHistoryRecords: this.#deps.memory.maxHistoryRecords,
       currentRevision: mvcc.currentRevision,
       compactRevision: mvcc.compactRevision,
-      windowRevision: this.#historyWindow.revision(sizes.atMs) ?? 0,
+      windowRevision: this.#historyWindow.startRevision(sizes.atMs) ?? 0,
       watchedRevision: watch.oldestUnsentRevision(),
       oldestReadRevision: this.#oldestReadRevision(sizes.atMs),
       largestPrefixes: () => largestPrefixesText(mvcc.spaceUsage),

@@ -56,11 +56,11 @@ export interface Member {
   readonly options: MemberOptions;
   readonly clock: Clock;
   /** The latest reading of `clock`, for hot paths. */
-  readonly time: CachedTime;
+  readonly cachedTime: CachedTime;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly walMetrics: WalMetrics;
-  readonly header: HeaderTemplate;
+  readonly headerTemplate: HeaderTemplate;
   readonly status: MemberStatus;
 
   readonly state: State;

@@ -55,7 +55,7 @@ export function correctMembersFromWal({
 }): void {
   const logged = membersFromWal({ ...deps, snapDirectory: dataDir.snapDirectory });
   if (logged === undefined) return;
-  const corrections = state.members.corrections(logged);
+  const corrections = state.members.findCorrections(logged);
   state.members.correct(corrections);
   for (const { id, description } of corrections) {
     const fields = { "member-id": idText(id), "according-to-the-log": description };

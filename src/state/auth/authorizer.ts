@@ -84,9 +84,9 @@ export class Authorizer {
     const { keyStart, keyEnd, lease, prevKv } = put;
     // A put has no `range_end`, so the offsets of that field are passed as 0, 0.
     return (
-      this.#permissions.checkBytes(user, "write", bytes, keyStart, keyEnd, 0, 0) ??
+      this.#permissions.checkKeyBytes(user, "write", bytes, keyStart, keyEnd, 0, 0) ??
       this.checkAttach(user, lease) ??
-      (prevKv ? this.#permissions.checkBytes(user, "read", bytes, keyStart, keyEnd, 0, 0) : null)
+      (prevKv ? this.#permissions.checkKeyBytes(user, "read", bytes, keyStart, keyEnd, 0, 0) : null)
     );
   }
 
@@ -146,7 +146,7 @@ export class Authorizer {
   #checkSpan(user: AuthInfo, access: Access, bytes: Uint8Array, span: KeySpan): RpcError | null {
     const { keyStart, keyEnd, rangeEndStart, rangeEndEnd } = span;
     const permissions = this.#permissions;
-    return permissions.checkBytes(
+    return permissions.checkKeyBytes(
       user,
       access,
       bytes,

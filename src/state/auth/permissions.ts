@@ -59,7 +59,7 @@ export class PermissionChecker {
   }
 
   /** Like `checkKeys`, for the key `bytes[from … to)` and range end `bytes[endFrom … endTo)`. */
-  checkBytes(
+  checkKeyBytes(
     user: AuthInfo,
     access: Access,
     bytes: Uint8Array,

@@ -164,7 +164,7 @@ export class Compaction {
   schedule(revision: number, by: "client" | "auto-maintenance"): RpcError | null {
     const { compactRevision, currentRevision } = this.#mvcc;
     if (revision > currentRevision) return Errors.FutureRev;
-    const requested = this.#requestedRevision;
+    const requested = this.#clientRevision;
     const isNewClientRequest = by === "client" && revision > requested;
     if (revision <= compactRevision && !isNewClientRequest) return Errors.Compacted;
     if (revision > compactRevision) {
@@ -172,7 +172,7 @@ export class Compaction {
         new CompactionJob({ revision, main: 0, sub: 0 }, compactRevision, /* storesHash */ true),
       );
     }
-    this.#setRequested(isNewClientRequest ? revision : Math.max(0, requested));
+    this.#setClientRevision(isNewClientRequest ? revision : Math.max(0, requested));
     return null;
   }
 
@@ -225,13 +225,13 @@ export class Compaction {
   }
 
   /** The highest compact revision that a client has requested, or -1. */
-  get #requestedRevision(): number {
+  get #clientRevision(): number {
     const { records, compactRevision } = this.#mvcc;
     const requested = records.get(Bucket.meta, MetaKey.clientCompactRev);
     return requested === undefined ? compactRevision : readRevision(requested).main;
   }
 
-  #setRequested(revision: number): void {
+  #setClientRevision(revision: number): void {
     const { records, compactRevision } = this.#mvcc;
     const key = MetaKey.clientCompactRev;
     if (revision < compactRevision) records.put(Bucket.meta, key, revisionBytes(revision, 0));
@@ -355,9 +355,9 @@ class RevisionQueue {
       this.#chunks.shift();
       this.#readOffset = 0;
     }
-    const delta = this.#read();
-    this.main += Math.floor(delta / 2);
-    this.tombstone = delta % 2 === 1;
+    const deltaAndFlag = this.#read();
+    this.main += Math.floor(deltaAndFlag / 2);
+    this.tombstone = deltaAndFlag % 2 === 1;
     this.sub = this.#read();
     this.sizeBytes = this.#read();
     this.#count--;

@@ -32,8 +32,8 @@ const LONG_KEY_MARKER = 0xffff;
 const SHARED_BITS = 8;
 const MAX_SHARED_BYTES = (1 << SHARED_BITS) - 1;
 
-/** Scratch buffer for the key that `#join` reassembles. */
-const joined = new Uint8Array(MAX_INLINE_KEY_BYTES);
+/** Scratch buffer for the key that `#copyToScratch` reassembles. */
+const keyScratch = new Uint8Array(MAX_INLINE_KEY_BYTES);
 
 /** One block as stored in an index checkpoint. The keys in `long` are not in the arrays. */
 export interface KeyArenaBlock {
@@ -61,14 +61,14 @@ interface Block {
 
 export class KeyArena {
   readonly #blocks: Block[] = [];
-  readonly #long = new Map<number, string>();
+  readonly #longKeys = new Map<number, string>();
   /** The total length of the keys that are stored as strings, which `memoryBytes` excludes. */
   longKeyBytes = 0;
 
   /** Returns the key as a latin1 string. */
   keyOf(slot: number): string {
-    const length = this.#join(slot);
-    return length === LONG_KEY_MARKER ? this.#long.get(slot)! : latin1(joined, 0, length);
+    const length = this.#copyToScratch(slot);
+    return length === LONG_KEY_MARKER ? this.#longKeys.get(slot)! : latin1(keyScratch, 0, length);
   }
 
   /** Reports whether the key of the slot is `bytes[start, end)`. */
@@ -76,7 +76,7 @@ export class KeyArena {
     const { bytes: blockBytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
-    if (length === LONG_KEY_MARKER) return this.#long.get(slot) === latin1(bytes, start, end);
+    if (length === LONG_KEY_MARKER) return this.#longKeys.get(slot) === latin1(bytes, start, end);
     const shared = starts[at]! & MAX_SHARED_BYTES;
     if (shared + length !== end - start) return false;
     for (let i = 0; i < shared; i++) if (blockBytes[1 + i] !== bytes[start + i]) return false;
@@ -91,7 +91,7 @@ export class KeyArena {
     const { bytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
-    if (length === LONG_KEY_MARKER) return this.#long.get(slot)!.codePointAt(index) ?? -1;
+    if (length === LONG_KEY_MARKER) return this.#longKeys.get(slot)!.codePointAt(index) ?? -1;
     const inSuffix = index - (starts[at]! & MAX_SHARED_BYTES);
     if (inSuffix < 0) return bytes[1 + index]!;
     return inSuffix < length ? bytes[(starts[at]! >>> SHARED_BITS) + inSuffix]! : -1;
@@ -99,21 +99,21 @@ export class KeyArena {
 
   /** Hashes the slot's key with `table`'s hash function. */
   hashAt(slot: number, table: Hasher): number {
-    const length = this.#join(slot);
+    const length = this.#copyToScratch(slot);
     return length === LONG_KEY_MARKER
-      ? table.hashText(this.#long.get(slot)!)
-      : table.hash(joined, 0, length);
+      ? table.hashText(this.#longKeys.get(slot)!)
+      : table.hash(keyScratch, 0, length);
   }
 
-  /** Copies the key to `joined` and returns its length, or returns LONG_KEY_MARKER. */
-  #join(slot: number): number {
+  /** Copies the key to `keyScratch` and returns its length, or returns LONG_KEY_MARKER. */
+  #copyToScratch(slot: number): number {
     const { bytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
     if (length === LONG_KEY_MARKER) return LONG_KEY_MARKER;
-    const shared = copyRange(joined, 0, bytes, 1, 1 + (starts[at]! & MAX_SHARED_BYTES));
+    const shared = copyRange(keyScratch, 0, bytes, 1, 1 + (starts[at]! & MAX_SHARED_BYTES));
     const suffixStart = starts[at]! >>> SHARED_BITS;
-    return copyRange(joined, shared, bytes, suffixStart, suffixStart + length);
+    return copyRange(keyScratch, shared, bytes, suffixStart, suffixStart + length);
   }
 
   /** Stores the key for a new or cleared slot. New slots must be added in ascending order. */
@@ -152,11 +152,11 @@ export class KeyArena {
 
   /** Copies the key in `fromSlot` of the arena `from` to `slot` of this arena. */
   copy(slot: number, from: KeyArena, fromSlot: number): void {
-    const length = from.#join(fromSlot);
+    const length = from.#copyToScratch(fromSlot);
     if (length === LONG_KEY_MARKER) {
-      const longKey = latin1Bytes(from.#long.get(fromSlot)!);
+      const longKey = latin1Bytes(from.#longKeys.get(fromSlot)!);
       this.set(slot, longKey, 0, longKey.length);
-    } else this.set(slot, joined, 0, length);
+    } else this.set(slot, keyScratch, 0, length);
   }
 
   /** Returns views of the block that starts at `slot`, limited to `count` slots. */
@@ -164,7 +164,7 @@ export class KeyArena {
     const { bytes, usedBytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const long: [number, string][] = [];
     for (let i = 0; i < count; i++) {
-      if (lengths[i] === LONG_KEY_MARKER) long.push([slot + i, this.#long.get(slot + i)!]);
+      if (lengths[i] === LONG_KEY_MARKER) long.push([slot + i, this.#longKeys.get(slot + i)!]);
     }
     return {
       bytes: bytes.subarray(0, usedBytes),
@@ -193,7 +193,7 @@ export class KeyArena {
   }
 
   #setLong(slot: number, text: string): void {
-    this.#long.set(slot, text);
+    this.#longKeys.set(slot, text);
     this.longKeyBytes += text.length;
   }
 
@@ -201,8 +201,8 @@ export class KeyArena {
     const block = this.#blocks[slot >>> BLOCK_BITS]!;
     const at = slot & BLOCK_MASK;
     if (block.lengths[at] === LONG_KEY_MARKER) {
-      this.longKeyBytes -= this.#long.get(slot)!.length;
-      this.#long.delete(slot);
+      this.longKeyBytes -= this.#longKeys.get(slot)!.length;
+      this.#longKeys.delete(slot);
     } else block.deadBytes += block.lengths[at]!;
     block.lengths[at] = block.starts[at] = 0;
   }

@@ -18,7 +18,7 @@ export class KeyValueList implements KeyValueColumns {
   /** Already encoded KeyValues that precede the entries. Null until the list first gets large. */
   encoded: KeyValueChunks | null = null;
   /** True while `flushIfLarge` has moved only some of the entries into `encoded`. */
-  #isEncoding = false;
+  #isFlushing = false;
 
   /**
    * If the list is large, moves its entries into `encoded`, using field tag `tag`. The list
@@ -27,11 +27,11 @@ export class KeyValueList implements KeyValueColumns {
    * caller must call this method again before it adds more entries.
    */
   flushIfLarge(tag: number): boolean {
-    if (!this.#isEncoding && !KeyValueChunks.shouldFlush(this)) return true;
+    if (!this.#isFlushing && !KeyValueChunks.shouldFlush(this)) return true;
     this.encoded ??= new KeyValueChunks(tag);
-    this.#isEncoding = !this.encoded.encodeNext(this);
-    if (!this.#isEncoding) this.#clearEntries();
-    return !this.#isEncoding;
+    this.#isFlushing = !this.encoded.encodeNext(this);
+    if (!this.#isFlushing) this.#clearEntries();
+    return !this.#isFlushing;
   }
 
   push(bytes: Uint8Array, start: number, end: number): void {
@@ -84,8 +84,8 @@ export class KeyValueList implements KeyValueColumns {
     return views;
   }
 
-  /** Returns a copy of entry `at`, for callers outside the hot path. */
-  at(at: number): Uint8Array {
-    return this.buffers[at]!.slice(this.starts[at]!, this.ends[at]!);
+  /** Returns a copy of entry `index`, for callers outside the hot path. */
+  at(index: number): Uint8Array {
+    return this.buffers[index]!.slice(this.starts[index]!, this.ends[index]!);
   }
 }

@@ -59,7 +59,7 @@ export class Freelist {
   #hasEstimate = false;
 
   /** Sets an estimate of the free page count, for use during the scan. 0 means unknown. */
-  setEstimate(pageCount: number): void {
+  setFreePageEstimate(pageCount: number): void {
     this.#missingPages = pageCount;
     this.#hasEstimate = pageCount > 0;
   }

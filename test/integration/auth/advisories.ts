@@ -132,9 +132,9 @@ export const advisories: readonly Advisory[] = [
       "the lease's keys were not checked": () =>
         replace(Authorizer.prototype, "checkAttach", () => () => null),
       "a put needed only write permission": () =>
-        replace(PermissionChecker.prototype, "checkBytes", (checkBytes) => {
+        replace(PermissionChecker.prototype, "checkKeyBytes", (checkKeyBytes) => {
           return function (this: PermissionChecker, who, access, ...rest) {
-            return access === "read" ? null : checkBytes.call(this, who, access, ...rest);
+            return access === "read" ? null : checkKeyBytes.call(this, who, access, ...rest);
           };
         }),
     },

@@ -104,7 +104,7 @@ export class StatusCluster extends SmallCluster {
           memberReport.resources.find(({ kind }) => kind === "backend-quota")!.used =
             SMALL_DB_BYTES;
         }
-        const { header, status } = this.member(at);
+        const { headerTemplate: header, status } = this.member(at);
         return encodeHealthReport({
           ...report,
           header: header.encode(status.revision, status.term),

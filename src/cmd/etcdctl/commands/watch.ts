@@ -297,14 +297,14 @@ export function runProgram(
   words: readonly string[],
   environment: Readonly<Record<string, string | undefined>>,
 ): Promise<ProgramResult> {
-  const [program = "", ...args] = words;
+  const [executable = "", ...args] = words;
   return new Promise((resolve) => {
-    const child = spawn(program, args, {
+    const child = spawn(executable, args, {
       stdio: ["ignore", "inherit", "inherit"],
       env: { ...environment },
     });
     child.once("error", (error) => {
-      resolve({ code: 1, error: startErrorText(program, error) });
+      resolve({ code: 1, error: startErrorText(executable, error) });
     });
     child.once("exit", (status, signal) => {
       if (signal !== null) resolve({ code: 1, error: `signal: ${signal}` });
@@ -313,10 +313,10 @@ export function runProgram(
   });
 }
 
-function startErrorText(program: string, error: Error): string {
+function startErrorText(executable: string, error: Error): string {
   const { code } = error as NodeJS.ErrnoException;
-  if (!program.includes("/") && code === "ENOENT") {
-    return `exec: ${quote(program)}: executable file not found in $PATH`;
+  if (!executable.includes("/") && code === "ENOENT") {
+    return `exec: ${quote(executable)}: executable file not found in $PATH`;
   }
-  return fileErrorText("fork/exec", program, error);
+  return fileErrorText("fork/exec", executable, error);
 }
