@@ -14,7 +14,7 @@ import { RpcError } from "../wire/status.ts";
 import type { ResponseHeaders } from "./common/context.ts";
 import { afterReadBarrier, unaryRpc } from "./common/send.ts";
 
-/** What the Cluster service needs from the member. */
+/** What the Cluster service needs from the local member. */
 interface ClusterAdmin extends Pick<Membership, "add" | "remove" | "update"> {
   readonly headers: ResponseHeaders;
   readonly reads: ReadBarrier;
@@ -25,12 +25,14 @@ interface ClusterAdmin extends Pick<Membership, "add" | "remove" | "update"> {
 }
 
 export function clusterMethods(member: ClusterAdmin): [string, Method][] {
-  /** Returns a callback that sends `header` and `members`, which every response here has. */
+  /**
+   * Returns a callback that sends `header` and `members`, which every response of this service has.
+   * The header carries no revision.
+   */
   const sendMembers =
     (call: UnaryCall, respond: (response: MemberListResponseInit) => void) =>
     (result: readonly MemberRecord[] | RpcError): void => {
       if (result instanceof RpcError) call.fail(result);
-      // Responses of this service carry no revision.
       else
         respond({
           header: member.headers.encode(/* revision */ 0),

@@ -119,6 +119,7 @@ export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryC
 export class ObservedStreamCall extends ObservedCall<StreamCall> implements StreamCall {
   readonly sendMessageChunks?: (chunks: readonly Uint8Array[], sizeBytes: number) => void;
   readonly #onMessage: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
+  /** The bounds in `buffer` of the message that was reserved last. */
   #start = 0;
   #end = 0;
 
@@ -157,6 +158,7 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
     this.inner.whenDrained(belowBytes, task);
   }
 
+  /** Counts `bytes` toward the client's memory budget. */
   charge(bytes: number): void {
     this.inner.charge?.(bytes);
   }

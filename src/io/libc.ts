@@ -30,8 +30,8 @@ let library: { readonly koffi: Koffi; readonly handle: ReturnType<Koffi["load"]>
 
 /**
  * Binds a C function, such as `int flock(int, int)`. Returns undefined if koffi or the function is
- * missing. A release binary must extract koffi's addon to a file to load it, and `folder` is a
- * writable fallback directory for that file.
+ * missing. A release binary must extract koffi's addon to a file to load it. `fallbackDir` is a
+ * writable directory for that file, in case the default location does not work.
  */
 export function libcFunction(declaration: string, folder?: string): LibcFunction | undefined {
   // Retry a failed load if this caller offers a fallback directory.

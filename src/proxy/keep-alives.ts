@@ -62,6 +62,7 @@ export class KeepAliveCoalescer {
     };
     const renew = async (id: bigint, previousRenewal: Promise<unknown>): Promise<void> => {
       const response = await stream.renew(id);
+      // Respond in the order of the client's requests.
       await previousRenewal;
       pendingCount--;
       if (!isOpen) return;

@@ -21,6 +21,7 @@ import { Bucket, hasRevisionShape } from "./schema.ts";
  */
 export const VERIFY_STEP_BYTES: number = 256 << 10;
 
+/** A scratch object that `viewKeyValue` decodes into. */
 const keyValue = new KeyValueView();
 const DECODERS = new Map<string, (bytes: Uint8Array, start: number, end: number) => unknown>([
   [Bucket.key, (bytes, start, end) => viewKeyValue(bytes, start, end, keyValue)],
@@ -99,7 +100,8 @@ export class Verification implements Job {
         if (done === true) {
           const [problem] = value.problems;
           this.result = problem === undefined ? value.sums : new CorruptionError(problem);
-        } else if (value === 0) break;
+        } else if (value === 0)
+          break; // A page is not loaded yet.
         else this.verifiedBytes += value;
       }
     } catch (error) {

@@ -87,6 +87,7 @@ function checkSupported(view: RangeView): RpcError | null {
 class RangeStream {
   readonly #member: KvBackend;
   readonly #call: StreamCall;
+  /** The parsed request. */
   readonly #view: RangeView;
   readonly #result = new RangeResult();
   /** The cursor for the current slice, or null between slices. */
@@ -252,6 +253,7 @@ class RangeStream {
     const isCountOnly = this.#view.countOnly || isLimitReached;
     if (this.#isComplete) {
       this.#cursor = null;
+      // The cursor has set `result.total` for the last slice only. Extend it to the whole range.
       const unsentKeyCount = this.#unsentKeyCount + result.total;
       result.more ||= isLimitReached && unsentKeyCount > 0;
       result.total = this.#sentFromEarlierSlices + unsentKeyCount;

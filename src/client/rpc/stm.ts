@@ -7,9 +7,10 @@
 //     stm.put("a", String(balance - 10));
 //   });
 //
-//   run ─► get … put …  ─► txn { compare: what was read ─► success: the writes }
-//    ▲                                     │             ─► failure: reread keys   } ─┐
-//    └──────────── with the values just read ◄────────────────────────────────────────┘
+//   run the function ─► txn: are the keys that it read unchanged?
+//          ▲             ├─ yes ─► apply the writes
+//          │             └─ no ──► read the keys again ─┐
+//          └──────────── with the new values ───────────┘
 //
 //   isolation              reads                                   compared at commit
 //   serializable snapshot  all at the first read's revision        read keys, written keys
@@ -284,6 +285,7 @@ class Attempt implements Stm {
    * be linearizable, because they may go to a member that has not applied that revision yet.
    */
   #rangeOptions(): { revision?: number; serializable?: boolean } {
+    // Range's `serializable` option selects a local read. It is not the isolation level.
     if (!this.#isSerializable) return { serializable: true };
     return this.isPinned ? { revision: this.#firstRevision } : {};
   }

@@ -194,6 +194,7 @@ function BackupTile({ health }: { readonly health: HealthReport }) {
       ? [{ ...backup, member: memberName(member), ageMs: toNumber(backup.age_ms) }]
       : [];
   });
+  // The age is -1 if the member has no good backup.
   const [latest] = backups.filter(({ ageMs }) => ageMs >= 0).sort((a, b) => a.ageMs - b.ageMs);
   const severity = backups.some(({ failing }) => failing) ? "warning" : "healthy";
   if (latest === undefined) {

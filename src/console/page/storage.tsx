@@ -164,6 +164,7 @@ function growthText(forecast: ForecastResponse): string {
   if (bytesPerHour <= 0) return "The database is not growing.";
   const growth = `Growing by ${humanSize(bytesPerHour)} per hour.`;
   const exhaustedInMs = toNumber(forecast.exhausted_in_ms);
+  // -1 means that there is no projection.
   if (exhaustedInMs < 0) return growth;
   return `${growth} Without compaction, the quota would be full in ${shortDurationText(exhaustedInMs)}.`;
 }
@@ -223,6 +224,7 @@ const PREFIX_COUNTER_COLUMNS: readonly Column<PrefixUsage>[] = [
 ];
 
 function Prefixes(props: { readonly rows: readonly PrefixUsage[]; readonly uptimeMs: number }) {
+  // The first row is the requested prefix.
   const [parent = {}, ...children] = props.rows;
   const parentName = decodeKey(parent.prefix);
   // If a single child prefix contains all keys of this prefix, redirect to that child's page.

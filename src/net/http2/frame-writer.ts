@@ -210,7 +210,8 @@ export class FrameWriter implements Flushable {
 // - The ping looks like a BDP probe: we have sent HEADERS or DATA since the previous ping.
 // - The previous ping was recent, and we have sent little data since then.
 // - Flow control is not blocking any data.
-// It is written to the output buffer after at most 20 ms, or as soon as data is blocked.
+// A held acknowledgment is written to the output buffer after at most 20 ms, or as soon as data is
+// blocked.
 //
 // Once in the output buffer, the acknowledgment is sent with the next response; see
 // `Outbox.addDelayed`. With 100 clients doing puts, this saves 20% of our writes and of the

@@ -218,6 +218,7 @@ function entriesOf(list: Uint8Array): Uint8Array {
   if (part.tag === Tag.Integer) part.next();
   // Skip the algorithm and the issuer.
   part.next();
+  // Skip the two times, "this update" and "next update".
   let hasElement = part.next();
   while (hasElement && (part.tag === Tag.UtcTime || part.tag === Tag.GeneralizedTime)) {
     hasElement = part.next();
@@ -232,6 +233,7 @@ function hasSerial(entries: Uint8Array, wanted: Uint8Array): boolean {
     if (entry.tag !== Tag.Sequence) throw malformed();
     serial.enter(entry);
     if (!serial.next() || serial.tag !== Tag.Integer) throw malformed();
+    // Skip the leading zero bytes, which `wanted` does not have.
     let from = serial.start;
     while (from < serial.end - 1 && entries[from] === 0) from++;
     if (serial.end - from === wanted.length && matchesAt(entries, from, wanted)) return true;

@@ -1,7 +1,7 @@
 // A timeline identifies one history of a cluster, as in PostgreSQL, so that continuous backup can
 // keep the histories apart. A restore or --force-new-cluster starts a new history, which reuses log
-// indexes and revisions of the old one. The cluster ID cannot tell them apart, because it may stay
-// the same.
+// indexes and revisions of the old one. The cluster ID cannot identify a history, because the new
+// history may have the same cluster ID as the old one.
 //
 // The timeline ID is random, and is stored in the data directory but not in the database. A restore
 // therefore loses it, and --force-new-cluster deletes it. A member without an ID adopts a peer's.

@@ -108,6 +108,7 @@ export interface PolicyInputs {
   readonly historyRecords: number;
   readonly maxHistoryRecords: number;
   readonly currentRevision: number;
+  /** -1 before the first compaction. */
   readonly compactRevision: number;
   /** The revision that was current when the history window began, normally 5 minutes ago. */
   readonly windowRevision: number;
@@ -335,11 +336,11 @@ interface Sample {
 
 /**
  * Tracks which history counts as recent: the last five minutes, or less during a write flood. A
- * flood is a period of at least `MIN_FLOOD_MS` in which clients write so fast that five minutes of
- * history would not fit in the quota, and write at least half of the quota in total. The window
- * then shrinks to `FLOOD_WINDOW_RATIO` of the quota. Keeping as much history as fits would gain
- * only a few seconds, and would hold the store so close to its quota that any delay in compaction
- * stalls writes.
+ * flood is a period that meets three conditions: it lasts at least `MIN_FLOOD_MS`, five minutes of
+ * history would not fit in the quota at its write rate, and its writes total at least half of the
+ * quota. The window then shrinks to `FLOOD_WINDOW_RATIO` of the quota. Keeping as much history as
+ * fits would gain only a few seconds, and would hold the store so close to its quota that any delay
+ * in compaction stalls writes.
  */
 export class HistoryWindow {
   readonly #quotaBytes: number;
@@ -361,6 +362,7 @@ export class HistoryWindow {
   record(now: Sample): void {
     const samples = this.#samples;
     const last = samples.at(-1) ?? now;
+    // The most that clients can write between the two samples without it being a flood rate.
     const fittingBytes = (this.#quotaBytes * (now.atMs - last.atMs)) / HISTORY_WINDOW_MS;
     if (now.writtenBytes - last.writtenBytes <= fittingBytes) this.#floodStart = now;
     samples.push(now);

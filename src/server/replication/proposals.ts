@@ -172,7 +172,10 @@ export class Proposals implements Proposer, ProposalLoad {
   #term = 0;
   /** The IDs of the pending requests that were proposed to an earlier leader. */
   #inDoubtIds: readonly number[] = [];
-  /** The time at which the requests in `#inDoubtIds` count as lost. */
+  /**
+   * The time at which the requests in `#inDoubtIds` count as lost. Infinity until the new leader's
+   * first entry is applied.
+   */
   #lostAtMs = Number.POSITIVE_INFINITY;
   /** The size of this member's entries that are proposed and not applied. */
   #proposedBytes = 0;
@@ -354,8 +357,8 @@ export class Proposals implements Proposer, ProposalLoad {
 
   /**
    * Called when a leader's first entry is applied. All entries of earlier terms in the leader's log
-   * have been applied by then, so older proposals that are still pending were lost in the change.
-   * `expire` fails them after a grace period, which starts now.
+   * have been applied by then, so proposals to earlier leaders that are still pending were lost in
+   * the leader change. `expire` fails them after a grace period, which starts now.
    */
   onFirstCommitInTerm(term: number): void {
     if (term !== this.#term || this.#lostAtMs !== Number.POSITIVE_INFINITY) return;

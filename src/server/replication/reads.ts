@@ -66,9 +66,9 @@ export class Reads implements ReadBarrier {
   #nextRoundWaiters: ReadWaiter[] = [];
   #round: Round | undefined;
   /**
-   * Confirmed reads whose index has not been applied yet, in ascending order of index. A group with
-   * `index: 0` holds reads that are ready but must wait until a partially applied entry is
-   * complete.
+   * Confirmed reads whose Raft index has not been applied yet, in ascending order of that index.
+   * `#postpone` adds a group with Raft index 0, for reads that wait only for a partially applied
+   * entry to complete.
    */
   #unapplied: { index: number; waiters: ReadWaiter[] }[] = [];
   readonly #responses: ResponseQueue<ReadWaiter>;

@@ -11,7 +11,7 @@
 //                   missing.
 //
 // Later versions load the membership from the database, and so does Quorate. We therefore compare
-// the database with the WAL whenever another program wrote the database last.
+// the database with the WAL whenever the database was last written by a program other than Quorate.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";

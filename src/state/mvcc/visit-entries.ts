@@ -19,6 +19,7 @@ export function visitEntries(
   let after: Uint8Array | undefined;
   const step = (): boolean => {
     let remaining = STEP_BYTES;
+    /** Returns false to stop `forEach` when this step's bytes are used up. */
     const visitOne = (key: Uint8Array, value: Uint8Array): false | undefined => {
       visit(key, value);
       remaining -= ENTRY_OVERHEAD_BYTES + value.length;

@@ -113,6 +113,7 @@ export class SizedRange {
       }
       remaining -= count;
       const isEnd = count < limit || this.#keysStillNeeded() === 0;
+      // Appending a zero byte gives the smallest key that sorts after the last one visited.
       this.#nextKey = isEnd ? undefined : `${index.keyOf(slots[count - 1]!)}\0`;
     }
     if (this.#nextKey !== undefined) return false;
@@ -254,10 +255,13 @@ export class SizedRange {
     const { foundCreateRevision, foundMainRevision, foundSubRevision, foundVersion } = history;
     if (this.#view.keysOnly) {
       const keyLength = index.keyOf(slot).length;
+      // The value is empty (length 0), and the lease is omitted (0n).
       return sizeKeyValueOf(keyLength, foundCreateRevision, foundMainRevision, foundVersion, 0, 0n);
     }
+    // The size in `spaceUsage` includes the record's database key, which is a revision.
     if (history.modRevision(slot) === foundMainRevision)
       return spaceUsage.sizeOf(slot) - REVISION_BYTES;
+    // "borrow" skips copying the record, because only its size is needed.
     this.#mvcc.loadRecord(foundMainRevision, foundSubRevision, "borrow");
     return records.foundEnd - records.foundStart;
   }
@@ -278,6 +282,7 @@ export class SizedRange {
     const key = index.keyOf(slot);
     const keyBytes = keyScratch(key.length);
     writeLatin1(key, keyBytes, 0);
+    // The last four arguments are an empty value and no lease.
     // biome-ignore format: twelve arguments are easier to read on two lines
     writeKeyValueOf(
       bytes, start, keyBytes, 0, key.length, foundCreateRevision, foundMainRevision, foundVersion,

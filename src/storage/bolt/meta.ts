@@ -72,6 +72,7 @@ export function decodeMeta(bytes: Uint8Array, at = 0): Meta | string {
 function fieldsProblem(meta: Meta, freelistAbsent: boolean): string | null {
   const { pageSize, root, pageCount, txid, sequence } = meta;
   if (!isPageSize(pageSize)) return `page size ${pageSize}`;
+  // Pages 0 and 1 are the meta pages.
   if (root < 2 || root >= pageCount) return `root page ${root} of ${pageCount}`;
   if (!freelistAbsent && (meta.freelist < 2 || meta.freelist >= pageCount)) {
     return `freelist page ${meta.freelist} of ${pageCount}`;

@@ -2,9 +2,9 @@
 // pages.
 //
 // An `Inode` (bbolt's name, unrelated to file system inodes) is one element of a node: a key with
-// its value or child page. It does not copy them. The key and value stay in their source buffer (a
-// page or a batch of new records) until the new page is built. Elements that are adjacent in the
-// source are copied together, so a leaf of new records takes a single memcpy.
+// its value or child page. An inode only points to its key and value, which stay in their source
+// buffer (a page or a batch of new records) until the new page is built. Elements that are adjacent
+// in the source are copied together, so a leaf of new records takes a single memcpy.
 
 import { assert } from "../../base/assert.ts";
 import {
@@ -69,6 +69,7 @@ export function nodeOf(page: Page): Node {
       child: undefined,
     });
   }
+  // An inline page has ID 0 and occupies no pages of its own.
   const pageCount = page.id === 0 ? 0 : 1 + page.overflow;
   return { isLeaf: page.isLeaf, inodes, page: page.id, pageCount, unbalanced: false };
 }
@@ -142,6 +143,7 @@ export function splitIndex(node: Node, from: number, pageSize: number, fillBytes
   if (end === inodes.length || totalSize < pageSize) return inodes.length;
   if (!node.isLeaf) return branchSplitIndex(from, end, inodes.length);
   const added = inodeSize(inodes[end]!);
+  // The next element may exceed `fillBytes` if it is the leaf's second, or is larger than a page.
   const mayShare = end - from === 1 || added > pageSize;
   return mayShare && sharingSavesPage(size, added, pageSize) ? end + 1 : end;
 }

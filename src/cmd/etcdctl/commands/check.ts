@@ -63,6 +63,7 @@ function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promis
   };
 }
 
+/** Prints one line for each threshold. Returns true if the result meets all of them. */
 function reportThresholds(session: CtlSession, result: Statistics, load: Workload): boolean {
   const { perSecond, slowestSeconds, stddevSeconds } = result;
   let ok = true;
@@ -149,6 +150,7 @@ async function residentBytes(
   throw new Exit(ExitCode.Error);
 }
 
+/** Like `pacer`, but allows `pairs` puts without any delay. */
 function putLimiter(session: CtlSession, pairs: number): () => Promise<boolean> {
   const progress = new ProgressLine(session.console, session.deps.nowMs);
   let putsStarted = 0;
@@ -281,8 +283,8 @@ interface LoadOptions {
 }
 
 /**
- * Runs `workers` concurrent loops. Each loop awaits `next` before a put, and stops when it returns
- * false.
+ * Runs `workers` concurrent loops. Each loop awaits `admitPut` before a put, and stops when it
+ * returns false.
  */
 async function runLoad(
   session: CtlSession,
