@@ -87,7 +87,7 @@ export class FrameWriter implements Flushable {
     const output = this.output;
     if (!stream.headSent) this.#putGrpcHead(stream);
     const at = output.length;
-    writeFrameHeader(output.bytes, at, payloadBytes, FrameType.Data, 0, stream.id);
+    writeFrameHeader(output.bytes, at, payloadBytes, FrameType.Data, /* flags */ 0, stream.id);
     output.length = at + FRAME_HEADER_BYTES + payloadBytes;
     this.#debitWindows(stream, payloadBytes);
     this.responseCount++;
@@ -141,7 +141,7 @@ export class FrameWriter implements Flushable {
 
   writeHead(stream: Http2Stream, fields: HeaderFields): void {
     stream.headSent = true;
-    writeHeaders(this.output, this.encoder, stream.id, fields, 0);
+    writeHeaders(this.output, this.encoder, stream.id, fields, /* flags */ 0);
     this.scheduleFlush();
   }
 
@@ -164,7 +164,7 @@ export class FrameWriter implements Flushable {
   writeUint32Frame(type: number, streamId: number, value: number): void {
     const output = this.output;
     output.ensure(FRAME_HEADER_BYTES + 4);
-    const at = writeFrameHeader(output.bytes, output.length, 4, type, 0, streamId);
+    const at = writeFrameHeader(output.bytes, output.length, 4, type, /* flags */ 0, streamId);
     output.length = writeUint32(output.bytes, at, value);
     this.scheduleFlush();
   }
@@ -303,7 +303,7 @@ class PingAcks implements HeldAcks {
   }
 
   #put(payload: Uint8Array): void {
-    writeFrame(this.#output, FrameType.Ping, Flag.Ack, 0, payload);
+    writeFrame(this.#output, FrameType.Ping, Flag.Ack, /* streamId */ 0, payload);
     this.unsentBytes += FRAME_HEADER_BYTES + payload.length;
   }
 }

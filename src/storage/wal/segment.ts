@@ -55,7 +55,7 @@ export function selectSegments(disk: Disk, directory: string, index: number): Se
   if (start < 0) {
     throw new WalError(
       directory,
-      undefined,
+      /* offset */ undefined,
       `no segment contains the entries after index ${index}`,
     );
   }

@@ -146,7 +146,7 @@ export class RequestEncoder {
     if (number !== undefined) {
       // An indexed field (RFC 7541, 6.1). The newest dynamic entry follows the static table.
       const index = STATIC_ENTRIES + 1 + this.#insertedCount - number;
-      return writeInteger(target, at, 0x7f, 0x80, index);
+      return writeInteger(target, at, /* mask */ 0x7f, /* pattern */ 0x80, index);
     }
     const isAdded = entryBytes(key) <= Math.min(MAX_ENTRY_BYTES, this.#limitBytes);
     if (isAdded) this.#insertEntry(key);
@@ -173,7 +173,7 @@ export class RequestEncoder {
     this.#hasNewLimit = false;
     // Two table size updates: the first, to 0, clears the server's copy of the table.
     target[at] = 0x20;
-    return writeInteger(target, at + 1, 0x1f, 0x20, this.#limitBytes);
+    return writeInteger(target, at + 1, /* mask */ 0x1f, /* pattern */ 0x20, this.#limitBytes);
   }
 }
 
