@@ -88,7 +88,7 @@ export function ClientsPage({ health }: { readonly health: HealthReport }) {
   );
 }
 
-const SIZE_COLUMN_OPTIONS = { format: humanSize, isOptional: true };
+const SIZE_COLUMN_OPTIONS = { format: humanSize, hideOnMobile: true };
 
 const CLIENT_COLUMNS: readonly Column<ClientTotals>[] = [
   { title: "Client", render: ({ client }) => <ClientName client={client} /> },
@@ -96,7 +96,7 @@ const CLIENT_COLUMNS: readonly Column<ClientTotals>[] = [
   numberColumn("Data read", (row) => row.readBytes, SIZE_COLUMN_OPTIONS),
   numberColumn("Writes", (row) => row.writes),
   numberColumn("Data written", (row) => row.writtenBytes, SIZE_COLUMN_OPTIONS),
-  numberColumn("Rejected", (row) => row.rejected, { isOptional: true }),
+  numberColumn("Rejected", (row) => row.rejected, { hideOnMobile: true }),
   {
     ...numberColumn("Watchers", (row) => row.watchers),
     render: ({ watchers, unsyncedWatchers }) => (
@@ -159,7 +159,7 @@ const THROTTLE_COLUMNS: readonly Column<Throttle>[] = [
     render: ({ expires_in_ms: ms }) =>
       toNumber(ms) < 0 ? "never" : `in ${shortDurationText(toNumber(ms))}`,
   },
-  numberColumn("Rejected by this member", (row) => toNumber(row.rejected), { isOptional: true }),
+  numberColumn("Rejected by this member", (row) => toNumber(row.rejected), { hideOnMobile: true }),
 ];
 
 function Throttles(props: {

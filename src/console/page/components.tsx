@@ -121,13 +121,13 @@ export interface Column<Row> {
 export function numberColumn<Row>(
   title: string,
   value: (row: Row) => number,
-  { format = formatCount, isOptional = false } = {},
+  { format = formatCount, hideOnMobile = false } = {},
 ): Column<Row> {
   return {
     title,
     render: (row) => (value(row) === 0 ? "–" : format(value(row))),
     sortValue: value,
-    class: isOptional ? "number optional" : "number",
+    class: hideOnMobile ? "number optional" : "number",
   };
 }
 

@@ -208,18 +208,18 @@ const PREFIX_COUNTER_COLUMNS: readonly Column<PrefixUsage>[] = [
   numberColumn("Keys", (row) => toNumber(row.keys)),
   numberColumn("Key growth", (row) => toNumber(row.creates) - toNumber(row.deletes), {
     format: (count) => `${count > 0 ? "+" : ""}${formatCount(count)}`,
-    isOptional: true,
+    hideOnMobile: true,
   }),
   numberColumn(
     "Writes",
     (row) => toNumber(row.creates) + toNumber(row.updates) + toNumber(row.deletes),
     {
-      isOptional: true,
+      hideOnMobile: true,
     },
   ),
   numberColumn("Data written", (row) => toNumber(row.written_bytes), {
     format: humanSize,
-    isOptional: true,
+    hideOnMobile: true,
   }),
 ];
 

@@ -51,7 +51,7 @@ export function chooseTimeline(
 ): void {
   deps.requestPeerTimelines((timelines) => {
     const adopted = [...timelines.values()].find((id) => ID_PATTERN.test(id) && id !== abandoned);
-    const isLowest = [...timelines.keys()].every((id) => id > deps.memberId);
+    const isLowest = [...timelines.keys()].every((peerId) => peerId > deps.memberId);
     if (adopted !== undefined) done(adopted);
     else if (isLowest || attempt === MAX_ATTEMPTS) {
       done(Buffer.from(deps.random.bytes(ID_BYTES)).toString("hex"));
