@@ -24,7 +24,7 @@ interface ClusterAdmin extends Pick<Membership, "add" | "remove" | "update"> {
   promotionNeedsToken(): boolean;
 }
 
-export function clusterMethods(member: ClusterAdmin): [string, Method][] {
+export function clusterMethods(admin: ClusterAdmin): [string, Method][] {
   /**
    * Returns a callback that sends `header` and `members`, which every response of this service has.
    * The header carries no revision.
@@ -35,7 +35,7 @@ export function clusterMethods(member: ClusterAdmin): [string, Method][] {
       if (result instanceof RpcError) call.fail(result);
       else
         respond({
-          header: member.headers.encode(/* revision */ 0),
+          header: admin.headers.encode(/* revision */ 0),
           members: result.map(toMessage),
         });
     };
@@ -46,29 +46,29 @@ export function clusterMethods(member: ClusterAdmin): [string, Method][] {
         call.fail(Errors.MemberBadURLs);
         return;
       }
-      member.add(urls, isLearner, (result, added) => {
+      admin.add(urls, isLearner, (result, added) => {
         sendMembers(call, (list) => respond({ ...list, member: toMessage(added) }))(result);
       });
     }),
     unaryRpc(Paths.Cluster.MemberRemove, (call, { id }, respond) => {
-      member.remove(id, sendMembers(call, respond));
+      admin.remove(id, sendMembers(call, respond));
     }),
     unaryRpc(Paths.Cluster.MemberUpdate, (call, { id, peerURLs }, respond) => {
       const urls = validatePeerUrls(peerURLs);
-      if (urls !== undefined) member.update(id, urls, sendMembers(call, respond));
-      else if (member.members.find(id) === undefined) call.fail(Errors.MemberNotFound);
+      if (urls !== undefined) admin.update(id, urls, sendMembers(call, respond));
+      else if (admin.members.find(id) === undefined) call.fail(Errors.MemberNotFound);
       else call.fail(Errors.MemberBadURLs);
     }),
     unaryRpc(Paths.Cluster.MemberPromote, (call, { id }, respond) => {
       const token = call.metadata("token") ?? call.metadata("authorization");
       // The leader re-authorizes a forwarded promotion, but it cannot see the client's certificate.
       // A client without a token must therefore send the request to the leader.
-      if (token === undefined && member.promotionNeedsToken()) call.fail(Errors.NotLeader);
-      else member.promote(id, sendMembers(call, respond), token);
+      if (token === undefined && admin.promotionNeedsToken()) call.fail(Errors.NotLeader);
+      else admin.promote(id, sendMembers(call, respond), token);
     }),
     unaryRpc(Paths.Cluster.MemberList, (call, { linearizable }, respond) => {
-      const ready = (): void => sendMembers(call, respond)(member.members.all());
-      if (linearizable) afterReadBarrier(member, call, ready);
+      const ready = (): void => sendMembers(call, respond)(admin.members.all());
+      if (linearizable) afterReadBarrier(admin, call, ready);
       else ready();
     }),
   ].map(([path, { handle }]) => [path, withSizeLimit(handle)]);

@@ -120,8 +120,8 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
   readonly sendMessageChunks?: (chunks: readonly Uint8Array[], sizeBytes: number) => void;
   readonly #onMessage: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
   /** The bounds in `buffer` of the message that was reserved last. */
-  #start = 0;
-  #end = 0;
+  #messageStart = 0;
+  #messageEnd = 0;
 
   /**
    * `onMessage` sees each response message before it is sent, except for those sent with
@@ -144,13 +144,13 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
   }
 
   override reserve(sizeBytes: number): number {
-    this.#start = this.inner.reserve(sizeBytes);
-    this.#end = this.#start + sizeBytes;
-    return this.#start;
+    this.#messageStart = this.inner.reserve(sizeBytes);
+    this.#messageEnd = this.#messageStart + sizeBytes;
+    return this.#messageStart;
   }
 
   sendMessage(): void {
-    this.#onMessage?.(this.inner.buffer, this.#start, this.#end);
+    this.#onMessage?.(this.inner.buffer, this.#messageStart, this.#messageEnd);
     this.inner.sendMessage();
   }
 

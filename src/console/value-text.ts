@@ -95,17 +95,17 @@ function parseJson(text: string): unknown {
 /** Pretty-prints JSON without parsing it, which preserves numbers, escapes and duplicate keys. */
 export function indentJson(text: string): string {
   let depth = 0;
-  const line = (): string => `\n${"  ".repeat(depth)}`;
+  const newline = (): string => `\n${"  ".repeat(depth)}`;
   const tokens = text.matchAll(/"(?:[^"\\]|\\.)*"|[{[]\s*[\]}]|[{}[\],:]|[^\s{}[\],:"]+/g);
   let out = "";
   for (const [token] of tokens) {
     if (token === "{" || token === "[") {
       depth++;
-      out += token + line();
+      out += token + newline();
     } else if (token === "}" || token === "]") {
       depth--;
-      out += line() + token;
-    } else if (token === ",") out += `,${line()}`;
+      out += newline() + token;
+    } else if (token === ",") out += `,${newline()}`;
     else if (token === ":") out += ": ";
     else out += /^[{[]/.test(token) ? token.replace(/\s+/g, "") : token;
   }

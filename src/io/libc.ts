@@ -33,10 +33,10 @@ let library: { readonly koffi: Koffi; readonly handle: ReturnType<Koffi["load"]>
  * missing. A release binary must extract koffi's addon to a file to load it. `fallbackDir` is a
  * writable directory for that file, in case the default location does not work.
  */
-export function libcFunction(declaration: string, folder?: string): LibcFunction | undefined {
+export function libcFunction(declaration: string, fallbackDir?: string): LibcFunction | undefined {
   // Retry a failed load if this caller offers a fallback directory.
-  if (library === undefined || (library === null && folder !== undefined))
-    library = loadLibrary(folder);
+  if (library === undefined || (library === null && fallbackDir !== undefined))
+    library = loadLibrary(fallbackDir);
   try {
     return library?.handle.func(declaration);
   } catch {
@@ -44,13 +44,13 @@ export function libcFunction(declaration: string, folder?: string): LibcFunction
   }
 }
 
-function loadLibrary(folder: string | undefined): typeof library {
+function loadLibrary(fallbackDir: string | undefined): typeof library {
   try {
     const native = embeddedFile("koffi.node");
     const koffi =
       native === undefined
         ? (requireModule("koffi") as { default: Koffi }).default
-        : (loadAddon("koffi.node", native, folder) as Koffi);
+        : (loadAddon("koffi.node", native, fallbackDir) as Koffi);
     return { koffi, handle: koffi.load(null) };
   } catch {
     return null;

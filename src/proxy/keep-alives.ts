@@ -32,17 +32,17 @@ interface PendingKeepAlive {
 }
 
 export class KeepAliveCoalescer {
-  readonly #upstream: CallEngine;
+  readonly #engine: CallEngine;
   readonly #streams = new Map<string, UpstreamKeepAlive>();
 
-  constructor(upstream: CallEngine) {
-    this.#upstream = upstream;
+  constructor(engine: CallEngine) {
+    this.#engine = engine;
   }
 
   /** Serves a client's stream. */
   open(call: StreamCall, options: CallOptions): StreamHandler {
     const key = `${options.token} ${options.requireLeader}`;
-    const stream = this.#streams.get(key) ?? new UpstreamKeepAlive(this.#upstream, options);
+    const stream = this.#streams.get(key) ?? new UpstreamKeepAlive(this.#engine, options);
     this.#streams.set(key, stream);
     stream.clientCount++;
     let lastRenewal: Promise<unknown> = Promise.resolve();
@@ -91,7 +91,7 @@ export class KeepAliveCoalescer {
 /** The upstream stream for all clients that have the same auth token and `requireLeader` option. */
 class UpstreamKeepAlive {
   clientCount = 0;
-  readonly #upstream: CallEngine;
+  readonly #engine: CallEngine;
   readonly #options: CallOptions;
   /** Pending keep-alives by lease ID. */
   readonly #pending = new Map<bigint, PendingKeepAlive>();
@@ -99,8 +99,8 @@ class UpstreamKeepAlive {
   #isRunning = false;
   readonly #closed = new AbortController();
 
-  constructor(upstream: CallEngine, options: CallOptions) {
-    this.#upstream = upstream;
+  constructor(engine: CallEngine, options: CallOptions) {
+    this.#engine = engine;
     this.#options = { ...options, signal: this.#closed.signal };
   }
 
@@ -136,13 +136,13 @@ class UpstreamKeepAlive {
       } finally {
         this.#stream = undefined;
       }
-      await new Promise<void>((resolve) => void this.#upstream.clock.after(REOPEN_MS, resolve));
+      await new Promise<void>((resolve) => void this.#engine.clock.after(REOPEN_MS, resolve));
     }
     this.#isRunning = false;
   }
 
   async #receive(): Promise<void> {
-    const stream = await new Lease(this.#upstream).leaseKeepAlive(this.#options);
+    const stream = await new Lease(this.#engine).leaseKeepAlive(this.#options);
     this.#stream = stream;
     for (const id of this.#pending.keys()) stream.send({ id });
     for (

@@ -52,7 +52,7 @@ export class RecordCopies {
   /** Size of each record's value; it must be correct. */
   readonly sizes: Uint32Array = new Uint32Array(MAX_COPIES);
   /** Offset of each record in `bytes`. */
-  readonly targets: Uint32Array = new Uint32Array(MAX_COPIES);
+  readonly offsets: Uint32Array = new Uint32Array(MAX_COPIES);
   bytes: Uint8Array = new Uint8Array(0);
 
   /** Clears the list and ensures a capacity of `bytes`. */
@@ -69,7 +69,7 @@ export class RecordCopies {
     this.mainRevisions[at] = main;
     this.subRevisions[at] = sub;
     this.sizes[at] = size;
-    this.targets[at] = target;
+    this.offsets[at] = target;
   }
 }
 
@@ -109,7 +109,7 @@ function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at
   // "borrow" means that `found.bytes` is valid only until the next read.
   const exists = findRecord(view, batches, main, sub, found, "borrow");
   if (!exists || found.end - found.start !== copies.sizes[at]) throw mismatchAt(main, sub);
-  copies.bytes.set(found.bytes.subarray(found.start, found.end), copies.targets[at]);
+  copies.bytes.set(found.bytes.subarray(found.start, found.end), copies.offsets[at]);
 }
 
 function mismatchAt(main: number, sub: number): CorruptionError {
@@ -163,7 +163,7 @@ class LeafReader {
   }
 
   #copyFrom(leaf: Page, recordIndex: number): void {
-    const { mainRevisions, subRevisions, sizes, targets, bytes } = this.#copies;
+    const { mainRevisions, subRevisions, sizes, offsets, bytes } = this.#copies;
     const main = mainRevisions[recordIndex]!;
     const index = indexOfRevision(leaf, main, subRevisions[recordIndex]!);
     const size = sizes[recordIndex]!;
@@ -171,7 +171,7 @@ class LeafReader {
       index >= 0 && leaf.keySize(index) === REVISION_BYTES && leaf.valueSize(index) === size;
     if (!exists) throw mismatchAt(main, subRevisions[recordIndex]!);
     const start = leaf.keyStart(index) + REVISION_BYTES;
-    bytes.set(leaf.bytes.subarray(start, start + size), targets[recordIndex]);
+    bytes.set(leaf.bytes.subarray(start, start + size), offsets[recordIndex]);
   }
 
   /** @throws BoltError if the page is corrupted */

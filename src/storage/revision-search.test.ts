@@ -110,7 +110,7 @@ test("any selection of records is copied to the requested offsets", () => {
       }
       copyRecords(view, [], copies);
       for (const [at, record] of wanted.entries()) {
-        const start = copies.targets[at]!;
+        const start = copies.offsets[at]!;
         const value = copies.bytes.subarray(start, start + record.valueBytes);
         assert.ok(value.every((byte) => byte === (records.indexOf(record) & 255)));
       }

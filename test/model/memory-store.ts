@@ -101,11 +101,11 @@ export class MemoryStore implements RecordStore {
     task();
   }
 
-  copyRecords({ count, mainRevisions, subRevisions, targets, bytes }: RecordCopies): boolean {
+  copyRecords({ count, mainRevisions, subRevisions, offsets, bytes }: RecordCopies): boolean {
     for (let at = 0; at < count; at++) {
       if (!this.findRecord(mainRevisions[at]!, subRevisions[at]!))
         throw new Error(`no record ${mainRevisions[at]}`);
-      bytes.set(this.foundBytes.subarray(this.foundStart, this.foundEnd), targets[at]);
+      bytes.set(this.foundBytes.subarray(this.foundStart, this.foundEnd), offsets[at]);
     }
     return true;
   }

@@ -36,11 +36,11 @@ const MAX_QUEUED_BYTES = 1024 * 1024;
  */
 const KEYS_PER_SLICE = 1000;
 
-const customSort = new RpcError(
+const unsupportedSortError = new RpcError(
   Code.Unimplemented,
   "RangeStream does not support custom sort orders",
 );
-const customFilter = new RpcError(
+const unsupportedFilterError = new RpcError(
   Code.Unimplemented,
   "RangeStream does not support revision filters",
 );
@@ -72,10 +72,10 @@ export function rangeStreamMethod(member: KvBackend): Method {
 
 function checkSupported(view: RangeView): RpcError | null {
   const isKeyOrder = view.sortTarget === SortTarget.KEY && view.sortOrder !== SortOrder.DESCEND;
-  if (view.sortOrder !== SortOrder.NONE && !isKeyOrder) return customSort;
+  if (view.sortOrder !== SortOrder.NONE && !isKeyOrder) return unsupportedSortError;
   const filters = [view.minModRevision, view.maxModRevision];
   filters.push(view.minCreateRevision, view.maxCreateRevision);
-  return filters.some((filter) => filter !== 0) ? customFilter : null;
+  return filters.some((filter) => filter !== 0) ? unsupportedFilterError : null;
 }
 
 /**
@@ -265,9 +265,9 @@ class RangeStream {
     // If this slice has reached the limit, its cursor may have gone on to count further keys.
     // Discard that count and resume after the last returned key, because the next cursor counts
     // those keys again.
-    const reachesLimit =
+    const sliceReachesLimit =
       !isCountOnly && limit > 0 && result.kvs.count === limit - this.#sentFromEarlierSlices;
-    this.#setNextKey(reachesLimit ? keyAfter(result.kvs) : this.#cursor.nextKey);
+    this.#setNextKey(sliceReachesLimit ? keyAfter(result.kvs) : this.#cursor.nextKey);
     this.#closeCursor();
   }
 

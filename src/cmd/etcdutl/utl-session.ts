@@ -66,9 +66,9 @@ export class UtlSession {
   }
 
   /** @throws Exit with etcd's error message if the path does not exist */
-  checkExists(path: string, describe: (reason: string) => string = (reason) => reason): void {
+  checkExists(path: string, wrapMessage: (reason: string) => string = (reason) => reason): void {
     if (this.deps.disk.exists(path)) return;
-    throw new Exit(1, describe(`stat ${path}: ${this.#statErrorText(path)}`));
+    throw new Exit(1, wrapMessage(`stat ${path}: ${this.#statErrorText(path)}`));
   }
 
   /**
@@ -100,7 +100,7 @@ export class UtlSession {
     try {
       await this.#waitForLock(path, () => {
         try {
-          backend = Backend.open({ ...common, ...BATCH_LIMITS, onFatal: fail });
+          backend = Backend.open({ ...common, ...BATCH_LIMITS, onFatal: rethrow });
           return true;
         } catch (error) {
           if (error instanceof DatabaseLockedError) return false;
@@ -139,7 +139,7 @@ export class UtlSession {
 }
 
 /** Aborts the command after a failed write. */
-function fail(error: Error): never {
+function rethrow(error: Error): never {
   throw error;
 }
 

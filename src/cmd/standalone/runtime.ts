@@ -13,9 +13,9 @@ export function prepareRuntime(): void {
   delete process.env["NODE_TLS_REJECT_UNAUTHORIZED"];
 }
 
-/** Sets the process title. It is visible to all local users, so `words` must be redacted. */
-export function setTitle(program: string, words: readonly string[]): void {
-  process.title = [program, ...words].join(" ");
+/** Sets the process title. It is visible to all local users, so `args` must be redacted. */
+export function setTitle(program: string, args: readonly string[]): void {
+  process.title = [program, ...args].join(" ");
   try {
     // Setting the title also overwrites Linux's short command name, so restore that.
     writeFileSync("/proc/self/comm", program);

@@ -253,7 +253,7 @@ class PingAcks implements HeldAcks {
   }
 
   /** Delays the flush so that it can be coalesced with a pending response. */
-  waitForResponse(): void {
+  delayFlush(): void {
     if (this.unsentBytes > 0) this.#outbox.addDelayed(this.#writer);
   }
 
@@ -299,7 +299,7 @@ class PingAcks implements HeldAcks {
   onHoldExpired(): void {
     if (this.#heldAcks.length === 0) return;
     this.release();
-    this.waitForResponse();
+    this.delayFlush();
   }
 
   #put(payload: Uint8Array): void {

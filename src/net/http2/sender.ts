@@ -284,7 +284,7 @@ export class Http2Sender {
    */
   flushAfterInput(isResponseDue: boolean, moreMayFollow: boolean): void {
     const { acks, output } = this.#frames;
-    if (isResponseDue && !this.#hasBlockedData() && acks.hasOnlyAcks) acks.waitForResponse();
+    if (isResponseDue && !this.#hasBlockedData() && acks.hasOnlyAcks) acks.delayFlush();
     else if (!moreMayFollow) this.flush();
     else if (output.length > 0) this.#frames.onResponseComplete();
   }

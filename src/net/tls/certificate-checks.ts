@@ -29,9 +29,9 @@ interface Names {
 
 export function subjectAltNames(certificate: X509Certificate): Names {
   const parts = (certificate.subjectAltName ?? "").split(", ");
-  const after = (kind: string): string[] =>
+  const valuesOf = (kind: string): string[] =>
     parts.filter((part) => part.startsWith(kind)).map((part) => part.slice(kind.length));
-  return { ipAddresses: after("IP Address:").map(shortAddress), dnsNames: after("DNS:") };
+  return { ipAddresses: valuesOf("IP Address:").map(shortAddress), dnsNames: valuesOf("DNS:") };
 }
 
 /** Returns the short form of an IPv6 address: `::1` for OpenSSL's `0:0:0:0:0:0:0:1`. */
@@ -76,14 +76,14 @@ export function hostnameError(certificate: X509Certificate, host: string): strin
 }
 
 /**
- * Returns Go's error message if the notAfter date `end` has passed, or else null. OpenSSL checks
+ * Returns Go's error message if the date `notAfter` has passed, or else null. OpenSSL checks
  * this too, but not when it resumes a session.
  */
-export function expiryError(end: string, nowMs: number): string | null {
-  const endMs = Date.parse(end);
+export function expiryError(notAfter: string, nowMs: number): string | null {
+  const notAfterMs = Date.parse(notAfter);
   // The comparison is negated so that an unparsable date (NaN) does not count as expired.
-  if (!(nowMs > endMs)) return null;
-  const text = `current time ${goTime(nowMs)} is after ${goTime(endMs)}`;
+  if (!(nowMs > notAfterMs)) return null;
+  const text = `current time ${goTime(nowMs)} is after ${goTime(notAfterMs)}`;
   return `x509: certificate has expired or is not yet valid: ${text}`;
 }
 

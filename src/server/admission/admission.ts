@@ -156,7 +156,7 @@ export class Admission {
 
   /**
    * Stage 3. Returns an error if an entry of size `entryBytes` must not be proposed, and null
-   * otherwise. `mustWait` is true if the proposal would have to wait for a compaction to free
+   * otherwise. `awaitsSpace` is true if the proposal would have to wait for a compaction to free
    * space.
    */
   checkProposal(
@@ -165,10 +165,10 @@ export class Admission {
     start: number,
     end: number,
     entryBytes: number,
-    mustWait: boolean,
+    awaitsSpace: boolean,
   ): RpcError | null {
     return (
-      this.#checkBackpressure(field, entryBytes, mustWait) ??
+      this.#checkBackpressure(field, entryBytes, awaitsSpace) ??
       (entryBytes > this.#deps.maxRequestBytes ? Errors.RequestTooLarge : null) ??
       this.#deps.memory.checkProposal(field, bytes, start, end)
     );
@@ -285,13 +285,13 @@ export class Admission {
     return null;
   }
 
-  #checkBackpressure(field: number, entryBytes: number, mustWait: boolean): RpcError | null {
+  #checkBackpressure(field: number, entryBytes: number, awaitsSpace: boolean): RpcError | null {
     const { proposals, metrics } = this.#deps;
     const backlog = proposals.applyBacklog;
     const isBehind =
       backlog > MAX_APPLY_BACKLOG &&
       (!PRIORITY_REQUESTS.has(field) || backlog > MAX_PRIORITY_BACKLOG);
-    if (!isBehind && proposals.hasCapacity(entryBytes, mustWait)) return null;
+    if (!isBehind && proposals.hasCapacity(entryBytes, awaitsSpace)) return null;
     metrics.proposalsFailed.add();
     return Errors.RequestTooManyRequests;
   }

@@ -130,8 +130,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     wake,
     appliedIndex: () => backend.appliedIndex,
     admission: {
-      check: (field, bytes, start, end, entryBytes, mustWait) =>
-        admission.checkProposal(field, bytes, start, end, entryBytes, mustWait),
+      check: (field, bytes, start, end, entryBytes, awaitsSpace) =>
+        admission.checkProposal(field, bytes, start, end, entryBytes, awaitsSpace),
       canPropose: (bytes, waitedMs) => quotaAdmission.canPropose(bytes, waitedMs),
       raiseNoSpace: (then) => spaceAlarm.raiseAndReject(then),
     },

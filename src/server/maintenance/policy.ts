@@ -241,12 +241,12 @@ function decideForQuota(inputs: PolicyInputs): Decision {
   const isUrgent = usage >= (isNoSpace ? HIGH_WATERMARK : 1 - reserve);
   // An urgent compaction aims to bring usage below the urgent threshold, `1 - reserve`, by a margin
   // of `URGENT_RECLAIM_RATIO` or `reserve`, whichever is larger.
-  const goalBytes = Math.max(
+  const urgentReclaimBytes = Math.max(
     minGainBytes,
     inUseBytes - (1 - reserve - Math.max(URGENT_RECLAIM_RATIO, reserve)) * quota,
   );
-  const goalRevision = Math.min(retainedRevision, revisionToReclaim(inputs, goalBytes));
-  const target = isUrgent ? Math.max(oldestRecentRevision, goalRevision) : oldestRecentRevision;
+  const urgentRevision = Math.min(retainedRevision, revisionToReclaim(inputs, urgentReclaimBytes));
+  const target = isUrgent ? Math.max(oldestRecentRevision, urgentRevision) : oldestRecentRevision;
   // The reclaimable space is only an estimate, so just before writes are rejected, compact
   // everything that --auto-compaction-retention allows.
   const isLastResort = usage >= CRITICAL_WATERMARK;
@@ -287,8 +287,8 @@ function decideForQuota(inputs: PolicyInputs): Decision {
 /** Returns the fraction of the quota that must still be free when an urgent compaction starts. */
 function reserveRatioOf(inputs: PolicyInputs): number {
   const { compactionMs, recordCount, inUseBytes, writtenBytesPerMs } = inputs;
-  const readMs = COMPACTION_MS_PER_RECORD * recordCount + COMPACTION_MS_PER_BYTE * inUseBytes;
-  const expectedMs = compactionMs || COMPACTION_BASE_MS + readMs;
+  const scanMs = COMPACTION_MS_PER_RECORD * recordCount + COMPACTION_MS_PER_BYTE * inUseBytes;
+  const expectedMs = compactionMs || COMPACTION_BASE_MS + scanMs;
   const share = (RESERVE_FACTOR * writtenBytesPerMs * expectedMs) / quotaOf(inputs);
   return Math.min(1 - LOW_WATERMARK, Math.max(1 - CRITICAL_WATERMARK, share));
 }
@@ -363,8 +363,8 @@ export class HistoryWindow {
     const samples = this.#samples;
     const last = samples.at(-1) ?? now;
     // The most that clients can write between the two samples without it being a flood rate.
-    const fittingBytes = (this.#quotaBytes * (now.atMs - last.atMs)) / HISTORY_WINDOW_MS;
-    if (now.writtenBytes - last.writtenBytes <= fittingBytes) this.#floodStart = now;
+    const maxNormalBytes = (this.#quotaBytes * (now.atMs - last.atMs)) / HISTORY_WINDOW_MS;
+    if (now.writtenBytes - last.writtenBytes <= maxNormalBytes) this.#floodStart = now;
     samples.push(now);
     while (samples.length > 1 && now.atMs - samples[1]!.atMs >= HISTORY_WINDOW_MS) samples.shift();
   }

@@ -119,7 +119,7 @@ export interface Proposer {
  */
 export interface ProposalLoad {
   readonly applyBacklog: number;
-  hasCapacity(entryBytes: number, mustWait: boolean): boolean;
+  hasCapacity(entryBytes: number, awaitsSpace: boolean): boolean;
 }
 
 /** The admission control that every proposal passes; see admission/admission.ts. */
@@ -131,7 +131,7 @@ interface ProposalAdmission {
     start: number,
     end: number,
     entryBytes: number,
-    mustWait: boolean,
+    awaitsSpace: boolean,
   ): RpcError | null;
   /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
   canPropose(bytes: number, waitedMs: number): boolean;
@@ -139,12 +139,12 @@ interface ProposalAdmission {
   raiseNoSpace(then: () => void): void;
 }
 
-type Consensus = Pick<Raft, "propose" | "commit" | "lead" | "term" | "uncommittedBytes">;
+type ProposalRaft = Pick<Raft, "propose" | "commit" | "lead" | "term" | "uncommittedBytes">;
 
 export class Proposals implements Proposer, ProposalLoad {
   readonly #clock: Clock;
   readonly #log: Logger;
-  readonly #raft: Consensus;
+  readonly #raft: ProposalRaft;
   readonly #metrics: ServerMetrics;
   readonly #appliedIndex: () => number;
   /** Schedules a Ready cycle, so that Raft processes a new proposal. */
@@ -184,7 +184,7 @@ export class Proposals implements Proposer, ProposalLoad {
   constructor(deps: {
     clock: Clock;
     log: Logger;
-    raft: Consensus;
+    raft: ProposalRaft;
     memberId: bigint;
     metrics: ServerMetrics;
     options: ProposalSizes & { readonly electionMs: number };
@@ -234,10 +234,10 @@ export class Proposals implements Proposer, ProposalLoad {
     const { high } = this.#ids;
     const { username, authRevision } = authInfo;
     const sizeBytes = sizeOfProposal(high, low, field, end - start, username, authRevision);
-    const mustWait = this.#mustWaitForSpace(field, sizeBytes, bytes, start, end);
+    const awaitsSpace = this.#mustWaitForSpace(field, sizeBytes, bytes, start, end);
     const rejection = this.#isStopped
       ? Errors.Stopped
-      : this.#admission.check(field, bytes, start, end, sizeBytes, mustWait);
+      : this.#admission.check(field, bytes, start, end, sizeBytes, awaitsSpace);
     if (rejection !== null) {
       waiter.fail(rejection);
       return;
@@ -246,7 +246,7 @@ export class Proposals implements Proposer, ProposalLoad {
     writeProposal(data, 0, high, low, field, bytes, start, end, username, authRevision);
     waiter.proposedAtMs = this.#clock.monotonicMs();
     this.#waiters.add(low, waiter);
-    if (!mustWait) {
+    if (!awaitsSpace) {
       this.#trackProposed(waiter, sizeBytes);
       this.#proposeToRaft(data, low);
       return;
@@ -316,13 +316,14 @@ export class Proposals implements Proposer, ProposalLoad {
   }
 
   /**
-   * Reports whether the queues can accept an entry. `mustWait` is true if it would wait for space.
+   * Reports whether the queues can accept an entry. `awaitsSpace` is true if it would wait for
+   * space.
    */
-  hasCapacity(entryBytes: number, mustWait: boolean): boolean {
+  hasCapacity(entryBytes: number, awaitsSpace: boolean): boolean {
     const queuedBytes =
       this.#raft.uncommittedBytes + this.#awaitingSpaceBytes + this.#awaitingLeaderBytes;
     if (queuedBytes + entryBytes > this.#maxUncommittedBytes) return false;
-    return !mustWait || this.#awaitingSpace.length < MAX_HELD_PROPOSALS;
+    return !awaitsSpace || this.#awaitingSpace.length < MAX_HELD_PROPOSALS;
   }
 
   #proposeToRaft(data: Uint8Array, low: number): void {

@@ -16,7 +16,7 @@ export function visitEntries(
   bucket: BucketName,
   visit: (key: Uint8Array, value: Uint8Array) => void,
 ): Job {
-  let after: Uint8Array | undefined;
+  let resumeAfterKey: Uint8Array | undefined;
   const step = (): boolean => {
     let remaining = STEP_BYTES;
     /** Returns false to stop `forEach` when this step's bytes are used up. */
@@ -25,10 +25,10 @@ export function visitEntries(
       remaining -= ENTRY_OVERHEAD_BYTES + value.length;
       if (remaining > 0) return undefined;
       // Copy the key, because it is a view into a page that may be reused before the next step.
-      after = new Uint8Array(key);
+      resumeAfterKey = new Uint8Array(key);
       return false;
     };
-    records.forEach(bucket, visitOne, after);
+    records.forEach(bucket, visitOne, resumeAfterKey);
     return remaining > 0;
   };
   return { step };

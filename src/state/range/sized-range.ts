@@ -47,7 +47,7 @@ export class SizedRange {
   /** The header revision, which is the store's revision and not the requested revision. */
   readonly headerRevision: number;
   readonly #mvcc: Mvcc;
-  readonly #view: RangeView;
+  readonly #request: RangeView;
   readonly #revision: number;
   readonly #startKey: string;
   readonly #endKey: string | undefined;
@@ -71,7 +71,7 @@ export class SizedRange {
    */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, onAbort: () => void) {
     this.#mvcc = mvcc;
-    this.#view = { ...view };
+    this.#request = { ...view };
     this.headerRevision = mvcc.readRevision;
     this.#revision = view.revision > 0 ? view.revision : this.headerRevision;
     this.#startKey = latin1(bytes, view.keyStart, view.keyEnd);
@@ -126,8 +126,8 @@ export class SizedRange {
    * Returns how many more keys `measure` needs, including one past the limit to determine `more`.
    */
   #keysStillNeeded(): number {
-    if (!this.#isTotalKnown || this.#view.limit <= 0) return Number.POSITIVE_INFINITY;
-    return this.more ? 0 : this.#view.limit + 1 - this.keyCount;
+    if (!this.#isTotalKnown || this.#request.limit <= 0) return Number.POSITIVE_INFINITY;
+    return this.more ? 0 : this.#request.limit + 1 - this.keyCount;
   }
 
   get areAllKeysSent(): boolean {
@@ -162,9 +162,9 @@ export class SizedRange {
   }
 
   #verifyCopies(): void {
-    const { mainRevisions, subRevisions, sizes, targets, bytes } = copies;
+    const { mainRevisions, subRevisions, sizes, offsets, bytes } = copies;
     for (let at = 0; at < copies.count; at++) {
-      const start = targets[at]!;
+      const start = offsets[at]!;
       this.#mvcc.verify(
         copiedSlots[at]!,
         mainRevisions[at]!,
@@ -194,7 +194,7 @@ export class SizedRange {
     for (let at = 0; at < count && !this.areAllKeysSent; at++) {
       const slot = slots[at]!;
       if (this.#find(slot)) {
-        const size = this.#sizeOf(slot);
+        const size = this.#sizeOfFound(slot);
         const fieldSize = 1 + sizeDelimited(size);
         if (used + fieldSize > maxBytes) {
           if (used > 0) break;
@@ -225,7 +225,7 @@ export class SizedRange {
   #find(slot: number): boolean {
     const { history } = this.#mvcc.index;
     if (!history.find(slot, this.#revision)) return false;
-    return passesFilters(this.#view, history.foundMainRevision, history.foundCreateRevision);
+    return passesFilters(this.#request, history.foundMainRevision, history.foundCreateRevision);
   }
 
   #measureOne(slot: number): void {
@@ -233,13 +233,13 @@ export class SizedRange {
     if (!history.find(slot, this.#revision)) return;
     if (
       !this.more &&
-      passesFilters(this.#view, history.foundMainRevision, history.foundCreateRevision)
+      passesFilters(this.#request, history.foundMainRevision, history.foundCreateRevision)
     ) {
-      this.more = this.#view.limit > 0 && this.keyCount === this.#view.limit;
+      this.more = this.#request.limit > 0 && this.keyCount === this.#request.limit;
       if (!this.more) {
         // Compute the size before counting the key, because a cache miss aborts
         // `records.tryFromCache`, and the key is then measured again.
-        this.sizeBytes += 1 + sizeDelimited(this.#sizeOf(slot));
+        this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
         this.keyCount++;
       }
     }
@@ -249,11 +249,11 @@ export class SizedRange {
   /**
    * Returns the encoded size of the KeyValue that the last `history.find` found.
    */
-  #sizeOf(slot: number): number {
+  #sizeOfFound(slot: number): number {
     const { index, spaceUsage, records } = this.#mvcc;
     const { history } = index;
     const { foundCreateRevision, foundMainRevision, foundSubRevision, foundVersion } = history;
-    if (this.#view.keysOnly) {
+    if (this.#request.keysOnly) {
       const keyLength = index.keyOf(slot).length;
       // The value is empty (length 0), and the lease is omitted (0n).
       return sizeKeyValueOf(keyLength, foundCreateRevision, foundMainRevision, foundVersion, 0, 0n);
@@ -274,7 +274,7 @@ export class SizedRange {
     const { bytes } = copies;
     bytes[at] = KVS_TAG;
     const start = writeUint32(bytes, at + 1, size);
-    if (!this.#view.keysOnly) {
+    if (!this.#request.keysOnly) {
       copiedSlots[copies.count] = slot;
       copies.add(foundMainRevision, foundSubRevision, size, start);
       return;

@@ -47,24 +47,24 @@ export interface Meta {
 export function decodeMeta(bytes: Uint8Array, at = 0): Meta | string {
   if (bytes.length < at + META_END) return "unexpected end of file";
   const view = viewOf(bytes);
-  const meta = at + PAGE_HEADER_BYTES;
-  if (view.getUint32(meta, true) !== MAGIC) return "not a bbolt file (magic number)";
-  const version = view.getUint32(meta + 4, true);
+  const metaAt = at + PAGE_HEADER_BYTES;
+  if (view.getUint32(metaAt, true) !== MAGIC) return "not a bbolt file (magic number)";
+  const version = view.getUint32(metaAt + 4, true);
   if (version !== VERSION) return `version ${version} instead of ${VERSION}`;
-  const sum = checksum(bytes, meta);
-  const low = view.getUint32(meta + CHECKSUM_OFFSET, true);
-  const high = view.getUint32(meta + CHECKSUM_OFFSET + 4, true);
+  const sum = checksum(bytes, metaAt);
+  const low = view.getUint32(metaAt + CHECKSUM_OFFSET, true);
+  const high = view.getUint32(metaAt + CHECKSUM_OFFSET + 4, true);
   if (low !== sum.low || high !== sum.high) return "checksum mismatch";
   const absent =
-    view.getUint32(meta + FREELIST_OFFSET, true) === FREELIST_ABSENT_WORD &&
-    view.getUint32(meta + FREELIST_OFFSET + 4, true) === FREELIST_ABSENT_WORD;
+    view.getUint32(metaAt + FREELIST_OFFSET, true) === FREELIST_ABSENT_WORD &&
+    view.getUint32(metaAt + FREELIST_OFFSET + 4, true) === FREELIST_ABSENT_WORD;
   const decoded: Meta = {
-    pageSize: view.getUint32(meta + 8, true),
-    root: readUint64(view, meta + 16),
-    sequence: readUint64(view, meta + 24),
-    freelist: absent ? FREELIST_ABSENT : readUint64(view, meta + FREELIST_OFFSET),
-    pageCount: readUint64(view, meta + 40),
-    txid: readUint64(view, meta + 48),
+    pageSize: view.getUint32(metaAt + 8, true),
+    root: readUint64(view, metaAt + 16),
+    sequence: readUint64(view, metaAt + 24),
+    freelist: absent ? FREELIST_ABSENT : readUint64(view, metaAt + FREELIST_OFFSET),
+    pageCount: readUint64(view, metaAt + 40),
+    txid: readUint64(view, metaAt + 48),
   };
   return fieldsProblem(decoded, absent) ?? decoded;
 }

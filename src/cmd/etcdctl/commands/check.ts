@@ -67,23 +67,23 @@ function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promis
 function reportThresholds(session: CtlSession, result: Statistics, load: Workload): boolean {
   const { perSecond, slowestSeconds, stddevSeconds } = result;
   let ok = true;
-  const line = (passes: boolean, pass: string, fail: string): void => {
+  const printResult = (passes: boolean, pass: string, fail: string): void => {
     ok &&= passes;
     session.print(`${passes ? `PASS: ${pass}` : fail}\n`);
   };
   // etcd's etcdctl also adds 1 to the truncated rate.
   const throughput = Math.floor(perSecond) + 1;
-  line(
+  printResult(
     perSecond / load.writesPerSecond > MIN_THROUGHPUT_RATIO,
     `Throughput is ${throughput} writes/s`,
     `FAIL: Throughput too low: ${throughput} writes/s`,
   );
-  line(
+  printResult(
     slowestSeconds <= MAX_LATENCY_SECONDS,
     `Slowest request took ${slowestSeconds.toFixed(6)}s`,
     `Slowest request took too long: ${slowestSeconds.toFixed(6)}s`,
   );
-  line(
+  printResult(
     stddevSeconds <= MAX_STDDEV_SECONDS,
     `Stddev is ${stddevSeconds.toFixed(6)}s`,
     `Stddev too high: ${stddevSeconds.toFixed(6)}s`,
@@ -107,7 +107,7 @@ export const checkPerfCommand: CommandBody<CtlSession> = {
         keyBytes: KEY_BYTES,
         valueBytes: VALUE_BYTES,
         workers: load.clients,
-        next: pacer(session, load),
+        admitPut: pacer(session, load),
       });
       await cleanUp(session, connections[0]!, loadFlags);
       const failed = reportErrors(session, result);
@@ -187,7 +187,7 @@ member's memory usage grew.`,
         keyBytes: PAIR_BYTES / 2,
         valueBytes: PAIR_BYTES / 2,
         workers: load.clients,
-        next: putLimiter(session, load.pairs),
+        admitPut: putLimiter(session, load.pairs),
       });
       const afterBytes = await residentBytes(session, endpoint, "after");
       await cleanUp(session, connections[0]!, loadFlags);
@@ -279,7 +279,7 @@ interface LoadOptions {
   readonly keyBytes: number;
   readonly valueBytes: number;
   readonly workers: number;
-  readonly next: () => Promise<boolean>;
+  readonly admitPut: () => Promise<boolean>;
 }
 
 /**
@@ -298,7 +298,7 @@ async function runLoad(
   const value = new Uint8Array(options.valueBytes);
   const startMs = nowMs();
   const worker = async (kv: Kv): Promise<void> => {
-    while (await options.next()) {
+    while (await options.admitPut()) {
       const key = new Uint8Array(prefix.length + options.keyBytes);
       key.set(prefix);
       key.set(randomBytes(RANDOM_KEY_BYTES), prefix.length);
@@ -312,8 +312,10 @@ async function runLoad(
       }
     }
   };
-  const kvs = connections.map((engine) => new Kv(engine));
-  const loops = Array.from({ length: options.workers }, (_, i) => worker(kvs[i % kvs.length]!));
+  const kvClients = connections.map((engine) => new Kv(engine));
+  const loops = Array.from({ length: options.workers }, (_, i) =>
+    worker(kvClients[i % kvClients.length]!),
+  );
   await Promise.all(loops);
   const elapsedSeconds = (nowMs() - startMs) / 1000;
   const mean = (values: readonly number[]): number =>

@@ -56,7 +56,7 @@ function interruptedError(text: string): Exit {
   return new Exit(ExitCode.Interrupted, text);
 }
 
-function info(session: CtlSession, message: string, fields: Record<string, string>): void {
+function logInfo(session: CtlSession, message: string, fields: Record<string, string>): void {
   session.console.err(logLine("info", "", "etcdctl/snapshot-save.ts", message, fields));
 }
 
@@ -84,7 +84,7 @@ async function receive(
   try {
     for await (const { blob, remainingBytes, version: serverVersion } of chunks) {
       if (sizeBytes === 0) {
-        info(session, "opened snapshot stream; downloading", {});
+        logInfo(session, "opened snapshot stream; downloading", {});
         const expectedBytes = blob.length + remainingBytes;
         if (tempPath !== undefined) {
           checkDiskSpace(
@@ -113,7 +113,7 @@ async function receive(
   if (Buffer.compare(hash.digest(), tail) !== 0) {
     throw interruptedError("the received snapshot is corrupted: SHA-256 checksum mismatch");
   }
-  info(session, "completed snapshot read; closing", {});
+  logInfo(session, "completed snapshot read; closing", {});
   return { sizeBytes, version, isFile: tempPath !== undefined };
 }
 
@@ -154,7 +154,7 @@ async function openTarget(session: CtlSession, path: string): Promise<Target> {
     tempPath = `${path}.${process.pid}.part`;
     descriptor = await open(tempPath, "w");
   }
-  info(session, "created temporary db file", { path: tempPath });
+  logInfo(session, "created temporary db file", { path: tempPath });
   return { path, tempPath, descriptor };
 }
 
@@ -211,11 +211,11 @@ export async function save(
     const { callOptions, longRunningOptions } = session;
     const options = session.globals.commandTimeoutNs.changed ? callOptions : longRunningOptions;
     const chunks = new Maintenance(engine).snapshot(options);
-    info(session, "fetching snapshot", { endpoint });
+    logInfo(session, "fetching snapshot", { endpoint });
     const saved = await receive(session, chunks, target);
     if (tempPath !== undefined) fsyncSync(descriptor);
     const took = formatDuration((session.deps.nowMs() - startMs) * 1e6);
-    info(session, "fetched snapshot", {
+    logInfo(session, "fetched snapshot", {
       endpoint,
       size: humanSize(saved.sizeBytes),
       took,
@@ -223,7 +223,7 @@ export async function save(
     });
     if (!overwrite && existsSync(path)) throw interruptedError(`${path} already exists`);
     if (tempPath !== undefined) rename(tempPath, path);
-    info(session, "saved", { path });
+    logInfo(session, "saved", { path });
     return saved;
   } catch (error) {
     if (error instanceof Exit) throw error;

@@ -163,7 +163,7 @@ export class ClientSession {
   }
 
   headerListBytes(head: RequestHead): number {
-    return this.#encoder.listBytes(head);
+    return this.#encoder.headerListBytes(head);
   }
 
   open(head: RequestHead, sink: ResponseSink): RequestStream {
@@ -513,7 +513,7 @@ export class ClientSession {
 
   #writeHead(stream: RequestStream): void {
     const output = this.#output;
-    output.ensure(FRAME_HEADER_BYTES + this.#encoder.listBytes(stream.head));
+    output.ensure(FRAME_HEADER_BYTES + this.#encoder.headerListBytes(stream.head));
     const at = output.length;
     const { bytes } = output;
     const end = this.#encoder.write(bytes, at + FRAME_HEADER_BYTES, stream.head);

@@ -90,7 +90,7 @@ export class RequestEncoder {
    * bytes that `write` emits, because a field's encoding overhead is less than the 32 bytes that
    * the RFC adds per field.
    */
-  listBytes({ path, metadata, timeout = "" }: RequestHead): number {
+  headerListBytes({ path, metadata, timeout = "" }: RequestHead): number {
     let bytes = FIXED_LIST_BYTES + path.length + this.#common.authority.length + timeout.length;
     for (const name in metadata) {
       bytes += name.length + metadata[name]!.length + ENTRY_OVERHEAD_BYTES;
@@ -142,16 +142,16 @@ export class RequestEncoder {
 
   #writeField(target: Uint8Array, at: number, name: string, value: string): number {
     const key = `${name}\0${value}`;
-    const number = this.#insertionNumbers.get(key);
-    if (number !== undefined) {
+    const insertionNumber = this.#insertionNumbers.get(key);
+    if (insertionNumber !== undefined) {
       // An indexed field (RFC 7541, 6.1). The newest dynamic entry follows the static table.
-      const index = STATIC_ENTRIES + 1 + this.#insertedCount - number;
+      const index = STATIC_ENTRIES + 1 + this.#insertedCount - insertionNumber;
       return writeInteger(target, at, /* mask */ 0x7f, /* pattern */ 0x80, index);
     }
-    const isAdded = entryBytes(key) <= Math.min(MAX_ENTRY_BYTES, this.#limitBytes);
-    if (isAdded) this.#insertEntry(key);
+    const entersTable = entryBytes(key) <= Math.min(MAX_ENTRY_BYTES, this.#limitBytes);
+    if (entersTable) this.#insertEntry(key);
     // A literal that enters the table (RFC 7541, 6.2.1), or an unindexed literal (6.2.2).
-    const [mask, pattern] = isAdded ? [0x3f, 0x40] : [0x0f, 0x00];
+    const [mask, pattern] = entersTable ? [0x3f, 0x40] : [0x0f, 0x00];
     const index = STATIC_NAME_INDEX[name] ?? 0;
     const offset = writeInteger(target, at, mask!, pattern!, index);
     return writeString(target, index > 0 ? offset : writeString(target, offset, name), value);
