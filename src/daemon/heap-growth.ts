@@ -66,7 +66,10 @@ export class BufferCollector {
   readonly #readBufferBytes: () => number;
   readonly #collect: () => void;
   #timer: NodeJS.Timeout | undefined;
-  /** The lowest buffer memory since the last collection. V8 frees buffers in the background. */
+  /**
+   * The lowest buffer memory since the last collection, which is the baseline for measuring growth.
+   * One reading right after a collection would be too high, since V8 frees buffers asynchronously.
+   */
   #minBytes = 0;
   #idleMs = 0;
 
@@ -167,6 +170,7 @@ export function startGcTuning(): void {
       void measureMemory().then(() => freedMemory.forceTrim());
     }
     setPercent(growth.percent(heapUsedBytes, limitBytes - usedBytes));
+    // A factor of 1 keeps the young generation from growing.
     setYoungFactor(cpuShare > BUSY_CPU_SHARE ? 2 : 1);
   };
   update();

@@ -194,12 +194,13 @@ interface Block {
   readonly ends: Uint32Array;
   /** 0 marks a deleted record. */
   readonly keySizes: Uint8Array;
-  /** 0 if the checksum has not been supplied. */
+  /** The checksum that the writer supplied, or 0 if the commit must compute it. */
   readonly checksums: Int32Array;
 }
 
 /** Memory for records. Batches share it, so that a small batch does not waste a chunk. */
 export class ChunkAllocator {
+  /** The chunk that is being filled. `reserve` replaces it when it is full. */
   bytes: Uint8Array = new Uint8Array(0);
   #used = 0;
 

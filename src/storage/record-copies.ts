@@ -73,6 +73,7 @@ export class RecordCopies {
   }
 }
 
+/** The output of `findRecord`, reused across calls. */
 const found = newFoundRecord();
 /**
  * Sort keys of the form page ID × MAX_COPIES + record index, so that a numeric sort orders by page.
@@ -141,7 +142,7 @@ class LeafReader {
     pagesView = viewOf(pages);
   }
 
-  /** Returns false if some leaves are not in memory. */
+  /** Copies the records of the first `count` sort keys. Returns false on a cache miss. */
   copy(count: number): boolean {
     sortKeys.subarray(0, count).sort();
     const idAt = (at: number): number => Math.floor(sortKeys[at]! / MAX_COPIES);
@@ -174,7 +175,11 @@ class LeafReader {
     bytes.set(leaf.bytes.subarray(start, start + size), offsets[recordIndex]);
   }
 
-  /** @throws BoltError if the page is corrupted */
+  /**
+   * Returns leaf `id`. If the leaf must be read, the same read also covers nearby leaves from
+   * `sortKeys[at … count)`.
+   * @throws BoltError if the page is corrupted
+   */
   #leaf(id: number, at: number, count: number): Page {
     const cached = this.#cache.pageIfCached(id);
     if (cached !== undefined) return cached;

@@ -8,9 +8,9 @@
 // bytes a2 06 above. It holds the request ID, the username and the auth revision. The reader
 // accepts any order, and also the legacy request ID in field 1 that older members write.
 //
-// A request ID is 16 bits of the member ID followed by 48 bits of timestamp and counter. The low 48
-// bits fit in a number and are unique per member, so the hot path needs no bigint. The two parts
-// are called `idHigh` and `idLow48`.
+// A request ID has two parts: `idHigh` is 16 bits of the member ID, and `idLow48` is 48 bits of
+// timestamp and counter. `idLow48` fits in a number and is unique per member, so the hot path needs
+// no bigint.
 
 import { ProtoError, Reader, TWO_REQUESTS_MESSAGE } from "./protobuf/reader.ts";
 import {
@@ -154,7 +154,7 @@ function writeHeader(
   return offset;
 }
 
-/** Returns the size of the ID as a varint. IDs from 2^56 take 9 bytes, and from 2^63 take 10. */
+/** Returns the ID's size as a varint: 9 bytes if the ID is at least 2^56, 10 if at least 2^63. */
 function sizeId(idHigh: number, idLow48: number): number {
   if (idHigh >= 0x8000) return 10;
   if (idHigh >= 0x100) return 9;
@@ -210,6 +210,7 @@ export function readProposal(
       readHeader(r, out);
       r.leave(outer);
     } else if (tag === ID_TAG) {
+      // `varint` leaves the value's 32-bit halves in `r.high` and `r.low`.
       r.varint();
       legacyIdHigh = r.high >>> 16;
       legacyIdLow48 = low48(r);

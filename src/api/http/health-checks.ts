@@ -132,6 +132,7 @@ function selectChecks(names: string[], allowed: string[], excluded: string[]): s
 
 /** Resolves to null if a read could be served, else to the reason. It does not read any key. */
 function checkRead(member: HealthSource, isLinearizable: boolean): Promise<string | null> {
+  // A serializable read needs only local state, so a member that responds at all can serve one.
   if (!isLinearizable) return Promise.resolve(null);
   if (member.status.isQuarantined) return Promise.resolve(QUARANTINED_ERROR.message);
   return new Promise((resolve) => {
@@ -139,6 +140,7 @@ function checkRead(member: HealthSource, isLinearizable: boolean): Promise<strin
       ready: () => resolve(null),
       fail: (error: RpcError) => resolve(error.message),
     };
+    // If `readyOrWait` returns false, it calls `ready` or `fail` later.
     if (member.reads.readyOrWait(waiter)) resolve(null);
   });
 }

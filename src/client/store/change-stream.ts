@@ -108,6 +108,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     const { engine } = scope.options;
     if (engine.closing.aborted)
       throw new EtcdError("Closed", `watch ${label}: the client is closed`);
+    // A start revision of 0 means the revision after the current one.
     this.#watcher = this.#watchFrom(options.from ?? 0);
     this.#nextResponse = this.#prefetch();
     const { created } = this.#watcher;
@@ -221,6 +222,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     const initialKeyCount = await this.#initialKeyCount;
     if (initialKeyCount === undefined) return false;
     try {
+      // `minModRevision` and `limit` restrict only `kvs`. `count` covers the whole range.
       const changed = { minModRevision: nextRevision, keysOnly: true, limit: 1 };
       const { kvs, count } = await this.#read({ ...changed, revision: compactRevision });
       if (kvs.length > 0 || count !== initialKeyCount + this.#keyCountDelta) return false;

@@ -6,8 +6,9 @@ import { type DestinationOptions, openDestination } from "./destination.ts";
 import { readLocalFile } from "./directory-files.ts";
 
 /**
- * A request from the main thread. "hold" carries leading chunks of a file that a later "put"
- * completes. Each other kind corresponds to one method of `BackupStore`.
+ * A request from the main thread. A file can be sent in several requests: each "hold" request
+ * buffers some chunks, and a final "put" writes the whole file. Every kind except "hold"
+ * corresponds to one method of `BackupStore`.
  */
 export type StoreRequest =
   | { readonly kind: "list"; readonly directory: string; readonly options: ListOptions }
@@ -32,7 +33,7 @@ const destination = openDestination(workerData as DestinationOptions);
 // error.
 destination.catch(() => {});
 
-/** By path. The archiver uploads one segment at a time, so there is at most one entry. */
+/** Buffered chunks by file path. Has at most one entry, because uploads of segments are serial. */
 const heldChunks = new Map<string, Uint8Array[]>();
 
 async function execute(request: StoreRequest): Promise<string[]> {

@@ -22,7 +22,7 @@ export class RequestHead implements FieldSink {
    */
   readonly fields: HeaderField[] = [];
   fieldCount = 0;
-  /** How many of `fields` are of kind Metadata. */
+  /** How many of `fields` are gRPC application metadata (`HeaderKind.Metadata`). */
   metadataCount = 0;
   /** The heap memory that a request uses if it retains all of these fields. */
   memoryBytes = 0;

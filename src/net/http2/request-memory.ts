@@ -67,6 +67,7 @@ export class RequestMemory {
   #admit(): void {
     for (const message of this.#waiting) {
       const bytes = this.#admittedBytes + message.totalBytes;
+      // Always admit at least one message, even if it exceeds the limit by itself.
       if (this.#admittedBytes > 0 && bytes > MAX_LARGE_REQUEST_BYTES) return;
       this.#admittedBytes = bytes;
       this.#waiting.delete(message);

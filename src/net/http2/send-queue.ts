@@ -226,8 +226,8 @@ export class Backlog extends ListNode {
   last: QueuedData | null = null;
   sizeBytes = 0;
   /**
-   * True if the stream was blocked by its own flow-control window. May be stale after a SETTINGS
-   * change.
+   * True if the stream was blocked by its own flow-control window. `unblockAll` does not clear this
+   * flag, so it can also be true for a stream in the ready queue.
    */
   isBlocked = false;
   drainedBelowBytes = 0;

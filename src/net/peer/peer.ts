@@ -6,7 +6,8 @@
 //   StreamWriter msgapp, message ──► our messages to the peer (the peer dials)
 //   Pipeline                     ──► our messages by POST, while the peer has no stream open
 //   SnapshotUpload               ──► database snapshots (one instance per transfer)
-//   Prober (two instances)       ──► probes for health and round-trip time
+//   Prober                       ──► probes for health and round-trip time (as in etcd, one for the
+//                                    snapshot transport and one for the message transport)
 
 import type { Socket } from "node:net";
 import type { SnapshotSource } from "../../io/io.ts";

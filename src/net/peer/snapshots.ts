@@ -107,6 +107,7 @@ export class SnapshotUpload {
       "Content-Type": "application/octet-stream",
       "Content-Length": String(envelope.length + this.#database.sizeBytes),
     };
+    // `open` ignores the call's `timeoutMs`. The stall timeout below applies instead.
     const call = { method: "POST", url: this.#url, path: PATH, headers, timeoutMs: 0 } as const;
     const request = context.client.open({ ...call, bypassesPool: true }, headers);
     this.#request = request;

@@ -104,6 +104,7 @@ export class ReloadingTlsContext {
       },
     );
     this.#newest = this.#files.current();
+    // There is no old context to use in the meantime, so add all CAs synchronously.
     while (!addNextCa(this.#newest));
     this.#completeContext = this.#newest.context;
   }

@@ -4,8 +4,8 @@
 // history of a cluster; see archive-catalog.ts.
 //
 // A restore either reaches its target exactly or fails with an error that names the last
-// recoverable point. If a file is unreadable, it continues with another member's files, or starts
-// from an older full backup.
+// recoverable point. If a file is unreadable, the restore continues with another member's files, or
+// starts from an older full backup.
 
 import { maxOf } from "../../base/lists.ts";
 import { isoTime } from "../../io/system-clock.ts";
@@ -64,6 +64,7 @@ export async function recover(
   timeline: Timeline,
   target: RestoreTarget | undefined,
 ): Promise<Replayer> {
+  // A timeline has forked if its segments come from two diverging Raft logs.
   const fork = describeFork(timeline);
   if (fork !== undefined) throw new Error(fork);
   return recoverTo(deps, timeline, await goalOf(deps, timeline, target));
@@ -143,10 +144,12 @@ function missingSegmentProblems({ backups, segments }: Timeline): string[] {
   const lastByMember = new Map<string, { readonly index: number; readonly revision: number }>();
   // Segments before a member's oldest full backup are deleted by its retention policy, so look for
   // gaps only after that backup.
+  // The order is reversed so that each member's oldest backup is the one that stays in the map.
   for (const backup of backups.toReversed()) lastByMember.set(backup.memberId, backup);
   for (const { memberId, fromIndex, toIndex, chainStart, revision, path } of segments) {
     const previous = lastByMember.get(memberId);
     if (previous === undefined || toIndex <= previous.index) continue;
+    // The member archived every entry since `chainStart`, so a gap after that is a lost segment.
     if (fromIndex > Math.max(previous.index, chainStart)) {
       problems.push(`a segment is missing between revision ${previous.revision} and ${path}`);
     }
@@ -222,6 +225,8 @@ async function findClockConflict(
       continue;
     }
     const appliedAtMs = entries[index - segment.fromIndex - 1]!.unixMs;
+    // The member was not known to be up to date before `segment.fromMs`, so a late time up to then
+    // may only mean that it was catching up.
     if (appliedAtMs > Math.max(latestMs, segment.fromMs)) {
       const evidence = `member ${segment.memberId} dates that state at ${isoTime(appliedAtMs)}`;
       return `the members' clocks disagree (${evidence})`;

@@ -95,7 +95,7 @@ type Delivery = () => readonly LeaseRequest[];
 interface Exchange {
   readonly path: string;
   readonly body: Uint8Array;
-  /** @throws Error if the response is not usable */
+  /** Decodes the leader's response. @throws Error if the response is not usable */
   readonly read: (response: PeerResponse) => Delivery;
 }
 
@@ -126,7 +126,7 @@ interface TimeToLiveCaller {
 
 export class LeaseForwarding {
   readonly #deps: LeaseForwardingDeps;
-  /** Queued requests. `popOldest` picks the next client in turn and returns its oldest request. */
+  /** Queued requests, by client. `popOldest` serves the clients round-robin. */
   readonly #queue = new FairQueue<LeaseRequest>();
   #inFlight = 0;
   #isScheduled = false;

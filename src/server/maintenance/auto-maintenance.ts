@@ -167,6 +167,7 @@ export class AutoMaintenance {
     const { mode } = this.#deps;
     if (mode === "off" || this.#isStopped) return;
     const isDefragmenting = this.#running.has("defragment");
+    // Return if any action other than a defragmentation is running.
     if (this.#running.size > (isDefragmenting ? 1 : 0)) return;
     const policyInputs = isDefragmenting
       ? { ...this.policyInputs(), isDefragmenting }
@@ -288,9 +289,9 @@ export class AutoMaintenance {
         done(new Error(needs.unknownReason));
         return;
       }
-      // A normal compaction keeps all history that the peers' clients need. An urgent compaction
-      // keeps only what their watchers need. It ignores the watchers too if they need a revision
-      // below `minRevision`, because it would then reclaim too little.
+      // A normal compaction keeps all history that the peers' clients need (`needs.revision`). An
+      // urgent compaction keeps only what their watchers need (`needs.watched`). If keeping even
+      // that would reclaim too little (it is below `minRevision`), the watchers are ignored too.
       const watched = needs.watched < minRevision ? target : needs.watched;
       const needed = isUrgent ? watched : needs.revision;
       const revision = Math.min(target, needed);
@@ -422,7 +423,7 @@ export const RETENTION_PATH = "/quorate/retention";
 
 /** The oldest revisions that a member's clients need; Infinity if they need none. */
 interface RetentionNeeds {
-  /** The oldest revision that an unsynced watcher needs or that a recent response has carried. */
+  /** The oldest revision that any client needs, including watchers and recent readers. */
   readonly revision: number;
   /** The oldest revision that an unsynced watcher has not received yet. */
   readonly watched: number;
@@ -500,6 +501,7 @@ function needsOf(
   const nowMs = clock.monotonicMs();
   const sinceMs = unreachableSinceMs.get(id) ?? nowMs;
   unreachableSinceMs.set(id, sinceMs);
+  // The five-minute limit from the table above.
   if (nowMs - sinceMs >= HISTORY_WINDOW_MS) return NO_NEEDS;
   const reason = `member ${idText(id)} is not responding, and its watchers may need all history`;
   return { ...NO_NEEDS, unknownReason: reason };

@@ -46,8 +46,8 @@ export const TRANSFER_SECRET_BYTES = 16;
 const CHUNK_BYTES = 1 << 20;
 /**
  * How long the leader waits for a follower to resume after the connection broke. A follower notices
- * the break within five seconds. This must be short, because a follower that has restarted is
- * waiting for a new snapshot.
+ * the break within five seconds. The timeout is only slightly longer, because a follower that has
+ * restarted never resumes, and gets no new snapshot until the timeout expires.
  */
 const RESUME_TIMEOUT_MS = 7000;
 /** How long the leader keeps the database open after each chunk request. */

@@ -28,8 +28,9 @@ type AuthChange = (
 ) => RpcError | Job | null;
 
 /**
- * Returns a simple token: the random letters that the proposing member chose, plus the previous
- * entry's index. All members derive the same token, and the index makes it unique.
+ * Returns a simple token. As in etcd, it consists of the random letters that the proposing member
+ * chose and the previous entry's index. All members derive the same token, and the index makes it
+ * unique.
  */
 export function simpleTokenText(letters: string, entryIndex: number): string {
   return `${letters}.${entryIndex - 1}`;

@@ -108,8 +108,8 @@ export class PageCache {
   }
 
   /**
-   * Runs `read` without blocking on the disk. If `read` needs a page that is not in memory, it is
-   * aborted, the page is fetched in the background, and the result is false.
+   * Runs `read` without blocking on the disk. If `read` needs a page that is neither in this cache
+   * nor in the OS page cache, aborts `read`, fetches the page in the background, and returns false.
    */
   tryFromCache(read: () => void): boolean {
     if (this.source.tryFromCache !== undefined) return this.source.tryFromCache(read);

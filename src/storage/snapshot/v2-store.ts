@@ -1,5 +1,5 @@
-// Encodes the membership as a dump of etcd's deprecated v2 store. etcd up to 3.6 loads it at
-// startup, and etcd up to 3.7 writes it to `.snap` files. A dump is one JSON object:
+// Encodes the membership as a dump of etcd's deprecated v2 store. etcd up to 3.6 loads this dump at
+// startup, and etcd up to 3.7 writes one to each `.snap` file. A dump is one JSON object:
 //
 //   Root           the tree: /0/members/<id>/{raftAttributes,attributes}, /0/removed_members/<id>,
 //                  /0/version; /1 is empty. Leaves have a Value, directories Children.

@@ -32,6 +32,7 @@ export interface Keyspace {
 }
 
 export interface TargetRequest {
+  /** The revision or time to revert to. */
   readonly point: RestoreTarget;
   /** If not empty, the keys are read from this location even if the cluster still has them. */
   readonly backupDir: string;
@@ -139,6 +140,7 @@ async function reportedArchives(session: CtlSession): Promise<ArchiveHealth[]> {
   const health = await queryWithFailover(session, (admin) =>
     admin.status(session.callOptions),
   ).catch((error: unknown) => {
+    // BadFeature means that the cluster runs etcd, which does not implement this RPC.
     if (error instanceof Exit && error.code === ExitCode.BadFeature) return undefined;
     throw error;
   });

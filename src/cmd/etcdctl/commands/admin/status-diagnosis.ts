@@ -234,6 +234,7 @@ function mergeReport(merged: HealthReport, other: HealthReport): void {
   const localProblems = other.problems.filter(
     (problem) => problem.memberId === memberId && !/^no-(quorum|leader)$/.test(problem.code),
   );
+  // A `HealthReport` lists members, and each of them has a nested `report` about that member alone.
   const selfReported = other.members.find(({ id }) => id === memberId);
   const status = merged.problems.some(isUnreachable) ? "partitioned" : member.status;
   merged.problems = [
@@ -373,9 +374,8 @@ function unexplainedFailures(
   const isRedacted = report.members.every(({ peerUrls }) => peerUrls.length === 0);
   const hasUnreachable = report.members.some(({ reachable }) => !reachable);
   return failed.filter(({ endpoint, failure }) => {
-    // Of the other kinds, only a TLS failure is unexplained. The report already explains
-    // "unsupported" (the member runs etcd) and "auth" (the member is a learner, which cannot
-    // authenticate clients).
+    // A TLS failure is always unexplained. The report already explains "unsupported" (the member
+    // runs etcd) and "auth" (the member is a learner, which cannot authenticate clients).
     if (failure.kind !== "connection") return failure.kind === "tls";
     return isRedacted ? !hasUnreachable : memberAt(report, endpoint)?.reachable !== false;
   });

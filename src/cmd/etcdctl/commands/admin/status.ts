@@ -41,8 +41,8 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
   try {
     const report = await request({}).catch((error: unknown) => {
       // An `Exit` means that the login failed. Unless the credentials were the cause, retry without
-      // logging in. Logging in requires a leader, so a member that has no leader serves its report
-      // to unauthenticated clients.
+      // logging in (an empty username). Logging in requires a leader, so a member that has no
+      // leader serves its report to unauthenticated clients.
       if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
       return request({ username: "" });
     });
