@@ -154,8 +154,8 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
     this.inner.sendMessage();
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
-    this.inner.whenDrained(belowBytes, task);
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    this.inner.whenDrained(lowWaterBytes, task);
   }
 
   /** Counts `bytes` toward the client's memory budget. */

@@ -163,7 +163,7 @@ export function startGcTuning(): void {
     growth.observe(hasCollected);
     hasCollected = false;
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
-    freedMemory.check(usedBytes, cpuShare < LOW_LOAD_CPU_SHARE);
+    freedMemory.trimIfDue(usedBytes, cpuShare < LOW_LOAD_CPU_SHARE);
     if (collection.isDue(cpuMs, cpuShare, heapUsedBytes)) {
       BufferPool.clearAll();
       // `measureMemory` triggers an incremental collection within 20 s, whereas `gc()` would block.
@@ -208,7 +208,7 @@ class FreedMemory {
   }
 
   /** Call once per period with the process's memory usage. */
-  check(usedBytes: number, isLowLoad: boolean): void {
+  trimIfDue(usedBytes: number, isLowLoad: boolean): void {
     const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
     const unaccountedBytes = usedBytes - heapBytes - bufferBytes;
     this.#minUnaccountedBytes = Math.min(this.#minUnaccountedBytes, unaccountedBytes);

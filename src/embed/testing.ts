@@ -54,8 +54,10 @@ function forwardingStore(
 ): TestStore {
   const store = Object.defineProperty({}, "cluster", { get: cluster });
   // `Etcd` extends `Store`, so these are the methods and getters of `Store`.
-  const members = Object.getOwnPropertyDescriptors<object>(Object.getPrototypeOf(Etcd.prototype));
-  for (const [name, { value }] of Object.entries(members)) {
+  const descriptors = Object.getOwnPropertyDescriptors<object>(
+    Object.getPrototypeOf(Etcd.prototype),
+  );
+  for (const [name, { value }] of Object.entries(descriptors)) {
     const read = (): unknown => Reflect.get(current(), name);
     const call = (...args: never[]): unknown => Reflect.apply(value, current(), args);
     const descriptor = value === undefined ? { get: read } : { value: call, writable: true };

@@ -149,12 +149,12 @@ export class Backend {
    * Runs `read`, but aborts it and returns false if it needs a page that is not in memory (see
    * `Prefetcher`). The caller can then retry from `afterPrefetch`.
    */
-  tryFromCache(read: () => void): boolean {
-    return this.#queue.store.prefetcher.tryFromCache(read);
+  tryNonBlocking(read: () => void): boolean {
+    return this.#queue.store.prefetcher.tryNonBlocking(read);
   }
 
   /**
-   * Calls `task` once the pages that `tryFromCache` missed are in memory, or immediately if there
+   * Calls `task` once the pages that `tryNonBlocking` missed are in memory, or immediately if there
    * was no miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed
    * is fetched first.
    */
@@ -163,7 +163,7 @@ export class Backend {
   }
 
   /**
-   * Copies records in bulk. They must all exist. Like `tryFromCache`, returns false on a cache
+   * Copies records in bulk. They must all exist. Like `tryNonBlocking`, returns false on a cache
    * miss.
    */
   copyRecords(copies: RecordCopies): boolean {
@@ -549,7 +549,7 @@ export class HashJob implements Job {
   /** Hashes about `maxEntries` entries. Returns true when the hash is complete. */
   step(maxEntries: number = STEP_ENTRIES): boolean {
     let remainingEntries = maxEntries;
-    this.#store.prefetcher.tryFromCache(() => {
+    this.#store.prefetcher.tryNonBlocking(() => {
       while (remainingEntries > 0 && this.#bucketIndex < this.#bucketNames.length)
         remainingEntries = this.#hashBucket(remainingEntries);
     });

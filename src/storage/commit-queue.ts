@@ -680,7 +680,7 @@ function* fillFromBatch(
     for (const key of batch.deletedRecords.keys) {
       let old: Inode | undefined;
       // On a cache miss, yield (at no cost) until the page has been prefetched, and then retry.
-      while (!tx.tryFromCache(() => (old = tree.delete(key, 0, key.length)))) yield 0;
+      while (!tx.tryNonBlocking(() => (old = tree.delete(key, 0, key.length)))) yield 0;
       yield COST_CHANGE + subtract(Bucket.key, old);
     }
     yield* appendRecords(tree, batch.records, delta);

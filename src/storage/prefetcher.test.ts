@@ -11,7 +11,7 @@ function coldPrefetcher() {
   const fetches: (() => void)[] = [];
   const prefetcher = new Prefetcher(file, (_position, _length, done) => fetches.push(done));
   const read = (page: number) => prefetcher.read(new Uint8Array(8), page * 4096);
-  const attempt = (page: number) => prefetcher.tryFromCache(() => read(page));
+  const attempt = (page: number) => prefetcher.tryNonBlocking(() => read(page));
   return { disk, fetches, prefetcher, read, attempt };
 }
 

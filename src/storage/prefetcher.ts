@@ -2,11 +2,11 @@
 // thread, which takes about 1 µs if they are in the OS page cache. After a reboot, or if the
 // database is larger than memory, each read can take milliseconds, and a range may need thousands.
 //
-//   tryFromCache(read) ─► page cached? ─ yes ─► true
+//   tryNonBlocking(read) ─► page cached? ─ yes ─► true
 //                              └ no ─► abort `read`, fetch the page on the thread pool ─► false
-//   afterPrefetch(task) ─► `task` calls `tryFromCache` again
+//   afterPrefetch(task) ─► `task` calls `tryNonBlocking` again
 //
-// Each call of `tryFromCache` is an "attempt". Outside an attempt, a read of an uncached page
+// Each call of `tryNonBlocking` is an "attempt". Outside an attempt, a read of an uncached page
 // blocks until the disk responds. Startup and offline tools read that way.
 
 import { Fifo } from "../base/fifo.ts";
@@ -86,7 +86,7 @@ export class Prefetcher implements PageSource {
    * Runs `read` and returns true, or aborts it at the first uncached page and returns false. `read`
    * must therefore be safe to abort at any page read. Other exceptions propagate.
    */
-  tryFromCache(read: () => void): boolean {
+  tryNonBlocking(read: () => void): boolean {
     const wasInAttempt = this.#isInAttempt;
     this.#isInAttempt = true;
     try {
@@ -101,7 +101,7 @@ export class Prefetcher implements PageSource {
   }
 
   /**
-   * Calls `task` once the pages that `tryFromCache` missed are in memory, or immediately if there
+   * Calls `task` once the pages that `tryNonBlocking` missed are in memory, or immediately if there
    * was no miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed
    * is fetched ahead of other readers' pages.
    */

@@ -89,19 +89,19 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
   let firstBufferedRevision = Number.POSITIVE_INFINITY;
   for (const { records } of batches)
     firstBufferedRevision = Math.min(firstBufferedRevision, records.firstRevision);
-  // `tryFromCache` returns false if its callback was aborted because a page is not in memory.
-  let count = 0;
-  const foundAllLeaves = view.cache.tryFromCache(() => {
+  // `tryNonBlocking` returns false if its callback was aborted because a page is not in memory.
+  let sortKeyCount = 0;
+  const foundAllLeaves = view.cache.tryNonBlocking(() => {
     const bucket = view.bucket(Bucket.key);
     // At height 0 the root is the only leaf, so there are no leaves to find and sort.
     const finder = bucket === undefined || bucket.height === 0 ? undefined : new LeafFinder(bucket);
     for (let at = 0; at < copies.count; at++) {
       const main = copies.mainRevisions[at]!;
       if (main >= firstBufferedRevision || finder === undefined) copyOne(view, batches, copies, at);
-      else sortKeys[count++] = finder.find(main, copies.subRevisions[at]!) * MAX_COPIES + at;
+      else sortKeys[sortKeyCount++] = finder.find(main, copies.subRevisions[at]!) * MAX_COPIES + at;
     }
   });
-  return foundAllLeaves && (count === 0 || new LeafReader(view, copies).copy(count));
+  return foundAllLeaves && (sortKeyCount === 0 || new LeafReader(view, copies).copy(sortKeyCount));
 }
 
 function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at: number): void {
@@ -118,8 +118,8 @@ function mismatchAt(main: number, sub: number): CorruptionError {
 }
 
 /** A lazily allocated scratch buffer. It can be shared because no call retains it. */
-let pages: Uint8Array = new Uint8Array(0);
-let pagesView: DataView = viewOf(pages);
+let readBuffer: Uint8Array = new Uint8Array(0);
+let readBufferView: DataView = viewOf(readBuffer);
 
 /** Reads the leaves in `sortKeys`, coalescing nearby pages into one read. */
 class LeafReader {
@@ -127,7 +127,7 @@ class LeafReader {
   readonly #copies: RecordCopies;
   readonly #pageSize: number;
   readonly #filePageCount: number;
-  /** Number of the first page in `pages`. */
+  /** Number of the first page in `readBuffer`. */
   #firstPageId = 0;
   #pageCount = 0;
 
@@ -137,9 +137,9 @@ class LeafReader {
     this.#copies = copies;
     this.#pageSize = cache.pageSize;
     const length = Math.max(MAX_READ_BYTES, this.#pageSize);
-    if (pages.length >= length) return;
-    pages = allocUninitialized(length);
-    pagesView = viewOf(pages);
+    if (readBuffer.length >= length) return;
+    readBuffer = allocUninitialized(length);
+    readBufferView = viewOf(readBuffer);
   }
 
   /** Copies the records of the first `count` sort keys. Returns false on a cache miss. */
@@ -155,7 +155,7 @@ class LeafReader {
       }
     };
     let misses = 0;
-    while (!this.#cache.tryFromCache(copyRest) && ++misses < MAX_MISSES) {
+    while (!this.#cache.tryNonBlocking(copyRest) && ++misses < MAX_MISSES) {
       // Those pages are now being fetched. Skip them, to start fetching the later ones as well.
       const end = Math.max(this.#firstPageId + this.#pageCount, idAt(at) + 1);
       while (at < count && idAt(at) < end) at++;
@@ -185,18 +185,18 @@ class LeafReader {
     if (cached !== undefined) return cached;
     if (id >= this.#firstPageId + this.#pageCount) this.#read(id, this.#runLength(id, at, count));
     const pageSize = this.#pageSize;
-    const header = readHeader(pagesView, (id - this.#firstPageId) * pageSize);
+    const header = readHeader(readBufferView, (id - this.#firstPageId) * pageSize);
     let problem = headerProblem(header, id);
     if (problem === null && header.flags !== PageFlag.leaf) problem = "expected a leaf page";
     const length = (1 + header.overflow) * pageSize;
     if (problem === null && id + header.overflow >= this.#firstPageId + this.#pageCount) {
-      if (length > pages.length) return this.#cache.page(id);
+      if (length > readBuffer.length) return this.#cache.page(id);
       this.#read(id, 1 + header.overflow);
     }
     const start = (id - this.#firstPageId) * pageSize;
-    problem ??= elementsProblem(pagesView, start, length, header);
+    problem ??= elementsProblem(readBufferView, start, length, header);
     if (problem !== null) throw pageError(id, pageSize, problem);
-    return new Page(pages, pagesView, start, header);
+    return new Page(readBuffer, readBufferView, start, header);
   }
 
   /** Returns how many pages to read to cover this leaf and nearby requested leaves. */
@@ -230,7 +230,7 @@ class LeafReader {
     const pageSize = this.#pageSize;
     this.#firstPageId = id;
     this.#pageCount = pageCount;
-    const target = pages.subarray(0, this.#pageCount * pageSize);
+    const target = readBuffer.subarray(0, this.#pageCount * pageSize);
     const read = this.#cache.source.read(target, id * pageSize);
     if (read < target.length) throw pageError(id, pageSize, "unexpected end of file");
   }

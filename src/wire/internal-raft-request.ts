@@ -141,8 +141,8 @@ function writeHeader(
   target[offset++] = HEADER_TAG >> 7;
   offset = writeUint32(target, offset, sizeHeader(idHigh, idLow48, user, authRevision));
   target[offset++] = HEADER_ID_TAG;
-  const high = idHigh * TWO_TO_16 + Math.floor(idLow48 / TWO_TO_32);
-  offset = writeUint64Halves(target, offset, idLow48 >>> 0, high);
+  const upper32 = idHigh * TWO_TO_16 + Math.floor(idLow48 / TWO_TO_32);
+  offset = writeUint64Halves(target, offset, idLow48 >>> 0, upper32);
   if (user !== "") {
     target[offset++] = USERNAME_TAG;
     offset = writeString(target, offset, user);

@@ -124,8 +124,8 @@ export interface StreamCall extends Caller, ResponseBuffer {
   fail(error: RpcError): void;
   /** Bytes that the transport has accepted but not sent yet. */
   readonly queuedBytes: number;
-  /** Calls `task` once, when `queuedBytes` has fallen to `belowBytes` or less. */
-  whenDrained(belowBytes: number, task: () => void): void;
+  /** Calls `task` once, when `queuedBytes` has fallen to `lowWaterBytes` or less. */
+  whenDrained(lowWaterBytes: number, task: () => void): void;
   /**
    * Counts memory that the handler holds toward this client's memory budget, or subtracts it if
    * `bytes` is negative. A client that holds too much has its streams evicted. The handler must

@@ -92,7 +92,7 @@ export class MemoryStore implements RecordStore {
     return true;
   }
 
-  tryFromCache(read: () => void): boolean {
+  tryNonBlocking(read: () => void): boolean {
     read();
     return true;
   }

@@ -139,7 +139,7 @@ export class KvService {
     };
     // A single key is read synchronously, unless that would wait for the disk. In that case, and
     // for a range of keys, a RangeResponder serves the request.
-    if (view.rangeEndStart !== view.rangeEndEnd || !mvcc.records.tryFromCache(readKey)) {
+    if (view.rangeEndStart !== view.rangeEndEnd || !mvcc.records.tryNonBlocking(readKey)) {
       new RangeResponder(member, call).start(bytes, view);
       return;
     }

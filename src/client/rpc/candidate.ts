@@ -330,7 +330,7 @@ class RemoteReader implements QueueReader<QueueObservation> {
 
   /** Yields the puts until a key is deleted, or until a compaction ends the watch. */
   async *#watch(create: WatchCreate): AsyncGenerator<QueueHead, undefined> {
-    const options = { ...this.#options, isShared: true };
+    const options = { ...this.#options, usesSharedStream: true };
     for await (const response of new Watcher(this.#engine, create, options)) {
       const { header, events, canceled, compactRevision, cancelReason } = response;
       if (this.#options.signal?.aborted) throw CONTEXT_CANCELED;

@@ -47,7 +47,7 @@ export interface ClientOptions {
    * The 8-byte payload of an HTTP/2 PING that is sent when a connection opens. `etcdctl status`
    * uses it to identify itself to a member that is still starting.
    */
-  readonly greeting?: Uint8Array | undefined;
+  readonly initialPing?: Uint8Array | undefined;
   /** For tests: a simulated clock, random source and connections. */
   readonly clock?: Clock | undefined;
   readonly random?: Jitter | undefined;

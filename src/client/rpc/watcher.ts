@@ -23,7 +23,7 @@ interface WatcherOptions extends CallOptions {
    * Use the client's shared stream (shared-watch.ts) instead of a dedicated one. Such a watcher
    * cannot request progress notifications.
    */
-  readonly isShared?: boolean | undefined;
+  readonly usesSharedStream?: boolean | undefined;
 }
 
 /**
@@ -188,10 +188,16 @@ export class Watcher {
    * Metadata and deadlines are per stream, so a watcher that sets either needs a dedicated stream.
    */
   #canShare(): boolean {
-    const { isShared = false, token, requireLeader, timeoutMs } = this.#options;
+    const { usesSharedStream = false, token, requireLeader, timeoutMs } = this.#options;
     const { key, rangeEnd } = this.#createRequest;
     const isSmall = (key?.length ?? 0) + (rangeEnd?.length ?? 0) <= MAX_SHARED_KEY_BYTES;
-    return isShared && isSmall && token === undefined && !requireLeader && timeoutMs === undefined;
+    return (
+      usesSharedStream &&
+      isSmall &&
+      token === undefined &&
+      !requireLeader &&
+      timeoutMs === undefined
+    );
   }
 
   /**

@@ -126,7 +126,7 @@ export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>
     const create = { ...this.#range, startRevision, prevKv: this.#options.previous ?? false };
     return new Watcher(this.#scope.options.engine, create, {
       signal: this.#signal,
-      isShared: true,
+      usesSharedStream: true,
     });
   }
 

@@ -196,7 +196,7 @@ export class Mirror<Value = string>
    */
   async #watch(onStart: () => void): Promise<void> {
     const request = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };
-    const options = { signal: this.#signal, isShared: true };
+    const options = { signal: this.#signal, usesSharedStream: true };
     this.#watcher = new Watcher(this.#scope.options.engine, request, options);
     void this.#watcher.created.then(onStart);
     for await (const response of this.#watcher) {

@@ -168,9 +168,9 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     if (!this.#isDone) this.#fail(error, /* endedByMethod */ true);
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
+  whenDrained(lowWaterBytes: number, task: () => void): void {
     if (!this.#isDone)
-      this.#messages.afterPending(() => this.#output.whenDrained(belowBytes, task));
+      this.#messages.afterPending(() => this.#output.whenDrained(lowWaterBytes, task));
   }
 
   charge(bytes: number): void {

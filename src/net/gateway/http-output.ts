@@ -12,7 +12,7 @@ import type { HttpHeaders } from "../http1/http-reader.ts";
 export interface GatewayOutput {
   /** Bytes that were written but not yet accepted by the kernel. */
   readonly queuedBytes: number;
-  whenDrained(belowBytes: number, task: () => void): void;
+  whenDrained(lowWaterBytes: number, task: () => void): void;
   /** Sends the response of a unary call. */
   respond(json: string): void;
   /** Sends a part of a large response. */
@@ -46,8 +46,8 @@ export class HttpOutput implements GatewayOutput {
     return this.#exchange.queuedBytes;
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
-    this.#exchange.whenDrained(belowBytes, task);
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    this.#exchange.whenDrained(lowWaterBytes, task);
   }
 
   respond(json: string): void {

@@ -31,8 +31,8 @@ class FakeOutput implements GatewayOutput {
     return this.parts.join("");
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
-    if (this.queuedBytes <= belowBytes) process.nextTick(task);
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    if (this.queuedBytes <= lowWaterBytes) process.nextTick(task);
     else this.#task = task;
   }
 

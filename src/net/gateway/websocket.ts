@@ -162,8 +162,8 @@ export class WebSocketOutput implements GatewayOutput {
     return this.#drain.queuedBytes;
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
-    this.#drain.whenDrained(belowBytes, task);
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    this.#drain.whenDrained(lowWaterBytes, task);
   }
 
   respond(json: string): void {

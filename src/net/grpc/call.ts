@@ -194,7 +194,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#isDone = true;
     this.#countCall(Code.OK);
     const stream = this.#stream;
-    if (stream.headSent) {
+    if (stream.headersSent) {
       stream.sender.end(stream, grpcOk);
       return;
     }
@@ -208,8 +208,8 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#sendErrorStatus(error);
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
-    if (!this.#isDone) this.#stream.whenDrained(belowBytes, task);
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    if (!this.#isDone) this.#stream.whenDrained(lowWaterBytes, task);
   }
 
   charge(bytes: number): void {
@@ -330,7 +330,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
       ["grpc-status", String(error.code)],
       ["grpc-message", percentEncode(error.message)],
     ];
-    const fields = stream.headSent ? status : [...GRPC_HEAD, ...status];
+    const fields = stream.headersSent ? status : [...GRPC_HEAD, ...status];
     stream.sender.end(stream, { kind: "fields", fields });
   }
 

@@ -45,7 +45,7 @@ export interface ChannelOptions extends CallLimits {
    * The 8-byte payload of a PING to send with each connection's preface. `etcdctl status` uses it
    * to identify itself to a member that is still starting.
    */
-  readonly greeting?: Uint8Array | undefined;
+  readonly initialPing?: Uint8Array | undefined;
   /** Receives a debug message for each connection event. */
   readonly trace?: ((event: string) => void) | undefined;
 }
@@ -240,7 +240,7 @@ export class Channel implements Connection {
       this.#onFailure(undefined, (error as Error).message);
       return;
     }
-    const { authority, greeting } = this.#options;
+    const { authority, initialPing } = this.#options;
     const scheme = this.#dialer ? "https" : "http";
     const session = new ClientSession(
       socket,
@@ -257,7 +257,7 @@ export class Channel implements Connection {
           ),
       },
     );
-    if (greeting) session.ping(() => {}, greeting);
+    if (initialPing) session.ping(() => {}, initialPing);
     this.#session = session;
     this.#socket = socket;
     this.#connectTimer = setTimeout(

@@ -446,8 +446,8 @@ export class Http1Exchange implements HttpExchange {
     return this.#drainWatcher.queuedBytes;
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
-    this.#drainWatcher.whenDrained(belowBytes, task);
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    this.#drainWatcher.whenDrained(lowWaterBytes, task);
   }
 
   setHeader(name: string, value: string): void {

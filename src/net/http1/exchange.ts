@@ -39,8 +39,8 @@ export interface HttpExchange {
   readonly hasResponseBegun: boolean;
   /** Response bytes that are still buffered. */
   readonly queuedBytes: number;
-  /** Runs `task` asynchronously once at most `belowBytes` are queued. */
-  whenDrained(belowBytes: number, task: () => void): void;
+  /** Runs `task` asynchronously once at most `lowWaterBytes` are queued. */
+  whenDrained(lowWaterBytes: number, task: () => void): void;
 
   /** Sets a header on the eventual response. */
   setHeader(name: string, value: string): void;
@@ -94,7 +94,7 @@ export function lengthAndTypeHeaders(
 /** Runs callbacks when the number of bytes queued in a writable stream falls to a threshold. */
 export class DrainWatcher {
   readonly #sink: { readonly writableLength: number };
-  #waiting: { belowBytes: number; task: () => void }[] = [];
+  #waiting: { lowWaterBytes: number; task: () => void }[] = [];
 
   constructor(sink: { readonly writableLength: number }) {
     this.#sink = sink;
@@ -106,15 +106,15 @@ export class DrainWatcher {
 
   /** The highest threshold that any task is waiting for, or -1. */
   get maxThresholdBytes(): number {
-    return this.#waiting.reduce((max, { belowBytes }) => Math.max(max, belowBytes), -1);
+    return this.#waiting.reduce((max, { lowWaterBytes }) => Math.max(max, lowWaterBytes), -1);
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
-    if (this.queuedBytes <= belowBytes) {
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    if (this.queuedBytes <= lowWaterBytes) {
       // Defer the task, because a task that calls `whenDrained` again would otherwise recurse.
       process.nextTick(task);
     } else {
-      this.#waiting.push({ belowBytes, task });
+      this.#waiting.push({ lowWaterBytes, task });
     }
   }
 
@@ -122,8 +122,8 @@ export class DrainWatcher {
   readonly check = (): void => {
     if (this.#waiting.length === 0) return;
     const queued = this.queuedBytes;
-    const ready = this.#waiting.filter(({ belowBytes }) => queued <= belowBytes);
-    this.#waiting = this.#waiting.filter(({ belowBytes }) => queued > belowBytes);
+    const ready = this.#waiting.filter(({ lowWaterBytes }) => queued <= lowWaterBytes);
+    this.#waiting = this.#waiting.filter(({ lowWaterBytes }) => queued > lowWaterBytes);
     for (const { task } of ready) task();
   };
 }

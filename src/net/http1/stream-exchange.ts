@@ -92,8 +92,8 @@ class StreamExchange implements HttpExchange, StreamSink {
     return this.#stream.queuedBytes;
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
-    this.#drain.whenDrained(belowBytes, task);
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    this.#drain.whenDrained(lowWaterBytes, task);
     this.#watchStream();
   }
 

@@ -78,14 +78,14 @@ export class FrameWriter implements Flushable {
     const output = this.output;
     output.ensure(payloadBytes + DIRECT_OVERHEAD_BYTES);
     const dataAt = output.length + FRAME_HEADER_BYTES;
-    if (stream.headSent) return dataAt;
+    if (stream.headersSent) return dataAt;
     return dataAt + FRAME_HEADER_BYTES + this.encoder.grpcHeadBytes;
   }
 
   /** Writes the frame headers for a payload that was encoded at the offset from `reserveData`. */
   commitData(stream: Http2Stream, payloadBytes: number): void {
     const output = this.output;
-    if (!stream.headSent) this.#putGrpcHead(stream);
+    if (!stream.headersSent) this.#putGrpcHead(stream);
     const at = output.length;
     writeFrameHeader(output.bytes, at, payloadBytes, FrameType.Data, /* flags */ 0, stream.id);
     output.length = at + FRAME_HEADER_BYTES + payloadBytes;
@@ -140,14 +140,14 @@ export class FrameWriter implements Flushable {
   }
 
   writeHead(stream: Http2Stream, fields: HeaderFields): void {
-    stream.headSent = true;
+    stream.headersSent = true;
     writeHeaders(this.output, this.encoder, stream.id, fields, /* flags */ 0);
     this.scheduleFlush();
   }
 
   writeEnding(stream: Http2Stream, ending: StreamEnding): void {
     if (ending.kind === "fields") {
-      stream.headSent = true;
+      stream.headersSent = true;
       this.responseCount++;
     }
     writeEnding(this.output, this.encoder, stream.id, ending);
@@ -185,7 +185,7 @@ export class FrameWriter implements Flushable {
   }
 
   #putGrpcHead(stream: Http2Stream): void {
-    stream.headSent = true;
+    stream.headersSent = true;
     const { encoder, output } = this;
     const at = output.length;
     const length = encoder.grpcHeadBytes;

@@ -382,7 +382,7 @@ export class Http2Receiver {
     const stream = this.#streams.find(streamId);
     // Resetting is the normal way to end a watch. A reset therefore counts toward the flood limit
     // only if the server has never responded on the stream.
-    const wasServed = stream?.headSent === true;
+    const wasServed = stream?.headersSent === true;
     if (stream !== undefined) this.#streams.remove(stream);
     if (!wasServed) this.#countReset();
   }

@@ -46,7 +46,7 @@ export class SendQueue {
     // PING acks are normally delayed to share a write with a response. Stop delaying them now that
     // data is blocked, because clients use the acks to enlarge their flow-control windows.
     this.#frames.acks.release();
-    if (!stream.headSent) this.#frames.writeGrpcHead(stream);
+    if (!stream.headersSent) this.#frames.writeGrpcHead(stream);
     const backlog = ensureBacklog(stream);
     const data: QueuedData = { bytes, offset: 0, next: null };
     if (backlog.last === null) backlog.first = data;
@@ -120,11 +120,11 @@ export class SendQueue {
   }
 
   /**
-   * Runs `task` asynchronously when the stream's queued data has fallen to `belowBytes` or less.
+   * Runs `task` asynchronously when the stream's queued data has fallen to `lowWaterBytes` or less.
    */
-  whenDrained(stream: Http2Stream, belowBytes: number, task: () => void): void {
+  whenDrained(stream: Http2Stream, lowWaterBytes: number, task: () => void): void {
     const backlog = ensureBacklog(stream);
-    backlog.drainedBelowBytes = belowBytes;
+    backlog.lowWaterBytes = lowWaterBytes;
     backlog.drainedTask = task;
     this.#checkDrained(backlog);
   }
@@ -182,8 +182,8 @@ export class SendQueue {
   }
 }
 
-function isDrained({ drainedTask, sizeBytes, drainedBelowBytes }: Backlog): boolean {
-  return drainedTask !== null && sizeBytes <= drainedBelowBytes;
+function isDrained({ drainedTask, sizeBytes, lowWaterBytes }: Backlog): boolean {
+  return drainedTask !== null && sizeBytes <= lowWaterBytes;
 }
 
 function ensureBacklog(stream: Http2Stream): Backlog {
@@ -230,7 +230,7 @@ export class Backlog extends ListNode {
    * flag, so it can also be true for a stream in the ready queue.
    */
   isBlocked = false;
-  drainedBelowBytes = 0;
+  lowWaterBytes = 0;
   drainedTask: (() => void) | null = null;
 
   constructor(stream: Http2Stream) {

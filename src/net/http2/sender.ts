@@ -131,7 +131,7 @@ export class Http2Sender {
         this.#enqueue(stream, message, ending);
         return;
       }
-      if (!stream.headSent) frames.writeGrpcHead(stream);
+      if (!stream.headersSent) frames.writeGrpcHead(stream);
       frames.writeLargeData(stream, message.subarray(0, this.#reservedBytes));
       stagingPool.release(message);
     }
@@ -266,9 +266,9 @@ export class Http2Sender {
     stream.ending = null;
   }
 
-  /** Runs `task` asynchronously once at most `belowBytes` of the stream are queued. */
-  whenDrained(stream: Http2Stream, belowBytes: number, task: () => void): void {
-    this.#queue.whenDrained(stream, belowBytes, task);
+  /** Runs `task` asynchronously once at most `lowWaterBytes` of the stream are queued. */
+  whenDrained(stream: Http2Stream, lowWaterBytes: number, task: () => void): void {
+    this.#queue.whenDrained(stream, lowWaterBytes, task);
   }
 
   /**

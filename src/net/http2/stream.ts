@@ -89,7 +89,7 @@ export class Http2Stream implements TableEntry {
   // Written by the FrameWriter.
   /** The client's window updates minus the data sent. */
   sendWindowDelta = 0;
-  headSent = false;
+  headersSent = false;
 
   /** How the stream ends once its data is sent. Written by the Http2Sender. */
   ending: StreamEnding | null = null;
@@ -144,9 +144,9 @@ export class Http2Stream implements TableEntry {
       this.connection.extendWindow(this, missing);
   }
 
-  /** Runs `task` asynchronously once at most `belowBytes` of the stream's data are queued. */
-  whenDrained(belowBytes: number, task: () => void): void {
-    this.sender.whenDrained(this, belowBytes, task);
+  /** Runs `task` asynchronously once at most `lowWaterBytes` of the stream's data are queued. */
+  whenDrained(lowWaterBytes: number, task: () => void): void {
+    this.sender.whenDrained(this, lowWaterBytes, task);
   }
 
   reset(code: ErrorCode): void {

@@ -240,7 +240,7 @@ export class SnapshotDownload {
   #bufferedBytes = 0;
   /** True while a sink operation is in flight. */
   #isSinkBusy = false;
-  #hasEnded = false;
+  #hasWholeBody = false;
   #isDone = false;
 
   constructor(context: PeerContext, exchange: Http1Exchange) {
@@ -258,7 +258,7 @@ export class SnapshotDownload {
     this.#exchange.body = {
       onData: (chunk) => this.#onData(chunk),
       onEnd: () => {
-        this.#hasEnded = true;
+        this.#hasWholeBody = true;
         if (!this.#isSinkBusy) this.#onEnd();
       },
       onClosed: () => {
@@ -274,7 +274,7 @@ export class SnapshotDownload {
     const { clock, timeouts } = this.#context;
     const before = this.#receivedBytes;
     this.#timer = clock.after(timeouts.readMs, () => {
-      if (this.#isDone || this.#hasEnded) return;
+      if (this.#isDone || this.#hasWholeBody) return;
       if (!this.#isSinkBusy && this.#receivedBytes === before) {
         this.#abort(500, new Error("i/o timeout"));
       } else this.#watchForStall();
@@ -358,7 +358,7 @@ export class SnapshotDownload {
       this.#isSinkBusy = false;
       if (this.#isDone) return;
       if (error !== null) this.#abort(500, error);
-      else if (this.#hasEnded) this.#onEnd();
+      else if (this.#hasWholeBody) this.#onEnd();
       else this.#exchange.resume();
     });
   }
@@ -415,7 +415,7 @@ export class SnapshotDownload {
 
   /** Fails the download, unless the whole body has arrived and the sink is still saving it. */
   #abort(status: number, error: Error): void {
-    if (this.#isDone || (this.#hasEnded && this.#isSinkBusy)) return;
+    if (this.#isDone || (this.#hasWholeBody && this.#isSinkBusy)) return;
     if (this.#sink === null) this.#rejectEnvelope(error);
     else this.#fail(status, error);
   }
@@ -461,7 +461,7 @@ export class SnapshotDownload {
 
   /** Sends an error response, and closes the connection if part of the body is still unread. */
   #respondWithError(status: number, text: string): void {
-    if (!this.#hasEnded) this.#exchange.closesConnection = true;
+    if (!this.#hasWholeBody) this.#exchange.closesConnection = true;
     sendPlainError(this.#exchange, status, text);
   }
 }

@@ -215,9 +215,10 @@ async function findClockConflict(
   index: number,
   unixMs: number,
 ): Promise<string | undefined> {
-  const latestMs = unixMs + MAX_CONFIRMATION_AGE_MS;
+  const latestPlausibleMs = unixMs + MAX_CONFIRMATION_AGE_MS;
   const candidates = segments.filter(
-    ({ fromIndex, toIndex, toMs }) => fromIndex < index && index <= toIndex && toMs > latestMs,
+    ({ fromIndex, toIndex, toMs }) =>
+      fromIndex < index && index <= toIndex && toMs > latestPlausibleMs,
   );
   for await (const { segment, entries } of readAhead(source, candidates)) {
     if (entries instanceof Error) {
@@ -227,7 +228,7 @@ async function findClockConflict(
     const appliedAtMs = entries[index - segment.fromIndex - 1]!.unixMs;
     // The member was not known to be up to date before `segment.fromMs`, so a late time up to then
     // may only mean that it was catching up.
-    if (appliedAtMs > Math.max(latestMs, segment.fromMs)) {
+    if (appliedAtMs > Math.max(latestPlausibleMs, segment.fromMs)) {
       const evidence = `member ${segment.memberId} dates that state at ${isoTime(appliedAtMs)}`;
       return `the members' clocks disagree (${evidence})`;
     }

@@ -202,35 +202,37 @@ export class LeaseForwarding {
     const onUnsupported = (): void => {
       this.#unbatchedTerm = term;
     };
-    this.#send(renewals, (live) =>
-      live.length === 1 ? renewalExchange(live[0]!) : batchExchange(live, onUnsupported),
+    this.#send(renewals, (unexpired) =>
+      unexpired.length === 1
+        ? renewalExchange(unexpired[0]!)
+        : batchExchange(unexpired, onUnsupported),
     );
   }
 
   /** Makes one attempt for the requests that have not timed out. */
   #send<Request extends LeaseRequest>(
     requests: readonly Request[],
-    exchangeFor: (live: readonly Request[]) => Exchange,
+    exchangeFor: (unexpired: readonly Request[]) => Exchange,
   ): void {
     const { clock, raft, members, memberId, network, options, isPrimary } = this.#deps;
     const startMs = clock.monotonicMs();
     const leader = members.find(raft.lead);
-    const live: Request[] = [];
+    const unexpired: Request[] = [];
     for (const request of requests) {
       if (this.#isStopped) request.caller.fail(Errors.Stopped);
-      else if (request.deadlineMs > startMs) live.push(request);
+      else if (request.deadlineMs > startMs) unexpired.push(request);
       else request.caller.fail(leader === undefined ? Errors.NoLeader : Errors.Timeout);
     }
-    if (live.length === 0) return;
+    if (unexpired.length === 0) return;
     this.#inFlight++;
-    const maxRemainingMs = live.reduce(
+    const maxRemainingMs = unexpired.reduce(
       (ms, { deadlineMs }) => Math.max(ms, deadlineMs - startMs),
       0,
     );
     if (leader === undefined) {
-      this.#endAttempt(live, Math.min(options.electionMs, maxRemainingMs));
+      this.#endAttempt(unexpired, Math.min(options.electionMs, maxRemainingMs));
     } else if (leader.id !== memberId) {
-      const { path, body, read } = exchangeFor(live);
+      const { path, body, read } = exchangeFor(unexpired);
       const headers = { "content-type": "application/protobuf" };
       const timeoutMs = Math.min(
         maxRemainingMs,
@@ -239,19 +241,19 @@ export class LeaseForwarding {
       const request = { method: "POST", path, headers, body, timeoutMs } as const;
       requestPeer(
         { network, urls: leader.peerUrls, request, read },
-        (deliver: Delivery | Error) => {
+        (delivery: Delivery | Error) => {
           // Discard a response that is handled after the timeout, which happens if this process was
           // paused. The lease may have expired since the leader responded.
           const isLate = clock.monotonicMs() - startMs >= timeoutMs;
-          this.#endAttempt(isLate || deliver instanceof Error ? live : deliver());
+          this.#endAttempt(isLate || delivery instanceof Error ? unexpired : delivery());
         },
       );
     } else if (isPrimary()) {
       this.#endAttempt([]);
-      for (const { caller } of live) caller.handleLocally();
+      for (const { caller } of unexpired) caller.handleLocally();
     } else {
       // This member was elected, but has not applied all entries of earlier terms yet.
-      this.#endAttempt(live);
+      this.#endAttempt(unexpired);
     }
   }
 

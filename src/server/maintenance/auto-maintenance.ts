@@ -174,8 +174,8 @@ export class AutoMaintenance {
       : this.policyInputs();
     const decision = decide(policyInputs);
     if (decision.action === "none" || this.#isBackingOff(backoffKeyOf(decision))) return;
-    if (decision.action === "warn") this.#logOnce(decision, "logged");
-    else if (mode === "observe") this.#logOnce(decision, "observed");
+    if (decision.action === "warn") this.#logThrottled(decision, "logged");
+    else if (mode === "observe") this.#logThrottled(decision, "observed");
     else this.#execute(decision, policyInputs);
   }
 
@@ -325,7 +325,10 @@ export class AutoMaintenance {
   }
 
   /** Logs a decision, unless the same one was logged recently. */
-  #logOnce(decision: Exclude<Decision, { action: "none" }>, result: "logged" | "observed"): void {
+  #logThrottled(
+    decision: Exclude<Decision, { action: "none" }>,
+    result: "logged" | "observed",
+  ): void {
     const { clock, backend } = this.#deps;
     const nowMs = clock.monotonicMs();
     const last = this.#loggedAtMs.get(decision.action);

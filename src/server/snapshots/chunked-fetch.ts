@@ -390,7 +390,7 @@ export class CheckpointFetcher {
 
   #end(isComplete: boolean): void {
     const { disk } = this.#deps;
-    const complete = (): void => {
+    const finish = (): void => {
       this.#isFinished = true;
       this.#done();
     };
@@ -398,7 +398,7 @@ export class CheckpointFetcher {
       this.#file?.close();
       if (isComplete) {
         disk.rename(`${this.#path}${PARTIAL_SUFFIX}`, this.#path);
-        disk.syncDirectory(dirname(this.#path), complete);
+        disk.syncDirectory(dirname(this.#path), finish);
         this.#onArrived(this.#checkpointId);
         return;
       }
@@ -406,7 +406,7 @@ export class CheckpointFetcher {
       // The follower continues without the checkpoint.
     }
     if (this.#file !== undefined) removeQuietly(disk, `${this.#path}${PARTIAL_SUFFIX}`);
-    complete();
+    finish();
   }
 }
 

@@ -54,7 +54,7 @@ export class FileRecords implements RecordStore {
    * Always completes `read`, even if it has to wait for the disk. Blocking is acceptable in offline
    * tools.
    */
-  tryFromCache(read: () => void): boolean {
+  tryNonBlocking(read: () => void): boolean {
     read();
     return true;
   }

@@ -45,14 +45,14 @@ export interface RecordStore {
    * Runs `read` without blocking on the disk. On the first cache miss it aborts `read` and returns
    * false. The caller should then yield, and retry later (see `afterPrefetch`).
    */
-  tryFromCache(read: () => void): boolean;
+  tryNonBlocking(read: () => void): boolean;
   /**
    * Calls `task`, possibly synchronously, once the cache contains the records for which recent
-   * `tryFromCache` calls failed.
+   * `tryNonBlocking` calls failed.
    */
   afterPrefetch(task: () => void): void;
   /**
-   * Copies a batch of existing records, which must not be tombstones. Like `tryFromCache`, it
+   * Copies a batch of existing records, which must not be tombstones. Like `tryNonBlocking`, it
    * returns false on a cache miss.
    */
   copyRecords(copies: RecordCopies): boolean;
@@ -110,6 +110,6 @@ export class RecordScan {
       return remaining > 0;
     };
     const read = (): void => records.scanRecords(this.#main, this.#sub, next, this.#memory);
-    return records.tryFromCache(read) && remaining > 0;
+    return records.tryNonBlocking(read) && remaining > 0;
   }
 }

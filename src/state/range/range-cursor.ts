@@ -280,7 +280,7 @@ export class RecordLoader {
   step(budget: number): number {
     if (budget === Number.POSITIVE_INFINITY) return this.#load(budget);
     let remainingBudget = 0;
-    this.#mvcc.records.tryFromCache(() => {
+    this.#mvcc.records.tryNonBlocking(() => {
       remainingBudget = this.#load(budget);
     });
     return remainingBudget;

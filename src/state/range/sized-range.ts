@@ -103,7 +103,7 @@ export class SizedRange {
       const limit = Math.min(slots.length, remaining, this.#keysStillNeeded());
       const count = index.collect(this.#nextKey, this.#endKey, slots, limit);
       let at = 0;
-      records.tryFromCache(() => {
+      records.tryNonBlocking(() => {
         for (; at < count; at++) this.#measureOne(slots[at]!);
       });
       if (at < count) {
@@ -148,7 +148,7 @@ export class SizedRange {
     const from = this.#nextKey;
     const sentKeys = this.#sentKeys;
     let used = 0;
-    const isPlanned = records.tryFromCache(() => {
+    const isPlanned = records.tryNonBlocking(() => {
       used = this.#planCopies(maxBytes);
     });
     if (isPlanned && records.copyRecords(copies)) {
@@ -238,7 +238,7 @@ export class SizedRange {
       this.more = this.#request.limit > 0 && this.keyCount === this.#request.limit;
       if (!this.more) {
         // Compute the size before counting the key, because a cache miss aborts
-        // `records.tryFromCache`, and the key is then measured again.
+        // `records.tryNonBlocking`, and the key is then measured again.
         this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
         this.keyCount++;
       }

@@ -321,7 +321,7 @@ function evaluateCompare(
   if (!needsRecord(compare)) return holdsForKey(mvcc, slot, compare, bytes);
   let result: boolean | undefined;
   // A cache miss aborts the callback, which leaves `result` undefined.
-  mvcc.records.tryFromCache(() => {
+  mvcc.records.tryNonBlocking(() => {
     result = holdsForKey(mvcc, slot, compare, bytes);
   });
   return result ?? new CompareJob(mvcc, bytes, start, end, revision);
@@ -365,7 +365,7 @@ class CompareJob implements Job {
     const count = index.collect(this.#from, this.#to, slots, slots.length);
     let at = 0;
     // A cache miss aborts the callback. The next step then resumes at the key in `slots[at]`.
-    records.tryFromCache(() => {
+    records.tryNonBlocking(() => {
       for (let remaining = slots.length; at < count && remaining > 0 && this.holds; at++) {
         if (!index.history.find(slots[at]!, this.#revision)) continue;
         this.#isRangeEmpty = false;

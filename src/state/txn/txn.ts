@@ -270,9 +270,9 @@ export class TxnJob implements Job {
     op.revision = newestRevision;
     if (rangeView.rangeEndStart === rangeView.rangeEndEnd && !rangeView.keysOnly) {
       const { range } = op;
-      // `tryFromCache` returns false instead of blocking if the record must be read from disk.
+      // `tryNonBlocking` returns false instead of blocking if the record must be read from disk.
       if (
-        mvcc.records.tryFromCache(() =>
+        mvcc.records.tryNonBlocking(() =>
           rangeOne(mvcc, this.#bytes, rangeView, range, newestRevision),
         )
       )
@@ -300,7 +300,7 @@ export function isPreviousUncached(
   const reusesPrevious = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
   if (!reusesPrevious && !(view.prevKv && isAwaited)) return false;
   const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
-  return !mvcc.records.tryFromCache(() => mvcc.findRecordOf(slot, mvcc.readRevision));
+  return !mvcc.records.tryNonBlocking(() => mvcc.findRecordOf(slot, mvcc.readRevision));
 }
 
 /** Returns the error for a put in the current state, or null if the put is valid. */
@@ -401,7 +401,7 @@ export class DeleteJob implements Job {
       const slot = slots[at]!;
       if (previous !== null) {
         bytes += spaceUsage.sizeOf(slot);
-        if (!mvcc.records.tryFromCache(() => mvcc.pushRecordOf(slot, previous))) break;
+        if (!mvcc.records.tryNonBlocking(() => mvcc.pushRecordOf(slot, previous))) break;
       }
       mvcc.deleteSlot(slot);
     }

@@ -291,7 +291,7 @@ export class CatchUp implements DeliveryGate {
       return true;
     };
     const store = this.#mvcc.records;
-    const isRead = store.tryFromCache(() => store.scanRecords(from, /* sub */ 0, visit));
+    const isRead = store.tryNonBlocking(() => store.scanRecords(from, /* sub */ 0, visit));
     if (this.#isBeforeLargeRevision || !isRead) {
       // The scan stopped at a large revision or a cache miss, so it may have read only part of the
       // last revision. Discard that revision's events.
@@ -395,7 +395,7 @@ class LargeRevision {
       return true;
     };
     const read = (): void => records.scanRecords(this.revision, this.#fromSub, visit);
-    this.#hasReadAllRecords = records.tryFromCache(read) && !isFull;
+    this.#hasReadAllRecords = records.tryNonBlocking(read) && !isFull;
   }
 
   /**

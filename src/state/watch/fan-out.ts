@@ -143,7 +143,7 @@ export class FanOut {
     const groups = this.#pendingGroups;
     if (groups.length === 0) return;
     const batch = this.#batch;
-    const isEncoded = this.#records.tryFromCache(() => {
+    const isEncoded = this.#records.tryNonBlocking(() => {
       // Encode in event order, so that each group's events are usually contiguous.
       for (const wantsPrevious of [false, true]) {
         if (!groups.some((group) => group.wantsPrevious === wantsPrevious)) continue;
@@ -194,9 +194,9 @@ export class FanOut {
     while (this.#from < pendingCount && watchers.length > 0) {
       const from = this.#from;
       if (this.#to === from) {
-        // If an event's prev_kv is not cached, `tryFromCache` aborts instead of blocking on the
+        // If an event's prev_kv is not cached, `tryNonBlocking` aborts instead of blocking on the
         // disk. `#to` then stays unchanged, and a later call tries again.
-        this.#records.tryFromCache(() => {
+        this.#records.tryNonBlocking(() => {
           this.#to = this.#endOfResponse(group, from);
         });
         if (this.#to === from) return 0;

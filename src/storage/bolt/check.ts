@@ -202,9 +202,9 @@ class StateChecker {
       page = this.#readPage(id, depth);
     };
     try {
-      // `tryFromCache` aborts `read` if the page is not in the OS page cache.
-      if (this.#source.tryFromCache === undefined) read();
-      else this.#source.tryFromCache(read);
+      // `tryNonBlocking` aborts `read` if the page is not in the OS page cache.
+      if (this.#source.tryNonBlocking === undefined) read();
+      else this.#source.tryNonBlocking(read);
     } catch (error) {
       this.#reportError(id, error);
       return null;

@@ -54,7 +54,7 @@ const OVERFLOW_FILTER_SLOTS = 127;
 interface Slab {
   readonly bytes: Uint8Array;
   readonly view: DataView;
-  readonly pages: number[];
+  readonly pageIds: number[];
   usedBytes: number;
 }
 
@@ -111,8 +111,8 @@ export class PageCache {
    * Runs `read` without blocking on the disk. If `read` needs a page that is neither in this cache
    * nor in the OS page cache, aborts `read`, fetches the page in the background, and returns false.
    */
-  tryFromCache(read: () => void): boolean {
-    if (this.source.tryFromCache !== undefined) return this.source.tryFromCache(read);
+  tryNonBlocking(read: () => void): boolean {
+    if (this.source.tryNonBlocking !== undefined) return this.source.tryNonBlocking(read);
     read();
     return true;
   }
@@ -170,7 +170,7 @@ export class PageCache {
     }
     const page = this.#newPage(slab.bytes, slab.view, at, header);
     slab.usedBytes += length;
-    slab.pages.push(id);
+    slab.pageIds.push(id);
     this.#pages.set(id, page);
     return page;
   }
@@ -220,7 +220,7 @@ class SlabQueue {
     const last = this.#slabs[this.#slabs.length - 1];
     if (last !== undefined && last.usedBytes + length <= last.bytes.length) return last;
     const bytes = allocUninitialized(Math.max(this.#slabBytes, length));
-    const slab: Slab = { bytes, view: viewOf(bytes), pages: [], usedBytes: 0 };
+    const slab: Slab = { bytes, view: viewOf(bytes), pageIds: [], usedBytes: 0 };
     this.#slabs.push(slab);
     this.#totalBytes += bytes.length;
     while (this.#totalBytes > this.#limitBytes && this.#oldestIndex < this.#slabs.length - 1) {
@@ -233,7 +233,7 @@ class SlabQueue {
     const slab = this.#slabs[this.#oldestIndex]!;
     this.#oldestIndex++;
     this.#totalBytes -= slab.bytes.length;
-    for (const id of slab.pages) {
+    for (const id of slab.pageIds) {
       const page = pages.get(id);
       // Keep the entry if the page was invalidated and has since been loaded into a newer slab.
       if (page === undefined || page.bytes === slab.bytes) pages.delete(id);

@@ -64,7 +64,7 @@ export interface PageSource {
    * Runs `read` without waiting for the disk. If `read` needs a page that is not cached, this
    * method aborts `read` and returns false (see `Prefetcher`).
    */
-  tryFromCache?(read: () => void): boolean;
+  tryNonBlocking?(read: () => void): boolean;
 }
 
 /** A branch or leaf page. Its element bounds must have been validated (see `parsePage`). */

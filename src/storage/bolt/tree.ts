@@ -332,7 +332,7 @@ export class Tree {
             ? loadChild(store, node, i)
             : this.#branchToMove(node, i, levels - 1, relocation);
       };
-      if (store.nodesTouched >= workEnd || !store.tryFromCache(read))
+      if (store.nodesTouched >= workEnd || !store.tryNonBlocking(read))
         return bytes.slice(at, at + keySize);
       if (levels === 1) {
         // Visit this index again, because merging may have shifted the next leaf to it.
@@ -602,7 +602,7 @@ export interface TreeStore {
   readonly output: PageOutput;
   readPage(id: number): Page;
   /** Runs `read`. Returns false if it was aborted because a page must be fetched from disk. */
-  tryFromCache(read: () => void): boolean;
+  tryNonBlocking(read: () => void): boolean;
   free(page: number, count: number): void;
   /** Reports whether this transaction wrote the page, in which case it may not be on disk yet. */
   wasWritten(page: number): boolean;

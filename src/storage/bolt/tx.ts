@@ -89,8 +89,8 @@ export class Tx implements TreeStore {
   }
 
   /** Runs `read` without blocking on the disk. Aborts it and returns false on a cache miss. */
-  tryFromCache(read: () => void): boolean {
-    return this.#db.cache.tryFromCache(read);
+  tryNonBlocking(read: () => void): boolean {
+    return this.#db.cache.tryNonBlocking(read);
   }
 
   wasWritten(page: number): boolean {

@@ -24,7 +24,7 @@ export interface V2Membership {
   readonly version: string | undefined;
 }
 
-const NO_TIME = "0001-01-01T00:00:00Z";
+const GO_ZERO_TIME = "0001-01-01T00:00:00Z";
 const HISTORY_CAPACITY = 1000;
 const STATS = [
   "getsSuccess",
@@ -133,12 +133,12 @@ class V2Store {
     const names = path.slice(1).split("/");
     const last = names.pop()!;
     let parent = this.#root;
-    let at = "";
+    let dirPath = "";
     for (const name of names) {
-      at += `/${name}`;
+      dirPath += `/${name}`;
       let next = parent.children!.get(name);
       if (next === undefined) {
-        next = directory(at, index);
+        next = directory(dirPath, index);
         parent.children!.set(name, next);
       }
       parent = next;
@@ -179,7 +179,7 @@ function directory(path: string, index: number): Node {
 function dumpNode({ path, index, value, children }: Node): string {
   const head =
     `{"Path":${goJson(path)},"CreatedIndex":${index},"ModifiedIndex":${index},` +
-    `"ExpireTime":"${NO_TIME}","Value":${goJson(value)},"Children":`;
+    `"ExpireTime":"${GO_ZERO_TIME}","Value":${goJson(value)},"Children":`;
   if (children === undefined) return `${head}null}`;
   const names = [...children.keys()].sort();
   const parts = names.map((name) => `${goJson(name)}:${dumpNode(children.get(name)!)}`);

@@ -54,7 +54,7 @@ test("a member that starts without a quorum serves only its status, and other cl
 
   const client = new Client({ endpoints });
   // This client identifies itself as `etcdctl status` does, so the member does not make it wait.
-  const statusClient = new Client({ endpoints, greeting: Buffer.from(STATUS_PING_PAYLOAD) });
+  const statusClient = new Client({ endpoints, initialPing: Buffer.from(STATUS_PING_PAYLOAD) });
   t.after(() => [client, statusClient].map((each) => each.close()));
   const waitingCalls = [fetch(`${url}/version`), client.maintenance.status({})];
   await assert.rejects(statusClient.kv.put({ key: SECRET }), { message: /has not joined/ });

@@ -21,7 +21,7 @@ export class FakeStream implements StreamCall {
   readonly #metadata: Readonly<Record<string, string>>;
   readonly #queue: Uint8Array[] = [];
   #isReserved = false;
-  #drained: { belowBytes: number; task: () => void } | undefined;
+  #drained: { lowWaterBytes: number; task: () => void } | undefined;
 
   /** `commonName` is the name in a verified client certificate. */
   constructor(
@@ -66,9 +66,9 @@ export class FakeStream implements StreamCall {
     this.isCanceled = true;
   }
 
-  whenDrained(belowBytes: number, task: () => void): void {
+  whenDrained(lowWaterBytes: number, task: () => void): void {
     assert.equal(this.#drained, undefined, "whenDrained already has a pending callback");
-    this.#drained = { belowBytes, task };
+    this.#drained = { lowWaterBytes, task };
   }
 
   charge(bytes: number): void {
@@ -83,7 +83,7 @@ export class FakeStream implements StreamCall {
       this.#onMessage(message);
     }
     const drained = this.#drained;
-    if (drained === undefined || this.queuedBytes > drained.belowBytes) return;
+    if (drained === undefined || this.queuedBytes > drained.lowWaterBytes) return;
     this.#drained = undefined;
     drained.task();
   }

@@ -250,18 +250,18 @@ type Operation = (flags: FlagSet) => (deps: CtlDeps, args: string[]) => Promise<
 
 const operations: Readonly<Record<string, Operation>> = {
   put: (flags) => {
-    const request = definePutFlags(flags);
+    const buildRequest = definePutFlags(flags);
     // A put cannot read its value from standard input, because the transaction is read from there.
     const noValue = async (): Promise<Uint8Array> => EMPTY;
-    return async (_deps, args) => ({ requestPut: await request(noValue, args) });
+    return async (_deps, args) => ({ requestPut: await buildRequest(noValue, args) });
   },
   get: (flags) => {
     const { request } = defineGetFlags(flags);
     return async (_deps, args) => ({ requestRange: request(args) });
   },
   del: (flags) => {
-    const request = defineDeleteFlags(flags);
-    return async (deps, args) => ({ requestDeleteRange: await request(deps, args) });
+    const buildRequest = defineDeleteFlags(flags);
+    return async (deps, args) => ({ requestDeleteRange: await buildRequest(deps, args) });
   },
 };
 

@@ -339,7 +339,7 @@ function refineNoQuorum(
     const summary = `quorum is lost: ${listOf(reports.map(reporterName))} cannot reach a majority`;
     return { ...problem, summary, details: [...problem.details, detail], checks: [] };
   }
-  const wasTried = (member: MemberHealth): boolean =>
+  const failedToConnect = (member: MemberHealth): boolean =>
     failed.some(
       ({ endpoint, failure }) =>
         failure.kind === "connection" && memberAt(best, endpoint) === member,
@@ -347,7 +347,7 @@ function refineNoQuorum(
   // The voters that sent no report are a majority, so they could have a quorum of their own. Change
   // the summary only if this client also failed to connect to every one of them.
   const names = votersWithoutReport.map(displayName);
-  if (!votersWithoutReport.every(wasTried)) {
+  if (!votersWithoutReport.every(failedToConnect)) {
     const detail = `If ${listOf(names)} are running behind a network partition, they may have a quorum of their own.`;
     return { ...problem, details: [...problem.details, detail] };
   }

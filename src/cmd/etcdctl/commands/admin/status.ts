@@ -36,7 +36,7 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
     new EndpointClient(session, endpoint, {
       ...login,
       // A member that is waiting for a quorum serves only connections that send this PING payload.
-      greeting: Buffer.from(STATUS_PING_PAYLOAD),
+      initialPing: Buffer.from(STATUS_PING_PAYLOAD),
     }).call((admin) => admin.status(session.callOptions));
   try {
     const report = await request({}).catch((error: unknown) => {
