@@ -1,6 +1,6 @@
 // The grpc.health.v1.Health service (github.com/grpc/grpc/blob/master/doc/health-checking.md). As
 // in etcd, only the empty service name is supported. A member that can respond is SERVING, so the
-// status never changes.
+// Watch RPC never has a change to report.
 
 import type { MemberStatus } from "../server/member/status.ts";
 import { Errors } from "../wire/errors.ts";
@@ -37,9 +37,8 @@ export function healthMethods(
   memberStatus: Pick<MemberStatus, "hasActiveLeader">,
 ): readonly [string, Method][] {
   return [
-    // Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). If the client
-    // sends the "hasleader" metadata, the check therefore fails unless this member has had recent
-    // contact with the leader.
+    // Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). A Check with
+    // the "hasleader" metadata fails unless this member has had recent contact with the leader.
     unaryRpc(Paths.Health.Check, (call, { service }, respond) => {
       const needsLeader = call.metadata("hasleader") === "true";
       if (service !== "") call.fail(unknownService);

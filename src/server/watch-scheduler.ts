@@ -60,9 +60,9 @@ export class WatchScheduler {
   #pausedUntilMs = 0;
   /** True if the continuation of a delivery is scheduled. */
   #isDeliveryScheduled = false;
-  /** True if a job is scheduled to notify the Lock and Election services of key changes. */
+  /** True if a job is scheduled to tell the listeners (Lock and Election) about key changes. */
   #isCallingListeners = false;
-  /** The number of responses in the current delivery beyond one per event. It sets the pause. */
+  /** The current delivery's responses minus its events. The pause is proportional to this count. */
   #fanOutCount = 0;
   #isCatchUpScheduled = false;
   #isStopped = false;
@@ -86,8 +86,8 @@ export class WatchScheduler {
   }
 
   /**
-   * Sends the events of a batch of applied entries to their watchers. During a pause or an
-   * unfinished delivery, the events are held for the next delivery.
+   * Sends the events of a batch of applied entries to their watchers, by flushing the store's
+   * pending events. During a pause or an unfinished delivery, the flush is deferred.
    */
   deliver(): void {
     const store = this.#store;
@@ -113,8 +113,8 @@ export class WatchScheduler {
     const pendingEvents = this.#store.pendingEventCount;
     const responses = this.#runStep("flush", beganMs);
     if (responses === 0) return;
-    // Count only the fan-out, that is, responses beyond one per event. Pausing does not help if
-    // each change goes to a different watcher.
+    // Count only the fan-out: the extra responses that are sent because several watchers get the
+    // same event. Pausing does not help if each change goes to a different watcher.
     this.#fanOutCount = responses - pendingEvents;
     if (!this.#store.isDelivering) this.#pauseAfterDelivery();
   }

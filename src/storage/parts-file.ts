@@ -14,8 +14,8 @@ import { preferHugePages } from "../io/libc.ts";
 
 const HEADER_BYTES = 8;
 /**
- * Parts are read into shared blocks of this size, because V8 runs a GC after each allocation of 64
- * MB or more.
+ * Parts are read into shared blocks of this size. V8 runs a GC after each allocation of 64 MB or
+ * more, so one allocation for many parts causes fewer GCs than one for each part.
  */
 const BLOCK_BYTES = 256 << 20;
 /** Parts are aligned so that they can be viewed as any typed array. */

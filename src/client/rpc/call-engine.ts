@@ -44,8 +44,8 @@ export interface UnaryMethod<Request, Response> {
 export interface StreamMethod<Request, Response> {
   readonly path: string;
   /**
-   * True if the stream may be aborted to fail over from an unhealthy member. Set it for streams
-   * that need a leader and that the caller reopens after `Unavailable`.
+   * True if the client is allowed to abort the stream to fail over from an unhealthy member. Set it
+   * if the stream needs a leader and its caller reopens it after `Unavailable`.
    */
   readonly isRetryable?: true;
   encode(request: Request): Uint8Array;
@@ -386,9 +386,10 @@ export class CallEngine {
   }
 
   /**
-   * Reports whether the member rejected the call without processing it, and a retry may succeed:
-   * either the member is a learner, or the auth revision changed. The latter applies to clients
-   * that authenticate by certificate and therefore have no token to renew.
+   * Reports whether the member rejected the call without processing it, and a retry may succeed.
+   * That is the case if the member is a learner and there are other endpoints. It is also the case
+   * if the auth revision changed and the client authenticates by certificate, so that it has no
+   * token to renew.
    */
   isRetryableRejection(error: unknown): boolean {
     if (isError(error, Errors.NotSupportedForLearner)) return this.#balancer.size > 1;

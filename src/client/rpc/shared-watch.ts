@@ -40,6 +40,7 @@ const EVENT_OVERHEAD_BYTES = 256;
  * we choose and counts from 0.
  */
 const FIRST_WATCH_ID = 2 ** 30;
+/** The maximum number of in-flight create requests if the server is not that proxy. */
 const MAX_PIPELINED_CREATES = 100;
 
 /**
@@ -157,6 +158,7 @@ class SharedStream {
     this.#subscriptions.add(subscription);
     this.#unsentCreates.add(subscription);
     this.#sendCreates();
+    // Reading may be paused for a single slow watcher, which must not stall the new one.
     this.resumeReading();
   }
 

@@ -28,7 +28,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
       arguments: "[options] [prefix]",
       short: "Lists one level of keys, like a directory",
       group: "kv",
-      // Keep the suggestions for misspelled commands the same as etcd's.
+      // etcd has no `ls`. See `quorateDefaults` for the purpose of these two settings.
       suggestionDistance: 1,
       noAbbreviation: true,
       load: async () => (await import("./commands/kv.ts")).lsCommand,

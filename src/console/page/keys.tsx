@@ -41,6 +41,7 @@ export function KeysPage({ subpath }: { readonly subpath: string }) {
   const selected = isKey ? keyOrPrefix : undefined;
   const [mode, setMode] = useState<"live" | "deleted">("live");
   const [form, setForm] = useState<"create" | "revert">();
+  // `writeCount` is the list's `key`, so the list remounts and reloads after each write.
   const [writeCount, setWriteCount] = useState(0);
   useEffect(() => setForm(undefined), [subpath]);
   const onWrite = (): void => setWriteCount((count) => count + 1);
@@ -152,6 +153,7 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
   const { prefix, selected } = props;
   const [listing, setListing] = useState<Listing & { readonly prefix: string }>();
   const [error, setError] = useState<ApiError>();
+  // The prefix for which the user clicked "Search anywhere in key names".
   const [searchText, setSearchText] = useState<string>();
   const sizes = useDirectorySizes(prefix);
   // The latest props, or undefined after unmounting. A load that was started for a different prefix
@@ -200,11 +202,12 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
   if (entries.length === 0 && (listing.prefix === "" || selected !== undefined)) {
     return <Placeholder>No keys.</Placeholder>;
   }
+  // If no key starts with the prefix, search for it anywhere in key names.
   if (entries.length === 0 || searchText === listing.prefix) {
     return <SearchResults key={listing.prefix} text={listing.prefix} />;
   }
-  // The member does not track the size of every small directory. Showing sizes for only some of the
-  // directories would be misleading.
+  // The member may have no size for a small directory. Show sizes only if every directory has one,
+  // because a partial list would be misleading.
   const hasSizes = entries.every(({ name, isDirectory }) => !isDirectory || sizes?.has(name));
   return (
     <>

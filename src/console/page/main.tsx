@@ -52,6 +52,7 @@ function App() {
   // A fault tolerance of -1 means that the member has no quorum.
   const isLoginUnavailable =
     prompt !== "none" && health.error === undefined && health.data?.fault_tolerance === -1;
+  // After a session expires, the page stays visible below the login form.
   const isPageVisible = prompt === "none" || (prompt === "expired" && health.data !== undefined);
   // The `key` of `<main>` remounts the page after a login, because permissions may have changed.
   return (

@@ -72,7 +72,8 @@ export function SlowRequestsPage({ health }: { readonly health: HealthReport }) 
                     label="Slow and expensive requests"
                     columns={COLUMNS}
                     rows={rows}
-                    // Members group requests by range end, to combine the pages of one list.
+                    // Members group requests by range end, because all pages of a paginated read
+                    // have the same one.
                     rowKey={({ member, client, method, key, range_end }) =>
                       `${member} ${clientId(client)} ${method} ${range_end ?? key}`
                     }

@@ -83,7 +83,7 @@ export class Http2Stream implements TableEntry {
    */
   remainingBodyBytes = -1;
 
-  /** Memory charged for this stream's partial request and unsent responses. */
+  /** Memory used by this stream's partial request and unsent responses. Written by `charge`. */
   heldBytes = 0;
 
   // Written by the FrameWriter.

@@ -207,6 +207,7 @@ export class Admission {
     const { permission } = method;
     // "messages" marks a bidirectional stream, whose handler checks each message instead.
     if (!auth.isEnabled || permission === "anyone" || permission === "messages") return null;
+    // Clients cannot log in without a leader, so Admin.Status then requires no login.
     if (method.isAdminStatus && !availability.hasLeader) return null;
     const authInfo = auth.identify(call);
     let denial: RpcError | null;

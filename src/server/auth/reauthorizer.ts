@@ -30,7 +30,7 @@ export interface AuthorizedCall {
   fail(error: RpcError): void;
 }
 
-/** The number of ranges to check per event-loop iteration. A slice takes a few milliseconds. */
+/** The number of ranges to check per event-loop iteration, which takes a few milliseconds. */
 const RANGES_PER_SLICE = 10_000;
 
 const permissionsChanged = new RpcError(
@@ -79,6 +79,7 @@ export class Reauthorizer {
 
   #isAuthorized({ ranges, username }: AuthorizedCall): boolean {
     const { authStore, permissions } = this.#deps.state;
+    // An auth revision of 0 marks an unauthenticated call.
     const authInfo: AuthInfo = { username, authRevision: username === "" ? 0 : authStore.revision };
     for (const { from, to } of ranges.values()) {
       // As in etcd's API, a range end of "\0" means no upper bound, and "" means a single key.

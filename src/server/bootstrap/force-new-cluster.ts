@@ -81,6 +81,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
   const backend = Job.runSync(openBackendSteps({ ...deps, path: dataDir.databasePath, onFatal }));
   try {
     const snapshot = snapshotRecords.at(-1);
+    // Without a WAL snapshot record, there is no log to append to.
     if (snapshot === undefined) return;
     const { wal, contents } = Wal.open(walOptions, snapshot, {
       appliedIndex: backend.appliedIndex,
@@ -103,6 +104,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
       const members = membersAfter(backend, entries);
       const changes = changesToSingleMember(members, nodeID, hardState.term, lastKeptIndex);
       const hasDiscarded = entries.length < contents.entries.length;
+      // The WAL forgets the discarded entries only when a new entry overwrites them.
       const forcedEntries =
         changes.length === 0 && hasDiscarded
           ? [emptyEntry(hardState.term, lastKeptIndex + 1)]

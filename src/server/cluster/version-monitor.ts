@@ -72,6 +72,7 @@ export class VersionMonitor {
   syncStorageVersion(): void {
     const { state, log } = this.#deps;
     const { clusterVersion, downgrade } = state.members;
+    // Databases older than 3.6 have no storage version.
     if (clusterVersion === undefined || compareMajorMinor(clusterVersion, "3.6") < 0) return;
     const current = state.storageVersion;
     if (current === clusterVersion) return;

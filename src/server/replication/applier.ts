@@ -136,6 +136,7 @@ export class Applier {
     const { clock, state } = this.#deps;
     const nowMs = clock.monotonicMs();
     this.#deps.time.nowMs = nowMs;
+    // A replayed entry was already applied before a restart, so it has no side effects.
     if (outcome.isReplay) return;
     this.#observe(outcome, entry, nowMs - beganMs);
     if (entry.data.length === 0) {

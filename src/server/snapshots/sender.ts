@@ -159,6 +159,7 @@ export class SnapshotSender {
     if (!isWanted) return false;
     const { members } = state;
     const { voters, learners } = members.confState();
+    // As in etcd, the snapshot's `data` holds the membership in the format of the old v2 store.
     const data = encodeV2Store({
       members: members.all(),
       removed: members.removed(),

@@ -36,6 +36,7 @@ export function range(
     result.clear();
     return error;
   }
+  // A single key (an empty range end) needs no cursor, but only cursors encode keys-only responses.
   if (view.rangeEndStart === view.rangeEndEnd && !view.keysOnly) {
     rangeOne(mvcc, bytes, view, result, mvcc.readRevision);
     return null;

@@ -273,8 +273,9 @@ const MOD_REVISION_TAG = 3 << 3;
 const ARENA_BYTES = 64 * 1024;
 const largerArenas = new BufferPool();
 /**
- * If a batch has at most this many events and its records are small, `clear` keeps the references
- * to the records, and the next batch overwrites them.
+ * If a batch has at most this many events and its records are small, `clear` does not truncate the
+ * arrays that refer to the records. The stale references keep little memory alive, and the next
+ * batch overwrites them.
  */
 const MAX_STALE_REFS = 64;
 
@@ -376,6 +377,7 @@ export class EventBatch {
     const tombstone = this.#tombstones[at]!;
     const start = this.#starts[at]!;
     const end = this.#ends[at]!;
+    // Each tag takes one byte. A deletion adds mod_revision to its kv, and a two-byte type field.
     const kvSize = end - start + (tombstone ? 1 + sizeNumber(revision) : 0);
     let size = 1 + sizeDelimited(kvSize) + (tombstone ? 2 : 0);
     if (previous !== null) size += 1 + sizeDelimited(previous.end - previous.start);

@@ -99,7 +99,10 @@ export class ClientSession {
   #maxStreams = Number.POSITIVE_INFINITY;
   #maxHeaderListBytes = Number.POSITIVE_INFINITY;
   #exhaustionTimer: NodeJS.Timeout | undefined;
-  /** Streams canceled before their response began. Each completed call subtracts one. */
+  /**
+   * Streams canceled before their response began. Each completed call subtracts one, because the
+   * server tolerates one more cancellation for each response that it sends.
+   */
   #canceledCount = 0;
   #headerBlockCount = 0;
   #settingsAckCount = 0;
@@ -148,9 +151,10 @@ export class ClientSession {
   }
 
   /**
-   * A counter that increases while bulk data moves in either direction. Callers use it to recognize
-   * that a ping or health check is only queued behind data. A trickle of small messages does not
-   * count, because it delays nothing.
+   * A counter that increases with each response header block, each acknowledged probe and each full
+   * frame's worth of received bytes. Callers use it to recognize that a ping or health check is
+   * only queued behind data. A trickle of small messages on an open stream delays nothing, so it
+   * hardly counts.
    */
   get progress(): number {
     const frames = Math.floor(this.#receivedBytes / DEFAULT_MAX_FRAME_BYTES);
@@ -181,6 +185,7 @@ export class ClientSession {
   /** Sends a message; `isLast` ends the request. */
   send(stream: RequestStream, message: Uint8Array, isLast: boolean): void {
     const length = MESSAGE_PREFIX_BYTES + message.length;
+    // An ID of 0 means that the stream is still in `#waiting`.
     if (stream.id === 0 || stream.queue.length > 0 || !this.#canSendNow(stream, length)) {
       const framed = new Uint8Array(length);
       writeUint32(framed, 1, message.length);

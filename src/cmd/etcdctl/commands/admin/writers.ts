@@ -76,7 +76,7 @@ export function sumWriters(responses: Iterable<WritersResponse>, limit: number):
   }
   const busiest = [...writers.values()].sort((a, b) => totalWrites(b) - totalWrites(a));
   return {
-    // Leases are replicated, so the first response already covers the whole cluster.
+    // Leases are replicated, so the lease fields of the first response cover the whole cluster.
     ...all[0]!,
     uptimeMs: maxOf(all.map(({ uptimeMs }) => uptimeMs)),
     writes: all.reduce((sum, { writes }) => sum + writes, 0),
