@@ -143,7 +143,7 @@ export class SnapshotSender {
         this.#transfer(message, index, database);
       }
     };
-    backend.snapshot(ready, failed, () => this.#isStopped);
+    backend.snapshot(ready, failed, /* isCanceled */ () => this.#isStopped);
   }
 
   /** Fills in the metadata. Returns false if the snapshot can no longer be sent. */
