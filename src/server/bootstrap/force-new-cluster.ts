@@ -101,8 +101,8 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
       const commit = Math.max(hardState.commit, backend.appliedIndex, snapshot.index);
       const entries = withoutOwnRemoval(contents.entries, nodeID, commit, log);
       const lastKeptIndex = Math.max(commit, entries.at(-1)?.index ?? 0);
-      const members = membersAfter(backend, entries);
-      const changes = changesToSingleMember(members, nodeID, hardState.term, lastKeptIndex);
+      const isLearnerById = membersAfter(backend, entries);
+      const changes = changesToSingleMember(isLearnerById, nodeID, hardState.term, lastKeptIndex);
       const hasDiscarded = entries.length < contents.entries.length;
       // The WAL forgets the discarded entries only when a new entry overwrites them.
       const forcedEntries =
@@ -114,7 +114,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
       // continuous backup archives this history, so that later backups go to a new timeline.
       saveTimeline(disk, dataDir, undefined);
       await append(wal, forcedEntries, { ...hardState, commit: newCommit });
-      const removed = [...members.keys()].filter((id) => id !== nodeID);
+      const removed = [...isLearnerById.keys()].filter((id) => id !== nodeID);
       recordForcedIncarnation(disk, dataDir, removed);
       log.info("forcing restart member", {
         "cluster-id": idText(clusterID),
@@ -178,13 +178,13 @@ function membersAfter(backend: Backend, entries: readonly Entry[]): ReadonlyMap<
  * voters.
  */
 function changesToSingleMember(
-  members: ReadonlyMap<bigint, boolean>,
+  isLearnerById: ReadonlyMap<bigint, boolean>,
   localId: bigint,
   term: number,
   lastIndex: number,
 ): Entry[] {
   const changes: ConfChangeInit[] = [];
-  const isLearner = members.get(localId);
+  const isLearner = isLearnerById.get(localId);
   if (isLearner === true) {
     changes.push({
       type: ConfChangeType.ConfChangeAddNode,
@@ -198,7 +198,7 @@ function changesToSingleMember(
     const context = encodeMember(member);
     changes.push({ type: ConfChangeType.ConfChangeAddNode, nodeId: localId, context });
   }
-  for (const id of [...members.keys()].sort((a, b) => (a < b ? -1 : 1))) {
+  for (const id of [...isLearnerById.keys()].sort((a, b) => (a < b ? -1 : 1))) {
     if (id === localId) continue;
     changes.push({ type: ConfChangeType.ConfChangeRemoveNode, nodeId: id });
   }

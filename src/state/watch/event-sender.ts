@@ -50,7 +50,7 @@ export class EventSender {
   /** Response templates, indexed by the encoded size of the watch ID. */
   readonly #templates: (Uint8Array | undefined)[] = [];
   #batch: EventBatch | undefined;
-  #column: EncodedColumn | undefined;
+  #offsets: EncodedColumn | undefined;
   #eventIndexes: readonly number[] = [];
   #from = 0;
   #to = 0;
@@ -68,12 +68,12 @@ export class EventSender {
 
   /**
    * Selects the events for `sendTo`: the batch entries listed in `eventIndexes[from … to)`.
-   * `column` locates their encoded bytes, either with or without prev_kv. `isShared` is true if
+   * `offsets` locates their encoded bytes, either with or without prev_kv. `isShared` is true if
    * several watchers will receive them.
    */
   prepare(
     batch: EventBatch,
-    column: EncodedColumn,
+    offsets: EncodedColumn,
     eventIndexes: readonly number[],
     from: number,
     to: number,
@@ -81,7 +81,7 @@ export class EventSender {
     isShared: boolean,
   ): void {
     this.#batch = batch;
-    this.#column = column;
+    this.#offsets = offsets;
     this.#eventIndexes = eventIndexes;
     this.#from = from;
     this.#to = to;
@@ -90,7 +90,7 @@ export class EventSender {
     this.#headerSize = this.#header.size(revision, this.#preparedTerm);
     this.#eventsSize = 0;
     for (let i = from; i < to; i++) {
-      this.#eventsSize += column.ends[eventIndexes[i]!]! - column.starts[eventIndexes[i]!]!;
+      this.#eventsSize += offsets.ends[eventIndexes[i]!]! - offsets.starts[eventIndexes[i]!]!;
     }
     this.#usesTemplate = isShared && this.#eventsSize <= MAX_TEMPLATE_BYTES;
     this.#templates.length = 0;
@@ -180,7 +180,7 @@ export class EventSender {
 
   #eventSize(index: number): number {
     const eventIndex = this.#eventIndexes[index]!;
-    return this.#column!.ends[eventIndex]! - this.#column!.starts[eventIndex]!;
+    return this.#offsets!.ends[eventIndex]! - this.#offsets!.starts[eventIndex]!;
   }
 
   #writeHead(
@@ -213,7 +213,7 @@ export class EventSender {
   ): void {
     let offset = this.#writeHead(target, at, id, this.#revision, this.#preparedTerm, isFragment);
     const { arena } = this.#batch!;
-    const { starts, ends } = this.#column!;
+    const { starts, ends } = this.#offsets!;
     const eventIndexes = this.#eventIndexes;
     let i = from;
     while (i < to) {

@@ -451,7 +451,7 @@ export class ClientSession {
   #finish(stream: RequestStream): void {
     if (!this.#streams.has(stream.id)) return;
     if (!stream.hasSentEnd)
-      this.#writeUint32Frame(FrameType.RstStream, stream.id, 0); // NO_ERROR
+      this.#writeUint32Frame(FrameType.RstStream, stream.id, ErrorCode.NoError);
     else if (this.#canceledCount > 0) this.#canceledCount--;
     this.#closeStream(stream.id, ErrorCode.NoError);
   }
