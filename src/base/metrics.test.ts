@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { Counter, Family } from "./metrics.ts";
 
 test("label cardinality is bounded, and the overflow is counted as 'other'", () => {
-  const family = new Family(["type", "version"], () => new Counter(), /* maxChildren */ 3);
+  const family = new Family(["type", "version"], () => new Counter(), /* maxSeries */ 3);
   for (let i = 0; i < 10; i++) family.with("unary", `${i}`).add();
   family.with("unary", "1").add();
   family.with("stream", "x".repeat(8000)).add();

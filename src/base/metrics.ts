@@ -55,7 +55,7 @@ export function exponentialBounds(start: number, factor: number, count: number):
  * Maximum number of series (combinations of label values) in a `Family`. Every series stays in
  * memory and appears in every scrape, and some label values are chosen by clients.
  */
-const MAX_CHILDREN = 1000;
+const MAX_SERIES = 1000;
 /** Maximum length of a label value, which bounds the memory used per series. */
 const MAX_LABEL_LENGTH = 256;
 /**
@@ -68,13 +68,13 @@ const OVERFLOW_LABEL = "other";
 export class Family<Metric> {
   readonly labels: readonly string[];
   readonly #make: () => Metric;
-  readonly #maxChildren: number;
+  readonly #maxSeries: number;
   readonly #children = new Map<string, { values: readonly string[]; metric: Metric }>();
 
-  constructor(labels: readonly string[], make: () => Metric, maxChildren: number = MAX_CHILDREN) {
+  constructor(labels: readonly string[], make: () => Metric, maxSeries: number = MAX_SERIES) {
     this.labels = labels;
     this.#make = make;
-    this.#maxChildren = maxChildren;
+    this.#maxSeries = maxSeries;
   }
 
   /** Returns the metric for these label values, or the overflow series if a limit is exceeded. */
@@ -82,7 +82,7 @@ export class Family<Metric> {
     const child = this.#children.get(values.join("\u0000"));
     if (child !== undefined) return child.metric;
     const isTooLong = values.some((value) => value.length > MAX_LABEL_LENGTH);
-    if (!isTooLong && this.#children.size < this.#maxChildren) return this.#add(values);
+    if (!isTooLong && this.#children.size < this.#maxSeries) return this.#add(values);
     const others = values.map(() => OVERFLOW_LABEL);
     return this.#children.get(others.join("\u0000"))?.metric ?? this.#add(others);
   }

@@ -118,7 +118,7 @@ export class Watcher {
       } catch (error) {
         this.#dropStream();
         if (this.#isClosed || this.#engine.closing.aborted) break;
-        const isRetryable = isTransient(error, this.#options) || this.#shouldRenewToken(error);
+        const isRetryable = isTransient(error, this.#options) || this.#discardTokenForRetry(error);
         if (!isRetryable && !this.#engine.isRetryableRejection(error)) return this.#fail(error);
         await new Promise<void>(
           (resolve) => void this.#engine.clock.after(REOPEN_BACKOFF_MS, resolve),
@@ -204,7 +204,7 @@ export class Watcher {
    * If `error` rejects the token, discards that token so that the next stream gets a new one.
    * Returns true if the watcher should then retry.
    */
-  #shouldRenewToken(error: unknown): boolean {
+  #discardTokenForRetry(error: unknown): boolean {
     return (
       this.#engine.discardTokenIfRejected(error) && this.#tokenRejections++ < MAX_TOKEN_REJECTIONS
     );
@@ -225,7 +225,7 @@ export class Watcher {
   #process(response: WatchResponse): boolean {
     if (response.canceled) {
       const tokenError = response.created ? parseTokenError(response.cancelReason) : undefined;
-      if (tokenError !== undefined && this.#shouldRenewToken(tokenError)) {
+      if (tokenError !== undefined && this.#discardTokenForRetry(tokenError)) {
         this.#dropStream();
         return false;
       }

@@ -154,7 +154,7 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
   const [listing, setListing] = useState<Listing & { readonly prefix: string }>();
   const [error, setError] = useState<ApiError>();
   // The prefix for which the user clicked "Search anywhere in key names".
-  const [searchText, setSearchText] = useState<string>();
+  const [searchedPrefix, setSearchedPrefix] = useState<string>();
   const sizes = useDirectorySizes(prefix);
   // The latest props, or undefined after unmounting. A load that was started for a different prefix
   // is stale and must not navigate.
@@ -203,7 +203,7 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
     return <Placeholder>No keys.</Placeholder>;
   }
   // If no key starts with the prefix, search for it anywhere in key names.
-  if (entries.length === 0 || searchText === listing.prefix) {
+  if (entries.length === 0 || searchedPrefix === listing.prefix) {
     return <SearchResults key={listing.prefix} text={listing.prefix} />;
   }
   // The member may have no size for a small directory. Show sizes only if every directory has one,
@@ -238,7 +238,7 @@ function Directory(props: { readonly prefix: string; readonly selected: string |
         </button>
       )}
       {directoryLength < listing.prefix.length && (
-        <button type="button" class="link" onClick={() => setSearchText(listing.prefix)}>
+        <button type="button" class="link" onClick={() => setSearchedPrefix(listing.prefix)}>
           Search anywhere in key names
         </button>
       )}

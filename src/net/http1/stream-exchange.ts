@@ -164,13 +164,13 @@ class StreamExchange implements HttpExchange, StreamSink {
     });
   }
 
-  #begin(status: number, headers: HeaderList, lengthHeader: HeaderList): void {
+  #begin(status: number, headers: HeaderList, bodyHeaders: HeaderList): void {
     if (this.#isClosed || this.hasResponseBegun) return;
     this.hasResponseBegun = true;
     const fields: [string, string][] = [[":status", String(status)]];
     for (const [name, value] of [
       ...mergeHeadersAndAddDate(this.#extraHeaders, headers),
-      ...lengthHeader,
+      ...bodyHeaders,
     ]) {
       fields.push([name.toLowerCase(), value]);
     }

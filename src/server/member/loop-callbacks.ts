@@ -86,7 +86,7 @@ export class LoopCallbacks implements LoopHooks {
   apply(entry: Entry): boolean {
     const { phase } = this.#deps.quarantine;
     if (phase === undefined) return this.#applyStep(entry);
-    if (phase === "repairing") this.#deps.applier.applyMembership(entry);
+    if (phase === "repairing") this.#deps.applier.applyWhileQuarantined(entry);
     return true;
   }
 

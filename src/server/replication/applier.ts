@@ -91,7 +91,7 @@ export class Applier {
    * Applies an entry on a quarantined member, whose data is corrupted and awaits replacement. Such
    * a member has a placeholder state that tracks only the membership and the applied index.
    */
-  applyMembership(entry: Entry): void {
+  applyWhileQuarantined(entry: Entry): void {
     const { state } = this.#deps;
     if (entry.type !== EntryType.Normal) this.apply(entry);
     else if (entry.index > state.appliedIndex) state.records.setApplied(entry.index, entry.term);
@@ -138,7 +138,7 @@ export class Applier {
     this.#deps.time.nowMs = nowMs;
     // A replayed entry was already applied before a restart, so it has no side effects.
     if (outcome.isReplay) return;
-    this.#observe(outcome, entry, nowMs - beganMs);
+    this.#recordMetricsAndLog(outcome, entry, nowMs - beganMs);
     if (entry.data.length === 0) {
       this.#applyEmpty(entry);
       return;
@@ -176,7 +176,7 @@ export class Applier {
     listener.termStarted();
   }
 
-  #observe(outcome: ApplyOutcome, entry: Entry, tookMs: number): void {
+  #recordMetricsAndLog(outcome: ApplyOutcome, entry: Entry, tookMs: number): void {
     const { metrics, log, warningApplyMs } = this.#deps;
     const isOk = outcome.error === null;
     if (outcome.skipReason !== null) {

@@ -194,12 +194,12 @@ test("a role's merged ranges are cached until that role changes", () => {
   s.user("ann", "rw a b", "r b c");
   const keys = () => s.state.authStore.role("ann")!.keysFor("read");
   const before = keys();
-  assert.equal(before.endAt("a"), "c");
+  assert.equal(before.endOfRangeContaining("a"), "c");
   s.user("bo", "r x");
   s.grantRole("bo", "ann");
   assert.equal(keys(), before);
   s.permit("ann", "r c d");
-  assert.equal(keys().endAt("a"), "d");
+  assert.equal(keys().endOfRangeContaining("a"), "d");
 });
 
 test("the listener is notified of logins and of changes that invalidate tokens", () => {

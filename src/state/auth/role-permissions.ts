@@ -192,7 +192,8 @@ export class GrantedKeys {
   /** Reports whether the user may access the key. */
   has(key: string): boolean {
     if (!this.#isWellFormed) return this.#asTree().has(key);
-    for (const union of this.#unions) if (union.endAt(key) !== undefined) return true;
+    for (const union of this.#unions)
+      if (union.endOfRangeContaining(key) !== undefined) return true;
     return false;
   }
 
@@ -204,7 +205,7 @@ export class GrantedKeys {
     for (;;) {
       let reached = at;
       for (const union of this.#unions) {
-        const end = union.endAt(reached);
+        const end = union.endOfRangeContaining(reached);
         if (end === "") return true;
         if (end !== undefined) reached = end;
       }
@@ -283,7 +284,7 @@ class RangeUnion {
   }
 
   /** Returns the end of the range that contains the key, or undefined if none does. */
-  endAt(key: string): string | undefined {
+  endOfRangeContaining(key: string): string | undefined {
     const froms = this.#froms;
     let low = 0;
     let high = froms.length;

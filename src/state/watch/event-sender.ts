@@ -50,7 +50,7 @@ export class EventSender {
   /** Response templates, indexed by the encoded size of the watch ID. */
   readonly #templates: (Uint8Array | undefined)[] = [];
   #batch: EventBatch | undefined;
-  #offsets: EncodedColumn | undefined;
+  #offsets: EventOffsets | undefined;
   #eventIndexes: readonly number[] = [];
   #from = 0;
   #to = 0;
@@ -73,7 +73,7 @@ export class EventSender {
    */
   prepare(
     batch: EventBatch,
-    offsets: EncodedColumn,
+    offsets: EventOffsets,
     eventIndexes: readonly number[],
     from: number,
     to: number,
@@ -283,7 +283,7 @@ const MAX_STALE_REFS = 64;
  * The arena offsets of one encoding (with or without prev_kv) of each event, by event index. A
  * start of -1 means that the event is not encoded yet.
  */
-class EncodedColumn {
+class EventOffsets {
   readonly starts: number[] = [];
   readonly ends: number[] = [];
 }
@@ -293,8 +293,8 @@ export class EventBatch {
   /** The total size of the records. */
   sizeBytes = 0;
   readonly revisions: number[] = [];
-  readonly withoutPrevious: EncodedColumn = new EncodedColumn();
-  readonly withPrevious: EncodedColumn = new EncodedColumn();
+  readonly withoutPrevious: EventOffsets = new EventOffsets();
+  readonly withPrevious: EventOffsets = new EventOffsets();
   readonly #defaultArena = new Uint8Array(ARENA_BYTES);
   arena: Uint8Array = this.#defaultArena;
   readonly #mvcc: Mvcc;

@@ -68,7 +68,7 @@ export class DatabaseCopier {
   }
 
   /** Appends about `maxBytes` to the target, stopping early at the end of a bucket. */
-  *fill(tx: Tx, maxBytes: number): Generator<number, void> {
+  *copyNext(tx: Tx, maxBytes: number): Generator<number, void> {
     const name = this.#names[this.#bucketIndex]!;
     const tree = tx.bucket(name, COPY_FILL_FACTOR);
     const bucket = this.#view.bucket(name)!;

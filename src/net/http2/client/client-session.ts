@@ -136,7 +136,7 @@ export class ClientSession {
     settings[1] = Setting.EnablePush;
     settings[SETTING_BYTES + 1] = Setting.InitialWindowSize;
     writeUint32(settings, SETTING_BYTES + 2, STREAM_WINDOW_BYTES);
-    this.#writeControl(FrameType.Settings, 0, 0, settings);
+    this.#writeFrame(FrameType.Settings, 0, 0, settings);
     const increment = CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES;
     this.#writeUint32Frame(FrameType.WindowUpdate, 0, increment);
   }
@@ -223,7 +223,7 @@ export class ClientSession {
     if (stream.id === 0) {
       this.#waiting.delete(stream);
       this.#discardQueuedData(stream);
-      this.#releaseIfIdle();
+      this.#closeOrUnrefIfIdle();
     } else if (this.#streams.has(stream.id)) {
       if (!stream.hasResponse) this.#canceledCount++;
       this.#writeUint32Frame(FrameType.RstStream, stream.id, ErrorCode.Cancel);
@@ -240,7 +240,7 @@ export class ClientSession {
   /** Sends a PING with an 8-byte payload, and calls `onPong` when it is acknowledged. */
   ping(onPong: () => void, payload: Uint8Array = new Uint8Array(8)): void {
     this.#pongCallbacks.push(onPong);
-    this.#writeControl(FrameType.Ping, 0, 0, payload);
+    this.#writeFrame(FrameType.Ping, 0, 0, payload);
   }
 
   /**
@@ -250,7 +250,7 @@ export class ClientSession {
   drain(): void {
     this.#isDraining = true;
     this.#rejectWaitingStreams();
-    this.#releaseIfIdle();
+    this.#closeOrUnrefIfIdle();
   }
 
   /** Closes the connection and fails all its streams. */
@@ -309,7 +309,7 @@ export class ClientSession {
         break;
       case FrameType.Ping:
         if (flags & Flag.Ack) this.#pongCallbacks.shift()?.();
-        else this.#writeControl(type, Flag.Ack, 0, bytes.slice(start, end));
+        else this.#writeFrame(type, Flag.Ack, 0, bytes.slice(start, end));
         break;
       case FrameType.GoAway:
         this.#onGoaway(readUint32(bytes, start) & MAX_STREAM_ID);
@@ -462,12 +462,12 @@ export class ClientSession {
     this.#streams.delete(streamId);
     this.#discardQueuedData(stream);
     if (this.#waiting.size > 0) this.#beginWaitingStreams();
-    this.#releaseIfIdle();
+    this.#closeOrUnrefIfIdle();
     stream.sink.onClosed(code);
   }
 
   /** When no streams remain, closes a draining connection or lets the process exit. */
-  #releaseIfIdle(): void {
+  #closeOrUnrefIfIdle(): void {
     if (this.hasStreams) return;
     if (this.#isDraining) this.destroy();
     else this.#socket.unref();
@@ -490,7 +490,7 @@ export class ClientSession {
         for (const stream of this.#streams.values()) stream.sendWindowBytes += change;
       }
     }
-    this.#writeControl(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
+    this.#writeFrame(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
     this.#beginWaitingStreams();
     this.#sendQueuedData();
     if (this.#isReady) return;
@@ -536,7 +536,7 @@ export class ClientSession {
       const to = from + DEFAULT_MAX_FRAME_BYTES;
       const type = from === 0 ? FrameType.Headers : FrameType.Continuation;
       const flags = to >= length ? Flag.EndHeaders : 0;
-      this.#writeControl(type, flags, stream.id, block.subarray(from, to));
+      this.#writeFrame(type, flags, stream.id, block.subarray(from, to));
     }
   }
 
@@ -546,7 +546,7 @@ export class ClientSession {
     this.#blocked.delete(stream);
   }
 
-  #writeControl(type: number, flags: number, streamId: number, payload: Uint8Array): void {
+  #writeFrame(type: number, flags: number, streamId: number, payload: Uint8Array): void {
     writeFrame(this.#output, type, flags, streamId, payload);
     this.#scheduleFlush();
   }
@@ -555,7 +555,7 @@ export class ClientSession {
   #writeUint32Frame(type: number, streamId: number, value: number): void {
     const payload = new Uint8Array(4);
     writeUint32(payload, 0, value);
-    this.#writeControl(type, 0, streamId, payload);
+    this.#writeFrame(type, 0, streamId, payload);
   }
 
   /** Sends queued data as far as the windows allow, round-robin with one frame per stream. */
@@ -612,7 +612,7 @@ export class ClientSession {
     this.#unprobedBytes += bytes;
     if (this.#unprobedBytes >= PROBE_INTERVAL_BYTES) {
       this.#unprobedBytes = 0;
-      this.#writeControl(FrameType.Settings, 0, 0, new Uint8Array(0));
+      this.#writeFrame(FrameType.Settings, 0, 0, new Uint8Array(0));
     }
     this.#scheduleFlush();
   }
