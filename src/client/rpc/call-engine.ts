@@ -427,7 +427,7 @@ export class CallEngine {
 
   #attemptOptions(
     options: CallOptions,
-    { calls }: Route,
+    { openCalls }: Route,
     timeoutMs: number,
     isRetryable: boolean,
   ): ConnectionCallOptions {
@@ -436,7 +436,7 @@ export class CallEngine {
       metadata,
       timeoutMs,
       signal: options.signal,
-      openCalls: calls,
+      openCalls,
       isRetryable,
     };
   }

@@ -60,7 +60,7 @@ const LEADER_REQUIRED = { hasleader: "true" };
 /** A connection, its open calls and its member's health. */
 export class Route {
   readonly connection: Connection;
-  readonly calls: Set<OpenCall> = new Set();
+  readonly openCalls: Set<OpenCall> = new Set();
   /** Why the member is unhealthy, or undefined if it is healthy. */
   healthError: RpcError | undefined;
 
@@ -107,7 +107,7 @@ export class HealthChecker {
    * failover targets. Returns the delay until the next run, or undefined if no call is open.
    */
   run(): number | undefined {
-    const isIdle = this.#routes.every(({ calls }) => calls.size === 0);
+    const isIdle = this.#routes.every(({ openCalls }) => openCalls.size === 0);
     const hasUnhealthy = this.#routes.some(({ healthError }) => healthError !== undefined);
     for (const route of this.#routes) {
       // Cancel the probes of an idle client, because they would keep the process from exiting.
@@ -145,9 +145,9 @@ export class HealthChecker {
    * a connection is in state "failed" but still has open calls. It is no longer probed, so nothing
    * else would move those calls, and an open watch would delay the member's shutdown.
    */
-  #failOverDraining({ connection, calls }: Route): void {
-    if (connection.state !== "failed" || calls.size === 0) return;
-    const retryableCalls = new Set([...calls].filter(({ isRetryable }) => isRetryable));
+  #failOverDraining({ connection, openCalls }: Route): void {
+    if (connection.state !== "failed" || openCalls.size === 0) return;
+    const retryableCalls = new Set([...openCalls].filter(({ isRetryable }) => isRetryable));
     this.#clock.after(GRACE_MS, () => abortAll(retryableCalls, DRAINING)).unref?.();
   }
 
@@ -231,7 +231,7 @@ export class HealthChecker {
 
   /** Fails over the calls to an unhealthy member, and reconnects if that may help. */
   #failOver(route: Route, nowMs: number): void {
-    const { connection, calls, healthError } = route;
+    const { connection, openCalls, healthError } = route;
     const state = this.#probeState(route);
     const { probes, unhealthySinceMs, lastReconnectMs, lastProbeEndedMs, backoffMs } = state;
     const isAlternative = (other: Route): boolean =>
@@ -250,12 +250,12 @@ export class HealthChecker {
         MAX_RECONNECT_BACKOFF_MS,
       );
     }
-    for (const call of [...calls]) if (call.isRetryable) call.abort(healthError!);
+    for (const call of [...openCalls]) if (call.isRetryable) call.abort(healthError!);
     // Reconnect if the socket may be dead, if there is no other member to use, or if non-retryable
     // calls remain (they fail after the grace period). The address may be a load balancer, so a new
     // connection may reach a healthy member.
     if (
-      (healthError === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
+      (healthError === UNRESPONSIVE || hasNoAlternative || openCalls.size > 0) &&
       nowMs - lastReconnectMs >= RECONNECT_BACKOFF_MS
     ) {
       state.lastReconnectMs = nowMs;
@@ -268,6 +268,6 @@ export class HealthChecker {
   }
 }
 
-function abortAll(calls: Set<OpenCall>, error: RpcError): void {
-  for (const call of [...calls]) call.abort(error);
+function abortAll(openCalls: Set<OpenCall>, error: RpcError): void {
+  for (const call of [...openCalls]) call.abort(error);
 }
