@@ -217,6 +217,7 @@ function openLog(config: EtcdConfig, values: FlagValues, deps: ConfigDeps): Proc
   });
 }
 
+/** Logs the configuration file, if any, and warns about deprecated flags. */
 function logSources(values: FlagValues, source: ConfigSource, log: Logger): void {
   if (source === "file") {
     log.info(
@@ -304,8 +305,8 @@ function portToAdvertise(
 
 /**
  * Validates the options that etcd checks only when it starts the server. As in etcd, an error in
- * them is logged as fatal. Returns the auth token and auto-join options, which involve reading key
- * and secret files.
+ * them is logged as a fatal "discovery failed", whatever its cause. Returns the auth token and
+ * auto-join options, which involve reading key and secret files.
  */
 function checkStartupOptions(
   config: EtcdConfig,
@@ -575,6 +576,7 @@ function bcryptCostOrDefault(cost: number, log: Logger): number {
   return fallback;
 }
 
+/** `joined` is set only on the first start of a member that was added to an existing cluster. */
 export function memberOptions(
   { config, tokens, autoJoin, log }: LoadedConfig,
   { initialCluster, joined }: { initialCluster: ClusterUrls; joined: MemberOptions["joined"] },

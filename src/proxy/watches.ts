@@ -104,6 +104,7 @@ export class WatchCoalescer {
       client.nextRevision = Math.max(client.nextRevision, merged.nextRevision);
       survivor.add(client);
     }
+    // Only one more upstream watch is saved, however many clients the closed watch had.
     this.coalescedWatchers.add(1);
     merged.close();
     // Some clients may be waiting for a progress notification that the closed watch requested.
@@ -387,6 +388,7 @@ class ClientStream implements StreamHandler {
   onCancel(): void {
     this.#isClosed = true;
     this.#pendingWatcher?.watch?.remove(this.#pendingWatcher);
+    // No response will be sent. Release `#create`, which is waiting for one.
     this.#pendingWatcher?.onCreateResponseSent();
     for (const watcher of this.#watchers.values()) watcher.watch?.remove(watcher);
     this.#watchers.clear();

@@ -73,6 +73,7 @@ export function maxCompactIndex(core: Core): number {
     )
       continue;
     const { state, pendingSnapshot, match, next } = member;
+    // The member will next need the entries after this index.
     const lastIndex = state === "snapshot" ? pendingSnapshot : state === "probe" ? next - 1 : match;
     // `log.offset` is the index of the last compacted entry.
     if (lastIndex >= core.log.offset && lastIndex < lowest) lowest = lastIndex;

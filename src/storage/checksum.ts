@@ -79,6 +79,7 @@ export function addEntry(
     const checksum = recordChecksum(main, sub, keySize === TOMBSTONE_KEY_BYTES, bytes, start, end);
     sums.records = (sums.records + sign * checksum) | 0;
   } else if (bucket !== Bucket.meta || latin1(bytes, keyStart, start) !== CHECKSUMS_KEY) {
+    // The entry that stores the sums is excluded. The bucket name and the key size seed the CRC.
     const checksum = crcOf(bytes, keyStart, end, crc32(bucket, keySize));
     sums.metadata = (sums.metadata + sign * checksum) | 0;
   }

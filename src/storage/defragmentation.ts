@@ -206,6 +206,7 @@ export class Defragmentation {
     // A commit for client writes may have run while the next defragmentation commit was already
     // scheduled.
     if (!this.needsCommit || !this.mayShrink() || this.#pauseTimer !== undefined) return;
+    // When throttled, pause for as long as the last commit took.
     const pauseMs = this.#isThrottled ? Math.min(nowMs - this.#commitStartedMs, MAX_PAUSE_MS) : 0;
     this.#pauseTimer = clock.after(pauseMs, () => {
       this.#pauseTimer = undefined;
@@ -311,6 +312,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
       copy.growTo(tx.output.pageCount);
       for (const { page, bytes } of runs) copy.file.writeBlocking(bytes, page * copy.db.pageSize);
     };
+    // `fill` copies entries into `tx` in steps. After each step, write the pages that are finished.
     for (const _ of copier.copyNext(tx, COPY_TX_BYTES)) write(tx.takeRuns());
     // The copy has the same entries, including the stored checksums, which therefore remain valid.
     // A sequence number that equals the transaction ID marks them as valid (checksum.ts).

@@ -38,8 +38,8 @@ export function unaryMethod<Request, Response>(
 }
 
 /**
- * Makes a server-streaming call. If the auth token is rejected before the first response, the call
- * is retried.
+ * Makes a server-streaming call through `engine`, the client's `CallEngine`. If the auth token is
+ * rejected before the first response, the call is retried.
  * @throws RpcError
  */
 export async function* serverStream<Request, Response>(

@@ -10,8 +10,8 @@ const ETCDUTL = "etcdutl";
 
 async function start(): Promise<void> {
   prepareRuntime();
-  // bin/load.cjs explains the size of libuv's thread pool. It must be set before the first task
-  // starts the thread pool.
+  // Set the size of libuv's thread pool before the first task starts the pool. See bin/load.cjs for
+  // the reason for this value.
   process.env["UV_THREADPOOL_SIZE"] ??= "8";
   const isEtcdutl = process.argv[2] === ETCDUTL;
   if (isEtcdutl) process.argv.splice(2, 1);

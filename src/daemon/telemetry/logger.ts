@@ -257,8 +257,10 @@ interface LogTarget {
 
 class FileSink implements LogSink {
   readonly #target: LogTarget;
+  /** Encoded batches that the target has not fully accepted yet. */
   #pending: Buffer[] = [];
   #pendingBytes = 0;
+  /** The lines of the next batch, which is not encoded yet. */
   #lines: string[] = [];
   #lineCharacters = 0;
   #isDrainScheduled = false;

@@ -70,6 +70,7 @@ interface LifecycleDeps {
   readonly checkpointer: IndexCheckpointer;
   readonly consistency: ConsistencyCheck;
   readonly quarantine: Quarantine;
+  /** Replaces a quarantined member's database with a copy from a healthy peer. */
   readonly repair: Repair | undefined;
 }
 

@@ -116,6 +116,7 @@ export class SnapshotInstaller {
     const { state, disk, dataDir, clock } = this.#deps;
     this.#discardPreloaded();
     let preloaded: IncomingIndex | undefined;
+    // Returns true when there is nothing more to do.
     const step = (): boolean => {
       if (this.#isStopped || this.#preloaded !== preloaded) return true;
       try {
@@ -145,6 +146,7 @@ export class SnapshotInstaller {
     const { backend, disk, dataDir } = this.#deps;
     const preloaded = this.#takePreloaded();
     preloaded?.close();
+    // Keep the file if the current database uses the same checkpoint.
     if (preloaded === undefined || preloaded.checkpointId === backend.checkpointId) return;
     removeQuietly(disk, checkpointPath(dataDir, preloaded.checkpointId));
   }
@@ -201,6 +203,7 @@ export class SnapshotInstaller {
       const { store } = prepared;
       watch.flush();
       state.mvcc.pins.abortReaders();
+      // The backend waits until all readers have released their pins.
       backend.replaceWith(store, hasNoPins, () => {
         this.#replaceState(index, prepared);
         metrics.snapshotApplyInProgress.set(0);
@@ -227,9 +230,11 @@ export class SnapshotInstaller {
     let store: Store | undefined;
     let incoming: IncomingIndex | undefined;
     let failure: Error | undefined;
+    // Returns true when loading has finished or failed.
     const step = (): boolean => {
       try {
         if (this.#isStopped) throw new Error("the member is stopping");
+        // The generator produces the store only in its last step.
         store ??= opening.next().value;
         if (store === undefined) return false;
         incoming ??= this.#incomingIndexOf(store);

@@ -50,7 +50,7 @@ export interface SavedTree {
 }
 
 export class PrefixTree {
-  /** The row of node `id` begins at `id * COLUMNS`. */
+  /** The row of node `id` begins at `id * COLUMN_COUNT`. */
   readonly counters: Float64Array;
   readonly #maxNodes: number;
   readonly #names: string[] = [""];

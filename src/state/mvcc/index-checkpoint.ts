@@ -81,6 +81,7 @@ interface Tail {
    * total size of its live keys in the checkpoint, and their count.
    */
   readonly live: readonly number[];
+  /** The sum of the checksums of all live keys in the checkpoint (see live-checksums.ts). */
   readonly checksumSum: number;
 }
 
@@ -158,8 +159,8 @@ export class IndexCheckpointWriter {
   get isValid(): boolean {
     const { index, spaceUsage } = this.#mvcc;
     const { counted } = this.#head;
-    // Startup resumes an unfinished compaction scan from `counted`. That is impossible if the
-    // compaction has deleted records since the checkpoint began.
+    // If the compaction scan was unfinished when the checkpoint began, startup resumes it from
+    // `counted`. That is impossible if the compaction has deleted records since then.
     const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
     if (hasDeleted && !coversCompaction(counted, counted.revision)) return false;
     const isUncompacted = index.compactCount === this.#compactCount;
@@ -203,6 +204,7 @@ export class IndexCheckpointWriter {
     const last = Math.min(this.#end, first + SECTION_KEYS - (this.#keyCount % SECTION_KEYS));
     let end = first;
     while (end < last && this.#nextHistoryNode === 0) {
+      // `copyRow` returns the first history node that it did not copy, or 0 if it copied them all.
       this.#nextHistoryNode = index.history.copyRow(
         slots[end]!,
         this.#history,
@@ -423,6 +425,7 @@ function decodeLongKeys(bytes: Uint8Array): [number, string][] {
   const text = latin1(bytes);
   const long: [number, string][] = [];
   for (let at = 0; at < text.length; ) {
+    // 32 characters are enough for the two numbers and their colons.
     const [slot, length] = text.slice(at, at + 32).split(":");
     const start = at + slot!.length + length!.length + 2;
     at = start + Number(length);

@@ -117,6 +117,7 @@ export class CatchUp implements DeliveryGate {
     if (!this.#fanOut.isEmpty) return;
     this.#slice = null;
     for (const watcher of watchers) {
+      // A watcher whose `group` is null has already been removed from the index.
       if (watcher.group !== null) this.#fanOut.index.remove(watcher);
       this.#advance(watcher, through);
     }

@@ -4,9 +4,9 @@
 //
 // The files written for a cluster of n members:
 //
-//   backup ─► member/snap/db ─► members replaced, revision bumped, applied index n
-//          ─► member/wal: conf changes 1 … n, committed, snapshot n
-//          ─► member/snap/1-n.snap, for etcd 3.6
+//   member/snap/db         the backup, with new members, the bumped revision and applied index n
+//   member/wal             committed conf changes at indexes 1 … n, and a snapshot record at n
+//   member/snap/1-n.snap   the snapshot at term 1 and index n, for etcd 3.6
 
 import { dirname } from "node:path/posix";
 import { latin1Bytes } from "../../base/latin1.ts";
@@ -211,6 +211,7 @@ function bumpRevision(backend: Backend, log: Logger, amount: number): void {
   backend.reserveRecord(revision, /* sub */ 0, /* tombstone */ false, /* valueBytes */ 0);
   log.info("marking revision compacted", { revision });
   backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
+  // Without this key, the new compact revision counts as one that a client has requested.
   backend.delete(Bucket.meta, MetaKey.clientCompactRev);
 }
 

@@ -249,6 +249,7 @@ export class Wal {
       return;
     }
     this.#snapshots.add(snapshot, done);
+    // Unless a write is in flight, start one that contains only the queued snapshot records.
     if (!this.#isWriting && this.#snapshots.hasQueued) this.#write([], undefined, undefined);
   }
 
@@ -299,7 +300,8 @@ export class Wal {
   ): void {
     const encoder = this.#encoder;
     if (this.#isHardStateBuffered) {
-      // A snapshot record must be preceded by the hard state that committed it.
+      // A newer hard state supersedes the buffered one. But a snapshot record must be preceded by
+      // the hard state that committed it, and the newer one is written after the snapshot records.
       const isNeeded = hardState === undefined || this.#snapshots.hasQueued;
       if (isNeeded) encoder.addState(this.#hardState!);
       this.#isHardStateBuffered = false;
