@@ -317,7 +317,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
     // The copy has the same entries, including the stored checksums, which therefore remain valid.
     // A sequence number that equals the transaction ID marks them as valid (checksum.ts).
     if (hasChecksums(store.db.view)) tx.sequence = tx.txid;
-    tx.spillLeaves(Infinity);
+    tx.spillLeaves(/* maxWork */ Infinity);
     tx.rebalance();
     write(tx.spill().runs);
     copy.db.publish(tx);

@@ -390,7 +390,7 @@ class LargeRevision {
       isFull = count++ >= sliceRecords || matchedBytes >= sliceBytes;
       if (isFull) return false;
       const key = keyOfRecord(bytes, start, end);
-      if (this.#fanOut.offer(main, key, tombstone, bytes, start, end, null))
+      if (this.#fanOut.offer(main, key, tombstone, bytes, start, end, /* previousCache */ null))
         matchedBytes += end - start;
       this.#fromSub = sub + 1;
       return true;

@@ -80,9 +80,9 @@ export class Wal {
   static create(options: WalOptions, metadata: Uint8Array): Wal {
     const { disk, directory } = options;
     disk.makeDirectory(directory);
-    const path = `${directory}/${segmentName(0, 0)}`;
+    const path = `${directory}/${segmentName(/* sequence */ 0, /* firstIndex */ 0)}`;
     disk.remove(`${path}.tmp`);
-    const encoder = new RecordEncoder(0);
+    const encoder = new RecordEncoder(/* crc */ 0);
     encoder.addCrc();
     encoder.addMetadata(metadata);
     encoder.addSnapshot({ index: 0, term: 0 });
