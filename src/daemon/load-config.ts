@@ -23,7 +23,7 @@ import type { AuthOptions, AutoJoinOptions, JwtOptions, MemberOptions } from "..
 import { autoCompaction, parseRetention } from "./config/auto-compaction.ts";
 import { ADVERTISE_CLIENT_URLS_UNSET, checkConfig, checkListeners } from "./config/check-config.ts";
 import { applyConfigFile, FileUrlError } from "./config/config-file.ts";
-import { applyEnvironment, type Environment, FatalConflict } from "./config/environment.ts";
+import { applyEnvironment, type Environment, FlagConflictError } from "./config/environment.ts";
 import { gateEnabled } from "./config/feature-gates.ts";
 import { environmentName, type ServerFlag } from "./config/flag.ts";
 import {
@@ -157,14 +157,14 @@ function readCommandLine(deps: ConfigDeps, values: FlagValues): string | undefin
   return parsed.rest[0];
 }
 
-/** @throws ParseError, FileUrlError, FatalConflict */
+/** @throws ParseError, FileUrlError, FlagConflictError */
 async function applyFileOrEnvironment(
   environment: Environment,
   values: FlagValues,
   log: Logger,
 ): Promise<ConfigSource> {
-  const { ETCD_CONFIG_FILE: variable = "" } = environment;
-  const path = String(values.get("config-file")) || variable;
+  const { ETCD_CONFIG_FILE: pathFromEnvironment = "" } = environment;
+  const path = String(values.get("config-file")) || pathFromEnvironment;
   if (path === "") {
     applyEnvironment(environment, values, log);
     for (const side of ["read", "write"]) {
@@ -243,7 +243,7 @@ function describeConfigError(error: unknown, deps: ConfigDeps): string {
     deps.stderr(`${error.message}\n`);
     throw new StartupAborted(1);
   }
-  if (error instanceof FatalConflict) {
+  if (error instanceof FlagConflictError) {
     deps.makeLogger(DEFAULT_LOGGER).fatal(error.message, error.fields);
   }
   if (error instanceof ParseError) return error.message;

@@ -213,7 +213,7 @@ export class StartedMember implements EmbeddedMember {
     await this.#running?.stop();
     await this.#filesClosed;
     const disk = new MemberDisk(this.#options.disk);
-    const release = (): void => {
+    const closeFiles = (): void => {
       this.#filesClosed = disk.release();
     };
     const host = embeddedHost(disk, {
@@ -221,20 +221,20 @@ export class StartedMember implements EmbeddedMember {
         this.#stopWaiting = stop;
         if (!this.#shouldRun) void stop();
       },
-      onFailed: release,
+      onFailed: closeFiles,
       bind,
     });
     try {
       const running = await start(await loadConfig(embeddedConfigDeps(flags, disk, log)), host);
       if (running.isStopping) {
-        // Let shutdown finish before `release` closes the files. Otherwise shutdown would never
+        // Let shutdown finish before the files are closed. Otherwise shutdown would never
         // reach its last step, which closes the ports.
         await running.stop();
         throw new MemberFailure(`${name} was stopped during startup`);
       }
       this.#running = running;
     } catch (error) {
-      release();
+      closeFiles();
       if (error instanceof StartupAborted) {
         throw new MemberFailure(`${name} has invalid flags: ${lastError}`);
       }

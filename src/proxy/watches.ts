@@ -176,9 +176,9 @@ class UpstreamWatch {
   }
 
   #onCreated(response: WatchResponse): void {
-    const next = response.header!.revision + 1;
-    const hasCaughtUp = this.nextRevision === 0 || this.nextRevision >= next;
-    if (this.nextRevision === 0) this.nextRevision = next;
+    const upcomingRevision = response.header!.revision + 1;
+    const hasCaughtUp = this.nextRevision === 0 || this.nextRevision >= upcomingRevision;
+    if (this.nextRevision === 0) this.nextRevision = upcomingRevision;
     for (const client of this.clients) {
       client.nextRevision = this.nextRevision;
       client.onCreated(response);
@@ -200,14 +200,14 @@ class UpstreamWatch {
   }
 
   #deliver(response: WatchResponse): void {
-    const first = response.events[0]!.kv!.modRevision;
+    const firstRevision = response.events[0]!.kv!.modRevision;
     this.nextRevision = response.events.at(-1)!.kv!.modRevision + 1;
     this.#coalescer.translate(response);
     this.#coalescer.coalescedResponses.add(this.clients.size - 1);
     // Encode once, without a watch ID (protobuf omits 0). `sendEncoded` appends each client's ID.
     const message = encodeWatchResponse({ ...response, watchId: 0 });
     for (const client of this.clients) {
-      if (first >= client.nextRevision) client.stream.sendEncoded(client.id, message);
+      if (firstRevision >= client.nextRevision) client.stream.sendEncoded(client.id, message);
       else client.sendUnseen(response);
     }
   }

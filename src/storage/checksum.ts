@@ -194,7 +194,7 @@ export class RunningChecksums {
   }
 
   /** Called when the transaction passed to `writeTo` has become the last committed state. */
-  committed(): void {
+  onCommitted(): void {
     ({ records: this.records, metadata: this.#metadata } = this.#withPending());
   }
 

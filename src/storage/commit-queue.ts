@@ -358,7 +358,7 @@ export class CommitQueue {
       this.#fail(error);
       return;
     }
-    this.checksums.committed();
+    this.checksums.onCommitted();
     this.#missingBuckets = [];
     this.#batches = [this.#openBatch];
     this.#durableAppliedIndex = batch.appliedIndex;

@@ -70,7 +70,7 @@ interface DefragmentationDeps {
 export class Defragmentation {
   readonly #deps: DefragmentationDeps;
   /** Callbacks for the defragmentation in progress. Empty if there is none. */
-  #requests: ((error: Error | null) => void)[] = [];
+  #activeRequests: ((error: Error | null) => void)[] = [];
   /** Callbacks for requests that are waiting for their initial commit. */
   #pendingRequests: ((error: Error | null) => void)[] = [];
   #isUrgent = false;
@@ -124,7 +124,7 @@ export class Defragmentation {
     }
     const { options, metrics, store, commit } = this.#deps;
     if (!store().db.freelist.isComplete || !this.mayShrink()) return;
-    if (this.#requests.length === 0) {
+    if (this.#activeRequests.length === 0) {
       this.#startedMs = this.#lastChangeMs = options.clock.monotonicMs();
       const { sizeBytes, freeBytes } = store().db;
       this.#initialSizes = { sizeBytes, freeBytes };
@@ -133,7 +133,7 @@ export class Defragmentation {
       log.info("defragmenting", { path, ...dbSizeLogFields(sizeBytes, sizeBytes - freeBytes) });
       metrics.defragInflight.set(1);
     }
-    this.#requests = [...this.#requests, ...this.#pendingRequests];
+    this.#activeRequests = [...this.#activeRequests, ...this.#pendingRequests];
     this.#pendingRequests = [];
     // Restart the shrinker, because more pages may have been freed.
     this.#store = undefined;
@@ -176,7 +176,7 @@ export class Defragmentation {
 
   /** True while commits are needed even without changes. */
   get needsCommit(): boolean {
-    const isRunning = this.#requests.length > 0 && this.#pollTimer === undefined;
+    const isRunning = this.#activeRequests.length > 0 && this.#pollTimer === undefined;
     return isRunning && !this.#isTailUnreferenced && !this.#isClosed;
   }
 
@@ -224,7 +224,7 @@ export class Defragmentation {
     this.#isClosed = true;
     this.#pollTimer?.cancel();
     this.#deps.options.clock.setImmediate(() => {
-      if (this.#requests.length + this.#pendingRequests.length > 0)
+      if (this.#activeRequests.length + this.#pendingRequests.length > 0)
         this.#end(new InterruptedError());
     });
   }
@@ -238,9 +238,9 @@ export class Defragmentation {
     const { options, metrics, store } = this.#deps;
     const { clock, log, path } = options;
     const requests =
-      error === null ? this.#requests : [...this.#requests, ...this.#pendingRequests];
+      error === null ? this.#activeRequests : [...this.#activeRequests, ...this.#pendingRequests];
     if (error !== null) this.#pendingRequests = [];
-    this.#requests = [];
+    this.#activeRequests = [];
     this.#store = this.#shrinker = this.#postponedSinceMs = undefined;
     this.#isTailUnreferenced = false;
     const tookMs = clock.monotonicMs() - this.#startedMs;

@@ -11,8 +11,8 @@ import { removedFlagAdvice } from "./removed-flags.ts";
 export type Environment = Readonly<Record<string, string | undefined>>;
 
 /** A flag and its environment variable are both set. Logged at the fatal level. */
-export class FatalConflict extends Error {
-  override name = "FatalConflict";
+export class FlagConflictError extends Error {
+  override name = "FlagConflictError";
   readonly fields: Fields;
 
   constructor(message: string, fields: Fields) {
@@ -24,7 +24,7 @@ export class FatalConflict extends Error {
 /**
  * Applies the ETCD_* environment variables to `values`.
  *
- * @throws ParseError for an invalid value, FatalConflict if the corresponding flag is also set
+ * @throws ParseError for an invalid value, FlagConflictError if the corresponding flag is also set
  */
 export function applyEnvironment(environment: Environment, values: FlagValues, log: Logger): void {
   const { ETCD_VERSION: version } = environment;
@@ -71,7 +71,7 @@ function checkUnusedVariables(
     if (used.has(variable)) continue;
     if (shadowedByFlag.has(variable)) {
       // The unbalanced parenthesis is part of etcd's message.
-      throw new FatalConflict(
+      throw new FlagConflictError(
         "conflicting environment variable is shadowed by corresponding command-line flag " +
           "(either unset environment variable or disable flag))",
         { "environment-variable": variable },

@@ -163,9 +163,9 @@ export class IndexCheckpointWriter {
     // `counted`. That is impossible if the compaction has deleted records since then.
     const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
     if (hasDeleted && !coversCompaction(counted, counted.revision)) return false;
-    const isUncompacted = index.compactCount === this.#compactCount;
+    const hasNoNewCompaction = index.compactCount === this.#compactCount;
     return (
-      index === this.#index && isUncompacted && spaceUsage.tree.pruneCount === this.#pruneCount
+      index === this.#index && hasNoNewCompaction && spaceUsage.tree.pruneCount === this.#pruneCount
     );
   }
 
@@ -305,11 +305,11 @@ function jsonSection(kind: number, value: Head | Tail): Uint8Array {
 
 function keysSection(rows: Float64Array, keyBlock: KeyArenaBlock, columns: Columns): Uint8Array {
   const { checksums, sizes, prefixNodes, leased } = columns;
-  const { bytes, starts, lengths, long } = keyBlock;
+  const { bytes, starts, lengths, longKeys } = keyBlock;
   const leases = BigUint64Array.from(leased, ([, lease]) => lease);
   const leasedSlots = Uint32Array.from(leased, ([slot]) => slot);
   const longKeyBytes = latin1Bytes(
-    long.map(([slot, key]) => `${slot}:${key.length}:${key}`).join(""),
+    longKeys.map(([slot, key]) => `${slot}:${key.length}:${key}`).join(""),
   );
   const header = [Kind.Keys, lengths.length, leased.length, longKeyBytes.length];
   const arrays = [rows, leases, checksums, sizes, starts, leasedSlots, lengths, prefixNodes];
@@ -401,8 +401,8 @@ export class IndexCheckpointLoader {
     const leasedSlots = reader.readArray(Uint32Array, leaseCount);
     const lengths = reader.readArray(Uint16Array, count);
     spaceUsage.load(sizes, reader.readArray(Uint16Array, count));
-    const long = decodeLongKeys(reader.readArray(Uint8Array, longBytes));
-    index.load(rows, { bytes: reader.readArray(Uint8Array), starts, lengths, long });
+    const longKeys = decodeLongKeys(reader.readArray(Uint8Array, longBytes));
+    index.load(rows, { bytes: reader.readArray(Uint8Array), starts, lengths, longKeys });
     for (let i = 0; i < leaseCount; i++) attach(leasedSlots[i]!, leases[i]!);
   }
 }
@@ -423,13 +423,13 @@ function textOf(reader: SectionReader): string {
 /** Decodes the keys that are too long for the key arena. Each is stored as `slot:length:key`. */
 function decodeLongKeys(bytes: Uint8Array): [number, string][] {
   const text = latin1(bytes);
-  const long: [number, string][] = [];
+  const longKeys: [number, string][] = [];
   for (let at = 0; at < text.length; ) {
     // 32 characters are enough for the two numbers and their colons.
     const [slot, length] = text.slice(at, at + 32).split(":");
     const start = at + slot!.length + length!.length + 2;
     at = start + Number(length);
-    long.push([Number(slot), text.slice(start, at)]);
+    longKeys.push([Number(slot), text.slice(start, at)]);
   }
-  return long;
+  return longKeys;
 }

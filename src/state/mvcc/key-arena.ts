@@ -35,12 +35,12 @@ const MAX_SHARED_BYTES = (1 << SHARED_BITS) - 1;
 /** Scratch buffer for the key that `#copyToScratch` reassembles. */
 const keyScratch = new Uint8Array(MAX_INLINE_KEY_BYTES);
 
-/** One block as stored in an index checkpoint. The keys in `long` are not in the arrays. */
+/** One block as stored in an index checkpoint. The keys in `longKeys` are not in the arrays. */
 export interface KeyArenaBlock {
   readonly bytes: Uint8Array;
   readonly starts: Uint32Array;
   readonly lengths: Uint16Array;
-  readonly long: readonly (readonly [slot: number, key: string])[];
+  readonly longKeys: readonly (readonly [slot: number, key: string])[];
 }
 
 interface Hasher {
@@ -162,15 +162,15 @@ export class KeyArena {
   /** Returns views of the block that starts at `slot`, limited to `count` slots. */
   blockAt(slot: number, count: number): KeyArenaBlock {
     const { bytes, usedBytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
-    const long: [number, string][] = [];
+    const longKeys: [number, string][] = [];
     for (let i = 0; i < count; i++) {
-      if (lengths[i] === LONG_KEY_MARKER) long.push([slot + i, this.#longKeys.get(slot + i)!]);
+      if (lengths[i] === LONG_KEY_MARKER) longKeys.push([slot + i, this.#longKeys.get(slot + i)!]);
     }
     return {
       bytes: bytes.subarray(0, usedBytes),
       starts: starts.subarray(0, count),
       lengths: lengths.subarray(0, count),
-      long,
+      longKeys,
     };
   }
 
@@ -180,7 +180,7 @@ export class KeyArena {
   }
 
   /** Appends a checkpointed block. Every block but the last must be full. */
-  loadBlock({ bytes, starts, lengths, long }: KeyArenaBlock): void {
+  loadBlock({ bytes, starts, lengths, longKeys }: KeyArenaBlock): void {
     this.#blocks.push({
       bytes,
       usedBytes: bytes.length,
@@ -189,7 +189,7 @@ export class KeyArena {
       starts: padToLength(starts, Uint32Array, BLOCK_SLOTS),
       lengths: padToLength(lengths, Uint16Array, BLOCK_SLOTS),
     });
-    for (const [slot, text] of long) this.#setLong(slot, text);
+    for (const [slot, text] of longKeys) this.#setLong(slot, text);
   }
 
   #setLong(slot: number, text: string): void {

@@ -153,11 +153,11 @@ export class CatchUp implements DeliveryGate {
   }
 
   #beginLarge(revision: number, watchers: readonly Watcher[]): void {
-    const next = watchers.filter(({ state, nextRevision }) => {
+    const waiting = watchers.filter(({ state, nextRevision }) => {
       return state === "unsynced" && nextRevision === revision;
     });
-    if (next.length === 0) return;
-    this.#largeRevisions.push(new LargeRevision(this.#mvcc, this.#limits, revision, next));
+    if (waiting.length === 0) return;
+    this.#largeRevisions.push(new LargeRevision(this.#mvcc, this.#limits, revision, waiting));
   }
 
   #stepLarge(): void {
@@ -178,7 +178,7 @@ export class CatchUp implements DeliveryGate {
         return true;
       };
       for (let remaining = LARGE_SENDS_PER_STEP; remaining > 0; remaining--) {
-        const watcher = large.takeWatcher(trySend);
+        const watcher = large.sendToNextWatcher(trySend);
         if (watcher === undefined) return;
         if (watcher !== null) this.#advance(watcher, large.revision);
       }
@@ -262,7 +262,7 @@ export class CatchUp implements DeliveryGate {
     const sliceRecords = this.#limits.sliceRecords / (previousCache === null ? 1 : 2);
     previousCache?.continueAt(from);
     let last = from - 1;
-    let records = 0;
+    let workUnits = 0;
     let matchedBytes = 0;
     let isPartial = false;
     let revisionRecordCount = 0;
@@ -273,7 +273,7 @@ export class CatchUp implements DeliveryGate {
       // watchers must not see yet.
       if (main > currentRevision) return false;
       if (main !== last) {
-        if (records >= sliceRecords || matchedBytes >= sliceBytes) {
+        if (workUnits >= sliceRecords || matchedBytes >= sliceBytes) {
           isPartial = true;
           return false;
         }
@@ -284,7 +284,7 @@ export class CatchUp implements DeliveryGate {
         this.#isBeforeLargeRevision = true;
         return false;
       }
-      records += workUnitsOf(end - start);
+      workUnits += workUnitsOf(end - start);
       const key = keyOfRecord(bytes, start, end);
       if (fanOut.offer(main, key, tombstone, bytes, start, end, previousCache))
         matchedBytes += end - start;
@@ -292,8 +292,8 @@ export class CatchUp implements DeliveryGate {
       return true;
     };
     const store = this.#mvcc.records;
-    const isRead = store.tryNonBlocking(() => store.scanRecords(from, /* sub */ 0, visit));
-    if (this.#isBeforeLargeRevision || !isRead) {
+    const wasCached = store.tryNonBlocking(() => store.scanRecords(from, /* sub */ 0, visit));
+    if (this.#isBeforeLargeRevision || !wasCached) {
       // The scan stopped at a large revision or a cache miss, so it may have read only part of the
       // last revision. Discard that revision's events.
       isPartial = true;
@@ -403,7 +403,7 @@ class LargeRevision {
    * Calls `send` for the next watcher and removes that watcher from the index. Returns the watcher,
    * or null if `send` returned false, or undefined if no watcher is left.
    */
-  takeWatcher(send: (watcher: Watcher) => boolean): Watcher | null | undefined {
+  sendToNextWatcher(send: (watcher: Watcher) => boolean): Watcher | null | undefined {
     const watcher = this.watchers[this.#next++];
     if (watcher === undefined) {
       this.close();

@@ -157,8 +157,8 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
   const { disk, clock, log, members } = options;
   const common = { disk, clock, log, path };
   // Skip the freelist scan for a large file, because it would read the whole file again.
-  const batch = { ...BATCH, backgroundScanMinBytes: BACKGROUND_SCAN_MIN_BYTES };
-  const backend = Backend.open({ ...common, ...batch, onFatal: done });
+  const tuning = { ...BATCH, backgroundScanMinBytes: BACKGROUND_SCAN_MIN_BYTES };
+  const backend = Backend.open({ ...common, ...tuning, onFatal: done });
   if (options.skipHashCheck) {
     // An operator uses --skip-hash-check to salvage a database that fails its checksum. But the
     // flag is also needed to restore any plain copy of `db`, so the operator may be unaware of any
