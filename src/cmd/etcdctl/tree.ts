@@ -361,7 +361,7 @@ export function topLevelCommands(): Command<CtlSession>[] {
         {
           name: "grant-permission",
           arguments: "[options] <role name> <permission type> <key> [endkey]",
-          short: "Grants a role permission to read or write keys",
+          short: "Grants read or write permission on keys to a role",
           load: async () => (await import("./commands/role.ts")).roleGrantPermission,
         },
         {

@@ -120,8 +120,8 @@ function writersView(response: WritersResponse): View {
 }
 
 export const writersCommand: CommandBody<CtlSession> = {
-  long: `Lists the clients that have written most since the members started, and the leases with the
-most puts.
+  long: `Lists the clients that have written most since the members started. Also lists the leases whose
+attached keys have received the most puts.
 
 A client is identified by its user, the common name of its certificate, its address and its user agent.
 LEASES counts lease grants. REJECTED counts writes rejected by a quota, a request limit or a throttle.
