@@ -606,17 +606,17 @@ function archiveMetrics(archiver: Archiver): Metric[] {
         },
       ],
       quorate_backup_continuous_queue_bytes: [
-        "Size of the continuous backup files (segments) that are waiting to be uploaded.",
+        "Size of the continuous backup files that are waiting to be uploaded.",
         () => archiver.queuedBytes,
       ],
     }),
     ...counters({
       quorate_backup_continuous_uploaded_bytes_total: [
-        "Total size of the uploaded segments.",
+        "Total size of the continuous backup files that have been uploaded.",
         archiver.uploadedBytes,
       ],
       quorate_backup_continuous_overflows_total: [
-        "Total times that the upload queue overflowed, which leaves a gap in this member's archive.",
+        "Total upload queue overflows. Each leaves a gap in this member's continuous backup.",
         archiver.overflows,
       ],
     }),
