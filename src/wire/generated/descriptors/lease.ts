@@ -2,7 +2,7 @@
 
 import type { MessageDescriptor } from "../../protobuf/descriptor.ts";
 import { describeMessage } from "../../protobuf/descriptor.ts";
-import { LeaseTimeToLiveRequest_DESCRIPTOR, LeaseTimeToLiveResponse_DESCRIPTOR } from "./rpc-lease.ts";
+import { LeaseTimeToLiveRequest_DESCRIPTOR, LeaseTimeToLiveResponse_DESCRIPTOR } from "../descriptors/rpc-lease.ts";
 import type { Lease, LeaseInit, LeaseInternalRequest, LeaseInternalRequestInit, LeaseInternalResponse, LeaseInternalResponseInit } from "../codecs/lease.ts";
 
 export const Lease_DESCRIPTOR: MessageDescriptor<Lease, LeaseInit> = /* @__PURE__ */ describeMessage("leasepb.Lease", "proto3", "ID:1I TTL:2i RemainingTTL:3i quorate_epoch:1000i quorate_remaining_TTL:1001i");

@@ -2,12 +2,12 @@
 
 import type { MessageDescriptor } from "../../protobuf/descriptor.ts";
 import { describeMessage } from "../../protobuf/descriptor.ts";
-import { ClusterMemberAttrSetRequest_DESCRIPTOR, ClusterVersionSetRequest_DESCRIPTOR, DowngradeInfoSetRequest_DESCRIPTOR } from "./membership.ts";
-import { AuthDisableRequest_DESCRIPTOR, AuthEnableRequest_DESCRIPTOR, AuthRoleAddRequest_DESCRIPTOR, AuthRoleDeleteRequest_DESCRIPTOR, AuthRoleGetRequest_DESCRIPTOR, AuthRoleGrantPermissionRequest_DESCRIPTOR, AuthRoleListRequest_DESCRIPTOR, AuthRoleRevokePermissionRequest_DESCRIPTOR, AuthStatusRequest_DESCRIPTOR, AuthUserAddRequest_DESCRIPTOR, AuthUserChangePasswordRequest_DESCRIPTOR, AuthUserDeleteRequest_DESCRIPTOR, AuthUserGetRequest_DESCRIPTOR, AuthUserGrantRoleRequest_DESCRIPTOR, AuthUserListRequest_DESCRIPTOR, AuthUserRevokeRoleRequest_DESCRIPTOR } from "./rpc-auth.ts";
-import { DeleteRangeRequest_DESCRIPTOR, PutRequest_DESCRIPTOR, RangeRequest_DESCRIPTOR } from "./rpc-kv.ts";
-import { LeaseCheckpointRequest_DESCRIPTOR, LeaseGrantRequest_DESCRIPTOR, LeaseRevokeRequest_DESCRIPTOR } from "./rpc-lease.ts";
-import { AlarmRequest_DESCRIPTOR, DowngradeVersionTestRequest_DESCRIPTOR } from "./rpc-maintenance.ts";
-import { CompactionRequest_DESCRIPTOR, TxnRequest_DESCRIPTOR } from "./rpc-txn.ts";
+import { ClusterMemberAttrSetRequest_DESCRIPTOR, ClusterVersionSetRequest_DESCRIPTOR, DowngradeInfoSetRequest_DESCRIPTOR } from "../descriptors/membership.ts";
+import { AuthDisableRequest_DESCRIPTOR, AuthEnableRequest_DESCRIPTOR, AuthRoleAddRequest_DESCRIPTOR, AuthRoleDeleteRequest_DESCRIPTOR, AuthRoleGetRequest_DESCRIPTOR, AuthRoleGrantPermissionRequest_DESCRIPTOR, AuthRoleListRequest_DESCRIPTOR, AuthRoleRevokePermissionRequest_DESCRIPTOR, AuthStatusRequest_DESCRIPTOR, AuthUserAddRequest_DESCRIPTOR, AuthUserChangePasswordRequest_DESCRIPTOR, AuthUserDeleteRequest_DESCRIPTOR, AuthUserGetRequest_DESCRIPTOR, AuthUserGrantRoleRequest_DESCRIPTOR, AuthUserListRequest_DESCRIPTOR, AuthUserRevokeRoleRequest_DESCRIPTOR } from "../descriptors/rpc-auth.ts";
+import { DeleteRangeRequest_DESCRIPTOR, PutRequest_DESCRIPTOR, RangeRequest_DESCRIPTOR } from "../descriptors/rpc-kv.ts";
+import { LeaseCheckpointRequest_DESCRIPTOR, LeaseGrantRequest_DESCRIPTOR, LeaseRevokeRequest_DESCRIPTOR } from "../descriptors/rpc-lease.ts";
+import { AlarmRequest_DESCRIPTOR, DowngradeVersionTestRequest_DESCRIPTOR } from "../descriptors/rpc-maintenance.ts";
+import { CompactionRequest_DESCRIPTOR, TxnRequest_DESCRIPTOR } from "../descriptors/rpc-txn.ts";
 import type { RequestHeader, RequestHeaderInit, InternalRaftRequest, InternalRaftRequestInit, EmptyResponse, EmptyResponseInit, InternalAuthenticateRequest, InternalAuthenticateRequestInit } from "../codecs/raft-internal.ts";
 
 export const RequestHeader_DESCRIPTOR: MessageDescriptor<RequestHeader, RequestHeaderInit> = /* @__PURE__ */ describeMessage("etcdserverpb.RequestHeader", "proto3", "ID:1U username:2s auth_revision:3u");

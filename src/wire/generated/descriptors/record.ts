@@ -2,7 +2,7 @@
 
 import type { MessageDescriptor } from "../../protobuf/descriptor.ts";
 import { describeMessage } from "../../protobuf/descriptor.ts";
-import { ConfState_DESCRIPTOR } from "./raft.ts";
+import { ConfState_DESCRIPTOR } from "../descriptors/raft.ts";
 import type { Record, RecordInit, Snapshot, SnapshotInit } from "../codecs/record.ts";
 
 export const Record_DESCRIPTOR: MessageDescriptor<Record, RecordInit> = /* @__PURE__ */ describeMessage("walpb.Record", "proto2", "type:1i crc:2w data:3b");

@@ -5,8 +5,8 @@ import type { MessageDescriptor } from "../../protobuf/descriptor.ts";
 import { describeEnum } from "../../protobuf/descriptor.ts";
 import { describeMessage } from "../../protobuf/descriptor.ts";
 import { SortOrder, SortTarget } from "../enums/rpc-kv.ts";
-import { KeyValue_DESCRIPTOR } from "./kv.ts";
-import { ResponseHeader_DESCRIPTOR } from "./rpc.ts";
+import { KeyValue_DESCRIPTOR } from "../descriptors/kv.ts";
+import { ResponseHeader_DESCRIPTOR } from "../descriptors/rpc.ts";
 import type { RangeRequest, RangeRequestInit, RangeResponse, RangeResponseInit, PutRequest, PutRequestInit, PutResponse, PutResponseInit, DeleteRangeRequest, DeleteRangeRequestInit, DeleteRangeResponse, DeleteRangeResponseInit } from "../codecs/rpc-kv.ts";
 
 export const SortOrder_DESCRIPTOR: EnumDescriptor = /* @__PURE__ */ describeEnum("etcdserverpb.RangeRequest.SortOrder", SortOrder);

@@ -2,7 +2,7 @@
 
 import type { MessageDescriptor } from "../../protobuf/descriptor.ts";
 import { describeMessage } from "../../protobuf/descriptor.ts";
-import { ResponseHeader_DESCRIPTOR } from "./rpc.ts";
+import { ResponseHeader_DESCRIPTOR } from "../descriptors/rpc.ts";
 import type { LeaseGrantRequest, LeaseGrantRequestInit, LeaseGrantResponse, LeaseGrantResponseInit, LeaseRevokeRequest, LeaseRevokeRequestInit, LeaseRevokeResponse, LeaseRevokeResponseInit, LeaseCheckpoint, LeaseCheckpointInit, LeaseCheckpointRequest, LeaseCheckpointRequestInit, LeaseCheckpointResponse, LeaseCheckpointResponseInit, LeaseKeepAliveRequest, LeaseKeepAliveRequestInit, LeaseKeepAliveResponse, LeaseKeepAliveResponseInit, LeaseTimeToLiveRequest, LeaseTimeToLiveRequestInit, LeaseTimeToLiveResponse, LeaseTimeToLiveResponseInit, LeaseLeasesRequest, LeaseLeasesRequestInit, LeaseStatus, LeaseStatusInit, LeaseLeasesResponse, LeaseLeasesResponseInit } from "../codecs/rpc-lease.ts";
 
 export const LeaseGrantRequest_DESCRIPTOR: MessageDescriptor<LeaseGrantRequest, LeaseGrantRequestInit> = /* @__PURE__ */ describeMessage("etcdserverpb.LeaseGrantRequest", "proto3", "TTL:1i ID:2I");

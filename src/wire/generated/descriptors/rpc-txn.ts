@@ -5,8 +5,8 @@ import type { MessageDescriptor } from "../../protobuf/descriptor.ts";
 import { describeEnum } from "../../protobuf/descriptor.ts";
 import { describeMessage } from "../../protobuf/descriptor.ts";
 import { CompareResult, CompareTarget } from "../enums/rpc-txn.ts";
-import { DeleteRangeRequest_DESCRIPTOR, DeleteRangeResponse_DESCRIPTOR, PutRequest_DESCRIPTOR, PutResponse_DESCRIPTOR, RangeRequest_DESCRIPTOR, RangeResponse_DESCRIPTOR } from "./rpc-kv.ts";
-import { ResponseHeader_DESCRIPTOR } from "./rpc.ts";
+import { DeleteRangeRequest_DESCRIPTOR, DeleteRangeResponse_DESCRIPTOR, PutRequest_DESCRIPTOR, PutResponse_DESCRIPTOR, RangeRequest_DESCRIPTOR, RangeResponse_DESCRIPTOR } from "../descriptors/rpc-kv.ts";
+import { ResponseHeader_DESCRIPTOR } from "../descriptors/rpc.ts";
 import type { RangeStreamResponse, RangeStreamResponseInit, RequestOp, RequestOpInit, ResponseOp, ResponseOpInit, Compare, CompareInit, TxnRequest, TxnRequestInit, TxnResponse, TxnResponseInit, CompactionRequest, CompactionRequestInit, CompactionResponse, CompactionResponseInit } from "../codecs/rpc-txn.ts";
 
 export const CompareResult_DESCRIPTOR: EnumDescriptor = /* @__PURE__ */ describeEnum("etcdserverpb.Compare.CompareResult", CompareResult);

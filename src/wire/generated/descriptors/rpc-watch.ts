@@ -5,8 +5,8 @@ import type { MessageDescriptor } from "../../protobuf/descriptor.ts";
 import { describeEnum } from "../../protobuf/descriptor.ts";
 import { describeMessage } from "../../protobuf/descriptor.ts";
 import { FilterType } from "../enums/rpc-watch.ts";
-import { Event_DESCRIPTOR } from "./kv.ts";
-import { ResponseHeader_DESCRIPTOR } from "./rpc.ts";
+import { Event_DESCRIPTOR } from "../descriptors/kv.ts";
+import { ResponseHeader_DESCRIPTOR } from "../descriptors/rpc.ts";
 import type { WatchRequest, WatchRequestInit, WatchCreateRequest, WatchCreateRequestInit, WatchCancelRequest, WatchCancelRequestInit, WatchProgressRequest, WatchProgressRequestInit, WatchResponse, WatchResponseInit } from "../codecs/rpc-watch.ts";
 
 export const FilterType_DESCRIPTOR: EnumDescriptor = /* @__PURE__ */ describeEnum("etcdserverpb.WatchCreateRequest.FilterType", FilterType);
