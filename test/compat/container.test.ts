@@ -79,7 +79,7 @@ const STAGES: Readonly<Record<string, Stage>> = {
     logLine: /now serving peer/,
     flags: async (peer) => ["--initial-cluster", await initialCluster(peer)],
   },
-  initialCluster: {
+  "is contacting the cluster to join": {
     logLine: /starting an etcd server/,
     flags: async (peer) => [
       "--initial-cluster-state=existing",
