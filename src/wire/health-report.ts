@@ -62,7 +62,7 @@ export function summarize(
   if (worst.severity === "CRITICAL") {
     return { status: "CRITICAL", summary: `${worst.summary}.`, problems };
   }
-  const risk = faultTolerance === 0 && voterCount > 1 ? " Another failure would lose quorum." : "";
+  const risk = faultTolerance === 0 && voterCount > 1 ? " The next failure would cause quorum loss." : "";
   return { status: "DEGRADED", summary: `${worst.summary}.${risk}`, problems };
 }
 
