@@ -62,7 +62,8 @@ export function summarize(
   if (worst.severity === "CRITICAL") {
     return { status: "CRITICAL", summary: `${worst.summary}.`, problems };
   }
-  const risk = faultTolerance === 0 && voterCount > 1 ? " The next failure would cause quorum loss." : "";
+  const risk =
+    faultTolerance === 0 && voterCount > 1 ? " The next failure would cause quorum loss." : "";
   return { status: "DEGRADED", summary: `${worst.summary}.${risk}`, problems };
 }
 

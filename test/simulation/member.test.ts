@@ -81,7 +81,7 @@ class Run {
   #start(io: ReturnType<ReturnType<SimWorld["machine"]>["start"]>): Member {
     let isReady = false;
     const member = createMember({
-      io: io,
+      io,
       log: silentLogger,
       options: this.#options,
       onFatal: (error) => assert.fail(error),

@@ -24,7 +24,7 @@ class Fixture {
   constructor() {
     const { authStore } = this.state.state;
     const random = new SimRandom(1);
-    this.passwords = new Passwords({ authStore: authStore, random, hasher: this.hasher, cost: 10 });
+    this.passwords = new Passwords({ authStore, random, hasher: this.hasher, cost: 10 });
   }
 
   /** Runs the hasher until every request has its response. */

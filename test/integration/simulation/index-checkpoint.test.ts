@@ -50,7 +50,7 @@ class Fixture {
     const log = { ...silentLogger, info, warn };
     const options = memberOptions({ backendBatchLimit: 25, maxStartupReadBytes: 1 });
     const callbacks = { onFatal: () => {}, flushResponses: () => {}, onReady: () => {} };
-    this.member = createMember({ io: io, log, options, ...callbacks });
+    this.member = createMember({ io, log, options, ...callbacks });
     this.member.start();
     assert.ok(this.world.runUntil(() => this.member.reads.isReady, TIMEOUT_MS));
   }

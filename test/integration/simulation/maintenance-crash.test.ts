@@ -35,7 +35,7 @@ const options = (overrides: Partial<MemberOptions> = {}): MemberOptions =>
 function startMember(world: SimWorld, io: Io, config: MemberOptions): Member {
   let isReady = false;
   const member = createMember({
-    io: io,
+    io,
     log: silentLogger,
     options: config,
     onFatal: () => {},
