@@ -28,6 +28,7 @@ export class BufferPool {
 
   /** Returns an uninitialized buffer of at least `minLength` bytes. */
   acquire(minLength: number): Uint8Array {
+    // Pooled buffers that are too small are left to the garbage collector.
     while (this.#buffers.length > 0) {
       const buffer = this.#buffers.pop()!;
       if (buffer.length >= minLength) return buffer;

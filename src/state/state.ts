@@ -407,6 +407,7 @@ export class KeySpaceLoader {
       () => leasesJob.step(),
       () => authJob.step(),
       () => this.#restore.loadCheckpointSection(),
+      // Returning undefined ends a phase, like returning true.
       () => void this.#restore.acceptCheckpoint(),
     ]);
   }

@@ -98,6 +98,7 @@ export class KvService {
     const error = checkRangeView(view) ?? this.#checkLearner(view.serializable);
     if (error !== null) call.fail(error);
     else if (view.serializable || this.#member.reads.isReady) {
+      // `isReady` is true on an up-to-date sole voter, which needs no ReadIndex round.
       this.#serveRange(call, bytes, start, end, view);
     } else {
       const copy = bytes.slice(start, end);

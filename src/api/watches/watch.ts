@@ -59,7 +59,7 @@ const encoder: Encoder<WatchResponseInit> = { size: sizeWatchResponse, write: wr
  * If a create request fails its permission check on a lagging member, the member catches up and
  * checks again. This is the maximum number of later requests that the stream queues in the
  * meantime. The limit is high because clients create or cancel all their watchers in one burst. The
- * memory budget limits the size of the queue.
+ * queued bytes are limited separately, by the client's memory budget.
  */
 const MAX_QUEUED_REQUESTS = 100_000;
 /**
@@ -114,6 +114,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     this.#reauthorizer = reauthorizer;
     reauthorizer.add(this);
     member.activity.watchCalls.add(this);
+    // The callback reports a watcher that was removed because its next revision was compacted.
     this.stream = member.watch.openStream(call, (id, compactRevision) => {
       // As in etcd, the header has no revision.
       this.#send({
@@ -225,6 +226,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
     }
   }
 
+  /** Counts queued bytes toward the client's memory budget. A negative value releases them. */
   #charge(bytes: number): void {
     this.#queuedBytes += bytes;
     this.#call.charge?.(bytes);
@@ -297,6 +299,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
 
   #reportStreamProgress(): void {
     const { watch } = this.#member;
+    // Send the pending events first, so that the progress notification does not overtake them.
     watch.flush();
     if (watch.isStreamUpToDate(this.stream)) this.#reportProgress(NO_WATCHER);
   }
@@ -354,6 +357,7 @@ class WatchCall implements StreamHandler, AuthorizedCall {
   }
 }
 
+/** [from, to). If `to` equals `from`, it is a single key. If undefined, there is no upper bound. */
 interface KeyRange {
   readonly from: string;
   readonly to: string | undefined;

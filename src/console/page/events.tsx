@@ -73,6 +73,7 @@ const COLUMNS: readonly Column<MergedEvent>[] = [
   {
     title: "Time",
     class: "narrow",
+    // `now` is a signal that ticks every second. `peek` reads it without rerendering on each tick.
     render: ({ unix_ms }) => formatTimestamp(toNumber(unix_ms), now.peek()),
   },
   {

@@ -87,6 +87,7 @@ class Discovery {
   }
 
   async join(): Promise<string> {
+    // This first read fails if the cluster is already full, so that we do not register in vain.
     await this.#readMembers();
     await this.#retry("register member itself", () => this.#register());
     const revision = await this.#readMembers();

@@ -108,7 +108,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   }
 
   get isCanceled(): boolean {
-    // `#isDone` also covers completed calls. Either way, a further response would be dropped.
+    // A completed call also counts as canceled, because any further response would be dropped.
     return this.#isDone;
   }
 
@@ -212,6 +212,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     if (!this.#isDone) this.#stream.whenDrained(lowWaterBytes, task);
   }
 
+  /** Counts `bytes` toward the client's memory budget. A negative value releases them. */
   charge(bytes: number): void {
     this.#stream.charge(bytes);
   }
@@ -300,6 +301,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   #deliver(bytes: Uint8Array, start: number, end: number): void {
     const { metrics } = this.#context;
     const method = this.#route.method;
+    // Only a bidirectional stream takes more than one request. Other calls ignore extra messages.
     if (this.#hasRequest && method.kind !== "bidi-stream") return;
     this.#hasRequest = true;
     metrics.messagesReceived[this.#route.index]!++;

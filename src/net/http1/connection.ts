@@ -91,6 +91,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #hasHeadDeadline = false;
   /** Set when the connection accepts no further requests. */
   #isDraining = false;
+  /** Set once no more HTTP is exchanged. The socket may still be open, and input is discarded. */
   #isClosed = false;
   /** Set once the socket has been handed to another protocol. */
   #isHijacked = false;
@@ -237,6 +238,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
 
   // ── Called by the exchange ──
 
+  /** True if the whole request has arrived, even if its body has not been passed on yet. */
   get isRequestReceived(): boolean {
     return this.#reader.isComplete;
   }
@@ -299,8 +301,8 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   }
 
   /**
-   * Hands the paused socket to another protocol, like Go's Hijack. As in Node's "upgrade" event,
-   * `head` is the input that was received but not parsed.
+   * Hands the paused socket to another protocol, like Go's Hijack. The result's `head` is not a
+   * request head. As in Node's "upgrade" event, it is the input that was received but not parsed.
    */
   hijack(): { socket: Socket; head: Buffer } {
     const { socket } = this;
@@ -373,6 +375,7 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #handleSocketClosed(): void {
     this.#isClosed = true;
     this.#closeExchange();
+    // This method runs for both "end" and "close". After "end", the socket can still be open.
     if (!this.socket.destroyed) return;
     this.#account.close();
     this.#owner.onClosed(this);
@@ -396,6 +399,7 @@ export class Http1Exchange implements HttpExchange {
   isEnded = false;
   /** The kernel has accepted the whole response. */
   isSent = false;
+  /** The whole request body has been read. */
   isRequestComplete = false;
   /** The connection ends with this response. */
   closesConnection: boolean;
@@ -540,6 +544,7 @@ export class Http1Exchange implements HttpExchange {
   #end(last: readonly Uint8Array[]): void {
     if (this.isEnded || this.#isClosed) return;
     this.isEnded = true;
+    // Write even if nothing is left, because the callback reports when all output has been sent.
     this.#connection.write(last.length > 0 ? last : [new Uint8Array(0)], () => {
       this.#drainWatcher.check();
       this.isSent = true;

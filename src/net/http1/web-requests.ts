@@ -66,7 +66,7 @@ export class WebRequests {
       stallMeter.label(request.path, request);
       this.#respond(request, exchange);
     };
-    // No endpoint reads a body, so it is dropped.
+    // No endpoint reads a body, so discard it. The request is queued once the body has ended.
     exchange.body = {
       onData() {},
       onEnd: () => {

@@ -36,6 +36,7 @@ export function messageTypeName(type: number): string {
   return Object.entries(MessageType).find(([, value]) => value === type)?.[0] ?? String(type);
 }
 
+/** In the size functions, each `1 +` is a field's one-byte tag. */
 function sizeRaftEntry(entry: Entry): number {
   const data = entry.data.length;
   return (

@@ -164,6 +164,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     term: () => raft.term,
     fragmentBytes: options.maxRequestBytes + GRPC_OVERHEAD_BYTES,
     onWork: () => watchScheduler.wake(),
+    // The watcher's client is likely to resume at this revision, so delay its compaction.
     onUnsyncedRemoved: (nextRevision) => maintenance.recordRead(nextRevision),
   });
   const watchScheduler: WatchScheduler = new WatchScheduler({
@@ -377,6 +378,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       if (stats !== undefined) health.sampleRequests(stats.requests);
       usage.sample(
         stats,
+        // A member that is out of contact with the cluster may have an old revision.
         /* isStale */ !status.hasActiveLeader || status.isJoining || status.isQuarantined,
       );
       throttles.deleteExpired();
@@ -618,6 +620,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       memory.update();
       loop.onTick();
     },
+    // `remotes` are the members of a cluster that this member joins, and `founders` are the initial
+    // members of a new cluster.
     initialPeers: [...booted.remotes, ...booted.founders],
     bootCorruption: booted.corruption,
     wal,

@@ -68,9 +68,11 @@ export class Quarantine {
   enter(error: CorruptionError): void {
     const { clock, log, raft, backend, dataDir, stopServices, wake, fatal } = this.#deps;
     if (this.phase === "repairing") {
+      // The member is already quarantined and runs on the placeholder, so it has no fallback left.
       fatal(error);
       return;
     }
+    // Keep the error from stopping the process if it is not caught.
     error.isContained = true;
     if (this.phase === "stopping") return;
     this.phase = "stopping";

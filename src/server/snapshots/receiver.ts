@@ -30,8 +30,8 @@ import type { SnapshotInstaller } from "./install.ts";
 import { isForRepair } from "./sender.ts";
 
 /**
- * The number of bytes between two syncs. A sync takes tens of milliseconds. Up to this many further
- * bytes can be received while a sync is running, so that disk and network I/O overlap.
+ * The number of bytes between two syncs. A sync takes tens of milliseconds. The next 4 MiB can be
+ * received while a sync is running, so that disk and network I/O overlap.
  */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 
@@ -298,6 +298,7 @@ class FileSink implements SnapshotSink {
     return this.#index <= this.#deps.raft.commit && !isForRepair(this.#message);
   }
 
+  /** Drops the file of an obsolete snapshot, but lets Raft respond to the MsgSnap. */
   #discardAndStep(done: Done): void {
     this.#discard();
     if (!this.#isStopped()) this.#deps.step(this.#message);

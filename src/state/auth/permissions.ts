@@ -31,6 +31,7 @@ class UserPermissions {
 export class PermissionChecker {
   readonly #authStore: AuthStore;
   #byUser = new Map<string, UserPermissions>();
+  /** The `authStore.generation` (a count of permission changes) for which `#byUser` is valid. */
   #generation = -1;
   readonly #leasePermissions: LeasePermissions;
 
@@ -58,7 +59,7 @@ export class PermissionChecker {
     return coversKeys(permissions.keysFor(access), key, rangeEnd) ? null : Errors.PermissionDenied;
   }
 
-  /** Like `checkKeys`, for the key `bytes[from … to)` and range end `bytes[endFrom … endTo)`. */
+  /** Like `checkKeys`, but the key and the range end are given as offsets into `bytes`. */
   checkKeyBytes(
     user: AuthInfo,
     access: Access,
@@ -260,6 +261,7 @@ class LeasePermissions {
     }
     let cached = checks.users.get(username);
     if (cached === undefined) {
+      // Negative infinity makes the first check examine all keys of the lease.
       cached = { totalAttachments: Number.NEGATIVE_INFINITY, deniedSlot: -1 };
       checks.users.set(username, cached);
     }

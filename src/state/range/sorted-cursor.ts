@@ -29,7 +29,10 @@ export class SortedCursor extends KeyScan {
   /** The loaded records, or null unless sorting by value. */
   readonly #values: ValueColumn | null;
   readonly #scratch = new KeyValueList();
-  /** The phases "values" and "heads" (see `ValueColumn`) occur only in a sort by value. */
+  /**
+   * The phases "values" and "heads" occur only in a sort by value. They load the values and compute
+   * a short numeric sort key for each (its head, see `ValueColumn`).
+   */
   #phase: "scan" | "values" | "heads" | "sort" | "output" = "scan";
   #sorter: IncrementalSort | TopKSelect | null = null;
   /** The next key to load in the phases "values" and "output". */
@@ -48,12 +51,12 @@ export class SortedCursor extends KeyScan {
     this.#values = view.sortTarget === SortTarget.VALUE ? new ValueColumn() : null;
   }
 
-  /** See `RangeReader`. */
+  /** The size of the records that the cursor holds in addition to the result. */
   get heldBytes(): number {
     return this.#values?.sizeBytes ?? 0;
   }
 
-  /** See `RangeReader`. */
+  /** Processes about `budget` keys. Returns true when the result is complete. */
   step(budget: number): boolean {
     let remainingBudget = budget;
     while (remainingBudget > 0) {
@@ -72,6 +75,7 @@ export class SortedCursor extends KeyScan {
   protected override onKeySelected(slot: number, history: KeyHistory): void {
     const { foundMainRevision, foundSubRevision, foundCreateRevision, foundVersion } = history;
     const { sortTarget } = this.view;
+    // The number to sort by.
     let rank = foundMainRevision;
     if (sortTarget === SortTarget.VERSION) rank = foundVersion;
     else if (sortTarget === SortTarget.CREATE) rank = foundCreateRevision;

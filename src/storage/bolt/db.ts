@@ -156,8 +156,8 @@ export class Db {
   }
 
   /**
-   * Publishes a durable transaction as the latest state. The transaction's output buffers (its
-   * `Run` objects) must not be used afterward.
+   * Publishes a durable transaction as the latest state. The transaction's output buffers must not
+   * be used afterward.
    */
   publish(tx: Tx): void {
     assert(tx === this.#tx, "committed transaction is not the active transaction");

@@ -60,9 +60,11 @@ export class Shrinker {
 
   /**
    * Relocates about `maxWork` nodes. Must be the last change in the transaction. Yields to let the
-   * caller pause. It always yields 0, because the work done is counted in `tx.nodesTouched`.
+   * caller pause. The yielded amount of work is always 0, because `tx.nodesTouched` already counts
+   * the work.
    */
   *step(tx: Tx, maxWork: number): Generator<number, void> {
+    // First serialize ("spill", as in bbolt) the leaves that the transaction has modified.
     while (!tx.spillLeaves(STEP_WORK)) yield 0;
     if (this.#sweep === undefined || this.#sweep.bucketIndex === this.#sweep.bucketNames.length) {
       this.#sweep = this.#nextSweep(tx);
@@ -125,9 +127,9 @@ export class Shrinker {
       largestStuckPages: 0,
       pageCount,
     };
-    // A sweep moves the nodes in pages [from, to). Each node moves to a free run below its current
-    // page or below `targetLimit`, whichever is higher. A normal sweep therefore moves nodes only
-    // toward the start of the file, while an evacuation can use any free run.
+    // A sweep moves the nodes in pages [from, to). A node may move to any free run below its
+    // current page or below `targetLimit`. A normal sweep has the limit 0, so it moves nodes only
+    // toward the start of the file. An evacuation has no limit, so it can use any free run.
     if (region === null) return { ...initial, from: targetPageCount, to: Infinity, targetLimit: 0 };
     return {
       ...initial,

@@ -24,10 +24,9 @@ const PREALLOCATE_AT_FRACTION = 1 / 4;
  */
 const PREALLOCATION_SPEED_FACTOR = 1.5;
 /**
- * The number of bytes written to a sparse (not preallocated) segment before preallocation starts.
- * The WAL then rotates as soon as the next segment is ready. Writing to a sparse segment forces a
- * file system journal commit, which also flushes database pages and doubles the latency and CPU
- * cost.
+ * Writing to a sparse (not preallocated) segment forces a file system journal commit, which also
+ * flushes database pages and doubles the latency and CPU cost. After this many bytes in a sparse
+ * segment, the WAL therefore preallocates the next segment, and rotates as soon as it is ready.
  */
 const MAX_SPARSE_WRITE_BYTES = 1024 * 1024;
 
@@ -44,6 +43,7 @@ export class SegmentFiles {
   readonly #log: Logger;
   readonly #directory: string;
   readonly #segmentBytes: number;
+  /** Whether files are opened with O_DSYNC. False for `--unsafe-no-fsync`. */
   readonly #durable: boolean;
   /** In ascending order; the log appends to the last one. */
   readonly #segments: SegmentName[];
