@@ -71,6 +71,7 @@ export class Prober {
       path: PATH,
       headers: {},
       timeoutMs: timeouts.dialMs + timeouts.readMs,
+      // If true, the probe opens its own connection instead of reusing a pooled one.
       bypassesPool: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
     } as const;
     this.#cancelProbe = client.call(call, (response) => {

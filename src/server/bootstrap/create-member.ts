@@ -287,6 +287,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       publisher.onSnapshotInstalled();
       archiver?.onSnapshotInstalled();
       compactor.wake();
+      // Treat the snapshot like a batch of applied entries (see `batchApplied` below).
       callbacks.applied();
     },
   });
@@ -608,6 +609,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   ];
   const lifecycle: Lifecycle = new Lifecycle({
     ...env,
+    // The code that created this member receives its lifecycle callbacks, such as `onFatal`.
     owner: deps,
     services,
     tickMs: options.tickMs,
