@@ -65,7 +65,7 @@ function serviceMethods(member: Member): [string, Method][] {
     isLearner: () => status.isLearner,
     compact: (bytes, start, end, waiter) =>
       propose(RequestField.Compaction, bytes, start, end, waiter),
-    commit: (done) => backend.commit(done),
+    commitBackend: (done) => backend.commit(done),
   });
   const lockBackend: LockBackend = {
     ...context,

@@ -38,7 +38,7 @@ export interface KvBackend extends ServiceContext {
   /** Proposes the CompactionRequest `bytes[start, end)`. */
   compact(bytes: Uint8Array, start: number, end: number, waiter: Waiter): void;
   /** Calls `done` when all applied changes are in the database file. */
-  commit(done: () => void): void;
+  commitBackend(done: () => void): void;
 }
 
 /** Fails a write. A NOSPACE error is recorded as a rejection in the client's statistics. */

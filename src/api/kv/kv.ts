@@ -194,7 +194,7 @@ export class KvService {
         const respond = error === null ? () => finish(revision) : () => call.fail(error);
         // With `physical`, respond only when the compaction has finished and is on disk.
         if (!physical || job === null) respond();
-        else job.whenDone(() => member.commit(respond));
+        else job.whenDone(() => member.commitBackend(respond));
       },
       fail: (error) => call.fail(error),
     });

@@ -163,8 +163,8 @@ export class Http1Connection implements HttpReaderHooks, Evictable {
   #pauseOrResumeSocket(): void {
     if (this.#isHijacked) return;
     const { isPaused, unreadBytes } = this.#reader;
-    const isFull = !this.#isClosed && (isPaused || unreadBytes > MAX_PIPELINED_BYTES);
-    if (isFull || this.#pendingInput.length > 0) this.socket.pause();
+    const isReaderBlocked = !this.#isClosed && (isPaused || unreadBytes > MAX_PIPELINED_BYTES);
+    if (isReaderBlocked || this.#pendingInput.length > 0) this.socket.pause();
     else this.socket.resume();
   }
 

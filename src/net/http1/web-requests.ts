@@ -297,8 +297,8 @@ function mayBeDnsRebinding(
   const isViaTls =
     headers["sec-fetch-site"] === "same-origin" || headers["x-forwarded-proto"] === "https";
   if (isViaTls && origin.startsWith("https://")) return false;
-  const isOwnHost = pageHostOf(origin) === hostName(headers["host"] ?? "");
-  return isOwnHost && isRebindableHost(rules, exchange);
+  const callsPageHost = pageHostOf(origin) === hostName(headers["host"] ?? "");
+  return callsPageHost && isRebindableHost(rules, exchange);
 }
 
 /**

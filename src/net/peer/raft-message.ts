@@ -38,12 +38,12 @@ export function messageTypeName(type: number): string {
 
 /** In the size functions, each `1 +` is a field's one-byte tag. */
 function sizeRaftEntry(entry: Entry): number {
-  const data = entry.data.length;
+  const dataBytes = entry.data.length;
   return (
     (entry.type === 0 ? 0 : 1 + sizeNumber(entry.type)) +
     (1 + sizeNumber(entry.term)) +
     (1 + sizeNumber(entry.index)) +
-    (data === 0 ? 0 : 1 + sizeDelimited(data))
+    (dataBytes === 0 ? 0 : 1 + sizeDelimited(dataBytes))
   );
 }
 

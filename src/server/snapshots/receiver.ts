@@ -242,7 +242,7 @@ class FileSink implements SnapshotSink {
       metrics.snapDbFsyncSeconds.observe((nowMs - syncBeganMs) / 1000);
       metrics.snapDbSaveSeconds.observe((nowMs - this.#beganMs) / 1000);
       if (error !== null) reject(error);
-      else this.#checkpointFetcher.whenFinished(() => this.#verifyAndCommit(done, reject));
+      else this.#checkpointFetcher.whenFinished(() => this.#verifyAndStep(done, reject));
     };
     this.#whenSynced(() => {
       if (this.#syncError === null) this.#file.sync(onSynced);
@@ -275,7 +275,7 @@ class FileSink implements SnapshotSink {
     });
   }
 
-  #verifyAndCommit(done: Done, reject: (error: Error) => void): void {
+  #verifyAndStep(done: Done, reject: (error: Error) => void): void {
     if (this.#isObsolete) {
       this.#discardAndStep(done);
       return;
@@ -284,7 +284,7 @@ class FileSink implements SnapshotSink {
     this.#verify((error) => {
       if (error !== null) reject(error);
       else if (this.#isObsolete) this.#discardAndStep(done);
-      else this.#commitFile(done, reject);
+      else this.#renameAndStep(done, reject);
     });
   }
 
@@ -338,7 +338,7 @@ class FileSink implements SnapshotSink {
     }
   }
 
-  #commitFile(done: Done, reject: (error: Error) => void): void {
+  #renameAndStep(done: Done, reject: (error: Error) => void): void {
     const { disk, dataDir, log, step } = this.#deps;
     const path = dataDir.receivedDatabasePath(this.#index);
     this.#deps.installer.onTransferEnded();

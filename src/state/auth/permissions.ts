@@ -64,15 +64,15 @@ export class PermissionChecker {
     user: AuthInfo,
     access: Access,
     bytes: Uint8Array,
-    from: number,
-    to: number,
-    endFrom: number,
-    endTo: number,
+    keyStart: number,
+    keyEnd: number,
+    rangeEndStart: number,
+    rangeEndEnd: number,
   ): RpcError | null {
     const permissions = this.#permissionsOf(user);
     if (permissions === null || permissions instanceof RpcError) return permissions;
-    const key = latin1(bytes, from, to);
-    const rangeEnd = latin1(bytes, endFrom, endTo);
+    const key = latin1(bytes, keyStart, keyEnd);
+    const rangeEnd = latin1(bytes, rangeEndStart, rangeEndEnd);
     return coversKeys(permissions.keysFor(access), key, rangeEnd) ? null : Errors.PermissionDenied;
   }
 

@@ -149,7 +149,7 @@ export class Db {
 
   begin(): Tx {
     assert(this.#tx === undefined, "a write transaction is already in progress");
-    this.freelist.release();
+    this.freelist.releasePending();
     this.#unusedBefore = this.freelist.unusedPageCount;
     this.#tx = new Tx(this);
     return this.#tx;
@@ -244,7 +244,7 @@ class ReachabilityScan {
   readonly #pageCount: number;
   readonly #used: PageSet;
   readonly #bytes: Uint8Array;
-  readonly #view: DataView;
+  readonly #dataView: DataView;
 
   constructor(source: PageSource, meta: Meta) {
     this.#source = source;
@@ -252,7 +252,7 @@ class ReachabilityScan {
     this.#pageCount = meta.pageCount;
     this.#used = new PageSet(meta.pageCount);
     this.#bytes = new Uint8Array(Math.max(MAX_READ_BYTES, meta.pageSize));
-    this.#view = viewOf(this.#bytes);
+    this.#dataView = viewOf(this.#bytes);
   }
 
   /** Marks these pages as used and returns their children. */
@@ -301,7 +301,7 @@ class ReachabilityScan {
 
   #visitPage(id: number, index: number, children: number[]): void {
     const at = index * this.#pageSize;
-    const view = this.#view;
+    const view = this.#dataView;
     const header = readHeader(view, at);
     const problem = headerProblem(header, id);
     if (problem !== null) throw this.#error(id, problem);

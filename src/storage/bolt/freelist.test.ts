@@ -31,7 +31,7 @@ class PageWorld {
 
   /** Frees some pages of the last state and allocates others, like a transaction. */
   commit({ frees, allocates, pick }: Step): void {
-    this.freelist.release();
+    this.freelist.releasePending();
     this.txid++;
     const next = new Set(this.live);
     const old = [...this.live];
@@ -88,7 +88,7 @@ test("no page of the last state or of a pinned one is allocated", () => {
         if (step.kind === "unpin") world.unpin(step.pick);
       }
       while (world.pinCount > 0) world.unpin(0);
-      world.freelist.release();
+      world.freelist.releasePending();
       assert.equal(
         world.freelist.freePageCount,
         world.reusable(),

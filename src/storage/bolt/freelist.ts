@@ -4,9 +4,10 @@
 //
 // State n is the content of the database after transaction n has committed. A page allocated in
 // transaction a and freed in transaction f belongs to states a through f−1. It must not be
-// overwritten while one of those is the last durable state or is pinned by a reader. `release` runs
-// at the start of a write transaction, when all earlier meta pages are durable, so only readers
-// matter: a pending page becomes free once no reader pins a state r with a ≤ r < f.
+// overwritten while one of those is the last durable state or is pinned by a reader.
+// `releasePending` runs at the start of a write transaction, when all earlier meta pages are
+// durable, so only readers matter: a pending page becomes free once no reader pins a state r with
+// a ≤ r < f.
 //
 // The allocating txid (a) is recorded only while there are readers. Otherwise it defaults to 0,
 // which is safe because a future reader cannot pin a state older than the last durable state.
@@ -176,7 +177,7 @@ export class Freelist {
   }
 
   /** Frees pending pages that no reader needs. Call it when a write transaction begins. */
-  release(): void {
+  releasePending(): void {
     const candidates = this.#pending;
     this.#pending = [];
     if (this.#wasUnpinned) {

@@ -22,8 +22,8 @@ import type { Tx } from "./tx.ts";
 /** Nodes processed between yields, which takes less than a millisecond. */
 const STEP_WORK = 32;
 /** Free pages to leave below the target size, because a transaction allocates before it frees. */
-const RESERVE_PAGES = 16;
-const RESERVE_RATIO = 1 / 32;
+const HEADROOM_PAGES = 16;
+const HEADROOM_RATIO = 1 / 32;
 /** The minimum gain, in pages and as a fraction of the file, that makes a sweep worthwhile. */
 const MIN_RECLAIM_PAGES = 16;
 const MIN_RECLAIM_RATIO = 1 / 32;
@@ -60,8 +60,8 @@ export class Shrinker {
 
   /**
    * Relocates about `maxWork` nodes. Must be the last change in the transaction. Yields to let the
-   * caller pause. The yielded amount of work is always 0, because `tx.nodesTouched` already counts
-   * the work.
+   * caller pause. Each yield reports a cost of 0 µs, because the caller derives the cost of this
+   * work from `tx.nodesTouched`.
    */
   *step(tx: Tx, maxWork: number): Generator<number, void> {
     // First serialize ("spill", as in bbolt) the leaves that the transaction has modified.
@@ -96,7 +96,7 @@ export class Shrinker {
     freelist.unreserve();
     const pageCount = freelist.endOfUsed(tx.output.pageCount);
     const usedCount = tx.output.pageCount - freelist.freePageCount;
-    const targetPageCount = Math.ceil(usedCount * (1 + RESERVE_RATIO)) + RESERVE_PAGES;
+    const targetPageCount = Math.ceil(usedCount * (1 + HEADROOM_RATIO)) + HEADROOM_PAGES;
     const isGainTooSmall =
       pageCount - targetPageCount < Math.max(MIN_RECLAIM_PAGES, MIN_RECLAIM_RATIO * pageCount);
     if (isGainTooSmall) {
@@ -147,7 +147,7 @@ export class Shrinker {
     if (stuckPages === 0) return null;
     const { freelist } = this.#db;
     // The used pages in the region must fit into free pages elsewhere.
-    const maxCount = Math.floor((1 - RESERVE_RATIO) * freelist.freePageCount) - RESERVE_PAGES;
+    const maxCount = Math.floor((1 - HEADROOM_RATIO) * freelist.freePageCount) - HEADROOM_PAGES;
     const count = Math.min(stuckPages, maxCount);
     return count < largestStuckPages ? null : freelist.reserveEmptiest(count, belowPage);
   }
