@@ -150,6 +150,7 @@ export class ClientPorts {
       () => this.startupDelayReason,
     );
     this.bufferBudget = new SharedBudget(clock, defaultLimits.maxHeldBytes);
+    // `network` is the remote network whose clients are evicted first.
     this.bufferBudget.onFull = (network) => {
       deps.loaded.log.warn(
         "client buffer limit reached; evicting the clients that hold the most memory in open streams, unread responses or partial requests",

@@ -154,9 +154,10 @@ export interface Network {
   updatePeer(id: bigint, urls: readonly string[]): void;
   removePeer(id: bigint): void;
   /**
-   * Sends each message to `message.to`, in order per peer and kind. Messages are encoded before
-   * this returns. Never blocks: if a queue is full, the message is dropped and the peer is reported
-   * as unreachable. Messages to unknown members are dropped. A MsgSnap needs `sendSnapshot`.
+   * Sends each message to `message.to`. Messages of the same kind to the same peer stay in order.
+   * Messages are encoded before this returns. Never blocks: if a queue is full, the message is
+   * dropped and the peer is reported as unreachable. Messages to unknown members are dropped. A
+   * MsgSnap needs `sendSnapshot`.
    */
   send(messages: readonly Message[]): void;
   /** Sends a MsgSnap followed by the database. Closes `database` and calls `done` exactly once. */

@@ -112,6 +112,7 @@ export class Tracker {
    */
   quorumPosition(positions: ReadonlyMap<bigint, number>): number {
     const position = ({ id }: Progress) => positions.get(id) ?? 0;
+    // `majorityValue` is Infinity for an empty list, so an empty `outgoing` has no effect.
     return Math.min(
       majorityValue(this.incoming.map(position)),
       majorityValue(this.outgoing.map(position)),

@@ -92,6 +92,7 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
     index,
     state.appliedIndex,
   );
+  // Quorate's own lease checkpoints become invalid after a term that an etcd member may have led.
   state.leases.epoch.observeTerm(term);
   try {
     // A leader's first entry is empty.
@@ -148,6 +149,7 @@ function finish(state: State, outcome: ApplyOutcome): void {
     outcome.error = Errors.NoSpace;
     outcome.shouldRaiseNoSpace = !state.alarms.isActive(AlarmType.NOSPACE);
   }
+  // A transaction has already set its own revision.
   outcome.revision ||= state.mvcc.currentRevision;
   state.records.setApplied(outcome.index, outcome.term);
 }
@@ -369,7 +371,8 @@ const compaction: Handler["handle"] = (state, bytes, start, end, outcome) => {
     revision,
     autoMaintenance ? "auto-maintenance" : "client",
   );
-  // A physical compaction request waits for the last scheduled job, even if it gets ErrCompacted.
+  // A request with `physical` set waits for the last scheduled compaction to finish, even if the
+  // request itself gets ErrCompacted.
   if (outcome.error !== Errors.FutureRev)
     outcome.compaction = state.compaction.lastScheduled ?? null;
 };
@@ -407,11 +410,12 @@ const leaseRevoke: Handler["handle"] = (state, bytes, start, end, outcome) => {
 const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, end, { term }) => {
   const request = decodeLeaseCheckpointRequest(bytes, start, end);
   const version = members.clusterVersion;
+  // Checkpoints are written to the database only from cluster version 3.6 on.
   const persist = version !== undefined && compareMajorMinor(version, "3.6") >= 0;
   for (const { id, remainingTTL } of request.checkpoints) {
     leases.checkpoint(id, remainingTTL, /* isPrivate */ false, persist);
   }
-  // `quorateCheckpoints` are Quorate's own lease checkpoints, which etcd ignores. A deposed
+  // `quorateCheckpoints` are private: Quorate members apply them, and etcd ignores them. A deposed
   // leader's proposal may be forwarded to the next leader, which may have renewed the leases in the
   // meantime. If the proposal comes from an earlier term, apply only the checkpoints that reset a
   // lease to its full TTL (`remainingTTL` 0), because such a checkpoint cannot shorten a lease.

@@ -159,6 +159,7 @@ export class CommitQueue {
 
   /** Calls `task` once the open batch is no longer too large. See `Backend.afterOverload`. */
   afterOverload(task: () => void): void {
+    // No commit can start until a partially applied entry is complete, so waiting would deadlock.
     if (!this.isOverloaded || this.#hasPartialEntry) {
       task();
       return;
@@ -440,7 +441,7 @@ function runCallbacks(callbacks: readonly (() => void)[]): void {
   for (const done of callbacks) done();
 }
 
-// Writes one batch to disk, in steps that each block the main thread for 1 to 3 ms:
+// Writes one batch to disk in four phases, in steps that each block the main thread for 1 to 3 ms:
 //
 //   1. Fill: apply the batch to the transaction's B+trees (several steps).
 //   2. Spill the leaves: serialize the modified leaf nodes into pages (several steps).

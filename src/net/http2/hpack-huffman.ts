@@ -57,6 +57,7 @@ export function huffmanDecode(
       node = 0;
     }
   }
+  // Decode the last bits, fewer than eight, by padding them with zeros to a full index.
   while (pendingBits > 0) {
     const entry = tree[node + ((pending << (8 - pendingBits)) & 0xff)]!;
     if (entry < 0 || (entry & 15) > pendingBits) break;

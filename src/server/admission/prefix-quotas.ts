@@ -147,6 +147,7 @@ export class QuotaReservation implements Waiter {
   reservePuts(field: number, bytes: Uint8Array, start: number, end: number): void {
     if (field === RequestField.Put) this.#reservePut(bytes, start, end);
     else if (field === RequestField.Txn) {
+      // Each callback returns true to continue the walk.
       new TxnWalker(bytes, start, end).visit({
         compare: () => true,
         op: (op, ...part) => op !== OpField.Put || this.#reservePut(...part),

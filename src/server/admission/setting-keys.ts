@@ -47,6 +47,7 @@ export class SettingKeys {
     this.#changeCount = changeCount;
     this.#space = mvcc.spaceUsage;
 
+    // A slot is a key's numeric ID in the key index.
     const slots = new Uint32Array(this.#maxCount);
     // "0" is the character after "/".
     const rangeEnd = `${this.#prefix.slice(0, -1)}0`;

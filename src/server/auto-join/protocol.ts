@@ -10,9 +10,9 @@
 //   admit?version=X.Y.Z    the sender     empty member → running member
 //
 // `probe` asks for the recipient's state. `announce` tells the recipient that a cluster is already
-// running. `prepare` asks it to durably save the founders of a new cluster, provided that
-// `replaces` is the ID of the cluster that it prepared last. `admit` asks it to add the sender to
-// its cluster.
+// running. `prepare` asks it to durably save the founders of a new cluster. The recipient does so
+// only if `replaces` is the cluster ID from the last `prepare` that it accepted. `admit` asks it to
+// add the sender to its cluster.
 //
 // Bodies are lists of members, encoded as for GET /members. A successful response reports the
 // recipient's state. With a shared secret, every request carries an HMAC of its path and body.

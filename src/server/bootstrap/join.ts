@@ -82,6 +82,7 @@ export async function checkNotBootstrapped(
   const local = deps.members.find(({ name }) => name === deps.name);
   if (cluster instanceof Error || local === undefined) return;
   const known = cluster.members.find(({ id }) => id === local.id);
+  // A member publishes its client URLs at startup, so a member without them has never run.
   if (known === undefined || known.clientUrls.length === 0) return;
   throw new Error(`member ${idText(local.id)} has already been bootstrapped`);
 }
@@ -154,6 +155,7 @@ async function matchMembers(
   for (const { id, peerUrls } of existing) {
     let reason = "";
     let found = members.find((member) => keyOf(member.peerUrls) === keyOf(peerUrls));
+    // If no configured member has identical URLs, compare the resolved addresses.
     for (const member of found === undefined ? unpaired : []) {
       const comparison = await compareUrls(peerUrls, member.peerUrls);
       if (comparison === true) {

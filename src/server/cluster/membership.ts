@@ -113,6 +113,7 @@ export class Membership {
   }
 
   update(id: bigint, peerUrls: readonly string[], done: MembersDone): void {
+    // Only the peer URLs are applied. The other fields are placeholders.
     const changed = { id, peerUrls, isLearner: false, name: "", clientUrls: [] };
     this.#propose("ConfChangeUpdateNode", id, encodeMember(changed), done);
   }
@@ -134,6 +135,7 @@ export class Membership {
         error: outcome.error.message,
       });
     }
+    // The high bits of a request ID identify the member that proposed the change.
     if (outcome.idHigh !== this.#ids.high) return;
     const pending = this.#pending.get(outcome.idLow48);
     if (pending === undefined) return;
@@ -196,6 +198,7 @@ export class Membership {
 
   #proposeToRaft(idLow: number, pending: PendingChange): void {
     const result = this.#deps.raft.proposeConfChange(pending.change);
+    // No leader can take the change now, so `tick` retries it.
     if (result === "unavailable") return;
     pending.isAccepted = true;
     if (result === "ok") this.#deps.wake();

@@ -52,9 +52,7 @@ import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources
 
 /** A healthy member responds within milliseconds. */
 const PROBE_TIMEOUT_MS = 1000;
-/**
- * A report that is requested within this time after a round of probes started reuses its results.
- */
+/** How long the results of a round of probes are reused, measured from the start of the round. */
 const PROBE_CACHE_MS = 1000;
 /** Requests within this time share one report, because 1,000 reports take about 500 ms to build. */
 const REPORT_CACHE_MS = 100;
@@ -143,6 +141,7 @@ export class Health {
     this.#cache.clear();
     consistency.probePeers(PROBE_TIMEOUT_MS, () => {
       this.#fetchGoEtcdVersions(() => {
+        // Respond to one caller per step, so that many callers do not block the event loop.
         const job = Job.fromPhases(this.#waiting.splice(0).map((task) => () => void task()));
         clock.jobs.internal.run(job, { operation: "health reports", peer: null }, () => {});
       });
@@ -284,6 +283,7 @@ export class Health {
 
   /**
    * Returns a member's response to the latest round of probes, or undefined if its probe failed.
+   * The response is "unsupported" if the member runs etcd or uses another checksum format.
    */
   #responseOf(id: bigint): PeerChecksumReport["response"] | undefined {
     const latest = this.#deps.consistency.lastResponses.get(id);
@@ -389,6 +389,7 @@ export class Health {
     const rates = usage.timeSeries.rates(now);
     const compactsAllHistory =
       options.autoMaintenance === "on" && options.autoCompaction === undefined;
+    // If the store gets compacted, history does not accumulate, so project only the live data.
     const isCompacted = compactsAllHistory || state.mvcc.compactRevision > 0;
     const growthPerMs = isCompacted ? rates.liveBytesPerMs : rates.inUseBytesPerMs;
     const recordCount = state.mvcc.index.liveCount;
@@ -428,6 +429,7 @@ export class Health {
 }
 
 function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: number): Certificate {
+  // The expiry time is NaN if the file contains no certificate.
   const expiresUnixMs = inUse.expiresUnixMs || 0;
   const leftSeconds = (expiresUnixMs - nowMs) / 1000;
   let severity = leftSeconds < THRESHOLDS.certificateWarningSeconds ? "WARNING" : "";

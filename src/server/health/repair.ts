@@ -49,6 +49,10 @@ interface RepairDeps {
   readonly members: Members;
   readonly memberId: bigint;
   readonly dataDir: DataDir;
+  /**
+   * Writes the WAL's snapshot records, except while `isSuspended`. `lastIndex` is the index of the
+   * newest record.
+   */
   readonly snapshots: Pick<LogSnapshots, "isSuspended" | "lastIndex">;
   /** Returns what the operator should do if no peer can help. */
   readonly advice: () => string;

@@ -316,7 +316,7 @@ const SHARD_BITS = 10;
 const SHARDS = 1 << SHARD_BITS;
 const SHARD_SHIFT = 32 - SHARD_BITS;
 
-/** A cell consists of two 32-bit words. This is log2 of that number. */
+/** log2(CELL_WORDS). A cell consists of two 32-bit words. */
 const CELL_SHIFT = 1;
 const CELL_WORDS = 1 << CELL_SHIFT;
 const INITIAL_CELLS = 8;

@@ -35,6 +35,7 @@ import { RevisionPins } from "./pins.ts";
 import type { RecordStore } from "./record-store.ts";
 import { SpaceUsage } from "./space-usage.ts";
 
+/** The protobuf tag of `KeyValue.key`: field 1, length-delimited. */
 const KEY_TAG = (1 << 3) | 2;
 /** The default number of keys that one step of a large request reads: about 0.5 ms of work. */
 const DEFAULT_KEYS_PER_STEP = 512;
@@ -104,7 +105,7 @@ export class Mvcc {
     index: KeyIndex;
     onChanges: ChangesHook;
     onCorruption?: ((error: CorruptionError) => void) | undefined;
-    /** Key prefixes whose space usage is always tracked separately. Unrelated to `pins`. */
+    /** Key prefixes whose space usage is always tracked separately. */
     pinnedPrefixes?: readonly string[];
     keysPerStep?: number;
   }) {
@@ -302,6 +303,7 @@ export class Mvcc {
     start: number,
     end: number,
   ): void {
+    // Skip the record if the key has a later change.
     if (this.index.history.hasChangeSince(slot, main, sub + 1)) return;
     const checksum = recordChecksum(main, sub, /* tombstone */ false, bytes, start, end);
     if (checksum === this.checksums.at(slot)) return;

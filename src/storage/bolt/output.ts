@@ -44,7 +44,7 @@ export class PageOutput {
    * page. The object is reused for every page, to avoid allocations.
    */
   readonly slot: PageSlot;
-  /** How many bytes of the current block, `slot.bytes`, have been allocated. */
+  /** How many bytes have been allocated from `slot.bytes`, the current block of `TxMemory`. */
   #used = 0;
   /** Where the current run starts: its offset in `slot.bytes`, and its page number in the file. */
   #runAt = 0;
@@ -86,6 +86,7 @@ export class PageOutput {
       this.#newBlock(count);
       this.#runPage = page;
     } else if (!continues || this.#used === this.#runAt) {
+      // The page is not adjacent to the current run, or that run is empty. Start a new run.
       this.#endRun();
       this.#runPage = page;
     }
@@ -127,6 +128,7 @@ export class PageOutput {
   }
 
   #reserveInFile(count: number, expectedPages: number): number {
+    // Only single pages come from the extent. `allocate` returns 0 if the file must grow.
     if (count > 1 || this.#isFinished) return this.#freelist.allocate(count) || this.#grow(count);
     if (this.#extentNext === this.#extentEnd) this.#newExtent(expectedPages);
     return this.#extentNext++;

@@ -160,6 +160,7 @@ export class JsonScanner implements Token {
     this.start = start;
     this.#packet = bytes;
     this.#packetEnd = end;
+    // Between calls, `#columnShift` holds the column of the next byte, which is now at `start`.
     this.#columnShift -= start;
     while (at < end && this.#state !== State.Done) {
       switch (this.#state) {
@@ -308,6 +309,7 @@ export class JsonScanner implements Token {
     }
     if (bitsSeen > 127) {
       this.hasHighByte = true;
+      // A multi-byte character occupies only one column.
       this.#columnShift -= continuationBytes(bytes, from, at);
     }
     if (at === end) return end;
@@ -567,6 +569,7 @@ function parseHex4(bytes: Uint8Array, start: number): number {
   let value = 0;
   for (let at = start; at < start + 4; at++) {
     const byte = bytes[at]!;
+    // The low four bits are a digit's value, or a letter's value minus 9.
     value = value * 16 + (byte & 15) + (byte > 0x39 ? 9 : 0);
   }
   return value;

@@ -64,6 +64,7 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
     const store: RevertStore = {
       readTarget: () => selectKeys(target.read(), isSelected),
       readBase: () => selectKeys(keyspace.read(baseRevision), isSelected),
+      // A TTL of -1 means that the lease does not exist.
       leaseExists: async (id) => (await leases.leaseTimeToLive({ id }, callOptions)).ttl !== -1,
       write: async (writes) => {
         const { responses } = await kv.txn({ success: writes.map(guardedTxn) }, callOptions);
@@ -148,6 +149,7 @@ async function planAndApply(
 async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Promise<Keyspace> {
   // etcd rejects an empty key, so an empty prefix starts at the smallest key, "\0".
   const range = { key: prefix.length > 0 ? prefix : SMALLEST_KEY, rangeEnd: prefixEnd(prefix) };
+  // Reads a single key, and thus fails if `revision` cannot be read. 0 means the current revision.
   const probe = (revision: number) => kv.range({ key: range.key, revision }, session.callOptions);
   return {
     range,

@@ -62,7 +62,7 @@ function memberTable(members: readonly MemberHealth[]): string {
   return alignedTable(["name", "role", "status", "version", "db size", "raft lag"], rows);
 }
 
-/** Returns the last cause in an error chain, which is usually the most specific. */
+/** Returns "TLS error" for a TLS failure, and otherwise the last cause in the error chain. */
 function shortError(error: string): string {
   return error.includes("tls: ") ? "TLS error" : error.replace(/^.*: /, "");
 }
@@ -75,6 +75,7 @@ function endpointTable(endpoints: readonly EndpointStatus[]): string {
     leader || "-",
     error === "" ? (hasQuorum ? "has quorum" : "no quorum") : shortError(error),
   ]);
+  // Compare only the leader and result columns.
   const results = new Set(rows.map((row) => row.slice(2).join()));
   return results.size < 2 ? "" : alignedTable(["endpoint", "member", "leader", "result"], rows);
 }
