@@ -54,7 +54,7 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
   // Disable the client's failure log. The server is expected to reject some batches of writes,
   // which `Revert` then splits and retries, so the log would only be noise.
   const config = { ...(await session.config()), onFailure() {} };
-  const client = await session.openClient(config, /* name */ "");
+  const client = await session.openClient(config, /* loggerName */ "");
   const kv = new Kv(client);
   const leases = new Lease(client);
   const keyspace = await openKeyspace(session, kv, prefix);
