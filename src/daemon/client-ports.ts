@@ -140,9 +140,9 @@ export class ClientPorts {
     const { ports, security, auditFile, clock } = deps;
     this.#deps = deps;
     const { dataDir, walDir, backup } = deps.loaded.config;
-    const isLocal = backup !== undefined && !isS3Location(backup.directory);
+    const hasLocalBackup = backup !== undefined && !isS3Location(backup.directory);
     // The monitor skips paths that do not exist, such as "".
-    this.#disks = new DiskMonitor([dataDir, walDir, isLocal ? backup.directory : ""]);
+    this.#disks = new DiskMonitor([dataDir, walDir, hasLocalBackup ? backup.directory : ""]);
     this.#supervisor = detectSupervisor(deps.loaded.config.tls.certFile);
     this.#metricsPortHandler = startingHttpHandler(
       clock,
@@ -290,7 +290,7 @@ export class ClientPorts {
     const client = this.#newServer({ ...common, methods, grpcMetrics, traffic });
     pushAll(this.#metrics, [
       ...clientBufferMetrics(this.bufferBudget),
-      ...streamedResponseMetrics(client.largeResponses),
+      ...streamedResponseMetrics(client.responseScheduler),
     ]);
     client.serve(ports.client);
     if (hasSeparateHttpPort) {

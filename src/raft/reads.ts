@@ -53,7 +53,7 @@ export function isOnlyVoterAndLeader(core: Core): boolean {
 function confirmOrEnqueue(core: Core, request: ReadRequest): void {
   // No heartbeat is needed if the leader and the requester form a quorum (see the top of the file).
   // A single voter is a quorum by itself.
-  if (core.tracker.isQuorum(core.id, request.from)) respond(core, request);
+  if (core.tracker.isPairQuorum(core.id, request.from)) respond(core, request);
   else enqueue(core, request);
 }
 

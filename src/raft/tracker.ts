@@ -120,7 +120,7 @@ export class Tracker {
   }
 
   /** Reports whether these two members alone are a quorum. */
-  isQuorum(a: bigint, b: bigint): boolean {
+  isPairQuorum(a: bigint, b: bigint): boolean {
     return this.#tally(({ id }) => id === a || id === b) === "won";
   }
 

@@ -57,7 +57,7 @@ import {
   DeleteJob,
   deleteKey,
   executePut,
-  isPreviousUncached,
+  needsUncachedPrevKv,
   TxnJob,
   type TxnOptions,
 } from "./txn/txn.ts";
@@ -306,7 +306,7 @@ const put: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) =>
   viewPut(bytes, start, end, putView);
   outcome.error = checkPut(mvcc, leases.exists, bytes, putView);
   if (outcome.error !== null) return undefined;
-  if (isPreviousUncached(mvcc, bytes, putView, isAwaited))
+  if (needsUncachedPrevKv(mvcc, bytes, putView, isAwaited))
     return retry(put, state, bytes, start, end, outcome, isAwaited);
   if (putView.prevKv && isAwaited) outcome.previous = new KeyValueList();
   mvcc.begin();
@@ -327,7 +327,7 @@ const deleteRange: Handler["handle"] = (state, bytes, start, end, outcome, isAwa
   const { mvcc } = state;
   viewDelete(bytes, start, end, deleteView);
   const isOneKey = deleteView.rangeEndStart === deleteView.rangeEndEnd;
-  if (isOneKey && isPreviousUncached(mvcc, bytes, deleteView, isAwaited)) {
+  if (isOneKey && needsUncachedPrevKv(mvcc, bytes, deleteView, isAwaited)) {
     return retry(deleteRange, state, bytes, start, end, outcome, isAwaited);
   }
   if (deleteView.prevKv && isAwaited) outcome.previous = new KeyValueList();

@@ -61,7 +61,7 @@ export interface StateOptions {
   /** Called before a CorruptionError is thrown for a record that contradicts the index. */
   readonly onCorruption?: ((error: CorruptionError) => void) | undefined;
   /** Key prefixes for which storage usage is always tracked separately. */
-  readonly pinnedPrefixes?: readonly string[];
+  readonly trackedPrefixes?: readonly string[];
   /**
    * A large request runs in several steps. This is the number of keys that one step reads. Tests
    * set it low.
@@ -264,7 +264,7 @@ function newMvcc(options: StateOptions, records: RecordStore, leases: Leases): M
     index: new KeyIndex(options.hashKey, options.savesMemory),
     onChanges: options.onChanges,
     onCorruption: options.onCorruption,
-    pinnedPrefixes: options.pinnedPrefixes ?? [],
+    trackedPrefixes: options.trackedPrefixes ?? [],
     ...(options.keysPerStep === undefined ? {} : { keysPerStep: options.keysPerStep }),
   });
 }

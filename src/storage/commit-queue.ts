@@ -493,7 +493,7 @@ export class CommitJob {
   #runs: Run[] = [];
   #nextRun = 0;
   #writesInFlight = 0;
-  #rebalanceMs = 0;
+  #leafSpillMs = 0;
   #commit: Commit | undefined;
   #isFinished = false;
   #failure: Error | null = null;
@@ -541,16 +541,16 @@ export class CommitJob {
     const startMs = this.#nowMs();
     const areLeavesSpilled = this.tx.spillLeaves(STEP_COST / COST_NODE);
     this.#enqueue(this.tx.takeRuns());
-    this.#rebalanceMs += this.#nowMs() - startMs;
-    this.#scheduleStep(() => (areLeavesSpilled ? this.#spill() : this.#spillLeaves()));
+    this.#leafSpillMs += this.#nowMs() - startMs;
+    this.#scheduleStep(() => (areLeavesSpilled ? this.#rebalanceAndSpill() : this.#spillLeaves()));
   }
 
-  #spill(): void {
+  #rebalanceAndSpill(): void {
     const startMs = this.#nowMs();
     this.tx.rebalance();
     this.#commit = this.tx.spill();
     this.#writingSinceMs = this.#nowMs();
-    this.#options.metrics.rebalanceSeconds.observe(this.#rebalanceMs / 1000);
+    this.#options.metrics.rebalanceSeconds.observe(this.#leafSpillMs / 1000);
     this.#options.metrics.spillSeconds.observe((this.#writingSinceMs - startMs) / 1000);
     this.#options.store.growTo(this.tx.output.pageCount);
     this.#enqueue(this.#commit.runs);

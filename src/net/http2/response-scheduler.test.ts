@@ -110,7 +110,7 @@ test("large responses of all connections arrive complete for any windows", async
         const frames = client.frames.filter(({ streamId }) => streamId === id);
         assert.equal(frames.at(-1)!.type, FrameType.Headers, "the status comes last");
       }
-      assert.equal(server.server.largeResponses.count, 0);
+      assert.equal(server.server.responseScheduler.count, 0);
       for (const client of clients) client.destroy();
       await server.until(() => server.server.connectionCount === 0);
       assert.equal(server.server.budget.usedBytes, 0);
@@ -134,7 +134,7 @@ test("clients that do not read hold one small chunk each and delay no other clie
     }
     return client;
   });
-  await server.until(() => server.server.largeResponses.count === 20 * 40);
+  await server.until(() => server.server.responseScheduler.count === 20 * 40);
   const reader = new RawClient(address).handshake(windows);
   reader.send(reader.windowUpdate(0, 1 << 24));
   reader.call(1, "/test.T/Flow", Buffer.from([255, 255, 10]));
@@ -158,11 +158,11 @@ test("a response whose window stays closed is aborted after a minute", async () 
   const client = new RawClient(address).handshake([[Setting.InitialWindowSize, 1000]]);
   client.call(1, "/test.T/Flow", Buffer.from([100, 0, 10]));
   await client.frame(FrameType.Data, 1);
-  assert.equal(server.server.largeResponses.count, 1);
+  assert.equal(server.server.responseScheduler.count, 1);
   const second = TICK_MS * TICKS_PER_SWEEP;
   server.clock.advance(LARGE_RESPONSE_STALL_MS + second);
   assert.equal(await client.resetCode(1), ErrorCode.Cancel);
-  assert.equal(server.server.largeResponses.count, 0);
+  assert.equal(server.server.responseScheduler.count, 0);
   assert.equal(CountingSource.open, 0);
   client.destroy();
   await server.close();

@@ -183,7 +183,7 @@ export class ClientServer {
   }
 
   /** Schedules the responses that are too large to encode in one step, and are sent in chunks. */
-  get largeResponses(): ResponseScheduler {
+  get responseScheduler(): ResponseScheduler {
     return this.#context.responses;
   }
 

@@ -24,7 +24,7 @@ function reserve(quotas: PrefixQuotas, field: number, body: Uint8Array): QuotaRe
 }
 
 class Fixture {
-  readonly applied = new AppliedState({ pinnedPrefixes: [QUOTA_KEY_PREFIX] });
+  readonly applied = new AppliedState({ trackedPrefixes: [QUOTA_KEY_PREFIX] });
   readonly clock = new ManualClock();
   readonly quotas = new PrefixQuotas(this.applied.state.mvcc, silentLogger, this.clock);
 
@@ -211,7 +211,7 @@ test("quota keys do not count towards quotas, so that a quota can always be rais
 
 test("a restarted member still enforces its quotas", () => {
   const { applied } = new Fixture({ "/a/": ":0" });
-  const again = applied.restarted({ pinnedPrefixes: [QUOTA_KEY_PREFIX] });
+  const again = applied.restarted({ trackedPrefixes: [QUOTA_KEY_PREFIX] });
   const quotas = new PrefixQuotas(again.state.mvcc, silentLogger, new ManualClock());
   quotas.refresh();
   assert.notEqual(reservePut(quotas, "/a/k").rejection, null);

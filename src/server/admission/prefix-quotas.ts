@@ -35,7 +35,7 @@ const MAX_QUOTAS_LISTED: number = 2 * MAX_QUOTAS;
 /** Reservations to release per step, which takes about 0.1 ms. */
 const RELEASES_PER_STEP = 512;
 
-const put = new PutView();
+const putView = new PutView();
 
 interface QuotaState {
   readonly prefix: string;
@@ -181,13 +181,13 @@ export class QuotaReservation implements Waiter {
 
   /** Reserves quota for one put. Returns false if it would exceed a quota. */
   #reservePut(bytes: Uint8Array, start: number, end: number): boolean {
-    viewPut(bytes, start, end, put);
-    const key = latin1(bytes, put.keyStart, put.keyEnd);
+    viewPut(bytes, start, end, putView);
+    const key = latin1(bytes, putView.keyStart, putView.keyEnd);
     if (key.startsWith(QUOTA_KEY_PREFIX)) return true;
     for (const { quota, tracker } of this.#states) {
       if (typeof quota === "string" || !key.startsWith(quota.prefix)) continue;
       this.#reservedPuts.push({ tracker, key });
-      const exceeded = tracker.reserve(quota, key, put.valueEnd - put.valueStart);
+      const exceeded = tracker.reserve(quota, key, putView.valueEnd - putView.valueStart);
       if (exceeded === null) continue;
       const prefix = JSON.stringify(quota.prefix);
       const message = `etcdserver: quota of prefix ${prefix} exceeded: ${exceeded}`;

@@ -26,11 +26,11 @@ export class SettingKeys {
   readonly #prefix: string;
   readonly #maxCount: number;
   /** The per-prefix counters at the last read. Installing a snapshot replaces this object. */
-  #space: SpaceUsage | undefined;
+  #lastSpaceUsage: SpaceUsage | undefined;
   #changeCount = -1;
 
   /**
-   * `prefix` must end with a slash and be one of the `pinnedPrefixes` of the store's `SpaceUsage`,
+   * `prefix` must end with a slash and be one of the `trackedPrefixes` of the store's `SpaceUsage`,
    * so that it always has its own counters.
    */
   constructor(mvcc: Mvcc, prefix: string, maxCount: number) {
@@ -43,9 +43,10 @@ export class SettingKeys {
   readIfChanged(): Setting[] | undefined {
     const mvcc = this.#mvcc;
     const changeCount = mvcc.spaceUsage.tree.sumUnder(this.#prefix, CHANGE_COLUMNS) ?? 0;
-    if (changeCount === this.#changeCount && mvcc.spaceUsage === this.#space) return undefined;
+    if (changeCount === this.#changeCount && mvcc.spaceUsage === this.#lastSpaceUsage)
+      return undefined;
     this.#changeCount = changeCount;
-    this.#space = mvcc.spaceUsage;
+    this.#lastSpaceUsage = mvcc.spaceUsage;
 
     // A slot is a key's numeric ID in the key index.
     const slots = new Uint32Array(this.#maxCount);

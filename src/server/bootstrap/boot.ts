@@ -378,7 +378,7 @@ function stateOptionsOf(
     quotaBytes: options.quotaBackendBytes,
     reclaimableBytes:
       options.autoMaintenance === "on" ? (mvcc) => reclaimableBytes(backend, mvcc) : undefined,
-    pinnedPrefixes: [QUOTA_KEY_PREFIX, THROTTLE_PREFIX],
+    trackedPrefixes: [QUOTA_KEY_PREFIX, THROTTLE_PREFIX],
     minLeaseTtl: minLeaseTtlSeconds(options),
     maxLearners: options.maxLearners,
     compactionBatchLimit: options.compactionBatchLimit,

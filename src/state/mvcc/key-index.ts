@@ -213,10 +213,10 @@ export class KeyIndex {
   }
 
   /** Appends checkpointed keys, which must be sorted and greater than all existing keys. */
-  load(rows: Float64Array, keyBlock: KeyArenaBlock): void {
+  load(historyRows: Float64Array, keyBlock: KeyArenaBlock): void {
     const first = this.#slotCount;
     const count = keyBlock.lengths.length;
-    const areLive = this.history.loadRows(rows);
+    const areLive = this.history.loadRows(historyRows);
     this.#arena.loadBlock(keyBlock);
     this.#slotCount += count;
     this.keyCount += count;

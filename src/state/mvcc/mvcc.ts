@@ -95,7 +95,7 @@ export class Mvcc {
   readonly #onChanges: ChangesHook;
   readonly #onCorruption: ((error: CorruptionError) => void) | undefined;
   readonly #changes: TxnChanges;
-  readonly #pinnedPrefixes: readonly string[];
+  readonly #trackedPrefixes: readonly string[];
   #isWriting = false;
   #isTxnPaused = false;
 
@@ -106,7 +106,7 @@ export class Mvcc {
     onChanges: ChangesHook;
     onCorruption?: ((error: CorruptionError) => void) | undefined;
     /** Key prefixes whose space usage is always tracked separately. */
-    pinnedPrefixes?: readonly string[];
+    trackedPrefixes?: readonly string[];
     keysPerStep?: number;
   }) {
     this.records = deps.records;
@@ -114,8 +114,8 @@ export class Mvcc {
     this.#leases = deps.leases;
     this.#onChanges = deps.onChanges;
     this.#onCorruption = deps.onCorruption;
-    this.#pinnedPrefixes = deps.pinnedPrefixes ?? [];
-    this.spaceUsage = new SpaceUsage(this.#pinnedPrefixes);
+    this.#trackedPrefixes = deps.trackedPrefixes ?? [];
+    this.spaceUsage = new SpaceUsage(this.#trackedPrefixes);
     this.keysPerStep = deps.keysPerStep ?? DEFAULT_KEYS_PER_STEP;
     this.writeKeysPerStep = Math.max(1, this.keysPerStep >>> 3);
     // Limits the changes that are passed to watchers in one step.

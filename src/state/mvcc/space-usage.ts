@@ -49,13 +49,13 @@ export class SpaceUsage {
   /** The number of slots ever used. `sizeOf` and `nodeOf` accept any slot below it. */
   slotCount = 0;
   readonly #blocks: Block[] = [];
-  readonly #pinnedPrefixes: readonly string[];
+  readonly #trackedPrefixes: readonly string[];
 
-  /** Each of `pinnedPrefixes` gets its own tree node, which is never pruned. */
-  constructor(pinnedPrefixes: readonly string[] = []) {
-    this.#pinnedPrefixes = pinnedPrefixes;
+  /** Each of `trackedPrefixes` gets its own tree node, which is never pruned. */
+  constructor(trackedPrefixes: readonly string[] = []) {
+    this.#trackedPrefixes = trackedPrefixes;
     this.tree = new PrefixTree(MAX_PREFIX_NODES);
-    for (const prefix of pinnedPrefixes) this.tree.pin(prefix);
+    for (const prefix of trackedPrefixes) this.tree.pin(prefix);
   }
 
   get memoryBytes(): number {
@@ -208,7 +208,7 @@ export class SpaceUsage {
       counters[row + Column.HistoryRecords] = (totals[at + 1] ?? 0) - keys;
       counters[row + Column.Tombstones] = totals[at + 2] ?? 0;
     }
-    for (const prefix of this.#pinnedPrefixes) this.tree.pin(prefix);
+    for (const prefix of this.#trackedPrefixes) this.tree.pin(prefix);
   }
 
   /**

@@ -225,7 +225,7 @@ export class TxnJob implements Job {
       case OpField.Put:
         viewPut(bytes, starts[at]!, ends[at]!, putView);
         if (putView.prevKv && isAwaited) op.previous = new KeyValueList();
-        if (isPreviousUncached(mvcc, bytes, putView, isAwaited)) return this.#retryInNextStep();
+        if (needsUncachedPrevKv(mvcc, bytes, putView, isAwaited)) return this.#retryInNextStep();
         executePut(mvcc, bytes, putView, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -236,7 +236,7 @@ export class TxnJob implements Job {
           this.#deleteJob = new DeleteJob(mvcc, bytes, deleteView, op.previous);
           return this.#continueOp();
         }
-        if (isPreviousUncached(mvcc, bytes, deleteView, isAwaited)) return this.#retryInNextStep();
+        if (needsUncachedPrevKv(mvcc, bytes, deleteView, isAwaited)) return this.#retryInNextStep();
         op.deleted = deleteKey(mvcc, bytes, deleteView, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -291,7 +291,7 @@ export class TxnJob implements Job {
 /**
  * Reports whether a single-key write needs the key's previous record and that record is not cached.
  */
-export function isPreviousUncached(
+export function needsUncachedPrevKv(
   mvcc: Mvcc,
   bytes: Uint8Array,
   view: PutView | DeleteView,

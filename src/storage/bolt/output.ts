@@ -80,12 +80,12 @@ export class PageOutput {
     this.allocated.add(page);
     const length = count * this.pageSize;
     const { slot } = this;
-    const continues = page === this.#runPage + (this.#used - this.#runAt) / this.pageSize;
+    const continuesRun = page === this.#runPage + (this.#used - this.#runAt) / this.pageSize;
     if (this.#used + length > slot.bytes.length) {
       this.#endRun();
       this.#newBlock(count);
       this.#runPage = page;
-    } else if (!continues || this.#used === this.#runAt) {
+    } else if (!continuesRun || this.#used === this.#runAt) {
       // The page is not adjacent to the current run, or that run is empty. Start a new run.
       this.#endRun();
       this.#runPage = page;

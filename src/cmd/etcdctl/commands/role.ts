@@ -39,15 +39,15 @@ export function defineRangeFlags(flags: FlagSet): (words: readonly string[]) => 
       throw badArguments("--from-key and --prefix flags are mutually exclusive");
     }
     const key = bytesOf(words[0] ?? "");
-    const first = key.length === 0 ? SMALLEST_KEY : key;
+    const startKey = key.length === 0 ? SMALLEST_KEY : key;
     if (!prefix.value && !fromKey.value) {
-      return { key: first, rangeEnd: bytesOf(words[1] ?? "") };
+      return { key: startKey, rangeEnd: bytesOf(words[1] ?? "") };
     }
     if (words.length > 1) {
       const flag = prefix.value ? "--prefix" : "--from-key";
       throw badArguments(`unexpected endkey argument with ${flag} flag`);
     }
-    return { key: first, rangeEnd: prefix.value ? prefixEnd(key) : NO_UPPER_BOUND };
+    return { key: startKey, rangeEnd: prefix.value ? prefixEnd(key) : NO_UPPER_BOUND };
   };
 }
 

@@ -117,7 +117,7 @@ async function planAndApply(
   if (!request.yes) await confirm(session.console);
   const progress = new ProgressLine(session.console, session.deps.nowMs);
   const failureText = await revert
-    .apply((done) => progress.update(done, total, countOf(done, "key")))
+    .apply((doneCount) => progress.update(doneCount, total, countOf(doneCount, "key")))
     .then(() => undefined, errorText);
   progress.end();
   const { result } = revert;

@@ -151,7 +151,7 @@ function problemText(problem: Problem, colorize: (word: string) => string): stri
     commands.map((command, at) => `  ${(at === 0 ? label : "").padEnd(10)}${command}\n`);
   return [
     `${colorize(severity)}  ${summary}\n`,
-    ...details.map(indented),
+    ...details.map(wrapParagraph),
     ...labeled("Check:", checks),
     ...labeled("Fix:", fixes),
     ...labeled("Runbook:", runbook === "" ? [] : [`etcdctl runbook ${runbook}`]),
@@ -159,7 +159,7 @@ function problemText(problem: Problem, colorize: (word: string) => string): stri
 }
 
 /** Indents a paragraph and wraps it between words. */
-function indented(text: string): string {
+function wrapParagraph(text: string): string {
   const lines: string[] = [];
   for (const word of text.split(" ")) {
     const last = lines.at(-1);
