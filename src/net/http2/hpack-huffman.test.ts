@@ -44,6 +44,10 @@ test("wrong padding is an error", () => {
   assert.equal(decode("fffffffc"), null);
 });
 
+test("EOS is an error even if it ends in the last byte", () => {
+  assert.equal(decode("003fffffff"), null);
+});
+
 test("no input makes the decoder write beyond its target", () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 100 }), (bytes) => {

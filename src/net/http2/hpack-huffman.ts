@@ -61,6 +61,7 @@ export function huffmanDecode(
   while (pendingBits > 0) {
     const entry = tree[node + ((pending << (8 - pendingBits)) & 0xff)]!;
     if (entry < 0 || (entry & 15) > pendingBits) break;
+    if (entry >>> 4 === EOS) return -1;
     target[written++] = entry >>> 4;
     pendingBits -= entry & 15;
     node = 0;
