@@ -548,10 +548,12 @@ export class CommitJob {
   #rebalanceAndSpill(): void {
     const startMs = this.#nowMs();
     this.tx.rebalance();
+    const rebalancedMs = this.#nowMs();
     this.#commit = this.tx.spill();
     this.#writingSinceMs = this.#nowMs();
-    this.#options.metrics.rebalanceSeconds.observe(this.#leafSpillMs / 1000);
-    this.#options.metrics.spillSeconds.observe((this.#writingSinceMs - startMs) / 1000);
+    this.#options.metrics.rebalanceSeconds.observe((rebalancedMs - startMs) / 1000);
+    const spillMs = this.#leafSpillMs + this.#writingSinceMs - rebalancedMs;
+    this.#options.metrics.spillSeconds.observe(spillMs / 1000);
     this.#options.store.growTo(this.tx.output.pageCount);
     this.#enqueue(this.#commit.runs);
     this.#writeMetaIfReady();
