@@ -4,11 +4,11 @@
 //   {"time":"2026-12-01T10:00:00.000Z","user":"ann","certificate":"ann","address":"10.0.0.7:40112",
 //    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"code":"OK"}
 //
-// Lines have a bounded size. A request that may have run is logged completely, so that a client
-// cannot hide an operation by padding its request. A long request is split into several lines,
-// which are numbered by the fields "part" and "parts". A rejected request gets one short line, so
-// that clients without permissions cannot fill the disk or push other lines out of the queue of
-// lines waiting to be written. That line has the field "truncated" if it omits part of the request.
+// Lines have a bounded size. A request that might have taken effect is logged completely, so that a
+// client cannot hide an operation by padding its request. A long request is split into several
+// lines, which are numbered by the fields "part" and "parts". A rejected request gets one short
+// line, so that clients without permissions cannot fill the disk or push other lines out of the
+// write queue. That line has the field "truncated" if it omits part of the request.
 //
 // Methods are wrapped only if auditing is enabled, so a disabled audit log costs nothing.
 
@@ -86,6 +86,7 @@ export class Audit {
     if (error !== null) {
       result += `,"error":${JSON.stringify(error.message.slice(0, MAX_ERROR_CHARACTERS))}`;
     }
+    // "unanswered" means that the client had disconnected before the result was ready.
     if (isUnanswered) result += `,"unanswered":true`;
     const time = this.#now();
     for (const fields of request.describe(error)) {
@@ -190,8 +191,8 @@ export function withAudit(methods: MethodTable, audit: Audit, auth: Authenticati
   return new Map(
     [...methods].map(([path, method]) => {
       assert(METHODS.has(path), "method has no descriptor", path);
-      // Health checks are not logged: they touch no data, and each client with a watch sends three
-      // per second.
+      // Health checks are not logged: they touch no data, and Quorate's client library sends three
+      // per second while it has a watch open.
       if (path === Paths.Health.Check) return [path, method] as const;
       const capture: Capture = (call, bytes = EMPTY_BYTES, start = 0, end = 0) => {
         const view = bytes.subarray(start, end);
@@ -309,7 +310,7 @@ class AuditedWatch implements StreamObserver {
     const result = { error: change.error, isUnanswered: false };
     const watcher = `${this.#streamField},"watch_id":${change.watchId}`;
     if (change.isCreated) {
-      // If both flags are set, the server rejected the create request, so there is no watch ID.
+      // "Created" together with "ended" means that the request was rejected, so it has no watch ID.
       const extra = change.isEnded ? this.#streamField : `${watcher},"phase":"begin"`;
       this.#audit.write(this.#pendingCreates.shift() ?? this.#capture(this.#call), result, extra);
     } else if (change.isEnded) {

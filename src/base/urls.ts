@@ -84,6 +84,7 @@ function parseHierarchicalPart(rest: string, scheme: string): Omit<GoUrl, "schem
 function checkHost(host: string, scheme: string): void {
   if (host.lastIndexOf("[") > 0) throw new UrlError("invalid IP-literal");
   if (!host.startsWith("[")) {
+    // For http and https, the port starts at the first colon, so a second colon is an error.
     const isStrict = scheme === "http" || scheme === "https";
     const colon = isStrict ? host.indexOf(":") : host.lastIndexOf(":");
     if (colon >= 0) checkPort(host.slice(colon));
@@ -134,6 +135,7 @@ const FRAGMENT_ESCAPES = /[^A-Za-z0-9\-_.~$&+,;=:@/!()*?]/g;
 const PRINTED_VERBATIM = /^[A-Za-z0-9\-_.~$&+,;=:@/!()*'[\]%]*$/;
 
 function printComponent(part: string, escapes: RegExp): string {
+  // Decode even a part that is printed verbatim, because `decode` throws for an invalid escape.
   const decoded = decode(part);
   const isVerbatim = PRINTED_VERBATIM.test(
     escapes === FRAGMENT_ESCAPES ? part.replaceAll("?", "") : part,

@@ -89,6 +89,7 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
   const running = new RunningMember(loaded, ports, resources);
   if (loaded.autoJoin && !loaded.memberInitialized) await running.autoJoin(network);
   await running.open();
+  // Give the host a way to stop the member, because `start` below waits for a quorum.
   host.onAwaitingQuorum(() => running.stop());
   try {
     await running.start();
@@ -150,6 +151,7 @@ export class RunningMember {
       peerMetrics: network.metrics,
       auditFile: auditLog === "" ? undefined : new AuditFile(auditLog, clock, log),
     });
+    // Staging writes a full backup locally first, and then uploads or encrypts it.
     if (backup !== undefined && (backup.isContinuous || needsStaging(backup))) {
       const { directory, ageRecipients } = backup;
       this.#backupStore = new WorkerStore({ location: directory, recipients: ageRecipients });
@@ -227,8 +229,8 @@ export class RunningMember {
   }
 
   /**
-   * Loads the data directory step by step. This bypasses the background `JobQueue`, because no
-   * clients are waiting during startup, so slow steps must not be logged as event-loop stalls.
+   * Loads the data directory step by step. This bypasses the `JobQueue`, which would log slow steps
+   * as event-loop stalls even though there are no clients to delay yet.
    */
   async #boot(): Promise<Booted> {
     const steps = boot(this.#deps);

@@ -51,7 +51,10 @@ export interface JobLabel {
   readonly peer: Requester | null;
 }
 
-/** One slice of a long-running task. It should return by the monotonic time `untilMs`. */
+/**
+ * A callback that does the next part of a long-running task. It should return by the monotonic time
+ * `untilMs`, the end of the queue's time slice.
+ */
 type Slice = (untilMs: number) => void;
 
 /** The part of `Clock` that a queue needs. */
@@ -90,9 +93,9 @@ export class JobQueue {
 
   /**
    * Uses short slices for the next two runs of the queue. Called when a connection is accepted.
-   * Node accepts only one connection per event-loop iteration, which is 60 per second when four
-   * queues are busy. With full-length slices, a client that connects at a higher rate would lock
-   * out all other clients.
+   * Node accepts only one connection per event-loop iteration. If four queues each use a full 4 ms
+   * slice, that is only about 60 connections per second, and a client that connects at a higher
+   * rate would lock out all other clients.
    */
   shortenSlices(): void {
     this.#shortSliceRuns = 2;

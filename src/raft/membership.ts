@@ -33,7 +33,8 @@ export function switchConfiguration(core: Core, configuration: Configuration): v
   core.isLearner = self?.isLearner ?? false;
   // A leader that was removed or demoted keeps replicating until the server stops it.
   if (core.role !== "leader" || self === undefined || self.isLearner) return;
-  // The quorum may have shrunk, and new members need the log.
+  // The quorum may have shrunk, which can commit more entries. New members need the log, and
+  // `appendsPending` makes the next Ready send it.
   advanceCommit(core);
   core.appendsPending = true;
   const { incoming, outgoing } = configuration;

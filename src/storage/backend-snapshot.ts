@@ -17,7 +17,8 @@ export class BackendSnapshot {
    */
   readonly sizeBytes: number;
   /**
-   * The ID of the index checkpoint that matches this state, or 0. See `Backend.checkpointId`.
+   * The ID of the checkpoint file (a saved copy of the key index) that is valid for this state, or
+   * 0 if there is none. See `Backend.checkpointId`.
    */
   readonly checkpointId: number;
   /** The ID of the transaction that committed this state. It increases with every commit. */

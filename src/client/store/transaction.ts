@@ -38,9 +38,9 @@ const MAX_CONFLICT_BACKOFF_MS = 200;
 /** One invocation of the transaction callback. */
 class Invocation {
   /**
-   * Has an entry for each fenced store (see `Ownership.store`) that the callback has used. The key
-   * is the condition that checks that the lock is still held, and the value is the store's `Scope`
-   * (its prefix, codec and options).
+   * Has an entry for each fenced store that the callback has used. The key is the compare that
+   * succeeds only while the lock is held. The value is the store's `Scope` (its prefix, codec and
+   * options).
    */
   readonly fencedScopes: Map<CompareInit, Scope<unknown, never>> = new Map();
   readonly #stm: Stm;
@@ -225,8 +225,8 @@ export async function transaction<Value, Input, Result>(
 }
 
 /**
- * Returns a store's scope. The test helper `useEtcd` returns a wrapper that forwards to a real
- * store. For such a wrapper, this returns the real store's scope.
+ * Returns a store's scope. The test helper `useEtcd` returns a wrapper that has no scope of its
+ * own. The wrapper forwards `namespace("")` to a real store, so the result of that call has one.
  */
 function scopeOf<Value, Input>(store: Store<Value, Input>): Scope<Value, Input> {
   const scope = scopes.get(store) ?? scopes.get(store.namespace(""));

@@ -25,6 +25,7 @@ export function KeyEditor(props: {
     event.preventDefault();
     const key = base === undefined ? parseKey(keyText) : name;
     setBusy(true);
+    // The write fails if another client has changed or created the key in the meantime.
     await putKey(key, btoa(utf8ByteString(value)), base).then(
       () => props.onSaved(key),
       ({ message }: Error) => setError(message),

@@ -107,6 +107,7 @@ const RESOURCE_COLUMNS: readonly Column<OnMember<Resource>>[] = [
     class: "number optional",
     render: ({ exhausted_in_ms, severity }) => {
       const ms = toNumber(exhausted_in_ms);
+      // A negative value means that exhaustion is not projected within a year.
       if (ms < 0) return "–";
       return (
         <SeverityText text={ms === 0 ? "exhausted" : shortDurationText(ms)} severity={severity} />
@@ -116,6 +117,7 @@ const RESOURCE_COLUMNS: readonly Column<OnMember<Resource>>[] = [
 ];
 
 function expiryText(unixMs: number): string {
+  // `now` is a signal that changes every second. `peek` reads it without subscribing to changes.
   const nowMs = now.peek();
   if (unixMs === 0) return "unreadable";
   if (unixMs <= nowMs) return "expired";

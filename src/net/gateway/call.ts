@@ -137,6 +137,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
     if (this.#isDone || sizeBytes > MAX_MESSAGE_BYTES) {
       source.close();
+      // This does nothing if the call has already ended.
       this.fail(tooLargeToSend(sizeBytes, MAX_MESSAGE_BYTES));
       return { abort() {} };
     }
@@ -263,6 +264,7 @@ export class GatewayRequest {
     this.#reader = new JsonMessageReader(options.route.request);
     this.#isEager = options.isEager || options.method.kind === "bidi-stream";
     if (options.method.kind !== "bidi-stream") return;
+    // For other methods, `metrics.received` records the start when the request is delivered.
     options.call.metrics.begin();
     this.#setHandler(options.method.open(options.call));
   }

@@ -16,6 +16,8 @@ import { MAX_TABLE_BYTES, STATIC_ENTRIES, writeInteger, writeString } from "./hp
 //   0x20     0x1f          dynamic table size update
 //   0x00     0x0f          literal that is not added to the table
 
+// Indices in HPACK's static table (RFC 7541, appendix A). Entry 8 is ":status: 200", and its name
+// is also used for other status codes.
 const STATUS_NAME_INDEX = 8;
 const STATUS_200 = 0x80 | STATUS_NAME_INDEX;
 const CONTENT_TYPE_INDEX = 31;
@@ -178,6 +180,7 @@ function integerBytes(mask: number, value: number): number {
 }
 
 function literal(pattern: number, name: string, value: string): Uint8Array {
+  // The 9 bytes are for the representation type and the two lengths, as in `maxFieldsBytes`.
   const bytes = new Uint8Array(name.length + value.length + 9);
   bytes[0] = pattern;
   return bytes.slice(0, writeString(bytes, writeString(bytes, 1, name), value));

@@ -182,7 +182,10 @@ export class OpenStreams implements StreamConnection {
     if (this.table.size === 0) this.#connection.onIdle();
   }
 
-  /** Resets the largest streams until half of the memory is freed or `untilMs` is reached. */
+  /**
+   * Frees at least half of the memory by resetting the larger streams. Stops early at the monotonic
+   * time `untilMs`.
+   */
   evict(untilMs: number): void {
     const streams = this.table.all();
     const thresholdBytes =

@@ -39,6 +39,7 @@ export class RequestBodies {
       exchange.closesConnection = true;
       finish(new Error(text));
     };
+    // The budget is shared fairly among client networks (an IPv4 address or an IPv6 /64 prefix).
     const account = this.#budget.open(exchange.network, {
       evict: () => reject("http: too many incomplete request bodies"),
     });

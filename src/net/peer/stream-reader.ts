@@ -108,7 +108,8 @@ export class StreamReader {
       const fields = { ...this.#fields, error };
       context.log.warn("lost TCP streaming connection with remote peer", fields);
     }
-    // A graceful end means that the peer is replacing this stream, so the peer is still reachable.
+    // A graceful end means that the peer is replacing this stream or does not support streams.
+    // Either way, the peer is still reachable.
     if (!failure.isGraceful) status.deactivate(streamNames[kind], wasUp ? "read" : "dial", error);
     picker.recordAttempt(failure.url, failure.isRefused);
     // ECONNREFUSED on all of the peer's URLs means that its process has exited. Tell this member.

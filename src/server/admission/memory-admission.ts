@@ -116,6 +116,7 @@ const TOMBSTONE_BYTES = 50;
 const TOMBSTONE_COPIES = 2;
 /** Number of keys to sample when estimating the average key length of a range. */
 const SAMPLE_KEYS = 64;
+/** Scratch space for the sample. A slot is the number that identifies a key in the key index. */
 const sampledSlots = new Uint32Array(SAMPLE_KEYS);
 
 interface MemoryAdmissionDeps {
@@ -186,7 +187,8 @@ export class MemoryAdmission {
   }
 
   /**
-   * Counts the old revisions. This sums over all prefixes, which is too slow to do for every put.
+   * Counts the old revisions. `spaceUsage` keeps one count per key prefix, and adding them up is
+   * too slow to do for every put.
    */
   #countHistory(): number {
     this.#historyRecords = this.#deps.mvcc.spaceUsage.total(Column.HistoryRecords);
@@ -268,6 +270,7 @@ export class MemoryAdmission {
     const wasExhausted = this.isExhausted;
     this.isExhausted = isAbove(REJECTION_WATERMARK, wasExhausted);
     if (this.isExhausted && !wasExhausted) {
+      // Let the history grow by another `allowedRecords` before updates are rejected too.
       this.#rejectAtRecords = Math.max(this.#countHistory(), allowedRecords) + allowedRecords;
       log.warn("memory is full: new keys and leases are rejected", fields);
     } else if (wasExhausted && !this.isExhausted) {
@@ -297,6 +300,7 @@ export class MemoryAdmission {
     if (field === RequestField.Put) return this.#checkPut(bytes, start, end);
     if (field !== RequestField.Txn) return null;
     let error: RpcError | null = null;
+    // The visitor's methods return false to stop the walk.
     new TxnWalker(bytes, start, end).visit({
       compare: () => true,
       op: (op, ...opBytes) => {

@@ -89,8 +89,8 @@ export class SegmentRecorder {
     this.#closeWindowIfStale(nowMs);
     if (this.#window !== undefined) this.#window.toMs = nowMs;
     const revision = mvcc.currentRevision;
-    // An Authenticate entry never changes the revision, so an entry that did change it need not be
-    // parsed to look for a token.
+    // The token in an Authenticate entry must not be archived. Such an entry never changes the
+    // revision, so there is no need to parse an entry that did change it.
     const archived = revision === this.#revision ? withoutToken(entry) : entry;
     this.#writer.append(archived, nowMs, mvcc.checksums.sum);
     this.#index = index;

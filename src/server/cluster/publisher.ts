@@ -129,6 +129,7 @@ export class Publisher {
     return {
       "local-member-id": idText(memberId),
       "local-member-attributes": `{Name:${options.name} ClientURLs:[${options.clientUrls.join(" ")}]}`,
+      // etcd logs its request timeout here: 5 s plus two election timeouts.
       "publish-timeout": `${5 + (2 * options.electionMs) / 1000}s`,
     };
   }

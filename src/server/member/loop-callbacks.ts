@@ -1,8 +1,8 @@
 // Connects the loop that handles Raft's Ready batches (replication/loop.ts) to the rest of the
 // member, and limits the damage from corruption. A CorruptionError during apply quarantines the
 // member, which takes it out of service until its database is repaired (health/quarantine.ts). The
-// loop keeps running in quarantine, but applies nothing except membership changes during the
-// repair.
+// loop keeps running in quarantine, but skips committed entries. The exception is membership
+// changes, which are still applied while the repair is in progress.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
@@ -116,6 +116,7 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   get lastAppliedAtMs(): number {
+    // The applier updates this cached time for every entry.
     return this.#deps.time.nowMs;
   }
 
@@ -138,8 +139,8 @@ export class LoopCallbacks implements LoopHooks {
 
   /**
    * Whether a committed entry may be applied before the WAL has recorded it as committed. This is
-   * false during a downgrade, because a snapshot may then be recorded at any entry, and the WAL
-   * must already contain a commit index that covers that entry.
+   * false during a downgrade, because applying an entry can then save a snapshot at that entry. The
+   * WAL's commit index must already cover the entry when that happens.
    */
   get canApplyEarly(): boolean {
     return !this.#deps.state.members.downgrade.enabled;

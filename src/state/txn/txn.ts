@@ -183,8 +183,10 @@ export class TxnJob implements Job {
       if (!isDone) return false;
     }
     if (end < fields.length) return false;
+    // `readRevision` is the revision that includes this transaction's changes, if it has any.
     result.revision = this.#options.isReadOnly ? this.revision : mvcc.readRevision;
     if (!this.#options.isReadOnly) mvcc.end();
+    // The metric counts only transactions with several operations.
     if (fields.length > 1) mvcc.metrics.txns.value++;
     return true;
   }
@@ -312,6 +314,7 @@ export function checkPut(
 ): RpcError | null {
   if (view.lease !== 0n && !leaseExists(view.lease)) return Errors.LeaseNotFound;
   if (!view.ignoreValue && !view.ignoreLease) return null;
+  // A slot is the number that identifies a key in the key index. It is negative for an unknown key.
   const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
   return slot >= 0 && mvcc.index.history.isLive(slot) ? null : Errors.KeyNotFound;
 }
@@ -329,11 +332,12 @@ export function executePut(
   if (view.ignoreValue || view.ignoreLease || previous !== null) {
     const slot = mvcc.index.find(bytes, keyStart, keyEnd);
     const existed = mvcc.findRecordOf(slot, mvcc.readRevision);
+    // `findRecordOf` leaves the record's location in these fields.
     const { foundBytes, foundStart, foundEnd } = mvcc.records;
     if (existed && previous !== null) previous.push(foundBytes, foundStart, foundEnd);
     // The key existed at check time. If an earlier operation in the transaction has deleted it,
-    // there is no value or lease to keep. That should not happen, because members reject a
-    // transaction that both deletes and puts a key instead of proposing it.
+    // there is no value or lease to keep. That should not happen, because members never propose a
+    // transaction that both deletes and puts the same key.
     if (existed && (view.ignoreValue || view.ignoreLease)) {
       viewKeyValue(foundBytes, foundStart, foundEnd, oldKeyValue);
       if (view.ignoreValue) {

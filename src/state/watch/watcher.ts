@@ -20,7 +20,7 @@ export const EVENT_FLAGS: number = WatchFlag.PrevKv | WatchFlag.NoPut | WatchFla
 /**
  * - synced: receives each event after it is applied.
  * - unsynced: reads history starting at `nextRevision`.
- * - future: waits until `nextRevision` is the next revision.
+ * - future: waits until the store reaches the revision before `nextRevision`.
  * - inactive: canceled, or between two of the other states.
  */
 type WatcherState = "synced" | "unsynced" | "future" | "inactive";
@@ -93,10 +93,9 @@ export class Watcher {
   }
 }
 
-// The watchers of one client stream, with backpressure. When more bytes are queued than the
-// stream's budget, it is blocked: nothing more is sent, and its watchers become unsynced. Once the
-// client has read most of the queue, the stream is unblocked and its watchers catch up from
-// history.
+// The watchers of one client stream, with backpressure. A stream is blocked when its queued bytes
+// exceed its budget: nothing more is sent, and its watchers become unsynced. Once the client has
+// read most of the queue, the stream is unblocked and its watchers catch up from history.
 
 /** The part of a call that watchers write to. */
 export type WatchSink = Pick<
