@@ -344,7 +344,7 @@ export class RunningMember {
     this.#member?.abandon();
     this.#backupStore?.close();
     this.#deps.io.network?.close();
-    await this.#clientPorts.close(0);
+    await this.#clientPorts.close(/* graceMs */ 0);
     closePorts(this.#ports);
     this.#host.onFailed();
   }

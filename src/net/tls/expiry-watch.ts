@@ -208,7 +208,7 @@ function watchFile(path: string): PemFile {
     (readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? []).map(
       (pem) => new X509Certificate(pem),
     );
-  return { path, certificates: new WatchedFiles([path], read, () => {}) };
+  return { path, certificates: new WatchedFiles([path], read, /* onError */ () => {}) };
 }
 
 function byExpiry(certificates: readonly X509Certificate[]): X509Certificate[] {

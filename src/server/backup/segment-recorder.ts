@@ -179,7 +179,7 @@ export function* recoverSegmentSteps(
   const last = entries.at(-1)!;
   let stepEndBytes = RECOVERY_STEP_BYTES;
   for (const entry of entries) {
-    writer.append(withoutToken(entry), 0, entry === last ? end.checksum : 0);
+    writer.append(withoutToken(entry), /* unixMs */ 0, entry === last ? end.checksum : 0);
     if (writer.sizeBytes < stepEndBytes) continue;
     stepEndBytes = writer.sizeBytes + RECOVERY_STEP_BYTES;
     yield;

@@ -94,7 +94,7 @@ export class TxnJob implements Job {
     this.#options = options;
     this.revision = mvcc.currentRevision;
     this.#plan = new TxnPlan(mvcc, bytes, start, end, this.revision);
-    this.result = new TxnResult(false);
+    this.result = new TxnResult(/* succeeded */ false);
   }
 
   step(): boolean {
