@@ -85,8 +85,8 @@ function checkHost(host: string, scheme: string): void {
   if (host.lastIndexOf("[") > 0) throw new UrlError("invalid IP-literal");
   if (!host.startsWith("[")) {
     // For http and https, the port starts at the first colon, so a second colon is an error.
-    const isStrict = scheme === "http" || scheme === "https";
-    const colon = isStrict ? host.indexOf(":") : host.lastIndexOf(":");
+    const isHttp = scheme === "http" || scheme === "https";
+    const colon = isHttp ? host.indexOf(":") : host.lastIndexOf(":");
     if (colon >= 0) checkPort(host.slice(colon));
     checkName(host);
     return;

@@ -91,7 +91,7 @@ export function clientBufferMetrics(budget: SharedBudget): Metric[] {
 
 /** Returns the breakdown of resident memory by component. */
 export function memoryMetrics(
-  mvcc: { readonly memoryBytes: number },
+  mvcc: { readonly indexBytes: number },
   budget: SharedBudget,
 ): Metric[] {
   return gauges({
@@ -99,7 +99,7 @@ export function memoryMetrics(
       "Resident memory by component. 'pages' covers database pages and WAL buffers.",
       () => {
         const { rss, heapTotal, arrayBuffers } = process.memoryUsage();
-        const index = mvcc.memoryBytes;
+        const index = mvcc.indexBytes;
         const connections = budget.usedBytes;
         const pages = Math.max(0, arrayBuffers - index - connections);
         const binary = fileBackedRssBytes();

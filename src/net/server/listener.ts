@@ -16,7 +16,7 @@ import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
  * net.core.somaxconn. Node's default of 511 overflows when all of a member's clients reconnect,
  * and each client that does not fit waits one second for its SYN to be retransmitted.
  */
-const MAX_BACKLOG = 65_535;
+const MAX_ACCEPT_BACKLOG = 65_535;
 
 interface BindOptions {
   /** Sets SO_REUSEPORT on TCP sockets. Ignored unless `SUPPORTS_REUSE_PORT`. */
@@ -128,7 +128,7 @@ export class Listener {
         reject(error);
       };
       this.#server.once("error", onError).once("listening", onListening);
-      this.#server.listen({ ...where, backlog: MAX_BACKLOG });
+      this.#server.listen({ ...where, backlog: MAX_ACCEPT_BACKLOG });
     });
   }
 

@@ -182,8 +182,8 @@ test("the index slots of deleted keys count as free", () => {
   fixture.applied.put("other", "1");
   fixture.applied.compact(fixture.applied.state.mvcc.currentRevision);
   fixture.applied.finishCompaction();
-  const { memoryBytes } = fixture.applied.state.mvcc;
-  assert.equal(fixture.admission.measure()!.usedBytes, 0.9 * GIB - (100 / 101) * memoryBytes);
+  const { indexBytes } = fixture.applied.state.mvcc;
+  assert.equal(fixture.admission.measure()!.usedBytes, 0.9 * GIB - (100 / 101) * indexBytes);
 });
 
 test("startup warns when the key index is projected to exceed the memory limit", () => {

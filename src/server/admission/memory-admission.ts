@@ -122,7 +122,7 @@ const sampledSlots = new Uint32Array(SAMPLE_KEYS);
 interface MemoryAdmissionDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
-  readonly mvcc: Pick<Mvcc, "index" | "memoryBytes" | "spaceUsage">;
+  readonly mvcc: Pick<Mvcc, "index" | "indexBytes" | "spaceUsage">;
   /** If undefined, memory is unlimited. */
   readonly memory: ProcessMemory | undefined;
 }
@@ -164,7 +164,7 @@ export class MemoryAdmission {
   measure(): MemoryUsage | undefined {
     const { memory, mvcc } = this.#deps;
     const usage = memory?.read();
-    const spareBytes = mvcc.index.freeSlotFraction * mvcc.memoryBytes;
+    const spareBytes = mvcc.index.freeSlotFraction * mvcc.indexBytes;
     return usage && { ...usage, usedBytes: Math.max(0, usage.usedBytes - spareBytes) };
   }
 
@@ -198,7 +198,7 @@ export class MemoryAdmission {
   #measureIfDue(): void {
     const { clock, memory, mvcc } = this.#deps;
     const nowMs = clock.monotonicMs();
-    const indexBytes = mvcc.memoryBytes + mvcc.index.longKeyBytes;
+    const indexBytes = mvcc.indexBytes + mvcc.index.longKeyBytes;
     // Index growth triggers an early measurement, unless new keys are already being rejected. In
     // that case, it comes from writes that other members admitted, and measuring would not help.
     const hasGrown =
@@ -370,7 +370,7 @@ export function logMemory(memory: ProcessMemory, mvcc: Mvcc, log: Logger): void 
   const { usedBytes, limitBytes } = memory.read();
   log.info("key index memory usage", {
     keys: mvcc.index.keyCount,
-    size: humanSize(mvcc.memoryBytes),
+    size: humanSize(mvcc.indexBytes),
     used: humanSize(usedBytes),
     limit: humanSize(limitBytes),
   });

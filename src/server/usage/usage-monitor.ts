@@ -162,7 +162,7 @@ export class UsageMonitor {
       db_in_use_bytes: inUseBytes,
       live_bytes: liveBytes,
       history_bytes: historyBytes,
-      index_bytes: state.mvcc.memoryBytes,
+      index_bytes: state.mvcc.indexBytes,
       rss_bytes: rssBytes,
       // Cumulative CPU time. The time series stores its increase as a percentage of elapsed time.
       cpu_percent: cpuMs,

@@ -123,7 +123,7 @@ export class Mvcc {
   }
 
   /** The off-heap memory used for keys and their revisions. */
-  get memoryBytes(): number {
+  get indexBytes(): number {
     return this.index.memoryBytes + this.spaceUsage.memoryBytes + this.checksums.memoryBytes;
   }
 
