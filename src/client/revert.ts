@@ -90,8 +90,9 @@ const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reas
 };
 
 /**
- * The default --max-txn-ops is 128. Each key takes one operation of the outer transaction (its
- * nested transaction). The put or delete inside the nested transactions counts as one more.
+ * The default --max-txn-ops is 128. Each key is one nested transaction, which counts as one
+ * operation. The contents of the nested transactions add only one more operation in total, because
+ * the limit counts just the largest of them.
  */
 const MAX_BATCH_KEYS = 127;
 /** Stays below the default --max-request-bytes of 1.5 MiB. */

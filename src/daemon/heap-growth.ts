@@ -45,8 +45,8 @@ const BUSY_CPU_SHARE = 0.5;
 /** Less freed memory than this is not worth returning to the kernel. */
 const MIN_TRIM_BYTES = 16 * 1024 * 1024;
 /**
- * Limits how often an idle member requests a collection. Between two requests, the process must
- * have used this much CPU time per byte of heap, which is 30 times the cost of a collection.
+ * Limits how often an idle member requests a collection. Between two such collections, the process
+ * must have used this much CPU time per byte of heap, which is 30 times the cost of a collection.
  */
 const MIN_CPU_MS_PER_HEAP_BYTE = 100 / 1e6;
 
@@ -105,7 +105,7 @@ export class BufferCollector {
 
 /** Decides when an idle member should request a garbage collection. */
 export class IdleCollection {
-  /** The process's CPU time at the last request. */
+  /** The process's CPU time when it last requested a collection. */
   #lastRequestCpuMs = 0;
 
   /** Call once per period with the total CPU time and the CPU utilization during that period. */

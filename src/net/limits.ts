@@ -116,9 +116,9 @@ export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
  */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /**
- * While the number of streamed responses exceeds this limit, chunks shrink to 25% of their size and
- * each socket gets one chunk at a time. Reading ahead takes up to 512 KiB per response, so it costs
- * at most 32 MiB in total.
+ * Up to this number of streamed responses can each buffer 512 KiB ahead of the client, which is
+ * 32 MiB in total. With more responses, chunks shrink to 25% of their size and each socket gets one
+ * chunk at a time.
  */
 export const MAX_FULL_CHUNK_RESPONSES = 64;
 /** A streamed response is aborted if the client reads nothing within this timeout. */
@@ -147,7 +147,8 @@ export const MAX_WAITING_HANDSHAKES = 1024;
  * Limits handshakes in which the server has responded and is waiting for the client. Each holds
  * 50 KiB. OpenSSL runs as soon as a client replies, so simultaneous replies from all of these
  * clients stall the thread for about 50 ms. During a connection flood, the oldest handshakes are
- * dropped to stay within this limit, but a client still has 100 ms to reply.
+ * dropped to stay within this limit. Handshakes start about 1 ms apart, so a client still has
+ * roughly 100 ms to reply.
  */
 export const MAX_ACTIVE_HANDSHAKES = 128;
 /**

@@ -203,7 +203,7 @@ export class State {
 
   /**
    * Like `appliedIndex`, but -1 while an entry is partially applied. Reads of unversioned state
-   * (counts, leases, members) wait on this index, because they would see the incomplete changes.
+   * (counts, leases, members) wait on this index, because they would otherwise see partial changes.
    * Reads at a revision are not affected by a partially applied entry.
    */
   get readableIndex(): number {

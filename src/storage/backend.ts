@@ -154,9 +154,9 @@ export class Backend {
   }
 
   /**
-   * Calls `task` once the pages that `tryNonBlocking` missed are in memory, or immediately if there
-   * was no miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed
-   * is fetched first.
+   * Calls `task` once the uncached pages that `tryNonBlocking` needed are in memory, or immediately
+   * if there were none. Set `isUrgent` for a task that blocks all clients, so that the last page it
+   * needed is fetched first.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
     this.#queue.store.prefetcher.afterPrefetch(task, isUrgent);

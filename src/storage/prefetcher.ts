@@ -101,9 +101,9 @@ export class Prefetcher implements PageSource {
   }
 
   /**
-   * Calls `task` once the pages that `tryNonBlocking` missed are in memory, or immediately if there
-   * was no miss. Set `isUrgent` for a task that blocks all clients, so that the last page it missed
-   * is fetched ahead of other readers' pages.
+   * Calls `task` once the uncached pages that `tryNonBlocking` needed are in memory, or immediately
+   * if there were none. Set `isUrgent` for a task that blocks all clients, so that the last page it
+   * needed is fetched ahead of other readers' pages.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
     const miss = this.#lastMiss;

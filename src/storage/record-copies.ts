@@ -49,7 +49,7 @@ export class RecordCopies {
   count = 0;
   readonly mainRevisions: Float64Array = new Float64Array(MAX_COPIES);
   readonly subRevisions: Uint32Array = new Uint32Array(MAX_COPIES);
-  /** Size of each record's value; it must be correct. */
+  /** The expected size of each record's value. A mismatch is reported as corruption. */
   readonly sizes: Uint32Array = new Uint32Array(MAX_COPIES);
   /** Offset of each record in `bytes`. */
   readonly offsets: Uint32Array = new Uint32Array(MAX_COPIES);
@@ -127,7 +127,7 @@ class LeafReader {
   readonly #copies: RecordCopies;
   readonly #pageSize: number;
   readonly #filePageCount: number;
-  /** Number of the first page in `readBuffer`. */
+  /** The ID of the first page in `readBuffer`. */
   #firstPageId = 0;
   #pageCount = 0;
 

@@ -15,7 +15,9 @@
 //                     quorateIndex                        u64 BE; equals consistent_index unless
 //                                                         etcd applied entries after Quorate
 //                     quorateLeaseEpoch                   two u64 BE; see `LeaseEpoch` (leases.ts)
-//                     quorateSavedIndex                   three u64 BE; see `CommitHint` (store.ts)
+//                     quorateSavedIndex                   three u64 BE: hints for the next startup,
+//                                                         such as the ID of the saved key index;
+//                                                         see `CommitHint` (store.ts)
 //                     quorateChecksums                    two u32 BE; see checksum.ts
 //   lease             id u64 BE                           leasepb.Lease
 //   alarm             etcdserverpb.AlarmMember            empty

@@ -192,7 +192,7 @@ class RangeStream {
     } else this.#pumpLater();
   }
 
-  /** Schedules the next step, after any records that this step missed have been read from disk. */
+  /** Schedules the next step. If this step needed uncached records, it first waits for them. */
   #pumpLater(): void {
     const { clock, mvcc } = this.#member;
     mvcc.records.afterPrefetch(() => clock.jobs.clients.enqueue(this.#pump));

@@ -114,7 +114,7 @@ function ClientTable(props: {
 }) {
   const { clients, update } = props;
   if (clients.length === 0) return <Placeholder>No client requests yet.</Placeholder>;
-  // The requests set no duration, so the throttles last for the server's default of one hour.
+  // These buttons send no duration, so the throttles last for the server's default of one hour.
   const actions: Column<ClientTotals> = {
     title: "Actions",
     class: "number",

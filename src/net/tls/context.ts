@@ -130,7 +130,7 @@ export function hasCertificate(pem: Buffer): boolean {
 
 /**
  * Creates an OpenSSL context for a client or a server.
- * @throws Error, in Go's wording for a key mismatch, because operators search for that text
+ * @throws Error. A key mismatch uses Go's wording, because operators search for that text.
  */
 export function makeContext(options: SecureContextOptions): SecureContext {
   try {

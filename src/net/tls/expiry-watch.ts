@@ -194,7 +194,7 @@ export class ExpiryWatch {
 
   #warn({ port, source, expiresUnixMs }: CertificateExpiry): void {
     const leftMs = expiresUnixMs - this.#clock.wallMs();
-    // The negated comparison also returns for NaN, which means that the file has no certificate.
+    // The comparison is negated so that NaN (the file has no certificate) also returns early.
     if (!(leftMs < 1000 * THRESHOLDS.certificateWarningSeconds)) return;
     const fields = { port, file: source, "not-after": new Date(expiresUnixMs).toISOString() };
     const days = Math.floor(leftMs / DAY_MS);

@@ -68,7 +68,7 @@ export const RETRY_ELSEWHERE_ERROR: RpcError = new RpcError(
  */
 export const CATCH_UP_FIRST: RpcError = new RpcError(Code.Internal, "catch up first");
 
-/** The state of the member that decides whether it serves a request. */
+/** The conditions that determine whether this member serves a request. */
 interface Availability {
   readonly hasLeader: boolean;
   readonly isLearner: boolean;
@@ -80,7 +80,7 @@ interface Rejectable {
   fail(error: RpcError): void;
 }
 
-/** Admission control as the handlers of writes use it. See `Admission` for each method. */
+/** The methods of `Admission` that write handlers use. */
 export type WriteAdmission = Pick<
   Admission,
   "write" | "checkThrottles" | "checkQuota" | "recordWrite" | "recordRejection"

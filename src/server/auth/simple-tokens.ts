@@ -6,8 +6,8 @@ import { Heap } from "../../base/heap.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 
 /**
- * Limits the number of tokens, so that repeated logins cannot exhaust memory. Each user's limit is
- * the capacity that is still free: this number minus the tokens of all users. One user can thus
+ * Limits the number of tokens, so that repeated logins cannot exhaust memory. A user may hold as
+ * many tokens as there are free slots (this number minus the tokens of all users), so one user can
  * hold at most half of the total. When a user is at that limit, a login evicts that user's least
  * recently used token, never another user's token.
  */
@@ -83,7 +83,10 @@ export class SimpleTokens {
     this.#heap.push(token);
   }
 
-  /** Returns the token's user with the given auth revision, and extends the token's life. */
+  /**
+   * Returns the token's user and extends the token's life, or returns undefined if the token is
+   * invalid. `authRevision` is copied into the result.
+   */
   find(text: string, authRevision: number, nowMs: number): AuthInfo | undefined {
     // Most calls carry the same token as the call before, often even the same string object.
     const token = this.#lastFound?.text === text ? this.#lastFound : this.#byText.get(text);

@@ -73,7 +73,7 @@ export class Leadership {
   }
 
   /**
-   * Passing `onDisconnected` marks a transfer at shutdown, which differs in two ways. If `to`
+   * `onDisconnected` is passed only for a transfer at shutdown, which differs in two ways. If `to`
    * disconnects, `onDisconnected` is called instead of `done`. And the transfer succeeds as soon as
    * any other member leads, even if that member is not `to`.
    */

@@ -185,9 +185,10 @@ export class CorruptionCheck {
     const collect = (local: KeyValueHash, peers: readonly PeerHash[]): void => {
       const digests = new Map([[memberId, checksumText(local.hash)]]);
       for (const { id, response } of peers) {
-        // Replication lag cannot explain a peer that is behind or ahead, so either counts as a
-        // mismatch. Before it responded, the peer had applied every entry that this member hashed
-        // (`#awaitCaughtUp`). This member has since caught up with the peer (`readyOrWait`).
+        // At this point, replication lag cannot explain a peer that is behind or ahead, so either
+        // counts as a mismatch. Before it responded, the peer had applied every entry that this
+        // member hashed (`#awaitCaughtUp`). This member has since caught up with the peer
+        // (`readyOrWait`).
         if (response === Errors.FutureRev) digests.set(id, "behind");
         else if (response instanceof RpcError || response instanceof Error) continue;
         else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");

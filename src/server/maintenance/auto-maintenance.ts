@@ -290,8 +290,8 @@ export class AutoMaintenance {
         return;
       }
       // A normal compaction keeps all history that the peers' clients need (`needs.revision`). An
-      // urgent compaction keeps only what their watchers need (`needs.watched`). If keeping even
-      // that would reclaim too little (it is below `minRevision`), the watchers are ignored too.
+      // urgent compaction keeps only what their watchers need (`needs.watched`). If `needs.watched`
+      // is below `minRevision`, it would reclaim too little, so it ignores the watchers too.
       const watched = needs.watched < minRevision ? target : needs.watched;
       const needed = isUrgent ? watched : needs.revision;
       const revision = Math.min(target, needed);

@@ -8,9 +8,9 @@ import type { Quarantine } from "../health/quarantine.ts";
 /** A live view of a member's role and progress. */
 export class MemberStatus {
   /**
-   * The daemon keeps this true from every startup, including a restart, until the member has joined
-   * its cluster. The member may have been down for months, so until then its stored data, users and
-   * roles must not be used to serve requests.
+   * The daemon sets this at every startup, including a restart, and clears it once the member has
+   * joined its cluster. The member may have been down for months, so until then its stored data,
+   * users and roles must not be used to serve requests.
    */
   isJoining = false;
   readonly #raft: Raft;

@@ -27,7 +27,7 @@
 //
 // Two invariants hold: a follower sends its messages only after its entries are durable, and an
 // entry is applied only once it is durable on this member. etcd lost an acknowledged write because
-// it lacked the second invariant (etcd #14370).
+// it did not enforce the second invariant (etcd #14370).
 
 import { assert } from "../../base/assert.ts";
 import type { Clock, Done } from "../../io/io.ts";

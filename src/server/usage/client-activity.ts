@@ -32,7 +32,7 @@ export const EXPENSIVE_KEYS = 1000;
 export const EXPENSIVE_BYTES: number = 1024 * 1024;
 /** Longer keys are truncated. */
 const MAX_KEY_BYTES = 256;
-/** The number of watch streams to group per step, which takes about a millisecond. */
+/** `countWatchers` visits this number of watch streams per step, in about a millisecond. */
 const STREAMS_PER_STEP = 2000;
 
 /** The bounds of a range, with one character per byte. */

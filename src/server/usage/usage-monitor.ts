@@ -98,8 +98,8 @@ export class UsageMonitor {
   }
 
   /**
-   * Returns for how many consecutive minutes, up to now, keys have been created directly under the
-   * key prefix that `node` represents (state/accounting/prefix-tree.ts).
+   * Returns the number of consecutive minutes, up to now, in which keys were created directly under
+   * the key prefix that `node` represents (state/accounting/prefix-tree.ts).
    */
   readonly consecutiveGrowthMinutes = (node: number): number => this.#growthMinutes[node]!;
 

@@ -292,7 +292,7 @@ export class Compaction {
   #deleteRecords({ pendingDeletes }: CompactionJob): void {
     const { records } = this.#mvcc;
     const before = this.deletedTotal;
-    // A large record counts as several records against this budget (`recordCost`).
+    // A large record counts as several records against this budget (`workUnitsOf`).
     let remaining = DELETES_PER_SCANNED_RECORD * this.#maxStepRecords;
     for (
       ;

@@ -211,7 +211,7 @@ function bumpRevision(backend: Backend, log: Logger, amount: number): void {
   backend.reserveRecord(revision, /* sub */ 0, /* tombstone */ false, /* valueBytes */ 0);
   log.info("marking revision compacted", { revision });
   backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
-  // Without this key, the new compact revision counts as one that a client has requested.
+  // Delete this key, so that the new compact revision is treated as if a client had requested it.
   backend.delete(Bucket.meta, MetaKey.clientCompactRev);
 }
 

@@ -32,7 +32,7 @@ const MAX_UINT64_DOUBLE = 2 ** 64 - 2048;
 
 /**
  * Strings up to this length are built byte by byte, which is faster than calling TextDecoder.
- * Longer strings use TextDecoder, because each byte would allocate an intermediate string.
+ * Longer strings use TextDecoder, because building them byte by byte allocates a string per byte.
  */
 const SHORT_STRING_BYTES = 12;
 

@@ -433,7 +433,7 @@ async function list(read: ReadRange, prefix: string): Promise<RangeResponse> {
  * none.
  */
 function directoryOf(key: Uint8Array, prefixLength: number): Uint8Array | undefined {
-  // At the top level, a leading slash is part of the first name.
+  // At the top level, a leading slash belongs to the first path segment.
   const from = prefixLength === 0 && key[0] === SLASH ? 1 : prefixLength;
   const slash = key.indexOf(SLASH, from);
   return slash < 0 ? undefined : key.subarray(0, slash + 1);
