@@ -327,7 +327,7 @@ export class KeySpaceLoader {
   readonly leases: Leases;
   readonly authStore: AuthStore;
   readonly #restore: Restore;
-  #beforeRecordsJob: Job | undefined;
+  #prepareJob: Job | undefined;
   /**
    * "prepare" loads the leases, the auth state and the checkpoint. "records" reads the key records.
    * "finish" sorts the keys and attaches them to their leases.
@@ -387,8 +387,8 @@ export class KeySpaceLoader {
   step(budget: number): boolean {
     switch (this.#phase) {
       case "prepare":
-        this.#beforeRecordsJob ??= this.#beforeRecords();
-        if (this.#beforeRecordsJob.step()) this.#phase = "records";
+        this.#prepareJob ??= this.#createPrepareJob();
+        if (this.#prepareJob.step()) this.#phase = "records";
         return false;
       case "records":
         if (!this.#restore.step(budget)) return false;
@@ -400,7 +400,7 @@ export class KeySpaceLoader {
     }
   }
 
-  #beforeRecords(): Job {
+  #createPrepareJob(): Job {
     const leasesJob = this.leases.startRestore(this.mvcc.records);
     const authJob = this.authStore.startRestore(this.mvcc.records);
     return Job.fromPhases([

@@ -55,13 +55,13 @@ export class RecordCopies {
   readonly offsets: Uint32Array = new Uint32Array(MAX_COPIES);
   bytes: Uint8Array = new Uint8Array(0);
 
-  /** Clears the list and ensures a capacity of `bytes`. */
-  reset(bytes: number): void {
+  /** Clears the list and ensures a capacity of `capacityBytes`. */
+  reset(capacityBytes: number): void {
     this.count = 0;
     // Do not keep a buffer that was enlarged for a large record.
     const isLarge = this.bytes.length > DEFAULT_BUFFER_BYTES;
-    if (bytes > this.bytes.length || isLarge)
-      this.bytes = allocUninitialized(Math.max(bytes, DEFAULT_BUFFER_BYTES));
+    if (capacityBytes > this.bytes.length || isLarge)
+      this.bytes = allocUninitialized(Math.max(capacityBytes, DEFAULT_BUFFER_BYTES));
   }
 
   add(main: number, sub: number, size: number, target: number): void {

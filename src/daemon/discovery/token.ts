@@ -209,7 +209,7 @@ function connect(config: DiscoveryConfig): Client {
   const isSecure =
     certFile !== "" || trustedCaFile !== "" || insecureSkipVerify || !insecureTransport;
   const colon = config.user.indexOf(":");
-  const userHasPassword = config.password === "" && colon >= 0;
+  const isPasswordInUserFlag = config.password === "" && colon >= 0;
   return new Client({
     endpoints: config.endpoints,
     tls: isSecure
@@ -220,8 +220,8 @@ function connect(config: DiscoveryConfig): Client {
           rejectUnauthorized: !insecureSkipVerify,
         }
       : undefined,
-    username: userHasPassword ? config.user.slice(0, colon) : config.user,
-    password: userHasPassword ? config.user.slice(colon + 1) : config.password,
+    username: isPasswordInUserFlag ? config.user.slice(0, colon) : config.user,
+    password: isPasswordInUserFlag ? config.user.slice(colon + 1) : config.password,
     dialTimeoutMs: config.dialTimeoutMs,
     keepaliveTimeMs: config.keepaliveTimeMs,
     keepaliveTimeoutMs: config.keepaliveTimeoutMs,

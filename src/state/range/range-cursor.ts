@@ -67,7 +67,7 @@ const slotScratch = new Uint32Array(1024);
  * Work is budgeted in units of one visited key. Walking this many nodes of a key's revision history
  * costs about one unit.
  */
-const NODES_PER_KEY_COST = 64;
+const NODES_PER_COST_UNIT = 64;
 
 export abstract class KeyScan {
   protected readonly mvcc: Mvcc;
@@ -137,7 +137,7 @@ export abstract class KeyScan {
     let walked = 0;
     let at = 0;
     this.loadCost = 0;
-    for (; at < count && this.loadCost < budget && walked < NODES_PER_KEY_COST * budget; at++) {
+    for (; at < count && this.loadCost < budget && walked < NODES_PER_COST_UNIT * budget; at++) {
       const slot = slotScratch[at]!;
       const exists = history.find(slot, this.revision);
       walked += history.visitedNodeCount;
@@ -153,7 +153,7 @@ export abstract class KeyScan {
     const isEnough = this.#isTotalKnown && this.#selectedCount >= this.#scanLimit;
     if (isEnough || (at === count && count < limit)) this.nextScanKey = undefined;
     else this.nextScanKey = `${index.keyOf(slotScratch[at - 1]!)}\0`;
-    return 1 + at + Math.floor(walked / NODES_PER_KEY_COST);
+    return 1 + at + Math.floor(walked / NODES_PER_COST_UNIT);
   }
 
   /** Protects the records of the revision from compaction until `close`. */
