@@ -51,7 +51,7 @@ function integrityMetrics(member: Member): Metric[] {
         () => Number(member.status.isQuarantined),
       ],
       quorate_diverged_members: [
-        "Number of members whose data differed from the majority's in the last consistency check. If no majority agrees, all members count.",
+        "Number of members whose data differed from the majority's in the last consistency check. If no majority agrees, all members are counted.",
         () => member.members.all().filter(({ id }) => member.consistency.hasDiverged(id)).length,
       ],
       quorate_scrub_progress_ratio: [

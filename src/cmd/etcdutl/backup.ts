@@ -199,7 +199,7 @@ ${LOCATION_HELP}`,
     const toTime = flags.string(
       "to-time",
       "",
-      "time to restore: an RFC 3339 timestamp, or a duration such as 10m for 10 minutes ago",
+      "point in time to restore to: an RFC 3339 timestamp, or a duration such as 10m for 10 minutes ago",
     );
     const toRevision = flags.unsigned("to-revision", 0n, "revision to restore");
     const output = flags.string("output", "", "snapshot file to create");

@@ -35,7 +35,7 @@ const backup: readonly Command<UtlSession>[] = [
   {
     name: "restore",
     arguments: "<location> {--output <filename> | --data-dir <directory>} [options]",
-    short: "Restores the state at a time or revision",
+    short: "Restores the data as of a time or revision",
     load: async () => (await import("./backup.ts")).restoreCommand,
   },
   {

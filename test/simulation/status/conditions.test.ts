@@ -208,7 +208,8 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     },
   },
   "previous-incarnation": {
-    description: "m1 and m2 were restored with the old token. m3 returned with its old data.",
+    description:
+      "m1 and m2 were restored with the old cluster token. m3 returned with its old data.",
     status: "DEGRADED",
     inject(cluster) {
       injectAndWait(cluster, 6, () => {});
@@ -243,7 +244,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: forceM1,
   },
   "stale-member": {
-    description: "m1 was forced into a new cluster, and m2 of the old one is running.",
+    description: "m1 was forced into a new cluster, and m2 is still running in the old cluster.",
     status: "DEGRADED",
     flags: ["--endpoints=http://m1:2379,http://m2:2379"],
     inject: async (cluster) => {
@@ -451,7 +452,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     },
   },
   "event-loop-stalls": {
-    description: "The event loop has been stalling for 300 ms for 10 minutes.",
+    description: "For 10 minutes, the event loop has had repeated stalls of 300 ms.",
     status: "DEGRADED",
     size: 1,
     inject: (cluster) =>

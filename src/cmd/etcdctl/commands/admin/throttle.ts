@@ -76,7 +76,7 @@ renewals are not throttled.`,
     const rate = flags.unsigned(
       "rate",
       0n,
-      "maximum writes per second from all matching clients to each member",
+      "maximum writes per second on each member, shared by all matching clients",
     );
     const block = flags.boolean("block", false, "reject all writes");
     const duration = flags.durationNs(
