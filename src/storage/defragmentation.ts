@@ -312,7 +312,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
       copy.growTo(tx.output.pageCount);
       for (const { page, bytes } of runs) copy.file.writeBlocking(bytes, page * copy.db.pageSize);
     };
-    // `fill` copies entries into `tx` in steps. After each step, write the pages that are finished.
+    // `copyNext` copies entries into `tx` in steps. After each step, write the finished pages.
     for (const _ of copier.copyNext(tx, COPY_TX_BYTES)) write(tx.takeRuns());
     // The copy has the same entries, including the stored checksums, which therefore remain valid.
     // A sequence number that equals the transaction ID marks them as valid (checksum.ts).

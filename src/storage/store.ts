@@ -71,7 +71,8 @@ export class Store {
   #afterPrefetches: (() => void) | undefined;
 
   /**
-   * If `loadsFreelist` is false, the caller must run `freelistScan` before writing to the store.
+   * If `loadsFreelist` is false, a caller that writes to the store must run `freelistScan`. Writes
+   * can start before the scan has finished (see `scanFreelistInBackground`).
    * @throws DatabaseCorruptedError
    */
   constructor(file: File, loadsFreelist = true) {

@@ -337,7 +337,7 @@ export function executePut(
     if (existed && previous !== null) previous.push(foundBytes, foundStart, foundEnd);
     // The key existed at check time. If an earlier operation in the transaction has deleted it,
     // there is no value or lease to keep. That should not happen, because members never propose a
-    // transaction that both deletes and puts the same key.
+    // transaction that deletes a key and then puts it.
     if (existed && (view.ignoreValue || view.ignoreLease)) {
       viewKeyValue(foundBytes, foundStart, foundEnd, oldKeyValue);
       if (view.ignoreValue) {

@@ -38,7 +38,7 @@ export interface RestoredMember {
   readonly json: Uint8Array;
 }
 
-/** A database file of at least this size is opened without scanning it to rebuild the freelist. */
+/** A database file of at least this size may be opened without waiting for the freelist scan. */
 const BACKGROUND_SCAN_MIN_BYTES = 64 << 20;
 
 export interface RestoreOptions {
