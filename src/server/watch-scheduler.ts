@@ -43,7 +43,7 @@ class WatchMetrics {
   readonly perEventSeconds: Histogram = newHistogram();
   /** Time to handle a request on a watch stream. */
   readonly controlSeconds: Histogram = newHistogram();
-  /** Time to send a progress notification. */
+  /** Time to send one batch of progress notifications. */
   readonly progressSeconds: Histogram = newHistogram();
 }
 

@@ -410,7 +410,7 @@ const leaseRevoke: Handler["handle"] = (state, bytes, start, end, outcome) => {
 const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, end, { term }) => {
   const request = decodeLeaseCheckpointRequest(bytes, start, end);
   const version = members.clusterVersion;
-  // Checkpoints are written to the database only from cluster version 3.6 on.
+  // etcd's checkpoints are written to the database only from cluster version 3.6 on.
   const persist = version !== undefined && compareMajorMinor(version, "3.6") >= 0;
   for (const { id, remainingTTL } of request.checkpoints) {
     leases.checkpoint(id, remainingTTL, /* isPrivate */ false, persist);

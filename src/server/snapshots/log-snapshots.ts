@@ -72,7 +72,7 @@ export interface LogSnapshotDeps {
   /**
    * Called before a snapshot is saved. Continuous backup delays `proceed` until it has archived the
    * entries up to `index`, because a member that restarts cannot read the entries before its latest
-   * snapshot.
+   * snapshot. It stops waiting if the backup destination is failing or slow.
    */
   readonly beforeTruncation?: (index: number, proceed: () => void) => void;
   readonly fatal: (error: Error) => void;

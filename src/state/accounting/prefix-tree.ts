@@ -1,5 +1,5 @@
 // Space usage by key prefix, in bounded memory. It is a trie of "/"-separated directories
-// ("/registry/", "pods/", …) with one row of counters per node.
+// ("registry/", "pods/", …) with one row of counters per node.
 //
 //   key "/registry/pods/default/web-1"
 //

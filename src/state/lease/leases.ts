@@ -161,7 +161,7 @@ export class Leases implements LeaseAttachments {
   /**
    * Records a lease's remaining TTL in seconds. Ignores unknown leases. `isPrivate` marks a
    * checkpoint that only Quorate members apply. `persist` also writes the checkpoint to the
-   * database, which is done from cluster version 3.6 on.
+   * database: always for a private checkpoint, and from cluster version 3.6 on for a shared one.
    */
   checkpoint(id: bigint, remainingTtl: number, isPrivate: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);

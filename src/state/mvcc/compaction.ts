@@ -115,8 +115,8 @@ export class CompactionJob {
  * The result of `Compaction.step`:
  *
  * - idle: nothing is scheduled.
- * - blocked: a revision is pinned, a write transaction is partially applied (`Mvcc.isPaused`), or
- *   `mayDelete` is false. Retry later.
+ * - blocked: a revision is pinned, a write transaction is partially applied (`Mvcc.isTxnPaused`),
+ *   or `mayDelete` is false. Retry later.
  * - index: continue immediately.
  * - records: continue after sleeping for `batchFraction` of the interval between batches.
  * - finished: a job has completed.

@@ -290,7 +290,7 @@ export class KeepSet {
   findKeptRevision(slot: number): boolean {
     const history = this.#index.history;
     history.findKeptByCompaction(slot, this.#atMain);
-    // A tombstone has version 0.
+    // `foundVersion` is negative for a tombstone.
     return history.foundMainRevision !== 0 && (this.#withTombstones || history.foundVersion > 0);
   }
 }

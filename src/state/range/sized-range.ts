@@ -1,6 +1,6 @@
 // Encodes the response to a Range request in chunks, so that a large response is never in memory as
-// a whole. The keys are in ascending order. gRPC needs the message size up front, so the range is
-// read in two passes:
+// a whole. Only ascending key order is supported. gRPC needs the message size up front, so the
+// range is read in two passes:
 //
 //   measure  scan the key index to compute the encoded size, the number of keys to return, and
 //            the response's `count`
