@@ -160,7 +160,7 @@ export class JoinService {
     if (members.isRemoved(id))
       return new JoinRejection(STATUS_REMOVED, "the member ID has been removed from the cluster");
     const clusterVersion = members.clusterVersion ?? MIN_CLUSTER_VERSION;
-    // The negation also rejects a malformed version, for which the comparison returns NaN.
+    // The negation also rejects NaN, which a non-numeric minor version can produce.
     if (!(compareMajorMinor(version, clusterVersion) >= 0)) {
       return new Error(`version ${version} is older than the cluster version ${clusterVersion}`);
     }

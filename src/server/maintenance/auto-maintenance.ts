@@ -115,7 +115,7 @@ export class AutoMaintenance {
   #isStopped = false;
   /** Backoff state per failed action: when it may be retried, and the current delay. */
   readonly #backoff = new Map<string, { untilMs: number; retryMs: number }>();
-  /** The estimated duration of a compaction. */
+  /** The estimated duration of a compaction; 0 until one has been measured. */
   #compactionMs = 0;
   readonly #retention: Retention | undefined;
   #retentionTimer: Timer | undefined;
