@@ -500,8 +500,8 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
       report.corrupted(wal, "the WAL has no valid snapshot record, not even the initial one");
       return undefined;
     }
-    // Treat every entry as applied, and keep only the small ones. They include the conf changes
-    // that `checkMembers` needs.
+    // Treat every entry as applied, so that only the newest entries and the small ones are kept.
+    // The small ones include the conf changes that `checkMembers` needs.
     const readOptions = { appliedIndex: Infinity, includeSmallApplied: true };
     const { contents, tail } = readLog(disk, wal, from, readOptions);
     const { lastIndex } = contents;

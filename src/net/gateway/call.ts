@@ -183,7 +183,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     if (!this.#isDone) this.#fail(error, /* endedByMethod */ false);
   }
 
-  /** Releases the call's resources. Called when the client disconnects or the call is aborted. */
+  /** Releases the call's resources. Called on HTTP completion, disconnect or eviction. */
   close(): void {
     this.#largeResponse?.close();
     this.#messages.close();

@@ -35,7 +35,7 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
   const request = (login: { readonly username?: string }): Promise<HealthReport> =>
     new EndpointClient(session, endpoint, {
       ...login,
-      // A member that is waiting for a quorum serves only connections that send this PING payload.
+      // Without this PING payload, a member that is waiting for a quorum makes gRPC clients wait.
       initialPing: Buffer.from(STATUS_PING_PAYLOAD),
     }).call((admin) => admin.status(session.callOptions));
   try {
