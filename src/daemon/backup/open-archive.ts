@@ -37,7 +37,9 @@ export async function withArchive<Result>(
     cleanUp();
     process.kill(process.pid, signal);
   };
-  process.once("SIGHUP", cleanUpAndExit).once("SIGQUIT", cleanUpAndExit);
+  process.once("SIGQUIT", cleanUpAndExit);
+  // Under nohup, the launcher has installed a listener that ignores SIGHUP.
+  if (process.listenerCount("SIGHUP") === 0) process.once("SIGHUP", cleanUpAndExit);
   // These listeners must run first, because the command's own signal handler kills the process.
   process
     .prependListener("SIGINT", cleanUp)
