@@ -305,20 +305,17 @@ export class Archiver {
         // The queue may have overflowed in the meantime.
         if (this.#queue[0] === segment) this.queuedBytes -= this.#queue.shift()!.sizeBytes;
         this.uploadedBytes.add(segment.sizeBytes);
-        this.#onUploaded(info, path);
+        this.#onUploaded(info, path, segment.windowEndMs);
       }
       this.#finishTask(error);
     });
   }
 
-  #onUploaded(info: SegmentInfo, path: string): void {
+  #onUploaded(info: SegmentInfo, path: string, windowEndMs: number | undefined): void {
     const previous = this.#lastUpload;
     this.#lastUpload = { info, path };
-    // `toMs` is 0 if the segment has no time window.
-    if (info.toMs > 0 && this.#hasFullBackup(info)) {
-      const { clock } = this.#deps;
-      const ageMs = Math.max(0, clock.wallMs() - info.toMs);
-      this.#recoveryPoint = { revision: info.revision, endMs: clock.monotonicMs() - ageMs };
+    if (windowEndMs !== undefined && this.#hasFullBackup(info)) {
+      this.#recoveryPoint = { revision: info.revision, endMs: windowEndMs };
     }
     // `fromIndex` is exclusive, so a segment with `fromIndex === toIndex` has no entries.
     const isSuperseded =

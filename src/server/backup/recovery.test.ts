@@ -257,6 +257,19 @@ test("the recovery point keeps aging after the wall clock steps backward", () =>
   assert.ok(failing && ageMs >= 40_000 && ageMs < 50_000, `the age is ${ageMs} ms`);
 });
 
+test("a segment that was queued before a backward clock step reports its true age", () => {
+  const cluster = archivedCluster(1);
+  const archiver = cluster.member(1).archiver!;
+  cluster.bucket.status = "hanging";
+  cluster.put(cluster.leader!, "key", "value");
+  cluster.world.runFor(40_000);
+  cluster.world.machine(1n).clock.skewMs = -3_600_000;
+  const uploadedBefore = archiver.uploadedBytes.value;
+  cluster.bucket.status = "up";
+  assert.ok(cluster.until(() => archiver.uploadedBytes.value > uploadedBefore));
+  assert.ok(archiver.health().ageMs > 30_000, `the age is ${archiver.health().ageMs} ms`);
+});
+
 test("a hanging destination degrades the status, bounds the queue, and delays no write", async () => {
   const cluster = new ArchivedCluster(1, 1, { archiveQueueBytes: 2000, snapshotCount: 10 });
   const member = cluster.member(1);

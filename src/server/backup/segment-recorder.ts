@@ -38,6 +38,8 @@ export interface Chain {
 export interface SealedSegment {
   readonly chain: Chain;
   readonly info: Omit<SegmentInfo, "timeline" | "chainStart">;
+  /** `info.toMs` on the monotonic clock, or undefined if the segment has no time window. */
+  readonly windowEndMs: number | undefined;
   readonly sizeBytes: number;
   readonly buildContent: (info: SegmentInfo) => Uint8Array[];
 }
@@ -141,7 +143,10 @@ export class SegmentRecorder {
       if (hasEntries) window.fromMs = window.toMs;
     }
     const { sizeBytes } = writer;
-    this.#onSealed({ chain: this.chain, info, sizeBytes, buildContent: writer.finish() });
+    const { clock } = this.#deps;
+    const windowEndMs = window && clock.monotonicMs() - Math.max(0, clock.wallMs() - window.toMs);
+    const buildContent = writer.finish();
+    this.#onSealed({ chain: this.chain, info, windowEndMs, sizeBytes, buildContent });
   }
 
   /** Starts a new chain at the current state, because entries were skipped. */
@@ -192,7 +197,8 @@ export function* recoverSegmentSteps(
     fromMs: 0,
     toMs: 0,
   };
-  return { chain, info, sizeBytes: writer.sizeBytes, buildContent: writer.finish() };
+  const { sizeBytes } = writer;
+  return { chain, info, windowEndMs: undefined, sizeBytes, buildContent: writer.finish() };
 }
 
 const proposal = new Proposal();
