@@ -43,7 +43,7 @@ export function directoryFiles(root: string): FileStore {
         fs.rmSync(partial, { force: true });
         throw error;
       }
-      // Make the directory entries durable: the file's, and those of any directories just created.
+      // Make the directory entries of the file and of any newly created directories durable.
       // `firstCreated` is the topmost new directory, or undefined if none was created.
       for (let child = target; child.startsWith(firstCreated ?? target); child = dirname(child)) {
         syncDirectory(dirname(child));

@@ -138,7 +138,7 @@ class Deframer {
     while (this.#bytes >= this.#wantedBytes) {
       const all = this.#chunks.length === 1 ? this.#chunks[0]! : Buffer.concat(this.#chunks);
       // Avoid subarray(), which could return a Buffer. The decoder creates a view of the message
-      // for each bytes field, and views of a Buffer are slower to create than those of a plain
+      // for each bytes field, and creating a view is slower for a Buffer than for a plain
       // Uint8Array.
       const bytes = new Uint8Array(all.buffer, all.byteOffset, this.#wantedBytes);
       this.#chunks = all.length > this.#wantedBytes ? [all.subarray(this.#wantedBytes)] : [];

@@ -156,7 +156,7 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #ids: RequestIds;
   readonly #slab = new EntrySlab();
   readonly #waiters = new WaiterRing<Waiter>();
-  /** Delivers the errors from `expire` in short steps, because there can be very many at once. */
+  /** Delivers the errors from `expire` in short steps, because many can expire together. */
   readonly #failures: ResponseQueue<Failure>;
   readonly #admission: ProposalAdmission;
   /**
