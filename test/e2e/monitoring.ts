@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -151,12 +151,15 @@ async function connectExpiringClient(): Promise<void> {
   socket.destroy();
 }
 
+/** Delays the writes to the WAL. They use O_DSYNC, so there is no fsync to delay. */
 async function slowDisk(member: ClusterMember): Promise<void> {
-  const calls = "fsync,fdatasync";
-  const args = ["-f", "-qq", "-o", "/dev/null", "-e", `trace=${calls}`];
+  const wal = join(member.config.dataDir, "member", "wal");
+  const paths = readdirSync(wal).flatMap((name) => ["-P", join(wal, name)]);
+  const calls = "pwrite64,pwritev";
+  const args = ["-f", "-qq", "-o", "/dev/null", ...paths, "-e", `trace=${calls}`];
   const delay = ["-e", `inject=${calls}:delay_exit=300ms`, "-p", String(member.pid)];
   const tracer = spawn("strace", [...args, ...delay], { stdio: "inherit" });
-  await untilFiring("EtcdSlowDisk", "each sync of a member takes 0.3 s").finally(() =>
+  await untilFiring("EtcdSlowDisk", "each WAL write of a member takes 0.3 s").finally(() =>
     tracer.kill(),
   );
 }
@@ -217,13 +220,16 @@ async function injectWarningFaults(): Promise<void> {
   issueCertificate(0.25);
   await untilFiring("EtcdCertificateExpiryImminent", "a certificate expires in six hours");
   await connectExpiringClient();
+  // This must come first, because an exhausted prefix quota would fire the same alert.
+  await untilFiring("EtcdResourceExhaustionProjected", "data grows for ten minutes");
   await client.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":1") });
   await client.kv.put({ key: bytes("/jobs/1"), value: bytes("") });
   await untilFiring("EtcdResourceUsageHigh", "a prefix quota is exhausted");
   await cluster.members[1]!.stop("SIGTERM");
-  cluster.members[1]!.start([QUOTA, "--backup-dir=/proc", "--backup-interval=1s"]);
+  const backupFlags = ["--backup-dir=/proc", "--backup-interval=1s", "--backup-continuous"];
+  cluster.members[1]!.start([QUOTA, ...backupFlags]);
   await untilFiring("EtcdBackupFailing", "a member cannot write its backups");
-  await untilFiring("EtcdResourceExhaustionProjected", "data grows for ten minutes");
+  await untilFiring("EtcdContinuousBackupFailing", "a member cannot write its backup segments");
   growth.abort();
   await grown;
 }
