@@ -54,8 +54,8 @@ const EVICTED_FRACTION = 1 / 8;
 /** `setHeadroom` never lowers the limit below this fraction of the initial limit. */
 const MIN_LIMIT_FRACTION = 1 / 8;
 /**
- * `setHeadroom` keeps the limit above this multiple of the long-lived bytes (added to the minimum
- * from `MIN_LIMIT_FRACTION`), so that lowering the limit does not evict watches.
+ * `setHeadroom` adds this multiple of the long-lived bytes to the minimum limit, so that lowering
+ * the limit does not evict watches.
  */
 const LONG_LIVED_FACTOR = 4;
 

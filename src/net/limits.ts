@@ -116,9 +116,9 @@ export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
  */
 export const LARGE_RESPONSE_BACKLOG_BYTES: number = 256 * 1024;
 /**
- * Up to this number of streamed responses can each buffer 512 KiB ahead of the client, which is
- * 32 MiB in total. With more responses, chunks shrink to 25% of their size and each socket gets one
- * chunk at a time.
+ * While the number of streamed responses is within this limit, each can buffer 512 KiB ahead of its
+ * client, or 32 MiB in total. With more responses, chunks shrink to 25% of their size and each
+ * socket gets one chunk at a time.
  */
 export const MAX_FULL_CHUNK_RESPONSES = 64;
 /** A streamed response is aborted if the client reads nothing within this timeout. */

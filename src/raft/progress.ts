@@ -44,8 +44,8 @@ export class Progress {
   /** The highest commit index sent to the member; lowered when that message may have been lost. */
   sentCommit = 0;
   /**
-   * A client of this follower is waiting for this log index to be committed. If several clients are
-   * waiting, this is the highest index. 0 if none is.
+   * The highest log index that a client of this follower is waiting to see committed, or 0 if no
+   * client is waiting.
    */
   awaitedCommit = 0;
   isLearner: boolean;

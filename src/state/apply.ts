@@ -75,7 +75,7 @@ const SKIPPABLE_PARSE_ERRORS: ReadonlySet<string> = new Set([
 const proposal = new Proposal();
 
 /**
- * Applies an entry, or the first slice of a large entry. If `outcome.continuation` is set, the
+ * Applies an entry, or the first part of a large entry. If `outcome.continuation` is set, the
  * caller must call `applyNextPart` until it returns true before it applies the next entry.
  *
  * @throws UnsupportedEntry if the entry requires a newer version
@@ -110,7 +110,7 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
   return outcome;
 }
 
-/** Applies the next slice of a large entry. Returns true when the entry is completely applied. */
+/** Applies the next part of a large entry. Returns true when the entry is completely applied. */
 export function applyNextPart(state: State, outcome: ApplyOutcome): boolean {
   const { mvcc } = state;
   assert(

@@ -408,7 +408,7 @@ export class Backend {
   verify(): { readonly job: Verification; readonly finish: () => Error | null } {
     const { store, checksums } = this.#queue;
     const view = store.pin();
-    // `records` is the checksum of all records. It has an arbitrary offset if `isKnown` is false.
+    // `records` is the checksum of all records. Unless `isKnown`, it is off by an unknown constant.
     const { records, isKnown } = checksums;
     const job = new Verification(store.prefetcher, view);
     const finish = (): Error | null => {

@@ -16,7 +16,7 @@
 //                                                         etcd applied entries after Quorate
 //                     quorateLeaseEpoch                   two u64 BE; see `LeaseEpoch` (leases.ts)
 //                     quorateSavedIndex                   three u64 BE: hints for the next startup,
-//                                                         such as the ID of the saved key index;
+//                                                         such as the ID of the index checkpoint;
 //                                                         see `CommitHint` (store.ts)
 //                     quorateChecksums                    two u32 BE; see checksum.ts
 //   lease             id u64 BE                           leasepb.Lease

@@ -158,7 +158,7 @@ export function viewKeyValue(
 
 /** Target chunk size. The last KeyValue may overshoot it. Copying 1 MiB takes about 0.1 ms. */
 const CHUNK_BYTES = 1 << 20;
-/** This many KeyValues are worth encoding as a chunk, even if they are below `CHUNK_BYTES`. */
+/** The KeyValue count at which a chunk is encoded even if it is smaller than `CHUNK_BYTES`. */
 const MIN_CHUNK_KEYS = 2000;
 /** Bounds the time per chunk for small KeyValues, where the per-item cost dominates. */
 const MAX_CHUNK_KEYS = 4000;

@@ -35,7 +35,7 @@ const clock = new NodeClock();
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
-/** Returns the keys of the puts in the log, in order. Type 0 is EntryNormal, 1 EntryConfChange. */
+/** Returns the keys of the puts in the log, in order. Type 0 is EntryNormal. */
 function putKeys(entries: readonly WalEntry[]): string[] {
   return entries
     .filter(({ type, data }) => type === 0 && data.length > 0)

@@ -3,8 +3,9 @@
 //
 //   npm run test:e2e -- lifecycle [ORDERS] [SEED] [STEPS]
 //
-// Each of the ORDERS runs starts a new cluster and uses the next seed. The seed decides the order
-// of the steps and which hosts fail. STEPS is a regular expression that selects steps by name.
+// ORDERS is the number of runs. Each run starts a new cluster and uses the next seed. The seed
+// decides the order of the steps and which hosts fail. STEPS is a regular expression that selects
+// steps by name.
 //
 // A step injects a failure, checks that `etcdctl status` reports it, and runs the runbook's
 // commands as written. After every step, on every host:

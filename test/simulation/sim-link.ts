@@ -57,7 +57,7 @@ export class SimLink {
     return this.network.fabric.networkOf(target)?.handlers?.memberId === this.memberId;
   }
 
-  /** Whether the machine is up but no process listens on the network. */
+  /** Whether the machine is up but no process listens on the peer port. */
   get #isRefusing(): boolean {
     const { fabric, machine } = this.network;
     const { target } = this;

@@ -12,7 +12,7 @@ import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { alarmName } from "../common/alarm-name.ts";
 
-/** What the health checks examine. A member is quarantined if its database is corrupted. */
+/** What the health checks examine. */
 interface HealthSource {
   readonly status: Pick<MemberStatus, "alarms" | "hasLeader" | "isLearner" | "isQuarantined">;
   readonly reads: Pick<ReadBarrier, "readyOrWait">;

@@ -185,7 +185,7 @@ export class Channel implements Connection {
       throw new RpcError(Code.ResourceExhausted, `header list size to send violates ${limit}`);
     }
     this.#scheduleKeepalive();
-    // Tells the call why its connection was lost, or "" if that connection is still current.
+    // Returns why the call's connection was lost, or "" if that connection is still current.
     const lostReason = (): string => (this.#session === session ? "" : this.#lastError || "EOF");
     return new Http2Call(session, head, this.#options, options, lostReason);
   }

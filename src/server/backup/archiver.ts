@@ -380,7 +380,6 @@ export class Archiver {
   /** Queues the entries that were applied but not archived before the last shutdown. */
   #queueUnarchived(entries: readonly Entry[], startup: StartupState, done: () => void): void {
     const steps = recoverSegmentSteps(startup.chain, entries, startup);
-    // A step returns true to end the job.
     const step = (): boolean => {
       const { done: isEncoded, value: segment } = steps.next();
       if (!isEncoded) return this.#isStopped;

@@ -4,7 +4,7 @@
 //
 // With continuous backup, `-t<timeline>-i<Raft index>-c<checksum>` precedes ".db". A timeline is
 // one history of a cluster; a restore starts a new one (timeline.ts). A backup that is encrypted
-// with the age tool has the additional suffix ".age".
+// in the age format has the additional suffix ".age".
 //
 // The IDs let members and clusters share a directory, because each member manages only the files
 // with its own prefix. The revision and key count make an empty backup obvious in any listing.

@@ -108,10 +108,10 @@ const RECORDS_PER_STEP = 5000;
 /** Time between two log lines about the progress of loading the key index. */
 const PROGRESS_LOG_INTERVAL_MS = 1000;
 /**
- * Time spent loading the key index before the first partial index checkpoint, a file with the part
- * loaded so far, is written. If a supervisor kills a slow startup, the next startup resumes from
- * that checkpoint. The delay is short because the write must finish before the kill, and can take
- * as long as the load has taken so far.
+ * How long the key index loads before the part loaded so far is first saved as a partial
+ * checkpoint. If a supervisor kills a slow startup, the next startup resumes from that checkpoint.
+ * The delay is short because the write must finish before the kill, and can take as long as the
+ * load has taken so far.
  */
 const FIRST_CHECKPOINT_MS = 5000;
 /** The next partial checkpoint is due when the time spent loading has grown by this factor. */

@@ -159,9 +159,9 @@ function isForeign({ members }: State, id: bigint): boolean {
 
 /**
  * How long startup waits for the scan that finds the database's free pages. A longer scan continues
- * in the background. Otherwise a member that is killed for starting too slowly would lose the
- * scan's progress each time. Until the scan ends, the number of bytes in use is estimated from the
- * size of the stored records.
+ * in the background, because a member that is killed for starting too slowly would otherwise lose
+ * the scan's progress each time. Until the scan ends, the number of bytes in use is estimated from
+ * the size of the stored records.
  */
 const FREELIST_SCAN_WAIT_MS = 5000;
 

@@ -682,7 +682,7 @@ export function hashKv(
     }
   };
   const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
-  // The job shares the time slices of the queue for client requests.
+
   clock.jobs.clients.run({ step, whenReady }, { operation: "HashKV", peer: null }, () => {
     job.close();
     if (isCanceled()) return;

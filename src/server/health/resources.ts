@@ -57,7 +57,7 @@ interface Measurement {
 /** Trends are measured over at most a day, so projections beyond a year are noise. */
 const MAX_PROJECTION_MS: number = 365 * 24 * 3600_000;
 
-/** Returns the projected time until `used` reaches `limit`, or -1 if it is over a year or never. */
+/** Returns the projected time until `used` reaches `limit`, or -1 if not within a year. */
 function projectExhaustionMs(used: number, growthPerMs: number, limit: number): number {
   const leftMs = timeToLimitMs(used, growthPerMs, limit);
   return leftMs > MAX_PROJECTION_MS ? -1 : leftMs;

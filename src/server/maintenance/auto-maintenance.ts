@@ -290,8 +290,9 @@ export class AutoMaintenance {
         return;
       }
       // A normal compaction keeps all history that the peers' clients need (`needs.revision`). An
-      // urgent compaction keeps only what their watchers need (`needs.watched`). If `needs.watched`
-      // is below `minRevision`, it would reclaim too little, so it ignores the watchers too.
+      // urgent compaction keeps only what their watchers need (`needs.watched`). If that revision
+      // is below `minRevision`, the compaction would reclaim too little, so it ignores the watchers
+      // too.
       const watched = needs.watched < minRevision ? target : needs.watched;
       const needed = isUrgent ? watched : needs.revision;
       const revision = Math.min(target, needed);

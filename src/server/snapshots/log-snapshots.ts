@@ -129,8 +129,9 @@ export class LogSnapshots {
   }
 
   /**
-   * Records a snapshot on disk and compacts the in-memory log, each if it is due. All entries up to
-   * `index` must be applied, and the WAL must contain a commit index of at least `index`.
+   * Records a snapshot on disk if one is due, and compacts the in-memory log if that is due. All
+   * entries up to `index` must be applied, and the WAL must contain a commit index of at least
+   * `index`.
    */
   recordIfDue(index: number): void {
     const { raft, wal } = this.#deps;

@@ -103,7 +103,7 @@ export class ClientActivity {
     entry.row.reads++;
   }
 
-  /** Adds a response to the totals of the client that last called `beginRead` on `clientInfo`. */
+  /** Adds a response to the totals of the client from this connection's last `beginRead`. */
   addResponse(clientInfo: ClientInfo, keys: number, bytes: number): void {
     const row = this.#byConnection.get(clientInfo)?.row;
     if (row === undefined) return;

@@ -90,7 +90,7 @@ function addTo(row: PrefixRow, childRow: PrefixRow): void {
  */
 export function largestPrefixesText(space: SpaceUsage): string {
   const { tree } = space;
-  // Count only the keys directly in each node, because a row's sums would favor the top prefixes.
+  // Count only the keys directly in each node, because subtree totals would favor parent prefixes.
   const liveBytesOf = ({ node }: PrefixRow): number =>
     tree.counters[node * COLUMN_COUNT + Column.LiveBytes]!;
   const rows = prefixRows(space, "", Number.POSITIVE_INFINITY, undefined)!;

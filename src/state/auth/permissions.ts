@@ -153,7 +153,7 @@ const MAX_CACHED_USERS = 100;
 
 /** The cached result of checking one user against one lease. */
 interface LeaseCheckResult {
-  /** The lease's `totalAttachments` at the last check that allowed the user all its keys. */
+  /** The lease's `totalAttachments` when the user was last found to have access to all its keys. */
   totalAttachments: number;
   /** The slot (ID in the key index) of a key that the user may not write, or -1. */
   deniedSlot: number;

@@ -143,7 +143,7 @@ export function splitIndex(node: Node, from: number, pageSize: number, fillBytes
   if (end === inodes.length || totalSize < pageSize) return inodes.length;
   if (!node.isLeaf) return branchSplitIndex(from, end, inodes.length);
   const added = inodeSize(inodes[end]!);
-  // The next element may exceed `fillBytes` if it is the leaf's second, or is larger than a page.
+  // A leaf may exceed `fillBytes` to take its second element, or one that is larger than a page.
   const mayShare = end - from === 1 || added > pageSize;
   return mayShare && sharingSavesPage(size, added, pageSize) ? end + 1 : end;
 }

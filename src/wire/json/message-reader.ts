@@ -270,7 +270,7 @@ export class JsonMessageReader implements JsonEvents {
     const output = this.#output;
     const before = output.length;
     if (frame.packed === undefined)
-      this.#writeTag(field, isLengthDelimited(field) ? 2 : /* wireType: varint */ 0);
+      this.#writeTag(field, /* wireType */ isLengthDelimited(field) ? 2 : 0);
     const written = writeScalar(output, field, text, token);
     if (written === "invalid") {
       this.#failValue(token, field, rawText(token));

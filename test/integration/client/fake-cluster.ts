@@ -110,7 +110,7 @@ export class FakeCluster {
     );
   }
 
-  /** Makes the next call to a method such as "Txn" fail, after it is applied or before. */
+  /** Fails the next call to a method such as "Txn". If `isApplied`, the call takes effect first. */
   fail(path: string, error: unknown, options: { isApplied: boolean }): void {
     this.#faults.push({ path, error, ...options });
   }

@@ -139,7 +139,7 @@ test("v3 discovery: members find each other through keys in another etcd", async
         const dataDir = join(directory, name);
         const ports = await freePorts();
         const args = [...flags, "--name", name];
-        return MemberProcess.start(OUR_ETCD, dataDir, ports, args, /* discovers */ true);
+        return MemberProcess.start(OUR_ETCD, dataDir, ports, args, /* usesDiscovery */ true);
       }),
     );
     started.push(...members);

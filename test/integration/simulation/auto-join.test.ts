@@ -12,8 +12,8 @@ import { urlOf } from "../../simulation/sim-network.ts";
 type Hosts = readonly [Host, Host, Host, Host];
 
 /**
- * Returns a healthy cluster that has acknowledged some writes, followed by its hosts. The founders
- * (the initial members) are running, and the other hosts have not been started.
+ * Returns `[cluster, ...hosts]` for a healthy cluster that has acknowledged some writes. The
+ * founders (the initial members) are running, and the other hosts have not been started.
  */
 function bootstrapped(founders: number, others = 0): [JoinCluster, ...Hosts] {
   const cluster = new JoinCluster(1, founders, others);

@@ -254,7 +254,7 @@ async function openClients(
   const config = { ...(await session.config()), endpoints };
   const count = Math.min(clients, MAX_CONNECTIONS);
   const opening = Array.from({ length: count }, () =>
-    session.openClient(config, /* logger name */ "client"),
+    session.openClient(config, /* loggerName */ "client"),
   );
   return Promise.all(opening);
 }

@@ -202,7 +202,7 @@ export async function save(
   const config = await session.config();
   const engine = await session.openClient(
     { ...config, endpoints: [endpoint] },
-    /* logger name */ "client",
+    /* loggerName */ "client",
   );
   const target = await openTarget(session, path);
   const { tempPath, descriptor } = target;

@@ -25,7 +25,7 @@ import type { CtlGlobals } from "./globals.ts";
 /** Prefix of the environment variables for flags. */
 const ENVIRONMENT_PREFIX = "ETCDCTL";
 
-/** The default logger name of a client. Callers of `openClient` choose their own. */
+/** The logger name that `client` and `clientFor` use. */
 const CLIENT_NAME = "etcd-client";
 
 export interface CtlDeps {

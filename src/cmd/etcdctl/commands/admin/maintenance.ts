@@ -94,7 +94,7 @@ log. This command shows the log of the first endpoint that responds.`,
   },
 };
 
-/** `ms` is negative if the quota is never projected to be reached. */
+/** `ms` is negative if the database is not projected to reach its quota. */
 function timeUntilFullText(ms: number): string {
   if (ms < 0) return "-";
   return ms === 0 ? "now" : shortDurationText(ms);
