@@ -27,8 +27,8 @@ interface ClusterLoad {
   readonly command: "put" | "range";
   readonly clients: number;
   readonly conns: number;
-  readonly rateAtLeast: number;
-  readonly cpuAtMost: number | undefined;
+  readonly minRateRatio: number;
+  readonly maxCpuRatio: number | undefined;
 }
 
 const LOADS: readonly ClusterLoad[] = [
@@ -37,32 +37,32 @@ const LOADS: readonly ClusterLoad[] = [
     command: "put",
     clients: 100,
     conns: 10,
-    rateAtLeast: 3,
-    cpuAtMost: 0.4,
+    minRateRatio: 3,
+    maxCpuRatio: 0.4,
   },
   {
     name: "Put, 1,000 clients, 3 members",
     command: "put",
     clients: 1000,
     conns: 100,
-    rateAtLeast: 3,
-    cpuAtMost: 0.4,
+    minRateRatio: 3,
+    maxCpuRatio: 0.4,
   },
   {
     name: "Put, 1 client, 3 members",
     command: "put",
     clients: 1,
     conns: 1,
-    rateAtLeast: 1.2,
-    cpuAtMost: undefined,
+    minRateRatio: 1.2,
+    maxCpuRatio: undefined,
   },
   {
     name: "Linearizable range, 100 clients, 3 members",
     command: "range",
     clients: 100,
     conns: 10,
-    rateAtLeast: 2.5,
-    cpuAtMost: undefined,
+    minRateRatio: 2.5,
+    maxCpuRatio: undefined,
   },
 ];
 
@@ -82,8 +82,8 @@ export function measureCluster(bench: Bench): Promise<Row[]> {
       const medianOf = await alternateLoads(bench, targetOf(load), LOAD_WARM_UP_SECONDS);
       const row = rowsFor(load.name);
       rows.push(
-        row("throughput", "ops/s", medianOf("requestsPerSecond"), { minRatio: load.rateAtLeast }),
-        row("CPU per request", "µs", medianOf("cpuMicros"), { maxRatio: load.cpuAtMost }),
+        row("throughput", "ops/s", medianOf("requestsPerSecond"), { minRatio: load.minRateRatio }),
+        row("CPU per request", "µs", medianOf("cpuMicros"), { maxRatio: load.maxCpuRatio }),
         row("p99 latency", "ms", medianOf("p99Ms")),
       );
     }

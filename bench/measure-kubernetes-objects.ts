@@ -39,25 +39,25 @@ interface Workload {
   /** Requests per second. If absent, the clients send as fast as they can. */
   readonly rate?: number;
   /** The target for one member: Quorate's CPU time per request divided by etcd's. */
-  readonly cpuAtMost: number;
+  readonly maxCpuRatio: number;
 }
 
 const PODS = { operation: "update", valueBytes: 10_000, objects: 5000, clients: 100 } as const;
 
 const WORKLOADS: readonly Workload[] = [
-  { ...PODS, name: "Update, 500 B", valueBytes: 500, cpuAtMost: 0.15 },
-  { ...PODS, name: "Update, 10 KB", cpuAtMost: 0.28 },
-  { ...PODS, name: "Create, 10 KB", operation: "create", objects: 0, cpuAtMost: 0.35 },
+  { ...PODS, name: "Update, 500 B", valueBytes: 500, maxCpuRatio: 0.15 },
+  { ...PODS, name: "Update, 10 KB", maxCpuRatio: 0.28 },
+  { ...PODS, name: "Create, 10 KB", operation: "create", objects: 0, maxCpuRatio: 0.35 },
   {
     ...PODS,
     name: "Update, 100 KB",
     valueBytes: 100_000,
     objects: 500,
     clients: 20,
-    cpuAtMost: 0.45,
+    maxCpuRatio: 0.45,
   },
-  { ...PODS, name: "List of 500 × 10 KB", operation: "list", clients: 4, cpuAtMost: 0.45 },
-  { ...PODS, name: "Update, 10 KB at 500/s", rate: 500, cpuAtMost: 0.55 },
+  { ...PODS, name: "List of 500 × 10 KB", operation: "list", clients: 4, maxCpuRatio: 0.45 },
+  { ...PODS, name: "Update, 10 KB at 500/s", rate: 500, maxCpuRatio: 0.55 },
 ];
 
 interface Topology {
@@ -108,7 +108,7 @@ export async function measureKubernetesObjects(
     if (!isPaced) rows.push(row("throughput", "ops/s", medianOf("rate")));
     rows.push(
       row("CPU per request", "µs", medianOf("cpuMicros"), {
-        maxRatio: isSingle ? workload.cpuAtMost : undefined,
+        maxRatio: isSingle ? workload.maxCpuRatio : undefined,
       }),
       row("main-thread CPU", "µs", onlyQuorate(medianOf("mainThreadMicros")("quorate"))),
       row("p99 latency", "ms", medianOf("p99Ms"), {

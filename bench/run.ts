@@ -218,16 +218,18 @@ async function compare(bench: Bench, scenario: Scenario, certificate: Certificat
     }
     return alternateLoads(bench, targetOf, scenario.warmUp ? 1 : WARM_UP_SECONDS);
   });
-  const { rateAtLeast, cpuAtMost, p99AtMost } = scenario;
+  const { minRateRatio, maxCpuRatio, maxP99Ratio } = scenario;
   const row = rowsFor(scenario.name);
   const rows: Row[] = [];
-  if (p99AtMost === undefined) {
-    rows.push(row("throughput", "ops/s", medianOf("requestsPerSecond"), { minRatio: rateAtLeast }));
+  if (maxP99Ratio === undefined) {
+    rows.push(
+      row("throughput", "ops/s", medianOf("requestsPerSecond"), { minRatio: minRateRatio }),
+    );
   }
-  if (cpuAtMost !== undefined) {
-    rows.push(row("CPU per request", "µs", medianOf("cpuMicros"), { maxRatio: cpuAtMost }));
+  if (maxCpuRatio !== undefined) {
+    rows.push(row("CPU per request", "µs", medianOf("cpuMicros"), { maxRatio: maxCpuRatio }));
   }
-  rows.push(row("p99 latency", "ms", medianOf("p99Ms"), { maxRatio: p99AtMost }));
+  rows.push(row("p99 latency", "ms", medianOf("p99Ms"), { maxRatio: maxP99Ratio }));
   return rows;
 }
 

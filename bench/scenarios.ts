@@ -17,9 +17,9 @@ export interface Scenario {
   /** The number of requests is a multiple of this. Defaults to 1,000. */
   readonly step?: number;
   /** Targets, as Quorate's result divided by etcd's: throughput, CPU per request, p99 latency. */
-  readonly rateAtLeast: number | undefined;
-  readonly cpuAtMost: number | undefined;
-  readonly p99AtMost?: number;
+  readonly minRateRatio: number | undefined;
+  readonly maxCpuRatio: number | undefined;
+  readonly maxP99Ratio?: number;
 }
 
 export interface Tools {
@@ -83,8 +83,8 @@ function putScenario(
     name,
     isTls: false,
     load: (tools, endpoint, total) => put(tools, endpoint, clients, conns, total),
-    rateAtLeast: 2.5,
-    cpuAtMost: 0.4,
+    minRateRatio: 2.5,
+    maxCpuRatio: 0.4,
     ...more,
   };
 }
@@ -95,8 +95,8 @@ function rangeScenario(name: string, consistency: "l" | "s", more: Partial<Scena
     name,
     isTls: false,
     load: (tools, endpoint, total) => range(tools, endpoint, consistency, 100, 10, total),
-    rateAtLeast: 2.3,
-    cpuAtMost: 0.25,
+    minRateRatio: 2.3,
+    maxCpuRatio: 0.25,
     ...more,
   };
 }
@@ -139,9 +139,9 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     name: "Watch delivery, 100 watchers, 200 puts/s",
     isTls: false,
     load: watchLatency,
-    rateAtLeast: undefined,
-    cpuAtMost: undefined,
-    p99AtMost: 1,
+    minRateRatio: undefined,
+    maxCpuRatio: undefined,
+    maxP99Ratio: 1,
   },
   {
     group: "watch",
@@ -149,16 +149,16 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     isTls: false,
     load: watch,
     step: 100 * WATCHERS,
-    rateAtLeast: 1.2,
-    cpuAtMost: 0.4,
+    minRateRatio: 1.2,
+    maxCpuRatio: 0.4,
   },
   {
     group: "lease",
     name: "Lease keep-alive, 100 clients",
     isTls: false,
     load: keepAlive,
-    rateAtLeast: 2.5,
-    cpuAtMost: undefined,
+    minRateRatio: 2.5,
+    maxCpuRatio: undefined,
   },
 ];
 
@@ -167,35 +167,35 @@ export const SCENARIOS: readonly Scenario[] = [
   putScenario("Put, 1,000 clients", 1000, 100, {}),
   putScenario("Put, 1 client", 1, 1, {
     warmUp: (tools, endpoint, total) => put(tools, endpoint, 100, 10, total),
-    rateAtLeast: 1,
-    cpuAtMost: undefined,
+    minRateRatio: 1,
+    maxCpuRatio: undefined,
   }),
   {
     group: "txn",
     name: "Txn (compare and put), 100 clients",
     isTls: false,
     load: txn,
-    rateAtLeast: 2.5,
-    cpuAtMost: 0.4,
+    minRateRatio: 2.5,
+    maxCpuRatio: 0.4,
   },
   rangeScenario("Linearizable range, 100 clients", "l", {}),
   rangeScenario("Serializable range, 100 clients", "s", {}),
   putScenario("Put over TLS, 100 clients", 100, 10, {
     group: "tls",
     isTls: true,
-    rateAtLeast: 4,
+    minRateRatio: 4,
   }),
   rangeScenario("Linearizable range over TLS, 100 clients", "l", {
     group: "tls",
     isTls: true,
-    rateAtLeast: 5,
+    minRateRatio: 5,
   }),
   putScenario("Put over mutual TLS with auth, 100 clients", 100, 10, {
     group: "security",
     isTls: true,
     hasClientCert: true,
     hasUser: true,
-    rateAtLeast: 3,
+    minRateRatio: 3,
   }),
   {
     group: "security",
@@ -204,8 +204,8 @@ export const SCENARIOS: readonly Scenario[] = [
     hasUser: true,
     load: login,
     step: 50,
-    rateAtLeast: 10,
-    cpuAtMost: undefined,
+    minRateRatio: 10,
+    maxCpuRatio: undefined,
   },
   ...WATCH_SCENARIOS,
 ];

@@ -189,10 +189,10 @@ function writersResponse(
     }),
     writes: usage.writers.totalWrites,
     bytes: usage.writers.bytes,
-    leases: leases.map(({ id, ttl, keySlots: slots, writes, writtenBytes }) => ({
+    leases: leases.map(({ id, ttl, keySlots, writes, writtenBytes }) => ({
       lease: id,
       ttl,
-      keys: slots.size,
+      keys: keySlots.size,
       writes,
       bytes: writtenBytes,
     })),

@@ -41,12 +41,12 @@ test("an overlay behaves like a copy and leaves the base disk unchanged", () => 
   original.open("/a/b/f", { mode: "create" }).writeBlocking(content, 0);
   const random = new SimRandom(1);
   for (let round = 0; round < 50; round++) {
-    const overlay = new MemoryDisk();
-    overlay.overlay(original, "/a");
+    const disk = new MemoryDisk();
+    disk.overlay(original, "/a");
     const copy = new MemoryDisk();
     const plain = copy.open("/f", { mode: "create" });
     plain.writeBlocking(content, 0);
-    const overlaid = overlay.open("/a/b/f", { mode: "write" });
+    const overlaid = disk.open("/a/b/f", { mode: "write" });
     for (let change = 0; change < 10; change++) {
       const position = random.below(25_000);
       const data = new Uint8Array(random.below(9000)).fill(round + change);

@@ -64,12 +64,12 @@ export class RecordCopies {
       this.bytes = allocUninitialized(Math.max(capacityBytes, DEFAULT_BUFFER_BYTES));
   }
 
-  add(main: number, sub: number, size: number, target: number): void {
+  add(main: number, sub: number, size: number, offset: number): void {
     const at = this.count++;
     this.mainRevisions[at] = main;
     this.subRevisions[at] = sub;
     this.sizes[at] = size;
-    this.offsets[at] = target;
+    this.offsets[at] = offset;
   }
 }
 

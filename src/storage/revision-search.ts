@@ -9,7 +9,7 @@ import type { BucketView } from "./bolt/bucket.ts";
 import { checkedNextDepth, type Page } from "./bolt/page.ts";
 import { REVISION_BYTES, TOMBSTONE_KEY_BYTES } from "./schema.ts";
 
-const TWO_POW_32 = 2 ** 32;
+const TWO_TO_32 = 2 ** 32;
 
 /** A search result. Callers reuse one object for all searches. */
 export interface FoundRecord {
@@ -42,7 +42,7 @@ export function findRevision(
   found: FoundRecord,
   use: RecordUse = "retain",
 ): boolean {
-  const high = Math.floor(main / TWO_POW_32);
+  const high = Math.floor(main / TWO_TO_32);
   const low = main >>> 0;
   let page = bucket.rootPage();
   for (let depth = 0; !page.isLeaf; depth = checkedNextDepth(depth)) {
@@ -85,7 +85,7 @@ export class LeafFinder {
 
   /** Returns the id of the leaf that contains the record, if the record exists. */
   find(main: number, sub: number): number {
-    const high = Math.floor(main / TWO_POW_32);
+    const high = Math.floor(main / TWO_TO_32);
     const low = main >>> 0;
     const last = this.#branch;
     if (last !== undefined && isWithin(last, this.#index, high, low, sub)) {
@@ -106,7 +106,7 @@ export class LeafFinder {
 
 /** Returns the index of the record in a leaf, or -1. */
 export function indexOfRevision(leaf: Page, main: number, sub: number): number {
-  const high = Math.floor(main / TWO_POW_32);
+  const high = Math.floor(main / TWO_TO_32);
   const low = main >>> 0;
   const index = lowerBound(leaf, high, low, sub);
   return index === leaf.count || compareAt(leaf, index, high, low, sub) !== 0 ? -1 : index;
@@ -162,7 +162,7 @@ function buildSearchIndex(branch: Page): Float64Array {
   const mainRevisions = new Float64Array(branch.count);
   for (let i = 0; i < branch.count; i++) {
     const key = branch.keyStart(i);
-    mainRevisions[i] = branch.view.getUint32(key) * TWO_POW_32 + branch.view.getUint32(key + 4);
+    mainRevisions[i] = branch.view.getUint32(key) * TWO_TO_32 + branch.view.getUint32(key + 4);
   }
   branch.searchIndex = mainRevisions;
   return mainRevisions;
@@ -200,5 +200,5 @@ function compareAt(page: Page, index: number, high: number, low: number, sub: nu
   const keyLow = view.getUint32(key + 4);
   if (keyLow !== low) return keyLow - low;
   // Byte 8 of the key is the separator "_", and the sub revision follows it.
-  return view.getUint32(key + 9) * TWO_POW_32 + view.getUint32(key + 13) - sub;
+  return view.getUint32(key + 9) * TWO_TO_32 + view.getUint32(key + 13) - sub;
 }

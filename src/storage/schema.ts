@@ -112,7 +112,7 @@ export const TOMBSTONE_KEY_BYTES = 18;
 const SEPARATOR_AT = 8;
 const SEPARATOR = 0x5f;
 const TOMBSTONE_MARK = 0x74;
-const TWO_POW_32 = 2 ** 32;
+const TWO_TO_32 = 2 ** 32;
 
 interface Revision {
   readonly main: number;
@@ -167,12 +167,12 @@ export function uint64Bytes(value: number | bigint): Uint8Array {
 
 /** @throws CorruptionError for a number above 2^53, which no counter ever reaches */
 export function readUint64(bytes: Uint8Array, at = 0): number {
-  const value = readUint32(bytes, at) * TWO_POW_32 + readUint32(bytes, at + 4);
+  const value = readUint32(bytes, at) * TWO_TO_32 + readUint32(bytes, at + 4);
   if (!Number.isSafeInteger(value)) throw new CorruptionError(`number out of range: ${value}`);
   return value;
 }
 
 function writeUint64(target: Uint8Array, at: number, value: number): void {
-  writeUint32(target, at, Math.floor(value / TWO_POW_32));
+  writeUint32(target, at, Math.floor(value / TWO_TO_32));
   writeUint32(target, at + 4, value);
 }

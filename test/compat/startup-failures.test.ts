@@ -260,11 +260,11 @@ test("a database or snapshot from a newer version is rejected", async () => {
   assert.match(await assertStartupFails(dataDir, ports), expected);
   const restored = join(root, "restored");
   const args = ["snapshot", "restore", join(dataDir, "member/snap/db"), "--skip-hash-check"];
-  const { exitStatus: how, text } = await runUntilExit(join(dirname(OUR_ETCD), "etcdutl"), [
+  const { exitStatus, text } = await runUntilExit(join(dirname(OUR_ETCD), "etcdutl"), [
     ...args,
     "--data-dir",
     restored,
   ]);
-  assert.equal(how, 0, text);
+  assert.equal(exitStatus, 0, text);
   assert.match(await failedStart(restored, ports, [], OUR_ETCD), expected);
 });

@@ -17,7 +17,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
 import { type MemberConfig, ProcessCluster } from "../integration/cluster/process-cluster.ts";
-import { killOnExit } from "../support/end-with-test.ts";
+import { killOnExit } from "../support/kill-on-exit.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { atIntervals, until } from "../support/until.ts";
 

@@ -16,7 +16,7 @@ import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
 import { AlarmAction, AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
-import { killOnExit } from "../support/end-with-test.ts";
+import { killOnExit } from "../support/kill-on-exit.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { Lcg } from "../support/mixed-load.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";

@@ -4,7 +4,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, openSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
-import { killOnExit } from "./end-with-test.ts";
+import { killOnExit } from "./kill-on-exit.ts";
 import type { Ports } from "./ports.ts";
 import { programPath } from "./programs.ts";
 import { within } from "./until.ts";

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { CreateBucketCommand, PutObjectCommand, S3Client } from "@aws-sdk/client-s3";
 import { condaBinaries } from "../../tools/conda.ts";
-import { killOnExit } from "./end-with-test.ts";
+import { killOnExit } from "./kill-on-exit.ts";
 import { consecutivePorts } from "./ports.ts";
 import { until } from "./until.ts";
 

@@ -98,10 +98,10 @@ export class RangeResponder {
 
   #send(): void {
     const member = this.#member;
-    // `chunks`, if not null, holds the KeyValues that earlier steps have already encoded.
-    const { count: unencodedCount, encoded: chunks } = this.#result.kvs;
-    const count = (chunks?.count ?? 0) + unencodedCount;
-    const send = chunks === null ? sendRange : sendRangeChunks;
+    // `encoded`, if not null, holds the KeyValues that earlier steps have already encoded.
+    const { count: unencodedCount, encoded } = this.#result.kvs;
+    const count = (encoded?.count ?? 0) + unencodedCount;
+    const send = encoded === null ? sendRange : sendRangeChunks;
     const sizeBytes = send(member, this.#call, this.#result);
     // `slowRequests` compares against a cached time (`nowMs`), so refresh it.
     member.slowRequests.updateClock(member.clock.monotonicMs());

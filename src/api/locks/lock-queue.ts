@@ -168,8 +168,7 @@ export class LockQueue {
   /** Stops tracking a call that was granted the lock or has left. Does not delete its key. */
   untrack(contender: Contender): void {
     this.#waiting.delete(contender);
-    // Despite its name, `onCancel` only stops observing the queue. The call stays open.
-    contender.onCancel();
+    contender.stopObserving();
   }
 
   #scheduleDisconnectCheck(): void {
@@ -269,12 +268,16 @@ export abstract class QueueCall implements AuthorizedCall, QueueReader<QueueObse
   }
 
   fail(error: RpcError): void {
-    this.onCancel();
+    this.stopObserving();
     this.#call.fail(error);
   }
 
-  /** Stops observing the queue. */
   onCancel(): void {
+    this.stopObserving();
+  }
+
+  /** Stops observing the queue. The call stays open. */
+  stopObserving(): void {
     this.isClosed = true;
     this.queue.reauthorizer.delete(this);
     this.stopListening();

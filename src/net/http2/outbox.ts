@@ -48,7 +48,7 @@ export class Outbox {
   #dirty: Flushable[] = [];
   /** The connection that most recently completed a response. */
   #lastResponder: Flushable | null = null;
-  #isFlushScheduled = false;
+  #isImmediateScheduled = false;
   readonly #delayed: Flushable[] = [];
   readonly #heldAcks: HeldAcks[] = [];
 
@@ -64,10 +64,10 @@ export class Outbox {
   }
 
   #scheduleFlush(): void {
-    if (this.#isFlushScheduled) return;
-    this.#isFlushScheduled = true;
+    if (this.#isImmediateScheduled) return;
+    this.#isImmediateScheduled = true;
     this.clock.setImmediate(() => {
-      this.#isFlushScheduled = false;
+      this.#isImmediateScheduled = false;
       this.flush();
     });
   }

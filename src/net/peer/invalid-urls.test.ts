@@ -88,10 +88,10 @@ test("a URL resolves to the address that Go's dialer would use", () => {
 test("a member whose own URLs are unusual still reaches the others", async () => {
   const urls = ["unix:\u65e5\u672c", "http://a:1\r\nX: y", "\u010a"];
   const log = new RecordingLog();
-  const change: NodeOptions["configureHandlers"] = (handlers) => {
+  const configureHandlers: NodeOptions["configureHandlers"] = (handlers) => {
     handlers.urls = urls;
   };
-  const a = await startNode(A, { log, timeouts: SHORT_TIMEOUTS, configureHandlers: change });
+  const a = await startNode(A, { log, timeouts: SHORT_TIMEOUTS, configureHandlers });
   const b = await startNode(B, { timeouts: SHORT_TIMEOUTS });
   nodes.push(a, b);
   a.transport.addPeer(B, [b.url]);

@@ -50,7 +50,7 @@ interface SnapshotUploadDeps {
 
 export class SnapshotUpload {
   readonly #deps: SnapshotUploadDeps;
-  readonly #peerHexId: string;
+  readonly #peerIdHex: string;
   readonly #url: string;
   readonly #message: Message;
   readonly #database: SnapshotSource;
@@ -69,7 +69,7 @@ export class SnapshotUpload {
   constructor(deps: SnapshotUploadDeps, message: Message, database: SnapshotSource) {
     const { context, peerId, picker } = deps;
     this.#deps = deps;
-    this.#peerHexId = hexId(peerId);
+    this.#peerIdHex = hexId(peerId);
     this.#url = picker.pick();
     this.#message = message;
     this.#database = database;
@@ -78,7 +78,7 @@ export class SnapshotUpload {
     this.#lastLogMs = this.#beganMs;
     this.#logFields = {
       "snapshot-index": message.snapshot?.metadata?.index ?? 0,
-      "remote-peer-id": this.#peerHexId,
+      "remote-peer-id": this.#peerIdHex,
       bytes: this.#totalBytes,
       size: humanSize(this.#totalBytes),
     };
@@ -87,7 +87,7 @@ export class SnapshotUpload {
   start(): void {
     const { context } = this.#deps;
     context.log.info("sending database snapshot", this.#logFields);
-    context.metrics.snapshotsSending.with(this.#peerHexId).add(1);
+    context.metrics.snapshotsSending.with(this.#peerIdHex).add(1);
     try {
       this.#send();
     } catch (error) {
@@ -187,20 +187,20 @@ export class SnapshotUpload {
     const { clock, log, metrics, local } = context;
     this.#database.close();
     if (error !== null) this.#request?.destroy();
-    metrics.snapshotsSending.with(this.#peerHexId).add(-1);
+    metrics.snapshotsSending.with(this.#peerIdHex).add(-1);
     if (error === null) {
       this.#deps.status.activate();
       log.info("sent database snapshot", this.#logFields);
-      metrics.sentBytes.with(this.#peerHexId).add(this.#totalBytes);
-      metrics.snapshotsSent.with(this.#peerHexId).add();
+      metrics.sentBytes.with(this.#peerIdHex).add(this.#totalBytes);
+      metrics.snapshotsSent.with(this.#peerIdHex).add();
       const seconds = (clock.monotonicMs() - this.#beganMs) / 1000;
-      metrics.snapshotSendSeconds.with(this.#peerHexId).observe(seconds);
+      metrics.snapshotSendSeconds.with(this.#peerIdHex).observe(seconds);
     } else {
       log.warn("failed to send database snapshot", { ...this.#logFields, error });
       this.#deps.picker.markUnreachable(this.#url);
       this.#deps.status.deactivate("sendMsgSnap", "post", error);
-      metrics.sentFailures.with(this.#peerHexId).add();
-      metrics.snapshotSendFailures.with(this.#peerHexId).add();
+      metrics.sentFailures.with(this.#peerIdHex).add();
+      metrics.snapshotSendFailures.with(this.#peerIdHex).add();
       local.onUnreachable(peerId);
     }
     onDone(error === null);

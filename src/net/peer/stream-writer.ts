@@ -163,8 +163,8 @@ class Link {
   }
 
   get isFull(): boolean {
-    const { unwrittenFrames: frames, unwrittenBytes } = this.#output;
-    return frames >= MAX_QUEUED_MESSAGES || unwrittenBytes > MAX_QUEUED_BYTES;
+    const { unwrittenFrames, unwrittenBytes } = this.#output;
+    return unwrittenFrames >= MAX_QUEUED_MESSAGES || unwrittenBytes > MAX_QUEUED_BYTES;
   }
 
   encode(message: Message): number {

@@ -122,10 +122,10 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
   const fork = describeFork(timeline);
   if (fork !== undefined) problems.push(fork);
   const ranges = recoverableRanges({ ...timeline, backups, segments });
-  for (const { firstBackup: first, toIndex, toRevision } of ranges) {
-    if (toIndex === first.index) continue;
+  for (const { firstBackup, toIndex, toRevision } of ranges) {
+    if (toIndex === firstBackup.index) continue;
     const goal = { by: "index", value: toIndex, text: `revision ${toRevision}` } as const;
-    const replayer = await Replayer.open(deps, first);
+    const replayer = await Replayer.open(deps, firstBackup);
     await replay(deps, replayer, segments, goal).catch((error) => problems.push(error.message));
     await replayer.close();
   }

@@ -328,13 +328,13 @@ function* loadDatabase(
     }
     checkVersion(backend, dataDir.databasePath);
     yield* defragmentAtStart(backend, options, log);
-    const restoreDeps = {
+    const loadDeps = {
       ...deps,
       backend,
       dataDir,
       stateOptions: stateOptionsOf(deps, backend, hooks),
     };
-    const { state, startupReadBytes } = yield* loadState(restoreDeps);
+    const { state, startupReadBytes } = yield* loadState(loadDeps);
     // Base the estimate of the size in use on the records just loaded. An overestimate would make
     // auto-maintenance compact recent history and reject puts.
     backend.setSizeInUseEstimate(state.mvcc.spaceUsage.recordBytes);

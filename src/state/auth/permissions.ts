@@ -213,14 +213,14 @@ class LeasePermissions {
       if (error === Errors.PermissionDenied) cached.deniedSlot = slot;
       return error;
     };
-    const { keySlots: slots, totalAttachments, lastAttached } = lease;
-    if (slots.has(cached.deniedSlot)) {
+    const { keySlots, totalAttachments, lastAttached } = lease;
+    if (keySlots.has(cached.deniedSlot)) {
       const error = check(cached.deniedSlot);
       if (error !== null) return error;
     }
     // Check one key even if the result is cached, because that check also rejects a user who was
     // authenticated at an outdated auth revision.
-    for (const slot of slots.keys()) {
+    for (const slot of keySlots.keys()) {
       const error = check(slot);
       if (error !== null) return error;
       break;
@@ -232,16 +232,16 @@ class LeasePermissions {
     if (addedCount === 0) return null;
     const uncheckedSlots = areAllTracked
       ? lastAttached.slice(lastAttached.length - addedCount)
-      : slots.keys();
+      : keySlots.keys();
     const onAllowed = (): void => {
       cached.totalAttachments = totalAttachments;
     };
-    if ((areAllTracked ? addedCount : slots.size) > KEYS_PER_STEP) {
-      const checkAttached: SlotCheck = (slot) => (slots.has(slot) ? check(slot) : null);
+    if ((areAllTracked ? addedCount : keySlots.size) > KEYS_PER_STEP) {
+      const checkAttached: SlotCheck = (slot) => (keySlots.has(slot) ? check(slot) : null);
       return new LeaseCheckJob(uncheckedSlots, checkAttached, onAllowed);
     }
     for (const slot of uncheckedSlots) {
-      const error = slots.has(slot) ? check(slot) : null;
+      const error = keySlots.has(slot) ? check(slot) : null;
       if (error !== null) return error;
     }
     onAllowed();

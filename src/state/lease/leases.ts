@@ -228,11 +228,11 @@ export function hasSharedCheckpoint(lease: Lease): boolean {
 
 /** Remembers an attached slot for later permission checks. */
 function trackAttachment(lease: Lease, slot: number): void {
-  const { keySlots: slots, lastAttached } = lease;
+  const { keySlots, lastAttached } = lease;
   lease.totalAttachments++;
-  if (slots.size <= SMALL_LEASE_KEYS) lastAttached.length = 0;
+  if (keySlots.size <= SMALL_LEASE_KEYS) lastAttached.length = 0;
   else if (
-    lastAttached.push(slot) > Math.max(SMALL_LEASE_KEYS, slots.size * RECENT_SLOTS_FRACTION)
+    lastAttached.push(slot) > Math.max(SMALL_LEASE_KEYS, keySlots.size * RECENT_SLOTS_FRACTION)
   ) {
     lastAttached.splice(0, lastAttached.length >> 1);
   }

@@ -350,7 +350,7 @@ export class KeyHistory {
     target.ensureRow(to);
     const copy = target.#rows[to >>> ROW_BITS]!;
     const at = (to & ROW_MASK) * ROW_DOUBLES;
-    for (let word = 0; word < ROW_DOUBLES; word++) copy.doubles[at + word] = doubles[row + word]!;
+    for (let i = 0; i < ROW_DOUBLES; i++) copy.doubles[at + i] = doubles[row + i]!;
     const list = copy.words[2 * at + LIST]!;
     if (list === 0) return 0;
     copy.words[2 * at + LIST] = target.#nodeCount;

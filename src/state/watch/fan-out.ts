@@ -189,7 +189,7 @@ export class FanOut {
     const { watchers, pending, pendingCount, wantsPrevious } = group;
     const batch = this.#batch;
     const { revisions } = batch;
-    const encodedEvents = wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
+    const offsets = wantsPrevious ? batch.withPrevious : batch.withoutPrevious;
     let remaining = budget;
     while (this.#from < pendingCount && watchers.length > 0) {
       const from = this.#from;
@@ -205,7 +205,7 @@ export class FanOut {
       const to = this.#to;
       const responseRevision = headerRevision || revisions[pending[to - 1]!]!;
       const isShared = watchers.length > 1;
-      sender.prepare(batch, encodedEvents, pending, from, to, responseRevision, isShared);
+      sender.prepare(batch, offsets, pending, from, to, responseRevision, isShared);
       while (group.unservedCount > 0) {
         if (remaining <= 0) return remaining;
         const watcher = watchers[--group.unservedCount]!;

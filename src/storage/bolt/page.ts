@@ -33,14 +33,14 @@ export const BUCKET_HEADER_BYTES = 16;
 /** bbolt's limit on the number of elements per page. */
 export const MAX_ELEMENTS = 0xfffe;
 
-const TWO_POW_32 = 2 ** 32;
+const TWO_TO_32 = 2 ** 32;
 const MAX_HIGH_WORD = 2 ** 21;
 
 /** Reads a little-endian u64. Returns -1, which callers treat as invalid, if it is 2^53 or more. */
 export function readUint64(view: DataView, at: number): number {
   const high = view.getUint32(at + 4, true);
   if (high >= MAX_HIGH_WORD) return -1;
-  return high * TWO_POW_32 + view.getUint32(at, true);
+  return high * TWO_TO_32 + view.getUint32(at, true);
 }
 
 /** Reports whether `id` is in range. A corrupted ID may not even map to a valid file offset. */
@@ -50,7 +50,7 @@ export function isPageId(id: number): boolean {
 
 export function writeUint64(view: DataView, at: number, value: number): void {
   view.setUint32(at, value >>> 0, true);
-  view.setUint32(at + 4, Math.floor(value / TWO_POW_32), true);
+  view.setUint32(at + 4, Math.floor(value / TWO_TO_32), true);
 }
 
 /** Read access to the database file. */

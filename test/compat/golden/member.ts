@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { closeSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { killOnExit } from "../../support/end-with-test.ts";
+import { killOnExit } from "../../support/kill-on-exit.ts";
 import { request } from "./raw-http.ts";
 import { TimeoutError } from "./timeouts.ts";
 

@@ -45,11 +45,11 @@ export class AuthMember {
   /** Creates two users: root, and ann, who may read and write all keys that begin with "a". */
   constructor(options: Partial<MemberOptions> = {}, log: Logger = silentLogger) {
     this.served = startServedMember(options, 1, log);
-    const { loopHooks: callbacks } = this.served.member;
-    const { apply } = callbacks;
-    callbacks.apply = (entry) => {
+    const { loopHooks } = this.served.member;
+    const { apply } = loopHooks;
+    loopHooks.apply = (entry) => {
       this.entries.push(entry.data.slice());
-      return apply.call(callbacks, entry);
+      return apply.call(loopHooks, entry);
     };
     this.addUser("root", "root-password");
     this.mustCall(

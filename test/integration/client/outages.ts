@@ -58,11 +58,11 @@ export const OUTAGES: readonly Outage[] = [
   {
     name: "a follower hears the leader, which does not hear it",
     inject: async ({ cluster }) => {
-      const leader = await leaderIndexOf(cluster);
-      const leaderMember = cluster.members[leader]!;
+      const leaderIndex = await leaderIndexOf(cluster);
+      const leader = cluster.members[leaderIndex]!;
       // A raft stream is dialed by its receiver, so this blocks only the follower's messages.
-      const follower = cluster.members[(leader + 1) % MEMBERS]!;
-      follower.blockDialsFrom(leaderMember);
+      const follower = cluster.members[(leaderIndex + 1) % MEMBERS]!;
+      follower.blockDialsFrom(leader);
     },
   },
   linkOutage("to one member", "cut", 1),

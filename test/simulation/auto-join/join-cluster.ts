@@ -122,11 +122,11 @@ export class JoinCluster {
   /** Starts a process as daemon/start.ts does. */
   start(host: Host): void {
     const { machine, mayBootstrap } = host;
-    const world = machine.start();
+    const io = machine.start();
     const log = this.loggerOf(host);
     const open = (joined = host.options.joined): void => {
       const member = createMember({
-        io: world,
+        io,
         log,
         options: { ...host.options, joined },
         onFatal: (error) => {
@@ -156,7 +156,7 @@ export class JoinCluster {
       },
     };
     new Joiner({
-      io: { ...world, network },
+      io: { ...io, network },
       log,
       options: host.options,
       peerUrls: [urlOf(machine.id)],

@@ -146,19 +146,19 @@ export class SimNode {
   }
 
   #observe(member: Member): void {
-    const { loopHooks: callbacks } = member;
-    const { apply, applyNextPart } = callbacks;
+    const { loopHooks } = member;
+    const { apply, applyNextPart } = loopHooks;
     let applying: Entry;
     const reportApplied = (isDone: boolean): boolean => {
       if (isDone && !member.status.isQuarantined) this.observer.applied(this, applying);
       return isDone;
     };
-    callbacks.apply = (entry) => {
+    loopHooks.apply = (entry) => {
       applying = entry;
       this.observer.applying(this, entry);
-      return reportApplied(apply.call(callbacks, entry));
+      return reportApplied(apply.call(loopHooks, entry));
     };
-    callbacks.applyNextPart = () => reportApplied(applyNextPart.call(callbacks));
+    loopHooks.applyNextPart = () => reportApplied(applyNextPart.call(loopHooks));
   }
 
   #logger(): Logger {

@@ -77,7 +77,7 @@ export class WatchSimulation {
   readonly #random: SimRandom;
   readonly #options: MemberOptions;
   readonly #limits: Partial<WatchLimits>;
-  readonly #turnMs: number;
+  readonly #loopIterationMs: number;
   #history = new History();
   #methods!: MethodTable;
   #clients: WatchClient[] = [];
@@ -91,7 +91,7 @@ export class WatchSimulation {
     this.#random = this.world.random.fork("workload");
     this.#options = optionsFor(random);
     const delivery = random.fork("deliveries");
-    this.#turnMs = delivery.pick([0, 0.5, 3]);
+    this.#loopIterationMs = delivery.pick([0, 0.5, 3]);
     this.#limits = {
       // A simulated response uses about 40 units of this budget, because it has its own buffer.
       stepBudget: delivery.pick([1, 50, 200, 4000]),
@@ -115,7 +115,7 @@ export class WatchSimulation {
     machine.disk.fates = ["kept", "lost", "torn"];
     for (let incarnation = 0; incarnation < INCARNATIONS; incarnation++) {
       const io = machine.start();
-      machine.clock.loopIterationMs = this.#turnMs;
+      machine.clock.loopIterationMs = this.#loopIterationMs;
       this.#start(io);
       this.#resume();
       for (let step = 0; step < STEPS; step++) {

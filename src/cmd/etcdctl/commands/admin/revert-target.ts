@@ -110,8 +110,8 @@ async function liveTarget(
   }
   const target = { revision, source: "the cluster", read: () => keyspace.read(revision) };
   if (sample === undefined) return target;
-  const precision = `The requested time is ${isoTime(sample.unixMs)}. ${precisionText(sample)}`;
-  return { ...target, precisionNote: precision };
+  const precisionNote = `The requested time is ${isoTime(sample.unixMs)}. ${precisionText(sample)}`;
+  return { ...target, precisionNote };
 }
 
 /**
