@@ -11,6 +11,7 @@ import type {
   RequestOpInit,
   TxnRequestInit,
 } from "../../src/wire/generated/messages/rpc-txn.ts";
+import { CompareTarget } from "../../src/wire/generated/messages/rpc-txn.ts";
 
 export const KEYS: readonly string[] = [
   "a",
@@ -96,14 +97,13 @@ const compare: fc.Arbitrary<CompareInit> = fc
   .map(({ operand, omitsOperand, ...rest }) => {
     if (omitsOperand) return rest;
     switch (rest.target) {
-      // The cases are the values of CompareTarget: VERSION, CREATE, MOD, VALUE and LEASE.
-      case 0:
+      case CompareTarget.VERSION:
         return { ...rest, version: operand };
-      case 1:
+      case CompareTarget.CREATE:
         return { ...rest, createRevision: operand * 4 };
-      case 2:
+      case CompareTarget.MOD:
         return { ...rest, modRevision: operand * 4 };
-      case 3:
+      case CompareTarget.VALUE:
         return { ...rest, value: bytes(["", "x", "y", "yy", "z"][operand]!) };
       default:
         return { ...rest, lease: [0n, 1n, 2n, -3n, 4n][operand]! };

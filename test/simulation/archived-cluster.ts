@@ -17,7 +17,7 @@ import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import type { State } from "../../src/state/state.ts";
-import { decodeKeyValue, type KeyValue } from "../../src/wire/generated/messages/kv.ts";
+import { decodeKeyValue, EventType, type KeyValue } from "../../src/wire/generated/messages/kv.ts";
 import { encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { decodeWatchResponse } from "../../src/wire/generated/messages/rpc-watch.ts";
 import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
@@ -122,8 +122,7 @@ export class ArchivedCluster extends SmallCluster {
         for (const { type, kv } of decodeWatchResponse(this.buffer).events) {
           const unixMs = member.clock.wallMs();
           const revision = history.get(kv!.modRevision) ?? { unixMs, changes: new Map() };
-          // Event type 0 is PUT.
-          revision.changes.set(text(kv!.key), type === 0 ? describe(kv!) : undefined);
+          revision.changes.set(text(kv!.key), type === EventType.PUT ? describe(kv!) : undefined);
           history.set(kv!.modRevision, revision);
         }
       },

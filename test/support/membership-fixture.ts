@@ -11,6 +11,7 @@ import type { MemberRecord } from "../../src/state/members.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { encodeClusterMemberAttrSetRequest } from "../../src/wire/generated/messages/membership.ts";
 import type { ConfChange } from "../../src/wire/generated/messages/raft.ts";
+import { ConfChangeType } from "../../src/wire/generated/messages/raft.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { RpcError } from "../../src/wire/status.ts";
 import { AppliedState } from "../model/applied-state.ts";
@@ -102,8 +103,10 @@ export class MembershipFixture {
     const context = Buffer.from(
       `{"id":${id},"peerURLs":["${url}"]${isLearner ? ',"isLearner":true' : ""}}`,
     );
-    // 3 is ConfChangeAddLearnerNode, and 0 is ConfChangeAddNode.
-    this.apply({ type: isLearner ? 3 : 0, nodeId: id, context, id: 1n });
+    const type = isLearner
+      ? ConfChangeType.ConfChangeAddLearnerNode
+      : ConfChangeType.ConfChangeAddNode;
+    this.apply({ type, nodeId: id, context, id: 1n });
     if (name !== "") {
       const memberAttributes = { name, clientUrls: [] };
       const request = encodeClusterMemberAttrSetRequest({ memberID: id, memberAttributes });

@@ -4,6 +4,7 @@
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
 import type { RequestOpInit } from "../../src/wire/generated/messages/rpc-txn.ts";
+import { CompareResult, CompareTarget } from "../../src/wire/generated/messages/rpc-txn.ts";
 
 const KEYS = 500;
 const BATCH_SIZE = 50;
@@ -55,8 +56,14 @@ async function operation(client: Client, random: Lcg, number: number): Promise<v
     case 3: {
       const put = (at: number): RequestOpInit => ({ requestPut: { key: key(at), value } });
       await client.kv.txn({
-        // Target 0 is VERSION, and result 1 is GREATER.
-        compare: [{ key: key(number), target: 0, result: 1, version: random.below(3) }],
+        compare: [
+          {
+            key: key(number),
+            target: CompareTarget.VERSION,
+            result: CompareResult.GREATER,
+            version: random.below(3),
+          },
+        ],
         success: [put(number), put(number + 1), { requestDeleteRange: { key: key(number + 2) } }],
         failure: [put(number), { requestRange: { key: key(0), rangeEnd: key(10) } }],
       });

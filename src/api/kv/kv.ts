@@ -175,8 +175,8 @@ export class KvService {
     const member = this.#member;
     member.admission.recordWrite(call, WriteKind.Delete, end - start);
     const waiter = new ProposalWaiter(call, (outcome) => sendDeleted(member, call, outcome));
-    // The argument 0 is `costBytes`, because a delete is not charged against the quota.
-    member.admission.write(call, RequestField.DeleteRange, bytes, start, end, 0, waiter);
+    const costBytes = 0; // A delete is not charged against the quota.
+    member.admission.write(call, RequestField.DeleteRange, bytes, start, end, costBytes, waiter);
   };
 
   readonly #handleCompact = (

@@ -48,14 +48,8 @@ export function handleTxn(
     propose(member, call, bytes, start, end, fastPathCost);
     return;
   }
-  if (
-    hasTooManyTxnElements(
-      bytes,
-      start,
-      end,
-      ELEMENTS_PER_OP * Math.max(MAX_TOTAL_TXN_OPS, maxTxnOps),
-    )
-  ) {
+  const maxElements = ELEMENTS_PER_OP * Math.max(MAX_TOTAL_TXN_OPS, maxTxnOps);
+  if (hasTooManyTxnElements(bytes, start, end, maxElements)) {
     call.fail(Errors.TooManyOps);
     return;
   }

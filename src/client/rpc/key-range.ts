@@ -1,5 +1,7 @@
 // Helpers for the half-open key ranges [key, rangeEnd) that requests use.
 
+import { concatBytes } from "../../wire/protobuf/writer.ts";
+
 /**
  * The special key "\0". Used as `rangeEnd`, it means that the range has no upper bound. Used as
  * both `key` and `rangeEnd`, it selects all keys.
@@ -8,6 +10,11 @@ export const NO_UPPER_BOUND: Uint8Array = Uint8Array.of(0);
 
 /** The first key in byte order, "\0". A key cannot be empty. */
 export const SMALLEST_KEY: Uint8Array = Uint8Array.of(0);
+
+/** Returns the smallest key that sorts after `key`. */
+export function keyAfter(key: Uint8Array): Uint8Array {
+  return concatBytes([key, Uint8Array.of(0)]);
+}
 
 /** Returns the end of the range of all keys that begin with `prefix`. */
 export function prefixEnd(prefix: Uint8Array): Uint8Array {

@@ -5,7 +5,7 @@
 import { SortOrder } from "../../wire/generated/enums/rpc-kv.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
-import { concatBytes } from "../../wire/protobuf/writer.ts";
+import { keyAfter } from "../rpc/key-range.ts";
 import type { DecodeOptions, Entry, Key, RequestOptions, Scope } from "./scope.ts";
 
 /** Options for `Store.list`. */
@@ -139,7 +139,7 @@ function rangeAfter(
     const isPastEnd = !isUnbounded(rangeEnd) && Buffer.compare(last, rangeEnd) >= 0;
     return { key, rangeEnd: isPastEnd ? rangeEnd : last };
   }
-  const next = concatBytes([last, Uint8Array.of(0)]);
+  const next = keyAfter(last);
   return { key: Buffer.compare(next, key) < 0 ? key : next, rangeEnd };
 }
 

@@ -47,7 +47,7 @@ import type { Store } from "../../storage/store.ts";
 import { readLog, validSnapshots, type WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { WalError } from "../../storage/wal/segment.ts";
-import { decodeAlarmMember } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { AlarmType, decodeAlarmMember } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { Exit } from "../common/exit.ts";
 import type { View } from "../common/printers.ts";
@@ -313,8 +313,9 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
   }
   new FileRecords(store).forEach(Bucket.alarm, (key) => {
     const { memberID, alarm } = decodeAlarmMember(key);
-    const name = alarm === /* NOSPACE */ 1 ? "NOSPACE" : "CORRUPT";
-    const advice = alarm === 1 ? "etcdctl reclaim" : "etcdctl runbook corrupted-member";
+    const name = alarm === AlarmType.NOSPACE ? "NOSPACE" : "CORRUPT";
+    const advice =
+      alarm === AlarmType.NOSPACE ? "etcdctl reclaim" : "etcdctl runbook corrupted-member";
     report.note(path, `member ${memberID.toString(16)} has an active ${name} alarm`, advice);
   });
   const { sizeBytes, freeBytes } = store.db;

@@ -213,9 +213,7 @@ const PREFIX_COUNTER_COLUMNS: readonly Column<PrefixUsage>[] = [
   numberColumn(
     "Writes",
     (row) => toNumber(row.creates) + toNumber(row.updates) + toNumber(row.deletes),
-    {
-      hideOnMobile: true,
-    },
+    { hideOnMobile: true },
   ),
   numberColumn("Data written", (row) => toNumber(row.written_bytes), {
     format: humanSize,

@@ -321,9 +321,9 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     if (resetCode === undefined) {
       const text = `error reading from server: ${this.#lostReason()}`;
       this.#settle(new RpcError(Code.Unavailable, text));
-    } else if (resetCode === ErrorCode.Cancel && isAtDeadline)
+    } else if (resetCode === ErrorCode.Cancel && isAtDeadline) {
       this.#settle(CONTEXT_DEADLINE_EXCEEDED);
-    else if (resetCode === ErrorCode.RefusedStream && !this.#hasResponseHeaders) {
+    } else if (resetCode === ErrorCode.RefusedStream && !this.#hasResponseHeaders) {
       this.#settle(new Unprocessed(resetError(resetCode)));
     } else this.#settle(resetError(resetCode));
   }

@@ -23,7 +23,7 @@ import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { MAX_PREFIX_NODES } from "../accounting/prefix-tree.ts";
 import { type CompactionProgress, coversCompaction } from "./compaction.ts";
 import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
-import { KeyHistory } from "./key-history.ts";
+import { KeyHistory, ROW_DOUBLES } from "./key-history.ts";
 import type { Mvcc } from "./mvcc.ts";
 
 /** The on-disk format version. Checkpoints with any other version are rejected. */
@@ -42,8 +42,6 @@ const STEP_NODES = 4096;
 const Kind = { Head: 1, Keys: 2, Nodes: 3, Tail: 4 } as const;
 /** The section header: the kind and up to three lengths, as 32-bit words. */
 const HEADER_WORDS = 4;
-/** The size of a row in 64-bit floats. */
-const ROW_DOUBLES = 4;
 
 /** Thrown for a checkpoint that is corrupted or does not match the database. */
 export class IndexCheckpointError extends Error {

@@ -33,7 +33,7 @@ const ROW_BITS = 13;
 const SEGMENT_ROWS = 1 << ROW_BITS;
 const ROW_MASK = SEGMENT_ROWS - 1;
 /** Size of a row in doubles. `sub` and `list` are 32-bit words that share the fourth double. */
-const ROW_DOUBLES = 4;
+export const ROW_DOUBLES = 4;
 /** Offsets within a row, in doubles. */
 const MAIN = 0;
 const CREATED = 1;

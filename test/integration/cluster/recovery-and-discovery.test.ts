@@ -8,7 +8,7 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
-import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { changeDatabase } from "../../support/startup-failures.ts";
@@ -113,7 +113,7 @@ test("a corrupted member fails the initial check, and the periodic check raises 
     m3.start(flags);
     const alarmed = await withClient(m2, async ({ maintenance }) => {
       for (let check = 0; check < MAX_ALARM_POLLS; check++) {
-        const { alarms } = await maintenance.alarm({ action: /* GET */ 0 });
+        const { alarms } = await maintenance.alarm({ action: AlarmAction.GET });
         if (alarms.length > 0) return alarms;
         await pause();
       }

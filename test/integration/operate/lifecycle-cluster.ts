@@ -153,11 +153,9 @@ export class LifecycleCluster {
       const isCited = output.includes(`etcdctl runbook ${runbook}\n`);
       // An incidental finding can make the overall health worse than the injected condition does.
       const hasCritical = findingsOf(output).some((line) => line.startsWith("CRITICAL"));
-      const actual =
-        HEALTH_BY_EXIT_CODE[code] === "CRITICAL" && !hasCritical
-          ? "DEGRADED"
-          : HEALTH_BY_EXIT_CODE[code];
-      return isCited && (actual === health || HEALTH_BY_EXIT_CODE[code] === health);
+      const reported = HEALTH_BY_EXIT_CODE[code];
+      const actual = reported === "CRITICAL" && !hasCritical ? "DEGRADED" : reported;
+      return isCited && (actual === health || reported === health);
     });
   }
 

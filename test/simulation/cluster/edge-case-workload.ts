@@ -31,7 +31,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import {
   AlarmAction,
-  type AlarmType,
+  AlarmType,
   encodeAlarmRequest,
   encodeDowngradeRequest,
 } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
@@ -234,9 +234,8 @@ export class EdgeCaseWorkload {
   }
 }
 
-/** Reports whether the alarm is NOSPACE (1) or CORRUPT (2). */
 export function blocksWrites({ alarm }: { readonly alarm: number }): boolean {
-  return alarm === 1 || alarm === 2;
+  return alarm === AlarmType.NOSPACE || alarm === AlarmType.CORRUPT;
 }
 
 /** Sends one disarm request for each alarm that blocks writes. */

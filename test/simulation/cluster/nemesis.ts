@@ -156,12 +156,11 @@ export class Nemesis {
    * because the leader steps down at about the time when its successor is elected.
    */
   #pauseIsolated({ machine }: SimNode): void {
-    const { nodes, plan, trace, world } = this.#cluster;
+    const { plan, trace, world } = this.#cluster;
     const electionMs = plan.options.electionMs!;
     const pauseMs = this.#random.between(2 * electionMs, 4 * electionMs);
-    const others = nodes.map((node) => node.machine.id).filter((id) => id !== machine.id);
     machine.pause(pauseMs);
-    world.network.partition([machine.id], others);
+    world.network.isolate(machine.id);
     this.#later(pauseMs + electionMs, () => {
       trace.add("heal");
       world.network.heal();

@@ -20,6 +20,8 @@ import {
 import { encodeMoveLeaderRequest } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import {
   type CompareInit,
+  CompareResult,
+  CompareTarget,
   encodeCompactionRequest,
   encodeTxnRequest,
   type RequestOpInit,
@@ -288,8 +290,14 @@ export class Workload {
         { requestRange: { key: bytes(key), rangeEnd: bytes(random.pick(["", "\0"])) } },
       ]);
     const compare: CompareInit[] = random.oneIn(2)
-      ? // Target 0 is VERSION, and result 1 is GREATER.
-        [{ key: bytes(first!), target: 0, result: 1, version: random.below(3) }]
+      ? [
+          {
+            key: bytes(first!),
+            target: CompareTarget.VERSION,
+            result: CompareResult.GREATER,
+            version: random.below(3),
+          },
+        ]
       : [];
     const request = encodeTxnRequest({
       compare,

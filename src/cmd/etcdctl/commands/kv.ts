@@ -2,7 +2,12 @@ import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { parseInt64, quote } from "../../../cli/go-text.ts";
-import { NO_UPPER_BOUND, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
+import {
+  keyAfter,
+  NO_UPPER_BOUND,
+  prefixEnd,
+  SMALLEST_KEY,
+} from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import { newKeyValue } from "../../../wire/generated/messages/kv.ts";
 import {
@@ -372,7 +377,6 @@ export const compactionCommand: CommandBody<CtlSession> = {
 // directory therefore costs at most one page, regardless of how many keys it contains.
 
 const SLASH = 0x2f;
-const ZERO = Uint8Array.of(0);
 /**
  * The page size while skipping large directories. It is small because only the first key of each
  * directory is used.
@@ -421,7 +425,7 @@ async function list(read: ReadRange, prefix: string): Promise<RangeResponse> {
     }
     // A real key has version 1 or higher. The directory entries created above have version 0.
     const isDirectory = last.version === 0;
-    key = isDirectory ? prefixEnd(last.key) : Buffer.concat([last.key, ZERO]);
+    key = isDirectory ? prefixEnd(last.key) : keyAfter(last.key);
     const hasSkippedMany = remaining - page.count >= LARGE_SKIP_KEYS;
     limit = hasSkippedMany ? MIN_PAGE_KEYS : Math.min(MAX_PAGE_KEYS, 2 * limit);
     remaining = page.count - page.kvs.length;

@@ -12,7 +12,7 @@ import type { FlagSet } from "../../../cli/flag-set.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
-import { prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
+import { keyAfter, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import { Watcher } from "../../../client/rpc/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
@@ -132,8 +132,7 @@ class Mirror {
       }
       const last = page.kvs.at(-1);
       if (!page.more || last === undefined) return revision;
-      // Appending a zero byte gives the smallest key after `last.key`.
-      key = Buffer.concat([last.key, Uint8Array.of(0)]);
+      key = keyAfter(last.key);
     }
   }
 
