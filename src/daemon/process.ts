@@ -131,7 +131,7 @@ export class StopSignals {
 //
 //   state                notification
 //   loading the data     EXTEND_TIMEOUT_USEC every 10 s, since loading can exceed TimeoutStartSec
-//   waiting for quorum   one last EXTEND_TIMEOUT_USEC, so the start can time out, as it can in etcd
+//   waiting for quorum   one last EXTEND_TIMEOUT_USEC of 90 s; then startup times out, as in etcd
 //   serving clients      READY=1, then WATCHDOG=1 periodically if the watchdog is enabled
 //   shutting down        STOPPING=1
 

@@ -147,7 +147,7 @@ test("files written by bbolt can be read and changed", async () => {
   }
 });
 
-test("after our first commit, a scan finds the pages that stored bbolt's freelist unused", async () => {
+test("our first commit frees the pages that held bbolt's freelist", async () => {
   const path = newPath();
   const options = ["--write-mode", "rnd", "--value-size", "3000", "--count", "2000"];
   tool(bbolt, "bench", "--work", "--path", path, "--batch-size", "100", ...options);

@@ -191,7 +191,7 @@ describe("SimWorld", () => {
         else responses.push(`${response.status} ${Buffer.from(response.body)}`);
       });
     request(urlOf(2n));
-    request("http://nobody:1");
+    request("http://unknown:1");
     world.runFor(10);
     world.network.isolate(2n);
     request(urlOf(2n));
@@ -201,7 +201,7 @@ describe("SimWorld", () => {
     request(urlOf(2n));
     world.runFor(10);
     assert.deepEqual(responses, [
-      "dial tcp: lookup http://nobody:1: no such host",
+      "dial tcp: lookup http://unknown:1: no such host",
       "200 /version",
       "context deadline exceeded",
       "connect: connection refused",

@@ -882,7 +882,7 @@ const MAINTENANCE_FLAGS = {
       "backup-age-recipients",
       list,
       [],
-      "Encrypt backups with the age tool, using these comma-separated public keys. Default: no encryption.",
+      "Encrypt backups in the age format, using these comma-separated public keys. Default: no encryption.",
     ),
   },
 };

@@ -355,7 +355,7 @@ function quarantineProblems(cluster: Cluster): Problem[] {
       memberId: member.id,
       summary: `${displayName(member)} is quarantined because its database is corrupted`,
       details: [
-        "The member rejects client requests. It still votes and stores log entries.",
+        "The member rejects client requests, but still stores log entries.",
         "Although it votes, it does not count toward fault tolerance, because it cannot take over as the leader.",
         isStuck
           ? `Automatic repair is failing: ${printable(repairError)}.`

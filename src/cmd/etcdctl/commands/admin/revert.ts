@@ -228,7 +228,7 @@ depends on what has happened to the key since the target time or revision:
 
   restore     recreates a key that has been deleted
   overwrite   puts back the old value of a key that has changed
-  delete      deletes a key that has been created since then
+  delete      deletes a key that has been created
 
 If another client changes a key after the plan was made, the key keeps that client's value. The
 command lists such keys and exits with status 1. A key that had a lease is attached to that lease
