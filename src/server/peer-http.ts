@@ -1,6 +1,7 @@
 // Helpers for HTTP requests between members: sending them, and formatting responses as etcd does.
 
 import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
+import { type Task, waitFor } from "../io/task.ts";
 import {
   decodeMemberValue,
   encodeMember,
@@ -42,6 +43,14 @@ export function requestPeer<Result extends object>(
     });
   };
   next(0, new Error("the member has no address"));
+}
+
+/**
+ * Tries a member's peer URLs in order, and returns the first usable result.
+ * @throws the last error
+ */
+export function queryPeer<Result extends object>(query: PeerQuery<Result>): Task<Result> {
+  return waitFor((resume) => requestPeer(query, resume));
 }
 
 function readSafely<Result>(

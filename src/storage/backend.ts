@@ -23,6 +23,7 @@ import { crc32c } from "../base/crc32c.ts";
 import { formatDurationMs } from "../base/duration-text.ts";
 import { Job } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
+import { type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
 import type { View } from "./bolt/db.ts";
@@ -356,6 +357,17 @@ export class Backend {
   /** The number of read transactions as etcd counts them, including one that is always open. */
   get readTxCount(): number {
     return 1 + this.#queue.store.pinCount;
+  }
+
+  /** The task form of `snapshot`. The caller must close the result. */
+  openSnapshot(): Task<BackendSnapshot> {
+    return waitFor((resume) => {
+      let isCanceled = false;
+      this.snapshot(resume, resume, () => isCanceled);
+      return () => {
+        isCanceled = true;
+      };
+    });
   }
 
   /**

@@ -7,6 +7,7 @@
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Io } from "../../io/io.ts";
+import { TaskScope } from "../../io/task.ts";
 import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import { Admission } from "../admission/admission.ts";
@@ -98,9 +99,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const metrics = new ServerMetrics();
   const header = new HeaderTemplate(clusterId, memberId);
   const time: CachedTime = { nowMs: 0 };
+  const tasks = new TaskScope();
   // The identity, configuration and instrumentation that most components need. `env` contains no
   // components, so that each constructor call below lists the components that it depends on.
-  const env = { memberId, clusterId, options, clock, log, metrics };
+  const env = { memberId, clusterId, options, clock, tasks, log, metrics };
 
   const isLeader = (): boolean => raft.isLeader;
   const wake = (): void => loop.wake();
@@ -655,6 +657,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     clusterId,
     options,
     clock,
+    tasks,
     cachedTime: time,
     log,
     metrics,

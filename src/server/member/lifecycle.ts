@@ -2,8 +2,8 @@
 //
 //   start   listen to peers ─► if just restored from a backup, compare data with the peers
 //           ─► start the Raft tick timer ─► start services ─► campaign
-//   stop    transfer leadership ─► stop services ─► let the Raft loop finish its work
-//           ─► save a checkpoint of the key index, to speed up the next start ─► close files
+//   stop    transfer leadership ─► cancel tasks and stop services ─► wait for the tasks and the
+//           Raft loop ─► save a checkpoint of the key index for the next startup ─► close files
 //
 // Services are the components with background activity. Raft is not one of them, so a quarantined
 // member (one whose database is corrupted) stops all services but keeps voting.
@@ -13,6 +13,7 @@ import type { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
 import { every } from "../../io/every.ts";
 import type { Clock, Timer } from "../../io/io.ts";
+import { race, sleep, type Task, TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
@@ -29,10 +30,17 @@ const REMOVED_DELAY_MS = 1000;
 /** How often a quarantined member checks whether its last WAL write has completed. */
 const WAL_IDLE_POLL_MS = 5;
 
-/** A component with background activity. `stop` may be called without a prior `start`. */
+/** How long shutdown waits for canceled tasks, one of which may be stuck on a hung disk. */
+const TASK_TIMEOUT_MS = 10_000;
+
+/**
+ * A component with background activity. `start` spawns its tasks, which need no stopping, because
+ * the member cancels them. `stop` is for the request path, which has to fail its pending calls. It
+ * may be called without a prior `start`.
+ */
 export interface Service {
   start?(): void;
-  stop(): void;
+  stop?(): void;
 }
 
 /** How a member notifies the code that owns it. */
@@ -54,6 +62,8 @@ interface LifecycleDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly owner: MemberCallbacks;
+  /** The background tasks of all components. */
+  readonly tasks: TaskScope;
   /** Started in this order and stopped in reverse. */
   readonly services: readonly Service[];
   readonly tickMs: number;
@@ -148,27 +158,37 @@ export class Lifecycle {
     if (this.#isStopped) return;
     this.#isStopped = true;
     this.#endActivity();
+    // The member's own scope is canceled by now.
+    new TaskScope().spawn("shutdown", this.#close(done));
+  }
+
+  *#close(done: () => void): Task {
     const { clock, backend, wal, loop, checkpointer } = this.#deps;
-    const close = (): void => {
-      backend.close(() => {
-        wal.close();
-        // Release the pools, because an application that embeds the member keeps running.
-        BufferPool.clearAll();
-        done();
-      });
-    };
-    if (!this.#isQuarantined) {
-      loop.stop(() => checkpointer.saveFinal(close));
-      return;
+    if (this.#isQuarantined) {
+      // A quarantined member does not wait for the Raft loop to finish. An error may have
+      // interrupted the loop, or the loop may be waiting for a snapshot that only the next startup
+      // installs.
+      loop.stop(() => {});
+      while (!wal.isIdle) yield* sleep(clock, WAL_IDLE_POLL_MS);
+      yield* this.#joinTasks();
+    } else {
+      yield* waitFor((resume) => loop.stop(resume));
+      yield* this.#joinTasks();
+      yield* waitFor((resume) => checkpointer.saveFinal(resume));
     }
-    // A quarantined member does not wait for the Raft loop to finish. An error may have interrupted
-    // the loop, or the loop may be waiting for a snapshot that only the next startup installs.
-    loop.stop(() => {});
-    const closeWhenIdle = (): void => {
-      if (wal.isIdle) close();
-      else clock.after(WAL_IDLE_POLL_MS, closeWhenIdle);
-    };
-    closeWhenIdle();
+    yield* waitFor((resume) => backend.close(() => resume()));
+    wal.close();
+    // Release the pools, because an application that embeds the member keeps running.
+    BufferPool.clearAll();
+    done();
+  }
+
+  /** Waits until the canceled tasks have released their files and snapshots. */
+  *#joinTasks(): Task {
+    const { clock, log, tasks } = this.#deps;
+    yield* race([tasks.join(), sleep(clock, TASK_TIMEOUT_MS)]);
+    const stuck = tasks.runningNames.join(", ");
+    if (stuck !== "") log.warn("background tasks did not end before shutdown", { tasks: stuck });
   }
 
   #endActivity(): void {
@@ -182,8 +202,9 @@ export class Lifecycle {
   stopServices(): void {
     if (this.#areServicesStopped) return;
     this.#areServicesStopped = true;
+    this.#deps.tasks.cancel();
     this.#deps.repair?.stop();
-    for (const service of this.#deps.services.toReversed()) service.stop();
+    for (const service of this.#deps.services.toReversed()) service.stop?.();
   }
 
   reportFatal(error: Error): void {

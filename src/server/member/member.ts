@@ -1,5 +1,6 @@
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import type { TaskScope } from "../../io/task.ts";
 import type { Members } from "../../state/members.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { State } from "../../state/state.ts";
@@ -55,6 +56,8 @@ export interface Member {
   readonly clusterId: bigint;
   readonly options: MemberOptions;
   readonly clock: Clock;
+  /** The member's background tasks. Shutdown and quarantine cancel them. */
+  readonly tasks: TaskScope;
   /** The latest reading of `clock`, for hot paths. */
   readonly cachedTime: CachedTime;
   readonly log: Logger;
