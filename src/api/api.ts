@@ -3,7 +3,7 @@
 // Unimplemented for methods that are not in the table.
 
 import type { Logger } from "../base/log.ts";
-import { hashKv } from "../server/health/corruption-check.ts";
+import { hashKv } from "../server/integrity/corruption-check.ts";
 import type { Member } from "../server/member/member.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import type { Method, MethodTable } from "../wire/rpc.ts";

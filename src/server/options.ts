@@ -102,7 +102,7 @@ export interface TestOptions {
    */
   readonly archiveQueueBytes?: number | undefined;
   /**
-   * Time between two comparisons of the members' checksums (health/consistency-check.ts); 0
+   * Time between two comparisons of the members' checksums (integrity/consistency-check.ts); 0
    * disables it. Default: 10 s.
    */
   readonly consistencyCheckMs?: number | undefined;

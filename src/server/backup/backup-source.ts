@@ -9,8 +9,8 @@ import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { type ChecksumSample, compareChecksums } from "../health/checksum-history.ts";
-import type { ConsistencyCheck } from "../health/consistency-check.ts";
+import { type ChecksumSample, compareChecksums } from "../integrity/checksum-history.ts";
+import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 
 /** How often to check for a leader, or to retry a failed ReadIndex request. */

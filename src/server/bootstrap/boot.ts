@@ -60,8 +60,8 @@ import { QUOTA_KEY_PREFIX } from "../admission/quota-keys.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
-import { CHECKSUM_FORMAT, type ChecksumSample } from "../health/checksum-history.ts";
-import { quarantineDataDir } from "../health/quarantine.ts";
+import { CHECKSUM_FORMAT, type ChecksumSample } from "../integrity/checksum-history.ts";
+import { quarantineDataDir } from "../integrity/quarantine.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import { maxUncommittedBytes } from "../replication/proposals.ts";
 import {

@@ -1,8 +1,8 @@
 // The placeholder database on which a member runs while it is quarantined, that is, while it waits
-// for a peer to replace its corrupted database (health/quarantine.ts). Raft and the peer transport
-// need the membership, which normally comes from the database. The placeholder contains only the
-// membership, taken from the `.snap` file at which the log begins. Replaying the log then applies
-// the later membership changes.
+// for a peer to replace its corrupted database (integrity/quarantine.ts). Raft and the peer
+// transport need the membership, which normally comes from the database. The placeholder contains
+// only the membership, taken from the `.snap` file at which the log begins. Replaying the log then
+// applies the later membership changes.
 
 import { Job } from "../../base/job.ts";
 import { latin1Bytes } from "../../base/latin1.ts";

@@ -39,15 +39,15 @@ import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import { fetchVersions } from "../cluster/version-monitor.ts";
+import { type ChecksumSample, compareChecksums } from "../integrity/checksum-history.ts";
+import type { ConsistencyCheck, PeerChecksumReport } from "../integrity/consistency-check.ts";
+import type { Quarantine } from "../integrity/quarantine.ts";
+import type { Repair } from "../integrity/repair.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
 import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
-import { type ChecksumSample, compareChecksums } from "./checksum-history.ts";
-import type { ConsistencyCheck, PeerChecksumReport } from "./consistency-check.ts";
 import { evaluateCluster } from "./problems.ts";
-import type { Quarantine } from "./quarantine.ts";
-import type { Repair } from "./repair.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
 
 /** A healthy member responds within milliseconds. */

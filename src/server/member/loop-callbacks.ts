@@ -1,7 +1,7 @@
 // Connects the loop that handles Raft's Ready batches (replication/loop.ts) to the rest of the
 // member, and limits the damage from corruption. A CorruptionError during apply quarantines the
-// member, which takes it out of service until its database is repaired (health/quarantine.ts). The
-// loop keeps running in quarantine, but skips committed entries. The exception is membership
+// member, which takes it out of service until its database is repaired (integrity/quarantine.ts).
+// The loop keeps running in quarantine, but skips committed entries. The exception is membership
 // changes, which are still applied while the repair is in progress.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
@@ -12,7 +12,7 @@ import type { Entry, HardState, Ready } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
-import type { Quarantine } from "../health/quarantine.ts";
+import type { Quarantine } from "../integrity/quarantine.ts";
 import type { Applier, CachedTime } from "../replication/applier.ts";
 import type { LoopHooks } from "../replication/loop.ts";
 import type { Peers } from "../replication/peers.ts";

@@ -7,9 +7,9 @@
 // Quorate adds these paths:
 //
 //   path                    implemented in
-//   /quorate/checksums      health/consistency-check.ts
+//   /quorate/checksums      integrity/consistency-check.ts
 //   /quorate/diagnostics    health/diagnostics.ts
-//   /quorate/repair         health/repair.ts
+//   /quorate/repair         integrity/repair.ts
 //   /quorate/leases         leases/renewal-batch.ts
 //   /quorate/retention      maintenance/auto-maintenance.ts
 //   /quorate/join/          auto-join/protocol.ts
@@ -27,10 +27,10 @@ import type { Authentication } from "../auth/authentication.ts";
 import type { JoinService } from "../auto-join/join-service.ts";
 import { JOIN_PREFIX } from "../auto-join/protocol.ts";
 import { type LearnerPromotion, NOT_LEARNER_MESSAGE } from "../cluster/learner-promotion.ts";
-import { CHECKSUMS_PATH, type ConsistencyCheck } from "../health/consistency-check.ts";
-import { hashKv } from "../health/corruption-check.ts";
 import { DIAGNOSTICS_PATH, type Diagnostics } from "../health/diagnostics.ts";
-import { handleRepairRequest, REPAIR_PATH } from "../health/repair.ts";
+import { CHECKSUMS_PATH, type ConsistencyCheck } from "../integrity/consistency-check.ts";
+import { hashKv } from "../integrity/corruption-check.ts";
+import { handleRepairRequest, REPAIR_PATH } from "../integrity/repair.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
 import { handleLeaseRenewal, handleRenewalBatch, handleTimeToLive } from "../leases/requests.ts";

@@ -42,7 +42,7 @@ interface SnapshotReceiverDeps extends FetchDeps {
   readonly installer: Pick<SnapshotInstaller, "onCheckpointReceived" | "onTransferEnded">;
   /**
    * Passes the MsgSnap to Raft. If this member requested the snapshot to replace its corrupted
-   * database, passes it to the repair code (health/repair.ts) instead.
+   * database, passes it to the repair code (integrity/repair.ts) instead.
    */
   readonly step: (message: Message) => void;
 }

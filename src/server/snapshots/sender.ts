@@ -5,7 +5,7 @@
 // the follower will need afterward (`Raft.maxCompactIndex`).
 //
 // A quarantined member (one whose data was found to be corrupted) requests the same transfer
-// outside of Raft, to repair its database (health/repair.ts).
+// outside of Raft, to repair its database (integrity/repair.ts).
 //
 // The steps of a transfer are below. An index checkpoint is a saved copy of the key index. It is
 // written only if that is faster than having the follower rebuild the index from the database.
@@ -200,7 +200,7 @@ export class SnapshotSender {
 }
 
 /**
- * Reports whether a MsgSnap repairs a quarantined member (health/repair.ts). Such a message has
+ * Reports whether a MsgSnap repairs a quarantined member (integrity/repair.ts). Such a message has
  * term 0, whereas a MsgSnap from Raft always has a nonzero term.
  */
 export function isForRepair({ term }: Message): boolean {
