@@ -40,3 +40,13 @@ export class RpcError {
 export function isError(error: unknown, expected: RpcError): boolean {
   return error instanceof RpcError && error.message === expected.message;
 }
+
+/** An `RpcError` in a form that can be thrown, for example in a task. It has the same message. */
+export class RpcFailure extends Error {
+  readonly rpcError: RpcError;
+
+  constructor(rpcError: RpcError) {
+    super(rpcError.message);
+    this.rpcError = rpcError;
+  }
+}

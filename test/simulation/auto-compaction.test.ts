@@ -53,8 +53,8 @@ class Fixture {
       log: { ...silentLogger, info: record, warn: record },
       mode: "off",
       autoCompaction: setting,
-      proposals: {
-        propose: (field, bytes, _start, _end, waiter) => this.#propose(field, bytes, waiter),
+      admission: {
+        writeInternal: (field, bytes, waiter) => this.#propose(field, bytes, waiter),
       },
       isLeader: () => this.isLeader,
       state: { mvcc } as State,

@@ -11,7 +11,7 @@
 // per-member settings and load. Admitting a request allocates nothing unless caller limits
 // (--connection-limits, --user-limits) or prefix quotas are configured.
 
-import { LeaseCheckJob } from "../../state/auth/permissions.ts";
+import { type AuthInfo, LeaseCheckJob } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -25,6 +25,7 @@ import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { WriteKind, Writers } from "../usage/writers.ts";
 import { type CallerLimiter, Permit } from "./caller-limits.ts";
+import type { InternalWriter } from "./internal-write.ts";
 import type { MemoryAdmission } from "./memory-admission.ts";
 import { errorForMethod, type MethodPolicy } from "./method-policy.ts";
 import type { PrefixQuotas } from "./prefix-quotas.ts";
@@ -103,7 +104,7 @@ interface AdmissionDeps {
   readonly memory: MemoryAdmission;
 }
 
-export class Admission {
+export class Admission implements InternalWriter {
   readonly #deps: AdmissionDeps;
 
   constructor(deps: AdmissionDeps) {
@@ -152,6 +153,11 @@ export class Admission {
     const proposalWaiter = this.#reservePrefixQuotas(call, field, bytes, start, end, waiter);
     if (proposalWaiter !== null)
       this.#deps.proposals.propose(field, bytes, start, end, proposalWaiter, authInfo);
+  }
+
+  /** Proposes a request that the member makes itself, or fails `waiter`. */
+  writeInternal(field: number, request: Uint8Array, waiter: Waiter, authInfo?: AuthInfo): void {
+    this.#deps.proposals.propose(field, request, 0, request.length, waiter, authInfo);
   }
 
   /**

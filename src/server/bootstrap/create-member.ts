@@ -219,7 +219,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     retryMs: requestTimeoutMs(options),
     // With this feature gate, lease checkpoints use the format that etcd members also apply.
     sharesCheckpoints: options.leaseCheckpoint,
-    propose: proposals.propose,
+    admission,
     readyOrWait,
     isLeader,
     term: () => raft.term,
@@ -313,7 +313,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     ...env,
     network,
     state,
-    proposals,
+    admission,
     isLeader,
     onPublished: deps.onReady,
   });
@@ -372,7 +372,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     state,
     backend,
     watch,
-    proposals,
+    admission,
     usage,
     quotaAdmission,
     memory,
@@ -393,7 +393,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     ...env,
     network,
     state,
-    proposals,
+    admission,
     readyOrWait,
     isLeader,
   });

@@ -13,9 +13,10 @@ import type { State } from "../../state/state.ts";
 import { encodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemberOptions } from "../options.ts";
 import { NO_NETWORK } from "../peer-http.ts";
-import type { Proposals, Waiter } from "../replication/proposals.ts";
+import type { Waiter } from "../replication/proposals.ts";
 import { VersionMonitor } from "./version-monitor.ts";
 
 interface PublisherDeps {
@@ -25,7 +26,7 @@ interface PublisherDeps {
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly state: State;
-  readonly proposals: Proposals;
+  readonly admission: InternalWriter;
   /** Omitted if the member has no peer transport. */
   readonly network?: Pick<Network, "request">;
   readonly isLeader: () => boolean;
@@ -93,7 +94,7 @@ export class Publisher {
   }
 
   #publish(resendMs = this.#deps.options.electionMs * FIRST_RESEND_ELECTION_TIMEOUTS): void {
-    const { options, memberId, proposals, log } = this.#deps;
+    const { options, memberId, admission, log } = this.#deps;
     this.#phase = "publishing";
     const attempt = ++this.#attempt;
     // Resend if there is no result within `resendMs`. The next attempt waits twice as long.
@@ -111,7 +112,7 @@ export class Publisher {
       this.#publishLater(Math.min(attempt * RETRY_MS, options.electionMs));
     };
     const waiter: Waiter = { settle: () => this.#markPublished(), fail: failed };
-    proposals.propose(RequestField.ClusterMemberAttrSet, body, 0, body.length, waiter);
+    admission.writeInternal(RequestField.ClusterMemberAttrSet, body, waiter);
   }
 
   #markPublished(): void {

@@ -42,8 +42,8 @@ class Fixture {
       memberId: LOCAL,
       state: applied.state,
       options: { electionMs: 1000, downgradeCheckMs: 5000 },
-      proposals: {
-        propose: (field, bytes, _start, _end, waiter) => waiter.settle(applied.apply(field, bytes)),
+      admission: {
+        writeInternal: (field, bytes, waiter) => waiter.settle(applied.apply(field, bytes)),
       },
       network: { request: (url, _request, done) => done(this.#respond(url)) },
       isLeader: () => this.isLeader,

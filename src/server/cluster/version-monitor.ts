@@ -18,9 +18,10 @@ import {
   encodeDowngradeInfoSetRequest,
 } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
 import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
 import { requestAll, requestPeer } from "../peer-http.ts";
-import type { Proposer, Waiter } from "../replication/proposals.ts";
+import type { Waiter } from "../replication/proposals.ts";
 
 /** Time between two checks (etcd: monitorVersionInterval). */
 const INTERVAL_MS = 4000;
@@ -31,7 +32,7 @@ interface VersionMonitorDeps {
   readonly options: { readonly electionMs: number; readonly downgradeCheckMs: number };
   readonly memberId: bigint;
   readonly state: State;
-  readonly proposals: Proposer;
+  readonly admission: InternalWriter;
   readonly network: Pick<Network, "request">;
   readonly isLeader: () => boolean;
 }
@@ -219,7 +220,7 @@ export class VersionMonitor {
       settle: ({ error }) => done(error?.message),
       fail: ({ message }) => done(message),
     };
-    this.#deps.proposals.propose(field, body, 0, body.length, waiter);
+    this.#deps.admission.writeInternal(field, body, waiter);
   }
 }
 

@@ -73,8 +73,8 @@ class Fixture {
           done(this.#respond(url, requested.revision ?? 0));
         },
       },
-      proposals: {
-        propose: (_field, bytes) => void this.alarms.push(decodeAlarmRequest(bytes).memberID),
+      admission: {
+        writeInternal: (_field, bytes) => void this.alarms.push(decodeAlarmRequest(bytes).memberID),
       },
       readyOrWait: () => true,
       isLeader: () => true,

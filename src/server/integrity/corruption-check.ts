@@ -35,10 +35,10 @@ import {
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
 import { requestTimeoutMs } from "../options.ts";
 import { requestAll, requestPeer } from "../peer-http.ts";
 import { toInternalError } from "../replication/internal-error.ts";
-import type { Proposer } from "../replication/proposals.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { Digests } from "./divergence.ts";
@@ -51,7 +51,7 @@ interface CorruptionCheckDeps {
   readonly network: Pick<Network, "request">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  readonly proposals: Proposer;
+  readonly admission: InternalWriter;
   /** Returns true if a linearizable read may be served now. Otherwise it calls `waiter` later. */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
   readonly isLeader: () => boolean;
@@ -395,12 +395,12 @@ export class CorruptionCheck {
 
   /** Raises the CORRUPT alarm for a member. Pass 0 if the corrupted member is unknown. */
   raiseAlarm(memberID: bigint): void {
-    const { proposals } = this.#deps;
+    const { admission } = this.#deps;
     const alarm = AlarmType.CORRUPT;
     const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
     const ignore = (): void => {};
     const waiter = { settle: ignore, fail: ignore };
-    proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
+    admission.writeInternal(RequestField.Alarm, body, waiter);
   }
 }
 

@@ -40,19 +40,22 @@ function newLeaseClock(
     readyOrWait: () => true,
     isLeader,
     systemUser: () => NO_USER,
-    propose: (field, bytes, _start, _end, waiter) => {
-      if (field === RequestField.LeaseRevoke) revokes.push(waiter);
-      else {
-        // A checkpoint is either shared with etcd members, or private to Quorate members. A private
-        // checkpoint is carried by a member attribute update, in a field that etcd ignores.
-        const isShared = field === RequestField.LeaseCheckpoint;
-        const body = isShared
-          ? bytes
-          : decodeClusterMemberAttrSetRequest(bytes).quorateLeaseCheckpoint;
-        const request = decodeLeaseCheckpointRequest(body);
-        assert.equal(request.checkpoints.length > 0, isShared);
-        checkpoints.push({ waiter, ...request });
-      }
+    admission: {
+      writeInternal: (field, bytes, waiter) => {
+        if (field === RequestField.LeaseRevoke) revokes.push(waiter);
+        else {
+          // A checkpoint is either shared with etcd members, or private to Quorate members. A
+          // private checkpoint is carried by a member attribute update, in a field that etcd
+          // ignores.
+          const isShared = field === RequestField.LeaseCheckpoint;
+          const body = isShared
+            ? bytes
+            : decodeClusterMemberAttrSetRequest(bytes).quorateLeaseCheckpoint;
+          const request = decodeLeaseCheckpointRequest(body);
+          assert.equal(request.checkpoints.length > 0, isShared);
+          checkpoints.push({ waiter, ...request });
+        }
+      },
     },
   });
 }

@@ -37,7 +37,8 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { mayStillApply, type Proposals, type Waiter } from "../replication/proposals.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
+import { mayStillApply, type Waiter } from "../replication/proposals.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 
 /** Maximum number of revokes per second, as in etcd. */
@@ -87,7 +88,7 @@ interface LeaseClockDeps extends CheckpointDeps {
    * false even before `demote` is called.
    */
   readonly isLeader: () => boolean;
-  readonly propose: Proposals["propose"];
+  readonly admission: InternalWriter;
   /** Returns the member's own identity, which may revoke any lease. */
   readonly systemUser: () => AuthInfo;
 }
@@ -316,7 +317,7 @@ export class LeaseClock implements LeaseListener {
   }
 
   #revoke(timer: LeaseTimer): void {
-    const { log, propose, systemUser } = this.#deps;
+    const { log, admission, systemUser } = this.#deps;
     const { id } = timer.lease;
     if (!this.isPrimary || this.#timers.find(id) !== timer) {
       this.#onRevokeDone(timer);
@@ -336,7 +337,7 @@ export class LeaseClock implements LeaseListener {
         else this.#onRevokeDone(timer);
       },
     };
-    propose(RequestField.LeaseRevoke, body, 0, body.length, waiter, systemUser());
+    admission.writeInternal(RequestField.LeaseRevoke, body, waiter, systemUser());
   }
 
   /** Called when a revoke has completed. If the lease still exists, schedules a retry. */
@@ -492,7 +493,7 @@ interface ScheduledCheckpoint {
 
 interface CheckpointDeps {
   readonly clock: Clock;
-  readonly propose: Proposals["propose"];
+  readonly admission: InternalWriter;
   readonly term: () => number;
   /**
    * True with the LeaseCheckpoint feature gate, in which case etcd members apply checkpoints too.
@@ -601,11 +602,11 @@ class LeaseCheckpoints {
   }
 
   #write(request: LeaseCheckpointRequestInit, done: (isCommitted: boolean) => void): void {
-    const { propose, term, memberId, options } = this.#deps;
+    const { admission, term, memberId, options } = this.#deps;
     const body = encodeLeaseCheckpointRequest({ ...request, quorateTerm: term() });
     const waiter = { settle: () => done(true), fail: () => done(false) };
     if (request.checkpoints !== undefined) {
-      propose(RequestField.LeaseCheckpoint, body, 0, body.length, waiter);
+      admission.writeInternal(RequestField.LeaseCheckpoint, body, waiter);
       return;
     }
     const carrier = encodeClusterMemberAttrSetRequest({
@@ -613,7 +614,7 @@ class LeaseCheckpoints {
       memberAttributes: { name: options.name, clientUrls: options.clientUrls },
       quorateLeaseCheckpoint: body,
     });
-    propose(RequestField.ClusterMemberAttrSet, carrier, 0, carrier.length, waiter);
+    admission.writeInternal(RequestField.ClusterMemberAttrSet, carrier, waiter);
   }
 }
 

@@ -77,8 +77,8 @@ class Fixture {
       autoCompaction: undefined,
       isLeader: () => true,
       backend: this.#backend(),
-      proposals: {
-        propose: (field, body, _start, _end, waiter) => {
+      admission: {
+        writeInternal: (field, body, waiter) => {
           this.proposed++;
           const outcome = this.applied.apply(field, body);
           waiter.settle(outcome);

@@ -34,9 +34,10 @@ import {
   encodeAlarmRequest,
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
 import type { AutoCompaction, AutoMaintenanceMode } from "../options.ts";
 import { jsonResponse, requestAll, requestPeer } from "../peer-http.ts";
-import type { Proposer, Waiter } from "../replication/proposals.ts";
+import type { Waiter } from "../replication/proposals.ts";
 import { type Decision, decide, HISTORY_WINDOW_MS, type PolicyInputs } from "./policy.ts";
 import { Retention } from "./retention.ts";
 
@@ -93,7 +94,7 @@ interface AutoMaintenanceDeps {
   readonly log: Logger;
   readonly state: State;
   readonly backend: Backend;
-  readonly proposals: Proposer;
+  readonly admission: InternalWriter;
   readonly memberId: bigint;
   readonly mode: AutoMaintenanceMode;
   /** etcd's retention flags; undefined if they are not set. */
@@ -258,7 +259,7 @@ export class AutoMaintenance {
     decision: Exclude<Decision, { action: "none" | "warn" }>,
     done: (failure: string | null) => void,
   ): void {
-    const { backend, memberId, proposals } = this.#deps;
+    const { backend, memberId, admission } = this.#deps;
     const finish = (error: Failure | null): void => done(error === null ? null : error.message);
     switch (decision.action) {
       case "compact":
@@ -271,7 +272,7 @@ export class AutoMaintenance {
         const alarm = { action: AlarmAction.DEACTIVATE, alarm: AlarmType.NOSPACE };
         const body = encodeAlarmRequest({ ...alarm, memberID: memberId });
         const waiter: Waiter = { settle: ({ error }) => finish(error), fail: finish };
-        proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
+        admission.writeInternal(RequestField.Alarm, body, waiter);
       }
     }
   }
@@ -317,7 +318,7 @@ export class AutoMaintenance {
     done: (error: Failure | null, job: CompactionJob | null) => void,
   ): void {
     const body = encodeCompactionEntry(entry);
-    this.#deps.proposals.propose(RequestField.Compaction, body, 0, body.length, {
+    this.#deps.admission.writeInternal(RequestField.Compaction, body, {
       // A revision that a client has already compacted counts as success.
       settle: ({ error, compaction }) =>
         done(error === Errors.Compacted ? null : error, compaction),

@@ -13,10 +13,10 @@ import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { QuotaAdmission } from "../admission/quota-admission.ts";
 import type { MemberOptions } from "../options.ts";
-import type { Proposer } from "../replication/proposals.ts";
 import { largestPrefixesText } from "../usage/usage.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import {
@@ -45,7 +45,7 @@ interface SchedulerDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly watch: Pick<WatchableStore, "oldestUnsentRevision">;
-  readonly proposals: Proposer;
+  readonly admission: InternalWriter;
   readonly usage: Pick<UsageMonitor, "currentSizes">;
   readonly quotaAdmission: Pick<QuotaAdmission, "usedBytes">;
   readonly memory: Pick<MemoryAdmission, "maxHistoryRecords">;

@@ -56,7 +56,7 @@ class Peer {
       memberId: LOCAL_ID,
       options: { name: "m1", clientUrls: [] },
       term: () => 1,
-      propose() {},
+      admission: { writeInternal() {} },
       systemUser: () => NO_USER,
       isLeader: () => true,
     });

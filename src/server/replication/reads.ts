@@ -12,11 +12,12 @@
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import { type Task, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { ReadState } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
-import type { RpcError } from "../../wire/status.ts";
+import { type RpcError, RpcFailure } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { toInternalError } from "./internal-error.ts";
@@ -33,6 +34,18 @@ export interface ReadBarrier {
   readonly mayBeStale: boolean;
   readyOrWait(waiter: ReadWaiter): boolean;
   wait(waiter: ReadWaiter): void;
+}
+
+/**
+ * Waits until this member has applied everything that the cluster had committed at the time of the
+ * call, so that the task's next read is linearizable.
+ *
+ * @throws RpcFailure if the leader changes or does not confirm the read in time
+ */
+export function awaitReadBarrier(readyOrWait: ReadBarrier["readyOrWait"]): Task {
+  return waitFor((resume) => {
+    if (readyOrWait({ ready: resume, fail: (error) => resume(new RpcFailure(error)) })) resume();
+  });
 }
 
 interface Round {
