@@ -43,7 +43,12 @@ import {
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { INVALID_UTF8_MESSAGE, MALFORMED_MESSAGE, ProtoError } from "../wire/protobuf/reader.ts";
 import { RpcError } from "../wire/status.ts";
-import { LEASE_COST_BYTES, PUT_OVERHEAD_BYTES, putCostBytes } from "./accounting/quota.ts";
+import {
+  LEASE_COST_BYTES,
+  PUT_OVERHEAD_BYTES,
+  putCostBytes,
+  txnCostBytes,
+} from "./accounting/quota.ts";
 import { LeaseCheckJob } from "./auth/permissions.ts";
 import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/requests.ts";
 import { DeleteLeaseKeysJob } from "./lease/leases.ts";
@@ -61,7 +66,6 @@ import {
   TxnJob,
   type TxnOptions,
 } from "./txn/txn.ts";
-import { txnCostBytes } from "./txn/txn-plan.ts";
 
 /**
  * The parse errors that etcd's parser also reports. An etcd member would crash on such an entry

@@ -11,9 +11,8 @@ import {
   AlarmType,
 } from "../wire/generated/messages/rpc-maintenance.ts";
 import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
-import { Quota } from "./accounting/quota.ts";
+import { Quota, txnCostBytes } from "./accounting/quota.ts";
 import { State } from "./state.ts";
-import { txnCostBytes } from "./txn/txn-plan.ts";
 
 test("a new directory has auth revision 1, and authentication stays enabled after a restart", () => {
   const store = new MemoryStore();

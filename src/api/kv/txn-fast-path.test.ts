@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { txn } from "../../../test/model/arbitraries.ts";
-import { txnCostBytes } from "../../state/txn/txn-plan.ts";
+import { txnCostBytes } from "../../state/accounting/quota.ts";
 import type { SortOrder } from "../../wire/generated/messages/rpc-kv.ts";
 import {
   decodeTxnRequest,

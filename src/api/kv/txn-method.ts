@@ -8,10 +8,10 @@ import { IntervalTree } from "../../base/interval-tree.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
-import { putCostForLengths } from "../../state/accounting/quota.ts";
+import { putCostForLengths, txnCostBytes } from "../../state/accounting/quota.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { MAX_TXN_READ_BYTES, TxnJob, type TxnOptions } from "../../state/txn/txn.ts";
-import { compareHasKey, txnCostBytes } from "../../state/txn/txn-plan.ts";
+import { compareHasKey } from "../../state/txn/txn-plan.ts";
 import { TxnResponseEncoder, type TxnResult, writeTxnBody } from "../../state/txn/txn-result.ts";
 import { hasTooManyTxnElements } from "../../wire/element-limits.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -25,9 +25,9 @@ import {
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, RangeView, viewPut, viewRange } from "../../wire/kv-requests.ts";
-import { Reader } from "../../wire/protobuf/reader.ts";
 import type { UnaryCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 import { runJobForCall } from "../common/run-for-call.ts";
 import { checkResponseSize, MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import { failWrite, type KvBackend } from "./backend.ts";
@@ -283,14 +283,7 @@ function deletedRange({ key, rangeEnd }: DeleteRangeRequest): Deletion {
 // most one put, and otherwise only ranges at the current revision. The fast path parses fields
 // exactly as apply does, and txn-fast-path.test.ts checks that it agrees with the decoding path.
 
-// Protobuf tags of the fields of TxnRequest and RequestOp.
-const COMPARE_TAG = (1 << 3) | 2;
-const SUCCESS_TAG = (2 << 3) | 2;
-const FAILURE_TAG = (3 << 3) | 2;
-const RANGE_TAG = (1 << 3) | 2;
-const PUT_TAG = (2 << 3) | 2;
-
-const reader = new Reader(new Uint8Array(0), 0, 0);
+const cursor = new TxnCursor();
 const put = new PutView();
 const range = new RangeView();
 
@@ -318,43 +311,31 @@ export function fastPathTxnCost(
   success.ops = success.puts = success.costBytes = 0;
   failure.ops = failure.puts = failure.costBytes = 0;
   let compares = 0;
-  const r = reader;
-  r.reset(bytes, start, end);
-  while (r.at < end) {
-    const tag = r.tag();
-    if (tag === COMPARE_TAG) {
-      const length = r.length();
-      if (!compareHasKey(bytes, r.at, r.at + length)) return -1;
-      r.at += length;
+  cursor.reset(bytes, start, end);
+  while (cursor.next() !== TxnPart.End && !cursor.hasSkippedFields) {
+    if (cursor.part === TxnPart.Compare) {
+      if (!compareHasKey(bytes, cursor.start, cursor.end)) return -1;
       compares++;
-    } else if (tag === SUCCESS_TAG || tag === FAILURE_TAG) {
-      const outerEnd = r.enter();
-      if (!isFastPathOp(r, tag === SUCCESS_TAG ? success : failure)) return -1;
-      r.leave(outerEnd);
-    } else return -1;
+    } else if (!isFastPathOp(cursor.part === TxnPart.Success ? success : failure)) return -1;
   }
+  // The client's bytes go into the log unmodified, so they must contain nothing else.
+  if (cursor.hasSkippedFields) return -1;
   if (success.puts + failure.puts === 0) return -1;
   if (Math.max(compares, success.ops, failure.ops) > maxOps) return -1;
   return Math.max(success.costBytes, failure.costBytes);
 }
 
-/** Parses one operation. Returns true if it is a valid range or its branch's only put. */
-function isFastPathOp(r: Reader, branch: Branch): boolean {
-  if (r.at === r.end) return false;
-  const tag = r.tag();
-  if (tag !== PUT_TAG && tag !== RANGE_TAG) return false;
-  const length = r.length();
-  const start = r.at;
-  const end = start + length;
-  r.at = end;
-  // The put or range must be the only field of the RequestOp.
-  if (end !== r.end) return false;
+/** Reads the cursor's operation. Returns true if it is a valid range or its branch's only put. */
+function isFastPathOp(branch: Branch): boolean {
+  const field = cursor.readOp();
+  if (field !== OpField.Put && field !== OpField.Range) return false;
+  const { bytes, start, end } = cursor;
   branch.ops++;
-  if (tag === RANGE_TAG) {
-    viewRange(r.bytes, start, end, range);
+  if (field === OpField.Range) {
+    viewRange(bytes, start, end, range);
     return range.revision === 0 && checkRangeView(range) === null;
   }
-  viewPut(r.bytes, start, end, put);
+  viewPut(bytes, start, end, put);
   const keyLength = put.keyEnd - put.keyStart;
   const valueLength = put.valueEnd - put.valueStart;
   const { lease, ignoreValue, ignoreLease } = put;

@@ -26,10 +26,10 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { decodeRangeEnd, type Mvcc } from "../../state/mvcc/mvcc.ts";
-import { OpField, TxnWalker } from "../../state/txn/txn-plan.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, viewDelete, viewPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
 
 const WARNING_WATERMARK = 0.8;
 const REJECTION_WATERMARK = 0.9;
@@ -299,28 +299,22 @@ export class MemoryAdmission {
     if (field === RequestField.LeaseGrant) return memoryExhausted;
     if (field === RequestField.Put) return this.#checkPut(bytes, start, end);
     if (field !== RequestField.Txn) return null;
-    let error: RpcError | null = null;
-    // The visitor's methods return false to stop the walk.
-    new TxnWalker(bytes, start, end).visit({
-      compare: () => true,
-      op: (op, ...opBytes) => {
-        if (op === OpField.Put) error = this.#checkPut(...opBytes);
-        return error === null;
-      },
-    });
-    return error;
+    const txn = new TxnCursor(bytes, start, end);
+    while (txn.nextLeaf()) {
+      const error = txn.field === OpField.Put ? this.#checkPut(bytes, txn.start, txn.end) : null;
+      if (error !== null) return error;
+    }
+    return null;
   }
 
   #deletesTooMuch(isDeletion: boolean, bytes: Uint8Array, start: number, end: number): boolean {
     if (isDeletion) return this.#deletionBytes(bytes, start, end) > this.#freeBytes;
     let neededBytes = 0;
-    new TxnWalker(bytes, start, end).visit({
-      compare: () => true,
-      op: (op, ...opBytes) => {
-        if (op === OpField.DeleteRange) neededBytes += this.#deletionBytes(...opBytes);
-        return true;
-      },
-    });
+    const txn = new TxnCursor(bytes, start, end);
+    while (txn.nextLeaf()) {
+      if (txn.field !== OpField.DeleteRange) continue;
+      neededBytes += this.#deletionBytes(bytes, txn.start, txn.end);
+    }
     return neededBytes > this.#freeBytes;
   }
 

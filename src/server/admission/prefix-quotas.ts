@@ -19,10 +19,10 @@ import type { Clock } from "../../io/io.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
-import { OpField, TxnWalker } from "../../state/txn/txn-plan.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { MAX_QUOTAS, type PrefixQuota, parseQuota, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
@@ -147,11 +147,10 @@ export class QuotaReservation implements Waiter {
   reservePuts(field: number, bytes: Uint8Array, start: number, end: number): void {
     if (field === RequestField.Put) this.#reservePut(bytes, start, end);
     else if (field === RequestField.Txn) {
-      // Each callback returns true to continue the walk.
-      new TxnWalker(bytes, start, end).visit({
-        compare: () => true,
-        op: (op, ...part) => op !== OpField.Put || this.#reservePut(...part),
-      });
+      const txn = new TxnCursor(bytes, start, end);
+      while (txn.nextLeaf()) {
+        if (txn.field === OpField.Put && !this.#reservePut(bytes, txn.start, txn.end)) break;
+      }
     }
     if (this.rejection !== null) this.cancel();
   }

@@ -3,6 +3,7 @@
 // therefore allowed to affect the response, but never the replicated state.
 
 import { PutView, viewPut } from "../../wire/kv-requests.ts";
+import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 
 const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
 
@@ -64,4 +65,46 @@ export function putCostBytes(bytes: Uint8Array, start: number, end: number): num
 
 export function putCostForLengths(keyLength: number, valueLength: number): number {
   return PUT_OVERHEAD_BYTES + keyLength + valueLength;
+}
+
+/**
+ * Returns the cost of the TxnRequest `bytes[start … end)`, which is the cost of its more
+ * expensive branch. Only puts count.
+ * @throws ProtoError if the request is malformed
+ */
+export function txnCostBytes(bytes: Uint8Array, start: number, end: number): number {
+  const cursor = new TxnCursor(bytes, start, end);
+  /** The transactions that enclose the current one, each with the branch that is being read. */
+  const enclosing: { readonly costs: BranchCosts; readonly branch: TxnPart }[] = [];
+  let costs = new BranchCosts();
+  for (;;) {
+    const part = cursor.next();
+    if (part === TxnPart.Compare) continue;
+    if (part === TxnPart.End) {
+      if (!cursor.leave()) return costs.maxBytes;
+      const outer = enclosing.pop()!;
+      outer.costs.add(outer.branch, costs.maxBytes);
+      costs = outer.costs;
+    } else if (cursor.readOp() === OpField.Put) {
+      costs.add(part, putCostBytes(bytes, cursor.start, cursor.end));
+    } else if (cursor.field === OpField.Txn) {
+      cursor.enter();
+      enclosing.push({ costs, branch: part });
+      costs = new BranchCosts();
+    }
+  }
+}
+
+class BranchCosts {
+  #successBytes = 0;
+  #failureBytes = 0;
+
+  add(branch: TxnPart, costBytes: number): void {
+    if (branch === TxnPart.Success) this.#successBytes += costBytes;
+    else this.#failureBytes += costBytes;
+  }
+
+  get maxBytes(): number {
+    return Math.max(this.#successBytes, this.#failureBytes);
+  }
 }

@@ -18,8 +18,9 @@ import {
   viewRange,
 } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
+import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 import type { Leases } from "../lease/leases.ts";
-import { OpField, TxnWalker, viewCompare } from "../txn/txn-plan.ts";
+import { viewCompare } from "../txn/txn-plan.ts";
 import type { AuthStore } from "./auth-store.ts";
 import type { AuthInfo, PermissionChecker } from "./permissions.ts";
 import type { Access } from "./role-permissions.ts";
@@ -108,12 +109,15 @@ export class Authorizer {
   }
 
   #checkTxn(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    let error: RpcError | null = null;
-    new TxnWalker(bytes, start, end).visit({
-      compare: (...span) => (error = this.checkCompare(user, ...span)) === null,
-      op: (field, ...span) => (error = this.checkOp(user, field, ...span)) === null,
-    });
-    return error;
+    const txn = new TxnCursor(bytes, start, end);
+    while (txn.nextLeaf()) {
+      const error =
+        txn.part === TxnPart.Compare
+          ? this.checkCompare(user, bytes, txn.start, txn.end)
+          : this.checkOp(user, txn.field, bytes, txn.start, txn.end);
+      if (error !== null) return error;
+    }
+    return null;
   }
 
   checkCompare(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {

@@ -14,36 +14,9 @@ import { latin1 } from "../../base/latin1.ts";
 import { CompareResult, CompareTarget } from "../../wire/generated/messages/rpc-txn.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
-import { putCostBytes } from "../accounting/quota.ts";
+import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
 import { workUnitsOf } from "../mvcc/record-store.ts";
-
-const COMPARE_TAG = (1 << 3) | 2;
-const SUCCESS_TAG = (2 << 3) | 2;
-const FAILURE_TAG = (3 << 3) | 2;
-
-/** The fields of RequestOp and ResponseOp. */
-export const OpField = { None: 0, Range: 1, Put: 2, DeleteRange: 3, Txn: 4 } as const;
-const MAX_OP_FIELD = OpField.Txn;
-
-const reader = new Reader(new Uint8Array(0), 0, 0);
-
-/** Parser state for a transaction that is still being planned. */
-interface Frame {
-  readonly start: number;
-  readonly end: number;
-  at: number;
-  /** True if all compares evaluated so far hold. */
-  holds: boolean;
-  /**
-   * Each transaction is read twice. This is 0 in the first pass, which evaluates the compares. In
-   * the second pass, which collects the operations, it is the protobuf tag of the branch taken.
-   */
-  takenTag: number;
-  /** This transaction's index in the list of operations, or -1 for the outermost transaction. */
-  readonly opIndex: number;
-  readonly outer: Frame | null;
-}
 
 export class TxnPlan implements Job {
   /** True if all compares of the outermost transaction hold. */
@@ -58,214 +31,94 @@ export class TxnPlan implements Job {
   /** For a nested transaction, `ends[i]` is instead the index after its last operation. */
   readonly ends: number[] = [];
   readonly #mvcc: Mvcc;
-  readonly #bytes: Uint8Array;
+  readonly #cursor: TxnCursor;
   readonly #revision: number;
-  #frame: Frame | null;
+  /**
+   * The part of the current transaction that is being read. Each transaction is read twice, first
+   * for its compares and then for the branch taken. `End` once the plan is complete.
+   */
+  #part: TxnPart = TxnPart.Compare;
+  /** True if the current transaction's compares have all held so far. */
+  #holds = true;
+  /** The current transaction, if it is nested. */
+  #nested: NestedTxn | null = null;
   #compareJob: CompareJob | null = null;
 
   /** Plans the TxnRequest `bytes[start … end)`, with compares evaluated at `revision`. */
   constructor(mvcc: Mvcc, bytes: Uint8Array, start: number, end: number, revision: number) {
     this.#mvcc = mvcc;
-    this.#bytes = bytes;
+    this.#cursor = new TxnCursor(bytes, start, end);
     this.#revision = revision;
-    this.#frame = newFrame(start, end, /* opIndex */ -1, /* outer */ null);
   }
 
   step(): boolean {
     for (let remaining = this.#mvcc.keysPerStep; remaining > 0; remaining--) {
-      const frame = this.#frame;
-      if (frame === null) return true;
+      if (this.#part === TxnPart.End) return true;
       if (this.#compareJob !== null) {
         if (!this.#compareJob.step()) return false;
-        frame.holds &&= this.#compareJob.holds;
+        this.#holds &&= this.#compareJob.holds;
         this.#compareJob = null;
-      } else if (frame.at < frame.end) {
-        this.#readElement(frame);
-      } else if (frame.takenTag === 0) {
-        frame.takenTag = frame.holds ? SUCCESS_TAG : FAILURE_TAG;
-        frame.at = frame.start;
-      } else {
-        this.#close(frame);
-      }
+      } else if (this.#part === TxnPart.Compare) this.#readForCompares();
+      else this.#readForBranch();
     }
-    return this.#frame === null;
+    return this.#part === TxnPart.End;
   }
 
-  #readElement(frame: Frame): void {
-    const r = reader;
-    r.reset(this.#bytes, frame.at, frame.end);
-    const tag = r.tag();
-    if (frame.takenTag === 0 && tag === COMPARE_TAG) {
-      const length = r.length();
-      frame.at = r.at + length;
-      const result = evaluateCompare(this.#mvcc, this.#bytes, r.at, frame.at, this.#revision);
+  #readForCompares(): void {
+    const cursor = this.#cursor;
+    const part = cursor.next();
+    if (part === TxnPart.Compare) {
+      const { bytes, start, end } = cursor;
+      const result = evaluateCompare(this.#mvcc, bytes, start, end, this.#revision);
       if (typeof result !== "boolean") this.#compareJob = result;
-      else if (!result) frame.holds = false;
-    } else if (tag === frame.takenTag) {
-      const outerEnd = r.enter();
-      this.#readOp(r);
-      frame.at = r.at;
-      r.leave(outerEnd);
-    } else {
-      r.skip(tag);
-      frame.at = r.at;
+      else if (!result) this.#holds = false;
+    } else if (part === TxnPart.End) {
+      this.#part = this.#holds ? TxnPart.Success : TxnPart.Failure;
+      cursor.rewind();
     }
   }
 
-  /** Reads the RequestOp that fills the reader's range and appends it to the plan. */
-  #readOp(r: Reader): void {
-    let field: number = OpField.None;
-    let start = r.at;
-    let end = r.at;
-    while (r.at < r.end) {
-      const tag = r.tag();
-      if ((tag & 7) === 2 && tag >>> 3 <= MAX_OP_FIELD) {
-        const length = r.length();
-        field = tag >>> 3;
-        start = r.at;
-        end = r.at += length;
-      } else {
-        r.skip(tag);
-      }
-    }
-    const opIndex = this.fields.push(field) - 1;
-    this.starts.push(start);
-    this.ends.push(end);
-    if (field === OpField.Txn) this.#frame = newFrame(start, end, opIndex, this.#frame);
+  #readForBranch(): void {
+    const part = this.#cursor.next();
+    if (part === this.#part) this.#addOp();
+    else if (part === TxnPart.End) this.#closeTxn();
   }
 
-  #close(frame: Frame): void {
-    const succeeded = frame.takenTag === SUCCESS_TAG;
-    this.#frame = frame.outer;
-    if (frame.opIndex < 0) {
+  #addOp(): void {
+    const cursor = this.#cursor;
+    const opIndex = this.fields.push(cursor.readOp()) - 1;
+    this.starts.push(cursor.start);
+    this.ends.push(cursor.end);
+    if (cursor.field !== OpField.Txn) return;
+    cursor.enter();
+    this.#nested = { opIndex, outerBranch: this.#part, outer: this.#nested };
+    this.#part = TxnPart.Compare;
+    this.#holds = true;
+  }
+
+  #closeTxn(): void {
+    const succeeded = this.#part === TxnPart.Success;
+    if (this.#nested === null) {
       this.succeeded = succeeded;
+      this.#part = TxnPart.End;
       return;
     }
-    this.starts[frame.opIndex] = succeeded ? 1 : 0;
-    this.ends[frame.opIndex] = this.fields.length;
+    const { opIndex, outerBranch, outer } = this.#nested;
+    this.starts[opIndex] = succeeded ? 1 : 0;
+    this.ends[opIndex] = this.fields.length;
+    this.#cursor.leave();
+    this.#nested = outer;
+    this.#part = outerBranch;
   }
 }
 
-function newFrame(start: number, end: number, opIndex: number, outer: Frame | null): Frame {
-  return { start, end, at: start, holds: true, takenTag: 0, opIndex, outer };
-}
-
-// `TxnWalker` walks an encoded TxnRequest in wire order, including both branches and all nested
-// transactions. Permission checks, prefix quotas and cost estimation are built on it.
-//
-//   TxnRequest   compare   success: put   success: txn{ compare   success: range }   failure: …
-//   visitor      compare   op                           compare   op                 op
-//
-// The walk is not incremental. The API limits a request to roughly ten thousand operations
-// (api/kv/txn-method.ts), which take less than 2 ms.
-
-/** Each method returns false to stop the walk. Byte ranges exclude the tag and length prefix. */
-interface TxnVisitor {
-  compare(bytes: Uint8Array, start: number, end: number): boolean;
-  /** Visits an operation. `field` is its `OpField`. */
-  op(field: number, bytes: Uint8Array, start: number, end: number): boolean;
-}
-
-export class TxnWalker {
-  readonly #reader: Reader;
-
-  /** All methods throw ProtoError if the TxnRequest `bytes[start … end)` is malformed. */
-  constructor(bytes: Uint8Array, start: number, end: number) {
-    this.#reader = new Reader(bytes, start, end);
-  }
-
-  /** Returns false if the visitor stopped the walk. */
-  visit(visitor: TxnVisitor): boolean {
-    const r = this.#reader;
-    while (r.at < r.end) {
-      const tag = r.tag();
-      if (tag === COMPARE_TAG) {
-        const length = r.length();
-        r.at += length;
-        if (!visitor.compare(r.bytes, r.at - length, r.at)) return false;
-      } else if (tag === SUCCESS_TAG || tag === FAILURE_TAG) {
-        const outerEnd = r.enter();
-        if (!this.#visitOp(visitor)) return false;
-        r.leave(outerEnd);
-      } else r.skip(tag);
-    }
-    return true;
-  }
-
-  #visitOp(visitor: TxnVisitor): boolean {
-    const r = this.#reader;
-    while (r.at < r.end) {
-      const tag = r.tag();
-      if (tag === OP_TXN_TAG) {
-        if (!this.visitNested(visitor)) return false;
-      } else if ((tag & 7) === 2 && tag >>> 3 < OpField.Txn) {
-        const length = r.length();
-        r.at += length;
-        if (!visitor.op(tag >>> 3, r.bytes, r.at - length, r.at)) return false;
-      } else r.skip(tag);
-    }
-    return true;
-  }
-
-  /** Visits the nested transaction at the reader's position. */
-  visitNested(visitor: TxnVisitor): boolean {
-    const outerEnd = this.#reader.enter();
-    const shouldContinue = this.visit(visitor);
-    this.#reader.leave(outerEnd);
-    return shouldContinue;
-  }
-
-  /** Estimates the database growth as the cost of the more expensive branch. Only puts count. */
-  costBytes(): number {
-    const r = this.#reader;
-    let success = 0;
-    let failure = 0;
-    while (r.at < r.end) {
-      const tag = r.tag();
-      if (tag !== SUCCESS_TAG && tag !== FAILURE_TAG) {
-        r.skip(tag);
-        continue;
-      }
-      const outerEnd = r.enter();
-      const costBytes = this.#opCostBytes();
-      r.leave(outerEnd);
-      if (tag === SUCCESS_TAG) success += costBytes;
-      else failure += costBytes;
-    }
-    return Math.max(success, failure);
-  }
-
-  #opCostBytes(): number {
-    const r = this.#reader;
-    let costBytes = 0;
-    while (r.at < r.end) {
-      // RequestOp is a oneof, so a later field replaces an earlier one instead of adding to it.
-      const tag = r.tag();
-      if (tag === OP_TXN_TAG) costBytes = this.nestedCostBytes();
-      else if (tag === OP_PUT_TAG) {
-        const length = r.length();
-        r.at += length;
-        costBytes = putCostBytes(r.bytes, r.at - length, r.at);
-      } else r.skip(tag);
-    }
-    return costBytes;
-  }
-
-  /** Returns the cost of the nested transaction at the reader's position. */
-  nestedCostBytes(): number {
-    const outerEnd = this.#reader.enter();
-    const costBytes = this.costBytes();
-    this.#reader.leave(outerEnd);
-    return costBytes;
-  }
-}
-
-const OP_PUT_TAG = (OpField.Put << 3) | 2;
-const OP_TXN_TAG = (OpField.Txn << 3) | 2;
-
-/** Returns the cost of the TxnRequest `bytes[start … end)`; see `TxnWalker.costBytes`. */
-export function txnCostBytes(bytes: Uint8Array, start: number, end: number): number {
-  return new TxnWalker(bytes, start, end).costBytes();
+/** A nested transaction that is still being planned. */
+interface NestedTxn {
+  /** Its index in the list of operations. */
+  readonly opIndex: number;
+  /** The branch that the enclosing transaction took. */
+  readonly outerBranch: TxnPart;
+  readonly outer: NestedTxn | null;
 }
 
 // ── compare evaluation ──

@@ -22,10 +22,11 @@ import {
   viewRange,
 } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
+import { OpField } from "../../wire/txn-cursor.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
 import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
 import { openRange, RangeJob, RangeResult, rangeOne } from "../range/range.ts";
-import { OpField, TxnPlan } from "./txn-plan.ts";
+import { TxnPlan } from "./txn-plan.ts";
 import { OpResult, TxnResult } from "./txn-result.ts";
 
 /** Reports whether a lease with this ID exists. */

@@ -12,7 +12,6 @@ import { Authentication } from "../../../src/server/auth/authentication.ts";
 import { Passwords } from "../../../src/server/auth/passwords.ts";
 import { Authorizer } from "../../../src/state/auth/authorizer.ts";
 import { PermissionChecker } from "../../../src/state/auth/permissions.ts";
-import { TxnWalker } from "../../../src/state/txn/txn-plan.ts";
 import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import {
   encodeAuthUserAddRequest,
@@ -27,6 +26,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { RpcError } from "../../../src/wire/status.ts";
+import { OpField, TxnCursor, TxnPart } from "../../../src/wire/txn-cursor.ts";
 import { replace } from "../../simulation/mutants/replace.ts";
 import { AuthMember, bytes } from "./auth-member.ts";
 
@@ -99,9 +99,12 @@ export const advisories: readonly Advisory[] = [
     },
     mutants: {
       "nested transactions were not checked": () =>
-        replace(TxnWalker.prototype, "visitNested", (visitNested) => {
-          return function (this: TxnWalker): boolean {
-            return visitNested.call(this, { compare: () => true, op: () => true });
+        replace(TxnCursor.prototype, "nextLeaf", () => {
+          return function (this: TxnCursor): boolean {
+            while (this.next() !== TxnPart.End) {
+              if (this.part === TxnPart.Compare || this.readOp() !== OpField.Txn) return true;
+            }
+            return false;
           };
         }),
     },
@@ -173,9 +176,11 @@ export const advisories: readonly Advisory[] = [
     },
     mutants: {
       "nested operations had no cost": () =>
-        replace(TxnWalker.prototype, "nestedCostBytes", (costBytes) => {
-          return function (this: TxnWalker): number {
-            return 0 * costBytes.call(this);
+        replace(TxnCursor.prototype, "enter", (enter) => {
+          return function (this: TxnCursor): void {
+            // Only the cost estimate is affected. It sees the nested transaction as empty.
+            if (new Error().stack!.includes("txnCostBytes")) this.end = this.start;
+            enter.call(this);
           };
         }),
     },

@@ -1,7 +1,7 @@
 // The oracle's alarm state: which alarms the committed log has activated, and which requests they
 // reject.
 
-import { txnCostBytes } from "../../../src/state/txn/txn-plan.ts";
+import { txnCostBytes } from "../../../src/state/accounting/quota.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import {
   AlarmAction,
