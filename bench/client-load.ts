@@ -4,7 +4,7 @@
 
 import { createRequire } from "node:module";
 import { join } from "node:path";
-import { connect } from "../src/client/index.ts";
+import { connect } from "../packages/client/src/index.ts";
 
 /** The common interface of the two libraries. */
 interface Subject {

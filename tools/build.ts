@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { ROOT } from "./paths.ts";
 
-const INPUT_FOLDERS = ["src", "tools/bundle"];
+const INPUT_FOLDERS = ["src", "packages/client/src", "tools/bundle"];
 const INPUT_FILES = ["tools/bundle.ts", "tsconfig.json", "package-lock.json", "LICENSE", "NOTICE"];
 /** Holds the fingerprint of the inputs of the last successful build. */
 const STAMP = join(ROOT, "dist", ".built");

@@ -66,7 +66,7 @@ const SERVER_PACKAGE: EntryPoints = {
   testing: "src/embed/testing.ts",
 };
 
-const CLIENT_INDEX = "src/client/index.ts";
+const CLIENT_INDEX = "packages/client/src/index.ts";
 
 const ESM: BuildOptions = {
   absWorkingDir: ROOT,

@@ -34,7 +34,10 @@ async function runOtherRuntimes(): Promise<void> {
       "npm test -- test/integration/process && " +
       "npm test -- test/integration/operate/pages -t backups",
   );
-  await foreground("newest-node", `${WITH_NEWEST_NODE} npm test -- src/io src/net src/client`);
+  await foreground(
+    "newest-node",
+    `${WITH_NEWEST_NODE} npm test -- src/io src/net src/client packages`,
+  );
 }
 
 async function runProcessTests(): Promise<void> {

@@ -1,4 +1,4 @@
-// `npm run coverage [-- PATH...]`: runs tests under c8 and prints the coverage per folder of src/.
+// `npm run coverage [-- PATH...]`: runs tests under c8 and prints the coverage per source folder.
 // The HTML report is written to reports/coverage/index.html.
 //
 // Only code that runs inside a test process is measured. The binaries that tests start are bundles,
@@ -16,6 +16,7 @@ const OUTPUT = join(ROOT, "reports", "coverage");
 /** The tests that run the server or the client in their own process. */
 const DEFAULT_TESTS = [
   "src/",
+  "packages/",
   "test/fuzz/",
   "test/model/",
   "test/simulation/",
@@ -35,7 +36,9 @@ const tests = process.argv.length > 2 ? process.argv.slice(2) : DEFAULT_TESTS;
 const c8Options = [
   "--all",
   "--src=src",
+  "--src=packages/client/src",
   "--include=src/**/*.ts",
+  "--include=packages/client/src/*.ts",
   ...EXCLUDED.map((pattern) => `--exclude=${pattern}`),
   "--merge-async",
   "--reporter=html",

@@ -28,7 +28,7 @@ interface TestResult {
   readonly details: { readonly duration_ms: number };
 }
 
-const SOURCE_FOLDERS = ["src", "test", "tools", "bench"];
+const SOURCE_FOLDERS = ["src", "packages/client/src", "test", "tools", "bench"];
 /** A test file that runs longer fails, and the remaining files continue. */
 const FILE_TIMEOUT_MINUTES = Number(process.env["QUORATE_TEST_MINUTES"] ?? 15);
 /** The slowest files start early, so that none of them runs alone at the end. */
@@ -40,7 +40,7 @@ const SLOW_FILES =
  */
 const BATCHES = [
   /^(test\/simulation|src\/api)\//,
-  /^src\/(net|io|client|proxy|daemon|cmd|cli|console)\//,
+  /^(packages|src\/(net|io|client|proxy|daemon|cmd|cli|console))\//,
   /^(?!test\/(integration|compat)\/)/,
 ];
 /** A test file with this comment runs in its own process instead of a batch. */

@@ -1,3 +1,3 @@
 // `import { connect } from "quorate"`: re-exports the `quorate-client` API.
 
-export * from "../client/index.ts";
+export * from "../../packages/client/src/index.ts";

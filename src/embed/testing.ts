@@ -3,7 +3,7 @@
 //   const store = useEtcd();
 //   test("…", async () => { await store.put("a", "1"); });
 
-import { connect, Etcd, type Store } from "../client/index.ts";
+import { connect, Etcd, type Store } from "../../packages/client/src/index.ts";
 import { type EmbeddedCluster, type StartOptions, startEtcd } from "./index.ts";
 import { findHooks } from "./test-hooks.ts";
 

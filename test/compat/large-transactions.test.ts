@@ -7,7 +7,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { connect } from "../../src/client/index.ts";
+import { connect } from "../../packages/client/src/index.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { checkLargeTransactions } from "../integration/client/large-transactions.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";

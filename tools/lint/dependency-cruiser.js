@@ -1,4 +1,4 @@
-// Import rules for src/, checked by `npm run lint`.
+// Import rules for src/ and the client package, checked by `npm run lint`.
 
 /** From lowest to highest. A layer may import itself and the layers before it. */
 const LAYERS = [
@@ -12,6 +12,7 @@ const LAYERS = [
   "server",
   "api",
   "client",
+  "client-package",
   "cli",
   "console",
   "daemon",
@@ -49,7 +50,9 @@ const PACKAGES = {
 };
 
 const TESTS = "\\.test\\.ts$|/testing/";
-const inFolders = (folders) => `^src/(${folders.join("|")})/`;
+const SOURCES = "^(src|packages/client/src)/";
+const pathOf = (folder) => (folder === "client-package" ? "packages/client/src" : `src/${folder}`);
+const inFolders = (folders) => `^(${folders.map(pathOf).join("|")})/`;
 const production = (path, ...except) => ({ path, pathNot: [TESTS, ...except] });
 const forbid = (name, from, to) => ({ name, severity: "error", from, to });
 
@@ -57,32 +60,36 @@ export default {
   forbidden: [
     ...LAYERS.map((layer, index) =>
       forbid(`layer-${layer}`, production(inFolders([layer])), {
-        path: "^src/",
+        path: SOURCES,
         pathNot: inFolders(LAYERS.slice(0, index + 1)),
       }),
     ),
     ...Object.entries(RESTRICTED).map(([folder, allowed]) =>
       forbid(`restricted-${folder}`, production(inFolders([folder])), {
-        path: "^src/",
+        path: SOURCES,
         pathNot: inFolders([folder, ...allowed]),
       }),
     ),
     ...Object.entries(PACKAGES).map(([name, path]) =>
-      forbid(`package-${name}`, production("^src/", `^src/${path}`), {
+      forbid(`package-${name}`, production(SOURCES, `^src/${path}`), {
         path: `node_modules/${name}/`,
       }),
     ),
-    forbid("unlisted-package", production("^src/"), {
+    forbid("client-package-internals", production("^src/"), {
+      path: "^packages/client/src/",
+      pathNot: "/index\\.ts$",
+    }),
+    forbid("unlisted-package", production(SOURCES), {
       path: "node_modules/",
       pathNot: `node_modules/(${Object.keys(PACKAGES).join("|")})/`,
     }),
-    forbid("test-code-in-production", production("^src/"), {
+    forbid("test-code-in-production", production(SOURCES), {
       path: ["^(test|tools|bench)/", TESTS],
     }),
-    forbid("unresolvable", production("^src/"), { couldNotResolve: true }),
+    forbid("unresolvable", production(SOURCES), { couldNotResolve: true }),
     forbid(
       "runtime-cycle",
-      { path: "^src/" },
+      { path: SOURCES },
       {
         circular: true,
         viaOnly: { dependencyTypesNot: ["type-only", "type-import"] },
@@ -94,7 +101,7 @@ export default {
       name: "folder-cycle",
       severity: "error",
       scope: "folder",
-      from: { path: "^src/", pathNot: "^src/wire/generated/" },
+      from: { path: SOURCES, pathNot: "^src/wire/generated/" },
       to: { circular: true },
     },
   ],

@@ -126,6 +126,8 @@ const IMPORT_CASES: readonly (readonly [from: string, specifier: string, rule?: 
   ["storage/bolt/io.ts", "../../io/b.ts", "restricted-storage/bolt"],
   ["state/io.ts", "../io/b.ts", "restricted-state"],
   ["api/net.ts", "../net/b.ts", "restricted-api"],
+  ["client/up.ts", "../../packages/client/src/index.ts", "layer-client"],
+  ["embed/internal.ts", "../../packages/client/src/b.ts", "client-package-internals"],
   ["wire/yaml.ts", "yaml", "package-yaml"],
   ["cmd/package.ts", "fast-check", "unlisted-package"],
   ["wire/test.ts", "../../test/b.ts", "test-code-in-production"],
@@ -150,6 +152,7 @@ const CYCLES = {
 test("dependency-cruiser rules", (t) => {
   const files: Record<string, string> = { ...CYCLES, "test/b.ts": "", "src/wire/b.test.ts": "" };
   for (const layer of ["base", "io", "net", "cmd", "other"]) files[`src/${layer}/b.ts`] = "";
+  for (const name of ["index", "b"]) files[`packages/client/src/${name}.ts`] = "";
   for (const [from, specifier] of IMPORT_CASES) files[`src/${from}`] = `import("${specifier}");`;
   const args = ["--config", join(ROOT, "tools/lint/dependency-cruiser.js"), "-T", "json", "src"];
   const violations: { from: string; rule: { name: string } }[] = runJson(

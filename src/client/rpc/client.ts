@@ -1,5 +1,5 @@
 // The low-level client for etcd's gRPC services, used by Quorate's own commands and tests.
-// Applications use `Etcd` (store/etcd.ts) instead.
+// Applications use `Etcd` (packages/client/src/etcd.ts) instead.
 //
 //   const client = new Client({ endpoints: ["127.0.0.1:2379"] });
 //   await client.kv.put({ key: bytes("name"), value: bytes("value") });

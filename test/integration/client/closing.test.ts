@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { connect, type Etcd, EtcdError } from "../../../src/client/index.ts";
+import { connect, type Etcd, EtcdError } from "../../../packages/client/src/index.ts";
 import type { EmbeddedCluster } from "../../../src/embed/embedded.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { atIntervals, until } from "../../support/until.ts";

@@ -10,7 +10,7 @@ import {
   type Lock,
   type Store,
   type WatchOptions,
-} from "../../../src/client/index.ts";
+} from "../../../packages/client/src/index.ts";
 import { Kv } from "../../../src/client/rpc/kv.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { useMember } from "./member-fixture.ts";

@@ -7,7 +7,7 @@ import { type AddressInfo, createServer, Server } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { connect } from "../../../src/client/index.ts";
+import { connect } from "../../../packages/client/src/index.ts";
 import { StartedMember, startEtcd } from "../../../src/embed/start-etcd.ts";
 import type { File, OpenOptions } from "../../../src/io/io.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
@@ -139,7 +139,7 @@ test("after a stop or a failed start, no handles or signal handlers remain", () 
 test("a fatal error stops only the member, and start rejects with the cause", async () => {
   const port = await freePort();
   // WAL writes fail either during startup or afterward.
-  const text = `import { connect } from "${urlOf("src/client/index")}";
+  const text = `import { connect } from "${urlOf("packages/client/src/index")}";
     import { StartedMember } from "${urlOf("src/embed/start-etcd")}";
     import { MemoryDisk } from "${urlOf("src/io/memory-disk")}";
     let isFull = true;

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, type TestContext, test } from "node:test";
-import { connect, type Etcd, EtcdError } from "../../../src/client/index.ts";
+import { connect, type Etcd, EtcdError } from "../../../packages/client/src/index.ts";
 import type { EmbeddedCluster, EmbeddedMember } from "../../../src/embed/embedded.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { freePort } from "../../support/ports.ts";

@@ -1,12 +1,12 @@
 // A fake cluster with just enough MVCC, transactions, watches and leases to test locks, elections
 // and STM. Leases never expire on their own. Call `revoke` instead.
 
+import { utf8 } from "../../../packages/client/src/codec.ts";
+import { Scope } from "../../../packages/client/src/scope.ts";
+import { Store } from "../../../packages/client/src/store.ts";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import type { ClientOptions } from "../../../src/client/rpc/dial.ts";
-import { utf8 } from "../../../src/client/store/codec.ts";
-import { Scope } from "../../../src/client/store/scope.ts";
-import { Store } from "../../../src/client/store/store.ts";
 import type { Clock, Timer } from "../../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../../src/io/job-queue.ts";
 import type { ChannelState, Connection, SocketAddresses } from "../../../src/net/grpc/client.ts";

@@ -2,7 +2,7 @@
 // against a cluster with stock etcd members.
 
 import assert from "node:assert/strict";
-import type { Store } from "../../../src/client/index.ts";
+import type { Store } from "../../../packages/client/src/index.ts";
 import { WAIT_MS } from "../../support/until.ts";
 
 /** The maximum number of keys that docs/client.md promises. */

@@ -5,7 +5,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { connect, type Etcd, isEtcdError } from "../../../src/client/index.ts";
+import { connect, type Etcd, isEtcdError } from "../../../packages/client/src/index.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { type ClusterMember, ProcessCluster } from "../cluster/process-cluster.ts";
 

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before } from "node:test";
-import { connect, type Etcd, type Store } from "../../../src/client/index.ts";
+import { connect, type Etcd, type Store } from "../../../packages/client/src/index.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 

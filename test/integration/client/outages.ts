@@ -8,7 +8,12 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { connect, type Etcd, isEtcdError, type Mirror } from "../../../src/client/index.ts";
+import {
+  connect,
+  type Etcd,
+  isEtcdError,
+  type Mirror,
+} from "../../../packages/client/src/index.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
 import { atIntervals, until } from "../../support/until.ts";

@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { inspect } from "node:util";
-import { connect, Etcd, type EtcdError } from "../../../src/client/index.ts";
+import { connect, Etcd, type EtcdError } from "../../../packages/client/src/index.ts";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
@@ -27,7 +27,7 @@ after(async () => {
 
 /** Runs a script with a connected client, and kills it if it does not exit on its own. */
 function run(program: string): { status: number | null; stdout: string; stderr: string } {
-  const entry = new URL("../../../src/client/index.ts", import.meta.url).href;
+  const entry = new URL("../../../packages/client/src/index.ts", import.meta.url).href;
   const text = `import { connect } from ${JSON.stringify(entry)};
     const etcd = await connect(${JSON.stringify(member.endpoint)});
     ${program}`;

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { type AddressInfo, connect as connectSocket, createServer } from "node:net";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { connect, Etcd } from "../../../src/client/index.ts";
+import { connect, Etcd } from "../../../packages/client/src/index.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { useMember } from "./member-fixture.ts";

@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
-import { connect } from "../../../src/client/index.ts";
+import { connect } from "../../../packages/client/src/index.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { atIntervals, until } from "../../support/until.ts";

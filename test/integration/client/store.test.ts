@@ -13,7 +13,7 @@ import {
   type Schema,
   type SchemaResult,
   type Store,
-} from "../../../src/client/index.ts";
+} from "../../../packages/client/src/index.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { checkLargeTransactions } from "./large-transactions.ts";
 import { useMember } from "./member-fixture.ts";

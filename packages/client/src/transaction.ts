@@ -2,10 +2,10 @@
 // backoff to the software transactional memory in ../rpc/stm.ts. Lock fencing means that a write
 // through a store obtained from a lock (a fenced store) succeeds only while the lock is still held.
 
-import { Errors } from "../../wire/errors.ts";
-import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
-import { isError } from "../../wire/status.ts";
-import { type Isolation, type Stm, transact } from "../rpc/stm.ts";
+import { type Isolation, type Stm, transact } from "../../../src/client/rpc/stm.ts";
+import { Errors } from "../../../src/wire/errors.ts";
+import type { CompareInit } from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { isError } from "../../../src/wire/status.ts";
 import { toEtcdError } from "./error-mapping.ts";
 import { EtcdError } from "./etcd-error.ts";
 import { checkOptions, TRANSACTION_PUT_OPTIONS } from "./options.ts";

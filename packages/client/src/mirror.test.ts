@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { Errors } from "../../../src/wire/errors.ts";
 import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
 import { until } from "../../../test/support/until.ts";
-import { Errors } from "../../wire/errors.ts";
 
 test("a mirror keeps retrying when both its watch and its reload fail", async () => {
   const cluster = new FakeCluster();

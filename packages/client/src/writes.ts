@@ -5,18 +5,18 @@
 // `Scope` (scope.ts) holds what all of a store's operations share: the connection, the key prefix
 // and the encoding of keys and values.
 
-import { offAbort, onAbort } from "../../base/on-abort.ts";
-import type { Timer } from "../../io/io.ts";
+import { offAbort, onAbort } from "../../../src/base/on-abort.ts";
+import type { CallEngine, CallOptions } from "../../../src/client/rpc/call-engine.ts";
+import { commitOnce } from "../../../src/client/rpc/commit-once.ts";
+import { Lease } from "../../../src/client/rpc/lease.ts";
+import type { Timer } from "../../../src/io/io.ts";
 import {
   type CompareInit,
   CompareResult,
   CompareTarget,
   type RequestOpInit,
   type TxnResponse,
-} from "../../wire/generated/messages/rpc-txn.ts";
-import type { CallEngine, CallOptions } from "../rpc/call-engine.ts";
-import { commitOnce } from "../rpc/commit-once.ts";
-import { Lease } from "../rpc/lease.ts";
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
 import {
   Deadline,

@@ -1,6 +1,6 @@
 // Converts values to bytes and back. Each store has one codec.
 
-import { decodeUtf8 } from "../../wire/protobuf/reader.ts";
+import { decodeUtf8 } from "../../../src/wire/protobuf/reader.ts";
 import { describeType } from "./options.ts";
 
 /** `Value` is the type that reads return, `Input` the type that writes accept. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
-import { bytes } from "../rpc/bytes.ts";
 import { enterKeyQueue } from "./writes.ts";
 
 test("writers keep waiting while their queue advances, and proceed when it stalls", async () => {

@@ -12,11 +12,14 @@
 // A cluster restored from a backup may have the same count but older values, so the last delivered
 // change must also still be present.
 
-import type { Event, KeyValue } from "../../wire/generated/codecs/kv.ts";
-import { EventType } from "../../wire/generated/enums/kv.ts";
-import type { RangeRequestInit, RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
-import type { WatchResponse } from "../../wire/generated/messages/rpc-watch.ts";
-import { Watcher } from "../rpc/watcher.ts";
+import { Watcher } from "../../../src/client/rpc/watcher.ts";
+import type { Event, KeyValue } from "../../../src/wire/generated/codecs/kv.ts";
+import { EventType } from "../../../src/wire/generated/enums/kv.ts";
+import type {
+  RangeRequestInit,
+  RangeResponse,
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
+import type { WatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { watchCancelError } from "./error-mapping.ts";
 import { EtcdError } from "./etcd-error.ts";
 import { anySignal, type DecodeOptions, type Scope } from "./scope.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { CONTEXT_DEADLINE_EXCEEDED } from "../../../src/net/grpc/client-errors.ts";
+import { Errors } from "../../../src/wire/errors.ts";
 import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
-import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
-import { Errors } from "../../wire/errors.ts";
 
 // FakeCluster grants lease IDs from 0x10 upward, and a lock key ends in its hexadecimal lease ID.
 

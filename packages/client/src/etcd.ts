@@ -1,12 +1,12 @@
 // The client entry point: connection setup, connection events, the root store and the raw API.
 
-import type { Logger } from "../../base/log.ts";
-import type { ClientTls } from "../../net/grpc/client-tls.ts";
-import { Errors } from "../../wire/errors.ts";
-import { isError } from "../../wire/status.ts";
-import type { CallEngine } from "../rpc/call-engine.ts";
-import { dial, usesTls } from "../rpc/dial.ts";
-import { Kv } from "../rpc/kv.ts";
+import type { Logger } from "../../../src/base/log.ts";
+import type { CallEngine } from "../../../src/client/rpc/call-engine.ts";
+import { dial, usesTls } from "../../../src/client/rpc/dial.ts";
+import { Kv } from "../../../src/client/rpc/kv.ts";
+import type { ClientTls } from "../../../src/net/grpc/client-tls.ts";
+import { Errors } from "../../../src/wire/errors.ts";
+import { isError } from "../../../src/wire/status.ts";
 import { utf8 } from "./codec.ts";
 import { Emitter } from "./emitter.ts";
 import { connectError } from "./error-mapping.ts";
