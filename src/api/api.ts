@@ -22,6 +22,7 @@ import { leaseMethods } from "./leases/lease.ts";
 import { electionMethods } from "./locks/election.ts";
 import { type LockBackend, LockQueue, lockMethods } from "./locks/lock-queue.ts";
 import { maintenanceMethods } from "./maintenance.ts";
+import { rangeChecksumMethod } from "./range-checksum.ts";
 import { throttleMethods } from "./throttles.ts";
 import { watchMethods } from "./watches/watch.ts";
 
@@ -141,6 +142,7 @@ function serviceMethods(member: Member): [string, Method][] {
       prefixQuotas: member.prefixQuotas,
       canAuthenticate: () => !status.isJoining && !status.isQuarantined,
     }),
+    rangeChecksumMethod({ ...context, reads, auth, backend }),
     ...diagnosticsMethods(context, member.diagnostics),
     ...throttleMethods({
       ...context,

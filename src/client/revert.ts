@@ -3,11 +3,14 @@
 //
 // A revert is a merge join of two sorted key streams: the keys at the target revision (the one to
 // go back to), and the keys at the base revision (the current revision when the revert began). The
-// join runs twice, first for the plan (a preview of the changes) and then for the writes, so memory
-// use does not depend on the number of keys. Both runs read the same two revisions, so no key is
+// join runs twice, first for the plan (a preview of the changes) and then for the writes, so that
+// only a checksum per key stays in memory. Both runs read the same two revisions, so no key is
 // written that the plan did not count.
 //
 // Invariants:
+// - Only verified keys are written, because a member serves old revisions without verifying them,
+//   and a write would copy a corrupted value to every member. The plan compares the target's keys
+//   with an independent checksum, and the writes compare each key with what the plan has read.
 // - Each write is guarded by the key's mod revision at the base revision. A key that a client has
 //   changed since then is reported as a conflict and keeps the client's value.
 // - A key that already has its old value is not written, so a revert that failed halfway can be
@@ -15,17 +18,16 @@
 //
 // A revert is not atomic, because a transaction holds only about a hundred keys.
 
+import { assert } from "../base/assert.ts";
 import { formatDurationMs } from "../base/duration-text.ts";
 import { countOf, numberText } from "../base/english.ts";
+import { addChecksum, keyChecksum } from "../base/key-checksum.ts";
 
 /** A key at one revision. */
 export interface KeyVersion {
   /** One character per byte, so that keys compare in the store's order. */
   readonly key: string;
-  /**
-   * The value, in any lossless encoding. Values are only compared and passed on to
-   * `RevertStore.write`.
-   */
+  /** One character per byte. */
   readonly value: string;
   /** 0 for no lease. */
   readonly lease: bigint;
@@ -44,6 +46,12 @@ export interface GuardedWrite {
 export interface RevertStore {
   /** Yields the keys at the target revision, in ascending order. */
   readTarget(): AsyncIterable<KeyVersion>;
+  /**
+   * Returns the checksum (base/key-checksum.ts) that the keys at the target revision must have,
+   * from `Admin.RangeChecksum` or from two members that agree. Returns undefined only if
+   * `readTarget` itself verifies each key.
+   */
+  targetChecksum(): Promise<number | undefined>;
   /** Yields the keys at the base revision, in ascending order. */
   readBase(): AsyncIterable<KeyVersion>;
   leaseExists(id: bigint): Promise<boolean>;
@@ -70,6 +78,8 @@ export interface RevertOptions {
   readonly detachExpiredLeases: boolean;
   /** The maximum number of key names that a report lists for each outcome. */
   readonly maxListedKeys: number;
+  /** Restricts the revert to some of the store's keys. */
+  readonly isSelected?: ((key: string) => boolean) | undefined;
 }
 
 /** What happens to a key. "excluded" means that its action is not in `RevertOptions.actions`. */
@@ -114,24 +124,42 @@ export class Revert {
   readonly #store: RevertStore;
   readonly #options: RevertOptions;
   readonly #leaseExists = new Map<bigint, boolean>();
+  /** The checksum of each key at the target revision, once `plan` has verified them. */
+  #verifiedChecksums: readonly number[] | undefined;
 
   constructor(store: RevertStore, options: RevertOptions) {
     this.#store = store;
     this.#options = options;
   }
 
-  /** Returns what `apply` would do. Rejects with the store's errors. */
+  /**
+   * Returns what `apply` would do. Rejects with the store's errors, or if the keys at the target
+   * revision cannot be verified.
+   */
   async plan(): Promise<RevertReport> {
     const report = emptyReport();
-    for await (const { key, outcome } of this.#changes()) this.#record(report, outcome, key);
+    const checksums: number[] = [];
+    for await (const { key, outcome } of this.#changes(recordChecksums(this.#store, checksums))) {
+      this.#record(report, outcome, key);
+    }
+    await this.verifyTarget(checksums.reduce(addChecksum, 0));
+    this.#verifiedChecksums = checksums;
     return report;
+  }
+
+  /** Rejects unless `checksum` is the checksum of the keys at the target revision. */
+  async verifyTarget(checksum: number): Promise<void> {
+    const expected = await this.#store.targetChecksum();
+    if (expected !== undefined && checksum !== expected) throw new CorruptedReadError();
   }
 
   /**
    * Writes the changes and records them in `result`. Calls `onProgress` with the number of keys
-   * that it has attempted. Rejects with the store's errors.
+   * that it has attempted. Rejects with the store's errors. `plan` must have succeeded.
    */
   async apply(onProgress: (keyCount: number) => void): Promise<void> {
+    const checksums = this.#verifiedChecksums;
+    assert(checksums !== undefined, "a revert was applied without a verified plan");
     let batch: Change[] = [];
     let batchBytes = 0;
     let keyCount = 0;
@@ -143,7 +171,7 @@ export class Revert {
       batch = [];
       batchBytes = 0;
     };
-    for await (const change of this.#changes()) {
+    for await (const change of this.#changes(expectChecksums(this.#store, checksums))) {
       if (!isAction(change.outcome)) {
         this.#record(this.result, change.outcome, change.key);
         continue;
@@ -182,11 +210,9 @@ export class Revert {
     }
   }
 
-  async *#changes(): AsyncGenerator<Change> {
-    for await (const [old, current] of mergeJoin(
-      this.#store.readTarget(),
-      this.#store.readBase(),
-    )) {
+  async *#changes(target: AsyncIterable<KeyVersion>): AsyncGenerator<Change> {
+    for await (const [old, current] of mergeJoin(target, this.#store.readBase())) {
+      if (this.#options.isSelected?.((old ?? current)!.key) === false) continue;
       const change = await this.#planChange(old, current);
       if (change !== undefined) yield change;
     }
@@ -224,6 +250,52 @@ export class Revert {
     const group = report[outcome];
     if (group.count++ < this.#options.maxListedKeys) group.keys.push(key);
   }
+}
+
+/** A member has returned old keys that differ from the ones that were written. */
+export class CorruptedReadError extends Error {
+  constructor() {
+    super(
+      "the old keys do not match their checksum, so the member that served them may have a " +
+        "corrupted database; try another member",
+    );
+  }
+}
+
+export function checksumOf({ key, value, lease }: Omit<KeyVersion, "modRevision">): number {
+  return keyChecksum(bytesOf(key), bytesOf(value), lease);
+}
+
+/** Like `latin1Bytes`, which needs Node.js. */
+function bytesOf(text: string): Uint8Array {
+  const bytes = new Uint8Array(text.length);
+  for (let i = 0; i < text.length; i++) bytes[i] = text.charCodeAt(i);
+  return bytes;
+}
+
+/** Yields the keys at the target revision, and appends the checksum of each to `checksums`. */
+async function* recordChecksums(
+  store: RevertStore,
+  checksums: number[],
+): AsyncGenerator<KeyVersion> {
+  for await (const version of store.readTarget()) {
+    checksums.push(checksumOf(version));
+    yield version;
+  }
+}
+
+/** Yields the keys at the target revision, and throws before the first one that has changed. */
+async function* expectChecksums(
+  store: RevertStore,
+  checksums: readonly number[],
+): AsyncGenerator<KeyVersion> {
+  let count = 0;
+  for await (const version of store.readTarget()) {
+    if (checksumOf(version) !== checksums[count++]) throw new CorruptedReadError();
+    yield version;
+  }
+  // Otherwise the revert would delete the missing keys.
+  if (count < checksums.length) throw new CorruptedReadError();
 }
 
 /** Pairs the versions of each key in two sorted streams. At least one of a pair is defined. */

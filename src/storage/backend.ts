@@ -44,7 +44,7 @@ import { copyRecords, type RecordCopies } from "./record-copies.ts";
 import { newFoundRecord, type RecordUse } from "./revision-search.ts";
 import { Bucket, MetaKey } from "./schema.ts";
 import { openStoreSteps, removeUnfinishedCopies, type Store } from "./store.ts";
-import { Verification } from "./verify.ts";
+import { type RecordObserver, Verification } from "./verify.ts";
 
 const PROGRESS_LOG_INTERVAL_MS = 1000;
 
@@ -417,12 +417,15 @@ export class Backend {
    * the records is unknown because another program, such as etcd, wrote the file last, a successful
    * verification also sets that checksum.
    */
-  verify(): { readonly job: Verification; readonly finish: () => Error | null } {
+  verify(observe?: RecordObserver): {
+    readonly job: Verification;
+    readonly finish: () => Error | null;
+  } {
     const { store, checksums } = this.#queue;
     const view = store.pin();
     // `records` is the checksum of all records. Unless `isKnown`, it is off by an unknown constant.
     const { records, isKnown } = checksums;
-    const job = new Verification(store.prefetcher, view);
+    const job = new Verification(store.prefetcher, view, observe);
     const finish = (): Error | null => {
       store.unpin(view);
       const { result } = job;

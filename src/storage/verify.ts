@@ -8,12 +8,19 @@ import { latin1 } from "../base/latin1.ts";
 import { decodeRole, decodeUser } from "../wire/generated/messages/auth.ts";
 import { decodeLease } from "../wire/generated/messages/lease.ts";
 import { KeyValueView, viewKeyValue } from "../wire/key-value.ts";
+import { ProtoError } from "../wire/protobuf/reader.ts";
 import { type CheckOptions, checkStateSteps } from "./bolt/check.ts";
 import type { View } from "./bolt/db.ts";
 import type { PageSource } from "./bolt/page.ts";
-import { addEntry, type Checksums, expectChecksum, storedChecksums } from "./checksum.ts";
+import {
+  addEntry,
+  type Checksums,
+  expectChecksum,
+  hasChecksums,
+  storedChecksums,
+} from "./checksum.ts";
 import type { Prefetcher } from "./prefetcher.ts";
-import { Bucket, hasRevisionShape } from "./schema.ts";
+import { Bucket, hasRevisionShape, readRevision } from "./schema.ts";
 
 /**
  * The number of bytes of pages that one step verifies. That takes about 0.5 ms if the values are
@@ -32,6 +39,18 @@ const DECODERS = new Map<string, (bytes: Uint8Array, start: number, end: number)
 ]);
 
 /**
+ * Receives each record of the `key` bucket. The bytes are valid only during the call, and are
+ * known to be correct only once the verification has succeeded. A ProtoError means corruption.
+ */
+export type RecordObserver = (
+  main: number,
+  sub: number,
+  bytes: Uint8Array,
+  start: number,
+  end: number,
+) => void;
+
+/**
  * Verifies `view`, and yields the number of bytes read since the previous yield, or 0 if it has to
  * wait for a page to be loaded. Returns the problems found and the computed sums, which are
  * meaningful only if there are no problems.
@@ -39,7 +58,10 @@ const DECODERS = new Map<string, (bytes: Uint8Array, start: number, end: number)
 export function* verifySteps(
   source: PageSource,
   view: View,
-  options: Omit<CheckOptions, "visit"> = {},
+  {
+    observe,
+    ...options
+  }: Omit<CheckOptions, "visit"> & { observe?: RecordObserver | undefined } = {},
 ): Generator<number, { problems: string[]; sums: Checksums }> {
   const sums = { records: 0, metadata: 0 };
   try {
@@ -51,6 +73,14 @@ export function* verifySteps(
       // Without checksums, the best we can do is to make sure that the entry can be loaded.
       if (stored === undefined) decode(bucket, bytes, keyStart + keySize, valueSize);
       addEntry(sums, /* sign */ 1, bucket, bytes, keyStart, keySize, valueSize);
+      if (observe === undefined || bucket !== Bucket.key) return;
+      const { main, sub } = readRevision(bytes, keyStart);
+      try {
+        observe(main, sub, bytes, keyStart + keySize, keyStart + keySize + valueSize);
+      } catch (error) {
+        if (!(error instanceof ProtoError)) throw error;
+        throw new CorruptionError(`malformed record at revision ${main}.${sub}`);
+      }
     };
     const problems = yield* checkStateSteps(source, view.meta, { ...options, visit });
     if (stored !== undefined && problems.length === 0) {
@@ -80,6 +110,8 @@ export class Verification implements Job {
   verifiedBytes = 0;
   /** Set when the job is done: the computed sums, a CorruptionError, or an I/O error. */
   result: Checksums | Error | undefined;
+  /** False if another program wrote the file last, so that only its structure is verified. */
+  readonly hasChecksums: boolean;
   readonly #prefetcher: Prefetcher;
   readonly #steps: ReturnType<typeof verifySteps>;
 
@@ -87,9 +119,10 @@ export class Verification implements Job {
    * The caller must keep `view` pinned, so that its pages are not reused, until the job is done or
    * abandoned.
    */
-  constructor(prefetcher: Prefetcher, view: View) {
+  constructor(prefetcher: Prefetcher, view: View, observe?: RecordObserver) {
+    this.hasChecksums = hasChecksums(view);
     this.#prefetcher = prefetcher;
-    this.#steps = verifySteps(prefetcher, view, { maxProblems: 1 });
+    this.#steps = verifySteps(prefetcher, view, { maxProblems: 1, observe });
   }
 
   step(): boolean {

@@ -154,7 +154,7 @@ async function revertNamespace(): Promise<void> {
 
   await stopControllers();
   const output = await etcdctl(
-    `revert /registry/ --kubernetes-namespace shop --to-time ${timeBeforeDelete} --yes`,
+    `revert /registry/ --kubernetes-namespace shop --to-time ${timeBeforeDelete} --backup-dir=${s3.location} --yes`,
   );
   console.log(output);
   assert.match(output, /read from the backups in s3:/);

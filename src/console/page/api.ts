@@ -5,6 +5,8 @@ import { batch, computed, effect, signal } from "@preact/signals";
 import { capitalize } from "../format.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
+/** Enough to read 8 GiB from a slow disk. */
+const LONG_REQUEST_TIMEOUT_MS = 600_000;
 
 // gRPC status codes.
 const UNKNOWN = 2;
@@ -75,8 +77,21 @@ setInterval(() => {
 }, 1000);
 
 /** Calls a unary method, as in `call("kv/range", { key })`. @throws ApiError */
-export async function call<T>(method: string, body: object = {}, abort?: AbortSignal): Promise<T> {
-  const timeout = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+export function call<T>(method: string, body: object = {}, abort?: AbortSignal): Promise<T> {
+  return callWithTimeout(method, body, { timeoutMs: REQUEST_TIMEOUT_MS, abort });
+}
+
+/** Like `call`, for a method that reads the whole database. */
+export function longCall<T>(method: string, body: object, abort?: AbortSignal): Promise<T> {
+  return callWithTimeout(method, body, { timeoutMs: LONG_REQUEST_TIMEOUT_MS, abort });
+}
+
+async function callWithTimeout<T>(
+  method: string,
+  body: object,
+  { timeoutMs, abort }: { readonly timeoutMs: number; readonly abort: AbortSignal | undefined },
+): Promise<T> {
+  const timeout = AbortSignal.timeout(timeoutMs);
   const response = await post(method, body, AbortSignal.any(abort ? [timeout, abort] : [timeout]));
   return JSON.parse(await trackConnection(response.text(), abort)) as T;
 }

@@ -12,12 +12,17 @@ import { decodeBytes, type KeyValue, toNumber } from "../messages.ts";
 import { availableFormats, formatValue } from "../value-text.ts";
 import { canWrite } from "./api.ts";
 import { ConfirmButton, Placeholder, Size } from "./components.tsx";
-import { putKey, readKey, replayDeletions } from "./kv.ts";
+import { readKey, replayDeletions, restoreVersion } from "./kv.ts";
 import { SecretMask } from "./secret-mask.tsx";
+
+interface StoredVersion extends KeyValue {
+  /** The revision at which it was read. Its mod revision may have been compacted. */
+  readonly readRevision: number;
+}
 
 interface HistoryPage {
   /** Newest first. */
-  readonly versions: readonly KeyValue[];
+  readonly versions: readonly StoredVersion[];
   /** The revision at which to continue; undefined at the end of the history. */
   readonly next: number | undefined;
   /** True if the key does not exist at `next`. */
@@ -28,7 +33,7 @@ const MAX_PAGE_VERSIONS = 10;
 const MAX_PAGE_BASE64_BYTES = 4_000_000;
 
 async function readHistoryPage(key: string, from: number): Promise<HistoryPage> {
-  const versions: KeyValue[] = [];
+  const versions: StoredVersion[] = [];
   let next = from;
   let bytes = 0;
   while (versions.length < MAX_PAGE_VERSIONS && bytes < MAX_PAGE_BASE64_BYTES) {
@@ -40,7 +45,7 @@ async function readHistoryPage(key: string, from: number): Promise<HistoryPage> 
       return { versions, next: undefined, isAbsentAtNext: false };
     }
     if (kv === undefined) return { versions, next, isAbsentAtNext: true };
-    versions.push(kv);
+    versions.push({ ...kv, readRevision: next });
     bytes += kv.value?.length ?? 0;
     next = toNumber(kv.mod_revision) - 1;
   }
@@ -107,7 +112,7 @@ export function KeyHistory(props: {
             previous={versions[i + 1]}
             isCurrent={kv.mod_revision === current?.mod_revision}
             canDiff={i < versions.length - 1 || next === undefined || isAbsentAtNext}
-            onRestore={() => putKey(name, kv.value ?? "", current).then(onWrite)}
+            onRestore={() => restoreVersion(kv, kv.readRevision, current).then(onWrite)}
           />
         ))}
       </ol>

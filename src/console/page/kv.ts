@@ -4,10 +4,16 @@
 // that compares the key's mod revision, so the console never overwrites a change that the operator
 // has not seen.
 
-import type { GuardedWrite, KeyVersion, RevertStore } from "../../client/revert.ts";
+import {
+  CorruptedReadError,
+  checksumOf,
+  type GuardedWrite,
+  type KeyVersion,
+  type RevertStore,
+} from "../../client/revert.ts";
 import { prefixEnd } from "../key-tree.ts";
 import { decodeKey, type Int64, type KeyValue, type RangeResponse, toNumber } from "../messages.ts";
-import { call, stream } from "./api.ts";
+import { call, longCall, stream } from "./api.ts";
 
 /** Reads up to `limit` key names in `[from, end)`. */
 export async function readKeys(from: string, end: string, limit: number): Promise<string[]> {
@@ -55,6 +61,32 @@ export function putKey(key: string, value: string, expected: KeyValue | undefine
   return writeIfUnchanged(key, expected, { request_put: put });
 }
 
+/**
+ * Writes back an old version of a key, as `putKey` does. The member returns old values without
+ * verifying them, so the value is first compared with its checksum.
+ *
+ * @param revision the revision at which `version` was read
+ */
+export async function restoreVersion(
+  version: KeyValue,
+  revision: number,
+  expected: KeyValue | undefined,
+): Promise<void> {
+  const checksum = await rangeChecksum({ key: version.key, revision });
+  if (checksum !== checksumOf(keyVersionOf(version))) throw new CorruptedReadError();
+  await putKey(decodeKey(version.key), version.value ?? "", expected);
+}
+
+async function rangeChecksum(request: object, abort?: AbortSignal): Promise<number> {
+  const response = await longCall<{ checksum?: number }>("admin/range-checksum", request, abort);
+  return response.checksum ?? 0;
+}
+
+function keyVersionOf({ key, value = "", lease = "0", mod_revision }: KeyValue): KeyVersion {
+  const modRevision = toNumber(mod_revision);
+  return { key: decodeKey(key), value: atob(value), lease: BigInt(lease), modRevision };
+}
+
 /** @throws Error if the key has changed since `expected` was read */
 export function deleteKey(key: string, expected: KeyValue): Promise<void> {
   return writeIfUnchanged(key, expected, { request_delete_range: { key: btoa(key) } });
@@ -66,7 +98,7 @@ export function deleteKey(key: string, expected: KeyValue): Promise<void> {
  */
 const REVERT_PAGE_KEYS = 200;
 
-/** Yields the keys under a prefix at a revision, with their values in base64. */
+/** Yields the keys under a prefix at a revision. */
 async function* readPrefix(
   prefix: string,
   revision: number,
@@ -79,14 +111,7 @@ async function* readPrefix(
       { ...request, key: btoa(from) },
       abort,
     );
-    for (const { key, value = "", lease = "0", mod_revision } of kvs) {
-      yield {
-        key: decodeKey(key),
-        value,
-        lease: BigInt(lease),
-        modRevision: toNumber(mod_revision),
-      };
-    }
+    yield* kvs.map(keyVersionOf);
     if (kvs.length < REVERT_PAGE_KEYS) return;
     from = `${decodeKey(kvs.at(-1)!.key)}\0`;
   }
@@ -97,7 +122,7 @@ function guardedTxn({ key: name, modRevision, put }: GuardedWrite): object {
   const op =
     put === undefined
       ? { request_delete_range: { key } }
-      : { request_put: { key, value: put.value, lease: String(put.lease) } };
+      : { request_put: { key, value: btoa(put.value), lease: String(put.lease) } };
   return { compare: [{ key, target: "MOD", mod_revision: modRevision }], success: [op] };
 }
 
@@ -114,9 +139,12 @@ export async function openRevertStore(
   targetRevision: number,
   abort: AbortSignal,
 ): Promise<RevertStore> {
-  const { header } = await call<RangeResponse>("kv/range", { key: btoa(prefix || "\0") }, abort);
+  const key = btoa(prefix || "\0");
+  const { header } = await call<RangeResponse>("kv/range", { key }, abort);
   return {
     readTarget: () => readPrefix(prefix, targetRevision, abort),
+    targetChecksum: () =>
+      rangeChecksum({ key, range_end: btoa(prefixEnd(prefix)), revision: targetRevision }, abort),
     readBase: () => readPrefix(prefix, toNumber(header.revision), abort),
     leaseExists: async (id) =>
       (await call<{ TTL?: Int64 }>("lease/timetolive", { ID: String(id) }, abort)).TTL !== "-1",

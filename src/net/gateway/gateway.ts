@@ -269,6 +269,7 @@ const ROUTES: readonly (readonly [path: string, method: string])[] = [
   ["/v3/admin/status", Paths.Admin.Status],
   ["/v3/admin/timeseries", Paths.Admin.TimeSeries],
   ["/v3/admin/revision-at", Paths.Admin.RevisionAt],
+  ["/v3/admin/range-checksum", Paths.Admin.RangeChecksum],
   ["/v3/admin/events", Paths.Admin.Events],
   ["/v3/admin/activity", Paths.Admin.Activity],
   ["/v3/admin/throttle/add", Paths.Admin.ThrottleAdd],

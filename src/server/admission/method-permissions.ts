@@ -91,6 +91,7 @@ export const METHOD_PERMISSIONS: ReadonlyMap<string, MethodPermission> = new Map
   [Paths.Admin.Status, "user"],
   [Paths.Admin.TimeSeries, "user"],
   [Paths.Admin.RevisionAt, "user"],
+  [Paths.Admin.RangeChecksum, "user"],
 
   [Paths.Health.Check, "anyone"],
   [Paths.Health.Watch, "anyone"],

@@ -17,6 +17,8 @@ import {
   MaintenanceLogResponse_DESCRIPTOR,
   QuotasRequest_DESCRIPTOR,
   QuotasResponse_DESCRIPTOR,
+  RangeChecksumRequest_DESCRIPTOR,
+  RangeChecksumResponse_DESCRIPTOR,
   RevisionAtRequest_DESCRIPTOR,
   RevisionAtResponse_DESCRIPTOR,
   ThrottleAddRequest_DESCRIPTOR,
@@ -204,6 +206,7 @@ export interface MethodTypes {
   "/quoratepb.Admin/Events": { request: typeof EventsRequest_DESCRIPTOR; response: typeof EventsResponse_DESCRIPTOR };
   "/quoratepb.Admin/Activity": { request: typeof ActivityRequest_DESCRIPTOR; response: typeof ActivityResponse_DESCRIPTOR };
   "/quoratepb.Admin/RevisionAt": { request: typeof RevisionAtRequest_DESCRIPTOR; response: typeof RevisionAtResponse_DESCRIPTOR };
+  "/quoratepb.Admin/RangeChecksum": { request: typeof RangeChecksumRequest_DESCRIPTOR; response: typeof RangeChecksumResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleAdd": { request: typeof ThrottleAddRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleRemove": { request: typeof ThrottleRemoveRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleList": { request: typeof ThrottleListRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
@@ -366,6 +369,15 @@ const ALL: readonly ServiceMethod[] = [
     effect: "read",
     request: RevisionAtRequest_DESCRIPTOR,
     response: RevisionAtResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/RangeChecksum",
+    service: "quoratepb.Admin",
+    name: "RangeChecksum",
+    kind: "unary",
+    effect: "read",
+    request: RangeChecksumRequest_DESCRIPTOR,
+    response: RangeChecksumResponse_DESCRIPTOR,
   },
   {
     path: "/quoratepb.Admin/ThrottleAdd",

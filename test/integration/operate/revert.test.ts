@@ -257,7 +257,13 @@ test("revert reads compacted history from the backups that the member reports", 
   const { revision } = (await kv.deleteRange({ key })).header!;
   await kv.compact({ revision });
   await waitForArchive(revision);
-  const run = (args: string) => revert(`/h/ --yes ${args}`, undefined, archiving);
+  const run = (args: string) => revert(`/h/ --yes ${args}`, async () => {}, archiving);
+  // The location comes from the member, so --yes is not enough.
+  const unattended = await revert(`/h/ --yes --to-revision=${target}`, undefined, archiving);
+  assert.ok(
+    unattended.err.includes(`backups in "${location}"; to read them, pass`),
+    unattended.err,
+  );
   assert.match((await run("--to-time=1h")).err, /unknown.*does not cover that time/);
   const { out } = await run(`--to-revision=${target}`);
   assert.ok(out.includes(`read from the backups in ${location}.`), out);

@@ -40,6 +40,8 @@ export const TimeSeriesResponse_DESCRIPTOR: MessageDescriptor<TimeSeriesResponse
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
 export const RevisionAtRequest_DESCRIPTOR: MessageDescriptor<RevisionAtRequest, RevisionAtRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtRequest", "proto3", "unix_ms:1i");
 export const RevisionAtResponse_DESCRIPTOR: MessageDescriptor<RevisionAtResponse, RevisionAtResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtResponse", "proto3", "header:1m unix_ms:2i revision:3i sample_unix_ms:4i next_revision:5i", () => [ResponseHeader_DESCRIPTOR]);
+export const RangeChecksumRequest_DESCRIPTOR: MessageDescriptor<RangeChecksumRequest, RangeChecksumRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RangeChecksumRequest", "proto3", "key:1b range_end:2b revision:3i");
+export const RangeChecksumResponse_DESCRIPTOR: MessageDescriptor<RangeChecksumResponse, RangeChecksumResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RangeChecksumResponse", "proto3", "header:1m checksum:2w", () => [ResponseHeader_DESCRIPTOR]);
 export const EventsRequest_DESCRIPTOR: MessageDescriptor<EventsRequest, EventsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsRequest", "proto3", "member_id:1U");
 export const ClusterEvent_DESCRIPTOR: MessageDescriptor<ClusterEvent, ClusterEventInit> = /* @__PURE__ */ describeMessage("quoratepb.ClusterEvent", "proto3", "unix_ms:1i kind:2s text:3s sequence:4i failed:5t");
 export const EventsResponse_DESCRIPTOR: MessageDescriptor<EventsResponse, EventsResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsResponse", "proto3", "header:1m events:2m*", () => [ResponseHeader_DESCRIPTOR, ClusterEvent_DESCRIPTOR]);
@@ -1437,6 +1439,76 @@ export function writeRevisionAtResponse(m: RevisionAtResponseInit, target: Uint8
 
 export function encodeRevisionAtResponse(m: RevisionAtResponseInit): Uint8Array {
   return encodeMessage(RevisionAtResponse_DESCRIPTOR, m);
+}
+
+export interface RangeChecksumRequest {
+  key: Uint8Array;
+  rangeEnd: Uint8Array;
+  revision: number;
+}
+
+export interface RangeChecksumRequestInit {
+  readonly key?: Uint8Array | undefined;
+  readonly rangeEnd?: Uint8Array | undefined;
+  readonly revision?: number | undefined;
+}
+
+export function newRangeChecksumRequest(): RangeChecksumRequest {
+  return newMessage(RangeChecksumRequest_DESCRIPTOR);
+}
+
+export function decodeRangeChecksumRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): RangeChecksumRequest {
+  return readRangeChecksumRequest(new Reader(bytes, start, end), newRangeChecksumRequest());
+}
+
+export function readRangeChecksumRequest(r: Reader, m: RangeChecksumRequest): RangeChecksumRequest {
+  return readMessage(r, RangeChecksumRequest_DESCRIPTOR, m);
+}
+
+export function sizeRangeChecksumRequest(m: RangeChecksumRequestInit): number {
+  return sizeMessage(RangeChecksumRequest_DESCRIPTOR, m);
+}
+
+export function writeRangeChecksumRequest(m: RangeChecksumRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(RangeChecksumRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeRangeChecksumRequest(m: RangeChecksumRequestInit): Uint8Array {
+  return encodeMessage(RangeChecksumRequest_DESCRIPTOR, m);
+}
+
+export interface RangeChecksumResponse {
+  header: ResponseHeader | undefined;
+  checksum: number;
+}
+
+export interface RangeChecksumResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly checksum?: number | undefined;
+}
+
+export function newRangeChecksumResponse(): RangeChecksumResponse {
+  return newMessage(RangeChecksumResponse_DESCRIPTOR);
+}
+
+export function decodeRangeChecksumResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): RangeChecksumResponse {
+  return readRangeChecksumResponse(new Reader(bytes, start, end), newRangeChecksumResponse());
+}
+
+export function readRangeChecksumResponse(r: Reader, m: RangeChecksumResponse): RangeChecksumResponse {
+  return readMessage(r, RangeChecksumResponse_DESCRIPTOR, m);
+}
+
+export function sizeRangeChecksumResponse(m: RangeChecksumResponseInit): number {
+  return sizeMessage(RangeChecksumResponse_DESCRIPTOR, m);
+}
+
+export function writeRangeChecksumResponse(m: RangeChecksumResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(RangeChecksumResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeRangeChecksumResponse(m: RangeChecksumResponseInit): Uint8Array {
+  return encodeMessage(RangeChecksumResponse_DESCRIPTOR, m);
 }
 
 export interface EventsRequest {

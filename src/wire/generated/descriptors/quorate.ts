@@ -33,6 +33,8 @@ export {
   QuotaUsage_DESCRIPTOR,
   QuotasRequest_DESCRIPTOR,
   QuotasResponse_DESCRIPTOR,
+  RangeChecksumRequest_DESCRIPTOR,
+  RangeChecksumResponse_DESCRIPTOR,
   RequestCounts_DESCRIPTOR,
   Resource_DESCRIPTOR,
   RevisionAtRequest_DESCRIPTOR,

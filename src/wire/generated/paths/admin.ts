@@ -11,6 +11,7 @@ export const AdminPaths = {
   Events: "/quoratepb.Admin/Events",
   Activity: "/quoratepb.Admin/Activity",
   RevisionAt: "/quoratepb.Admin/RevisionAt",
+  RangeChecksum: "/quoratepb.Admin/RangeChecksum",
   ThrottleAdd: "/quoratepb.Admin/ThrottleAdd",
   ThrottleRemove: "/quoratepb.Admin/ThrottleRemove",
   ThrottleList: "/quoratepb.Admin/ThrottleList",

@@ -5,21 +5,26 @@
 // no member knows which revision was current at the requested time.
 
 import { existsSync } from "node:fs";
+import { addChecksum, keyChecksum } from "../../../../base/key-checksum.ts";
+import { quote } from "../../../../cli/go-text.ts";
 import { precisionText } from "../../../../client/revert.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Kv } from "../../../../client/rpc/kv.ts";
 import { isoTime } from "../../../../io/system-clock.ts";
 import type { RestoreTarget } from "../../../../server/backup/archive-catalog.ts";
 import { Errors } from "../../../../wire/errors.ts";
 import type { KeyValue } from "../../../../wire/generated/messages/kv.ts";
 import type {
   ArchiveHealth,
+  RangeChecksumRequest,
   RevisionAtResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { isError, RpcError } from "../../../../wire/status.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
+import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { endpointClients, queryAll, queryWithFailover } from "./endpoints.ts";
+import { endpointClients, queryAll, queryAny, queryWithFailover } from "./endpoints.ts";
 
 /** The keys to revert (those under one prefix), as the running cluster has them. */
 export interface Keyspace {
@@ -52,6 +57,8 @@ export interface RevertTarget {
   readonly precisionNote?: string;
   /** Yields the keys under the prefix in ascending order. May be called repeatedly. */
   read(): AsyncIterable<KeyValue> | Iterable<KeyValue>;
+  /** See `RevertStore.targetChecksum`. */
+  checksum(): Promise<number | undefined>;
 }
 
 /**
@@ -70,7 +77,7 @@ export async function withTarget(
   const progress = new ProgressLine(session.console, session.deps.nowMs);
   try {
     const archives = await reportedArchives(session);
-    const location = backupDir || reachableLocation(archives);
+    const location = backupDir || (await confirmedLocation(session, archives));
     const timeline = request.timeline || archives.find((one) => one.timeline !== "")?.timeline;
     const { withArchivedRange } = await import("../../../../daemon/backup/read-range.ts");
     const onProgress = progress.update.bind(progress);
@@ -78,7 +85,10 @@ export async function withTarget(
       { ...keyspace.range, location, timeline, identityFiles, target: point, onProgress },
       ({ revision, read }) => {
         progress.end();
-        return use({ revision, read, source: `the backups in ${location}` });
+        // The replay compares the checksums of the keys with the ones that the member recorded, and
+        // `read` verifies each key against its checksum.
+        const checksum = async (): Promise<undefined> => undefined;
+        return use({ revision, read, checksum, source: `the backups in ${location}` });
       },
     );
   } catch (error) {
@@ -108,10 +118,80 @@ async function liveTarget(
     if (!isError(error, Errors.Compacted)) throw error;
     return { unavailable: `revision ${revision} has been compacted` };
   }
-  const target = { revision, source: "the cluster", read: () => keyspace.read(revision) };
+  const target = {
+    revision,
+    source: "the cluster",
+    read: () => keyspace.read(revision),
+    checksum: () => verifiedChecksum(session, { ...keyspace.range, revision }),
+  };
   if (sample === undefined) return target;
   const precisionNote = `The requested time is ${isoTime(sample.unixMs)}. ${precisionText(sample)}`;
   return { ...target, precisionNote };
+}
+
+/** Gets the checksum of a range from a Quorate member, or else from two members that agree. */
+async function verifiedChecksum(session: CtlSession, range: RangeChecksumRequest): Promise<number> {
+  const clients = await endpointClients(session);
+  try {
+    const { response } = await queryAny(session, clients, (admin) =>
+      admin.rangeChecksum(range, session.longRunningOptions),
+    );
+    return response.checksum;
+  } catch (error) {
+    const isOnlyEtcd = error instanceof Exit && error.code === ExitCode.BadFeature;
+    const checksum = clients.length > 1 ? await agreedChecksum(session, range) : undefined;
+    if (checksum !== undefined) return checksum;
+    const reason = isOnlyEtcd
+      ? "etcd has no checksums, so --endpoints must name a Quorate member or two etcd members"
+      : errorText(error);
+    throw new Error(`the old keys cannot be verified: ${reason}`);
+  }
+}
+
+/**
+ * Reads the range from the first two members that respond. Returns undefined if there are fewer.
+ * @throws Error if their keys differ
+ */
+async function agreedChecksum(
+  session: CtlSession,
+  range: RangeChecksumRequest,
+): Promise<number | undefined> {
+  let first: MemberChecksum | undefined;
+  for (const endpoint of (await session.config()).endpoints) {
+    const found = await readChecksum(session, endpoint, range).catch(() => undefined);
+    first ??= found;
+    // Two endpoints may lead to the same member.
+    if (found === undefined || found.memberId === first!.memberId) continue;
+    if (found.checksum === first!.checksum) return found.checksum;
+    throw new Error(
+      `${first!.endpoint} and ${endpoint} have different keys at revision ${range.revision}, ` +
+        "so one of them has a corrupted database",
+    );
+  }
+  return undefined;
+}
+
+interface MemberChecksum {
+  readonly endpoint: string;
+  readonly memberId: bigint | undefined;
+  readonly checksum: number;
+}
+
+async function readChecksum(
+  session: CtlSession,
+  endpoint: string,
+  range: RangeChecksumRequest,
+): Promise<MemberChecksum> {
+  const kv = new Kv(await session.clientFor(endpoint, { onFailure() {} }));
+  let memberId: bigint | undefined;
+  let checksum = 0;
+  for await (const { header, kvs } of kv.rangeStream(range, session.longRunningOptions)) {
+    memberId ??= header?.memberId;
+    for (const { key, value, lease } of kvs) {
+      checksum = addChecksum(checksum, keyChecksum(key, value, lease));
+    }
+  }
+  return { endpoint, memberId, checksum };
 }
 
 /**
@@ -147,6 +227,28 @@ async function reportedArchives(session: CtlSession): Promise<ArchiveHealth[]> {
   return (health?.members ?? [])
     .flatMap(({ report }) => report?.backup?.archive ?? [])
     .sort((a, b) => b.revision - a.revision);
+}
+
+/**
+ * Returns a backup location that a member reports, if the operator agrees. The location is read
+ * with the operator's credentials, and what is found there is written to the cluster. A compromised
+ * member could therefore name its own S3 endpoint, or the backups of another cluster. --yes does
+ * not count as consent, because it was given before the location was known.
+ * @throws Exit or Error
+ */
+async function confirmedLocation(
+  { console }: CtlSession,
+  archives: readonly ArchiveHealth[],
+): Promise<string> {
+  const location = reachableLocation(archives);
+  const report = `the members report their backups in ${quote(location)}`;
+  if (!console.isInputTerminal)
+    throw new Error(`${report}; to read them, pass that as --backup-dir`);
+  console.err(
+    `The cluster cannot serve the old keys, and ${report}. They will be read from there.\n`,
+  );
+  await confirm(console);
+  return location;
 }
 
 /** @throws Error if this host cannot read any of the archives */

@@ -58,12 +58,13 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
   const kv = new Kv(client);
   const leases = new Lease(client);
   const keyspace = await openKeyspace(session, kv, prefix);
-  const isSelected = namespace === "" ? () => true : namespaceFilter(latin1(prefix), namespace);
+  const isSelected = namespace === "" ? undefined : namespaceFilter(latin1(prefix), namespace);
   await withTarget(session, { keyspace, request }, (target) => {
     const { baseRevision } = keyspace;
     const store: RevertStore = {
-      readTarget: () => selectKeys(target.read(), isSelected),
-      readBase: () => selectKeys(keyspace.read(baseRevision), isSelected),
+      readTarget: () => keyVersions(target.read()),
+      targetChecksum: target.checksum,
+      readBase: () => keyVersions(keyspace.read(baseRevision)),
       // A TTL of -1 means that the lease does not exist.
       leaseExists: async (id) => (await leases.leaseTimeToLive({ id }, callOptions)).ttl !== -1,
       write: async (writes) => {
@@ -71,7 +72,8 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
         return responses.map(({ responseTxn }) => responseTxn!.succeeded);
       },
     };
-    return planAndApply(session, new Revert(store, request), { request, target, baseRevision });
+    const revert = new Revert(store, { ...request, isSelected });
+    return planAndApply(session, revert, { request, target, baseRevision });
   });
 }
 
@@ -162,13 +164,11 @@ async function openKeyspace(session: CtlSession, kv: Kv, prefix: Uint8Array): Pr
   };
 }
 
-async function* selectKeys(
+async function* keyVersions(
   kvs: AsyncIterable<KeyValue> | Iterable<KeyValue>,
-  isSelected: (key: string) => boolean,
 ): AsyncGenerator<KeyVersion> {
-  for await (const { key: keyBytes, value, lease, modRevision } of kvs) {
-    const key = latin1(keyBytes);
-    if (isSelected(key)) yield { key, value: latin1(value), lease, modRevision };
+  for await (const { key, value, lease, modRevision } of kvs) {
+    yield { key: latin1(key), value: latin1(value), lease, modRevision };
   }
 }
 
@@ -236,7 +236,10 @@ again. If the lease no longer exists, the key is skipped.
 
 The old values come from the cluster. If the target revision has been compacted, they come from
 continuous backup (--backup-continuous) instead. The command gets the backup location from the
-members.
+members, and asks before it reads from there, even with --yes. In a script, pass --backup-dir.
+
+The old values are verified before anything is written. A Quorate member does this by reading its
+whole database. etcd has no checksums, so without a Quorate member, --endpoints must name two members.
 
 The revert is not atomic. If it fails halfway, it is safe to repeat with the same --to-revision.
 It requires permission to read and write the prefix.`,

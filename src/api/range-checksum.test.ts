@@ -1,0 +1,95 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { flipBitIn } from "../../test/simulation/corruption.ts";
+import { memberOptions } from "../../test/simulation/member-options.ts";
+import { ServedMember } from "../../test/simulation/watch/served-member.ts";
+import { SimWorld } from "../../test/simulation/world.ts";
+import { addChecksum, keyChecksum } from "../base/key-checksum.ts";
+import { latin1Bytes } from "../base/latin1.ts";
+import {
+  decodeRangeChecksumResponse,
+  encodeRangeChecksumRequest,
+} from "../wire/generated/messages/quorate.ts";
+import {
+  decodeRangeResponse,
+  encodeDeleteRangeRequest,
+  encodePutRequest,
+  encodeRangeRequest,
+} from "../wire/generated/messages/rpc-kv.ts";
+import { encodeLeaseGrantRequest } from "../wire/generated/messages/rpc-lease.ts";
+import { encodeCompactionRequest } from "../wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../wire/generated/services.ts";
+
+const PATH = Paths.Admin.RangeChecksum;
+
+function start() {
+  const world = new SimWorld(1);
+  const machine = world.machine(1n);
+  const served = new ServedMember(world, machine.start(), memberOptions()).start();
+  const send = (path: string, request: Uint8Array): void => served.invoke(path, request, () => {});
+  const put = (key: string, value: string, lease = 0n): void =>
+    send(
+      Paths.KV.Put,
+      encodePutRequest({ key: latin1Bytes(key), value: latin1Bytes(value), lease }),
+    );
+  return { world, machine, served, send, put };
+}
+
+const rangeOf = (key: string, rangeEnd: string, revision: number) => ({
+  key: latin1Bytes(key),
+  rangeEnd: latin1Bytes(rangeEnd),
+  revision,
+});
+const ALL_AT_2 = encodeRangeChecksumRequest(rangeOf("\0", "\0", 2));
+
+test("the checksum covers exactly the keys that a range returns at that revision", () => {
+  const { served, send, put } = start();
+  send(Paths.Lease.LeaseGrant, encodeLeaseGrantRequest({ id: -7n, ttl: 600 }));
+  for (const [i, key] of [..."abcabdba"].entries()) put(key, "v".repeat(i), i === 4 ? -7n : 0n);
+  send(Paths.KV.DeleteRange, encodeDeleteRangeRequest(rangeOf("b", "d", 0)));
+  put("c", "again");
+  send(Paths.KV.Compact, encodeCompactionRequest({ revision: 5 }));
+  for (let revision = 5; revision <= 11; revision++) {
+    for (const [key, end] of [
+      ["\0", "\0"],
+      ["b", ""],
+      ["b", "d"],
+      ["d", "a"],
+    ] as const) {
+      const range = rangeOf(key, end, revision);
+      const { kvs } = served.invoke(Paths.KV.Range, encodeRangeRequest(range), decodeRangeResponse);
+      assert.equal(
+        served.invoke(PATH, encodeRangeChecksumRequest(range), decodeRangeChecksumResponse)
+          .checksum,
+        kvs.map((kv) => keyChecksum(kv.key, kv.value, kv.lease)).reduce(addChecksum, 0),
+        `${key} to ${end} at ${revision}`,
+      );
+    }
+  }
+  const errorAt = (revision: number): string =>
+    served.invokeForError(PATH, encodeRangeChecksumRequest(rangeOf("a", "", revision)));
+  assert.match(errorAt(0), /must be positive/);
+  assert.match(errorAt(4), /compacted/);
+  assert.match(errorAt(12), /future revision/);
+  assert.equal(served.member.mvcc.pins.count, 0);
+});
+
+test("a member with a corrupted old value returns no checksum", () => {
+  const { world, machine, served, put } = start();
+  put("balance", "old-amount");
+  put("balance", "new");
+  world.runFor(1000);
+  flipBitIn(machine.disk, "old-amount");
+  const call = served.call(PATH, ALL_AT_2);
+  assert.ok(world.runUntil(() => call.isDone, 10_000));
+  assert.match(call.error!.message, /quarantined/);
+});
+
+test("only a few requests read the database at a time", () => {
+  const { world, served, put } = start();
+  for (let i = 0; i < 40; i++) put(`key-${i}`, "v".repeat(100_000));
+  const calls = Array.from({ length: 5 }, () => served.call(PATH, ALL_AT_2));
+  assert.ok(world.runUntil(() => calls.every((call) => call.isDone), 10_000));
+  assert.equal(calls[0]!.error, undefined);
+  assert.match(calls.at(-1)!.error?.message ?? "", /too many/);
+});
