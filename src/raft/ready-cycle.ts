@@ -5,6 +5,7 @@
 // `log.persisting` is the index of the last entry that a Ready has handed to the server for
 // writing. `log.applying` is the index of the last entry handed over for applying.
 
+import { assert } from "../base/assert.ts";
 import { pushAll } from "../base/lists.ts";
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
 import type { Core } from "./core.ts";
@@ -54,6 +55,15 @@ export function takeReady(core: Core): OutstandingReady {
   if (core.heartbeatPending) flushHeartbeat(core);
   if (core.appendsPending) flushAppends(core);
   const log = core.log;
+  assert(
+    log.applied <= log.applying,
+    "applied index is ahead (applied, applying)",
+    log.applied,
+    log.applying,
+  );
+  assert(log.applying <= log.commit, "applying beyond the commit index", log.applying, log.commit);
+  assert(log.commit <= log.last, "commit index beyond the log", log.commit, log.last);
+  assert(log.stable <= log.persisting, "unwritten entries are stable", log.stable, log.persisting);
   const { term, vote } = core.hardState;
   const entries = log.slice(log.persisting + 1, log.last, Number.POSITIVE_INFINITY);
   const snapshot = log.pendingSnapshotInProgress ? undefined : log.pendingSnapshot;

@@ -130,6 +130,10 @@ function sendSnapshot(core: Core, member: Progress): boolean {
 export function advanceCommit(core: Core): void {
   const index = core.tracker.committed();
   if (index <= core.log.commit || !core.log.matches(index, core.term)) return;
+  assert(core.role === "leader", "only a leader counts replicas, not a", core.role);
+  // Counting replicas is not safe for entries of earlier terms (Raft paper, section 5.4.2).
+  const term = core.log.term(index);
+  assert(term === core.term, "committing an entry of another term (entry, own)", term, core.term);
   core.log.commitTo(index);
   resumeDeferredReads(core);
   core.appendsPending = true;

@@ -10,6 +10,7 @@
 //   ├── alarms       NOSPACE and CORRUPT alarms       (bucket alarm)
 //   └── authStore    users, roles, permissions        (buckets auth, authUsers, authRoles)
 
+import { assert } from "../base/assert.ts";
 import type { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import type { HashKey } from "../base/keyed-hash.ts";
@@ -222,6 +223,8 @@ export class State {
   ): ConfChangeOutcome {
     const ids = { idHigh: Number(change.id >> 48n), idLow48: Number(change.id & LOW_48) };
     if (index <= this.appliedIndex) return { index, ...ids, error: null, isReplay: true, change };
+    const applied = this.appliedIndex;
+    assert(index === applied + 1, "gap in applied entries (index, last applied)", index, applied);
     const error = this.members.validate(change);
     const forRaft = error === null ? change : { ...change, nodeId: 0n };
     this.records.setConfState(encodeConfState(applyToRaft(forRaft)));

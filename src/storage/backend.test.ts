@@ -532,6 +532,7 @@ test("a snapshot is a complete database and is unaffected by later writes", () =
   for (let main = 1; main <= 300; main++) h.backend.deleteRecord(main, 0, /* tombstone */ false);
   h.commit();
   for (let main = 301; main <= 900; main++) h.putRecord(main, 0, "other ".repeat(40));
+  h.backend.setApplied(900, 3);
   h.commit();
   const copy = h.disk.open("/data/copy", { mode: "create" });
   for (let at = 0; at < snapshot.sizeBytes; at += 1000) {

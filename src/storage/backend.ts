@@ -255,6 +255,11 @@ export class Backend {
     this.#queue.setApplied(index, term);
   }
 
+  /** Like `setApplied`, but may rewind. For a database that starts at a new log position. */
+  resetApplied(index: number, term: number): void {
+    this.#queue.resetApplied(index, term);
+  }
+
   setConfState(json: Uint8Array): void {
     this.#queue.writableBatch().setConfState(json);
   }

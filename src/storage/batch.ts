@@ -65,6 +65,8 @@ export class Batch {
    * from an earlier batch, or from a database that etcd wrote.
    */
   hasApplied = false;
+  /** The number of `records` that belong to entries up to `appliedIndex`. */
+  appliedRecordCount = 0;
   #confState: Uint8Array | undefined;
   /** Forces a commit even if `changeCount` is 0. */
   mustCommit = false;

@@ -74,6 +74,7 @@ export class CommitQueue {
   #hasPartialEntry = false;
   #appliedIndex = 0;
   #term = 0;
+  #hasAppliedSinceLoad = false;
   #durableAppliedIndex = 0;
   #lastRevision = 0;
   /** The ID of the index checkpoint, or 0. See `Backend.checkpointId`. */
@@ -105,6 +106,7 @@ export class CommitQueue {
     this.#missingBuckets = missingBuckets;
     this.#appliedIndex = this.#durableAppliedIndex = appliedIndex;
     this.#term = term;
+    this.#hasAppliedSinceLoad = false;
     this.#lastRevision = lastRevision;
     this.checkpointId = checkpointId;
     this.#openBatch = this.#newBatch();
@@ -198,6 +200,18 @@ export class CommitQueue {
 
   /** Marks the end of a raft entry. See `Backend.setApplied`. */
   setApplied(index: number, term: number): void {
+    const applied = this.#appliedIndex;
+    assert(index > applied, "the applied index did not increase (new, old)", index, applied);
+    // A term that was loaded from the file may belong to the cluster that the file was copied from.
+    const previous = this.#hasAppliedSinceLoad ? this.#term : 0;
+    assert(term >= previous, "the applied term decreased (new, old)", term, previous);
+    this.resetApplied(index, term);
+  }
+
+  /** See `Backend.resetApplied`. */
+  resetApplied(index: number, term: number): void {
+    this.#hasAppliedSinceLoad = true;
+    this.#openBatch.appliedRecordCount = this.#openBatch.records.count;
     this.#appliedIndex = this.#openBatch.appliedIndex = index;
     this.#term = this.#openBatch.term = term;
     this.#openBatch.hasApplied = true;
@@ -229,6 +243,8 @@ export class CommitQueue {
 
   /** Switches to a defragmented copy of the file. Only valid before any change has been made. */
   switchToCopy(store: Store): void {
+    const isUnchanged = !this.#isBusy && this.#openBatch.records.count === 0;
+    assert(isUnchanged, "the database was switched to a copy after it had changed");
     this.#store = store;
   }
 
@@ -321,6 +337,14 @@ export class CommitQueue {
   #startCommit(): void {
     const batch = this.#openBatch;
     const { db } = this.#store;
+    assert(!this.#isCommitting, "two commits are in progress");
+    // After a crash, such an entry would be applied a second time (etcd #13766). Code that writes
+    // outside an entry must call `resetApplied` afterward.
+    assert(
+      !this.#hasAppliedSinceLoad || batch.records.count === batch.appliedRecordCount,
+      "records are committed without their entry's applied index (applied index)",
+      batch.appliedIndex,
+    );
     // The hint stores values that speed up the next startup.
     const hint = encodeCommitHint({
       checkpointId: this.checkpointId,
@@ -359,6 +383,7 @@ export class CommitQueue {
       this.#fail(error);
       return;
     }
+    assert(this.#batches[0] === batch, "the committed batch is not the oldest batch");
     this.checksums.onCommitted();
     this.#missingBuckets = [];
     this.#batches = [this.#openBatch];
@@ -624,6 +649,7 @@ export class CommitJob {
 
   #publish(): void {
     const { store, metrics } = this.#options;
+    assert(this.#writesInFlight === 0, "commit published during a write", this.#writesInFlight);
     store.db.publish(this.tx);
     metrics.writeSeconds.observe((this.#nowMs() - this.#writingSinceMs) / 1000);
     metrics.commitSeconds.observe((this.#nowMs() - this.#startedMs) / 1000);

@@ -1,5 +1,6 @@
 // Helpers that corrupt database files on a simulated disk.
 
+import type { Member } from "../../src/server/member/member.ts";
 import type { SimDisk } from "./sim-disk.ts";
 
 export const DATABASE = "/data/member/snap/db";
@@ -16,6 +17,14 @@ export function readFile(disk: SimDisk, path: string = DATABASE): Buffer {
 /** Flips a bit in every occurrence of `text`, `offset` bytes after its start. */
 export function flipBitIn(disk: SimDisk, text: string, offset = 0, path: string = DATABASE): void {
   for (const at of occurrences(disk, text, path)) disk.flipBit(path, 8 * (at + offset) + 1);
+}
+
+/** Writes `a = 2` on one member, as if it had applied its last entry differently. */
+export function diverge({ mvcc, backend }: Member): void {
+  mvcc.begin();
+  mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
+  mvcc.end();
+  backend.resetApplied(backend.appliedIndex, backend.term);
 }
 
 /** Zeroes every page that contains `text`. */

@@ -50,7 +50,7 @@ export function fillPlaceholder(
   if (membership.version !== undefined) {
     backend.put(Bucket.cluster, ClusterKey.clusterVersion, latin1Bytes(membership.version));
   }
-  backend.setApplied(snapshot.index, snapshot.term);
+  backend.resetApplied(snapshot.index, snapshot.term);
 }
 
 /**

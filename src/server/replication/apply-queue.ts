@@ -108,6 +108,7 @@ export class ApplyQueue {
       this.#queuedBytes += entry.data.length;
       return;
     }
+    assert(!this.#isPartial, "an entry was applied before the previous one was complete");
     if (this.#addedCount++ === 0) this.#sliceEndMs = this.#clock.monotonicMs() + SLICE_MS;
     this.#isPartial = !this.#hooks.apply(entry);
     // Most entries that need more than one step still fit into this slice.
@@ -162,6 +163,7 @@ export class ApplyQueue {
     this.#hooks.applied();
     if (this.#isPartial || this.#next < this.#queued.length) this.#continueLater();
     else {
+      assert(this.#queuedBytes === 0, "the empty apply queue holds bytes", this.#queuedBytes);
       this.#queued = [];
       this.#next = 0;
       this.#isBehind = false;

@@ -35,7 +35,7 @@ import { payloadBytes } from "../../raft/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type Entry, EntryType, type HardState, type Ready } from "../../raft/ready.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
-import type { Snapshot } from "../../wire/generated/messages/raft.ts";
+import { MessageType, type Snapshot } from "../../wire/generated/messages/raft.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 import { type ApplyHooks, ApplyQueue } from "./apply-queue.ts";
 
@@ -185,6 +185,7 @@ export class Loop {
 
   /** Calls `next` when all committed entries have been applied, which is usually immediately. */
   #afterApply(next: () => void): void {
+    assert(this.#pausedCycle === undefined, "two Ready cycles are paused");
     if (this.#isBehind) this.#pausedCycle = next;
     else next();
   }
@@ -211,8 +212,8 @@ export class Loop {
     if (early === undefined) return;
     const { readStates, messages, committed } = early;
     if (readStates.length > 0) this.#hooks.onRaftUpdate({ softState: undefined, readStates });
-    if (messages.length > 0) this.#hooks.send(early);
-    for (let at = 0; at < committed.length; at++) this.#queue.add(committed[at]!);
+    if (messages.length > 0) this.#send(early);
+    for (let at = 0; at < committed.length; at++) this.#apply(committed[at]!);
     this.#queue.flush();
   }
 
@@ -232,6 +233,7 @@ export class Loop {
 
   /** Processes Readys until one has to wait for the disk. */
   #processReadys(): void {
+    assert(this.#currentReady === undefined, "a Ready was taken before the last one was finished");
     this.#hooks.beforeReady();
     while (this.#raft.hasReady() && !this.#isStopped) {
       this.#commitDeferral.updateDeferral();
@@ -247,21 +249,20 @@ export class Loop {
       if (ready.hardState !== undefined) this.#submittedCommit = ready.hardState.commit;
       if (ready.softState !== undefined || ready.readStates.length > 0)
         this.#hooks.onRaftUpdate(ready);
-      if (ready.messages.length > 0 && this.#isLeader) this.#hooks.send(ready);
       // New entries may replace the end of the log; those indexes are not durable until they are
       // written.
       const first = ready.entries[0];
       if (first !== undefined) this.#durableIndex = Math.min(this.#durableIndex, first.index - 1);
+      this.#isWritten = false;
+      if (ready.messages.length > 0 && this.#isLeader) this.#send(ready);
       if (this.#isInstallingSnapshot) this.#withheldBytes += payloadBytes(ready.entries);
       if (ready.snapshot !== undefined) {
         const { snapshot } = ready;
-        this.#isWritten = false;
         this.#afterApply(() => this.#recordSnapshot(ready, snapshot));
         return;
       }
-      this.#isWritten = true;
-      if (ready.entries.length > 0 || ready.hardState !== undefined) {
-        this.#isWritten = false;
+      if (ready.entries.length === 0 && ready.hardState === undefined) this.#isWritten = true;
+      else {
         this.#isInAppend = true;
         this.#wal.append(ready.entries, ready.hardState, ready.mustSync, this.#onWritten);
         this.#isInAppend = false;
@@ -352,7 +353,8 @@ export class Loop {
   }
 
   #advance(ready: Ready): void {
-    if (ready.messages.length > 0 && !this.#isLeader) this.#hooks.send(ready);
+    assert(this.#isWritten, "Raft advanced past a Ready that is not in the WAL");
+    if (ready.messages.length > 0 && !this.#isLeader) this.#send(ready);
     this.#applyDurable(ready);
     assert(
       this.#enqueuedCount === ready.committed.length,
@@ -374,12 +376,44 @@ export class Loop {
     let at = this.#enqueuedCount;
     if (at === committed.length) return;
     while (at < committed.length && committed[at]!.index <= this.#durableIndex) {
-      this.#queue.add(committed[at]!);
+      this.#apply(committed[at]!);
       at++;
     }
     if (at === this.#enqueuedCount) return;
     this.#enqueuedCount = at;
     this.#queue.flush();
+  }
+
+  #apply(entry: Entry): void {
+    const { index } = entry;
+    const durable = this.#durableIndex;
+    assert(
+      index <= durable,
+      "applying an entry that is not durable (index, durable)",
+      index,
+      durable,
+    );
+    assert(!this.#isInstallingSnapshot, "applying an entry during a snapshot installation", index);
+    this.#queue.add(entry);
+  }
+
+  #send(ready: Pick<Ready, "messages">): void {
+    const durable = this.#durableIndex;
+    for (const { type, reject, term, index } of ready.messages) {
+      if (reject) continue;
+      // The entries that were acknowledged in an earlier term may have been replaced since.
+      if (type === MessageType.MsgAppResp && term === this.#raft.term) {
+        assert(
+          index <= durable,
+          "acknowledged entry is not durable (index, durable)",
+          index,
+          durable,
+        );
+      } else if (type === MessageType.MsgVoteResp) {
+        assert(this.#isWritten, "granted vote is not durable (term)", term);
+      }
+    }
+    this.#hooks.send(ready);
   }
 }
 

@@ -9,6 +9,7 @@
 // In a single-member cluster, the leader needs no confirmation. Entries are applied as soon as they
 // commit, so nearly every read is served immediately and without allocation.
 
+import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -159,6 +160,7 @@ export class Reads implements ReadBarrier {
   }
 
   #startRound(): void {
+    assert(this.#round === undefined, "a ReadIndex round started while another was in progress");
     if (this.#nextRoundWaiters.length === 0) return;
     const nowMs = this.#clock.monotonicMs();
     this.#round = {
@@ -198,15 +200,20 @@ export class Reads implements ReadBarrier {
   #awaitApplied(index: number, waiters: ReadWaiter[]): void {
     if (this.#state.readableIndex >= index) {
       this.#responses.add(waiters, this.#serveRead);
-    } else {
-      this.#unapplied.push({ index, waiters });
+      return;
     }
+    // The index comes from a peer, so it may be lower than an earlier one. Waiting longer is safe.
+    const last = this.#unapplied.at(-1);
+    this.#unapplied.push({ index: Math.max(index, last?.index ?? 0), waiters });
   }
 
   /** Serves the reads whose index has been applied. */
   notifyApplied(): void {
     while (this.#unapplied.length > 0 && this.#unapplied[0]!.index <= this.#state.readableIndex) {
-      this.#responses.add(this.#unapplied.shift()!.waiters, this.#serveRead);
+      const { index, waiters } = this.#unapplied.shift()!;
+      const next = this.#unapplied[0]?.index ?? index;
+      assert(index <= next, "waiting reads are not sorted by index (index, next)", index, next);
+      this.#responses.add(waiters, this.#serveRead);
     }
   }
 

@@ -24,6 +24,7 @@
 // While auto-maintenance is ahead of the clients, the meta bucket stores the highest revision that
 // clients have requested.
 
+import { assert } from "../../base/assert.ts";
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import { writeNumber } from "../../wire/protobuf/writer.ts";
@@ -239,6 +240,15 @@ export class Compaction {
   }
 
   #add(job: CompactionJob): void {
+    const { revision } = job;
+    const { compactRevision, currentRevision } = this.#mvcc;
+    assert(revision > compactRevision, "compaction goes backward", revision, compactRevision);
+    assert(
+      revision <= currentRevision,
+      "compaction of a future revision",
+      revision,
+      currentRevision,
+    );
     this.#mvcc.compactRevision = job.revision;
     this.#mvcc.records.put(
       Bucket.meta,
@@ -289,8 +299,9 @@ export class Compaction {
     return job.scan.step(this.#mvcc.records, job.revision, this.#maxStepRecords, visit);
   }
 
-  #deleteRecords({ pendingDeletes }: CompactionJob): void {
-    const { records } = this.#mvcc;
+  #deleteRecords({ revision, pendingDeletes }: CompactionJob): void {
+    const { records, pins } = this.#mvcc;
+    assert(!pins.hasBelow(revision), "compaction deletes records that a reader needs", revision);
     const before = this.deletedTotal;
     // A large record counts as several records against this budget (`workUnitsOf`).
     let remaining = DELETES_PER_SCANNED_RECORD * this.#maxStepRecords;
@@ -299,7 +310,14 @@ export class Compaction {
       remaining > 0 && pendingDeletes.next();
       remaining -= workUnitsOf(pendingDeletes.sizeBytes)
     ) {
-      records.deleteRecord(pendingDeletes.main, pendingDeletes.sub, pendingDeletes.tombstone);
+      const { main, sub, tombstone } = pendingDeletes;
+      assert(
+        main <= revision,
+        "compaction deletes a later record (record, compaction)",
+        main,
+        revision,
+      );
+      records.deleteRecord(main, sub, tombstone);
       this.deletedTotal++;
       this.deletedBytes += pendingDeletes.sizeBytes;
     }

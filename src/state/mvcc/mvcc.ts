@@ -179,6 +179,7 @@ export class Mvcc {
   /** Ends the transaction. Returns true if it changed something and thus created a revision. */
   end(): boolean {
     assert(this.#isWriting, "end() called without begin()");
+    assert(!this.#isTxnPaused, "end() called while the transaction is paused");
     const changed = this.#changes.count > 0;
     if (changed) this.#onChanges(this.#changes);
     this.#isWriting = false;
@@ -223,6 +224,7 @@ export class Mvcc {
       target, start, keyBytes, keyStart, keyEnd, createRevision, main, version,
       valueBytes, valueStart, valueEnd, lease,
     );
+    assert(end - start === size, "record size mismatch (written, reserved)", end - start, size);
     changes.push(target, start, end, slot, /* tombstone */ false);
     if (existed) changes.setPrevious(previousMain, previousSub);
     this.spaceUsage.countPut(slot, size, lease, index);

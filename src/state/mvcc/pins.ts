@@ -3,6 +3,8 @@
 // that it needs. A compaction deletes nothing that is visible at or above its own revision, so it
 // waits only for pins of older revisions, and new readers cannot starve it.
 
+import { assert } from "../../base/assert.ts";
+
 /** Pinning this value blocks every compaction, because it is below all revisions. */
 export const ALL_REVISIONS = -1;
 
@@ -18,7 +20,8 @@ export class RevisionPins {
   }
 
   remove(revision: number): void {
-    const remaining = this.#counts.get(revision)! - 1;
+    const remaining = (this.#counts.get(revision) ?? 0) - 1;
+    assert(remaining >= 0, "a revision was unpinned more often than pinned", revision);
     if (remaining === 0) this.#counts.delete(revision);
     else this.#counts.set(revision, remaining);
     this.count--;

@@ -187,7 +187,7 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
       "added-peer-is-learner": false,
     });
   }
-  backend.setApplied(members.length, TERM);
+  backend.resetApplied(members.length, TERM);
   // The new data directory has no index checkpoint (a saved copy of the key index).
   backend.setCheckpointId(0);
   backend.close(() => done(null));

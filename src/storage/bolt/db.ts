@@ -161,6 +161,8 @@ export class Db {
    */
   publish(tx: Tx): void {
     assert(tx === this.#tx, "committed transaction is not the active transaction");
+    const { txid } = this.#view.meta;
+    assert(tx.newMeta.txid === txid + 1, "txid gap (new, previous)", tx.newMeta.txid, txid);
     this.#tx = undefined;
     for (const { start, count } of tx.output.written) this.cache.invalidate(start, count);
     tx.memory.release();

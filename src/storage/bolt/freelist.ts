@@ -186,6 +186,7 @@ export class Freelist {
       this.#wasUnpinned = false;
     }
     const readers = [...this.#readerCountByTxid.keys()].sort((a, b) => a - b);
+    assert(readers.length > 0 || this.#pinnedRuns.length === 0, "pages pinned without a reader");
     if (readers.length === 0) this.#allocatedBy.clear();
     const released: FreedRun[] = [];
     for (const run of candidates) {
@@ -200,6 +201,7 @@ export class Freelist {
       if (isReserved) this.#withheldPages += run.count;
       (isReserved ? this.#withheld : released).push(run);
     }
+    assert(this.#pendingPages >= 0, "negative count of pending pages", this.#pendingPages);
     this.#free.add(released);
   }
 

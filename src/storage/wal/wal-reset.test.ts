@@ -2,12 +2,14 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
+import { replace } from "../../../test/simulation/mutants/replace.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { ConfState } from "../../wire/generated/messages/raft.ts";
 import { NO_SNAPSHOT, readLog, validSnapshots } from "./read-log.ts";
 import type { WalEntry } from "./record.ts";
-import { SnapshotRecords, Wal, type WalOptions } from "./wal.ts";
+import { RecordEncoder } from "./record.ts";
+import { Wal, type WalOptions } from "./wal.ts";
 
 const confState: ConfState = {
   voters: [1n],
@@ -127,14 +129,18 @@ describe("Wal.resetToSnapshot", () => {
   it("opens at the newest snapshot, even if an older record follows it", () => {
     const fixture = new Fixture(1);
     const wal = fixture.createWal();
-    const { isOutdated } = SnapshotRecords.prototype;
-    SnapshotRecords.prototype.isOutdated = () => false;
     let isDone = false;
     fixture.resetToSnapshot(wal);
-    wal.saveSnapshot({ index: 80, term: 2, confState }, () => {
+    // etcd can write the records in this order, but our WAL cannot, so change one as it is encoded.
+    const restore = replace(RecordEncoder.prototype, "addSnapshot", (addSnapshot) => {
+      return function (this: RecordEncoder) {
+        addSnapshot.call(this, { index: 80, term: 2, confState });
+      };
+    });
+    wal.saveSnapshot(LEADER_SNAPSHOT, () => {
       isDone = true;
     });
-    SnapshotRecords.prototype.isOutdated = isOutdated;
+    restore();
     assert.ok(fixture.world.runUntil(() => isDone));
     wal.close();
     const options = fixture.options();

@@ -231,8 +231,8 @@ describe("Wal", () => {
     const wal = fixture.create();
     fixture.append(wal, [entry(1)], state(7, 1));
     for (let index = 2; index <= 20; index++) fixture.append(wal, [entry(index, 7, 500)]);
-    fixture.saveSnapshot(wal, { index: 19, term: 7, confState });
     fixture.append(wal, [], state(7, 19), /* mustSync */ false);
+    fixture.saveSnapshot(wal, { index: 19, term: 7, confState });
     for (let index = 21; index <= 40; index++) fixture.append(wal, [entry(index, 7, 500)]);
     wal.release(19);
     wal.purge(1);
@@ -263,9 +263,9 @@ describe("Wal", () => {
     const fixture = new Fixture();
     const wal = fixture.create();
     const seen: string[] = [];
-    wal.append([entry(1)], undefined, /* mustSync */ true, () => {
+    wal.append([entry(1)], state(1, 1), /* mustSync */ true, () => {
       seen.push("append 1");
-      wal.append([entry(2)], undefined, /* mustSync */ true, () => seen.push("append 2"));
+      wal.append([entry(2)], state(1, 2), /* mustSync */ true, () => seen.push("append 2"));
     });
     assert.throws(
       () => wal.append([entry(2)], undefined, /* mustSync */ true, () => {}),
@@ -275,7 +275,7 @@ describe("Wal", () => {
     assert.throws(() => wal.close(), /WAL closed while an append is in progress/);
     fixture.world.runFor(100);
     wal.saveSnapshot({ index: 2, term: 1, confState }, () => seen.push("snapshot 2"));
-    wal.append([entry(3)], state(1, 2), /* mustSync */ true, () => seen.push("append 3"));
+    wal.append([entry(3)], state(1, 3), /* mustSync */ true, () => seen.push("append 3"));
     wal.saveSnapshot({ index: 3, term: 1, confState }, () => seen.push("snapshot 3"));
     fixture.world.runFor(100);
     assert.deepEqual(seen, [
@@ -290,10 +290,24 @@ describe("Wal", () => {
       fixture.contents().snapshots.map(({ index }) => index),
       [0, 1, 2, 3],
     );
-    assert.deepEqual(
-      validSnapshots(fixture.disk, "/m/wal").map(({ index }) => index),
-      [0, 1, 2],
-    );
+  });
+
+  it("rejects gaps, and changes that would break Raft's guarantees", () => {
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1), entry(2), entry(3)], { term: 2, vote: 5n, commit: 2 });
+    const assertRejected = (entries: WalEntry[], change: Partial<HardState>, message: RegExp) => {
+      const hardState = { term: 2, vote: 5n, commit: 2, ...change };
+      assert.throws(() => wal.append(entries, hardState, /* mustSync */ true, () => {}), message);
+    };
+    assertRejected([entry(5)], {}, /gap in the WAL/);
+    assertRejected([entry(4), entry(6)], {}, /not consecutive/);
+    assertRejected([entry(2)], {}, /committed WAL entry overwritten/);
+    assertRejected([], { term: 1 }, /term decreased/);
+    assertRejected([], { commit: 1 }, /commit index decreased/);
+    assertRejected([], { vote: 6n }, /vote changed/);
+    const uncommitted = { index: 3, term: 1, confState };
+    assert.throws(() => wal.saveSnapshot(uncommitted, () => {}), /not committed/);
   });
 
   it("finishes an in-flight snapshot record on close, and drops later records", () => {
@@ -316,7 +330,7 @@ describe("Wal", () => {
   it("can be closed in the callback of an append", () => {
     const fixture = new Fixture();
     const wal = fixture.create();
-    wal.append([entry(1)], undefined, /* mustSync */ true, () => wal.close());
+    wal.append([entry(1)], state(1, 1), /* mustSync */ true, () => wal.close());
     wal.saveSnapshot({ index: 1, term: 1, confState }, () => assert.fail("it is closed"));
     fixture.world.runFor(100);
     assert.equal(fixture.open().contents.entries.length, 1);
@@ -430,7 +444,7 @@ describe("Wal", () => {
   it("advances its last index to a leader's snapshot and continues after it", () => {
     const fixture = new Fixture(4096);
     const wal = fixture.create();
-    fixture.append(wal, [entry(1)], state(1, 1));
+    fixture.append(wal, [entry(1)], state(3, 100));
     fixture.saveSnapshot(wal, { index: 100, term: 3, confState });
     assert.equal(wal.lastIndex, 100);
     fixture.append(wal, [entry(101, 3, 5000)], state(3, 100));
@@ -558,7 +572,7 @@ describe("Wal when the disk fails", () => {
     it(`reports ${code} through done and accepts no more entries`, () => {
       const fixture = new Fixture();
       const wal = fixture.create();
-      fixture.append(wal, [entry(1)]);
+      fixture.append(wal, [entry(1)], state(1, 1));
       fixture.disk.failAt("write", 1, code);
       const seen: (string | undefined)[] = [];
       const recordCode = (error: Error | null): void => {

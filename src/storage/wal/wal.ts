@@ -202,6 +202,8 @@ export class Wal {
       done(this.#failure);
       return;
     }
+    this.#assertContinuesLog(entries);
+    if (hardState !== undefined) this.#assertFollowsHardState(hardState);
     if (entries.length === 0 && !mustSync) {
       if (hardState !== undefined) {
         this.#hardState = hardState;
@@ -213,6 +215,30 @@ export class Wal {
     this.#isAppending = true;
     if (this.#isWriting) this.#queued = { entries, hardState, done };
     else this.#write(entries, hardState, done);
+  }
+
+  /** Only the next startup would find a gap, after the entries have been acknowledged. */
+  #assertContinuesLog(entries: readonly WalEntry[]): void {
+    if (entries.length === 0) return;
+    const first = entries[0]!.index;
+    const last = this.#lastIndex;
+    assert(first <= last + 1, "gap in the WAL (first new index, last index)", first, last);
+    const commit = this.#hardState?.commit ?? 0;
+    assert(first > commit, "committed WAL entry overwritten (index, commit)", first, commit);
+    for (let at = 1; at < entries.length; at++) {
+      const { index } = entries[at]!;
+      assert(index === first + at, "WAL entries are not consecutive (index, first)", index, first);
+    }
+  }
+
+  /** A member that forgets its term or its vote could elect two leaders in one term. */
+  #assertFollowsHardState({ term, vote, commit }: HardState): void {
+    const old = this.#hardState;
+    if (old === undefined) return;
+    assert(term >= old.term, "the term decreased (new, old)", term, old.term);
+    assert(commit >= old.commit, "the commit index decreased (new, old)", commit, old.commit);
+    const keepsVote = term > old.term || old.vote === 0n || vote === old.vote;
+    assert(keepsVote, "the vote changed within a term (new, old)", vote, old.vote);
   }
 
   /**
@@ -230,6 +256,8 @@ export class Wal {
       done(this.#failure);
       return;
     }
+    this.#assertFollowsHardState(hardState);
+    assertCommitted(base, hardState);
     this.#isAppending = true;
     if (this.#isWriting) this.#queued = { entries: [], hardState, done, base };
     else this.#resetToSnapshot(base, hardState, done);
@@ -248,6 +276,7 @@ export class Wal {
       done(this.#failure);
       return;
     }
+    assertCommitted(snapshot, this.#queued?.hardState ?? this.#hardState);
     this.#snapshots.add(snapshot, done);
     // Unless a write is in flight, start one that contains only the queued snapshot records.
     if (!this.#isWriting && this.#snapshots.hasQueued) this.#write([], undefined, undefined);
@@ -421,6 +450,12 @@ export class Wal {
   }
 }
 
+/** Startup ignores a snapshot record that is beyond the commit index. */
+function assertCommitted({ index }: SnapshotRecord, hardState: HardState | undefined): void {
+  const commit = hardState?.commit ?? 0;
+  assert(index <= commit, "snapshot record is not committed (index, commit)", index, commit);
+}
+
 // Torn write repair. A power failure during a write leaves a partial record after the last valid
 // record. The write was never acknowledged, so it is safe to truncate. The original segment is kept
 // as a `.broken` file.
@@ -491,12 +526,14 @@ interface QueuedSnapshot {
 
 export class SnapshotRecords {
   #newestIndex: number;
+  /** Like `#newestIndex`, but without the queued records. */
+  #writtenIndex: number;
   #queued: QueuedSnapshot[] = [];
   #beingWritten: Done[] = [];
 
   /** `newestIndex` is the index of the newest snapshot in the WAL. */
   constructor(newestIndex: number) {
-    this.#newestIndex = newestIndex;
+    this.#newestIndex = this.#writtenIndex = newestIndex;
   }
 
   get hasQueued(): boolean {
@@ -519,7 +556,7 @@ export class SnapshotRecords {
 
   /** Drops the queued records that are older than `base`. */
   resetToSnapshot(base: SnapshotRecord): void {
-    this.#newestIndex = base.index;
+    this.#newestIndex = this.#writtenIndex = base.index;
     const waiting = this.#queued;
     this.#queued = [];
     for (const { snapshot, done } of waiting) this.add(snapshot, done);
@@ -528,6 +565,10 @@ export class SnapshotRecords {
   /** Encodes the waiting records. Returns the index of the last one, or 0. */
   encode(encoder: RecordEncoder): number {
     for (const { snapshot, done } of this.#queued) {
+      const { index } = snapshot;
+      const previous = this.#writtenIndex;
+      assert(index >= previous, "snapshot records out of order (index, previous)", index, previous);
+      this.#writtenIndex = index;
       encoder.addSnapshot(snapshot);
       this.#beingWritten.push(done);
     }

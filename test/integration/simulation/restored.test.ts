@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { diverge } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
@@ -38,13 +39,6 @@ class RestoredCluster extends SmallCluster {
 
 function corruptMembers({ leader }: SmallCluster): bigint[] {
   return leader!.state.alarms.list(AlarmType.CORRUPT).map(({ memberID }) => memberID);
-}
-
-/** Changes a member's data without a log entry. */
-function diverge({ mvcc }: Member): void {
-  mvcc.begin();
-  mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
-  mvcc.end();
 }
 
 test("members restored from the same backup under different names form a cluster", () => {

@@ -174,8 +174,8 @@ class Run {
     }
     const lastIndex = count > 0 ? first + count - 1 : last.entries.length;
     const commit = kept + random.below(Math.max(1, lastIndex - kept + 1));
-    const state: HardState = { term, vote: BigInt(1 + random.below(3)), commit };
-    const mustSync = term !== last.state.term || state.vote !== last.state.vote;
+    const state: HardState = { term, vote: BigInt(1 + (term % 3)), commit };
+    const mustSync = !random.oneIn(3) || term !== last.state.term;
     this.#append(wal, entries, random.oneIn(5) && !mustSync ? undefined : state, mustSync);
   }
 

@@ -14,7 +14,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { ClientInfo } from "../../../src/wire/rpc.ts";
-import { flipBitIn } from "../corruption.ts";
+import { diverge, flipBitIn } from "../corruption.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../restoring.ts";
 import { urlOf } from "../sim-network.ts";
 import { assertGolden } from "./golden.ts";
@@ -305,12 +305,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   diverged: {
     description: "m2 has a write that the others do not have.",
     status: "CRITICAL",
-    inject: (cluster) => {
-      const { mvcc } = cluster.member(2);
-      mvcc.begin();
-      mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
-      mvcc.end();
-    },
+    inject: (cluster) => diverge(cluster.member(2)),
   },
   quarantined: {
     description: "m2 has found a flipped bit in its database and is waiting for a snapshot.",
