@@ -117,6 +117,7 @@ function serviceMethods(member: Member): [string, Method][] {
       status,
       state,
       backend,
+      defragmenter: member.defragmenter,
       isLeader: () => status.raftStatus().lead === member.id,
       moveLeader: (to, done) => member.leadership.move(to, done),
       hashKv: (revision, done, isCanceled) => hashKv(member, revision, done, isCanceled),

@@ -7,6 +7,7 @@ import { PREFETCH_BYTES } from "../io/io.ts";
 import { SLICE_MS } from "../io/job-queue.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { majorMinor } from "../server/cluster/version-monitor.ts";
+import type { Defragmenter } from "../server/maintenance/defragmenter.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { toInternalError } from "../server/replication/internal-error.ts";
 import type { Proposer } from "../server/replication/proposals.ts";
@@ -51,6 +52,7 @@ interface MaintenanceContext extends ServiceContext, Proposer {
   readonly status: MemberStatus;
   readonly state: Pick<State, "alarms" | "members" | "quota" | "storageVersion">;
   readonly backend: Backend;
+  readonly defragmenter: Pick<Defragmenter, "request">;
   isLeader(): boolean;
   moveLeader(to: bigint, done: (error: RpcError | null) => void): void;
   hashKv(
@@ -86,11 +88,11 @@ export function maintenanceMethods(member: MaintenanceContext): [string, Method]
     }),
     unaryRpc(Paths.Maintenance.Defragment, (call, _request, respond) => {
       member.log.info("starting defragment");
-      member.backend.defragment((error) => {
+      member.defragmenter.request((error) => {
         member.log.info("finished defragment");
         // etcd sends no header here.
         if (error === null) respond({});
-        else call.fail(new RpcError(Code.Unknown, error.message));
+        else call.fail(error);
       });
     }),
     [Paths.Maintenance.Snapshot, snapshotMethod(member)],

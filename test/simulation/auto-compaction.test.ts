@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Fields, type Logger, silentLogger } from "../../src/base/log.ts";
 import { autoCompaction } from "../../src/daemon/config/auto-compaction.ts";
+import { TaskScope } from "../../src/io/task.ts";
 import { createMember } from "../../src/server/bootstrap/create-member.ts";
 import { AutoMaintenance } from "../../src/server/maintenance/auto-maintenance.ts";
 import type { AutoCompaction } from "../../src/server/options.ts";
@@ -36,7 +37,7 @@ class Fixture {
   isLeader = true;
   /** Errors to return for the next compactions, in order. */
   readonly failures: RpcError[] = [];
-  readonly #maintenance: AutoMaintenance;
+  readonly #tasks = new TaskScope();
 
   constructor(setting: AutoCompaction | undefined, revisionAt: (timeMs: number) => number) {
     const { schedule } = this;
@@ -48,22 +49,24 @@ class Fixture {
         return revisionAt(schedule.nowMs);
       },
     };
-    this.#maintenance = new AutoMaintenance({
+    const maintenance = new AutoMaintenance({
       clock: new SimClock(schedule),
       log: { ...silentLogger, info: record, warn: record },
+      tasks: this.#tasks,
+      defragmenter: { run: () => assert.fail("retention must not defragment") },
       mode: "off",
       autoCompaction: setting,
       admission: {
         writeInternal: (field, bytes, waiter) => this.#propose(field, bytes, waiter),
       },
       isLeader: () => this.isLeader,
-      state: { mvcc } as State,
+      state: { mvcc, compaction: {} } as State,
       backend: {} as Backend,
       memberId: 1n,
       policyInputs: () => assert.fail("retention must not depend on the size of the store"),
       queryPeers: () => assert.fail("retention must not wait for other members"),
     });
-    this.#maintenance.start();
+    maintenance.start();
   }
 
   /** Advances the clock to `timeMs`, and returns the compactions since the previous call. */
@@ -74,7 +77,7 @@ class Fixture {
   }
 
   stop(): void {
-    this.#maintenance.stop();
+    this.#tasks.cancel();
   }
 
   #propose(field: number, bytes: Uint8Array, waiter: Waiter): void {

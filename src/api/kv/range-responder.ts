@@ -70,7 +70,7 @@ export class RangeResponder {
   #tryStream(bytes: Uint8Array, view: RangeView): boolean {
     // Only transports that can stream a response have `sendFrom`.
     if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
-    // The callback runs later, if a Raft snapshot is about to replace the store.
+    // The callback runs later, if a Raft snapshot or a defragmentation cannot wait for the client.
     const sizedRange = new SizedRange(this.#member.mvcc, bytes, view, () => streamedRange.abort());
     const isMeasured = sizedRange.measure(FIRST_STEP_MEASURED_KEYS);
     if (isMeasured && sizedRange.sizeBytes <= MAX_IN_PLACE_BYTES) {
@@ -211,8 +211,8 @@ class StreamedRange implements ResponseSource {
   }
 
   /**
-   * Aborts the response. Called when a snapshot is about to replace the database, and when a read
-   * fails after the response has begun.
+   * Aborts the response. Called when a snapshot or a defragmentation cannot wait for it, and when a
+   * read fails after the response has begun.
    */
   abort(): void {
     this.close();

@@ -221,7 +221,7 @@ class RangeStream {
     this.#isPinned = true;
     pins.add(this.#revision);
     // Let the store release the pin before a snapshot replaces the database.
-    pins.abortCallbacks.add(this.#unpin);
+    pins.abortCallbacks.set(this.#unpin, this.#revision);
   }
 
   readonly #unpin = (): void => {

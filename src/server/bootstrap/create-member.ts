@@ -39,6 +39,7 @@ import { Scrubber } from "../integrity/scrubber.ts";
 import { LeaseClock } from "../leases/clock.ts";
 import { LeaseForwarding } from "../leases/forwarding.ts";
 import { Compactor } from "../maintenance/compactor.ts";
+import { Defragmenter } from "../maintenance/defragmenter.ts";
 import { MaintenanceScheduler } from "../maintenance/scheduler.ts";
 import { Lifecycle, type MemberCallbacks, type Service } from "../member/lifecycle.ts";
 import { LoopCallbacks } from "../member/loop-callbacks.ts";
@@ -365,8 +366,19 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     sleepMs: options.compactionSleepMs,
     hasWaitingWrites: () => proposals.hasWritesAwaitingSpace || memory.needsCompaction,
   });
+  const scrubber = new Scrubber({ ...env, backend, mvcc, intervalMs: options.scrubIntervalMs });
+  const defragmenter = new Defragmenter({
+    ...env,
+    raft,
+    reads,
+    mvcc,
+    backend,
+    compactor,
+    scrubber,
+  });
   const maintenance: MaintenanceScheduler = new MaintenanceScheduler({
     ...env,
+    defragmenter,
     network,
     raft,
     state,
@@ -388,7 +400,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       prefixQuotas.sampleUsage();
     },
   });
-  const scrubber = new Scrubber({ ...env, backend, mvcc, intervalMs: options.scrubIntervalMs });
   const corruption = new CorruptionCheck({
     ...env,
     network,
@@ -690,6 +701,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     usage,
     diagnostics,
     compactor,
+    defragmenter,
     maintenance,
     backups,
     archiver,

@@ -8,16 +8,28 @@
 // pauses between its steps. It does not run in the member's JobQueue, because the queue would let
 // it use half of the main thread's time.
 //
-// A pinned state keeps the file from shrinking, so a defragmentation cancels the pass, which starts
-// over afterwards.
+// A pinned state keeps the file from shrinking, so a defragmentation interrupts the pass, which
+// starts over afterward. Frequent defragmentations would then keep every pass from finishing. A
+// pass that has been held up for `MAX_DELAY_MS` therefore takes priority: further defragmentations
+// wait for it, and it runs at full speed while they do.
 
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
-import type { Clock, Timer } from "../../io/io.ts";
+import type { Clock } from "../../io/io.ts";
+import {
+  Condition,
+  nextIteration,
+  race,
+  sleep,
+  type Task,
+  type TaskHandle,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { VERIFY_STEP_BYTES } from "../../storage/verify.ts";
+import { VERIFY_STEP_BYTES, type Verification } from "../../storage/verify.ts";
 
 /**
  * At this rate, a pass uses about a tenth of one core if values are 256 bytes, and verifies a 2 GiB
@@ -26,21 +38,17 @@ import { VERIFY_STEP_BYTES } from "../../storage/verify.ts";
 const MAX_BYTES_PER_SECOND = 64 << 20;
 /** The minimum pause between two passes, as a multiple of the last pass's duration. */
 const IDLE_FACTOR = 10;
-/** Delay before retrying a pass that was canceled by a defragmentation. */
-const RETRY_MS = 1000;
+/** How long defragmentations may hold up a pass. */
+const MAX_DELAY_MS = 10_000;
 
 interface ScrubberDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly backend: Backend;
   readonly mvcc: Pick<Mvcc, "verifiesRangeReads">;
   /** Time between two passes; 0 disables scrubbing. */
   readonly intervalMs: number;
-}
-
-interface Pass extends ReturnType<Backend["verify"]> {
-  readonly beganMs: number;
-  readonly totalBytes: number;
 }
 
 export class Scrubber {
@@ -49,8 +57,15 @@ export class Scrubber {
   /** Bytes verified by all passes since startup. */
   readonly verifiedBytes: Counter = new Counter();
   readonly #deps: ScrubberDeps;
-  #pass: Pass | undefined;
-  #timer: Timer | undefined;
+  readonly #changed = new Condition();
+  #task: TaskHandle | undefined;
+  /** The progress of the current pass from 0 to 1; undefined between passes. */
+  #passProgress: number | undefined;
+  /** The number of `pauseDuring` calls that are running their work, and that are waiting to. */
+  #pauseCount = 0;
+  #waitingCount = 0;
+  /** When a pause first held up the pass that is due, if one has. */
+  #delayedSinceMs: number | undefined;
 
   constructor(deps: ScrubberDeps) {
     this.#deps = deps;
@@ -58,74 +73,98 @@ export class Scrubber {
 
   /** Progress of the current pass from 0 to 1; between passes, 1 if any has completed. */
   get progress(): number {
-    const pass = this.#pass;
-    if (pass === undefined) return this.lastCompletedMs === 0 ? 0 : 1;
-    return Math.min(1, pass.job.verifiedBytes / pass.totalBytes);
+    return this.#passProgress ?? (this.lastCompletedMs === 0 ? 0 : 1);
   }
 
   /** Begins a pass now. Call it again when the database has been replaced. */
   start(): void {
-    this.stop();
-    if (this.#deps.intervalMs > 0) this.#schedule(0);
+    const { tasks, intervalMs } = this.#deps;
+    this.#task?.cancel();
+    if (intervalMs > 0) this.#task = tasks.spawn("scrubber", this.#run());
   }
 
-  stop(): void {
-    this.#timer?.cancel();
-    this.#pass?.finish();
-    this.#pass = undefined;
-  }
-
-  #schedule(delayMs: number): void {
-    this.#timer = this.#deps.clock.after(delayMs, () => this.#step());
-  }
-
-  #step(): void {
-    const { clock, backend } = this.#deps;
-    if (backend.isDefragmenting) {
-      this.stop();
-      this.#schedule(RETRY_MS);
-      return;
+  /** Runs `work` while the scrub has no pages pinned. First waits for an overdue pass to finish. */
+  *pauseDuring(work: Task): Task {
+    this.#waitingCount++;
+    try {
+      yield* this.#changed.until(() => !this.#isOverdue);
+    } finally {
+      this.#waitingCount--;
     }
-    const pass = (this.#pass ??= {
-      ...backend.verify(),
-      beganMs: clock.monotonicMs(),
-      totalBytes: backend.sizeInUseBytes,
-    });
-    const { job } = pass;
-    const before = job.verifiedBytes;
-    const isDone = job.step();
-    const stepBytes = job.verifiedBytes - before;
-    this.verifiedBytes.add(stepBytes);
-    if (isDone) {
-      this.#finish(pass);
-      return;
+    this.#pauseCount++;
+    try {
+      this.#changed.notify();
+      yield* work;
+    } finally {
+      this.#pauseCount--;
+      this.#changed.notify();
     }
-    job.whenReady(() => {
-      if (this.#pass !== pass) return;
-      // Do not pause after a step that ended early at a disk read, because waiting for the disk has
-      // already slowed the pass.
-      this.#schedule(stepBytes < VERIFY_STEP_BYTES ? 0 : (1000 * stepBytes) / MAX_BYTES_PER_SECOND);
-    });
   }
 
-  #finish(pass: Pass): void {
-    const { clock, log, mvcc, intervalMs } = this.#deps;
-    const tookMs = clock.monotonicMs() - pass.beganMs;
-    this.#pass = undefined;
-    // Schedule first, because `pass.finish` may quarantine the member (take it out of service).
-    // Quarantine calls `stop`, which must be able to cancel the new timer.
-    this.#schedule(Math.max(intervalMs, IDLE_FACTOR * tookMs));
-    const error = pass.finish();
+  get #isOverdue(): boolean {
+    const sinceMs = this.#delayedSinceMs;
+    return sinceMs !== undefined && this.#deps.clock.monotonicMs() - sinceMs >= MAX_DELAY_MS;
+  }
+
+  *#run(): Task {
+    const { clock, intervalMs } = this.#deps;
+    for (;;) {
+      const isPaused = this.#changed.until(() => this.#pauseCount > 0);
+      const tookMs = yield* race<unknown>([isPaused, this.#runPass()]);
+      if (typeof tookMs === "number") {
+        this.#delayedSinceMs = undefined;
+        this.#changed.notify();
+        yield* sleep(clock, Math.max(intervalMs, IDLE_FACTOR * tookMs));
+      } else {
+        this.#delayedSinceMs ??= clock.monotonicMs();
+        yield* this.#changed.until(() => this.#pauseCount === 0);
+      }
+    }
+  }
+
+  /** Returns the duration of the pass in milliseconds. */
+  *#runPass(): Task<number> {
+    const { clock, log, backend, mvcc } = this.#deps;
+    yield* sleep(clock, 0);
+    const beganMs = clock.monotonicMs();
+    const { job, finish } = backend.verify();
+    let error: Error | null;
+    try {
+      yield* this.#runSteps(job, backend.sizeInUseBytes);
+    } finally {
+      this.#passProgress = undefined;
+      error = finish();
+    }
+    const tookMs = clock.monotonicMs() - beganMs;
     if (error !== null) {
       log.warn("database scrub failed", { error: error.message });
-      return;
+      return tookMs;
     }
     this.lastCompletedMs = clock.wallMs();
     // Every record has now been verified once, so range reads can skip their own costly check.
     mvcc.verifiesRangeReads = false;
     log.info("database scrub found no corruption", {
-      "verified-bytes": pass.job.verifiedBytes,
+      "verified-bytes": job.verifiedBytes,
       took: formatDurationMs(tookMs),
     });
+    return tookMs;
+  }
+
+  *#runSteps(job: Verification, totalBytes: number): Task {
+    const { clock } = this.#deps;
+    for (;;) {
+      const before = job.verifiedBytes;
+      const isDone = job.step();
+      const stepBytes = job.verifiedBytes - before;
+      this.verifiedBytes.add(stepBytes);
+      if (isDone) return;
+      this.#passProgress = Math.min(1, job.verifiedBytes / totalBytes);
+      yield* waitFor((resume) => job.whenReady(resume));
+      // Do not pause after a step that ended early at a disk read, because waiting for the disk has
+      // already slowed the pass.
+      if (stepBytes < VERIFY_STEP_BYTES) yield* sleep(clock, 0);
+      else if (this.#waitingCount > 0) yield* nextIteration(clock);
+      else yield* sleep(clock, (1000 * stepBytes) / MAX_BYTES_PER_SECOND);
+    }
   }
 }

@@ -2,8 +2,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { runTask } from "../../../test/support/run-task.ts";
 import { type Fields, silentLogger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
+import { TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { AutoMaintenanceMode } from "../options.ts";
@@ -53,6 +55,7 @@ const UNKNOWN_NEEDS_REASON = "member f cannot report which history its watchers 
 /** Runs auto-maintenance on inputs set by the test, and applies its proposals to a small store. */
 class Fixture {
   readonly clock = new ManualClock();
+  readonly tasks = new TaskScope();
   readonly applied = new AppliedState();
   readonly lines: Fields[] = [];
   readonly auto: AutoMaintenance;
@@ -70,6 +73,10 @@ class Fixture {
     };
     this.auto = new AutoMaintenance({
       clock: this.clock,
+      tasks: this.tasks,
+      defragmenter: {
+        run: () => waitFor((resume) => this.#defragment((error) => resume(error ?? undefined))),
+      },
       state: this.applied.state,
       memberId: 1n,
       mode,
@@ -88,12 +95,22 @@ class Fixture {
         },
       },
       policyInputs: (tracked) => ({ ...full, ...tracked, ...this.inputs }),
-      queryPeers: (_timeoutMs, done) => done(this.needs),
+      queryPeers: () => waitFor((resume) => resume(this.needs)),
     });
   }
 
   results(): string[] {
     return this.auto.events.map(({ action, result }) => `${action} ${result}`);
+  }
+
+  #defragment(done: (error: Error | null) => void): void {
+    this.defragmentations++;
+    if (this.onDefragment !== undefined) {
+      this.onDefragment(done);
+      return;
+    }
+    if (this.defragmentationError === null) this.inputs = { ...this.inputs, fileBytes: 9 * MB };
+    done(this.defragmentationError);
   }
 
   #backend(): Backend {
@@ -106,16 +123,6 @@ class Fixture {
         return fixture.inputs.inUseBytes ?? full.inUseBytes;
       },
       commit: (done?: () => void) => done?.(),
-      defragment: (done: (error: Error | null) => void) => {
-        fixture.defragmentations++;
-        if (fixture.onDefragment !== undefined) {
-          fixture.onDefragment(done);
-          return;
-        }
-        if (fixture.defragmentationError === null)
-          fixture.inputs = { ...fixture.inputs, fileBytes: 9 * MB };
-        done(fixture.defragmentationError);
-      },
     } as unknown as Backend;
   }
 }
@@ -282,16 +289,13 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
     "http://4": retentionResponse({ revision: none, watched: none }),
   };
   const queryWith = (overrides: Record<string, PeerResponse | Error>): PeerRetentionNeeds => {
-    let needs: PeerRetentionNeeds | undefined;
     const network = {
       request: (url: string, _request: object, done: (response: PeerResponse | Error) => void) =>
         done({ ...defaults, ...overrides }[url]!),
     };
     const query = { network, members, memberId: 1n, timeoutMs: 100, clock, unreachableSinceMs };
-    queryRetention(query, (result) => {
-      needs = result;
-    });
-    return needs!;
+    // The fake network responds synchronously.
+    return runTask(queryRetention(query));
   };
   assert.deepEqual(queryWith({}), { revision: 30, watched: 35, unknownReason: null });
   const etcdResponse = { status: 404, headers: {}, body: Buffer.from("404 page not found\n") };

@@ -17,11 +17,21 @@
 //             compaction may enable a defragmentation, and that may allow disarming the alarm.
 //             If it fails, it is retried with exponential backoff.
 
+import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
-import type { Clock, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
+import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import {
+  all,
+  attempt,
+  nextIteration,
+  sleep,
+  type Task,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
@@ -34,10 +44,11 @@ import {
   encodeAlarmRequest,
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import type { InternalWriter } from "../admission/internal-write.ts";
+import { RpcFailure } from "../../wire/status.ts";
+import { type InternalWriter, proposeInternal } from "../admission/internal-write.ts";
 import type { AutoCompaction, AutoMaintenanceMode } from "../options.ts";
-import { jsonResponse, requestAll, requestPeer } from "../peer-http.ts";
-import type { Waiter } from "../replication/proposals.ts";
+import { jsonResponse, queryPeer } from "../peer-http.ts";
+import type { Defragmenter } from "./defragmenter.ts";
 import { type Decision, decide, HISTORY_WINDOW_MS, type PolicyInputs } from "./policy.ts";
 import { Retention } from "./retention.ts";
 
@@ -74,10 +85,8 @@ interface MaintenanceEvent {
   readonly tookMs: number;
 }
 
-/** The error from a proposal or a file operation. */
-interface Failure {
-  readonly message: string;
-}
+/** A decision that changes something. */
+type Action = Exclude<Decision, { action: "none" | "warn" }>;
 
 /** The policy inputs that `AutoMaintenance` tracks itself. */
 export type TrackedInputs = Pick<
@@ -91,10 +100,12 @@ export type TrackedInputs = Pick<
 
 interface AutoMaintenanceDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly state: State;
   readonly backend: Backend;
   readonly admission: InternalWriter;
+  readonly defragmenter: Pick<Defragmenter, "run">;
   readonly memberId: bigint;
   readonly mode: AutoMaintenanceMode;
   /** etcd's retention flags; undefined if they are not set. */
@@ -103,7 +114,7 @@ interface AutoMaintenanceDeps {
   /** Adds the store's measurements to the policy inputs. */
   readonly policyInputs: (tracked: TrackedInputs) => PolicyInputs;
   /** Queries the peers for the history that their clients need. */
-  readonly queryPeers: (timeoutMs: number, done: (needs: PeerRetentionNeeds) => void) => void;
+  readonly queryPeers: (timeoutMs: number) => Task<PeerRetentionNeeds>;
 }
 
 export class AutoMaintenance {
@@ -113,13 +124,11 @@ export class AutoMaintenance {
   readonly #deps: AutoMaintenanceDeps;
   readonly #loggedAtMs = new Map<string, number>();
   readonly #running = new Set<Decision["action"]>();
-  #isStopped = false;
   /** Backoff state per failed action: when it may be retried, and the current delay. */
   readonly #backoff = new Map<string, { untilMs: number; retryMs: number }>();
   /** The estimated duration of a compaction; 0 until one has been measured. */
   #compactionMs = 0;
   readonly #retention: Retention | undefined;
-  #retentionTimer: Timer | undefined;
 
   constructor(deps: AutoMaintenanceDeps) {
     const { autoCompaction, clock } = deps;
@@ -137,13 +146,7 @@ export class AutoMaintenance {
 
   start(): void {
     if (this.#retention === undefined) return;
-    this.#retention.sample(this.#deps.state.mvcc.currentRevision);
-    this.#scheduleRetention(this.#retention);
-  }
-
-  stop(): void {
-    this.#isStopped = true;
-    this.#retentionTimer?.cancel();
+    this.#deps.tasks.spawn("auto-compaction", this.#compactForRetention(this.#retention));
   }
 
   /** Returns what auto-maintenance would do now, for status requests. */
@@ -165,8 +168,8 @@ export class AutoMaintenance {
 
   /** Evaluates the policy and starts the resulting action, unless a conflicting one is running. */
   check(): void {
-    const { mode } = this.#deps;
-    if (mode === "off" || this.#isStopped) return;
+    const { mode, tasks } = this.#deps;
+    if (mode === "off" || tasks.isCanceled) return;
     const isDefragmenting = this.#running.has("defragment");
     // Return if any action other than a defragmentation is running.
     if (this.#running.size > (isDefragmenting ? 1 : 0)) return;
@@ -177,70 +180,64 @@ export class AutoMaintenance {
     if (decision.action === "none" || this.#isBackingOff(backoffKeyOf(decision))) return;
     if (decision.action === "warn") this.#logThrottled(decision, "logged");
     else if (mode === "observe") this.#logThrottled(decision, "observed");
-    else this.#execute(decision, policyInputs);
+    else tasks.spawn("auto-maintenance", this.#execute(decision, policyInputs));
   }
 
-  #scheduleRetention(retention: Retention): void {
-    const { clock, state, isLeader } = this.#deps;
-    this.#retentionTimer = clock.after(retention.intervalMs, () => {
-      retention.sample(state.mvcc.currentRevision);
-      const revision = isLeader() ? retention.dueRevision(clock.monotonicMs()) : undefined;
-      if (revision === undefined) this.#scheduleRetention(retention);
-      else this.#compactForRetention(retention, revision);
-    });
-  }
-
-  #compactForRetention(retention: Retention, revision: number): void {
-    const { clock, log } = this.#deps;
-    const beganMs = clock.monotonicMs();
+  *#compactForRetention(retention: Retention): Task {
+    const { clock, log, state, isLeader } = this.#deps;
     const what = `auto ${retention.setting.mode} compaction`;
-    const fields = { revision, ...retention.logFields };
-    log.info(`starting ${what}`, fields);
-    this.#proposeCompaction({ revision }, (error) => {
-      if (this.#isStopped) return;
+    retention.sample(state.mvcc.currentRevision);
+    for (;;) {
+      yield* sleep(clock, retention.intervalMs);
+      retention.sample(state.mvcc.currentRevision);
+      const beganMs = clock.monotonicMs();
+      const revision = isLeader() ? retention.dueRevision(beganMs) : undefined;
+      if (revision === undefined) continue;
+      const fields = { revision, ...retention.logFields };
+      log.info(`starting ${what}`, fields);
+      const result = yield* attempt(this.#proposeCompaction({ revision }));
       const nowMs = clock.monotonicMs();
-      if (error === null) {
+      if (result instanceof Error) {
+        const interval = formatDurationMs(retention.intervalMs);
+        log.warn(`failed ${what}`, {
+          ...fields,
+          "retry-interval": interval,
+          error: result.message,
+        });
+      } else {
         retention.markCompacted(revision, nowMs);
         log.info(`completed ${what}`, { ...fields, took: formatDurationMs(nowMs - beganMs) });
-      } else {
-        const interval = formatDurationMs(retention.intervalMs);
-        log.warn(`failed ${what}`, { ...fields, "retry-interval": interval, error: error.message });
       }
-      this.#scheduleRetention(retention);
-    });
+    }
   }
 
-  #execute(
-    decision: Exclude<Decision, { action: "none" | "warn" }>,
-    policyInputs: PolicyInputs,
-  ): void {
+  *#execute(decision: Action, policyInputs: PolicyInputs): Task {
     const { clock, backend } = this.#deps;
-    this.#running.add(decision.action);
+    assert(!this.#running.has(decision.action), "an action overlaps itself", decision.action);
     const beganMs = clock.monotonicMs();
     const isCompaction = decision.action === "compact";
-    const size = (): number => (isCompaction ? backend.sizeInUseBytes : backend.sizeBytes);
     const bytesBefore = isCompaction ? policyInputs.inUseBytes : policyInputs.fileBytes;
-    this.#perform(decision, (failure) => {
-      this.#running.delete(decision.action);
-      if (this.#isStopped) return;
-      const tookMs = clock.monotonicMs() - beganMs;
-      const result = failure === null ? "done" : `failed: ${failure}`;
-      this.#record({ ...eventOf(decision), result, bytesBefore, bytesAfter: size(), tookMs });
-      // A snapshot that is being sent can keep pages at the end of the file in use, so that the
-      // file cannot shrink. Therefore back off if a defragmentation reclaimed less than half of the
-      // free space.
-      const isEffective =
-        decision.action !== "defragment" ||
-        2 * (bytesBefore - size()) >= policyInputs.fileBytes - policyInputs.inUseBytes;
-      if (failure === null && isEffective) this.#backoff.delete(backoffKeyOf(decision));
-      else this.#backOff(backoffKeyOf(decision));
-      // Update the estimate of how long a compaction takes. After a fast compaction, lower it by at
-      // most half, because the host may become busy again.
-      if (isCompaction && failure === null) {
-        this.#compactionMs = Math.max(tookMs, this.#compactionMs / 2);
-      }
-      if (failure === null) clock.setImmediate(() => this.check());
-    });
+    this.#running.add(decision.action);
+    const error = yield* attempt(this.#perform(decision));
+    this.#running.delete(decision.action);
+    const tookMs = clock.monotonicMs() - beganMs;
+    const bytesAfter = isCompaction ? backend.sizeInUseBytes : backend.sizeBytes;
+    const result = error instanceof Error ? `failed: ${error.message}` : "done";
+    this.#record({ ...eventOf(decision), result, bytesBefore, bytesAfter, tookMs });
+    // A snapshot that is being sent can keep pages at the end of the file in use, so that the file
+    // cannot shrink. Therefore back off if a defragmentation reclaimed less than half of the free
+    // space.
+    const isEffective =
+      decision.action !== "defragment" ||
+      2 * (bytesBefore - bytesAfter) >= policyInputs.fileBytes - policyInputs.inUseBytes;
+    if (result === "done" && isEffective) this.#backoff.delete(backoffKeyOf(decision));
+    else this.#backOff(backoffKeyOf(decision));
+    if (error instanceof Error) return;
+    // Update the estimate of how long a compaction takes. After a fast compaction, lower it by at
+    // most half, because the host may become busy again.
+    if (isCompaction) this.#compactionMs = Math.max(tookMs, this.#compactionMs / 2);
+    yield* nextIteration(clock);
+    this.check();
   }
 
   #backOff(key: string): void {
@@ -255,24 +252,19 @@ export class AutoMaintenance {
     return backoff !== undefined && this.#deps.clock.monotonicMs() < backoff.untilMs;
   }
 
-  #perform(
-    decision: Exclude<Decision, { action: "none" | "warn" }>,
-    done: (failure: string | null) => void,
-  ): void {
-    const { backend, memberId, admission } = this.#deps;
-    const finish = (error: Failure | null): void => done(error === null ? null : error.message);
+  *#perform(decision: Action): Task {
+    const { defragmenter, memberId, admission } = this.#deps;
     switch (decision.action) {
       case "compact":
-        this.#compact(decision, finish);
+        yield* this.#compact(decision);
         return;
       case "defragment":
-        backend.defragment(finish);
+        yield* defragmenter.run("auto-maintenance");
         return;
       case "disarm": {
         const alarm = { action: AlarmAction.DEACTIVATE, alarm: AlarmType.NOSPACE };
         const body = encodeAlarmRequest({ ...alarm, memberID: memberId });
-        const waiter: Waiter = { settle: ({ error }) => finish(error), fail: finish };
-        admission.writeInternal(RequestField.Alarm, body, waiter);
+        yield* proposeInternal(admission, RequestField.Alarm, body);
       }
     }
   }
@@ -281,49 +273,42 @@ export class AutoMaintenance {
    * Runs a compaction. It completes when all deletions are committed to disk, because the reclaimed
    * space is not known before that.
    */
-  #compact(
-    { revision: target, minRevision, isUrgent }: Extract<Decision, { action: "compact" }>,
-    done: (error: Failure | null) => void,
-  ): void {
-    this.#deps.queryPeers(isUrgent ? URGENT_PEER_TIMEOUT_MS : PEER_TIMEOUT_MS, (needs) => {
-      if (needs.unknownReason !== null && !isUrgent) {
-        done(new Error(needs.unknownReason));
-        return;
-      }
-      // A normal compaction keeps all history that the peers' clients need (`needs.revision`). An
-      // urgent compaction keeps only what their watchers need (`needs.watched`). If that revision
-      // is below `minRevision`, the compaction would reclaim too little, so it ignores the watchers
-      // too.
-      const watched = needs.watched < minRevision ? target : needs.watched;
-      const needed = isUrgent ? watched : needs.revision;
-      const revision = Math.min(target, needed);
-      if (revision <= this.#deps.state.mvcc.compactRevision) {
-        const reason =
-          needed < target
-            ? `clients of another member need the history since revision ${needed}`
-            : `revision ${target} has already been compacted`;
-        done(new Error(reason));
-        return;
-      }
-      this.#proposeCompaction({ revision, autoMaintenance: true }, (error, job) => {
-        if (error !== null || job === null) done(error);
-        else job.whenDone(() => this.#deps.backend.commit(() => done(null)));
-      });
-    });
+  *#compact(decision: Extract<Decision, { action: "compact" }>): Task {
+    const { state, backend, queryPeers } = this.#deps;
+    const { revision: target, minRevision, isUrgent } = decision;
+    const needs = yield* queryPeers(isUrgent ? URGENT_PEER_TIMEOUT_MS : PEER_TIMEOUT_MS);
+    if (needs.unknownReason !== null && !isUrgent) throw new Error(needs.unknownReason);
+    // A normal compaction keeps all history that the peers' clients need (`needs.revision`). An
+    // urgent compaction keeps only what their watchers need (`needs.watched`). If that revision is
+    // below `minRevision`, the compaction would reclaim too little, so it ignores the watchers too.
+    const watched = needs.watched < minRevision ? target : needs.watched;
+    const needed = isUrgent ? watched : needs.revision;
+    const revision = Math.min(target, needed);
+    if (revision <= state.mvcc.compactRevision) {
+      throw new Error(
+        needed < target
+          ? `clients of another member need the history since revision ${needed}`
+          : `revision ${target} has already been compacted`,
+      );
+    }
+    const job = yield* this.#proposeCompaction({ revision, autoMaintenance: true });
+    if (job === null) return;
+    yield* waitFor((resume) => job.whenDone(resume));
+    yield* waitFor((resume) => backend.commit(resume));
   }
 
-  /** Calls `done` when the entry is applied, with the job that deletes the records, if any. */
-  #proposeCompaction(
-    entry: { revision: number; autoMaintenance?: true },
-    done: (error: Failure | null, job: CompactionJob | null) => void,
-  ): void {
+  /** Waits until the entry is applied. Returns the job that deletes the records, if any. */
+  *#proposeCompaction(entry: {
+    revision: number;
+    autoMaintenance?: true;
+  }): Task<CompactionJob | null> {
+    const { admission, state } = this.#deps;
     const body = encodeCompactionEntry(entry);
-    this.#deps.admission.writeInternal(RequestField.Compaction, body, {
-      // A revision that a client has already compacted counts as success.
-      settle: ({ error, compaction }) =>
-        done(error === Errors.Compacted ? null : error, compaction),
-      fail: (error) => done(error, null),
-    });
+    const outcome = yield* attempt(proposeInternal(admission, RequestField.Compaction, body));
+    if (!(outcome instanceof Error)) return outcome.compaction;
+    // A revision that a client has already compacted counts as success.
+    if (!(outcome instanceof RpcFailure) || outcome.rpcError !== Errors.Compacted) throw outcome;
+    return state.compaction.lastScheduled ?? null;
   }
 
   /** Logs a decision, unless the same one was logged recently. */
@@ -460,23 +445,19 @@ export function retentionResponse({ revision, watched }: RetentionNeeds): PeerRe
   return jsonResponse(200, body);
 }
 
-/** Queries all peers and calls `done` with the oldest revisions that any of them needs. */
-export function queryRetention(
-  query: RetentionQuery,
-  done: (needs: PeerRetentionNeeds) => void,
-): void {
-  const { network, members, memberId, timeoutMs } = query;
+/** Queries all peers and returns the oldest revisions that any of them needs. */
+export function* queryRetention(query: RetentionQuery): Task<PeerRetentionNeeds> {
+  const others = query.members.filter(({ id }) => id !== query.memberId);
+  const needs = yield* all(others.map((peer) => queryNeeds(query, peer)));
+  return needs.reduce(mergeNeeds, NO_NEEDS);
+}
+
+function* queryNeeds(query: RetentionQuery, peer: MemberRecord): Task<PeerRetentionNeeds> {
+  const { network, timeoutMs } = query;
   const request: PeerRequest = { method: "GET", path: RETENTION_PATH, timeoutMs };
-  const others = members.filter(({ id }) => id !== memberId);
   const read = (response: PeerResponse): PeerResponse => response;
-  const queryOne = (
-    { id, peerUrls: urls }: MemberRecord,
-    onNeeds: (needs: PeerRetentionNeeds) => void,
-  ) =>
-    requestPeer({ network, urls, request, read }, (response) =>
-      onNeeds(needsOf(query, id, response)),
-    );
-  requestAll(others, queryOne, (all) => done(all.reduce(mergeNeeds, NO_NEEDS)));
+  const response = yield* attempt(queryPeer({ network, urls: peer.peerUrls, request, read }));
+  return needsOf(query, peer.id, response);
 }
 
 function mergeNeeds(left: PeerRetentionNeeds, right: PeerRetentionNeeds): PeerRetentionNeeds {

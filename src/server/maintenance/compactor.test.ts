@@ -4,6 +4,7 @@ import { AppliedState } from "../../../test/model/applied-state.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { createJobQueues } from "../../io/job-queue.ts";
+import { TaskScope } from "../../io/task.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { Compactor } from "./compactor.ts";
@@ -42,8 +43,8 @@ function longestPauseMs(quotaFractions: {
     mayCompactIndex: () => true,
     mayDelete: () => true,
   } as unknown as IndexCheckpointer;
-  const deps = { clock, state, backend, checkpointer, log: silentLogger };
-  new Compactor({ ...deps, sleepMs: 0, hasWaitingWrites: () => false }).wake();
+  const deps = { clock, tasks: new TaskScope(), state, backend, checkpointer, log: silentLogger };
+  new Compactor({ ...deps, sleepMs: 0, hasWaitingWrites: () => false }).start();
   tasks.shift()!();
   backend.writtenBytes = quotaFractions.written * quotaBytes;
   pausesMs.length = 0;

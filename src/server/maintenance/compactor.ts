@@ -6,13 +6,25 @@
 // would noticeably delay requests, because about five slices would run in a row. Deletions reach
 // the disk with the backend's next regular commit. In contrast, etcd commits after each batch,
 // which blocks the Raft log for two disk syncs every few milliseconds.
+//
+// A compaction that a defragmentation is waiting for runs without pauses (see `expedite`).
 
+import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Gauge, Histogram } from "../../base/metrics.ts";
-import type { Clock, Timer } from "../../io/io.ts";
+import type { Clock } from "../../io/io.ts";
 import { MAX_STEPS_PER_SLICE, SLICE_MS } from "../../io/job-queue.ts";
-import type { CompactionJob } from "../../state/mvcc/compaction.ts";
+import {
+  Condition,
+  nextIteration,
+  race,
+  sleep,
+  type Task,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
+import type { CompactionJob, CompactionStep } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { dbSizeLogFields } from "../../storage/defragmentation.ts";
@@ -57,169 +69,172 @@ class CompactionMetrics {
   readonly totalMs: Histogram = new Histogram(exponentialBounds(100, 2, 14));
 }
 
+interface CompactorDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly log: Logger;
+  readonly state: Pick<State, "compaction" | "quota">;
+  readonly backend: Backend;
+  readonly checkpointer: Pick<IndexCheckpointer, "mayCompactIndex" | "mayDelete">;
+  /** `--compaction-sleep-interval`. */
+  readonly sleepMs: number;
+  /** Reports whether writes are waiting for the space that compaction frees. */
+  readonly hasWaitingWrites: () => boolean;
+}
+
 export class Compactor {
   readonly metrics: CompactionMetrics = new CompactionMetrics();
-  readonly #clock: Clock;
-  readonly #log: Logger;
-  readonly #state: State;
-  readonly #backend: Backend;
-  readonly #sleepMs: number;
-  readonly #hasWaitingWrites: () => boolean;
-  readonly #checkpointer: IndexCheckpointer;
-  #timer: Timer | undefined;
-  #isRunning = false;
-  #isStopped = false;
-  #job: CompactionJob | undefined;
-  #beganMs = 0;
-  #deletedCountAtStart = 0;
-  #writtenBytesAtStart = 0;
+  readonly #deps: CompactorDeps;
+  /** Notified when a compaction is scheduled, expedited or finished. */
+  readonly #changed = new Condition();
+  /** The number of tasks that are waiting in `expedite`. */
+  #expediteCount = 0;
   /** `Compaction.deletedBytes` when the compactor last requested a commit. */
   #committedBytes = 0;
 
-  constructor(deps: {
-    clock: Clock;
-    log: Logger;
-    state: State;
-    backend: Backend;
-    sleepMs: number;
-    /** Reports whether writes are waiting for the space that compaction frees. */
-    hasWaitingWrites: () => boolean;
-    checkpointer: IndexCheckpointer;
-  }) {
-    this.#clock = deps.clock;
-    this.#log = deps.log;
-    this.#state = deps.state;
-    this.#backend = deps.backend;
-    this.#sleepMs = deps.sleepMs;
-    this.#hasWaitingWrites = deps.hasWaitingWrites;
-    this.#checkpointer = deps.checkpointer;
+  constructor(deps: CompactorDeps) {
+    this.#deps = deps;
   }
 
-  /** Starts working on the current compaction, if there is one. Called when one is scheduled. */
-  readonly wake = (): void => {
-    if (this.#isRunning || this.#isStopped || this.#state.compaction.current === undefined) return;
-    this.#isRunning = true;
-    this.#clock.setImmediate(this.#step);
-  };
-
-  /** Resumes a compaction that was interrupted by the last shutdown. */
+  /** Also resumes a compaction that was interrupted by the last shutdown. */
   start(): void {
-    this.wake();
+    this.#deps.tasks.spawn("compactor", this.#run());
   }
 
-  stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+  /** Called when a compaction was scheduled, or a snapshot has replaced the scheduled ones. */
+  wake(): void {
+    this.#changed.notify();
   }
-
-  readonly #step = (): void => {
-    if (this.#isStopped) return;
-    const { compaction } = this.#state;
-    const job = compaction.current;
-    if (job !== this.#job) this.#begin(job);
-    if (job !== undefined) {
-      const isUrgent = this.#hasWaitingWrites();
-      // `fromKey` is defined until the job has finished its pass over the key index.
-      if (job.fromKey !== undefined && !this.#checkpointer.mayCompactIndex(job, isUrgent)) {
-        this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
-        return;
-      }
-      job.mayDelete = this.#checkpointer.mayDelete(job, isUrgent);
-    }
-    const beganMs = this.#clock.monotonicMs();
-    let result = compaction.step();
-    // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
-    // While writes are waiting for space, run further steps until the time slice is used up.
-    for (
-      let remaining = MAX_STEPS_PER_SLICE - 1;
-      remaining > 0 && result === "records" && this.#hasWaitingWrites();
-      remaining--
-    ) {
-      if (this.#clock.monotonicMs() - beganMs < SLICE_MS) result = compaction.step();
-    }
-    const tookMs = this.#clock.monotonicMs() - beganMs;
-    switch (result) {
-      case "idle":
-        this.#isRunning = false;
-        return;
-      case "blocked":
-        this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
-        return;
-      case "index":
-        this.metrics.indexPauseMs.observe(tookMs);
-        this.#timer = this.#clock.after(this.#pauseMs(tookMs, 0), this.#step);
-        return;
-      case "records":
-        this.metrics.pauseMs.observe(tookMs);
-        this.#continueAfter(this.#pauseMs(tookMs, this.#sleepMs * compaction.batchFraction));
-        return;
-      case "finished":
-        this.metrics.pauseMs.observe(tookMs);
-        this.#end(job);
-        // Do not wait for this commit before the next compaction, because a member with a slow disk
-        // would fall behind its peers and its file would grow.
-        this.#backend.commit();
-        this.#timer = this.#clock.after(this.#pauseMs(0, this.#sleepMs), this.#step);
-    }
-  };
 
   /**
-   * Schedules the next slice of records. Commits first if the backend is overloaded, or if too many
-   * deletions are uncommitted and no writes are waiting for space.
+   * Runs the compactions up to `revision` at full speed, and waits until they have finished. Their
+   * deletions reach the disk with the next commit.
    */
-  #continueAfter(pauseMs: number): void {
-    const pause = (): void => {
-      if (!this.#isStopped) this.#timer = this.#clock.after(pauseMs, this.#step);
-    };
-    const { deletedBytes } = this.#state.compaction;
+  *expedite(revision: number): Task {
+    const { compaction } = this.#deps.state;
+    this.#expediteCount++;
+    try {
+      this.#changed.notify();
+      yield* this.#changed.until(() => (compaction.current?.revision ?? Infinity) > revision);
+    } finally {
+      this.#expediteCount--;
+    }
+  }
+
+  *#run(): Task {
+    const { clock, state, sleepMs } = this.#deps;
+    for (;;) {
+      yield* this.#changed.until(() => state.compaction.current !== undefined);
+      // `wake` is called while an entry is being applied.
+      yield* nextIteration(clock);
+      const job = state.compaction.current;
+      if (job !== undefined) yield* this.#compact(job);
+      this.#changed.notify();
+      yield* this.#pause(/* tookMs */ 0, sleepMs);
+    }
+  }
+
+  /** Works on `job` until it has finished, or a snapshot has replaced the database. */
+  *#compact(job: CompactionJob): Task {
+    const { clock, state, backend, sleepMs } = this.#deps;
+    const { compaction } = state;
+    const beganMs = clock.monotonicMs();
+    const { deletedTotal } = compaction;
+    const { writtenBytes } = backend;
+    while (!job.isDone) {
+      assert(compaction.current === job, "compactions run out of order", job.revision);
+      const sliceBeganMs = clock.monotonicMs();
+      const result = this.#runSlice(job, sliceBeganMs + SLICE_MS);
+      const tookMs = clock.monotonicMs() - sliceBeganMs;
+      const isBehind = this.#isFallingBehind(backend.writtenBytes - writtenBytes);
+      if (result === "blocked") yield* sleep(clock, BLOCKED_RETRY_MS);
+      else if (result === "index") {
+        this.metrics.indexPauseMs.observe(tookMs);
+        yield* this.#pause(tookMs, /* minMs */ 0, isBehind);
+      } else if (result === "records") {
+        this.metrics.pauseMs.observe(tookMs);
+        yield* this.#awaitBackend();
+        yield* this.#pause(tookMs, sleepMs * compaction.batchFraction, isBehind);
+      } else {
+        this.metrics.pauseMs.observe(tookMs);
+        this.#report(job, clock.monotonicMs() - beganMs, compaction.deletedTotal - deletedTotal);
+        // Do not wait for this commit before the next compaction, because a member with a slow disk
+        // would fall behind its peers and its file would grow.
+        backend.commit();
+      }
+    }
+  }
+
+  #runSlice(job: CompactionJob, untilMs: number): CompactionStep {
+    const { clock, state, checkpointer, hasWaitingWrites } = this.#deps;
+    const isUrgent = this.#expediteCount > 0 || hasWaitingWrites();
+    // `fromKey` is defined until the job has finished its pass over the key index.
+    if (job.fromKey !== undefined && !checkpointer.mayCompactIndex(job, isUrgent)) return "blocked";
+    job.mayDelete = checkpointer.mayDelete(job, isUrgent);
+    let result = state.compaction.step();
+    // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
+    // If the compaction is urgent, run further steps until the time slice is used up.
+    for (let count = 1; count < MAX_STEPS_PER_SLICE && isUrgent && result === "records"; count++) {
+      if (clock.monotonicMs() >= untilMs) break;
+      result = state.compaction.step();
+    }
+    return result;
+  }
+
+  /**
+   * Commits if the backend is overloaded, or if too many deletions are uncommitted and no writes
+   * are waiting for space. Otherwise waits for the pages that the last slice did not find in
+   * memory.
+   */
+  *#awaitBackend(): Task {
+    const { state, backend, hasWaitingWrites } = this.#deps;
+    const { deletedBytes } = state.compaction;
     const canContinue =
-      deletedBytes - this.#committedBytes < MAX_COMMIT_BYTES || this.#hasWaitingWrites();
-    if (canContinue && !this.#backend.isOverloaded) {
-      // If the slice stopped at a cache miss, wait for those pages to load before pausing.
-      this.#backend.afterPrefetch(pause);
+      deletedBytes - this.#committedBytes < MAX_COMMIT_BYTES || hasWaitingWrites();
+    if (canContinue && !backend.isOverloaded) {
+      yield* waitFor((resume) => backend.afterPrefetch(resume));
       return;
     }
     this.#committedBytes = deletedBytes;
-    this.#backend.commit(pause);
+    yield* waitFor((resume) => backend.commit(resume));
   }
 
-  #pauseMs(tookMs: number, minMs: number): number {
-    if (this.#hasWaitingWrites()) return Math.min(tookMs * URGENT_PAUSE_FACTOR, MAX_PAUSE_MS);
-    const { current, lastScheduled } = this.#state.compaction;
+  /** Pauses after a slice that took `tookMs`. `expedite` ends the pause. */
+  *#pause(tookMs: number, minMs: number, isFallingBehind = false): Task {
+    const { clock, state, hasWaitingWrites } = this.#deps;
+    const { current, lastScheduled } = state.compaction;
+    const isBlockingWrites = hasWaitingWrites();
     // If `current` is not `lastScheduled`, another compaction is waiting for it.
-    const factor =
-      current === lastScheduled && !this.#isFallingBehind ? PAUSE_FACTOR : URGENT_PAUSE_FACTOR;
-    return Math.max(minMs, Math.min(tookMs * factor, MAX_PAUSE_MS));
-  }
-
-  get #isFallingBehind(): boolean {
-    const { quotaBytes } = this.#state.quota;
-    const { sizeInUseBytes, writtenBytes } = this.#backend;
-    const isHalfFull = sizeInUseBytes >= LOW_WATERMARK * quotaBytes;
-    return (
-      isHalfFull && writtenBytes - this.#writtenBytesAtStart >= FALLING_BEHIND_RATIO * quotaBytes
+    const isUrgent = isBlockingWrites || isFallingBehind || current !== lastScheduled;
+    const shareMs = Math.min(
+      tookMs * (isUrgent ? URGENT_PAUSE_FACTOR : PAUSE_FACTOR),
+      MAX_PAUSE_MS,
     );
+    const pauseMs = isBlockingWrites ? shareMs : Math.max(minMs, shareMs);
+    const isExpedited = (): boolean => this.#expediteCount > 0;
+    if (!isExpedited()) yield* race([sleep(clock, pauseMs), this.#changed.until(isExpedited)]);
+    if (isExpedited()) yield* nextIteration(clock);
   }
 
-  #begin(job: CompactionJob | undefined): void {
-    this.#job = job;
-    this.#beganMs = this.#clock.monotonicMs();
-    this.#writtenBytesAtStart = this.#backend.writtenBytes;
-    this.#deletedCountAtStart = this.#state.compaction.deletedTotal;
+  /** `writtenBytes` is what clients have written since the compaction began. */
+  #isFallingBehind(writtenBytes: number): boolean {
+    const { state, backend } = this.#deps;
+    const { quotaBytes } = state.quota;
+    const isHalfFull = backend.sizeInUseBytes >= LOW_WATERMARK * quotaBytes;
+    return isHalfFull && writtenBytes >= FALLING_BEHIND_RATIO * quotaBytes;
   }
 
-  #end(job: CompactionJob | undefined): void {
-    const tookMs = this.#clock.monotonicMs() - this.#beganMs;
+  #report(job: CompactionJob, tookMs: number, deletedCount: number): void {
+    const { clock, log, backend } = this.#deps;
     this.metrics.totalMs.observe(tookMs);
-    const deleted = this.#state.compaction.deletedTotal - this.#deletedCountAtStart;
-    this.metrics.keys.add(deleted);
-    this.metrics.lastUnixSeconds.set(Math.floor(this.#clock.wallMs() / 1000));
-    this.#log.info("finished scheduled compaction", {
-      "compact-revision": job?.revision,
+    this.metrics.keys.add(deletedCount);
+    this.metrics.lastUnixSeconds.set(Math.floor(clock.wallMs() / 1000));
+    log.info("finished scheduled compaction", {
+      "compact-revision": job.revision,
       took: formatDurationMs(tookMs),
-      "number-of-keys-compacted": deleted,
-      hash: job?.hasher?.result().hash,
-      ...dbSizeLogFields(this.#backend.sizeBytes, this.#backend.sizeInUseBytes),
+      "number-of-keys-compacted": deletedCount,
+      hash: job.hasher?.result().hash,
+      ...dbSizeLogFields(backend.sizeBytes, backend.sizeInUseBytes),
     });
   }
 }

@@ -6,7 +6,8 @@
 //                   is larger than half of the quota or that NOSPACE is active.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
+import type { Clock, Network, PeerResponse } from "../../io/io.ts";
+import { sleep, type Task, type TaskHandle, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { State } from "../../state/state.ts";
@@ -26,6 +27,7 @@ import {
   type TrackedInputs,
   WriteRate,
 } from "./auto-maintenance.ts";
+import type { Defragmenter } from "./defragmenter.ts";
 import { HistoryWindow, LOW_WATERMARK, type PolicyInputs } from "./policy.ts";
 import { RecentReaders } from "./recent-readers.ts";
 
@@ -39,6 +41,7 @@ interface SchedulerDeps {
   readonly memberId: bigint;
   readonly options: MemberOptions;
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly network: Pick<Network, "request">;
   readonly raft: Pick<Raft, "isLeader">;
@@ -46,6 +49,7 @@ interface SchedulerDeps {
   readonly backend: Backend;
   readonly watch: Pick<WatchableStore, "oldestUnsentRevision">;
   readonly admission: InternalWriter;
+  readonly defragmenter: Pick<Defragmenter, "run">;
   readonly usage: Pick<UsageMonitor, "currentSizes">;
   readonly quotaAdmission: Pick<QuotaAdmission, "usedBytes">;
   readonly memory: Pick<MemoryAdmission, "maxHistoryRecords">;
@@ -61,9 +65,8 @@ export class MaintenanceScheduler {
   readonly #lastMinuteWrites = new WriteRate(/* windowMs */ 60_000);
   readonly #historyWindow: HistoryWindow;
   readonly #pressureBytes: number;
-  #timer: Timer | undefined;
   /** The next check under pressure. */
-  #pressureTimer: Timer | undefined;
+  #delayedCheck: TaskHandle | undefined;
   #lastCheckMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: SchedulerDeps) {
@@ -78,55 +81,54 @@ export class MaintenanceScheduler {
       autoCompaction: options.autoCompaction,
       isLeader: () => raft.isLeader,
       policyInputs: (tracked) => this.#policyInputs(tracked),
-      queryPeers: (timeoutMs, done) =>
-        queryRetention(
-          { ...deps, members: state.members.all(), timeoutMs, unreachableSinceMs },
-          done,
-        ),
+      queryPeers: (timeoutMs) =>
+        queryRetention({ ...deps, members: state.members.all(), timeoutMs, unreachableSinceMs }),
     });
   }
 
   start(): void {
     this.auto.start();
-    this.#checkPeriodically();
-  }
-
-  stop(): void {
-    this.#timer?.cancel();
-    this.#pressureTimer?.cancel();
-    this.auto.stop();
+    this.#deps.tasks.spawn("maintenance scheduler", this.#checkPeriodically());
   }
 
   /** Called after each batch of applied entries. */
   checkAfterApply(): void {
     if (this.auto.mode === "off") return;
-    const { backend, clock, state } = this.#deps;
+    const { backend, clock, tasks, state } = this.#deps;
     const isBelowWatermark = backend.sizeBytes + backend.uncommittedBytes < this.#pressureBytes;
     if (isBelowWatermark && !state.alarms.isActive(AlarmType.NOSPACE)) return;
     const leftMs = this.#lastCheckMs + MIN_CHECK_INTERVAL_MS - clock.monotonicMs();
     // Delay the check instead of skipping it, because this batch may have raised the NOSPACE alarm.
     // Writes are then rejected, so no later entry would trigger the check.
-    if (leftMs > 0) this.#pressureTimer ??= clock.after(leftMs, this.#check);
-    else this.#check();
+    if (leftMs <= 0) this.#check();
+    else this.#delayedCheck ??= tasks.spawn("delayed maintenance check", this.#checkAfter(leftMs));
   }
 
-  readonly #check = (): void => {
-    this.#pressureTimer?.cancel();
-    this.#pressureTimer = undefined;
+  #check(): void {
+    this.#delayedCheck?.cancel();
+    this.#delayedCheck = undefined;
     this.#lastCheckMs = this.#deps.clock.monotonicMs();
     this.auto.check();
-  };
+  }
 
-  #checkPeriodically(): void {
-    const { clock, state, backend } = this.#deps;
-    const nowMs = clock.monotonicMs();
-    const { writtenBytes } = backend;
-    this.#historyWindow.record({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
-    this.#deps.onPeriodicCheck();
+  *#checkAfter(delayMs: number): Task {
+    yield* sleep(this.#deps.clock, delayMs);
     this.#check();
-    const isNoSpace = this.auto.mode === "on" && state.alarms.isActive(AlarmType.NOSPACE);
-    const delayMs = isNoSpace ? NOSPACE_INTERVAL_MS : CHECK_INTERVAL_MS;
-    this.#timer = clock.after(delayMs, () => this.#checkPeriodically());
+  }
+
+  *#checkPeriodically(): Task {
+    const { clock, state, backend, onPeriodicCheck } = this.#deps;
+    for (;;) {
+      this.#historyWindow.record({
+        atMs: clock.monotonicMs(),
+        revision: state.mvcc.currentRevision,
+        writtenBytes: backend.writtenBytes,
+      });
+      onPeriodicCheck();
+      this.#check();
+      const isNoSpace = this.auto.mode === "on" && state.alarms.isActive(AlarmType.NOSPACE);
+      yield* sleep(clock, isNoSpace ? NOSPACE_INTERVAL_MS : CHECK_INTERVAL_MS);
+    }
   }
 
   /** Handles a peer's query for the history that this member's clients still need. */

@@ -29,6 +29,7 @@ import type { Scrubber } from "../integrity/scrubber.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import type { LeaseForwarding } from "../leases/forwarding.ts";
 import type { Compactor } from "../maintenance/compactor.ts";
+import type { Defragmenter } from "../maintenance/defragmenter.ts";
 import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
 import type { MemberOptions } from "../options.ts";
 import type { CachedTime } from "../replication/applier.ts";
@@ -98,6 +99,7 @@ export interface Member {
   readonly usage: UsageMonitor;
   readonly diagnostics: Diagnostics;
   readonly compactor: Compactor;
+  readonly defragmenter: Defragmenter;
   readonly maintenance: MaintenanceScheduler;
   /** Undefined if automatic backups are off. */
   readonly backups: Backups | undefined;

@@ -122,7 +122,7 @@ export class CompactionJob {
  * - records: continue after sleeping for `batchFraction` of the interval between batches.
  * - finished: a job has completed.
  */
-type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
+export type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
 
 export class Compaction {
   readonly #mvcc: Mvcc;

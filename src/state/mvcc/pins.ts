@@ -11,8 +11,8 @@ export const ALL_REVISIONS = -1;
 export class RevisionPins {
   readonly #counts = new Map<number, number>();
   count = 0;
-  /** Callbacks that abort long-running readers when the store is about to be replaced. */
-  readonly abortCallbacks: Set<() => void> = new Set<() => void>();
+  /** Callbacks that abort long-running readers, with the revision that each reader has pinned. */
+  readonly abortCallbacks: Map<() => void, number> = new Map();
 
   add(revision: number): void {
     this.#counts.set(revision, (this.#counts.get(revision) ?? 0) + 1);
@@ -28,11 +28,11 @@ export class RevisionPins {
   }
 
   /**
-   * Aborts the readers that a slow client could stall. Only those readers register in
-   * `abortCallbacks`. All others finish on their own.
+   * Aborts the readers of revisions below `revision` that a slow client could stall. Only those
+   * readers register in `abortCallbacks`. All others finish on their own.
    */
-  abortReaders(): void {
-    for (const abort of [...this.abortCallbacks]) abort();
+  abortReaders(revision: number = Number.POSITIVE_INFINITY): void {
+    for (const [abort, pinned] of [...this.abortCallbacks]) if (pinned < revision) abort();
   }
 
   /** Reports whether a reader needs a revision below `revision`. */

@@ -83,7 +83,7 @@ export class SizedRange {
     if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#startKey, this.#endKey);
     this.#onAbort = onAbort;
     mvcc.pins.add(this.#revision);
-    mvcc.pins.abortCallbacks.add(onAbort);
+    mvcc.pins.abortCallbacks.set(onAbort, this.#revision);
   }
 
   /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */

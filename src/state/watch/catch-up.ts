@@ -348,7 +348,7 @@ class LargeRevision {
     // Protect this revision from compaction, and also the one before it, because events may include
     // the previous KeyValue.
     mvcc.pins.add(revision - 1);
-    mvcc.pins.abortCallbacks.add(this.close);
+    mvcc.pins.abortCallbacks.set(this.close, revision - 1);
   }
 
   /** True when all events are encoded and can be sent. */

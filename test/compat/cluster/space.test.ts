@@ -86,7 +86,7 @@ for (const [name, third] of [
       assert.equal(await isHealthy(second), false);
 
       const { header } = await clients[0]!.kv.range({ key: bytes("filled"), countOnly: true });
-      await clients[0]!.kv.compact({ revision: header!.revision, physical: true });
+      await clients[0]!.kv.compact({ revision: header!.revision });
       for (const client of clients.slice(0, 2)) await client.maintenance.defragment();
       await disarm(clients[0]!);
       assert.equal(await isHealthy(first), true);

@@ -43,9 +43,25 @@ test("with auto-maintenance, all writes succeed", async (t) => {
   assert.match(run(inspect!), /compact \d+ +done.*\/demo\//s);
 });
 
-test("without auto-maintenance, writes fail until the manual recovery", async (t) => {
+/** Asserts that the file is about as small as the one live value of 1 MB allows. */
+function assertShrunk(run: (script: string) => string): void {
+  const [{ Status }] = JSON.parse(run("bin/etcdctl endpoint status -w json"));
+  assert.ok(Status.dbSize < 4 << 20, `the database still has ${Status.dbSize} bytes`);
+}
+
+const RECOVER_AND_PUT = `${recover}bin/etcdctl put /demo/other again`;
+
+test("without auto-maintenance, writes fail until etcd's recovery procedure has run", async (t) => {
   const run = await startMember(t, "--auto-maintenance=off");
   assert.match(run(write!), /^(OK\n){10,25}[^O].*database space exceeded/s);
-  run(recover!);
-  assert.equal(run("bin/etcdctl put /demo/key again"), "OK\n");
+  assert.doesNotMatch(recover!, /--physical|sleep/);
+  assert.match(run(RECOVER_AND_PUT), /alarm:NOSPACE\s+OK\n$/);
+  assertShrunk(run);
+});
+
+test("with auto-maintenance, the same procedure recovers from too much live data", async (t) => {
+  const run = await startMember(t);
+  assert.match(run(write!.replace("/demo/key", "/demo/key$BASHPID")), /database space exceeded/);
+  assert.match(run(`bin/etcdctl del --prefix /demo/\n${RECOVER_AND_PUT}`), /OK\n$/);
+  assertShrunk(run);
 });

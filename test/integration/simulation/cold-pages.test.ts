@@ -237,7 +237,7 @@ test("a range fails if a snapshot install aborts it while its response size is c
   fixture.restart(/* isCold */ true);
   const request = kv.encodeRangeRequest({ ...all, revision: 41, serializable: true });
   const call = fixture.served.call(Paths.KV.Range, request, new PullCall());
-  for (const revoke of fixture.served.member.mvcc.pins.abortCallbacks) revoke();
+  fixture.served.member.mvcc.pins.abortReaders();
   fixture.until(() => call.isDone);
   assert.ok(call.error !== undefined);
 });

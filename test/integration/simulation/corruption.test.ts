@@ -314,8 +314,7 @@ test("the scrub is rate-limited, reports its progress, and does not block a defr
   scrubber.start();
   assert.ok(cluster.until(() => scrubber.progress < 1 && scrubber.progress > 0));
   const completedMs = scrubber.lastCompletedMs;
-  backend.defragment(() => {});
-  cluster.world.runFor(10);
+  member.defragmenter.request(() => {});
   assert.equal(backend.readTxCount, 1);
   assert.ok(cluster.until(() => scrubber.lastCompletedMs > completedMs));
   assert.equal(scrubber.progress, 1);

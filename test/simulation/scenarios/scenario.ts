@@ -306,7 +306,7 @@ export class Scenario {
         this.#campaign(node);
         break;
       case "defrag":
-        node.member!.backend.defragment(() => {});
+        node.member!.defragmenter.request(() => {});
         break;
       default:
         throw new Error(`no such command: ${command}`);

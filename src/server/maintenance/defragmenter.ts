@@ -1,0 +1,112 @@
+// Runs defragmentations, both requested and automatic. Shrinking the file
+// (storage/defragmentation.ts) reclaims only pages that are already free, but a compaction is
+// acknowledged before it has deleted anything. etcd's procedure for NOSPACE runs `defrag` directly
+// after `compact`, often on another member, so a defragmentation has these steps:
+//
+//   catch up with the leader ─► pause the scrub ─► finish the compactions ─► shrink the file
+//
+// No step waits indefinitely for a peer or a client, because defragmenting must also work without
+// a quorum.
+
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { Errors } from "../../wire/errors.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import { awaitReadBarrier, type ReadBarrier } from "../replication/reads.ts";
+import type { Compactor } from "./compactor.ts";
+
+/** How long to wait for the leader's commit index. etcdctl's default timeout is 5 s. */
+const LEADER_TIMEOUT_MS = 2000;
+/** How often to check whether the committed entries have been applied. */
+const APPLY_POLL_MS = 10;
+/** How long a streamed response of compacted history may delay a requested defragmentation. */
+const READER_GRACE_MS = 2000;
+/** How long the readers that are not aborted, such as HashKV, may delay a defragmentation. */
+const READER_TIMEOUT_MS = 30_000;
+
+interface DefragmenterDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly log: Logger;
+  readonly raft: Pick<Raft, "commit">;
+  readonly reads: Pick<ReadBarrier, "mayBeStale" | "readyOrWait">;
+  readonly mvcc: Pick<Mvcc, "compactRevision" | "pins">;
+  readonly backend: Pick<Backend, "appliedIndex" | "defragment">;
+  readonly compactor: Pick<Compactor, "expedite">;
+  readonly scrubber: { pauseDuring(work: Task): Task };
+}
+
+/** Only a defragmentation that a client has requested may abort other clients' reads. */
+type Requester = "client" | "auto-maintenance";
+
+export class Defragmenter {
+  readonly #deps: DefragmenterDeps;
+
+  constructor(deps: DefragmenterDeps) {
+    this.#deps = deps;
+  }
+
+  /** Defragments for a client. `done` receives an error only if the member stops first. */
+  request(done: (error: RpcError | null) => void): void {
+    const { tasks } = this.#deps;
+    if (tasks.isCanceled) done(Errors.Stopped);
+    else tasks.spawn("defragmentation", this.#runAndReport(done));
+  }
+
+  *#runAndReport(done: (error: RpcError | null) => void): Task {
+    let result: RpcError | null = Errors.Stopped;
+    try {
+      const error = yield* attempt(this.run("client"));
+      result = error instanceof Error ? new RpcError(Code.Unknown, error.message) : null;
+    } finally {
+      done(result);
+    }
+  }
+
+  /** Reclaims the free space, including that of every compaction acknowledged before this call. */
+  *run(requester: Requester): Task {
+    yield* this.#catchUp();
+    yield* this.#deps.scrubber.pauseDuring(this.#compactAndShrink(requester));
+  }
+
+  /** Waits for the compactions that other members have acknowledged to be applied here. */
+  *#catchUp(): Task {
+    const { clock, raft, backend } = this.#deps;
+    yield* race([this.#passReadBarrier(), sleep(clock, LEADER_TIMEOUT_MS)]);
+    // The barrier also times out if this member is far behind. Applying needs no leader.
+    const { commit } = raft;
+    while (backend.appliedIndex < commit) yield* sleep(clock, APPLY_POLL_MS);
+  }
+
+  /** Retries after a leader change, and gives up if there is no leader. */
+  *#passReadBarrier(): Task {
+    const { reads } = this.#deps;
+    while (reads.mayBeStale) {
+      const error = yield* attempt(awaitReadBarrier((waiter) => reads.readyOrWait(waiter)));
+      if (error === undefined) return;
+    }
+  }
+
+  *#compactAndShrink(requester: Requester): Task {
+    const { mvcc, compactor, backend } = this.#deps;
+    const revision = mvcc.compactRevision;
+    yield* race([compactor.expedite(revision), this.#timeOutReaders(revision, requester)]);
+    yield* waitFor<null>((resume) => backend.defragment(resume));
+  }
+
+  /** Returns if readers of the history before `revision` have blocked its compaction too long. */
+  *#timeOutReaders(revision: number, requester: Requester): Task {
+    const { clock, log, mvcc } = this.#deps;
+    yield* sleep(clock, READER_GRACE_MS);
+    if (requester === "client") mvcc.pins.abortReaders(revision);
+    do yield* sleep(clock, READER_TIMEOUT_MS);
+    while (!mvcc.pins.hasBelow(revision));
+    log.warn("defragmenting before the compaction has finished, because a read is blocking it", {
+      "compact-revision": revision,
+    });
+  }
+}
