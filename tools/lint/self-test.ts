@@ -170,3 +170,28 @@ test("dependency-cruiser rules", (t) => {
   const found = violations.map(({ from, rule }) => `${from} ${rule.name}`);
   assert.deepEqual(found.sort(), expected.sort());
 });
+
+test("a task that never runs, and a wait in a finally block, are rejected", (t) => {
+  const lines = [
+    "interface Wait { start(): void }",
+    "function* step(): Generator<Wait, void, unknown> {}",
+    "declare function later(callback: () => void): void;",
+    "export function* run(): Generator<Wait, void, unknown> {",
+    "  step(); // rejected",
+    "  later(() => step()); // rejected",
+    "  try {",
+    "    yield* step();",
+    "  } finally {",
+    "    yield* step(); // rejected",
+    "  }",
+    "}",
+  ];
+  const cwd = createProject(t, {
+    "tsconfig.json": JSON.stringify({ compilerOptions: { types: [], lib: ["es2023"] } }),
+    "src/server/a.ts": lines.join("\n"),
+  });
+  const script = join(ROOT, "tools/lint/tasks.js");
+  const { stdout, status } = spawnSync(process.execPath, [script], { cwd, encoding: "utf8" });
+  const rejected = lines.flatMap((line, at) => (line.endsWith("rejected") ? [`${at + 1}`] : []));
+  assert.deepEqual([stdout.match(/(?<=a\.ts:)\d+/g), status], [rejected, 1]);
+});
