@@ -17,7 +17,6 @@ import { Guard } from "./guard.ts";
 import { HealthChecks } from "./http/health-checks.ts";
 import { KvService } from "./kv/kv.ts";
 import { SlowRequests } from "./kv/slow-requests.ts";
-import { EmptyLeaseLimit } from "./leases/empty-lease-limit.ts";
 import { leaseMethods } from "./leases/lease.ts";
 import { electionMethods } from "./locks/election.ts";
 import { type LockBackend, LockQueue, lockMethods } from "./locks/lock-queue.ts";
@@ -43,7 +42,6 @@ export class Api {
 
 function serviceMethods(member: Member): [string, Method][] {
   const { clock, log, options, mvcc, state, backend, status, reads, admission, auth } = member;
-  const { propose } = member.proposals;
   const { membership, promotion, reauthorizer, nextLeaseId } = member;
   const headers = new ResponseHeaders(member.headerTemplate, status);
   const context: ServiceContext = { clock, log, options, mvcc, headers };
@@ -64,8 +62,6 @@ function serviceMethods(member: Member): [string, Method][] {
     recordRead: (revision) => member.maintenance.recordRead(revision),
     leaseExists: state.leases.exists,
     isLearner: () => status.isLearner,
-    compact: (bytes, start, end, waiter) =>
-      propose(RequestField.Compaction, bytes, start, end, waiter),
     commitBackend: (done) => backend.commit(done),
   });
   const lockBackend: LockBackend = {
@@ -76,7 +72,7 @@ function serviceMethods(member: Member): [string, Method][] {
     nextLeaseId,
     listen: (from, to, listener) => member.watch.listen(from, to, listener),
     deleteAsRoot: (request, waiter) =>
-      propose(RequestField.DeleteRange, request, 0, request.length, waiter, auth.systemUser),
+      admission.writeInternal(RequestField.DeleteRange, request, waiter, auth.systemUser),
   };
   const locks = new LockQueue(lockBackend, reauthorizer);
 
@@ -102,10 +98,7 @@ function serviceMethods(member: Member): [string, Method][] {
       leases: state.leases,
       leaseClock: member.leaseClock,
       leaseForwarding: member.leaseForwarding,
-      emptyLeases: new EmptyLeaseLimit({ auth, memory: member.memory, leases: state.leases }),
       nextLeaseId,
-      grant: (bytes, start, end, waiter) =>
-        propose(RequestField.LeaseGrant, bytes, start, end, waiter),
     }),
     ...lockMethods(lockBackend, locks),
     ...electionMethods(lockBackend, locks),
@@ -113,7 +106,7 @@ function serviceMethods(member: Member): [string, Method][] {
       ...context,
       reads,
       auth,
-      propose,
+      admission,
       status,
       state,
       backend,
@@ -148,12 +141,11 @@ function serviceMethods(member: Member): [string, Method][] {
     ...throttleMethods({
       ...context,
       reads,
-      auth,
-      propose,
+      admission,
       alarms: state.alarms,
       throttles: member.throttles,
     }),
-    ...authMethods({ ...context, reads, auth, propose, authStore: state.authStore }),
+    ...authMethods({ ...context, reads, auth, admission, authStore: state.authStore }),
     ...healthMethods(status),
   ];
 }

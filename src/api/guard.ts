@@ -7,7 +7,7 @@ import type { Logger } from "../base/log.ts";
 import { Counter, Family } from "../base/metrics.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { stallMeter } from "../io/stall-meter.ts";
-import { type Admission, CATCH_UP_FIRST } from "../server/admission/admission.ts";
+import type { Admission, CallDecision } from "../server/admission/admission.ts";
 import type { Permit } from "../server/admission/caller-limits.ts";
 import { errorForMethod, type MethodPolicy, policyOf } from "../server/admission/method-policy.ts";
 import type { MemberStatus } from "../server/member/status.ts";
@@ -23,7 +23,6 @@ import type {
   UnaryCall,
   UnaryHandler,
 } from "../wire/rpc.ts";
-import type { RpcError } from "../wire/status.ts";
 import { failWith } from "./common/send.ts";
 import { ObservedUnaryCall } from "./observed-calls.ts";
 
@@ -86,9 +85,14 @@ export class Guard {
         return {
           kind: "bidi-stream",
           open: (call) => {
-            const rejection = this.#admit(policy, call, "stream");
-            if (rejection === null) return this.#isolateErrors(path, call, method.open(call));
-            call.fail(rejection);
+            const decision = this.#admit(policy, call, "stream");
+            if (decision === "admitted") return this.#isolateErrors(path, call, method.open(call));
+            assert(
+              decision !== "needsReadBarrier",
+              "a stream was denied before its first message",
+              path,
+            );
+            call.fail(decision);
             return { ...NOOP_CANCELABLE, onMessage() {}, onEnd() {} };
           },
         };
@@ -108,10 +112,9 @@ export class Guard {
     const permit = this.#deps.admission.newPermit(policy, end - start);
     const call = permit === undefined ? original : releaseOnCompletion(original, permit);
     try {
-      const rejection = this.#admit(policy, call, "unary", permit);
-      if (rejection === null) handle(call, bytes, start, end);
-      // `CATCH_UP_FIRST` is not a final rejection. It requests a second check after a read barrier.
-      else if (rejection !== CATCH_UP_FIRST) call.fail(rejection);
+      const decision = this.#admit(policy, call, "unary", permit);
+      if (decision === "admitted") handle(call, bytes, start, end);
+      else if (decision !== "needsReadBarrier") call.fail(decision);
       else this.#afterReadBarrier(policy, call, bytes.slice(start, end), handle);
     } catch (error) {
       this.#failWith(policy.path, call, error);
@@ -128,9 +131,10 @@ export class Guard {
   ): Cancelable {
     stallMeter.label(policy.path, call.clientInfo);
     try {
-      const rejection = this.#admit(policy, call, "stream");
-      if (rejection === null) return this.#closeIfLeaderless(call, handle(call, bytes, start, end));
-      if (rejection === CATCH_UP_FIRST) {
+      const decision = this.#admit(policy, call, "stream");
+      if (decision === "admitted")
+        return this.#closeIfLeaderless(call, handle(call, bytes, start, end));
+      if (decision === "needsReadBarrier") {
         let stream: Cancelable | undefined;
         let isCanceled = false;
         this.#afterReadBarrier(policy, call, bytes.slice(start, end), (...request) => {
@@ -143,7 +147,7 @@ export class Guard {
           },
         });
       }
-      call.fail(rejection);
+      call.fail(decision);
     } catch (error) {
       this.#failWith(policy.path, call, error);
     }
@@ -164,9 +168,9 @@ export class Guard {
     const { admission, reads } = this.#deps;
     const ready = (): void => {
       try {
-        const rejection = admission.recheckCall(policy, call);
-        if (rejection === null) handle(call, request, 0, request.length);
-        else call.fail(rejection);
+        const decision = admission.recheckCall(policy, call);
+        if (decision === "admitted") handle(call, request, 0, request.length);
+        else call.fail(decision);
       } catch (error) {
         this.#failWith(policy.path, call, error);
       }
@@ -230,7 +234,7 @@ export class Guard {
   }
 
   /**
-   * Applies admission control, and returns the error that rejects the call, or null. The call is
+   * Applies admission control. The call is
    * counted in `clientRequests` unless it needs a permit and did not get one.
    */
   #admit(
@@ -238,10 +242,10 @@ export class Guard {
     call: Caller,
     type: "unary" | "stream",
     permit?: Permit,
-  ): RpcError | null {
-    const rejection = this.#deps.admission.checkCall(policy, call, permit);
+  ): CallDecision {
+    const decision = this.#deps.admission.checkCall(policy, call, permit);
     if (permit === undefined || permit.isGranted) this.#count(call, type);
-    return rejection;
+    return decision;
   }
 
   #count(call: Caller, type: "unary" | "stream"): void {

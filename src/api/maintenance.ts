@@ -5,12 +5,12 @@ import { createHash } from "node:crypto";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { PREFETCH_BYTES } from "../io/io.ts";
 import { SLICE_MS } from "../io/job-queue.ts";
+import type { WriteAdmission } from "../server/admission/admission.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { majorMinor } from "../server/cluster/version-monitor.ts";
 import type { Defragmenter } from "../server/maintenance/defragmenter.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { toInternalError } from "../server/replication/internal-error.ts";
-import type { Proposer } from "../server/replication/proposals.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { KeyValueHash } from "../state/mvcc/hash.ts";
 import type { State } from "../state/state.ts";
@@ -46,7 +46,8 @@ import {
 } from "./common/send.ts";
 
 /** What the Maintenance service needs from the member. */
-interface MaintenanceContext extends ServiceContext, Proposer {
+interface MaintenanceContext extends ServiceContext {
+  readonly admission: WriteAdmission;
   readonly reads: ReadBarrier;
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly status: MemberStatus;
@@ -120,7 +121,12 @@ export function maintenanceMethods(member: MaintenanceContext): [string, Method]
           call.fail(Errors.RequestTooManyRequests);
           return;
         }
-        member.propose(RequestField.Alarm, bytes, start, end, alarmWaiter(member, call));
+        member.admission.writeMessage(
+          call,
+          RequestField.Alarm,
+          bytes.subarray(start, end),
+          alarmWaiter(member, call),
+        );
       }),
     ],
   ];
@@ -365,5 +371,5 @@ function setDowngrade(
   const body = encodeDowngradeInfoSetRequest(request);
   // The version monitor lowers the cluster version at its next check.
   const waiter = new ProposalWaiter(call, respond);
-  member.propose(RequestField.DowngradeInfoSet, body, 0, body.length, waiter);
+  member.admission.writeMessage(call, RequestField.DowngradeInfoSet, body, waiter);
 }

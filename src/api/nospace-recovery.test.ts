@@ -44,7 +44,7 @@ function compactAsAutoMaintenance(
   };
   const settle = ({ error }: { error: RpcError | null }): void => end(error);
   const waiter = { settle, fail: end };
-  member.proposals.propose(RequestField.Compaction, body, 0, body.length, waiter);
+  member.admission.writeInternal(RequestField.Compaction, body, waiter);
   assert.ok(world.runUntil(() => isDone, 60_000));
 }
 

@@ -2,6 +2,7 @@
 // server/admission/throttles.ts for their enforcement.
 
 import { latin1Bytes } from "../base/latin1.ts";
+import type { WriteAdmission } from "../server/admission/admission.ts";
 import {
   DEFAULT_THROTTLE_MS,
   encodeLimit,
@@ -11,8 +12,6 @@ import {
   THROTTLE_PREFIX,
 } from "../server/admission/throttle-keys.ts";
 import type { Throttles } from "../server/admission/throttles.ts";
-import type { Authentication } from "../server/auth/authentication.ts";
-import type { Proposer } from "../server/replication/proposals.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { Alarms } from "../state/alarms.ts";
 import {
@@ -30,9 +29,9 @@ import type { ServiceContext } from "./common/context.ts";
 import { afterReadBarrier, ProposalWaiter, sendBytes, unaryRpc } from "./common/send.ts";
 
 /** What the throttle RPCs need from the member. */
-interface ThrottleAdmin extends ServiceContext, Proposer {
+interface ThrottleAdmin extends ServiceContext {
+  readonly admission: WriteAdmission;
   readonly reads: ReadBarrier;
-  readonly auth: Pick<Authentication, "authInfoOf">;
   readonly alarms: Pick<Alarms, "isActive">;
   readonly throttles: Pick<Throttles, "active" | "refresh">;
 }
@@ -106,7 +105,7 @@ function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector
 /** Proposes a write to a throttle's key, and responds with the resulting list of throttles. */
 function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Uint8Array): void {
   const waiter = new ProposalWaiter(call, () => sendThrottles(member, call));
-  member.propose(field, body, 0, body.length, waiter, member.auth.authInfoOf(call));
+  member.admission.writeMessage(call, field, body, waiter);
 }
 
 function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {

@@ -26,7 +26,7 @@ test("startup yields to the event loop while it reads a large WAL and database",
   assert.ok(world.runUntil(() => first.reads.isReady, LIMIT_MS));
   for (let at = 0; at < PUTS; at++) {
     const body = encodePutRequest({ key: Buffer.from(`k${at}`), value: Buffer.alloc(VALUE_BYTES) });
-    first.proposals.propose(RequestField.Put, body, 0, body.length, waiter);
+    first.admission.writeInternal(RequestField.Put, body, waiter);
     if (at % 100 === 99) assert.ok(world.runUntil(() => settled === at + 1, LIMIT_MS));
   }
   const { options, log } = first;

@@ -104,7 +104,7 @@ class Run {
     this.known.set(key, known);
     known.unknown.push(value);
     const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from(value) });
-    member.proposals.propose(RequestField.Put, body, 0, body.length, {
+    member.admission.writeInternal(RequestField.Put, body, {
       settle: (outcome: ApplyOutcome) => {
         assert.equal(outcome.error, null);
         assert.ok(outcome.revision > known.revision, "revisions must increase");
@@ -120,7 +120,7 @@ class Run {
   #compact(member: Member, back: number): void {
     const body = encodeCompactionRequest({ revision: Math.max(1, member.status.revision - back) });
     const waiter = { settle: () => {}, fail: () => {} };
-    member.proposals.propose(RequestField.Compaction, body, 0, body.length, waiter);
+    member.admission.writeInternal(RequestField.Compaction, body, waiter);
   }
 
   #verify(member: Member): void {

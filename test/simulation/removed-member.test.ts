@@ -16,7 +16,7 @@ const ALARMS = [AlarmType.NOSPACE, AlarmType.CORRUPT];
 function raiseAlarm(member: Member, memberID: bigint, type: AlarmType): void {
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm: type });
   const waiter = { settle: () => {}, fail: () => {} };
-  member.proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
+  member.admission.writeInternal(RequestField.Alarm, body, waiter);
 }
 
 test("removing a member clears its alarms but not other alarms", () => {

@@ -173,7 +173,7 @@ export class SmallCluster {
 
   #propose(member: Member, field: number, body: Uint8Array, onResponse = () => {}): void {
     this.#requestCount++;
-    member.proposals.propose(field, body, 0, body.length, {
+    member.admission.writeInternal(field, body, {
       settle: ({ error }) => {
         this.#responseCount++;
         if (error !== null) this.failures.push(error.message);

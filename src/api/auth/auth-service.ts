@@ -4,8 +4,8 @@
 
 import { IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
+import type { WriteAdmission } from "../../server/admission/admission.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
-import type { Proposer } from "../../server/replication/proposals.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import { type AuthStore, checkName, ROOT } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -37,7 +37,8 @@ import {
 } from "../common/send.ts";
 
 /** What the Auth service needs from the member. */
-interface AuthBackend extends ServiceContext, Proposer {
+interface AuthBackend extends ServiceContext {
+  readonly admission: WriteAdmission;
   readonly reads: ReadBarrier;
   readonly auth: Authentication;
   /** Users and roles, for reading only. */
@@ -131,7 +132,7 @@ function propose(member: AuthBackend, call: UnaryCall, field: number, request: U
     // The response to every auth change has only a header, so one encoder serves them all.
     sendBytes(call, encodeAuthEnableResponse({ header: member.headers.encode(revision) }));
   });
-  member.propose(field, request, 0, request.length, waiter, member.auth.authInfoOf(call));
+  member.admission.writeMessage(call, field, request, waiter);
 }
 
 /** Hashes the password before proposing the user, so that plaintext never enters the Raft log. */

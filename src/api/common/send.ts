@@ -100,9 +100,8 @@ export function sendHeadAndRest(call: UnaryCall, head: Uint8Array, rest: Uint8Ar
  * on error, and otherwise passes the outcome to a callback that sends the response.
  */
 export class ProposalWaiter implements Waiter {
-  // `Proposals.propose` sets these two fields.
+  /** Set by `Proposals.propose`. */
   proposedAtMs = 0;
-  entryBytes = 0;
   readonly #call: UnaryCall;
   readonly #respond: (outcome: ApplyOutcome) => void;
 

@@ -1,5 +1,4 @@
 import type { WriteAdmission } from "../../server/admission/admission.ts";
-import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import type { ServerMetrics } from "../../server/server-metrics.ts";
 import type { ClientActivity } from "../../server/usage/client-activity.ts";
@@ -35,8 +34,6 @@ export interface KvBackend extends ServiceContext {
   recordRead(revision: number): void;
   readonly leaseExists: Leases["exists"];
   isLearner(): boolean;
-  /** Proposes the CompactionRequest `bytes[start, end)`. */
-  compact(bytes: Uint8Array, start: number, end: number, waiter: Waiter): void;
   /** Calls `done` when all applied changes are in the database file. */
   commitBackend(done: () => void): void;
 }

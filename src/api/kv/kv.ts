@@ -6,7 +6,6 @@
 
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
-import { WriteKind } from "../../server/usage/writers.ts";
 import { putCostForLengths } from "../../state/accounting/quota.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { RangeResult, range } from "../../state/range/range.ts";
@@ -76,8 +75,8 @@ export class KvService {
     });
     const member = this.#member;
     const { admission } = member;
-    admission.recordWrite(call, WriteKind.Put, end - start);
     if (error !== null) {
+      admission.recordWrite(call, RequestField.Put, end - start);
       admission.recordRejection(call);
       call.fail(error);
       return;
@@ -173,7 +172,6 @@ export class KvService {
       return;
     }
     const member = this.#member;
-    member.admission.recordWrite(call, WriteKind.Delete, end - start);
     const waiter = new ProposalWaiter(call, (outcome) => sendDeleted(member, call, outcome));
     const costBytes = 0; // A delete is not charged against the quota.
     member.admission.write(call, RequestField.DeleteRange, bytes, start, end, costBytes, waiter);
@@ -189,7 +187,7 @@ export class KvService {
     const finish = (revision: number): void =>
       send(call, compactionEncoder, { header: member.headers.encode(revision) });
     const { physical } = decodeCompactionRequest(bytes, start, end);
-    member.compact(bytes, start, end, {
+    const waiter: Waiter = {
       settle: ({ error, revision, compaction: job }) => {
         const respond = error === null ? () => finish(revision) : () => call.fail(error);
         // With `physical`, respond only when the compaction has finished and is on disk.
@@ -197,13 +195,21 @@ export class KvService {
         else job.whenDone(() => member.commitBackend(respond));
       },
       fail: (error) => call.fail(error),
-    });
+    };
+    member.admission.write(
+      call,
+      RequestField.Compaction,
+      bytes,
+      start,
+      end,
+      /* costBytes */ 0,
+      waiter,
+    );
   };
 }
 
 class PutWaiter implements Waiter {
   proposedAtMs = 0;
-  entryBytes = 0;
   readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #requestBytes: number;

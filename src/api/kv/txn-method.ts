@@ -7,7 +7,6 @@
 import { IntervalTree } from "../../base/interval-tree.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
-import { WriteKind } from "../../server/usage/writers.ts";
 import { putCostForLengths, txnCostBytes } from "../../state/accounting/quota.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { MAX_TXN_READ_BYTES, TxnJob, type TxnOptions } from "../../state/txn/txn.ts";
@@ -86,20 +85,12 @@ function propose(
   end: number,
   costBytes: number,
 ): void {
-  const { admission } = member;
-  const rejection = admission.checkThrottles(call);
-  if (rejection !== null) {
-    call.fail(rejection);
-    return;
-  }
-  admission.recordWrite(call, WriteKind.Txn, end - start);
   const waiter = new TxnWaiter(member, call, end - start);
-  admission.write(call, RequestField.Txn, bytes, start, end, costBytes, waiter);
+  member.admission.throttleAndWrite(call, RequestField.Txn, bytes, start, end, costBytes, waiter);
 }
 
 class TxnWaiter implements Waiter {
   proposedAtMs = 0;
-  entryBytes = 0;
   readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #requestBytes: number;

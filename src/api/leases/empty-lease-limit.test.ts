@@ -2,17 +2,21 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
+import { AuthMember, bytes } from "../../../test/integration/auth/auth-member.ts";
 import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
 import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { heldBytes } from "../../../test/support/net/work-meter.ts";
+import {
+  EMPTY_LEASE_ALLOWANCE,
+  tooManyEmptyLeases,
+} from "../../server/admission/empty-lease-limit.ts";
 import { EMPTY_LEASE_BYTES } from "../../server/admission/memory-admission.ts";
 import {
   encodeLeaseGrantRequest,
   encodeLeaseRevokeRequest,
 } from "../../wire/generated/messages/rpc-lease.ts";
+import { encodeLockRequest } from "../../wire/generated/messages/v3lock.ts";
 import { Paths } from "../../wire/generated/services.ts";
-import { EMPTY_LEASE_ALLOWANCE, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 
 const { LeaseGrant, LeaseRevoke } = Paths.Lease;
 const grantOf = (id: number): Uint8Array => encodeLeaseGrantRequest({ id: BigInt(id), ttl: 9e9 });
@@ -62,4 +66,20 @@ test("the estimated size of an empty lease matches the measured heap", () => {
   assert.equal(member.state.leases.emptyCount, count);
   const isClose = leaseBytes <= EMPTY_LEASE_BYTES && leaseBytes >= EMPTY_LEASE_BYTES / 4;
   assert.ok(isClose, `measured ${leaseBytes} bytes`);
+});
+
+test("the leases that Lock and Campaign grant count like any others", () => {
+  const authMember = new AuthMember();
+  const { member } = authMember.served;
+  member.memory.maxEmptyLeases = 0;
+  const before = member.usage.writers.totalWrites;
+  authMember.mustCall("ann", Paths.Lock.Lock, encodeLockRequest({ name: bytes("a") }));
+  assert.equal(member.usage.writers.totalWrites - before, 2, "one grant and one transaction");
+  for (let id = 1; id <= EMPTY_LEASE_ALLOWANCE; id++)
+    authMember.mustCall("ann", LeaseGrant, grantOf(id));
+  for (const path of [Paths.Lock.Lock, Paths.Election.Campaign]) {
+    // The name is the first field of both requests.
+    const request = encodeLockRequest({ name: bytes("another") });
+    assert.equal(authMember.callForError("ann", path, request), tooManyEmptyLeases.message);
+  }
 });

@@ -3,11 +3,9 @@
 
 import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
-import { WriteKind } from "../../server/usage/writers.ts";
-import { LEASE_COST_BYTES } from "../../state/accounting/quota.ts";
 import { LeaseKeysEncoder } from "../../state/lease/lease-keys.ts";
 import type { Lease, Leases } from "../../state/lease/leases.ts";
-import type { ApplyOutcome } from "../../state/outcome.ts";
+import { Errors } from "../../wire/errors.ts";
 import {
   decodeLeaseGrantRequest,
   decodeLeaseRevokeRequest,
@@ -32,7 +30,6 @@ import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { runJobForCall } from "../common/run-for-call.ts";
 import { type Encoder, ProposalWaiter, send, sendHeadAndRest, unaryRpc } from "../common/send.ts";
-import { type AdmittedGrant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 import type { Lessor } from "./lessor.ts";
 
@@ -87,11 +84,11 @@ export function leaseMethods(member: Lessor): [string, Method][] {
   ];
 }
 
-/** Responds to a LeaseGrant. Also clears `isPending`, which the limit on empty leases reads. */
 class GrantWaiter extends ProposalWaiter {
-  readonly #grant: AdmittedGrant;
+  readonly #member: Lessor;
+  readonly #call: UnaryCall;
 
-  constructor(member: Lessor, call: UnaryCall, grant: AdmittedGrant) {
+  constructor(member: Lessor, call: UnaryCall) {
     super(call, ({ revision, leaseId, leaseTtl }) => {
       send(call, grantResponse, {
         header: member.headers.encode(revision),
@@ -99,16 +96,12 @@ class GrantWaiter extends ProposalWaiter {
         ttl: leaseTtl,
       });
     });
-    this.#grant = grant;
-  }
-
-  override settle(outcome: ApplyOutcome): void {
-    this.#grant.isPending = false;
-    super.settle(outcome);
+    this.#member = member;
+    this.#call = call;
   }
 
   override fail(error: RpcError): void {
-    this.#grant.isPending = false;
+    if (error === Errors.NoSpace) this.#member.admission.recordRejection(this.#call);
     super.fail(error);
   }
 }
@@ -120,26 +113,17 @@ function grant(
   start: number,
   end: number,
 ): void {
-  const { admission, emptyLeases } = member;
-  const reject = (error: RpcError): void => {
-    admission.recordRejection(call);
-    call.fail(error);
-  };
-  admission.recordWrite(call, WriteKind.Lease, end - start);
-  if (!admission.checkQuota(LEASE_COST_BYTES, { fail: reject })) return;
   const { id, ttl } = decodeLeaseGrantRequest(bytes, start, end);
-  const admitted = emptyLeases.admit(call, id !== 0n ? id : member.nextLeaseId());
-  if (admitted === undefined) {
-    reject(tooManyEmptyLeases);
-    return;
-  }
-  const waiter = new GrantWaiter(member, call, admitted);
-  if (id !== 0n) {
-    member.grant(bytes, start, end, waiter);
-  } else {
-    const body = encodeLeaseGrantRequest({ id: admitted.id, ttl });
-    member.grant(body, 0, body.length, waiter);
-  }
+  const request =
+    id !== 0n
+      ? bytes.subarray(start, end)
+      : encodeLeaseGrantRequest({ id: member.nextLeaseId(), ttl });
+  member.admission.writeMessage(
+    call,
+    RequestField.LeaseGrant,
+    request,
+    new GrantWaiter(member, call),
+  );
 }
 
 /** Responds with the remaining TTL. Listing the keys requires read permission on all of them. */

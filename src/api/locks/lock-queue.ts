@@ -20,7 +20,6 @@ import type {
 } from "../../server/auth/reauthorizer.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
-import { requestCostBytes } from "../../state/apply.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { openRange, RangeResult } from "../../state/range/range.ts";
@@ -161,8 +160,7 @@ export class LockQueue {
       },
       fail: (error) => call.fail(withUnknownCode(error)),
     };
-    const costBytes = requestCostBytes(field, body, 0, body.length);
-    this.member.admission.write(call, field, body, 0, body.length, costBytes, waiter);
+    this.member.admission.writeMessage(call, field, body, waiter);
   }
 
   /** Stops tracking a call that was granted the lock or has left. Does not delete its key. */

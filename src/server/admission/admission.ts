@@ -1,35 +1,46 @@
 // Admission control: every check between the arrival of a request and its proposal to Raft.
 //
-// The checks form one chain in three stages. The first failing check decides the error, so the
-// order is visible to clients.
+// The checks form one chain in three stages, and requests move through it in one direction. The
+// first failing check decides the error, so the order is visible to clients.
 //
-//   checkCall       every RPC, before its request is decoded    called by api/guard.ts
-//   write           writes, once the request is validated       called by the handlers
-//   checkProposal   every log entry, even an internal one       called by Proposals.propose
+//   1. checkCall      every RPC, before its request is decoded    called by api/guard.ts
+//   2. write          every client write, once it is validated    called by handlers and the lock queue
+//   3. #propose       every log entry, even an internal one       called by write and writeInternal
+//
+//   write ─────────┬─► backpressure, size, memory ─► wait for space ─► Proposals.propose ─► Raft
+//   writeInternal ─┘
+//
+// Membership changes are the only exception. They are Raft configuration changes, which
+// cluster/membership.ts checks and proposes.
 //
 // All of this runs before an entry is proposed and never at apply time, because it depends on
 // per-member settings and load. Admitting a request allocates nothing unless caller limits
 // (--connection-limits, --user-limits) or prefix quotas are configured.
 
-import { type AuthInfo, LeaseCheckJob } from "../../state/auth/permissions.ts";
+import type { TaskScope } from "../../io/task.ts";
+import { requestCostBytes } from "../../state/apply.ts";
+import { type AuthInfo, LeaseCheckJob, NO_USER } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
+import { type MemberOptions, scaleToMemory } from "../options.ts";
 import type { CachedTime } from "../replication/applier.ts";
 import { QUARANTINED_ERROR } from "../replication/internal-error.ts";
-import type { ProposalLoad, Proposer, Waiter } from "../replication/proposals.ts";
+import type { Proposals, Waiter } from "../replication/proposals.ts";
 import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import type { WriteKind, Writers } from "../usage/writers.ts";
+import { WriteKind, type Writers } from "../usage/writers.ts";
 import { type CallerLimiter, Permit } from "./caller-limits.ts";
+import { type EmptyLeaseLimit, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import type { InternalWriter } from "./internal-write.ts";
 import type { MemoryAdmission } from "./memory-admission.ts";
 import { errorForMethod, type MethodPolicy } from "./method-policy.ts";
 import type { PrefixQuotas } from "./prefix-quotas.ts";
 import type { SpaceAlarm } from "./space-alarm.ts";
+import type { SpaceQueue } from "./space-queue.ts";
 import type { Throttles } from "./throttles.ts";
 
 /** Maximum number of committed but unapplied entries (etcd: maxGapBetweenApplyAndCommitIndex). */
@@ -44,6 +55,23 @@ const PRIORITY_REQUESTS: ReadonlySet<number> = new Set([
   RequestField.DeleteRange,
   RequestField.Compaction,
 ]);
+
+/**
+ * Maximum total size of uncommitted entries, including those that wait for a leader or for space.
+ * Without this limit, clients could exhaust memory during a disk stall or a few seconds without a
+ * leader.
+ */
+export const MAX_UNCOMMITTED_BYTES: number = 512 * 1024 * 1024;
+
+/**
+ * Scales `MAX_UNCOMMITTED_BYTES` to the member's memory. Two requests of the maximum size always
+ * fit.
+ */
+export function maxUncommittedBytes(
+  options: Pick<MemberOptions, "memoryBytes" | "maxRequestBytes">,
+): number {
+  return Math.max(scaleToMemory(options, MAX_UNCOMMITTED_BYTES), 2 * options.maxRequestBytes);
+}
 
 export const NOT_JOINED_ERROR: RpcError = new RpcError(
   Code.Unavailable,
@@ -62,12 +90,12 @@ export const RETRY_ELSEWHERE_ERROR: RpcError = new RpcError(
 );
 
 /**
- * Returned by `checkCall` instead of a permission error that may stem from stale state: the login
- * or the role may be in entries that this member has not applied yet. The code that called
- * `checkCall` must wait until this member has caught up, as for a linearizable read, and then call
- * `recheckCall`. Never sent to a client.
+ * The result of `checkCall`: "admitted", the error for the client, or "needsReadBarrier" if a
+ * permission error may stem from stale state, because the login or the role may be in entries that
+ * this member has not applied yet. The caller must then wait as for a linearizable read, and call
+ * `recheckCall`.
  */
-export const CATCH_UP_FIRST: RpcError = new RpcError(Code.Internal, "catch up first");
+export type CallDecision = "admitted" | "needsReadBarrier" | RpcError;
 
 /** The conditions that determine whether this member serves a request. */
 interface Availability {
@@ -77,110 +105,63 @@ interface Availability {
   readonly isJoining: boolean;
 }
 
-interface Rejectable {
-  fail(error: RpcError): void;
-}
-
 /** The methods of `Admission` that write handlers use. */
 export type WriteAdmission = Pick<
   Admission,
-  "write" | "checkThrottles" | "checkQuota" | "recordWrite" | "recordRejection"
+  "write" | "writeMessage" | "throttleAndWrite" | "recordWrite" | "recordRejection"
 >;
 
 interface AdmissionDeps {
   readonly metrics: ServerMetrics;
   readonly time: CachedTime;
-  readonly maxRequestBytes: number;
+  readonly options: MemberOptions;
+  /** Canceled when the member stops or is quarantined. */
+  readonly tasks: Pick<TaskScope, "isCanceled">;
   readonly availability: Availability;
   readonly state: Pick<State, "authorizer" | "quota">;
   readonly auth: Authentication;
   readonly reads: ReadBarrier;
-  readonly proposals: Proposer & ProposalLoad;
+  readonly proposals: Pick<
+    Proposals,
+    "propose" | "entryBytesOf" | "applyBacklog" | "uncommittedBytes"
+  >;
   readonly writers: Writers;
   readonly callerLimiter: CallerLimiter;
   readonly throttles: Throttles;
   readonly prefixQuotas: PrefixQuotas;
   readonly spaceAlarm: SpaceAlarm;
+  readonly spaceQueue: SpaceQueue;
+  readonly emptyLeases: EmptyLeaseLimit;
   readonly memory: MemoryAdmission;
 }
 
 export class Admission implements InternalWriter {
   readonly #deps: AdmissionDeps;
+  readonly #maxUncommittedBytes: number;
 
   constructor(deps: AdmissionDeps) {
     this.#deps = deps;
+    this.#maxUncommittedBytes = maxUncommittedBytes(deps.options);
   }
 
-  // --- The chain
+  // --- Stage 1: calls
 
-  /** Stage 1. Returns the error for the call, `CATCH_UP_FIRST`, or null if it is admitted. */
-  checkCall(method: MethodPolicy, call: Caller, permit?: Permit): RpcError | null {
+  /** Checks a call before its request is decoded. */
+  checkCall(method: MethodPolicy, call: Caller, permit?: Permit): CallDecision {
+    const rejection =
+      this.#checkCallerLimits(call, permit) ?? this.#checkAvailability(method, call);
+    if (rejection !== null) return rejection;
+    const denial = this.#checkPermission(method, call);
+    if (denial !== null && this.#deps.reads.mayBeStale) return "needsReadBarrier";
+    return denial ?? this.#checkMethodThrottles(method, call) ?? "admitted";
+  }
+
+  /** Resumes `checkCall` after "needsReadBarrier". */
+  recheckCall(method: MethodPolicy, call: Caller): "admitted" | RpcError {
     return (
-      this.#checkCallerLimits(call, permit) ??
-      this.#checkAvailability(method, call) ??
-      this.#checkPermission(method, call, /* hasCaughtUp */ false) ??
-      (method.isThrottled ? this.checkThrottles(call) : null)
+      this.#checkPermission(method, call) ?? this.#checkMethodThrottles(method, call) ?? "admitted"
     );
   }
-
-  /**
-   * Stage 2. Proposes the request `bytes[start, end)` on behalf of the call's user, or fails
-   * `waiter`. `field` is the request's field in InternalRaftRequest, and `costBytes` is how much
-   * the request may add to the database.
-   */
-  write(
-    call: Caller,
-    field: number,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-    costBytes: number,
-    waiter: Waiter,
-    hasCaughtUp = false,
-  ): void {
-    if (!this.checkQuota(costBytes, waiter)) return;
-    // Permissions are checked again when the entry is applied. This earlier check keeps
-    // unauthorized users from filling the Raft log.
-    const authInfo = this.#deps.auth.authInfoOf(call);
-    const denial = this.#deps.state.authorizer.check(authInfo, field, bytes, start, end);
-    // A LeaseCheckJob is not a denial. It means that the lease has too many keys to check now.
-    if (denial !== null && !(denial instanceof LeaseCheckJob)) {
-      if (hasCaughtUp || !this.#deps.reads.mayBeStale) waiter.fail(denial);
-      else this.#writeAfterCatchUp(call, field, bytes.slice(start, end), waiter);
-      return;
-    }
-    // This comes after the permission check, because a quota error reveals how full a prefix is.
-    const proposalWaiter = this.#reservePrefixQuotas(call, field, bytes, start, end, waiter);
-    if (proposalWaiter !== null)
-      this.#deps.proposals.propose(field, bytes, start, end, proposalWaiter, authInfo);
-  }
-
-  /** Proposes a request that the member makes itself, or fails `waiter`. */
-  writeInternal(field: number, request: Uint8Array, waiter: Waiter, authInfo?: AuthInfo): void {
-    this.#deps.proposals.propose(field, request, 0, request.length, waiter, authInfo);
-  }
-
-  /**
-   * Stage 3. Returns an error if an entry of size `entryBytes` must not be proposed, and null
-   * otherwise. `awaitsSpace` is true if the proposal would have to wait for a compaction to free
-   * space.
-   */
-  checkProposal(
-    field: number,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-    entryBytes: number,
-    awaitsSpace: boolean,
-  ): RpcError | null {
-    return (
-      this.#checkBackpressure(field, entryBytes, awaitsSpace) ??
-      (entryBytes > this.#deps.maxRequestBytes ? Errors.RequestTooLarge : null) ??
-      this.#deps.memory.checkProposal(field, bytes, start, end)
-    );
-  }
-
-  // --- The checks, in the same order
 
   /**
    * If per-connection or per-user limits apply, returns a permit to pass to `checkCall`, which
@@ -208,8 +189,8 @@ export class Admission implements InternalWriter {
     return null;
   }
 
-  #checkPermission(method: MethodPolicy, call: Caller, hasCaughtUp: boolean): RpcError | null {
-    const { auth, availability, reads } = this.#deps;
+  #checkPermission(method: MethodPolicy, call: Caller): RpcError | null {
+    const { auth, availability } = this.#deps;
     const { permission } = method;
     // "messages" marks a bidirectional stream, whose handler checks each message instead.
     if (!auth.isEnabled || permission === "anyone" || permission === "messages") return null;
@@ -219,24 +200,18 @@ export class Admission implements InternalWriter {
     let denial: RpcError | null;
     if (authInfo instanceof RpcError) denial = authInfo;
     else denial = permission === "admin" ? auth.checkAdmin(authInfo) : auth.checkUser(authInfo);
-    if (denial === null) return null;
-    return !hasCaughtUp && reads.mayBeStale ? CATCH_UP_FIRST : errorForMethod(method.path, denial);
+    return denial === null ? null : errorForMethod(method.path, denial);
   }
 
-  /** Resumes stage 1 after `CATCH_UP_FIRST`. */
-  recheckCall(method: MethodPolicy, call: Caller): RpcError | null {
-    return (
-      this.#checkPermission(method, call, /* hasCaughtUp */ true) ??
-      (method.isThrottled ? this.checkThrottles(call) : null)
-    );
+  #checkMethodThrottles(method: MethodPolicy, call: Caller): RpcError | null {
+    return method.isThrottled ? this.#checkThrottles(call) : null;
   }
 
   /**
    * Counts a write against the throttles (write rate limits) that match the client, and returns an
-   * error if one of them rejects it. The Txn handler calls this once it knows that the transaction
-   * writes.
+   * error if one of them rejects it.
    */
-  checkThrottles(call: Caller): RpcError | null {
+  #checkThrottles(call: Caller): RpcError | null {
     const { auth, throttles, writers } = this.#deps;
     if (throttles.isEmpty) return null;
     const { username } = auth.authInfoOf(call);
@@ -246,72 +221,203 @@ export class Admission implements InternalWriter {
   }
 
   /**
-   * Returns true if `costBytes` fit into the backend quota. Otherwise raises NOSPACE and fails
-   * `request` once the alarm is applied, so that a script that then lists the alarms sees NOSPACE.
+   * Finishes stage 1 for a method that is throttled only for some requests, such as a Txn that
+   * writes, and then continues with `write`.
    */
-  checkQuota(costBytes: number, request: Rejectable): boolean {
-    if (this.#deps.state.quota.isAvailable(costBytes)) return true;
-    this.#rejectNoSpace(request);
-    return false;
+  throttleAndWrite(
+    call: Caller,
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    costBytes: number,
+    waiter: Waiter,
+  ): void {
+    const rejection = this.#checkThrottles(call);
+    if (rejection === null) this.write(call, field, bytes, start, end, costBytes, waiter);
+    else waiter.fail(rejection);
   }
 
-  // The rejection paths are separate methods because they create closures. If the closures were in
-  // the callers, V8 would allocate a context for the captured variables on every request.
+  // --- Stage 2: client writes
 
-  #rejectNoSpace(request: Rejectable): void {
-    this.#deps.spaceAlarm.raiseAndReject(() => request.fail(Errors.NoSpace));
+  /**
+   * Proposes the request `bytes[start, end)` on behalf of the call's user, or fails `waiter`. The
+   * request must be valid, and its bytes may be reused after this returns. `field` is the request's
+   * field in InternalRaftRequest, and `costBytes` is how much it may add to the database.
+   */
+  write(
+    call: Caller,
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    costBytes: number,
+    waiter: Waiter,
+  ): void {
+    const { state, spaceAlarm } = this.#deps;
+    this.recordWrite(call, field, end - start);
+    if (!state.quota.isAvailable(costBytes)) spaceAlarm.raise(waiter);
+    else this.#authorize(call, field, bytes, start, end, waiter, /* hasCaughtUp */ false);
   }
 
-  #writeAfterCatchUp(call: Caller, field: number, request: Uint8Array, waiter: Waiter): void {
-    this.#deps.reads.wait({
-      // The cost is 0 because the request has already passed the quota check.
-      ready: () =>
-        this.write(call, field, request, 0, request.length, 0, waiter, /* hasCaughtUp */ true),
-      fail: (error) => waiter.fail(error),
-    });
+  /** Like `write`, for a request that fills its array and whose cost is not known yet. */
+  writeMessage(call: Caller, field: number, request: Uint8Array, waiter: Waiter): void {
+    const costBytes = requestCostBytes(field, request, 0, request.length);
+    this.write(call, field, request, 0, request.length, costBytes, waiter);
   }
 
   /**
-   * Reserves space for the request in the prefix quotas, and returns the waiter to pass to
-   * `propose`. If a quota rejects the request, fails `waiter` and returns null.
+   * Permissions are checked again when the entry is applied. This earlier check keeps unauthorized
+   * users from filling the Raft log.
    */
-  #reservePrefixQuotas(
+  #authorize(
     call: Caller,
     field: number,
     bytes: Uint8Array,
     start: number,
     end: number,
     waiter: Waiter,
-  ): Waiter | null {
-    const { prefixQuotas } = this.#deps;
-    if (prefixQuotas.isEmpty) return waiter;
-    const reservation = prefixQuotas.reserveFor(field, bytes, start, end, waiter);
-    if (reservation.rejection === null) return reservation;
+    hasCaughtUp: boolean,
+  ): void {
+    const { auth, state, reads } = this.#deps;
+    const authInfo = auth.authInfoOf(call);
+    const denial = state.authorizer.check(authInfo, field, bytes, start, end);
+    // A LeaseCheckJob is not a denial. It means that the lease has too many keys to check now.
+    if (denial === null || denial instanceof LeaseCheckJob) {
+      this.#applyPolicies(call, field, bytes, start, end, waiter, authInfo);
+    } else if (hasCaughtUp || !reads.mayBeStale) waiter.fail(denial);
+    else this.#authorizeAfterCatchUp(call, field, bytes.slice(start, end), waiter);
+  }
+
+  // This is a separate method because it creates closures. If they were in the caller, V8 would
+  // allocate a context for the captured variables on every request.
+  #authorizeAfterCatchUp(call: Caller, field: number, request: Uint8Array, waiter: Waiter): void {
+    this.#deps.reads.wait({
+      ready: () =>
+        this.#authorize(call, field, request, 0, request.length, waiter, /* hasCaughtUp */ true),
+      fail: (error) => waiter.fail(error),
+    });
+  }
+
+  /**
+   * The limits on authorized client writes. **Add a check that applies to all writes here.** These
+   * checks follow the permission check, because their errors can reveal what is stored.
+   *
+   * A limit that reserves something wraps the waiter, so that it learns when the request has ended.
+   */
+  #applyPolicies(
+    call: Caller,
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    original: Waiter,
+    authInfo: AuthInfo,
+  ): void {
+    const { emptyLeases, prefixQuotas } = this.#deps;
+    let waiter = original;
+    if (field === RequestField.LeaseGrant) {
+      const grant = emptyLeases.admit(call, bytes, start, end, waiter);
+      if (grant === undefined) return this.#reject(call, waiter, tooManyEmptyLeases);
+      waiter = grant;
+    }
+    if (!prefixQuotas.isEmpty) {
+      const reservation = prefixQuotas.reserveFor(field, bytes, start, end, waiter);
+      if (reservation.rejection !== null) return this.#reject(call, waiter, reservation.rejection);
+      waiter = reservation;
+    }
+    this.#propose(field, bytes, start, end, waiter, authInfo);
+  }
+
+  #reject(call: Caller, waiter: Waiter, error: RpcError): void {
     this.recordRejection(call);
-    waiter.fail(reservation.rejection);
-    return null;
+    waiter.fail(error);
+  }
+
+  // --- Stage 3: log entries
+
+  /**
+   * Proposes a request that the member makes itself, or fails `waiter`. It skips the limits on
+   * clients. A task uses `proposeInternal` (internal-write.ts) instead.
+   */
+  writeInternal(
+    field: number,
+    request: Uint8Array,
+    waiter: Waiter,
+    authInfo: AuthInfo = NO_USER,
+  ): void {
+    this.#propose(field, request, 0, request.length, waiter, authInfo);
+  }
+
+  #propose(
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    waiter: Waiter,
+    authInfo: AuthInfo,
+  ): void {
+    const { tasks, options, memory, spaceQueue, proposals } = this.#deps;
+    if (tasks.isCanceled) return waiter.fail(Errors.Stopped);
+    const entryBytes = proposals.entryBytesOf(field, end - start, authInfo);
+    const awaitsSpace = spaceQueue.mustWait(field, bytes, start, end, entryBytes);
+    const rejection =
+      this.#checkBackpressure(field, entryBytes, awaitsSpace) ??
+      (entryBytes > options.maxRequestBytes ? Errors.RequestTooLarge : null) ??
+      memory.checkProposal(field, bytes, start, end);
+    if (rejection !== null) waiter.fail(rejection);
+    else if (!awaitsSpace) proposals.propose(field, bytes, start, end, waiter, authInfo);
+    else {
+      // `slice` would not copy a Buffer.
+      const request = new Uint8Array(bytes.subarray(start, end));
+      spaceQueue.add({ field, request, entryBytes, authInfo, waiter });
+    }
   }
 
   #checkBackpressure(field: number, entryBytes: number, awaitsSpace: boolean): RpcError | null {
-    const { proposals, metrics } = this.#deps;
+    const { proposals, spaceQueue, metrics } = this.#deps;
     const backlog = proposals.applyBacklog;
     const isBehind =
       backlog > MAX_APPLY_BACKLOG &&
       (!PRIORITY_REQUESTS.has(field) || backlog > MAX_PRIORITY_BACKLOG);
-    if (!isBehind && proposals.hasCapacity(entryBytes, awaitsSpace)) return null;
+    const queuedBytes = proposals.uncommittedBytes + spaceQueue.sizeBytes;
+    const isFull =
+      queuedBytes + entryBytes > this.#maxUncommittedBytes || (awaitsSpace && spaceQueue.isFull);
+    if (!isBehind && !isFull) return null;
     metrics.proposalsFailed.add();
     return Errors.RequestTooManyRequests;
   }
 
   // --- Per-client statistics
 
-  /** Counts a write for its client, whether or not it is admitted. */
-  recordWrite(call: Caller, kind: WriteKind, requestBytes: number): void {
+  /**
+   * Counts a write for its client, whether or not it is admitted. `write` calls this, so a handler
+   * does so only for an invalid request.
+   */
+  recordWrite(call: Caller, field: number, requestBytes: number): void {
+    const kind = writeKindOf(field);
+    if (kind === undefined) return;
     const { auth, time, writers } = this.#deps;
     writers.record(call.clientInfo, auth.authInfoOf(call).username, kind, requestBytes, time.nowMs);
   }
 
   recordRejection(call: Caller): void {
     this.#deps.writers.recordRejected(call.clientInfo);
+  }
+}
+
+/** Returns the per-client counter for a type of request, or undefined if it has none. */
+function writeKindOf(field: number): WriteKind | undefined {
+  switch (field) {
+    case RequestField.Put:
+      return WriteKind.Put;
+    case RequestField.Txn:
+      return WriteKind.Txn;
+    case RequestField.DeleteRange:
+      return WriteKind.Delete;
+    case RequestField.LeaseGrant:
+      return WriteKind.Lease;
+    default:
+      return undefined;
   }
 }

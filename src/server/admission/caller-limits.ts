@@ -5,6 +5,7 @@
 // were overloaded. Streams (watches, keep-alives) and requests that free up database space are not
 // limited.
 
+import { assert } from "../../base/assert.ts";
 import { Counter } from "../../base/metrics.ts";
 import { TokenBucket } from "../../base/token-bucket.ts";
 import type { Clock } from "../../io/io.ts";
@@ -46,6 +47,7 @@ class CallerUsage {
   end(sizeBytes: number): void {
     this.#requests--;
     this.#bytes -= sizeBytes;
+    assert(this.#requests >= 0, "a caller ended more requests than it began", this.#requests);
   }
 
   /** Reports whether this object is in its initial state, so that it can be evicted. */
@@ -95,6 +97,7 @@ export class CallerLimiter {
 
   /** Grants the permit and returns true if the connection and user are within their limits. */
   acquire(call: Caller, permit: Permit): boolean {
+    assert(!permit.isGranted, "a permit was acquired twice");
     const nowMs = this.#deps.clock.monotonicMs();
     const usages = this.#usagesFor(call, nowMs);
     if (!usages.every((usage) => usage.canAdmit(permit.sizeBytes, nowMs))) {

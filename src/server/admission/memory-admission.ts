@@ -134,7 +134,7 @@ export class MemoryAdmission {
   maxHistoryRecords: number = Number.POSITIVE_INFINITY;
   /**
    * Once this many leases have no keys, each client may grant only a few more empty leases
-   * (api/leases/empty-lease-limit.ts).
+   * (empty-lease-limit.ts).
    */
   maxEmptyLeases: number = Number.POSITIVE_INFINITY;
   /** The number of old revisions at which all puts are rejected while memory is exhausted. */

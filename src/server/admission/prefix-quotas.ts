@@ -12,6 +12,7 @@
 // Old revisions do not count toward a quota, because the clients that write them cannot control
 // when they are compacted.
 
+import { assert } from "../../base/assert.ts";
 import type { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
@@ -130,8 +131,6 @@ export class PrefixQuotas {
 export class QuotaReservation implements Waiter {
   /** Why the request cannot be proposed, or null. */
   rejection: RpcError | null = null;
-  /** Part of `Waiter`: the size of the proposed entry, set by `propose`. */
-  entryBytes = 0;
   readonly #states: readonly QuotaState[];
   readonly #clock: Clock;
   readonly #waiter: Waiter;
@@ -334,12 +333,19 @@ export class PrefixUsageTracker {
 
   /** Releases one reservation. If `isApplied`, adds the put's growth to the cached size. */
   release(key: string, isApplied: boolean): void {
-    const pending = this.#pending.get(key)!;
+    const pending = this.#pending.get(key);
+    assert(pending !== undefined, "released a put that has no quota reservation", this.#prefix);
     if (isApplied) this.#cachedBytes += pending.addedBytes;
     if (--pending.count > 0) return;
     this.#pending.delete(key);
     this.#pendingBytes -= pending.addedBytes;
     if (pending.isNewKey) this.#pendingKeys--;
+    assert(
+      this.#pending.size > 0 || (this.#pendingBytes === 0 && this.#pendingKeys === 0),
+      "quota is still reserved after the last put was released",
+      this.#pendingBytes,
+      this.#pendingKeys,
+    );
   }
 
   #exceeds(maxBytes: number): boolean {

@@ -4,6 +4,7 @@
 // settings too, although they do not act on them. Like any other keys, the settings are included in
 // backups and protected by role permissions.
 
+import { assert } from "../../base/assert.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -34,6 +35,7 @@ export class SettingKeys {
    * so that it always has its own counters.
    */
   constructor(mvcc: Mvcc, prefix: string, maxCount: number) {
+    assert(prefix.endsWith("/"), "the prefix of a setting does not end with a slash", prefix);
     this.#mvcc = mvcc;
     this.#prefix = prefix;
     this.#maxCount = maxCount;

@@ -4,49 +4,70 @@
 // alarm are in flight.
 
 import type { Logger } from "../../base/log.ts";
+import { attempt, type Task, type TaskScope } from "../../io/task.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
+import { Errors } from "../../wire/errors.ts";
 import {
   AlarmAction,
+  type AlarmMember,
   AlarmType,
   encodeAlarmRequest,
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import type { Proposals } from "../replication/proposals.ts";
+import type { Waiter } from "../replication/proposals.ts";
+import { type InternalWriter, proposeInternal } from "./internal-write.ts";
 
 interface SpaceAlarmDeps {
   readonly log: Logger;
+  readonly tasks: TaskScope;
   readonly memberId: bigint;
-  readonly state: State;
-  readonly proposals: Proposals;
+  readonly state: Pick<State, "alarms" | "members">;
+  readonly admission: InternalWriter;
 }
 
 export class SpaceAlarm {
   readonly #deps: SpaceAlarmDeps;
   #isRaising = false;
   #isDisarming = false;
-  #afterRaisingTasks: (() => void)[] = [];
+  /** The requests to reject once the alarm is raised. */
+  readonly #rejected: Waiter[] = [];
 
   constructor(deps: SpaceAlarmDeps) {
     this.#deps = deps;
   }
 
-  raise(): void {
-    const { log, memberId, state, proposals } = this.#deps;
-    if (this.#isRaising || state.alarms.isActive(AlarmType.NOSPACE)) return;
-    this.#isRaising = true;
+  /**
+   * Raises the alarm unless it is active, and then fails the request that exceeded the quota. The
+   * response waits for the alarm because, as with etcd, a script that lists the alarms next must
+   * find it on any member.
+   */
+  raise(request?: Waiter): void {
+    const { state, tasks } = this.#deps;
+    if (!this.#isRaising && !state.alarms.isActive(AlarmType.NOSPACE)) {
+      tasks.spawn("raise NOSPACE", this.#raise());
+    }
+    if (request === undefined) return;
+    if (this.#isRaising) this.#rejected.push(request);
+    else request.fail(Errors.NoSpace);
+  }
+
+  *#raise(): Task {
+    const { log, memberId, admission } = this.#deps;
     const body = encodeAlarmRequest({
       action: AlarmAction.ACTIVATE,
       memberID: memberId,
       alarm: AlarmType.NOSPACE,
     });
-    const done = (): void => {
-      this.#isRaising = false;
-      for (const task of this.#afterRaisingTasks.splice(0)) task();
-    };
     log.warn("alarm raised", { alarm: "NOSPACE", from: idText(memberId) });
-    const waiter = { settle: done, fail: done };
-    proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
+    this.#isRaising = true;
+    try {
+      // If this fails, the next write that exceeds the quota raises the alarm again.
+      yield* attempt(proposeInternal(admission, RequestField.Alarm, body));
+    } finally {
+      this.#isRaising = false;
+      for (const request of this.#rejected.splice(0)) request.fail(Errors.NoSpace);
+    }
   }
 
   /**
@@ -55,44 +76,24 @@ export class SpaceAlarm {
    * mixed cluster the leader may run etcd, which would not propose it.
    */
   disarmForRemovedMember(): void {
-    const { log, state, proposals } = this.#deps;
-    const { alarms, members } = state;
+    const { alarms, members } = this.#deps.state;
     if (alarms.count === 0 || this.#isDisarming) return;
     const orphaned = alarms
       .list(/* all types */ AlarmType.NONE)
       .find(({ memberID }) => members.isRemoved(memberID));
-    if (orphaned === undefined) return;
+    if (orphaned !== undefined) this.#deps.tasks.spawn("disarm an alarm", this.#disarm(orphaned));
+  }
+
+  *#disarm({ alarm, memberID }: AlarmMember): Task {
+    const { log, admission } = this.#deps;
+    const body = encodeAlarmRequest({ alarm, memberID, action: AlarmAction.DEACTIVATE });
     this.#isDisarming = true;
-    const body = encodeAlarmRequest({ ...orphaned, action: AlarmAction.DEACTIVATE });
-    const fields = {
-      alarm: orphaned.alarm === AlarmType.CORRUPT ? "CORRUPT" : "NOSPACE",
-      from: idText(orphaned.memberID),
-    };
-    const settle = (): void => {
-      this.#isDisarming = false;
-      log.info("disarmed the alarm of a removed member", fields);
-    };
-    const fail = (): void => {
-      this.#isDisarming = false;
-    };
-    proposals.propose(RequestField.Alarm, body, 0, body.length, { settle, fail });
-  }
-
-  /**
-   * Raises the alarm, and calls `fail` once the proposal has been applied or has failed. The caller
-   * uses `fail` to reject the request that exceeded the quota.
-   */
-  raiseAndReject(fail: () => void): void {
-    this.raise();
-    this.afterRaising(fail);
-  }
-
-  /**
-   * Calls `task` once the proposed alarm has been applied or its proposal has failed, or
-   * immediately if none is pending.
-   */
-  afterRaising(task: () => void): void {
-    if (this.#isRaising) this.#afterRaisingTasks.push(task);
-    else task();
+    const result = yield* attempt(proposeInternal(admission, RequestField.Alarm, body));
+    this.#isDisarming = false;
+    if (result instanceof Error) return;
+    log.info("disarmed the alarm of a removed member", {
+      alarm: alarm === AlarmType.CORRUPT ? "CORRUPT" : "NOSPACE",
+      from: idText(memberID),
+    });
   }
 }

@@ -24,8 +24,8 @@ import {
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import type { Proposer } from "../replication/proposals.ts";
 import { hostOf, truncateName } from "../usage/writers.ts";
+import type { InternalWriter } from "./internal-write.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 import {
   decodeLimit,
@@ -42,7 +42,7 @@ interface ThrottlesDeps {
   readonly state: Pick<State, "mvcc">;
   /** The identity of the member's own requests. */
   readonly systemUser: () => AuthInfo;
-  readonly proposals: Proposer;
+  readonly admission: InternalWriter;
 }
 
 interface ThrottleState extends ThrottleLimit {
@@ -149,7 +149,7 @@ export class Throttles {
    * attempt needs no handling, because the next call repeats it.
    */
   deleteExpired(): void {
-    const { clock, proposals, systemUser } = this.#deps;
+    const { clock, admission, systemUser } = this.#deps;
     for (const { setting, expiresUnixMs } of this.#throttles) {
       if (expiresUnixMs > clock.wallMs()) continue;
       const key = latin1Bytes(THROTTLE_PREFIX + setting.name);
@@ -159,14 +159,7 @@ export class Throttles {
         compare: [{ key, target: CompareTarget.MOD, result: CompareResult.EQUAL, modRevision }],
         success: [{ requestDeleteRange: { key } }],
       });
-      proposals.propose(
-        RequestField.Txn,
-        txn,
-        0,
-        txn.length,
-        { settle() {}, fail() {} },
-        systemUser(),
-      );
+      admission.writeInternal(RequestField.Txn, txn, { settle() {}, fail() {} }, systemUser());
     }
   }
 }

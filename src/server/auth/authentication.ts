@@ -19,7 +19,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import { type AuthOptions, DEFAULT_AUTH } from "../options.ts";
-import type { Proposer } from "../replication/proposals.ts";
+import type { Waiter } from "../replication/proposals.ts";
 import { JwtTokens } from "./jwt.ts";
 import { type PasswordHasher, Passwords } from "./passwords.ts";
 import { SimpleTokens } from "./simple-tokens.ts";
@@ -47,7 +47,8 @@ interface AuthenticationDeps {
   readonly random: Random;
   readonly log: Logger;
   readonly state: State;
-  readonly proposals: Proposer;
+  /** Proposes logins. */
+  readonly admission: { writeInternal(field: number, request: Uint8Array, waiter: Waiter): void };
   readonly options: { readonly auth?: AuthOptions | undefined };
   readonly hasher: PasswordHasher | undefined;
   /** Called when a user has lost permissions. */
@@ -199,7 +200,7 @@ export class Authentication implements AuthStoreListener {
     done: (result: { readonly token: string; readonly revision: number } | RpcError) => void,
     attempt = 1,
   ): void {
-    const { state, proposals, log, clock } = this.#deps;
+    const { state, admission, log, clock } = this.#deps;
     const { authStore } = state;
     if (!authStore.isEnabled) {
       done(Errors.AuthNotEnabled);
@@ -215,7 +216,7 @@ export class Authentication implements AuthStoreListener {
       const verifiedHash = this.#storedPasswordHash(name);
       const simpleToken = this.#options.tokens === "simple" ? this.#randomLetters() : "";
       const body = encodeInternalAuthenticateRequest({ name, simpleToken });
-      proposals.propose(RequestField.Authenticate, body, 0, body.length, {
+      admission.writeInternal(RequestField.Authenticate, body, {
         settle: ({ error: rejection, index, revision }) => {
           const authInfo = { username: name, authRevision: authStore.revision };
           if (rejection !== null) done(rejection);

@@ -4,12 +4,14 @@
 // Clients then retry, logging in again if they can, and the retry is rejected if not permitted.
 
 import type { Clock } from "../../io/io.ts";
+import { nextIteration, type Task, type TaskScope } from "../../io/task.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 interface ReauthorizerDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly state: Pick<State, "authStore" | "permissions">;
 }
 
@@ -63,19 +65,19 @@ export class Reauthorizer {
     if (!this.#deps.state.authStore.isEnabled) return;
     const isRunning = this.#pending.length > 0;
     this.#pending = [...this.#calls];
-    if (!isRunning) this.#checkSlice();
+    if (!isRunning) this.#deps.tasks.spawn("re-authorize calls", this.#checkPending());
   }
 
-  readonly #checkSlice = (): void => {
+  *#checkPending(): Task {
     let count = 0;
-    while (count < RANGES_PER_SLICE) {
-      const call = this.#pending.pop();
-      if (call === undefined) return;
+    for (let call = this.#pending.pop(); call !== undefined; call = this.#pending.pop()) {
       count += call.ranges.size;
       if (this.#calls.has(call) && !this.#isAuthorized(call)) call.fail(permissionsChanged);
+      if (count < RANGES_PER_SLICE || this.#pending.length === 0) continue;
+      count = 0;
+      yield* nextIteration(this.#deps.clock);
     }
-    this.#deps.clock.setImmediate(this.#checkSlice);
-  };
+  }
 
   #isAuthorized({ ranges, username }: AuthorizedCall): boolean {
     const { authStore, permissions } = this.#deps.state;

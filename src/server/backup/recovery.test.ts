@@ -341,7 +341,7 @@ test("login tokens are not archived", () => {
   const cluster = new ArchivedCluster(1, 1);
   const body = encodeInternalAuthenticateRequest({ name: "root", simpleToken: "secret-token" });
   const ignore = { settle() {}, fail() {} };
-  cluster.member(1).proposals.propose(RequestField.Authenticate, body, 0, body.length, ignore);
+  cluster.member(1).admission.writeInternal(RequestField.Authenticate, body, ignore);
   writeRound(cluster, "stored-value");
   const content = Buffer.concat([...cluster.bucket.files.values()]);
   assert.ok(content.includes("stored-value") && !content.includes("secret-token"));

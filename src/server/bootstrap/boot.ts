@@ -54,6 +54,7 @@ import {
 import { Wal, type WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata, encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
+import { maxUncommittedBytes } from "../admission/admission.ts";
 import { logMemory, MemoryForecast, type ProcessMemory } from "../admission/memory-admission.ts";
 import { reclaimableBytes } from "../admission/quota-admission.ts";
 import { QUOTA_KEY_PREFIX } from "../admission/quota-keys.ts";
@@ -63,7 +64,6 @@ import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { CHECKSUM_FORMAT, type ChecksumSample } from "../integrity/checksum-history.ts";
 import { quarantineDataDir } from "../integrity/quarantine.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
-import { maxUncommittedBytes } from "../replication/proposals.ts";
 import {
   discardCheckpoint,
   openCheckpoint,

@@ -12,10 +12,13 @@ import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import { Admission } from "../admission/admission.ts";
 import { CallerLimiter } from "../admission/caller-limits.ts";
+import { EmptyLeaseLimit } from "../admission/empty-lease-limit.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
 import { MemoryAdmission, type ProcessMemory } from "../admission/memory-admission.ts";
 import { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import { QuotaAdmission } from "../admission/quota-admission.ts";
 import { SpaceAlarm } from "../admission/space-alarm.ts";
+import { SpaceQueue } from "../admission/space-queue.ts";
 import { Throttles } from "../admission/throttles.ts";
 import { Authentication } from "../auth/authentication.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
@@ -125,19 +128,12 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     isJustRestored: booted.restoredChecksum?.index === raft.lastIndex,
   });
   const timeouts = new Timeouts({ ...env, network, raft, members });
-  const quotaAdmission = new QuotaAdmission({ options, state, backend });
-  const proposals: Proposals = new Proposals({
+  const proposals = new Proposals({
     ...env,
     raft,
     timeouts,
     wake,
     appliedIndex: () => backend.appliedIndex,
-    admission: {
-      check: (field, bytes, start, end, entryBytes, awaitsSpace) =>
-        admission.checkProposal(field, bytes, start, end, entryBytes, awaitsSpace),
-      canPropose: (bytes, waitedMs) => quotaAdmission.canPropose(bytes, waitedMs),
-      raiseNoSpace: (then) => spaceAlarm.raiseAndReject(then),
-    },
   });
   const reads = new Reads({ ...env, raft, state, wake });
   const appliedWait = new AppliedWait(
@@ -177,27 +173,37 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     store: watch,
     progressNotifyMs: options.watchProgressNotifyMs,
   });
-  const reauthorizer = new Reauthorizer({ clock, state });
+  const reauthorizer = new Reauthorizer({ ...env, state });
+  // For the components that admission control consults, and that also make writes of their own.
+  const internalWriter: InternalWriter = {
+    writeInternal: (...write) => admission.writeInternal(...write),
+  };
   const auth = new Authentication({
     ...env,
     random,
     state,
-    proposals,
+    admission: internalWriter,
     hasher: deps.hasher,
     onPermissionsReduced: () => reauthorizer.recheckAll(),
   });
   const usage = new UsageMonitor({ ...env, state, backend, wal, watch });
   const events = new EventLog(clock, members);
   const memory = new MemoryAdmission({ ...env, mvcc, memory: deps.memory });
-  const spaceAlarm = new SpaceAlarm({ ...env, state, proposals });
+  const spaceAlarm = new SpaceAlarm({ ...env, state, admission: internalWriter });
+  const quotaAdmission = new QuotaAdmission({ options, state, backend });
+  const spaceQueue = new SpaceQueue({ ...env, status, proposals, quotaAdmission, spaceAlarm });
   const prefixQuotas = new PrefixQuotas(mvcc, log, clock);
   prefixQuotas.refresh();
-  const throttles = new Throttles({ ...env, state, proposals, systemUser: () => auth.systemUser });
+  const throttles = new Throttles({
+    ...env,
+    state,
+    admission: internalWriter,
+    systemUser: () => auth.systemUser,
+  });
   const callerLimiter = new CallerLimiter({ ...env, auth });
-  const admission = new Admission({
-    metrics,
+  const admission: Admission = new Admission({
+    ...env,
     time,
-    maxRequestBytes: options.maxRequestBytes,
     availability: status,
     state,
     auth,
@@ -208,6 +214,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     throttles,
     prefixQuotas,
     spaceAlarm,
+    spaceQueue,
+    emptyLeases: new EmptyLeaseLimit({ auth, memory, leases: state.leases }),
     memory,
   });
 
@@ -364,7 +372,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     backend,
     checkpointer,
     sleepMs: options.compactionSleepMs,
-    hasWaitingWrites: () => proposals.hasWritesAwaitingSpace || memory.needsCompaction,
+    hasWaitingWrites: () => !spaceQueue.isEmpty || memory.needsCompaction,
   });
   const scrubber = new Scrubber({ ...env, backend, mvcc, intervalMs: options.scrubIntervalMs });
   const defragmenter = new Defragmenter({
@@ -529,7 +537,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
         compactor.wake();
         events.compacted(mvcc.compactRevision);
       },
-      quotaExceeded: () => spaceAlarm.raise(),
+      quotaExceeded: (waiter) => spaceAlarm.raise(waiter),
       membershipChanged: (outcome) => {
         sender.onConfigurationChanged(outcome.index);
         peers.onConfChange(outcome);

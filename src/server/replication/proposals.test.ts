@@ -5,82 +5,24 @@ import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import type { RpcError } from "../../wire/status.ts";
-import { Admission } from "../admission/admission.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { MAX_UNCOMMITTED_BYTES, Proposals, WaiterRing } from "./proposals.ts";
+import { Proposals, WaiterRing } from "./proposals.ts";
 
 type Raft = ConstructorParameters<typeof Proposals>[0]["raft"];
 
-function proposalsTo(raft: Raft, clock = new ManualClock()): Proposals {
-  const metrics = new ServerMetrics();
-  const options = { maxRequestBytes: 10_000, electionMs: 1000 };
-  const proposals = new Proposals({
+function proposalsTo(raft: Raft, clock: ManualClock): Proposals {
+  return new Proposals({
     clock,
     log: silentLogger,
     raft,
     memberId: 1n,
-    metrics,
-    options,
+    metrics: new ServerMetrics(),
+    options: { electionMs: 1000 },
     timeouts: { errorFor: () => Errors.Timeout },
-    admission: {
-      check: (...proposal) => admission.checkProposal(...proposal),
-      canPropose: () => true,
-      raiseNoSpace() {},
-    },
     appliedIndex: () => 0,
     wake() {},
   });
-  const memory = { checkProposal: () => null };
-  const admission: Admission = new Admission({ ...options, metrics, proposals, memory } as never);
-  return proposals;
 }
-
-test("with a large apply backlog, only requests that free space are admitted", () => {
-  const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose: () => "ok" as const };
-  const proposals = proposalsTo(raft);
-  const propose = (field: number): RpcError | null => {
-    let rejection: RpcError | null = null;
-    const fail = (error: RpcError): void => {
-      rejection = error;
-    };
-    proposals.propose(field, new Uint8Array(1), 0, 1, { settle() {}, fail });
-    return rejection;
-  };
-  const { Put, DeleteRange, LeaseRevoke, Compaction } = RequestField;
-  const expected: readonly (readonly [number, readonly (RpcError | null)[]])[] = [
-    [5000, [null, null, null, null]],
-    [5001, [Errors.RequestTooManyRequests, null, null, null]],
-    [10_001, Array(4).fill(Errors.RequestTooManyRequests)],
-  ];
-  for (const [commit, rejections] of expected) {
-    raft.commit = commit;
-    assert.deepEqual([Put, DeleteRange, LeaseRevoke, Compaction].map(propose), rejections);
-  }
-  raft.commit = 0;
-  raft.uncommittedBytes = MAX_UNCOMMITTED_BYTES;
-  assert.equal(propose(Put), Errors.RequestTooManyRequests, "too many uncommitted bytes");
-});
-
-test("proposals that wait for a leader count as uncommitted", () => {
-  const clock = new ManualClock();
-  const uncommittedBytes = MAX_UNCOMMITTED_BYTES - 1000;
-  const propose = () => "unavailable" as const;
-  const proposals = proposalsTo({ commit: 0, lead: 0n, term: 1, uncommittedBytes, propose }, clock);
-  const rejections: string[] = [];
-  const fail = ({ message }: RpcError): void => void rejections.push(message);
-  const put = (): void =>
-    proposals.propose(RequestField.Put, new Uint8Array(600), 0, 600, { settle() {}, fail });
-  put();
-  put();
-  assert.deepEqual(rejections, [Errors.RequestTooManyRequests.message]);
-  clock.advance(60_000);
-  proposals.expire();
-  clock.advance(1000);
-  assert.equal(rejections.length, 2, "the first one has timed out");
-  put();
-  assert.equal(rejections.length, 2);
-});
 
 test("a proposal lost in a leader change fails soon after the new leader's first commit", () => {
   const clock = new ManualClock();

@@ -2,27 +2,25 @@
 // an InternalRaftRequest with a unique ID and passes it to Raft. When the entry is applied,
 // `settle` finds the waiting caller by that ID.
 //
-//   API handler ─ propose ─► encoded entry ─► Raft ─► state.apply ─ settle ─► API handler
+//   Admission ─ propose ─► encoded entry ─► Raft ─► state.apply ─ settle ─► waiter
 //
 // A request ID has 64 bits (request-ids.ts). `high` is its upper 16 bits, which are constant for a
 // member. `low` is its lower 48 bits, which identify the request within this member.
 //
-// A proposal is held back before it reaches Raft in two cases: while there is no leader or
-// leadership is being transferred, and while a write is waiting for compaction to free space in the
-// database ("waiting for space" below).
+// A proposal is held back before it reaches Raft while there is no leader or leadership is being
+// transferred. Whether a request may be proposed at all is decided earlier, in admission/.
 
 import { allocUninitialized } from "../../base/alloc.ts";
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Timer } from "../../io/io.ts";
+import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { requestCostBytes } from "../../state/apply.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { type MemberOptions, requestTimeoutMs, scaleToMemory } from "../options.ts";
+import { requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { toInternalError } from "./internal-error.ts";
 import { RequestIds } from "./request-ids.ts";
@@ -36,38 +34,12 @@ export interface Waiter {
    * their hidden class in V8.
    */
   proposedAtMs?: number;
-  /** The size of the proposed entry. Also set by `propose`. */
-  entryBytes?: number;
   settle(outcome: ApplyOutcome): void;
   fail(error: RpcError): void;
 }
 
-/**
- * Maximum total size of uncommitted entries, including those that wait for a leader or for space.
- * Without this limit, clients could exhaust memory during a disk stall or a few seconds without a
- * leader.
- */
-export const MAX_UNCOMMITTED_BYTES: number = 512 * 1024 * 1024;
-
-/**
- * Scales `MAX_UNCOMMITTED_BYTES` to the member's memory. Two requests of the maximum size always
- * fit.
- */
-export function maxUncommittedBytes(options: ProposalSizes): number {
-  return Math.max(scaleToMemory(options, MAX_UNCOMMITTED_BYTES), 2 * options.maxRequestBytes);
-}
-
-type ProposalSizes = Pick<MemberOptions, "memoryBytes" | "maxRequestBytes">;
-
-/**
- * Maximum length of each of the two queues: the requests waiting for a leader, and the requests
- * waiting for space. Further requests are rejected immediately.
- */
+/** Maximum number of requests that wait for a leader. Further ones are rejected immediately. */
 const MAX_HELD_PROPOSALS = 5000;
-/** How often to check for free space. A compaction frees some space with each commit. */
-const SPACE_RETRY_MS = 5;
-/** How long a write may wait for space. etcdctl times out after five seconds. */
-const MAX_SPACE_WAIT_MS = 4000;
 
 /**
  * Grace period, in election timeouts, before a proposal that is missing from a new leader's log is
@@ -108,40 +80,9 @@ interface HeldProposal {
   readonly data: Uint8Array;
 }
 
-/** Submits requests to the Raft log. */
-export interface Proposer {
-  readonly propose: Proposals["propose"];
-}
-
-/**
- * Tells admission control how busy the proposal pipeline is, so that it can apply backpressure.
- * `Proposals` documents each property.
- */
-export interface ProposalLoad {
-  readonly applyBacklog: number;
-  hasCapacity(entryBytes: number, awaitsSpace: boolean): boolean;
-}
-
-/** The admission control that every proposal passes; see admission/admission.ts. */
-interface ProposalAdmission {
-  /** Returns the reason why the request must not be proposed, or null if there is none. */
-  check(
-    field: number,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-    entryBytes: number,
-    awaitsSpace: boolean,
-  ): RpcError | null;
-  /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
-  canPropose(bytes: number, waitedMs: number): boolean;
-  /** Raises the NOSPACE alarm, then calls `then`. */
-  raiseNoSpace(then: () => void): void;
-}
-
 type ProposalRaft = Pick<Raft, "propose" | "commit" | "lead" | "term" | "uncommittedBytes">;
 
-export class Proposals implements Proposer, ProposalLoad {
+export class Proposals {
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #raft: ProposalRaft;
@@ -149,7 +90,6 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #appliedIndex: () => number;
   /** Schedules a Ready cycle, so that Raft processes a new proposal. */
   readonly #wake: () => void;
-  readonly #maxUncommittedBytes: number;
   readonly #timeoutMs: number;
   readonly #electionMs: number;
   readonly #timeouts: Pick<Timeouts, "errorFor">;
@@ -158,16 +98,11 @@ export class Proposals implements Proposer, ProposalLoad {
   readonly #waiters = new WaiterRing<Waiter>();
   /** Delivers the errors from `expire` in short steps, because many can expire together. */
   readonly #failures: ResponseQueue<Failure>;
-  readonly #admission: ProposalAdmission;
   /**
    * Requests waiting for a leader or for the end of a leadership transfer, and their total size.
    */
   #awaitingLeader: HeldProposal[] = [];
   #awaitingLeaderBytes = 0;
-  /** Requests waiting for compaction to free space, in arrival order. */
-  #awaitingSpace: HeldProposal[] = [];
-  #awaitingSpaceBytes = 0;
-  #spaceTimer: Timer | undefined;
   /** The term of the leader that receives new proposals. */
   #term = 0;
   /** The IDs of the pending requests that were proposed to an earlier leader. */
@@ -177,9 +112,7 @@ export class Proposals implements Proposer, ProposalLoad {
    * first entry is applied.
    */
   #lostAtMs = Number.POSITIVE_INFINITY;
-  /** The size of this member's entries that are proposed and not applied. */
   #proposedBytes = 0;
-  #isStopped = false;
 
   constructor(deps: {
     clock: Clock;
@@ -187,9 +120,8 @@ export class Proposals implements Proposer, ProposalLoad {
     raft: ProposalRaft;
     memberId: bigint;
     metrics: ServerMetrics;
-    options: ProposalSizes & { readonly electionMs: number };
+    options: { readonly electionMs: number };
     timeouts: Pick<Timeouts, "errorFor">;
-    admission: ProposalAdmission;
     appliedIndex: () => number;
     wake: () => void;
   }) {
@@ -199,11 +131,9 @@ export class Proposals implements Proposer, ProposalLoad {
     this.#metrics = deps.metrics;
     this.#appliedIndex = deps.appliedIndex;
     this.#wake = deps.wake;
-    this.#maxUncommittedBytes = maxUncommittedBytes(deps.options);
     this.#timeoutMs = requestTimeoutMs(deps.options);
     this.#electionMs = deps.options.electionMs;
     this.#timeouts = deps.timeouts;
-    this.#admission = deps.admission;
     this.#ids = new RequestIds(deps.memberId, deps.clock.wallMs());
     this.#failures = new ResponseQueue(deps.clock);
   }
@@ -212,102 +142,14 @@ export class Proposals implements Proposer, ProposalLoad {
     return this.#waiters.size;
   }
 
-  /** True while writes are waiting for a compaction. */
-  get hasWritesAwaitingSpace(): boolean {
-    return this.#awaitingSpace.length > 0;
+  /** The total size of this member's entries that are proposed and not applied. */
+  get proposedBytes(): number {
+    return this.#proposedBytes;
   }
 
-  /**
-   * Proposes `bytes[start, end)`, the encoded request, as field `field` of InternalRaftRequest. The
-   * bytes are copied. `waiter` gets the result, possibly before this returns. Every member checks
-   * the permissions of `authInfo` when it applies the entry.
-   */
-  readonly propose = (
-    field: number,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-    waiter: Waiter,
-    authInfo: AuthInfo = NO_USER,
-  ): void => {
-    const low = this.#ids.nextLow();
-    const { high } = this.#ids;
-    const { username, authRevision } = authInfo;
-    const sizeBytes = sizeOfProposal(high, low, field, end - start, username, authRevision);
-    const awaitsSpace = this.#mustWaitForSpace(field, sizeBytes, bytes, start, end);
-    const rejection = this.#isStopped
-      ? Errors.Stopped
-      : this.#admission.check(field, bytes, start, end, sizeBytes, awaitsSpace);
-    if (rejection !== null) {
-      waiter.fail(rejection);
-      return;
-    }
-    const data = this.#slab.allocate(sizeBytes);
-    writeProposal(data, 0, high, low, field, bytes, start, end, username, authRevision);
-    waiter.proposedAtMs = this.#clock.monotonicMs();
-    this.#waiters.add(low, waiter);
-    if (!awaitsSpace) {
-      this.#trackProposed(waiter, sizeBytes);
-      this.#proposeToRaft(data, low);
-      return;
-    }
-    this.#awaitingSpace.push({ low, data });
-    this.#awaitingSpaceBytes += sizeBytes;
-    this.#spaceTimer ??= this.#clock.after(SPACE_RETRY_MS, this.#retryAwaitingSpace);
-  };
-
-  /** Reports whether the request adds data that does not fit until a compaction frees space. */
-  #mustWaitForSpace(
-    field: number,
-    sizeBytes: number,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-  ): boolean {
-    const canPropose =
-      this.#awaitingSpace.length === 0 &&
-      this.#admission.canPropose(this.#proposedBytes + sizeBytes, /* waitedMs */ 0);
-    return !canPropose && requestCostBytes(field, bytes, start, end) > 0;
-  }
-
-  /** Proposes the waiting requests that fit now, and rejects those that have waited too long. */
-  readonly #retryAwaitingSpace = (): void => {
-    this.#spaceTimer = undefined;
-    const nowMs = this.#clock.monotonicMs();
-    const queue = this.#awaitingSpace;
-    let count = 0;
-    for (; count < queue.length; count++) {
-      const { low, data } = queue[count]!;
-      const waiter = this.#waiters.get(low);
-      // A request that has already failed has no waiter. It counts as overdue and is dropped below.
-      const waitedMs = nowMs - (waiter?.proposedAtMs ?? 0);
-      const canPropose =
-        this.#raft.lead !== 0n &&
-        this.#admission.canPropose(this.#proposedBytes + data.length, waitedMs);
-      if (!canPropose && waitedMs < MAX_SPACE_WAIT_MS) break;
-      this.#awaitingSpaceBytes -= data.length;
-      if (waiter === undefined) continue;
-      if (canPropose) {
-        this.#trackProposed(waiter, data.length);
-        this.#proposeToRaft(data, low);
-      } else this.#admission.raiseNoSpace(() => this.#fail(low, Errors.NoSpace));
-    }
-    queue.splice(0, count);
-    if (queue.length > 0 && !this.#isStopped) {
-      this.#spaceTimer = this.#clock.after(SPACE_RETRY_MS, this.#retryAwaitingSpace);
-    }
-  };
-
-  #trackProposed(waiter: Waiter, sizeBytes: number): void {
-    waiter.entryBytes = sizeBytes;
-    this.#proposedBytes += sizeBytes;
-  }
-
-  /** Removes and returns the waiter of a completed request. */
-  #removeWaiter(low: number): Waiter | undefined {
-    const waiter = this.#waiters.take(low);
-    if (waiter !== undefined) this.#proposedBytes -= waiter.entryBytes ?? 0;
-    return waiter;
+  /** The total size of the uncommitted entries, including those that wait for a leader. */
+  get uncommittedBytes(): number {
+    return this.#raft.uncommittedBytes + this.#awaitingLeaderBytes;
   }
 
   /** The number of entries that are committed but not applied. */
@@ -315,15 +157,53 @@ export class Proposals implements Proposer, ProposalLoad {
     return this.#raft.commit - this.#appliedIndex();
   }
 
+  /** Returns the size that the log entry of a request would have if it were proposed now. */
+  entryBytesOf(field: number, requestBytes: number, { username, authRevision }: AuthInfo): number {
+    const { high, lastLow } = this.#ids;
+    return sizeOfProposal(high, lastLow + 1, field, requestBytes, username, authRevision);
+  }
+
   /**
-   * Reports whether the queues can accept an entry. `awaitsSpace` is true if it would wait for
-   * space.
+   * Proposes `bytes[start, end)`, the encoded request, as field `field` of InternalRaftRequest. The
+   * bytes are copied. `waiter` gets the result, possibly before this returns. Every member checks
+   * the permissions of `authInfo` when it applies the entry. The request's timeout and latency
+   * count from `arrivedAtMs`.
+   *
+   * Only admission control calls this. Use `Admission.write` or `Admission.writeInternal`.
    */
-  hasCapacity(entryBytes: number, awaitsSpace: boolean): boolean {
-    const queuedBytes =
-      this.#raft.uncommittedBytes + this.#awaitingSpaceBytes + this.#awaitingLeaderBytes;
-    if (queuedBytes + entryBytes > this.#maxUncommittedBytes) return false;
-    return !awaitsSpace || this.#awaitingSpace.length < MAX_HELD_PROPOSALS;
+  propose(
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    waiter: Waiter,
+    authInfo: AuthInfo = NO_USER,
+    arrivedAtMs: number = this.#clock.monotonicMs(),
+  ): void {
+    const low = this.#ids.nextLow();
+    const { high } = this.#ids;
+    const { username, authRevision } = authInfo;
+    const sizeBytes = sizeOfProposal(high, low, field, end - start, username, authRevision);
+    const data = this.#slab.allocate(sizeBytes);
+    writeProposal(data, 0, high, low, field, bytes, start, end, username, authRevision);
+    waiter.proposedAtMs = arrivedAtMs;
+    this.#waiters.add(low, waiter, sizeBytes);
+    this.#proposedBytes += sizeBytes;
+    this.#proposeToRaft(data, low);
+  }
+
+  /** Removes and returns the waiter of a completed request. */
+  #removeWaiter(low: number): Waiter | undefined {
+    const waiter = this.#waiters.take(low);
+    if (waiter === undefined) return undefined;
+    this.#proposedBytes -= this.#waiters.entryBytesOf(low);
+    assert(
+      this.#waiters.size === 0 ? this.#proposedBytes === 0 : this.#proposedBytes > 0,
+      "the size of the pending proposals does not match their number",
+      this.#proposedBytes,
+      this.#waiters.size,
+    );
+    return waiter;
   }
 
   #proposeToRaft(data: Uint8Array, low: number): void {
@@ -342,9 +222,7 @@ export class Proposals implements Proposer, ProposalLoad {
   onLeaderKnown(): void {
     if (this.#raft.term !== this.#term) {
       this.#term = this.#raft.term;
-      const unproposedIds = new Set(
-        [...this.#awaitingLeader, ...this.#awaitingSpace].map(({ low }) => low),
-      );
+      const unproposedIds = new Set(this.#awaitingLeader.map(({ low }) => low));
       this.#inDoubtIds = this.#waiters.ids().filter((low) => !unproposedIds.has(low));
       this.#lostAtMs = Number.POSITIVE_INFINITY;
     }
@@ -367,19 +245,23 @@ export class Proposals implements Proposer, ProposalLoad {
       this.#clock.monotonicMs() + LOST_PROPOSAL_GRACE_ELECTION_TIMEOUTS * this.#electionMs;
   }
 
-  /** Passes the result to the waiting caller, if the entry was proposed by this member. */
-  settle(outcome: ApplyOutcome, nowMs: number): void {
-    if (outcome.idHigh !== this.#ids.high) return;
+  /**
+   * Ends the proposal of an applied entry and returns its waiter, which the caller must settle or
+   * fail. Returns undefined if no caller on this member waits for the entry.
+   */
+  takeWaiter(outcome: ApplyOutcome, nowMs: number): Waiter | undefined {
+    if (outcome.idHigh !== this.#ids.high) return undefined;
     const waiter = this.#removeWaiter(outcome.idLow48);
-    if (waiter === undefined) return;
+    if (waiter === undefined) return undefined;
     const seconds = (nowMs - waiter.proposedAtMs!) / 1000;
     this.#metrics.requestSeconds.observe(outcome.field, outcome.error === null, seconds);
-    if (outcome.shouldRaiseNoSpace) {
-      // Respond only after the alarm is committed. As with etcd, a script that lists the alarms
-      // next must find it on any member.
-      this.#admission.raiseNoSpace(() => waiter.fail(Errors.NoSpace));
-      return;
-    }
+    return waiter;
+  }
+
+  /** Passes the result to the waiting caller, if the entry was proposed by this member. */
+  settle(outcome: ApplyOutcome, nowMs: number): void {
+    const waiter = this.takeWaiter(outcome, nowMs);
+    if (waiter === undefined) return;
     try {
       waiter.settle(outcome);
     } catch (error) {
@@ -427,9 +309,8 @@ export class Proposals implements Proposer, ProposalLoad {
     this.#failures.add(failures, ({ waiter, error }) => waiter.fail(error));
   }
 
+  /** Fails all pending requests. Admission control rejects later ones. */
   stop(): void {
-    this.#isStopped = true;
-    this.#spaceTimer?.cancel();
     for (const { waiter, error } of this.#failures.drain()) waiter.fail(error);
     for (const low of this.#waiters.ids()) this.#fail(low, Errors.Stopped);
   }
@@ -460,6 +341,8 @@ const INITIAL_SLOTS = 1024;
 
 export class WaiterRing<Waiter> {
   #slots: (Waiter | undefined)[] = emptySlots(INITIAL_SLOTS);
+  /** The size of each slot's log entry. */
+  #entryBytes = new Uint32Array(INITIAL_SLOTS);
   /** No ID below this one has a waiter. */
   #tail = 0;
   #newest = -1;
@@ -470,18 +353,24 @@ export class WaiterRing<Waiter> {
   }
 
   /** Adds a waiter. `id` must be greater than all IDs before it. */
-  add(id: number, waiter: Waiter): void {
+  add(id: number, waiter: Waiter, entryBytes = 0): void {
     assert(id > this.#newest, "a proposal id is not greater than the last one", id, this.#newest);
     if (this.#size === 0) this.#tail = id;
     if (id - this.#tail >= this.#slots.length) this.#ensureCapacity(id);
     this.#newest = id;
     this.#slots[id & (this.#slots.length - 1)] = waiter;
+    this.#entryBytes[id & (this.#slots.length - 1)] = entryBytes;
     this.#size++;
   }
 
   get(id: number): Waiter | undefined {
     if (id < this.#tail || id > this.#newest) return undefined;
     return this.#slots[id & (this.#slots.length - 1)];
+  }
+
+  /** Returns the size that was added with `id`. After `take`, it is valid until the next `add`. */
+  entryBytesOf(id: number): number {
+    return this.#entryBytes[id & (this.#slots.length - 1)]!;
   }
 
   /** Removes and returns the waiter of `id`, if there is one. */
@@ -516,8 +405,13 @@ export class WaiterRing<Waiter> {
     while (id - tail >= length) length *= 2;
     if (length === this.#slots.length) return;
     const slots = emptySlots<Waiter>(length);
-    for (let at = tail; at <= this.#newest; at++) slots[at & (length - 1)] = this.get(at);
+    const entryBytes = new Uint32Array(length);
+    for (let at = tail; at <= this.#newest; at++) {
+      slots[at & (length - 1)] = this.get(at);
+      entryBytes[at & (length - 1)] = this.entryBytesOf(at);
+    }
     this.#slots = slots;
+    this.#entryBytes = entryBytes;
   }
 }
 

@@ -17,6 +17,11 @@ export class RequestIds {
     this.#low = (Math.floor(wallMs) % 2 ** MILLISECOND_BITS) * COUNTER_RANGE;
   }
 
+  /** The lower 48 bits of the most recent ID. */
+  get lastLow(): number {
+    return this.#low;
+  }
+
   /** Returns the lower 48 bits of the next ID. */
   nextLow(): number {
     this.#low = (this.#low + 1) % LOW_RANGE;

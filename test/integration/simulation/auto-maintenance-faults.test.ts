@@ -113,7 +113,7 @@ test("auto-maintenance and an operator's cron job do not interfere", () => {
       results.push(error?.message ?? "done");
     };
     const waiter = { fail: record, settle: record.bind(null, null) };
-    member.proposals.propose(RequestField.Compaction, body, 0, body.length, waiter);
+    member.admission.writeInternal(RequestField.Compaction, body, waiter);
     member.backend.defragment(record);
     // Keep writing while both are in progress.
     fill(cluster, member, 300);

@@ -30,7 +30,7 @@ function write(cluster: ArchivedCluster, random: SimRandom, creations: Creation[
   if (running.length === 0) return;
   const member = running[random.below(running.length)]!;
   const propose = (field: number, body: Uint8Array, exists?: Creation["exists"]): void => {
-    member.proposals.propose(field, body, 0, body.length, {
+    member.admission.writeInternal(field, body, {
       settle: ({ index, error }) => void (exists && !error && creations.push({ index, exists })),
       fail() {},
     });

@@ -181,7 +181,7 @@ test("a put that exceeds the quota at apply time fails only after NOSPACE is rai
   const seen: unknown[] = [];
   const record = (error: unknown): void => void seen.push(error, follower.status.alarms.length > 0);
   const waiter = { settle: ({ error }: ApplyOutcome) => record(error), fail: record };
-  follower.proposals.propose(RequestField.Put, request, 0, request.length, waiter);
+  follower.admission.writeInternal(RequestField.Put, request, waiter);
   assert.ok(cluster.until(() => seen.length > 0));
   assert.deepEqual(seen, [Errors.NoSpace, true]);
 });

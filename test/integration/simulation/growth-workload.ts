@@ -107,7 +107,7 @@ export class GrowthWorkload {
       settle: (o: { error: Failure | null }) => fail(o.error),
       fail,
     };
-    this.cluster.leader!.proposals.propose(field, body, 0, body.length, waiter);
+    this.cluster.leader!.admission.writeInternal(field, body, waiter);
   }
 
   #measure(): void {

@@ -57,7 +57,7 @@ class Fixture {
 
   propose(field: number, body: Uint8Array): void {
     let isDone = false;
-    this.member.proposals.propose(field, body, 0, body.length, {
+    this.member.admission.writeInternal(field, body, {
       settle: () => {
         isDone = true;
       },
@@ -309,7 +309,7 @@ test("a shutdown during a compaction's index pass writes a checkpoint", () => {
   const { compaction } = fixture.member.state;
   const { revision } = fixture.member.status;
   const body = encodeCompactionRequest({ revision });
-  fixture.member.proposals.propose(RequestField.Compaction, body, 0, body.length, {
+  fixture.member.admission.writeInternal(RequestField.Compaction, body, {
     settle() {},
     fail() {},
   });

@@ -207,7 +207,7 @@ test("rejected watch requests on one stream share one wait to catch up with the 
     ],
     [RequestField.AuthEnable, new Uint8Array(0)],
   ] as const) {
-    leader.proposals.propose(field, body, 0, body.length, { settle() {}, fail: assert.ifError });
+    leader.admission.writeInternal(field, body, { settle() {}, fail: assert.ifError });
   }
   assert.ok(cluster.until(() => follower.auth.isEnabled));
   let rejectedCount = 0;

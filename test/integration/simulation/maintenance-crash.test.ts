@@ -52,7 +52,7 @@ function startMember(world: SimWorld, io: Io, config: MemberOptions): Member {
 /** Proposes a request and waits for the outcome. */
 function propose(world: SimWorld, member: Member, field: number, body: Uint8Array): void {
   let isDone = false;
-  member.proposals.propose(field, body, 0, body.length, {
+  member.admission.writeInternal(field, body, {
     settle: () => {
       isDone = true;
     },

@@ -173,10 +173,10 @@ export class JoinCluster {
   }
 
   /** Proposes a put of a new key, and returns the key. */
-  write({ proposals, clusterId }: Member): string {
+  write({ admission, clusterId }: Member): string {
     const key = `key${this.#writeCount++}`;
     const body = encodePutRequest({ key: Buffer.from(key) });
-    proposals.propose(RequestField.Put, body, 0, body.length, {
+    admission.writeInternal(RequestField.Put, body, {
       settle: ({ error }) => {
         if (error === null) this.acknowledged.set(key, clusterId);
       },

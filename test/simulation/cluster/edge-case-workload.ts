@@ -104,7 +104,7 @@ export class EdgeCaseWorkload {
 
   #propose([field, request]: readonly [number, Uint8Array]): void {
     const waiter = { settle() {}, fail() {} };
-    this.#cluster.leader?.member?.proposals.propose(field, request, 0, request.length, waiter);
+    this.#cluster.leader?.member?.admission.writeInternal(field, request, waiter);
   }
 
   #alarm(client: SimClient, done: Done): void {

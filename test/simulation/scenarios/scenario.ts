@@ -232,7 +232,7 @@ export class Scenario {
 
   #propose(field: number, request: Uint8Array): void {
     const waiter = { settle() {}, fail() {} };
-    this.#node(undefined).member!.proposals.propose(field, request, 0, request.length, waiter);
+    this.#node(undefined).member!.admission.writeInternal(field, request, waiter);
   }
 
   #compare(expected: string, value: string | undefined): void {

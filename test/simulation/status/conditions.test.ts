@@ -96,7 +96,7 @@ function raiseAlarm(cluster: StatusCluster, alarm: AlarmType, node: number): voi
   const memberID = cluster.member(node).id;
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
   const waiter = { settle: () => {}, fail: () => assert.fail("the alarm was not raised") };
-  cluster.member(1).proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
+  cluster.member(1).admission.writeInternal(RequestField.Alarm, body, waiter);
   cluster.world.runFor(100);
 }
 

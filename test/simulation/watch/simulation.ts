@@ -211,7 +211,7 @@ export class WatchSimulation {
     then: (outcome: ApplyOutcome) => void = () => {},
   ): void {
     const waiter = { settle: then, fail: () => {} };
-    this.member.proposals.propose(field, body, 0, body.length, waiter);
+    this.member.admission.writeInternal(field, body, waiter);
   }
 
   #putOf(key: string, lease = 0n): RequestOpInit["requestPut"] {

@@ -9,12 +9,15 @@
 // Leases have no owner in the replicated state. Each member tracks only the grants that it served,
 // and only while empty leases exceed their share of memory.
 
-import type { MemoryAdmission } from "../../server/admission/memory-admission.ts";
-import type { Authentication } from "../../server/auth/authentication.ts";
-import { hostOf } from "../../server/usage/writers.ts";
 import type { Leases } from "../../state/lease/leases.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
+import { decodeLeaseGrantRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import type { Authentication } from "../auth/authentication.ts";
+import type { Waiter } from "../replication/proposals.ts";
+import { hostOf } from "../usage/writers.ts";
+import type { MemoryAdmission } from "./memory-admission.ts";
 
 /**
  * Maximum additional empty leases per client. This is enough for a client that grants many leases
@@ -27,9 +30,31 @@ export const tooManyEmptyLeases: RpcError = new RpcError(
   "etcdserver: too many leases without keys: attach keys to this client's leases or revoke them",
 );
 
-export interface AdmittedGrant {
+/** A grant that counts against its client's allowance. It wraps the request's waiter. */
+class CountedGrant implements Waiter {
   readonly id: bigint;
-  isPending: boolean;
+  /** True until the proposal has succeeded or failed. */
+  isPending = true;
+  /** Dropped with the result, because the grant is remembered for much longer than its call. */
+  #waiter: Waiter | undefined;
+
+  constructor(id: bigint, waiter: Waiter) {
+    this.id = id;
+    this.#waiter = waiter;
+  }
+
+  settle(outcome: ApplyOutcome): void {
+    this.isPending = false;
+    // If this throws, `Proposals` calls `fail`, which still needs the waiter.
+    this.#waiter?.settle(outcome);
+    this.#waiter = undefined;
+  }
+
+  fail(error: RpcError): void {
+    this.isPending = false;
+    this.#waiter?.fail(error);
+    this.#waiter = undefined;
+  }
 }
 
 interface EmptyLeaseDeps {
@@ -41,23 +66,27 @@ interface EmptyLeaseDeps {
 export class EmptyLeaseLimit {
   readonly #deps: EmptyLeaseDeps;
   /** Recent grants by user, or by host if authentication is disabled. */
-  readonly #grants = new Map<string, AdmittedGrant[]>();
+  readonly #grants = new Map<string, CountedGrant[]>();
 
   constructor(deps: EmptyLeaseDeps) {
     this.#deps = deps;
   }
 
   /**
-   * Admits the grant of lease `id`. Returns undefined if the client has used up its allowance.
-   * Otherwise returns an `AdmittedGrant`, whose `isPending` the caller must set to false once the
-   * proposal has succeeded or failed.
+   * Admits the LeaseGrantRequest `bytes[start, end)`, and returns the waiter to use in place of
+   * `waiter`. Returns undefined if the client has used up its allowance.
    */
-  admit(call: Caller, id: bigint): AdmittedGrant | undefined {
+  admit(
+    call: Caller,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    waiter: Waiter,
+  ): Waiter | undefined {
     const { auth, memory, leases } = this.#deps;
-    const grant = { id, isPending: true };
     if (leases.emptyCount < memory.maxEmptyLeases) {
       if (this.#grants.size > 0) this.#grants.clear();
-      return grant;
+      return waiter;
     }
     const userOrHost = auth.authInfoOf(call).username || hostOf(call.remoteAddress);
     let grants = this.#grants.get(userOrHost) ?? [];
@@ -68,6 +97,7 @@ export class EmptyLeaseLimit {
     }
     this.#grants.set(userOrHost, grants);
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) return undefined;
+    const grant = new CountedGrant(decodeLeaseGrantRequest(bytes, start, end).id, waiter);
     grants.push(grant);
     return grant;
   }

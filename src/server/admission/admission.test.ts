@@ -1,0 +1,144 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { silentLogger } from "../../base/log.ts";
+import { TaskScope } from "../../io/task.ts";
+import { Errors } from "../../wire/errors.ts";
+import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { RpcError } from "../../wire/status.ts";
+import { Proposals, type Waiter } from "../replication/proposals.ts";
+import { ServerMetrics } from "../server-metrics.ts";
+import { Admission, MAX_UNCOMMITTED_BYTES } from "./admission.ts";
+import { SpaceQueue } from "./space-queue.ts";
+
+const { Put, DeleteRange, LeaseRevoke, Compaction } = RequestField;
+const TOO_MANY = Errors.RequestTooManyRequests;
+
+/** Stage 3 of admission control, in front of a Raft node that commits nothing. */
+class Fixture {
+  readonly clock = new ManualClock();
+  readonly tasks = new TaskScope();
+  readonly entries: Uint8Array[] = [];
+  readonly errors: RpcError[] = [];
+  readonly raft = {
+    commit: 0,
+    lead: 1n,
+    term: 1,
+    uncommittedBytes: 0,
+    propose: (data: Uint8Array) => {
+      if (this.raft.lead === 0n) return "unavailable" as const;
+      this.entries.push(data);
+      return "ok" as const;
+    },
+  };
+  readonly proposals: Proposals;
+  freeBytes = Number.POSITIVE_INFINITY;
+  readonly #admission: Admission;
+
+  constructor() {
+    const options = { maxRequestBytes: 10_000, electionMs: 1000 };
+    const env = { clock: this.clock, tasks: this.tasks, metrics: new ServerMetrics(), options };
+    const proposals = new Proposals({
+      ...env,
+      log: silentLogger,
+      raft: this.raft,
+      memberId: 1n,
+      timeouts: { errorFor: () => Errors.Timeout },
+      appliedIndex: () => 0,
+      wake() {},
+    });
+    const spaceQueue = new SpaceQueue({
+      ...env,
+      proposals,
+      status: { hasLeader: true },
+      quotaAdmission: { canPropose: (bytes) => bytes < this.freeBytes },
+      spaceAlarm: { raise: (request) => request?.fail(Errors.NoSpace) },
+    });
+    const memory = { checkProposal: () => null };
+    this.proposals = proposals;
+    this.#admission = new Admission({ ...env, proposals, spaceQueue, memory } as never);
+  }
+
+  /** Returns the error if the request is rejected immediately. Then reuses the request's memory. */
+  write(field: number, value = "", waiter: Waiter = this.waiter()): RpcError | undefined {
+    const request = encodePutRequest({ key: Buffer.from("k"), value: Buffer.from(value) });
+    const errorCount = this.errors.length;
+    this.#admission.writeInternal(field, request, waiter);
+    request.fill(0);
+    return this.errors[errorCount];
+  }
+
+  waiter(): Waiter {
+    return { settle() {}, fail: (error) => void this.errors.push(error) };
+  }
+
+  /** The words in angle brackets that the proposed entries contain, in order. */
+  get proposed(): string[] {
+    return Buffer.concat(this.entries).toString("latin1").match(/<\w+>/g) ?? [];
+  }
+
+  pass(ms: number): void {
+    for (let passed = 0; passed < ms; passed += 5) this.clock.advance(5);
+  }
+}
+
+test("with a large apply backlog, only requests that free space are admitted", () => {
+  const fixture = new Fixture();
+  const writeEach = () =>
+    [Put, DeleteRange, LeaseRevoke, Compaction].map((field) => fixture.write(field));
+  fixture.raft.commit = 5000;
+  assert.deepEqual(writeEach(), Array(4).fill(undefined));
+  fixture.raft.commit = 5001;
+  assert.deepEqual(writeEach(), [TOO_MANY, undefined, undefined, undefined]);
+  fixture.raft.commit = 10_001;
+  assert.deepEqual(writeEach(), Array(4).fill(TOO_MANY));
+});
+
+test("writes that wait for a leader or for space count as uncommitted until they fail", () => {
+  for (const waitsFor of ["leader", "space"]) {
+    const fixture = new Fixture();
+    fixture.raft.uncommittedBytes = MAX_UNCOMMITTED_BYTES - 1000;
+    if (waitsFor === "leader") fixture.raft.lead = 0n;
+    else fixture.freeBytes = 0;
+    const put = () => fixture.write(Put, "v".repeat(600));
+    assert.deepEqual([put(), put()], [undefined, TOO_MANY], waitsFor);
+    fixture.pass(10_000);
+    fixture.proposals.expire();
+    fixture.pass(1000);
+    assert.equal(fixture.errors.length, 2, "the first one has timed out");
+    assert.equal(put(), undefined);
+  }
+});
+
+test("writes wait for space in arrival order, and only deletes overtake them", () => {
+  const fixture = new Fixture();
+  const waiter = fixture.waiter();
+  const arrivedAtMs = fixture.clock.monotonicMs();
+  fixture.freeBytes = 500;
+  fixture.write(Put, "<large>".padEnd(1000), waiter);
+  fixture.write(Put, "<small>");
+  fixture.write(DeleteRange, "<delete>");
+  fixture.pass(100);
+  assert.deepEqual(fixture.proposed, ["<delete>"]);
+  fixture.freeBytes = 5000;
+  fixture.pass(10);
+  assert.deepEqual(fixture.proposed, ["<delete>", "<large>", "<small>"]);
+  assert.equal(waiter.proposedAtMs, arrivedAtMs, "the wait counts toward the latency");
+  assert.deepEqual([fixture.errors, fixture.tasks.runningNames], [[], []]);
+});
+
+test("a write that waits for space fails after four seconds, or when the member stops", () => {
+  const fixture = new Fixture();
+  fixture.freeBytes = 0;
+  fixture.write(Put);
+  fixture.pass(3900);
+  fixture.write(Put);
+  assert.equal(fixture.errors.length, 0);
+  fixture.pass(200);
+  assert.deepEqual(fixture.errors, [Errors.NoSpace]);
+  fixture.tasks.cancel();
+  assert.deepEqual(fixture.errors, [Errors.NoSpace, Errors.Stopped]);
+  assert.equal(fixture.write(DeleteRange), Errors.Stopped);
+  assert.deepEqual(fixture.entries, []);
+});
