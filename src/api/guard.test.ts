@@ -32,7 +32,11 @@ class Harness extends ManualClock {
       options: { electionMs: ELECTION_MS },
       status: this.status,
       reads: { wait() {} },
-      admission: { newPermit: () => undefined, checkCall: () => null, recheckCall: () => null },
+      admission: {
+        newPermit: () => undefined,
+        checkCall: () => "admitted",
+        recheckCall: () => "admitted",
+      },
     });
     const method = guard.wrap(Paths.Watch.Watch, {
       kind: "bidi-stream",

@@ -136,7 +136,8 @@ test("a throttle covers every way of writing, and no read", () => {
   const errorOf = (path: string, request: Uint8Array): string | undefined =>
     harness.call(path, request, RUNAWAY).error?.message;
   const { appliedIndex } = harness.cluster.member(1).status;
-  for (const path of THROTTLED_METHODS) assert.equal(errorOf(path, PUT), TOO_MANY, path);
+  for (const path of [...THROTTLED_METHODS, Paths.KV.DeleteRange])
+    assert.equal(errorOf(path, PUT), TOO_MANY, path);
   for (const op of [{ requestPut: { key } }, { requestDeleteRange: { key } }]) {
     for (const txn of [{ success: [op] }, { failure: [{ requestTxn: { success: [op] } }] }]) {
       assert.equal(errorOf(Paths.KV.Txn, encodeTxnRequest(txn)), TOO_MANY);
@@ -148,7 +149,7 @@ test("a throttle covers every way of writing, and no read", () => {
   assert.equal(errorOf(Paths.KV.Txn, readOnly), undefined);
   // A new method must be throttled, or be added to this list deliberately.
   const exempt =
-    /\.(Watch|Cluster|Maintenance|Admin|Health)\/|\/(Txn|Range|RangeStream|LeaseKeepAlive|LeaseTimeToLive|LeaseLeases|Leader|Observe|AuthStatus|Authenticate|(User|Role)(Get|List))$/;
+    /\.(Watch|Cluster|Maintenance|Admin|Health)\/|\/(Txn|DeleteRange|Range|RangeStream|LeaseKeepAlive|LeaseTimeToLive|LeaseLeases|Leader|Observe|AuthStatus|Authenticate|(User|Role)(Get|List|Delete|Revoke\w+))$/;
   for (const path of METHOD_PERMISSIONS.keys()) {
     assert.notEqual(THROTTLED_METHODS.has(path), exempt.test(path), path);
   }

@@ -31,7 +31,7 @@ function compact(cluster: SmallCluster): void {
   const leader = cluster.leader!;
   const body = encodeCompactionRequest({ revision: leader.mvcc.currentRevision });
   let isAcknowledged = false;
-  leader.proposals.propose(RequestField.Compaction, body, 0, body.length, {
+  leader.admission.writeInternal(RequestField.Compaction, body, {
     settle: () => {
       isAcknowledged = true;
     },

@@ -174,7 +174,15 @@ export class KvService {
     const member = this.#member;
     const waiter = new ProposalWaiter(call, (outcome) => sendDeleted(member, call, outcome));
     const costBytes = 0; // A delete is not charged against the quota.
-    member.admission.write(call, RequestField.DeleteRange, bytes, start, end, costBytes, waiter);
+    member.admission.throttleAndWrite(
+      call,
+      RequestField.DeleteRange,
+      bytes,
+      start,
+      end,
+      costBytes,
+      waiter,
+    );
   };
 
   readonly #handleCompact = (

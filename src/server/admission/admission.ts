@@ -3,9 +3,9 @@
 // The checks form one chain in three stages, and requests move through it in one direction. The
 // first failing check decides the error, so the order is visible to clients.
 //
-//   1. checkCall      every RPC, before its request is decoded    called by api/guard.ts
-//   2. write          every client write, once it is validated    called by handlers and the lock queue
-//   3. #propose       every log entry, even an internal one       called by write and writeInternal
+//   1. checkCall   every RPC, before its request is decoded    called by api/guard.ts
+//   2. write       every client write, once it is validated    called by handlers and lock-queue.ts
+//   3. #propose    every log entry, even an internal one       called by write and writeInternal
 //
 //   write ─────────┬─► backpressure, size, memory ─► wait for space ─► Proposals.propose ─► Raft
 //   writeInternal ─┘
@@ -34,6 +34,7 @@ import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { WriteKind, type Writers } from "../usage/writers.ts";
 import { type CallerLimiter, Permit } from "./caller-limits.ts";
+import { type ControlKeys, onlyDeletesControlKeys } from "./control-keys.ts";
 import { type EmptyLeaseLimit, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import type { InternalWriter } from "./internal-write.ts";
 import type { MemoryAdmission } from "./memory-admission.ts";
@@ -127,6 +128,7 @@ interface AdmissionDeps {
   >;
   readonly writers: Writers;
   readonly callerLimiter: CallerLimiter;
+  readonly controlKeys: ControlKeys;
   readonly throttles: Throttles;
   readonly prefixQuotas: PrefixQuotas;
   readonly spaceAlarm: SpaceAlarm;
@@ -221,8 +223,8 @@ export class Admission implements InternalWriter {
   }
 
   /**
-   * Finishes stage 1 for a method that is throttled only for some requests, such as a Txn that
-   * writes, and then continues with `write`.
+   * Finishes stage 1 for a Txn that writes or a DeleteRange, and then continues with `write`. Their
+   * throttles depend on the request, because removing a setting must always be possible.
    */
   throttleAndWrite(
     call: Caller,
@@ -233,7 +235,9 @@ export class Admission implements InternalWriter {
     costBytes: number,
     waiter: Waiter,
   ): void {
-    const rejection = this.#checkThrottles(call);
+    const isExempt =
+      this.#deps.throttles.isEmpty || onlyDeletesControlKeys(field, bytes, start, end);
+    const rejection = isExempt ? null : this.#checkThrottles(call);
     if (rejection === null) this.write(call, field, bytes, start, end, costBytes, waiter);
     else waiter.fail(rejection);
   }
@@ -267,8 +271,8 @@ export class Admission implements InternalWriter {
   }
 
   /**
-   * Permissions are checked again when the entry is applied. This earlier check keeps unauthorized
-   * users from filling the Raft log.
+   * Key permissions are checked again when the entry is applied, and this earlier check only keeps
+   * unauthorized users from filling the Raft log. Control keys are protected only here.
    */
   #authorize(
     call: Caller,
@@ -279,14 +283,24 @@ export class Admission implements InternalWriter {
     waiter: Waiter,
     hasCaughtUp: boolean,
   ): void {
-    const { auth, state, reads } = this.#deps;
+    const { auth, state, reads, controlKeys } = this.#deps;
     const authInfo = auth.authInfoOf(call);
-    const denial = state.authorizer.check(authInfo, field, bytes, start, end);
+    const mayBeStale = auth.isEnabled && !hasCaughtUp && reads.mayBeStale;
+    let denial = state.authorizer.check(authInfo, field, bytes, start, end);
     // A LeaseCheckJob is not a denial. It means that the lease has too many keys to check now.
     if (denial === null || denial instanceof LeaseCheckJob) {
-      this.#applyPolicies(call, field, bytes, start, end, waiter, authInfo);
-    } else if (hasCaughtUp || !reads.mayBeStale) waiter.fail(denial);
-    else this.#authorizeAfterCatchUp(call, field, bytes.slice(start, end), waiter);
+      denial = controlKeys.check(authInfo, field, bytes, start, end, mayBeStale);
+    }
+    if (denial !== null) {
+      if (mayBeStale) this.#authorizeAfterCatchUp(call, field, bytes.slice(start, end), waiter);
+      else waiter.fail(denial);
+      return;
+    }
+    const admitted = this.#applyPolicies(call, field, bytes, start, end, waiter);
+    if (admitted instanceof RpcError) {
+      this.recordRejection(call);
+      waiter.fail(admitted);
+    } else this.#propose(field, bytes, start, end, admitted, authInfo);
   }
 
   // This is a separate method because it creates closures. If they were in the caller, V8 would
@@ -300,10 +314,11 @@ export class Admission implements InternalWriter {
   }
 
   /**
-   * The limits on authorized client writes. **Add a check that applies to all writes here.** These
-   * checks follow the permission check, because their errors can reveal what is stored.
+   * The limits on client writes. They follow the permission check, because their errors can reveal
+   * what is stored. Returns the error, or the waiter to propose the request with.
    *
-   * A limit that reserves something wraps the waiter, so that it learns when the request has ended.
+   * Add a check that applies to all writes at the top. The existing ones must stay last, because
+   * they reserve something, and wrap the waiter to release it when the request ends.
    */
   #applyPolicies(
     call: Caller,
@@ -311,27 +326,15 @@ export class Admission implements InternalWriter {
     bytes: Uint8Array,
     start: number,
     end: number,
-    original: Waiter,
-    authInfo: AuthInfo,
-  ): void {
+    waiter: Waiter,
+  ): Waiter | RpcError {
     const { emptyLeases, prefixQuotas } = this.#deps;
-    let waiter = original;
     if (field === RequestField.LeaseGrant) {
-      const grant = emptyLeases.admit(call, bytes, start, end, waiter);
-      if (grant === undefined) return this.#reject(call, waiter, tooManyEmptyLeases);
-      waiter = grant;
+      return emptyLeases.admit(call, bytes, start, end, waiter) ?? tooManyEmptyLeases;
     }
-    if (!prefixQuotas.isEmpty) {
-      const reservation = prefixQuotas.reserveFor(field, bytes, start, end, waiter);
-      if (reservation.rejection !== null) return this.#reject(call, waiter, reservation.rejection);
-      waiter = reservation;
-    }
-    this.#propose(field, bytes, start, end, waiter, authInfo);
-  }
-
-  #reject(call: Caller, waiter: Waiter, error: RpcError): void {
-    this.recordRejection(call);
-    waiter.fail(error);
+    if (prefixQuotas.isEmpty) return waiter;
+    const reservation = prefixQuotas.reserveFor(field, bytes, start, end, waiter);
+    return reservation.rejection ?? reservation;
   }
 
   // --- Stage 3: log entries
@@ -358,7 +361,10 @@ export class Admission implements InternalWriter {
     authInfo: AuthInfo,
   ): void {
     const { tasks, options, memory, spaceQueue, proposals } = this.#deps;
-    if (tasks.isCanceled) return waiter.fail(Errors.Stopped);
+    if (tasks.isCanceled) {
+      waiter.fail(Errors.Stopped);
+      return;
+    }
     const entryBytes = proposals.entryBytesOf(field, end - start, authInfo);
     const awaitsSpace = spaceQueue.mustWait(field, bytes, start, end, entryBytes);
     const rejection =

@@ -113,6 +113,8 @@ test("a deletion of more keys than memory allows is rejected", () => {
   fixture.measure({ usedBytes: GIB - 200_000 });
   assert.equal(rejection(RequestField.DeleteRange, all), deletionTooLarge);
   assert.equal(rejection(RequestField.Txn, inTxn), deletionTooLarge);
+  // Small deletions are admitted even beyond the limit.
+  fixture.measure({ usedBytes: GIB + 1 });
   for (const request of [{ key: bytes("/b/1") }, { key: bytes("/b/"), rangeEnd: bytes("/b0") }]) {
     assert.equal(rejection(RequestField.DeleteRange, encodeDeleteRangeRequest(request)), null);
   }

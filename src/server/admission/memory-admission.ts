@@ -114,6 +114,11 @@ export const deletionTooLarge: RpcError = new RpcError(
  */
 const TOMBSTONE_BYTES = 50;
 const TOMBSTONE_COPIES = 2;
+/**
+ * A deletion that needs no more than this is admitted even if no memory is free, because deleting
+ * is how an operator frees memory or removes a setting. It is enough for about 300 settings.
+ */
+const SMALL_DELETION_BYTES: number = 64 << 10;
 /** Number of keys to sample when estimating the average key length of a range. */
 const SAMPLE_KEYS = 64;
 /** Scratch space for the sample. A slot is the number that identifies a key in the key index. */
@@ -308,14 +313,15 @@ export class MemoryAdmission {
   }
 
   #deletesTooMuch(isDeletion: boolean, bytes: Uint8Array, start: number, end: number): boolean {
-    if (isDeletion) return this.#deletionBytes(bytes, start, end) > this.#freeBytes;
+    const allowedBytes = Math.max(this.#freeBytes, SMALL_DELETION_BYTES);
+    if (isDeletion) return this.#deletionBytes(bytes, start, end) > allowedBytes;
     let neededBytes = 0;
     const txn = new TxnCursor(bytes, start, end);
     while (txn.nextLeaf()) {
       if (txn.field !== OpField.DeleteRange) continue;
       neededBytes += this.#deletionBytes(bytes, txn.start, txn.end);
     }
-    return neededBytes > this.#freeBytes;
+    return neededBytes > allowedBytes;
   }
 
   /** Estimates the temporary memory that a deletion needs. */

@@ -49,19 +49,20 @@ const UNLIMITED_METHODS: ReadonlySet<string> = new Set([
   Paths.Maintenance.Status,
   Paths.Health.Check,
   Paths.Auth.AuthStatus,
+  Paths.Admin.ThrottleRemove,
 ]);
 
 /**
- * The methods that a throttle always applies to, because they always write. Txn is not listed
- * because only its handler knows whether it writes.
+ * The methods that a throttle always applies to. For Txn and DeleteRange, that depends on the
+ * request (see `Admission.throttleAndWrite`).
  *
  * Logins and lease renewals are exempt so that a throttled client can still read and its leased
- * keys do not expire. Membership changes, maintenance and the throttle RPCs are exempt so that an
- * operator whose own client is throttled can still repair the cluster.
+ * keys do not expire. Membership changes, maintenance, the throttle RPCs and the methods that take
+ * permissions away are exempt so that an operator whose own client is throttled can still repair
+ * the cluster.
  */
 export const THROTTLED_METHODS: ReadonlySet<string> = new Set([
   Paths.KV.Put,
-  Paths.KV.DeleteRange,
   Paths.KV.Compact,
   Paths.Lease.LeaseGrant,
   Paths.Lease.LeaseRevoke,
@@ -73,14 +74,10 @@ export const THROTTLED_METHODS: ReadonlySet<string> = new Set([
   Paths.Auth.AuthEnable,
   Paths.Auth.AuthDisable,
   Paths.Auth.UserAdd,
-  Paths.Auth.UserDelete,
   Paths.Auth.UserChangePassword,
   Paths.Auth.UserGrantRole,
-  Paths.Auth.UserRevokeRole,
   Paths.Auth.RoleAdd,
-  Paths.Auth.RoleDelete,
   Paths.Auth.RoleGrantPermission,
-  Paths.Auth.RoleRevokePermission,
 ]);
 
 /** Methods that a learner serves. For Range, only serializable reads are served (see `kv.ts`). */

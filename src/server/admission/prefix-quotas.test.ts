@@ -203,10 +203,10 @@ test("a quota is updated when its key changes, and an invalid quota is listed wi
   assert.deepEqual(fixture.quotas.states, []);
 });
 
-test("quota keys do not count towards quotas, so that a quota can always be raised", () => {
+test("quotas do not apply to control keys, so that a setting can always be changed", () => {
   const fixture = new Fixture({ "quorate.io/": "0:0" });
   assert.equal(fixture.rejection(`${QUOTA_KEY_PREFIX}quorate.io/`), undefined);
-  assert.notEqual(fixture.rejection("quorate.io/other"), undefined);
+  assert.equal(fixture.rejection("quorate.io/throttles/user=a"), undefined);
 });
 
 test("a restarted member still enforces its quotas", () => {

@@ -25,6 +25,7 @@ import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
 import type { Waiter } from "../replication/proposals.ts";
+import { CONTROL_PREFIX } from "./control-keys.ts";
 import { MAX_QUOTAS, type PrefixQuota, parseQuota, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 
@@ -181,7 +182,7 @@ export class QuotaReservation implements Waiter {
   #reservePut(bytes: Uint8Array, start: number, end: number): boolean {
     viewPut(bytes, start, end, putView);
     const key = latin1(bytes, putView.keyStart, putView.keyEnd);
-    if (key.startsWith(QUOTA_KEY_PREFIX)) return true;
+    if (key.startsWith(CONTROL_PREFIX)) return true;
     for (const { quota, tracker } of this.#states) {
       if (typeof quota === "string" || !key.startsWith(quota.prefix)) continue;
       this.#reservedPuts.push({ tracker, key });

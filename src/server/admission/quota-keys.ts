@@ -5,9 +5,10 @@
 //   quorate.io/quotas//jobs/   = :1000            /jobs/ may hold 1,000 keys of any size
 //
 // Sizes may have the suffix K, M or G (powers of 1024). As ordinary keys, quotas are replicated,
-// backed up, protected by roles, and preserved when a cluster migrates to or from etcd.
+// backed up, and preserved when a cluster migrates to or from etcd. Only an administrator may
+// change them (control-keys.ts).
 
-/** The prefix of all quota keys. Keys under it never count toward a quota. */
+/** The prefix of all quota keys. */
 export const QUOTA_KEY_PREFIX = "quorate.io/quotas/";
 /**
  * Maximum number of enforced quotas, because each adds work to every put. Further ones are ignored.

@@ -2,7 +2,7 @@
 //
 // Storing settings as keys needs no new kind of log entry, so members that run etcd replicate the
 // settings too, although they do not act on them. Like any other keys, the settings are included in
-// backups and protected by role permissions.
+// backups. Only an administrator may change them (control-keys.ts).
 
 import { assert } from "../../base/assert.ts";
 import { latin1 } from "../../base/latin1.ts";

@@ -12,6 +12,7 @@ import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import { Admission } from "../admission/admission.ts";
 import { CallerLimiter } from "../admission/caller-limits.ts";
+import { ControlKeys } from "../admission/control-keys.ts";
 import { EmptyLeaseLimit } from "../admission/empty-lease-limit.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import { MemoryAdmission, type ProcessMemory } from "../admission/memory-admission.ts";
@@ -215,6 +216,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     prefixQuotas,
     spaceAlarm,
     spaceQueue,
+    controlKeys: new ControlKeys(state),
     emptyLeases: new EmptyLeaseLimit({ auth, memory, leases: state.leases }),
     memory,
   });

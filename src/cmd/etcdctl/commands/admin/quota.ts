@@ -110,8 +110,8 @@ export const quotaSet: CommandBody<CtlSession> = {
 the whole cluster. A put that would exceed it fails with an error that names the prefix. Existing
 keys are not deleted, and history does not count toward the quota.
 
-The quota is stored in the key "${QUOTA_KEY_PREFIX}<prefix>", which is subject to permissions and
-is included in backups and mirrors like any other key.`,
+The quota is stored in the key "${QUOTA_KEY_PREFIX}<prefix>", which is included in backups and
+mirrors like any other key. If authentication is enabled, only root can change it.`,
   example: `  etcdctl quota set /events/ 200M:50000
   etcdctl quota set /jobs/ :1000`,
   prepare(flags) {
