@@ -92,6 +92,8 @@ export interface UnaryCall extends Caller, ResponseBuffer {
 
 /** Produces a response message chunk by chunk, on demand. */
 export interface ResponseSource {
+  /** The memory that the source keeps until `close`. The transport charges it to the client. */
+  readonly heldBytes?: number;
   /**
    * Returns the next chunk, of at most roughly `maxBytes`, or an empty chunk if none is ready yet.
    * The bytes are valid until `next` is called on any source. Not called again after the last

@@ -27,7 +27,7 @@ interface ClosableJob extends Job {
    * The bytes of memory that the job's buffered response uses so far. Set only by jobs that buffer
    * a response.
    */
-  readonly heldBytes?: number;
+  readonly heldBytes?: number | undefined;
 }
 
 /**

@@ -2,13 +2,13 @@
 // event-loop iterations, its revision is pinned, which protects it from compaction. There are three
 // strategies:
 //
-//   small response          encode directly into the output buffer
-//   large, in key order     stream it while reading (`StreamedRange`)
-//   large, any other order  read in time slices, buffering the encoded chunks
+//   small response      encode directly into the output buffer
+//   large               stream it while reading (`StreamedRange`)
+//   cannot be streamed  read in time slices, buffering the encoded chunks
 
 import { toInternalError } from "../../server/replication/internal-error.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
-import { openRange, RangeJob, RangeResult } from "../../state/range/range.ts";
+import { openRange, RangeJob, type RangeReader, RangeResult } from "../../state/range/range.ts";
 import { SizedRange } from "../../state/range/sized-range.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Paths } from "../../wire/generated/services.ts";
@@ -23,7 +23,7 @@ import {
 } from "../../wire/kv-responses.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
 import { runJobForCall } from "../common/run-for-call.ts";
-import { failWith, MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
+import { MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
 
 const METHOD = Paths.KV.Range;
@@ -38,7 +38,6 @@ const KEYS_PER_STEP = 250;
 export class RangeResponder {
   readonly #member: KvBackend;
   readonly #call: UnaryCall;
-  readonly #result = new RangeResult();
   #startMs = 0;
   #requestBytes = 0;
   #bounds: KeyBounds | undefined;
@@ -60,12 +59,12 @@ export class RangeResponder {
       this.#member.metrics.rangeSecondsBySuccess.with("false").observe(0);
       return;
     }
-    if (this.#tryStream(bytes, view)) return;
-    this.#read(bytes, view);
+    if (!this.#tryStream(bytes, view)) this.#read(bytes, view);
   }
 
   /**
-   * Starts streaming a large response. Returns false if the range is small or cannot be streamed.
+   * Starts streaming a large response. Returns false if the caller must read the range, because it
+   * is small or cannot be streamed.
    */
   #tryStream(bytes: Uint8Array, view: RangeView): boolean {
     // Only transports that can stream a response have `sendFrom`.
@@ -75,7 +74,10 @@ export class RangeResponder {
     const isMeasured = sizedRange.measure(FIRST_STEP_MEASURED_KEYS);
     if (isMeasured && sizedRange.sizeBytes <= MAX_IN_PLACE_BYTES) {
       sizedRange.close();
-      return false;
+      // Do not sort a small range twice.
+      const { sorted } = sizedRange;
+      if (sorted !== undefined) this.#readFrom(sorted, sorted.result);
+      return sorted !== undefined;
     }
     const streamedRange = new StreamedRange(
       this.#member,
@@ -90,19 +92,22 @@ export class RangeResponder {
   }
 
   #read(bytes: Uint8Array, view: RangeView): void {
-    const result = this.#result;
-    const reader = openRange(this.#member.mvcc, bytes, view, result);
-    const job = new RangeJob(reader, result, KEYS_PER_STEP);
-    runJobForCall(this.#member, this.#call, METHOD, job, () => this.#send());
+    const result = new RangeResult();
+    this.#readFrom(openRange(this.#member.mvcc, bytes, view, result), result);
   }
 
-  #send(): void {
+  #readFrom(reader: RangeReader, result: RangeResult): void {
+    const job = new RangeJob(reader, result, KEYS_PER_STEP);
+    runJobForCall(this.#member, this.#call, METHOD, job, () => this.#send(result));
+  }
+
+  #send(result: RangeResult): void {
     const member = this.#member;
     // `encoded`, if not null, holds the KeyValues that earlier steps have already encoded.
-    const { count: unencodedCount, encoded } = this.#result.kvs;
+    const { count: unencodedCount, encoded } = result.kvs;
     const count = (encoded?.count ?? 0) + unencodedCount;
     const send = encoded === null ? sendRange : sendRangeChunks;
-    const sizeBytes = send(member, this.#call, this.#result);
+    const sizeBytes = send(member, this.#call, result);
     // `slowRequests` compares against a cached time (`nowMs`), so refresh it.
     member.slowRequests.updateClock(member.clock.monotonicMs());
     this.#observe(count, sizeBytes, member.slowRequests.nowMs - this.#startMs);
@@ -140,9 +145,10 @@ const MEASURED_KEYS_PER_STEP = 1000;
 type OnRangeRead = (response: { keys: number; bytes: number; readMs: number }) => void;
 
 /**
- * Streams a large Range response in constant memory. gRPC needs the message length up front, so the
- * size is first computed from the index. KeyValues are then encoded as the client consumes them.
- * The message is sent in these parts, where each chunk is a run of KeyValues:
+ * Streams a large Range response in constant memory, plus 4 bytes per key if it is sorted. gRPC
+ * needs the message length up front, so the size is first computed from the index. KeyValues are
+ * then encoded as the client consumes them. The message is sent in these parts, where each chunk is
+ * a run of KeyValues:
  *
  *     head: header │ chunk │ chunk │ … │ tail: more, count
  */
@@ -173,32 +179,33 @@ class StreamedRange implements ResponseSource {
   /** Computes the size of the rest of the range in time slices, and then sends the response. */
   measureLater(): void {
     const { clock } = this.#member;
-    const job = { step: this.#measure, whenReady: (task: () => void) => this.whenReady(task) };
-    clock.jobs.clients.add(job, { operation: METHOD, peer: this.#call.clientInfo }, () => {});
+    const range = this.#range;
+    let isMeasured = false;
+    const job = {
+      step: (): boolean => {
+        const startMs = clock.monotonicMs();
+        isMeasured = range.measure(MEASURED_KEYS_PER_STEP);
+        this.#readMs += clock.monotonicMs() - startMs;
+        return isMeasured;
+      },
+      close: (): void => {
+        if (!isMeasured || this.#call.isCanceled) this.close();
+      },
+      // Only a sort counts toward the memory limit for responses.
+      get heldBytes() {
+        return range.sorted?.heldBytes;
+      },
+    };
+    runJobForCall(this.#member, this.#call, METHOD, job, () => this.send());
+  }
+
+  get heldBytes(): number {
+    return this.#range.sorted?.heldBytes ?? 0;
   }
 
   whenReady(task: () => void): void {
     this.#member.mvcc.records.afterPrefetch(task);
   }
-
-  readonly #measure = (): boolean => {
-    const { clock } = this.#member;
-    const startMs = clock.monotonicMs();
-    try {
-      if (this.#call.isCanceled) {
-        this.close();
-        return true;
-      }
-      const isMeasured = this.#range.measure(MEASURED_KEYS_PER_STEP);
-      this.#readMs += clock.monotonicMs() - startMs;
-      if (!isMeasured) return false;
-      this.send();
-    } catch (error) {
-      this.close();
-      failWith(this.#member, METHOD, this.#call, error);
-    }
-    return true;
-  };
 
   send(): void {
     const { template: header, term } = this.#member.headers;

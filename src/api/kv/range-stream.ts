@@ -6,8 +6,10 @@ import { writeLatin1 } from "../../base/latin1.ts";
 import { toInternalError } from "../../server/replication/internal-error.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
 import { keyOfRecord } from "../../state/mvcc/hash.ts";
-import { openRange, type RangeReader, RangeResult } from "../../state/range/range.ts";
+import { RangeResult } from "../../state/range/range.ts";
 import { RangeCursor } from "../../state/range/range-cursor.ts";
+import { SortedCursor } from "../../state/range/sorted-cursor.ts";
+import { Errors } from "../../wire/errors.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import {
   type RangeStreamResponseInit,
@@ -97,7 +99,10 @@ class RangeStream {
    * whereas we sort the whole range. The results match if the range fits into one chunk.
    */
   readonly #needsSort: boolean;
-  #sorter: RangeReader | null = null;
+  /** Unlike `#cursor`, it is kept while the client is not reading, to avoid sorting again. */
+  #sorter: SortedCursor | null = null;
+  /** The part of the sorter's memory that has been charged to the client. */
+  #chargedBytes = 0;
   /**
    * The key and range end of the part of the range that is not read yet. `#view` holds offsets into
    * these bytes.
@@ -156,6 +161,8 @@ class RangeStream {
     this.#isClosed = true;
     this.#closeCursor();
     this.#unpin();
+    this.#sorter = null;
+    this.#chargeSorter();
   };
 
   readonly #pump = (): void => {
@@ -176,15 +183,12 @@ class RangeStream {
       return;
     }
     const { kvs } = this.#result;
-    if ((this.#sentFromSlice === kvs.count || this.#needsSort) && !this.#isComplete) {
+    if (this.#sentFromSlice === kvs.count && !this.#isComplete) {
       // Without a pin, the revision may have been compacted or a snapshot may have replaced the
       // database.
       if (!this.#isPinned && this.#failIfUnreadable(this.#revision)) return;
-      if (!this.#needsSort) this.#readSlice();
-      else if (!this.#sortStep()) {
-        this.#pumpLater();
-        return;
-      }
+      if (this.#needsSort) this.#readSortedSlice();
+      else this.#readSlice();
     }
     if (this.#sendChunk()) {
       this.cancel();
@@ -209,7 +213,10 @@ class RangeStream {
   };
 
   #failIfUnreadable(revision: number): boolean {
-    const error = this.#member.mvcc.revisionError(revision);
+    // Clients retry after a timeout.
+    const error = this.#sorter?.isStale
+      ? Errors.Timeout
+      : this.#member.mvcc.revisionError(revision);
     if (error === null) return false;
     this.cancel();
     this.#call.fail(error);
@@ -232,14 +239,28 @@ class RangeStream {
     pins.abortCallbacks.delete(this.#unpin);
   };
 
-  /** Runs one step of reading and sorting the whole range. Returns true when it is complete. */
-  #sortStep(): boolean {
+  /** Continues to sort the whole range, and then reads it in slices. */
+  #readSortedSlice(): void {
     const { mvcc } = this.#member;
     const view = { ...this.#view, revision: this.#revision };
-    this.#sorter ??= openRange(mvcc, this.#remainingRange, view, this.#result);
-    this.#isComplete = this.#sorter.step(KEYS_PER_SLICE);
-    if (this.#isComplete) this.#sorter = null;
-    return this.#isComplete;
+    this.#sentFromEarlierSlices += this.#sentFromSlice;
+    this.#sentFromSlice = 0;
+    this.#result.kvs.clear();
+    this.#sorter ??= new SortedCursor(
+      mvcc,
+      this.#remainingRange,
+      view,
+      this.#result,
+      mvcc.readRevision,
+    );
+    this.#isComplete = this.#sorter.stepUnpinned(KEYS_PER_SLICE);
+    this.#chargeSorter();
+  }
+
+  #chargeSorter(): void {
+    const addedBytes = (this.#sorter?.heldBytes ?? 0) - this.#chargedBytes;
+    this.#chargedBytes += addedBytes;
+    if (addedBytes !== 0) this.#call.charge?.(addedBytes);
   }
 
   #readSlice(): void {
@@ -290,8 +311,6 @@ class RangeStream {
   #closeCursor(): void {
     this.#cursor?.close();
     this.#cursor = null;
-    this.#sorter?.close();
-    this.#sorter = null;
   }
 
   #setNextKey(nextKey: string): void {

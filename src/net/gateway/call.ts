@@ -143,6 +143,8 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     }
     this.metrics.sent(sizeBytes);
     this.#finish(/* endedByMethod */ true, Code.OK);
+    // Released when the call is closed.
+    this.memoryAccount.charge(source.heldBytes ?? 0);
     this.#largeResponse = new LargeMessageConverter({
       context: this.#context,
       output: this.#output,

@@ -14,6 +14,8 @@ import type { Http2Stream } from "./stream.ts";
 /** The remainder of a streamed response, which `source` produces on demand. */
 export interface UnsentResponse {
   readonly source: ResponseSource;
+  /** The source's memory, which is charged to the stream. */
+  readonly heldBytes: number;
   remainingBytes: number;
 }
 
@@ -45,7 +47,9 @@ export class ChunkSender implements ResponseFeeder {
   }
 
   begin(stream: Http2Stream, source: ResponseSource, sizeBytes: number): void {
-    stream.unsentResponse = { source, remainingBytes: sizeBytes };
+    const { heldBytes = 0 } = source;
+    stream.unsentResponse = { source, heldBytes, remainingBytes: sizeBytes };
+    stream.charge(heldBytes);
     this.#scheduler.begin(stream);
     if (this.#responseCount++ === 0) this.#frames.output.onWritten = this.#onWritten;
   }
@@ -104,6 +108,7 @@ export class ChunkSender implements ResponseFeeder {
     const response = stream.unsentResponse;
     if (response === null) return;
     response.source.close();
+    stream.charge(-response.heldBytes);
     stream.unsentResponse = null;
     this.#scheduler.end(stream);
     if (--this.#responseCount === 0) this.#frames.output.onWritten = undefined;

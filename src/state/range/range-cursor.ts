@@ -67,12 +67,12 @@ const slotScratch = new Uint32Array(1024);
  * Work is budgeted in units of one visited key. Walking this many nodes of a key's revision history
  * costs about one unit.
  */
-const NODES_PER_COST_UNIT = 64;
+export const NODES_PER_COST_UNIT = 64;
 
 export abstract class KeyScan {
   protected readonly mvcc: Mvcc;
   protected readonly view: Readonly<RangeView>;
-  protected readonly result: RangeResult;
+  readonly result: RangeResult;
   protected readonly revision: number;
   /** The next key to scan, or undefined once the scan is complete. */
   protected nextScanKey: string | undefined;
@@ -232,11 +232,11 @@ export class KeysOnlyEncoder {
 // the order in which they were added. It can pause after any record, because values may be large.
 
 /** The number of value bytes that cost about as much to read as visiting one key. */
-const BYTES_PER_COST_UNIT = 1024;
+export const BYTES_PER_COST_UNIT = 1024;
 /** Smaller batches are not worth sorting. */
 const MIN_SORTED_BATCH = 64;
 
-export class RecordLoader {
+class RecordLoader {
   /** The KeyValues; complete once all are loaded. */
   readonly kvs: KeyValueList = new KeyValueList();
   readonly #mvcc: Mvcc;

@@ -88,7 +88,7 @@ export interface RangeReader {
    * allowed.
    */
   close(): void;
-  /** The size of the records that the reader holds in addition to the result. */
+  /** The memory that the reader holds in addition to the result. */
   readonly heldBytes?: number;
 }
 

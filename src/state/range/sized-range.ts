@@ -1,5 +1,5 @@
 // Encodes the response to a Range request in chunks, so that a large response is never in memory as
-// a whole. Only ascending key order is supported. gRPC needs the message size up front, so the
+// a whole. gRPC needs the message size up front, so the
 // range is read in two passes:
 //
 //   measure  scan the key index to compute the encoded size, the number of keys to return, and
@@ -10,17 +10,23 @@
 // the disk, because the space usage statistics in memory (`Mvcc.spaceUsage`) include the size of
 // each key's newest record. A record has to be read only if its key has changed since the requested
 // revision.
+//
+// For any order but ascending by key, `measure` first sorts the keys (sorted-cursor.ts), and both
+// passes then follow the sorted list instead of the key index.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { MAX_COPIES, RecordCopies } from "../../storage/record-copies.ts";
 import { REVISION_BYTES } from "../../storage/schema.ts";
+import { SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import { KVS_TAG } from "../../wire/kv-responses.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
+import { RangeResult } from "./range.ts";
 import { isKeyOrder, passesFilters } from "./range-cursor.ts";
+import { SortedCursor } from "./sorted-cursor.ts";
 
 /**
  * Scratch space. It is used only within a call, so all ranges share it. A slot is the integer that
@@ -46,6 +52,8 @@ export class SizedRange {
   more = false;
   /** The header revision, which is the store's revision and not the requested revision. */
   readonly headerRevision: number;
+  /** Undefined for key order. A caller that does not call `next` may read the range from it. */
+  readonly sorted: SortedCursor | undefined;
   readonly #mvcc: Mvcc;
   readonly #request: RangeView;
   readonly #revision: number;
@@ -60,9 +68,13 @@ export class SizedRange {
   /** True when the total is known from the start, so that `measure` may end at the limit. */
   readonly #isTotalKnown: boolean;
 
-  /** Reports whether a request can be streamed: a multi-key range in key order, not count-only. */
+  /**
+   * Reports whether a request can be streamed: a multi-key range that is not count-only. Keys-only
+   * responses are encoded from the index, which lacks the leases that a sort by value includes.
+   */
   static supports(view: RangeView): boolean {
-    return isKeyOrder(view) && !view.countOnly && view.rangeEndStart !== view.rangeEndEnd;
+    if (view.keysOnly && view.sortTarget === SortTarget.VALUE) return false;
+    return !view.countOnly && view.rangeEndStart !== view.rangeEndEnd;
   }
 
   /**
@@ -80,7 +92,9 @@ export class SizedRange {
     // The index's counts of live keys apply only to the newest revision, and are inconsistent while
     // a write transaction is paused between steps.
     this.#isTotalKnown = this.#revision === this.headerRevision && !mvcc.isTxnPaused;
-    if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#startKey, this.#endKey);
+    if (!isKeyOrder(view)) {
+      this.sorted = new SortedCursor(mvcc, bytes, view, new RangeResult(), this.headerRevision);
+    } else if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#startKey, this.#endKey);
     this.#onAbort = onAbort;
     mvcc.pins.add(this.#revision);
     mvcc.pins.abortCallbacks.set(onAbort, this.#revision);
@@ -89,7 +103,8 @@ export class SizedRange {
   /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */
   measure(budget: number): boolean {
     try {
-      return this.#measureSome(budget);
+      const { sorted } = this;
+      return sorted === undefined ? this.#measureSome(budget) : this.#measureSorted(sorted, budget);
     } catch (error) {
       this.close();
       throw error;
@@ -120,6 +135,22 @@ export class SizedRange {
     this.#isMeasured = true;
     this.#nextKey = this.#startKey;
     return true;
+  }
+
+  #measureSorted(sorted: SortedCursor, budget: number): boolean {
+    const remainingBudget = sorted.sort(budget);
+    if (!sorted.isSorted) return false;
+    const end = Math.min(sorted.slots.length, this.keyCount + remainingBudget);
+    this.#mvcc.records.tryNonBlocking(() => {
+      for (; this.keyCount < end; this.keyCount++) {
+        const slot = sorted.slots[this.keyCount]!;
+        assert(this.#find(slot), "a sorted key no longer exists at its revision", slot);
+        this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
+      }
+    });
+    ({ total: this.total, more: this.more } = sorted.result);
+    this.#isMeasured = this.keyCount === sorted.slots.length;
+    return this.#isMeasured;
   }
 
   /**
@@ -182,12 +213,7 @@ export class SizedRange {
    */
   #planCopies(maxBytes: number): number {
     const { index } = this.#mvcc;
-    const count = index.collect(
-      this.#nextKey!,
-      this.#endKey,
-      slots,
-      this.#keyCountToLookUp(maxBytes),
-    );
+    const count = this.#collectUnsent(this.#keyCountToLookUp(maxBytes));
     copies.reset(maxBytes);
     let used = 0;
     let last = -1;
@@ -208,6 +234,16 @@ export class SizedRange {
     }
     if (last >= 0) this.#nextKey = `${index.keyOf(slots[last]!)}\0`;
     return used;
+  }
+
+  /** Puts up to `limit` of the next keys into `slots`, and returns their number. */
+  #collectUnsent(limit: number): number {
+    if (this.sorted === undefined) {
+      return this.#mvcc.index.collect(this.#nextKey!, this.#endKey, slots, limit);
+    }
+    const next = this.sorted.slots.subarray(this.#sentKeys, this.#sentKeys + limit);
+    slots.set(next);
+    return next.length;
   }
 
   /** Releases the pinned revision. */

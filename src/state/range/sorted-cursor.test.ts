@@ -81,3 +81,16 @@ test("large values make a step load fewer records", () => {
   const { mostLoads } = readInSteps(s, { ...ALL, sortTarget: SortTarget.VALUE });
   assert.ok(mostLoads <= 1 + BUDGET / 4, `${mostLoads} records in one step`);
 });
+
+test("a sort by value does not hold the values", () => {
+  const encoded = encodeRangeRequest({
+    ...ALL,
+    sortTarget: SortTarget.VALUE,
+    sortOrder: SortOrder.ASCEND,
+    limit: 1,
+  });
+  const view = new RangeView();
+  viewRange(encoded, 0, encoded.length, view);
+  const reader = openRange(filledState(5000).state.mvcc, encoded, view, new RangeResult());
+  while (!reader.step(BUDGET)) assert.ok(reader.heldBytes! < 100 * KEYS, `${reader.heldBytes}`);
+});

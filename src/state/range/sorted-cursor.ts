@@ -1,75 +1,91 @@
 // Incrementally reads a range in any order other than ascending by key:
 //
-//   scan all keys ──(by VALUE: load their records)──► sort ─► load records into the result
+//   scan all keys ─► sort ─► list the slots of the result ─► load their records into the result
 //
-// A small limit uses top-k selection instead of a full sort.
+// No value is held before the last phase, so a caller that drains the result, or that loads the
+// records itself (sized-range.ts), needs memory only in proportion to the number of keys. A small
+// limit uses top-k selection instead of a full sort, unless the keys are sorted by value.
 
+import { assert } from "../../base/assert.ts";
 import { type Compare, IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
+import type { RecordUse } from "../../storage/revision-search.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
-import type { RangeView } from "../../wire/kv-requests.ts";
 import type { KeyHistory } from "../mvcc/key-history.ts";
-import { KeyValueList } from "../mvcc/key-value-list.ts";
-import type { Mvcc } from "../mvcc/mvcc.ts";
-import type { RangeResult } from "./range.ts";
-import { KeyScan, KeysOnlyEncoder, RecordLoader } from "./range-cursor.ts";
+import {
+  BYTES_PER_COST_UNIT,
+  KeyScan,
+  KeysOnlyEncoder,
+  NODES_PER_COST_UNIT,
+} from "./range-cursor.ts";
+import { SORT_COST, ValueSort } from "./value-sort.ts";
 
-/** Keys whose records are loaded together. */
-const CHUNK_KEYS = 256;
-/** The cost of one sort step, expressed as the number of keys that could be visited instead. */
-const SORT_COST = 512;
+/** The memory per key during a sort: its `Selection` entry and the sorter's arrays. */
+const SORT_BYTES_PER_KEY = 64;
+const NO_SLOTS = new Uint32Array(0);
 
 const recordView = new KeyValueView();
 
 export class SortedCursor extends KeyScan {
-  readonly #selection = new Selection();
-  readonly #loader: RecordLoader;
+  /** The keys of the result in order, as slots in the key index. Complete once `isSorted`. */
+  slots: Uint32Array = NO_SLOTS;
+  readonly #index = this.mvcc.index;
   readonly #keysOnlyEncoder = new KeysOnlyEncoder();
-  /** The loaded records, or null unless sorting by value. */
-  readonly #values: ValueColumn | null;
-  readonly #scratch = new KeyValueList();
-  /**
-   * The phases "values" and "heads" occur only in a sort by value. They load the values and compute
-   * a short numeric sort key for each (its head, see `ValueColumn`).
-   */
-  #phase: "scan" | "values" | "heads" | "sort" | "output" = "scan";
-  #sorter: IncrementalSort | TopKSelect | null = null;
-  /** The next key to load in the phases "values" and "output". */
+  #phase: "scan" | "sort" | "list" | "output" = "scan";
+  #selection = new Selection();
+  #sorter: IncrementalSort | TopKSelect | ValueSort | null = null;
+  /** The next index in `slots`, in the phases "list" and "output". */
   #next = 0;
-  #resultCount = 0;
+  /** True during a step with an infinite budget, which waits for the disk instead of stopping. */
+  #isBlocking = false;
 
-  constructor(
-    mvcc: Mvcc,
-    bytes: Uint8Array,
-    view: RangeView,
-    result: RangeResult,
-    newestRevision: number,
-  ) {
-    super(mvcc, bytes, view, result, newestRevision);
-    this.#loader = new RecordLoader(mvcc);
-    this.#values = view.sortTarget === SortTarget.VALUE ? new ValueColumn() : null;
+  /** The memory that the cursor holds in addition to the result. */
+  get heldBytes(): number {
+    return this.#selection.count * SORT_BYTES_PER_KEY + this.slots.byteLength;
   }
 
-  /** The size of the records that the cursor holds in addition to the result. */
-  get heldBytes(): number {
-    return this.#values?.sizeBytes ?? 0;
+  get isSorted(): boolean {
+    return this.#phase === "output";
+  }
+
+  /** True if a snapshot has replaced the store, which is possible while no revision is pinned. */
+  get isStale(): boolean {
+    return this.#index !== this.mvcc.index;
   }
 
   /** Processes about `budget` keys. Returns true when the result is complete. */
   step(budget: number): boolean {
-    let remainingBudget = budget;
-    while (remainingBudget > 0) {
-      if (this.#phase !== "output") remainingBudget = this.#prepare(remainingBudget);
-      else if (this.#next < this.#resultCount || !this.#loader.isEmpty)
-        remainingBudget = this.#output(remainingBudget);
-      else {
-        this.close();
-        return true;
-      }
+    const isDone = this.stepUnpinned(budget);
+    if (isDone) this.close();
+    else this.pinRevision();
+    return isDone;
+  }
+
+  /** Like `step`, for a caller that pins the revision itself. */
+  stepUnpinned(budget: number): boolean {
+    let remainingBudget = this.sort(budget);
+    while (remainingBudget > 0 && this.#next < this.slots.length) {
+      remainingBudget -= this.#outputNext();
     }
-    this.pinRevision();
-    return false;
+    return this.isSorted && this.#next === this.slots.length;
+  }
+
+  /**
+   * Processes about `budget` keys, but stops once `isSorted`. Returns the remaining budget. The
+   * caller must pin the revision.
+   */
+  sort(budget: number): number {
+    assert(!this.isStale, "the store was replaced during a sorted range");
+    this.#isBlocking = budget === Number.POSITIVE_INFINITY;
+    let remainingBudget = budget;
+    while (remainingBudget > 0 && this.#phase !== "output") {
+      if (this.#phase === "list") remainingBudget -= this.#listSlots();
+      else if (this.#phase === "sort") remainingBudget = this.#stepSorter(remainingBudget);
+      else if (this.nextScanKey !== undefined) remainingBudget -= this.scan(remainingBudget);
+      else this.#beginSort();
+    }
+    return remainingBudget;
   }
 
   protected override onKeySelected(slot: number, history: KeyHistory): void {
@@ -82,131 +98,118 @@ export class SortedCursor extends KeyScan {
     this.#selection.push(slot, foundMainRevision, foundSubRevision, rank);
   }
 
-  #prepare(remainingBudget: number): number {
-    switch (this.#phase) {
-      case "scan":
-        if (this.nextScanKey !== undefined) return remainingBudget - this.scan(remainingBudget);
-        this.#phase = this.#values === null ? "sort" : "values";
-        return remainingBudget;
-      case "values":
-        return this.#loadValues(remainingBudget);
-      case "heads":
-        if (this.#values!.makeHeads(SORT_COST)) this.#phase = "sort";
-        return remainingBudget - SORT_COST;
-      default:
-        this.#sort();
-        return remainingBudget - SORT_COST;
-    }
-  }
-
-  #loadValues(budget: number): number {
-    const selection = this.#selection;
-    if (this.#loader.isEmpty) {
-      if (this.#next === selection.count) {
-        this.#next = 0;
-        this.#phase = "heads";
-        return budget;
-      }
-      const end = Math.min(selection.count, this.#next + CHUNK_KEYS);
-      while (this.#next < end) this.#addToLoader(this.#next++);
-    }
-    const remainingBudget = this.#loader.step(budget);
-    // A remaining budget of 0 means that some records are not loaded yet.
-    if (remainingBudget === 0) return 0;
-    this.#values!.append(this.#loader.kvs);
-    this.#loader.clear();
-    return remainingBudget;
-  }
-
-  #addToLoader(position: number): void {
-    const selection = this.#selection;
-    this.#loader.add(
-      selection.slotAt(position),
-      selection.mainAt(position),
-      selection.subAt(position),
-    );
-  }
-
-  #sort(): void {
+  #beginSort(): void {
     const { limit, sortTarget } = this.view;
     const { count } = this.#selection;
-    this.#resultCount = limit > 0 ? Math.min(limit, count) : count;
-    if (sortTarget !== SortTarget.KEY) {
-      this.#sorter ??= this.#newSorter();
-      if (!this.#sorter.step()) return;
-    }
-    this.result.more = this.#resultCount < count;
-    this.#phase = "output";
+    this.slots = new Uint32Array(limit > 0 ? Math.min(limit, count) : count);
+    this.result.more = this.slots.length < count;
+    // Descending key order needs no sorter, because it is the scan order reversed.
+    if (sortTarget !== SortTarget.KEY) this.#sorter = this.#newSorter();
+    this.#phase = this.#sorter === null ? "list" : "sort";
   }
 
-  #newSorter(): IncrementalSort | TopKSelect {
-    const budget = new StepBudget();
+  /** All sorters are stable, so ties stay in key order in both directions. */
+  #newSorter(): IncrementalSort | TopKSelect | ValueSort {
     const selection = this.#selection;
-    const values = this.#values;
-    const ascending: Compare =
-      values === null
-        ? (a, b) => selection.rankAt(a) - selection.rankAt(b)
-        : (a, b) => values.compare(a, b, budget);
-    // The sort is stable, so ties stay in key order in both directions.
+    const { count } = selection;
+    const wantedCount = this.slots.length;
     const isDescending = this.view.sortOrder === SortOrder.DESCEND;
+    if (this.view.sortTarget === SortTarget.VALUE) {
+      const tryRead = (position: number) => this.#tryReadValue(position);
+      return new ValueSort({ count, wantedCount, isDescending, tryRead });
+    }
+    const budget = new StepBudget();
+    const ascending: Compare = (a, b) => selection.rankAt(a) - selection.rankAt(b);
     const compare: Compare = isDescending ? (a, b) => ascending(b, a) : ascending;
-    const usesTopK = this.#resultCount <= MAX_TOP_K && this.#resultCount < selection.count;
-    if (usesTopK) return new TopKSelect(selection.count, this.#resultCount, compare, budget);
-    return new IncrementalSort(selection.count, compare, budget);
+    const usesTopK = wantedCount <= MAX_TOP_K && wantedCount < count;
+    if (usesTopK) return new TopKSelect(count, wantedCount, compare, budget);
+    return new IncrementalSort(count, compare, budget);
   }
 
-  /**
-   * Maps an index in the response to the key's position in `#selection`. There is no sorter for
-   * descending key order, which is simply the scan order reversed.
-   */
-  #positionOf(index: number): number {
-    return this.#sorter === null ? this.#selection.count - 1 - index : this.#sorter.order[index]!;
-  }
-
-  #output(budget: number): number {
-    if (this.#values !== null) return budget - this.#outputValue();
-    if (this.view.keysOnly) return budget - this.#outputKey();
-    if (this.#loader.isEmpty) {
-      const end = Math.min(this.#resultCount, this.#next + CHUNK_KEYS);
-      while (this.#next < end) this.#addToLoader(this.#positionOf(this.#next++));
+  /** Returns the remaining budget. */
+  #stepSorter(budget: number): number {
+    const sorter = this.#sorter!;
+    if (sorter instanceof ValueSort) {
+      const remainingBudget = sorter.step(budget);
+      if (sorter.isDone) this.#phase = "list";
+      return remainingBudget;
     }
-    const remainingBudget = this.#loader.step(budget);
-    if (remainingBudget === 0) return 0;
-    this.result.kvs.moveAllFrom(this.#loader.kvs);
-    this.#loader.clear();
-    return remainingBudget;
+    if (sorter.step()) this.#phase = "list";
+    return budget - SORT_COST;
   }
 
-  #outputKey(): number {
-    const slot = this.#selection.slotAt(this.#positionOf(this.#next++));
-    const { index } = this.mvcc;
+  /** Fills the next part of `slots`, and returns the cost. */
+  #listSlots(): number {
+    const selection = this.#selection;
+    const order = this.#sorter?.order;
+    const start = this.#next;
+    const end = Math.min(this.slots.length, start + SORT_COST);
+    for (let at = start; at < end; at++) {
+      this.slots[at] = selection.slotAt(order?.[at] ?? selection.count - 1 - at);
+    }
+    this.#next = end;
+    if (end === this.slots.length) {
+      // A slow client may keep the cursor open, so release everything but the slots.
+      this.#selection = new Selection();
+      this.#sorter = null;
+      this.#next = 0;
+      this.#phase = "output";
+    }
+    return end - start;
+  }
+
+  /** Appends the next key to the result. Returns the cost, or Infinity on a cache miss. */
+  #outputNext(): number {
+    const { index, records } = this.mvcc;
     const { history } = index;
-    history.find(slot, this.revision);
-    const { foundCreateRevision, foundMainRevision, foundVersion } = history;
-    this.#keysOnlyEncoder.push(
-      this.result.kvs,
-      index.keyOf(slot),
-      foundCreateRevision,
-      foundMainRevision,
-      foundVersion,
-    );
-    return 1;
+    const { kvs } = this.result;
+    const { keysOnly, sortTarget } = this.view;
+    const slot = this.slots[this.#next]!;
+    const exists = history.find(slot, this.revision);
+    assert(exists, "a sorted key no longer exists at its revision", slot, this.revision);
+    const { foundCreateRevision, foundMainRevision, foundSubRevision, foundVersion } = history;
+    const findCost = 1 + Math.floor(history.visitedNodeCount / NODES_PER_COST_UNIT);
+    // As in etcd, a keys-only response includes the leases only if it is sorted by value.
+    if (keysOnly && sortTarget !== SortTarget.VALUE) {
+      const key = index.keyOf(slot);
+      this.#keysOnlyEncoder.push(kvs, key, foundCreateRevision, foundMainRevision, foundVersion);
+      this.#next++;
+      return findCost;
+    }
+    const use = keysOnly ? "borrow" : "retain";
+    if (!this.#tryLoad(slot, foundMainRevision, foundSubRevision, use)) {
+      return Number.POSITIVE_INFINITY;
+    }
+    const { foundBytes, foundStart, foundEnd } = records;
+    if (keysOnly) {
+      viewKeyValue(foundBytes, foundStart, foundEnd, recordView);
+      this.#keysOnlyEncoder.pushWithoutValue(kvs, foundBytes, recordView);
+    } else kvs.push(foundBytes, foundStart, foundEnd);
+    this.#next++;
+    return findCost + Math.floor((foundEnd - foundStart) / BYTES_PER_COST_UNIT);
   }
 
-  #outputValue(): number {
-    const { kvs } = this.result;
-    const position = this.#positionOf(this.#next++);
-    if (!this.view.keysOnly) {
-      this.#values!.copyTo(position, kvs);
-      return 1;
+  #tryReadValue(position: number): Uint8Array | undefined {
+    const selection = this.#selection;
+    const slot = selection.slotAt(position);
+    if (!this.#tryLoad(slot, selection.mainAt(position), selection.subAt(position), "borrow")) {
+      return undefined;
     }
-    const scratch = this.#scratch;
-    scratch.clear();
-    this.#values!.copyTo(position, scratch);
-    const record = scratch.buffers[0]!;
-    viewKeyValue(record, scratch.starts[0]!, scratch.ends[0]!, recordView);
-    this.#keysOnlyEncoder.pushWithoutValue(kvs, record, recordView);
-    return 1;
+    const { foundBytes, foundStart, foundEnd } = this.mvcc.records;
+    viewKeyValue(foundBytes, foundStart, foundEnd, recordView);
+    return foundBytes.subarray(recordView.valueStart, recordView.valueEnd);
+  }
+
+  /** Loads a record into the `found*` fields of `mvcc.records`. Returns false on a cache miss. */
+  #tryLoad(slot: number, main: number, sub: number, use: RecordUse): boolean {
+    const { mvcc } = this;
+    const load = (): void => {
+      if (mvcc.verifiesRangeReads) mvcc.loadVerifiedRecord(slot, main, sub, use);
+      else mvcc.loadRecord(main, sub, use);
+    };
+    if (!this.#isBlocking) return mvcc.records.tryNonBlocking(load);
+    load();
+    return true;
   }
 }
 
@@ -308,123 +311,5 @@ class TopKSelect implements Job {
     this.#best.sort(this.#compare);
     this.#isFull = this.#best.length >= this.#limit;
     if (this.#isFull) this.#best.length = this.#limit;
-  }
-}
-
-// The records of a range that is sorted by value. To speed up comparisons, each value is
-// abbreviated to a head: the six bytes after the prefix shared by all values, packed into an
-// order-preserving number. Most comparisons need only the heads, which are contiguous in memory,
-// whereas the values are scattered.
-
-const HEAD_BYTES = 6;
-/** The number of bytes that cost about as much to compare as one move in the sort. */
-const BYTES_PER_COST_UNIT = 256;
-
-interface ValueBlock {
-  readonly records: Uint8Array[];
-  readonly starts: number[];
-  readonly ends: number[];
-  /** Where the values begin and end in the records. */
-  readonly valueStarts: number[];
-  readonly valueEnds: number[];
-}
-
-class ValueColumn {
-  count = 0;
-  /** The size of all records. */
-  sizeBytes = 0;
-  /** The length of the common prefix of all values. */
-  #commonPrefixLength = Number.POSITIVE_INFINITY;
-  #heads = new Float64Array(0);
-  #headCount = 0;
-  readonly #blocks: ValueBlock[] = [];
-  readonly #view = new KeyValueView();
-
-  /** Appends the records. They are views, so they pin their pages in memory. */
-  append({ buffers, starts, ends, count }: KeyValueList): void {
-    for (let at = 0; at < count; at++) this.#push(buffers[at]!, starts[at]!, ends[at]!);
-  }
-
-  /** Computes up to `maxCount` heads, after all records are appended. Returns true when done. */
-  makeHeads(maxCount: number): boolean {
-    if (this.#headCount === 0) this.#heads = new Float64Array(this.count);
-    const end = Math.min(this.count, this.#headCount + maxCount);
-    for (; this.#headCount < end; this.#headCount++) {
-      this.#heads[this.#headCount] = this.#headOf(this.#headCount);
-    }
-    return end === this.count;
-  }
-
-  compare(a: number, b: number, budget: StepBudget): number {
-    return this.#heads[a]! - this.#heads[b]! || this.#compareRest(a, b, budget);
-  }
-
-  /** Appends record `at` to `target`. */
-  copyTo(at: number, target: KeyValueList): void {
-    const { records, starts, ends } = this.#blocks[at >>> BLOCK_BITS]!;
-    const index = at & BLOCK_MASK;
-    target.push(records[index]!, starts[index]!, ends[index]!);
-  }
-
-  #push(record: Uint8Array, start: number, end: number): void {
-    const view = this.#view;
-    viewKeyValue(record, start, end, view);
-    const { valueStart, valueEnd } = view;
-    if (this.count > 0)
-      this.#commonPrefixLength = this.#sharedWithFirst(record, valueStart, valueEnd);
-    else this.#commonPrefixLength = valueEnd - valueStart;
-    this.sizeBytes += end - start;
-    const at = this.count++;
-    if (at >>> BLOCK_BITS === this.#blocks.length) {
-      this.#blocks.push({ records: [], starts: [], ends: [], valueStarts: [], valueEnds: [] });
-    }
-    const block = this.#blocks[at >>> BLOCK_BITS]!;
-    block.records.push(record);
-    block.starts.push(start);
-    block.ends.push(end);
-    block.valueStarts.push(valueStart);
-    block.valueEnds.push(valueEnd);
-  }
-
-  #sharedWithFirst(record: Uint8Array, valueStart: number, valueEnd: number): number {
-    const { records, valueStarts } = this.#blocks[0]!;
-    const first = records[0]!;
-    const firstStart = valueStarts[0]!;
-    const length = Math.min(this.#commonPrefixLength, valueEnd - valueStart);
-    let shared = 0;
-    while (shared < length && first[firstStart + shared] === record[valueStart + shared]) shared++;
-    return shared;
-  }
-
-  #headOf(at: number): number {
-    const { records, valueStarts, valueEnds } = this.#blocks[at >>> BLOCK_BITS]!;
-    const index = at & BLOCK_MASK;
-    const record = records[index]!;
-    const start = valueStarts[index]! + this.#commonPrefixLength;
-    let head = 0;
-    for (let i = start; i < start + HEAD_BYTES; i++) {
-      head = head * 256 + (i < valueEnds[index]! ? record[i]! : 0);
-    }
-    return head;
-  }
-
-  /**
-   * Compares two values whose heads are equal. It includes the bytes of the heads again, because a
-   * short value's head is padded with zeros, which look the same as real zero bytes.
-   */
-  #compareRest(a: number, b: number, budget: StepBudget): number {
-    const restA = this.#restOf(a);
-    const restB = this.#restOf(b);
-    budget.remaining -= Math.floor(Math.min(restA.length, restB.length) / BYTES_PER_COST_UNIT);
-    return Buffer.compare(restA, restB);
-  }
-
-  #restOf(at: number): Uint8Array {
-    const { records, valueStarts, valueEnds } = this.#blocks[at >>> BLOCK_BITS]!;
-    const index = at & BLOCK_MASK;
-    return records[index]!.subarray(
-      valueStarts[index]! + this.#commonPrefixLength,
-      valueEnds[index]!,
-    );
   }
 }

@@ -404,3 +404,39 @@ test("a stream whose client does not read delays neither compaction nor a snapsh
   member.world.runFor(1000);
   assert.equal(compacted!.call.error, Errors.Compacted);
 });
+
+const SORTED_REQUESTS: RangeRequestInit[] = [
+  { ...all, sortOrder: SortOrder.DESCEND },
+  { ...all, sortTarget: SortTarget.MOD },
+  { ...all, sortTarget: SortTarget.VALUE },
+];
+
+test("a large sorted range is encoded as the client reads it", () => {
+  const member = filledMember(400, [20_000]);
+  for (const request of SORTED_REQUESTS) {
+    const call = new PullCall();
+    check(member, request, rangeOf(member, request, call));
+    assert.ok(call.chunkBytes.length > 50, `${call.chunkBytes.length} chunks`);
+    assert.equal(call.source!.heldBytes, 4 * 400);
+    assert.equal(member.member.mvcc.pins.count, 0);
+  }
+});
+
+test("a sorted RangeStream does not read ahead of its client", () => {
+  const member = filledMember(400, [20_000]);
+  const { mvcc } = member.member;
+  const request = { ...all, sortTarget: SortTarget.MOD };
+  let loadCount = 0;
+  mvcc.loadRecord = (...args) => {
+    loadCount++;
+    Mvcc.prototype.loadRecord.apply(mvcc, args);
+  };
+  const stream = new StreamedRange(member, request, /* isFast */ false);
+  assert.ok(loadCount < 200, `${loadCount} records were loaded`);
+  assert.deepEqual([stream.call.heldBytes, mvcc.pins.count], [4 * 400, 0]);
+  stream.call.readsImmediately = true;
+  stream.call.read(Number.POSITIVE_INFINITY);
+  member.world.runFor(1000);
+  assert.deepEqual(stream.kvs, expected(member, request).kvs);
+  assert.equal(stream.call.heldBytes, 0);
+});
