@@ -139,7 +139,7 @@ test("usage points out many leases without keys, and events that are never delet
   ]);
 });
 
-test("writers reports the clients that write and their leases", () => {
+test("writers reports the clients that write", () => {
   const harness = new Harness();
   harness.grant(5n);
   for (let i = 0; i < 3; i++) harness.put("a", "value", 5n);
@@ -156,10 +156,7 @@ test("writers reports the clients that write and their leases", () => {
   assert.deepEqual(totals, { puts: 4, deletes: 1, leases: 1 });
   assert.equal(response.writes, 6);
   assert.equal(response.writers.length, 1, "all connections of a client share one row");
-  assert.deepEqual(
-    response.leases.map(({ lease, keys, writes }) => [lease, keys, writes]),
-    [[5n, 1, 3]],
-  );
+  assert.deepEqual([response.leaseCount, response.emptyLeaseCount], [1, 0]);
 });
 
 test("writers counts the writes rejected during a NOSPACE alarm", () => {

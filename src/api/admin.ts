@@ -5,7 +5,6 @@
 // replicated data are the same on all members.
 
 import { shortDurationText } from "../base/duration-text.ts";
-import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { PrefixQuotas } from "../server/admission/prefix-quotas.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
@@ -22,7 +21,6 @@ import {
 } from "../server/usage/usage.ts";
 import type { UsageMonitor } from "../server/usage/usage-monitor.ts";
 import { Column } from "../state/accounting/prefix-tree.ts";
-import type { Lease } from "../state/lease/leases.ts";
 import type { State } from "../state/state.ts";
 import type { Backend } from "../storage/backend.ts";
 import type {
@@ -41,7 +39,6 @@ import { Paths } from "../wire/generated/services.ts";
 import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { runJobForCall } from "./common/run-for-call.ts";
 import { unaryRpc } from "./common/send.ts";
 
 /**
@@ -61,8 +58,6 @@ interface AdminDeps extends ServiceContext {
 }
 
 const DEFAULT_WRITER_LIMIT = 20;
-/** The number of busiest leases that the Writers RPC reports. */
-const MAX_REPORTED_LEASES = 20;
 const HOUR_MS = 3600_000;
 
 export function adminMethods(member: AdminDeps): [string, Method][] {
@@ -74,12 +69,9 @@ export function adminMethods(member: AdminDeps): [string, Method][] {
         else respond(response);
       });
     }),
-    unaryRpc(Paths.Admin.Writers, (call, { limit }, respond) => {
-      const busiest = new BusiestLeases(member.state.leases.all(), MAX_REPORTED_LEASES);
-      runJobForCall(member, call, Paths.Admin.Writers, busiest, () => {
-        respond(writersResponse(member, limit, busiest.leases));
-      });
-    }),
+    unaryRpc(Paths.Admin.Writers, (_call, { limit }, respond) =>
+      respond(writersResponse(member, limit)),
+    ),
     unaryRpc(Paths.Admin.RevisionAt, (call, request, respond) => {
       const response = revisionAt(member, request);
       if (response instanceof RpcError) call.fail(response);
@@ -170,11 +162,7 @@ function findings(member: AdminDeps, mostWritten: readonly ScannedKey[]): Findin
   }).map((finding) => ({ ...finding, subject: latin1Bytes(finding.subject) }));
 }
 
-function writersResponse(
-  member: AdminDeps,
-  limit: number,
-  leases: readonly Lease[],
-): WritersResponseInit {
+function writersResponse(member: AdminDeps, limit: number): WritersResponseInit {
   const { usage, state } = member;
   const nowMs = member.clock.monotonicMs();
   const rows = usage.writers.top(limit > 0 ? limit : DEFAULT_WRITER_LIMIT);
@@ -189,13 +177,6 @@ function writersResponse(
     }),
     writes: usage.writers.totalWrites,
     bytes: usage.writers.bytes,
-    leases: leases.map(({ id, ttl, keySlots, writes, writtenBytes }) => ({
-      lease: id,
-      ttl,
-      keys: keySlots.size,
-      writes,
-      bytes: writtenBytes,
-    })),
     leaseCount: state.leases.count,
     emptyLeaseCount: state.leases.emptyCount,
   };
@@ -284,37 +265,4 @@ function callerAudience({ auth, canAuthenticate }: AdminDeps, call: UnaryCall): 
   if (!canAuthenticate()) return "unauthenticated";
   if (auth.checkAdminCall(call) === null) return "admin";
   return auth.checkUser(auth.authInfoOf(call)) === null ? "user" : "unauthenticated";
-}
-
-const LEASES_PER_STEP = 4000;
-
-/**
- * Finds the leases with the most puts. Runs incrementally, because there may be a million leases.
- */
-class BusiestLeases implements Job {
-  /** The top leases among those visited so far, busiest first. */
-  readonly leases: Lease[] = [];
-  readonly #iterator: Iterator<Lease>;
-  readonly #max: number;
-
-  constructor(leases: Iterable<Lease>, max: number) {
-    this.#iterator = leases[Symbol.iterator]();
-    this.#max = max;
-  }
-
-  step(): boolean {
-    for (let remaining = LEASES_PER_STEP; remaining > 0; remaining--) {
-      const { value: lease, done } = this.#iterator.next();
-      if (done === true) return true;
-      const leastBusy = this.leases[this.#max - 1];
-      if (lease.writes > (leastBusy?.writes ?? 0)) this.#insert(lease);
-    }
-    return false;
-  }
-
-  #insert(lease: Lease): void {
-    const position = this.leases.findIndex(({ writes }) => writes < lease.writes);
-    this.leases.splice(position < 0 ? this.leases.length : position, 0, lease);
-    if (this.leases.length > this.#max) this.leases.pop();
-  }
 }

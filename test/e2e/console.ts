@@ -191,7 +191,7 @@ const PAGES = [
   ["overview", "", "Saved a backup|Compacted to|became the leader"],
   ["metrics", "metrics", "Client connections"],
   ["events", "events", "became the leader"],
-  ["clients", "clients", "Busiest leases"],
+  ["clients", "clients", "Readers, writers and watchers"],
   ["requests", "requests", "Max keys"],
   ["storage", "storage/%2Fregistry%2F", "Largest keys"],
   ["keys", `keys/at/${encodeURIComponent("/registry/pods/shop/web-xxxx0")}`, "kind: Pod"],

@@ -78,8 +78,7 @@ async function main(): Promise<void> {
     await churnServices(member.client);
     await pollLock(member.client);
     const endpoints = `--endpoints=${member.endpoint}`;
-    for (const command of ["du", "writers", "forecast", "auto-maintenance"])
-      show("etcdctl", command, endpoints);
+    for (const command of ["du", "auto-maintenance"]) show("etcdctl", command, endpoints);
     show("etcdctl", "top", endpoints, "--count=1");
     show("etcdctl", "reclaim", endpoints, "--force", "--dry-run");
   } finally {

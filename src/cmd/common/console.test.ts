@@ -22,9 +22,10 @@ test("text is escaped, while bytes and our own controls are written as they are"
 
 test("user agents, certificate names and server errors cannot control the terminal", async () => {
   const writers = [{ certificateName: HOSTILE, address: "10.0.0.1", agent: HOSTILE, puts: 1 }];
-  const respond = (): Uint8Array => encodeWritersResponse({ header: {}, uptimeMs: 1000, writers });
+  const respond = ({ path }: { path: string }): Uint8Array =>
+    encodeWritersResponse(path.endsWith("Writers") ? { writers } : {});
   for (const format of ["simple", "json"]) {
-    const { out } = await run(["writers", "-w", format], { respond });
+    const { out } = await run(["top", "-w", format], { respond });
     assert.equal(out.split("]52;c;ZQ==").length, 3, out);
     assert.doesNotMatch(out, /[^\P{Cc}\n]/u);
   }

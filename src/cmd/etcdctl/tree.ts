@@ -515,18 +515,6 @@ const quorateCommands: readonly Command<CtlSession>[] = [
     load: async () => (await import("./commands/admin/top.ts")).topCommand,
   },
   {
-    name: "writers",
-    short: "Lists the clients with the most writes",
-    ...quorateDefaults,
-    load: async () => (await import("./commands/admin/writers.ts")).writersCommand,
-  },
-  {
-    name: "forecast",
-    short: "Projects when the database will reach its quota",
-    ...quorateDefaults,
-    load: async () => (await import("./commands/admin/maintenance.ts")).forecastCommand,
-  },
-  {
     name: "quota",
     short: "Manages prefix quotas",
     ...quorateDefaults,

@@ -1,4 +1,4 @@
-// The clients page: reads, writes and watchers per client, the active throttles, and leases.
+// The clients page: reads, writes and watchers per client, and the active throttles.
 
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf } from "../../base/english.ts";
@@ -9,7 +9,6 @@ import {
   type ActivityResponse,
   type ClientSelector,
   type HealthReport,
-  hexId,
   type Int64,
   toNumber,
 } from "../messages.ts";
@@ -35,23 +34,8 @@ interface Throttle {
   readonly rejected?: Int64;
 }
 
-interface LeaseUsage {
-  readonly lease: string;
-  readonly ttl?: Int64;
-  readonly keys?: Int64;
-  readonly writes?: Int64;
-  readonly bytes?: Int64;
-}
-
-interface WritersResponse {
-  readonly leases?: readonly LeaseUsage[];
-  readonly lease_count?: Int64;
-  readonly empty_lease_count?: Int64;
-}
-
 const POLL_MS = 5000;
 export const ACTIVITY_QUERY = { method: "admin/activity", intervalMs: POLL_MS };
-const MAX_LEASES = 10;
 /**
  * The limit that the Throttle button sets. It is low enough to reduce the load on the cluster, but
  * still lets the client keep its locks.
@@ -80,7 +64,6 @@ export function ClientsPage({ health }: { readonly health: HealthReport }) {
               <MissingMembers results={results} />
               <ClientTable clients={mergeClients(results)} update={update} />
             </Card>
-            <Leases />
           </>
         )}
       </QueryResult>
@@ -114,7 +97,7 @@ function ClientTable(props: {
 }) {
   const { clients, update } = props;
   if (clients.length === 0) return <Placeholder>No client requests yet.</Placeholder>;
-  // These buttons send no duration, so the throttles last for the server's default of one hour.
+  // The button sends no duration, so the throttle lasts for the server's default of one hour.
   const actions: Column<ClientTotals> = {
     title: "Actions",
     class: "number",
@@ -127,11 +110,6 @@ function ClientTable(props: {
             onConfirm={() =>
               update("add", { selector, writes_per_second: THROTTLED_WRITES_PER_SECOND })
             }
-          />
-          <ConfirmButton
-            label="Block"
-            question="Reject this client’s writes on all members for one hour?"
-            onConfirm={() => update("add", { selector, block: true })}
           />
         </div>
       ),
@@ -187,36 +165,6 @@ function Throttles(props: {
         rows={props.throttles}
         rowKey={({ selector }) => clientId(selector)}
       />
-    </Card>
-  );
-}
-
-const LEASE_COLUMNS: readonly Column<LeaseUsage>[] = [
-  { title: "Lease", class: "code", render: ({ lease }) => hexId(lease) },
-  numberColumn("TTL", (row) => toNumber(row.ttl), { format: (seconds) => `${seconds}s` }),
-  numberColumn("Keys", (row) => toNumber(row.keys)),
-  numberColumn("Writes", (row) => toNumber(row.writes)),
-  numberColumn("Data written", (row) => toNumber(row.bytes), SIZE_COLUMN_OPTIONS),
-];
-
-function Leases() {
-  // `limit` applies to the list of clients, which this card does not show.
-  const { data } = useQuery<WritersResponse>("admin/writers", { limit: 1 }, POLL_MS);
-  if (data === undefined) return null;
-  const total = countOf(toNumber(data.lease_count), "lease");
-  const aside = `${total}, ${formatCount(toNumber(data.empty_lease_count))} without keys`;
-  return (
-    <Card title="Busiest leases" aside={aside}>
-      {data.leases === undefined ? (
-        <Placeholder>No keys have been written with a lease.</Placeholder>
-      ) : (
-        <Table
-          label="Leases"
-          columns={LEASE_COLUMNS}
-          rows={data.leases.slice(0, MAX_LEASES)}
-          rowKey={({ lease }) => lease}
-        />
-      )}
     </Card>
   );
 }

@@ -166,7 +166,7 @@ export class Throttles {
 
 /**
  * Reports whether a selector field matches the client's value. An empty field matches any value.
- * The truncated form of the value matches too, because `etcdctl writers` shows long values in that
+ * The truncated form of the value matches too, because `etcdctl top` shows long values in that
  * form.
  */
 function matches(wanted: string, actual: string): boolean {

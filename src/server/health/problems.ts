@@ -401,7 +401,7 @@ function noSpaceProblems({ members, alarms }: Cluster): Problem[] {
       details: [
         `${listOf(raisedBy)} raised the NOSPACE alarm. Delete keys or raise the quota, then reclaim the space.`,
       ],
-      checks: ["etcdctl du", "etcdctl writers"],
+      checks: ["etcdctl du", "etcdctl top"],
       fixes: ["etcdctl reclaim"],
       runbook: "database-space",
     }),
@@ -418,7 +418,7 @@ interface ResourceAdvice {
 export const RESOURCE_ADVICE: Readonly<Record<string, ResourceAdvice>> = {
   "backend-quota": {
     impact: "Writes are rejected when the quota is exhausted.",
-    checks: ["etcdctl du", "etcdctl forecast"],
+    checks: ["etcdctl du", "etcdctl top"],
     runbook: "database-space",
   },
   "prefix-quota": {
@@ -440,7 +440,7 @@ export const RESOURCE_ADVICE: Readonly<Record<string, ResourceAdvice>> = {
   connections: {
     impact:
       "When the limit is reached, the member closes connections, starting with the client address that has the most connections.",
-    checks: ["etcdctl writers"],
+    checks: ["etcdctl top"],
     runbook: "runaway-client",
   },
 };
@@ -633,7 +633,7 @@ function failedRequestProblems({ members }: Cluster): Problem[] {
       details: [
         `${numberText(failed)} of ${countOf(total, noun)} were rejected by a limit, timed out or ended with a server error.`,
       ],
-      checks: noun === "write" ? ["etcdctl writers"] : [],
+      checks: noun === "write" ? ["etcdctl top"] : [],
       runbook: "failed-requests",
     });
   });
@@ -667,7 +667,7 @@ function latencyProblems(cluster: Cluster): Problem[] {
             "All requests wait during a stall.",
             'To find the cause, search the log for "event loop stalled".',
           ],
-          checks: [...serviceChecks(cluster, member, "logs"), "etcdctl writers"],
+          checks: [...serviceChecks(cluster, member, "logs"), "etcdctl top"],
           runbook: "runaway-client",
         }),
       );

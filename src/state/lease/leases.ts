@@ -61,9 +61,6 @@ export interface Lease {
    */
   totalAttachments: number;
   readonly lastAttached: number[];
-  /** The number and size of puts with this lease since the member started. For statistics only. */
-  writes: number;
-  writtenBytes: number;
 }
 
 /** Notified of lease changes. The expiry tracker implements it. */
@@ -183,20 +180,16 @@ export class Leases implements LeaseAttachments {
     return this.#leaseOf.size > 0;
   }
 
-  attach(slot: number, id: bigint, writtenBytes: number): void {
+  attach(slot: number, id: bigint): void {
     const old = this.#leaseOf.get(slot);
     if (old !== undefined) {
-      if (old.id === id) {
-        countWrite(old, writtenBytes);
-        return;
-      }
+      if (old.id === id) return;
       this.detach(slot);
     }
     const lease = id === 0n ? undefined : this.#leases.get(id);
     // The lease may be unknown. Some databases contain keys whose lease was lost, and a put with
     // ignore_lease refers to that lease again.
     if (lease === undefined) return;
-    countWrite(lease, writtenBytes);
     if (lease.keySlots.size === 0) this.#nonEmptyCount++;
     lease.keySlots.set(slot, true);
     trackAttachment(lease, slot);
@@ -238,13 +231,6 @@ function trackAttachment(lease: Lease, slot: number): void {
   }
 }
 
-function countWrite(lease: Lease, writtenBytes: number): void {
-  // 0 means that startup is rebuilding the attachment, which is not a write.
-  if (writtenBytes === 0) return;
-  lease.writes++;
-  lease.writtenBytes += writtenBytes;
-}
-
 function newLease(id: bigint, ttl: number): Lease {
   return {
     id,
@@ -254,8 +240,6 @@ function newLease(id: bigint, ttl: number): Lease {
     keySlots: new ShardedMap(),
     totalAttachments: 0,
     lastAttached: [],
-    writes: 0,
-    writtenBytes: 0,
   };
 }
 

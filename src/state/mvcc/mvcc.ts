@@ -44,11 +44,8 @@ const DEFAULT_KEYS_PER_STEP = 512;
 export interface LeaseAttachments {
   /** True when at least one key is attached to a lease. */
   readonly isAnyAttached: boolean;
-  /**
-   * Attaches an existing key to `lease`, or detaches it if `lease` is 0n. `writtenBytes` is the
-   * size of the put, or 0 during startup.
-   */
-  attach(slot: number, lease: bigint, writtenBytes: number): void;
+  /** Attaches an existing key to `lease`, or detaches it if `lease` is 0n. */
+  attach(slot: number, lease: bigint): void;
   detach(slot: number): void;
 }
 
@@ -233,7 +230,7 @@ export class Mvcc {
     this.records.setRecordChecksum?.(checksum);
     // A put without a lease detaches the key from its previous lease, if it had one.
     if (lease !== 0n || (existed && this.#leases.isAnyAttached)) {
-      this.#leases.attach(slot, lease, size);
+      this.#leases.attach(slot, lease);
     }
     this.metrics.puts.value++;
     this.metrics.putBytes.value += keyLength + valueLength;

@@ -173,7 +173,7 @@ export class Restore {
           if (done === true) return true;
           const lease = this.#leaseIds.leaseOf(slot)?.id;
           if (lease === undefined) continue;
-          if (leaseExists(lease)) leases.attach(slot, lease, /* writtenBytes */ 0);
+          if (leaseExists(lease)) leases.attach(slot, lease);
           else this.#log.warn("a key refers to a lease that does not exist", { lease });
         }
         return false;

@@ -87,8 +87,6 @@ export class AuthModel {
       remainingTtl: 0,
       checkpointEpoch: 0,
       ...attached,
-      writes: 0,
-      writtenBytes: 0,
     };
   }
 }

@@ -54,16 +54,8 @@ test("requests that scan all leases do so in slices", () => {
   }
   authMember.put("root", "a", { lease: 7n });
   authMember.put("root", "b", { lease: 9n });
-  authMember.put("root", "b", { lease: 9n });
   authMember.mustCall("root", Paths.Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: 8n }));
   const writers = decodeWritersResponse(invoke("root", Paths.Admin.Writers));
-  assert.deepEqual(
-    writers.leases.map(({ lease, writes }) => [lease, writes]),
-    [
-      [9n, 2],
-      [7n, 1],
-    ],
-  );
   assert.deepEqual([writers.leaseCount, writers.emptyLeaseCount], [LEASES - 1, LEASES - 3]);
   invoke("root", Paths.Admin.Usage);
 });

@@ -27,7 +27,7 @@ export class Admin {
   }
 
   /**
-   * Returns the clients and the leases with the most writes.
+   * Returns the clients with the most writes.
    */
   writers(request: WritersRequestInit, options?: CallOptions): Promise<WritersResponse> {
     const method = unaryMethod("/quoratepb.Admin/Writers", "read", WritersRequest_DESCRIPTOR, WritersResponse_DESCRIPTOR);

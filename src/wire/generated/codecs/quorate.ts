@@ -14,8 +14,7 @@ export const Finding_DESCRIPTOR: MessageDescriptor<Finding, FindingInit> = /* @_
 export const UsageResponse_DESCRIPTOR: MessageDescriptor<UsageResponse, UsageResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.UsageResponse", "proto3", "header:1m uptime_ms:2i prefixes:3m* largest:4m* most_written:5m* findings:6m* db_size:7i db_size_in_use:8i db_size_quota:9i compact_revision:10i", () => [ResponseHeader_DESCRIPTOR, PrefixUsage_DESCRIPTOR, KeyUsage_DESCRIPTOR, KeyUsage_DESCRIPTOR, Finding_DESCRIPTOR]);
 export const WritersRequest_DESCRIPTOR: MessageDescriptor<WritersRequest, WritersRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersRequest", "proto3", "limit:1n");
 export const Writer_DESCRIPTOR: MessageDescriptor<Writer, WriterInit> = /* @__PURE__ */ describeMessage("quoratepb.Writer", "proto3", "certificate_name:1s address:2s agent:3s puts:4i txns:5i deletes:6i leases:7i bytes:8i rejected:9i max_uncounted_writes:10i idle_ms:11i user:12s");
-export const LeaseUsage_DESCRIPTOR: MessageDescriptor<LeaseUsage, LeaseUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.LeaseUsage", "proto3", "lease:1I ttl:2i keys:3i writes:4i bytes:5i");
-export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i leases:6m* lease_count:7i empty_lease_count:8i", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR, LeaseUsage_DESCRIPTOR]);
+export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i lease_count:6i empty_lease_count:7i", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR]);
 export const ForecastRequest_DESCRIPTOR: MessageDescriptor<ForecastRequest, ForecastRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastRequest", "proto3");
 export const ForecastResponse_DESCRIPTOR: MessageDescriptor<ForecastResponse, ForecastResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastResponse", "proto3", "header:1m window_ms:2i db_size:3i db_size_in_use:4i db_size_quota:5i live_bytes:6i history_bytes:7i in_use_bytes_per_hour:8i live_bytes_per_hour:9i history_bytes_per_hour:10i revisions_per_hour:11i exhausted_in_ms:12i live_exhausted_in_ms:13i auto_maintenance:14s next_action:15s", () => [ResponseHeader_DESCRIPTOR]);
 export const MaintenanceLogRequest_DESCRIPTOR: MessageDescriptor<MaintenanceLogRequest, MaintenanceLogRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceLogRequest", "proto3");
@@ -365,53 +364,12 @@ export function encodeWriter(m: WriterInit): Uint8Array {
   return encodeMessage(Writer_DESCRIPTOR, m);
 }
 
-export interface LeaseUsage {
-  lease: bigint;
-  ttl: number;
-  keys: number;
-  writes: number;
-  bytes: number;
-}
-
-export interface LeaseUsageInit {
-  readonly lease?: bigint | undefined;
-  readonly ttl?: number | undefined;
-  readonly keys?: number | undefined;
-  readonly writes?: number | undefined;
-  readonly bytes?: number | undefined;
-}
-
-export function newLeaseUsage(): LeaseUsage {
-  return newMessage(LeaseUsage_DESCRIPTOR);
-}
-
-export function decodeLeaseUsage(bytes: Uint8Array, start = 0, end: number = bytes.length): LeaseUsage {
-  return readLeaseUsage(new Reader(bytes, start, end), newLeaseUsage());
-}
-
-export function readLeaseUsage(r: Reader, m: LeaseUsage): LeaseUsage {
-  return readMessage(r, LeaseUsage_DESCRIPTOR, m);
-}
-
-export function sizeLeaseUsage(m: LeaseUsageInit): number {
-  return sizeMessage(LeaseUsage_DESCRIPTOR, m);
-}
-
-export function writeLeaseUsage(m: LeaseUsageInit, target: Uint8Array, at: number): number {
-  return writeMessage(LeaseUsage_DESCRIPTOR, m, target, at);
-}
-
-export function encodeLeaseUsage(m: LeaseUsageInit): Uint8Array {
-  return encodeMessage(LeaseUsage_DESCRIPTOR, m);
-}
-
 export interface WritersResponse {
   header: ResponseHeader | undefined;
   uptimeMs: number;
   writers: Writer[];
   writes: number;
   bytes: number;
-  leases: LeaseUsage[];
   leaseCount: number;
   emptyLeaseCount: number;
 }
@@ -422,7 +380,6 @@ export interface WritersResponseInit {
   readonly writers?: readonly (WriterInit | Uint8Array)[] | undefined;
   readonly writes?: number | undefined;
   readonly bytes?: number | undefined;
-  readonly leases?: readonly (LeaseUsageInit | Uint8Array)[] | undefined;
   readonly leaseCount?: number | undefined;
   readonly emptyLeaseCount?: number | undefined;
 }

@@ -22,7 +22,6 @@ export {
   HealthReportRequest_DESCRIPTOR,
   HealthReport_DESCRIPTOR,
   KeyUsage_DESCRIPTOR,
-  LeaseUsage_DESCRIPTOR,
   MaintenanceAction_DESCRIPTOR,
   MaintenanceLogRequest_DESCRIPTOR,
   MaintenanceLogResponse_DESCRIPTOR,

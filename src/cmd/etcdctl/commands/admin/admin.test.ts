@@ -10,7 +10,6 @@ import {
 } from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
-  encodeForecastResponse,
   encodeMaintenanceLogResponse,
   encodeUsageResponse,
   encodeWritersResponse,
@@ -73,23 +72,8 @@ const usage = byMethod({
       ],
       writes: 50,
       bytes: 4000,
-      leases: [{ lease: 0x6f1an, ttl: 30, keys: 1, writes: 7, bytes: 70 }],
       leaseCount: 4,
       emptyLeaseCount: 3,
-    }),
-  Forecast: () =>
-    encodeForecastResponse({
-      header,
-      windowMs: 3600_000,
-      dbSize: 8192,
-      dbSizeInUse: 4096,
-      dbSizeQuota: 1_000_000,
-      liveBytes: 100,
-      historyBytes: 50,
-      inUseBytesPerHour: 2048,
-      exhaustedInMs: 100 * 3600_000,
-      liveExhaustedInMs: -1,
-      autoMaintenance: "on",
     }),
   Quotas: () => new Uint8Array(0),
   ThrottleList: () => new Uint8Array(0),
@@ -164,31 +148,20 @@ test("du leaves out prefixes that contain only one other prefix", () => {
   assert.equal(folded(3).length, 6);
 });
 
-test("writers, forecast and auto-maintenance print their reports", async () => {
-  const writers = await run(["writers"], usage);
+test("top adds up the clients' totals over all endpoints", async () => {
+  const { out } = await run(["top", "--endpoints=a:1,b:2"], usage);
   assert.equal(
-    writers.out,
-    `WRITES  PER SEC  PUTS  TXNS  DELETES  LEASES  BYTES   REJECTED  USER   CN   ADDRESS   AGENT
-35      3.5      30    0     5        0       3.5 kB  0         alice  -    10.0.0.1  etcdctl
-≥10     1.0      0     10    0        0       100 B   0         -      api  10.0.0.2  -
+    out.slice(out.indexOf("WRITES/S"), out.indexOf("\npolled-lock")),
+    `WRITES/S  BYTES/S  WRITES  BYTES   REJECTED  USER   CN   ADDRESS   AGENT
+0.0       0 B      70      7.0 kB  0         alice  -    10.0.0.1  etcdctl
+0.0       0 B      ≥20     200 B   0         -      api  10.0.0.2  -
 
-LEASE             TTL  KEYS  WRITES  BYTES
-0000000000006f1a  30s  1     7       70 B
-
-50 writes (4.0 kB) in 10s, 5 of them by clients not listed. 4 leases, 3 without keys.
+100 writes (8.0 kB) in 10s. 4 leases, 3 without keys.
 `,
   );
-  assert.equal(
-    (await run(["forecast"], usage)).out,
-    `DATA     SIZE    GROWTH     TIME UNTIL FULL
-in use   4.1 kB  +2.0 kB/h  4d 4h
-live     100 B   +0 B/h     -
-history  50 B    +0 B/h     -
+});
 
-DB size 8.2 kB, quota 1.0 MB. 0 revisions/h, measured over 1h.
-This member runs with --auto-maintenance=on.
-`,
-  );
+test("auto-maintenance prints its report", async () => {
   assert.equal(
     (await run(["auto-maintenance"], usage)).out,
     `TIME                  ACTION      RESULT  BEFORE  AFTER   TOOK  REASON
@@ -199,15 +172,7 @@ This member runs with --auto-maintenance=on.
   );
 });
 
-const READ_COMMANDS = [
-  "du",
-  "top",
-  "writers",
-  "forecast",
-  "auto-maintenance",
-  "quota list",
-  "throttle list",
-];
+const READ_COMMANDS = ["du", "top", "auto-maintenance", "quota list", "throttle list"];
 
 /** Runs a command on two endpoints. `first` fakes the first, and the second always works. */
 function runWithFirstEndpoint(first: FakeSetup, command: string): Promise<RunResult> {
@@ -273,18 +238,6 @@ test("top computes rates only between samples of the same member", async () => {
     byEndpoint: (endpoint) => (endpoint === "a:1" ? member(0, 1) : member(5000, 99)),
   });
   assert.equal(JSON.parse(out).revisions_per_second, 10);
-});
-
-test("writers names the member that is not Quorate, and counts the others", async () => {
-  let calls = 0;
-  const respond = (): Uint8Array => {
-    calls++;
-    if (calls === 2) throw new RpcError(Code.Unimplemented, "unknown service quoratepb.Admin");
-    return encodeWritersResponse({});
-  };
-  const ran = await run(["writers", "--endpoints=a:1,b:2"], { respond });
-  assert.equal(ran.code, 0);
-  assert.match(ran.err, /^warning: b:2 is not included: not a Quorate server\n$/);
 });
 
 test("top shows the changes between two samples", async () => {

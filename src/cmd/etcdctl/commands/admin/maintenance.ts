@@ -1,7 +1,5 @@
-// `etcdctl auto-maintenance` and `etcdctl forecast`, and helpers that the commands in this folder
-// share.
+// `etcdctl auto-maintenance`, and helpers that the commands in this folder share.
 
-import { shortDurationText } from "../../../../base/duration-text.ts";
 import { numberText } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { printable } from "../../../../base/printable.ts";
@@ -9,8 +7,6 @@ import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
 import {
-  type ForecastResponse,
-  ForecastResponse_DESCRIPTOR,
   type MaintenanceAction,
   type MaintenanceLogResponse,
   MaintenanceLogResponse_DESCRIPTOR,
@@ -89,63 +85,6 @@ log. This command shows the log of the first endpoint that responds.`,
     session.show(
       actionsView(
         await queryWithFailover(session, (admin) => admin.maintenanceLog(session.callOptions)),
-      ),
-    );
-  },
-};
-
-/** `ms` is negative if the database is not projected to reach its quota. */
-function timeUntilFullText(ms: number): string {
-  if (ms < 0) return "-";
-  return ms === 0 ? "now" : shortDurationText(ms);
-}
-
-function perHour(bytes: number): string {
-  return `${bytes < 0 ? "-" : "+"}${humanSize(Math.abs(bytes))}/h`;
-}
-
-function forecastView(response: ForecastResponse): View {
-  const { dbSizeInUse, liveBytes, historyBytes, dbSizeQuota, autoMaintenance, nextAction } =
-    response;
-  const rows = [
-    [
-      "in use",
-      humanSize(dbSizeInUse),
-      perHour(response.inUseBytesPerHour),
-      timeUntilFullText(response.exhaustedInMs),
-    ],
-    [
-      "live",
-      humanSize(liveBytes),
-      perHour(response.liveBytesPerHour),
-      timeUntilFullText(response.liveExhaustedInMs),
-    ],
-    ["history", humanSize(historyBytes), perHour(response.historyBytesPerHour), "-"],
-  ];
-  const quota = dbSizeQuota === 0 ? "no quota" : `quota ${humanSize(dbSizeQuota)}`;
-  const next = nextAction === "" ? "" : ` Next action: ${nextAction}.`;
-  return {
-    ...messageView(response, ForecastResponse_DESCRIPTOR),
-    ...tableView((table) => [
-      table(["data", "size", "growth", "time until full"], rows),
-      `\nDB size ${humanSize(response.dbSize)}, ${quota}. `,
-      `${numberText(response.revisionsPerHour)} revisions/h, measured over ${shortDurationText(response.windowMs)}.\n`,
-      `This member runs with --auto-maintenance=${autoMaintenance}.${next}\n`,
-    ]),
-  };
-}
-
-export const forecastCommand: CommandBody<CtlSession> = {
-  long: `Projects when the database will reach its quota, based on its growth over the last hour.
-
-The output has two projections. The "in use" row assumes that nothing is compacted. The "live" row
-assumes that all history is compacted, which leaves only the current value of each key. Once
-live data reaches the quota, you must delete keys or raise the quota.`,
-  prepare: () => async (session, args) => {
-    if (args.length > 0) throw badArguments("forecast command accepts no arguments");
-    session.show(
-      forecastView(
-        await queryWithFailover(session, (admin) => admin.forecast(session.callOptions)),
       ),
     );
   },

@@ -23,7 +23,7 @@ import { warnIfNotEnforced } from "./maintenance.ts";
 const NS_PER_MS = 1e6;
 
 const SELECTOR_HELP = `A selector is one or more conditions: user=NAME, cn=CERTIFICATE-NAME, address=IP or
-agent=USER-AGENT. Use the values that "etcdctl writers" shows. A client must match all conditions.`;
+agent=USER-AGENT. Use the values that "etcdctl top" shows. A client must match all conditions.`;
 
 /** Parses arguments such as `user=shop address=10.0.0.7`. @throws Exit */
 function parseSelector(args: readonly string[]): ClientSelector {

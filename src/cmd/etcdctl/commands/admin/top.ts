@@ -1,13 +1,19 @@
 // `etcdctl top`: the prefixes and clients that are writing most. The server only has counters, so
-// rates are the differences between two samples from the same member.
+// rates are the differences between two samples from the same member. Each member counts only the
+// requests that it receives, so the clients' counts of all endpoints are added up.
 
+import { shortDurationText } from "../../../../base/duration-text.ts";
+import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
+import { maxOf } from "../../../../base/lists.ts";
+import { printable } from "../../../../base/printable.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import type {
   Finding,
   PrefixUsage,
   UsageResponse,
+  Writer,
   WritersResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { ESCAPE } from "../../../common/console.ts";
@@ -17,7 +23,6 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import { dbSizeText, findingText } from "./du.ts";
 import { type EndpointClient, endpointClients, queryAll, queryAny } from "./endpoints.ts";
 import { keyText, rateText } from "./maintenance.ts";
-import { CLIENT_HEADERS, clientCells, clientKey, sumWriters, totalWrites } from "./writers.ts";
 
 const MAX_ROWS = 12;
 /**
@@ -26,7 +31,9 @@ const MAX_ROWS = 12;
  */
 const SAMPLED_WRITERS = 100;
 const PREFIX_HEADERS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
-const WRITER_HEADERS = ["writes/s", "bytes/s", "rejected", ...CLIENT_HEADERS];
+/** These columns have the names that `etcdctl throttle` uses to select clients. */
+const CLIENT_HEADERS = ["user", "cn", "address", "agent"];
+const WRITER_HEADERS = ["writes/s", "bytes/s", "writes", "bytes", "rejected", ...CLIENT_HEADERS];
 const CLEAR_SCREEN = `${ESCAPE}[H${ESCAPE}[2J`;
 
 interface Sample {
@@ -92,6 +99,36 @@ function prefixRates(before: UsageResponse, after: UsageResponse, seconds: numbe
     .slice(0, MAX_ROWS);
 }
 
+function clientNames({ user, certificateName, address, agent }: Writer): string[] {
+  return [user, certificateName, address, agent];
+}
+
+function totalWrites({ puts, txns, deletes, leases }: Writer): number {
+  return puts + txns + deletes + leases;
+}
+
+const WRITER_COUNTS = [
+  "puts",
+  "txns",
+  "deletes",
+  "leases",
+  "bytes",
+  "rejected",
+  "maxUncountedWrites",
+] as const;
+
+/** Adds up each client's counts over several members. */
+function sumWriters(responses: readonly WritersResponse[]): Map<string, Writer> {
+  const totals = new Map<string, Writer>();
+  for (const writer of responses.flatMap(({ writers }) => writers)) {
+    const id = JSON.stringify(clientNames(writer));
+    const total = totals.get(id);
+    if (total === undefined) totals.set(id, { ...writer });
+    else for (const name of WRITER_COUNTS) total[name] += writer[name];
+  }
+  return totals;
+}
+
 function writerRates(before: Sample, after: Sample, seconds: number) {
   // Skip members that are missing from a sample or restarted in between, as they have no delta.
   const members = [...after.writers]
@@ -100,24 +137,41 @@ function writerRates(before: Sample, after: Sample, seconds: number) {
         uptimeMs >= (before.writers.get(client)?.uptimeMs ?? Number.POSITIVE_INFINITY),
     )
     .map(([client]) => client);
-  if (members.length === 0) return [];
   const writersIn = ({ writers }: Sample) =>
-    sumWriters(
-      members.map((client) => writers.get(client)!),
-      /* limit: none */ 0,
-    ).writers;
-  const earlier = new Map(writersIn(before).map((writer) => [clientKey(writer), writer]));
-  return writersIn(after)
-    .map((writer) => {
-      const last = earlier.get(clientKey(writer));
+    sumWriters(members.map((client) => writers.get(client)!));
+  const earlier = writersIn(before);
+  return [...writersIn(after)]
+    .map(([id, writer]) => {
+      const last = earlier.get(id);
       return {
         writer,
         writes: (totalWrites(writer) - (last === undefined ? 0 : totalWrites(last))) / seconds,
         bytes: Math.round((writer.bytes - (last?.bytes ?? 0)) / seconds),
       };
     })
-    .sort((a, b) => b.writes - a.writes)
+    .sort((a, b) => b.writes - a.writes || totalWrites(b.writer) - totalWrites(a.writer))
     .slice(0, MAX_ROWS);
+}
+
+/** Returns the totals of all clients, including the ones that are not listed. */
+function totalsOf({ writers }: Sample) {
+  const responses = [...writers.values()];
+  // Leases are replicated, so one member's counts cover the whole cluster.
+  const { leaseCount, emptyLeaseCount } = responses[0]!;
+  return {
+    uptime_ms: maxOf(responses.map(({ uptimeMs }) => uptimeMs)),
+    writes: responses.reduce((sum, { writes }) => sum + writes, 0),
+    bytes: responses.reduce((sum, { bytes }) => sum + bytes, 0),
+    lease_count: leaseCount,
+    empty_lease_count: emptyLeaseCount,
+  };
+}
+
+function totalsText(totals: ReturnType<typeof totalsOf>): string {
+  return (
+    `${countOf(totals.writes, "write")} (${humanSize(totals.bytes)}) in ${shortDurationText(totals.uptime_ms)}. ` +
+    `${countOf(totals.lease_count, "lease")}, ${totals.empty_lease_count} without keys.`
+  );
 }
 
 function findingJson({ subject, ...finding }: Finding): object {
@@ -131,6 +185,7 @@ function frameView(before: Sample, after: Sample): View {
     ((usage.header?.revision ?? 0) - (before.usage.header?.revision ?? 0)) / seconds;
   const prefixes = prefixRates(before.usage, usage, seconds);
   const writers = writerRates(before, after, seconds);
+  const totals = totalsOf(after);
   const prefixRows = prefixes.map(({ row, revisions, bytes }) => [
     rateText(revisions),
     ...[bytes, row.liveBytes, row.historyBytes].map(humanSize),
@@ -140,8 +195,12 @@ function frameView(before: Sample, after: Sample): View {
   const writerRows = writers.map(({ writer, writes, bytes }) => [
     rateText(writes),
     humanSize(bytes),
+    // A member tracks a limited number of clients, so it may have missed some of this one's writes.
+    `${writer.maxUncountedWrites > 0 ? "≥" : ""}${totalWrites(writer)}`,
+    humanSize(writer.bytes),
     String(writer.rejected),
-    ...clientCells(writer),
+    // Clients choose these names, so they must not reach the terminal with control characters.
+    ...clientNames(writer).map((name) => printable(name) || "-"),
   ]);
   const json = {
     revisions_per_second: revisions,
@@ -163,8 +222,11 @@ function frameView(before: Sample, after: Sample): View {
       agent: writer.agent,
       writes_per_second: writes,
       bytes_per_second: bytes,
+      writes: totalWrites(writer),
+      bytes: writer.bytes,
       rejected: writer.rejected,
     })),
+    totals,
     findings: usage.findings.map(findingJson),
   };
   return {
@@ -174,6 +236,7 @@ function frameView(before: Sample, after: Sample): View {
       table(PREFIX_HEADERS, prefixRows),
       "\n",
       table(WRITER_HEADERS, writerRows),
+      `\n${totalsText(totals)}\n`,
       ...usage.findings.map(findingText),
     ]),
   };
@@ -181,7 +244,14 @@ function frameView(before: Sample, after: Sample): View {
 
 export const topCommand: CommandBody<CtlSession> = {
   long: `Shows the prefixes and clients with the highest write rates, and refreshes until it is interrupted.
-If the output is not a terminal, it prints once. With -w json, each refresh is one line.`,
+If the output is not a terminal, it prints once. With -w json, each refresh is one line.
+
+A client is identified by its user, the common name of its certificate, its address and its user agent.
+WRITES and BYTES are totals since the members started. REJECTED counts writes rejected by a quota, a
+request limit or a throttle. Each member counts the requests that it receives, so the command adds up
+the counts of all endpoints.
+
+To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
     const interval = flags.durationNs("interval", 2e9, "time between refreshes");
     const count = flags.unsigned(
