@@ -5,7 +5,7 @@
 //     ─► log "ready to serve client requests" ─► serve clients
 //     ─► on a signal: close ports, drain calls, stop Raft, commit the database
 
-import { stat } from "node:fs";
+import { readdir } from "node:fs";
 import type { Clock, Disk } from "../io/io.ts";
 import { LockedFile } from "../io/locked-file.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -38,7 +38,6 @@ import { fatalErrorText, isFileError } from "./telemetry/fatal-error.ts";
 import { processInfo, processMemory } from "./telemetry/process-info.ts";
 import { logListening, logStart, stallLogger } from "./telemetry/start-log.ts";
 import type { Tracing } from "./telemetry/tracing.ts";
-import { testRestore } from "./test-restore.ts";
 
 /**
  * How long loading the data directory may run before it yields to the event loop. Signals and
@@ -160,10 +159,9 @@ export class RunningMember {
       io: { clock, disk, random: new NodeRandom(), network },
       log,
       options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
-      testRestore,
       backupStore: this.#backupStore,
-      // This only detects a hung file system, so the result of `stat` is ignored.
-      whenReachable: (path, done) => stat(path, () => done()),
+      listDirectory: (path, done) =>
+        readdir(path, (error, names) => done(error?.code === "ENOENT" ? [] : (error ?? names))),
       hasher: (hasher ??= new BcryptHasher()),
       processStats: () => this.#clientPorts.processStats(),
       memory: {

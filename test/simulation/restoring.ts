@@ -3,11 +3,18 @@
 
 import assert from "node:assert/strict";
 import { silentLogger } from "../../src/base/log.ts";
+import type { Disk } from "../../src/io/io.ts";
 import { initialMembers } from "../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts";
 import { clusterIdOf } from "../../src/server/cluster/identity.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { encodeMember } from "../../src/state/members.ts";
+import {
+  type ContentSummary,
+  loadMvccFromFile,
+  summarize,
+} from "../../src/state/mvcc/content-summary.ts";
+import { copyBackup, openDatabase } from "../../src/storage/backup/backup.ts";
 import { restoreDataDir } from "../../src/storage/backup/restore.ts";
 import { SmallCluster } from "./small-cluster.ts";
 import type { SimMachine, SimWorld } from "./world.ts";
@@ -47,6 +54,25 @@ export function backupOf(count: number, hasLease = false): Backup {
   backup = { bytes, puts };
   backupCache.set(name, backup);
   return backup;
+}
+
+/** Returns what a member would load from the backup at `path`. @throws Error if it is unusable */
+export function summarizeBackup(disk: Disk, path: string): ContentSummary {
+  const target = "/restored.db";
+  const source = disk.open(path, { mode: "read" });
+  try {
+    copyBackup(disk, source, target, { skipHashCheck: false });
+  } finally {
+    source.close();
+  }
+  const store = openDatabase(disk.open(target, { mode: "read" }));
+  try {
+    assert.deepEqual(store.checkIntegrity(), []);
+    return summarize(loadMvccFromFile(store, /* hashKey */ { low: 0, high: 0 }).mvcc);
+  } finally {
+    store.closeWhenUnused();
+    disk.remove(target);
+  }
 }
 
 /** Restores a data directory for one member of a new cluster. The member must be stopped. */

@@ -4,77 +4,75 @@
 // new one. The directory gains up to 21,600 files a day, so it is read in pages, and only as far as
 // necessary.
 
-import type { Done } from "../../io/io.ts";
+import type { Task } from "../../io/task.ts";
 import type { BackupFile } from "./backup-files.ts";
-import type { BackupStore } from "./backup-store.ts";
-import { parseSegmentName, type SegmentInfo, segmentPrefix } from "./segment.ts";
+import { type BackupStore, listNames, removeFiles } from "./backup-store.ts";
+import { parseSegmentName, type SegmentInfo, segmentName, segmentPrefix } from "./segment.ts";
 
 /** The number of names that one S3 request returns. Parsing them takes about 1 ms. */
 const PAGE_SIZE = 1000;
 
 /**
- * Finds the last segment of a timeline. Passes undefined to `done` if there is none, or if it ends
- * before the Raft index `minIndex`.
+ * Returns the last segment of a timeline, or undefined if there is none or if it ends before the
+ * Raft index `minIndex`.
  */
-export function findLastSegment(
+export function* findLastSegment(
   store: BackupStore,
   directory: string,
   { timeline, minIndex }: { readonly timeline: string; readonly minIndex: number },
-  done: (last: SegmentInfo | undefined | Error) => void,
-): void {
+): Task<SegmentInfo | undefined> {
   let last: SegmentInfo | undefined;
-  const readPage = (after: string): void => {
-    store.list(directory, { after, limit: PAGE_SIZE }, (names) => {
-      if (names instanceof Error) {
-        done(names);
-        return;
-      }
-      const timelineNames = names.filter((name) => name.startsWith(`${timeline}-`));
-      for (const name of timelineNames) last = parseSegmentName(name) ?? last;
-      if (timelineNames.length === PAGE_SIZE) readPage(timelineNames.at(-1)!);
-      else done(last);
-    });
-  };
-  readPage(segmentPrefix(timeline, minIndex));
+  for (let after = segmentPrefix(timeline, minIndex); ; ) {
+    const names = yield* listNames(store, directory, { after, limit: PAGE_SIZE });
+    const timelineNames = names.filter((name) => name.startsWith(`${timeline}-`));
+    for (const name of timelineNames) last = parseSegmentName(name) ?? last;
+    if (timelineNames.length < PAGE_SIZE) return last;
+    after = timelineNames.at(-1)!;
+  }
+}
+
+export function* segmentExists(
+  store: BackupStore,
+  directory: string,
+  info: SegmentInfo,
+): Task<boolean> {
+  const name = segmentName(info);
+  // The stored name may also have the suffix of an encrypted file.
+  const [next] = yield* listNames(store, directory, { after: name.slice(0, -1), limit: 1 });
+  return next?.startsWith(name) === true;
 }
 
 /**
  * Deletes the segments that no restore can use, because they cannot be replayed on top of any of
  * the `retained` full backups. Partly written segments (`.part` files) follow the same rule.
  */
-export function pruneSegments(
+export function* pruneSegments(
   store: BackupStore,
   directory: string,
   retained: readonly BackupFile[],
-  done: Done,
-): void {
+): Task {
   // For each timeline, the Raft index of its oldest retained backup. A backup's `base` is its
   // position in a timeline, if it has one.
   const oldestIndexes = new Map<string, number>();
   for (const { timeline, index } of retained.flatMap(({ base }) => base ?? [])) {
     oldestIndexes.set(timeline, Math.min(index, oldestIndexes.get(timeline) ?? index));
   }
-  const prunePage = (after: string): void => {
-    store.list(directory, { after, limit: PAGE_SIZE }, (names) => {
-      if (names instanceof Error || names.length === 0) {
-        done(names instanceof Error ? names : null);
-        return;
+  for (let after = ""; ; ) {
+    const names = yield* listNames(store, directory, { after, limit: PAGE_SIZE });
+    if (names.length === 0) return;
+    const expired: string[] = [];
+    after = names.at(-1)!;
+    for (const name of names) {
+      const info = parseSegmentName(name.replace(/\.part$/, ""));
+      if (info === undefined) continue;
+      if (info.toIndex >= (oldestIndexes.get(info.timeline) ?? Infinity)) {
+        // This segment and the later ones of its timeline are still needed. Skip to the next
+        // timeline: "~" sorts after all names of this one.
+        after = `${info.timeline}~`;
+        break;
       }
-      const expired: string[] = [];
-      let next = names.at(-1)!;
-      for (const name of names) {
-        const info = parseSegmentName(name.replace(/\.part$/, ""));
-        if (info === undefined) continue;
-        if (info.toIndex >= (oldestIndexes.get(info.timeline) ?? Infinity)) {
-          // This segment and the later ones of its timeline are still needed. Skip to the next
-          // timeline: "~" sorts after all names of this one.
-          next = `${info.timeline}~`;
-          break;
-        }
-        expired.push(`${directory}/${name}`);
-      }
-      store.remove(expired, (error) => (error === null ? prunePage(next) : done(error)));
-    });
-  };
-  prunePage("");
+      expired.push(`${directory}/${name}`);
+    }
+    yield* removeFiles(store, expired);
+  }
 }

@@ -19,20 +19,46 @@
 //   chain's start.
 // - After a restart, the chain continues with entries from the WAL. While the destination is
 //   healthy, entries are not removed from the WAL until they are archived (`whenArchived`).
+// - A segment records the member's checksums, so a restore rejects it if the member had diverged.
+//   The member therefore compares itself with its peers in every interval. If it may have diverged,
+//   it discards the queue, withdraws its recovery point, and later starts a new chain.
+// - A chain never spans two databases. After a restart, the old full backup remains the chain's
+//   base only if the peers confirm the member's data, which could have been modified offline.
 
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
-import { every } from "../../io/every.ts";
-import type { Disk, Timer } from "../../io/io.ts";
+import type { Disk } from "../../io/io.ts";
+import {
+  all,
+  attempt,
+  Condition,
+  race,
+  runJob,
+  sleep,
+  type Task,
+  type TaskHandle,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
 import { payloadBytes } from "../../raft/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { ArchiveHealth } from "../../wire/generated/messages/quorate.ts";
 import type { BackupOptions } from "../options.ts";
-import { findLastSegment, pruneSegments } from "./archive-directory.ts";
+import { findLastSegment, pruneSegments, segmentExists } from "./archive-directory.ts";
 import type { BackupFile } from "./backup-files.ts";
-import { type BackupStore, catchError, fileSuffix } from "./backup-store.ts";
+import type { BackupSource, Comparison } from "./backup-source.ts";
+import {
+  type BackupStore,
+  fileSuffix,
+  isS3Location,
+  listNames,
+  removeFiles,
+} from "./backup-store.ts";
+import type { DiskReserve } from "./disk-reserve.ts";
+import { loadLastBackup } from "./last-backup.ts";
 import { ARCHIVE_DIRECTORY, type SegmentInfo, segmentName } from "./segment.ts";
 import {
   type Chain,
@@ -44,8 +70,9 @@ import {
 import { chooseTimeline, loadTimeline, saveTimeline, type TimelineDeps } from "./timeline.ts";
 
 /**
- * How often a segment is sealed and uploaded. Without a quorum, `#tick` waits one more interval for
- * its ReadIndex request. Two intervals still meet the recovery point objective of 10 s.
+ * How often a segment is sealed and uploaded, and a failed upload is retried. Without a quorum, the
+ * member waits one more interval for its ReadIndex request, and a second for its peers' checksums.
+ * That still meets the recovery point objective of 10 s.
  */
 const SEGMENT_INTERVAL_MS = 4000;
 /**
@@ -58,6 +85,7 @@ const MAX_TRUNCATION_DELAY_MS = 5000;
 
 export interface ArchiverDeps extends RecorderDeps, TimelineDeps {
   readonly raft: Pick<Raft, "entryAt" | "firstIndex" | "lastIndex">;
+  readonly tasks: TaskScope;
   readonly disk: Disk;
   readonly dataDir: DataDir;
   readonly log: Logger;
@@ -65,12 +93,13 @@ export interface ArchiverDeps extends RecorderDeps, TimelineDeps {
   readonly options: BackupOptions;
   readonly maxQueueBytes: number;
   readonly store: BackupStore;
-  /**
-   * Calls `done` once this member has applied everything that was committed before the call. It
-   * uses ReadIndex (see `BackupSource.awaitCaughtUp`).
-   */
-  readonly awaitCaughtUp: (done: () => void) => void;
-  readonly latestBackup: () => BackupFile | undefined;
+  readonly source: Pick<BackupSource, "awaitCaughtUp" | "compareWithPeers" | "suspicion">;
+  readonly reserve: Pick<DiskReserve, "check" | "isAtRisk">;
+  /** Returns the state of the full backups, on top of which segments are replayed. */
+  readonly fullBackups: () => {
+    readonly latest: BackupFile | undefined;
+    readonly isLatestSinceStartup: boolean;
+  };
 }
 
 /** The log and the state at startup, which are needed until the chain has been resumed. */
@@ -91,17 +120,23 @@ export class Archiver {
   readonly #deps: ArchiverDeps;
   readonly #directory: string;
   readonly #recorder: SegmentRecorder;
+  /** Notified whenever a task may be able to continue. */
+  readonly #changed = new Condition();
   #timeline: string | undefined;
   #startupState: StartupState | undefined;
+  /** False if the segments from before startup may belong to another database. */
+  #mayContinueChain: boolean;
   #queue: SealedSegment[] = [];
-  /** True while `#resume` or an upload is in progress. */
-  #isBusy = false;
-  /**
-   * The state of the ReadIndex request with which `#tick` confirms that this member is up to date.
-   * It becomes "overdue" if it is still pending at the next tick.
-   */
-  #confirmation: "done" | "pending" | "overdue" = "done";
+  /** False if the latest ReadIndex request did not confirm that this member is up to date. */
+  #isCaughtUp = true;
+  /** The latest comparison with the peers; undefined before the first one. */
+  #comparison: Comparison | undefined;
+  #isComparing = false;
+  /** True once other members have confirmed the data that this member started with. */
+  #isConfirmedByPeers = false;
   #lastUpload: { readonly info: SegmentInfo; readonly path: string } | undefined;
+  /** The oldest and the newest segment with entries that `checkSegmentsExist` has not seen yet. */
+  #unchecked: { readonly oldest: SegmentInfo; readonly newest: SegmentInfo } | undefined;
   /**
    * The newest uploaded segment that a restore can reach. A segment is reachable if a full backup
    * was taken at a Raft index within its chain. Segments without a time window (a period in which
@@ -112,20 +147,17 @@ export class Archiver {
    */
   #recoveryPoint: { readonly revision: number; readonly endMs: number } | undefined;
   #lastError: string | undefined;
-  #onTimelineKnown: ((timeline: string) => void) | undefined;
-  /** The WAL truncation that is waiting in `whenArchived`. */
-  #pendingTruncation:
-    | { readonly index: number; readonly proceed: () => void; timer: Timer }
-    | undefined;
-  #startedMs = 0;
-  #timer: Timer | undefined;
-  #isStopped = false;
+  /** True from a WAL truncation that timed out in `whenArchived` until the queue is empty. */
+  #isTooSlowToAwait = false;
+  #pruning: TaskHandle | undefined;
+  #startedMs: number | undefined;
 
   constructor(deps: ArchiverDeps) {
     const { disk, dataDir, raft, backend, mvcc, clusterId, memberId } = deps;
     this.#deps = deps;
     this.#directory = `${ARCHIVE_DIRECTORY}/${clusterId.toString(16)}-${memberId.toString(16)}`;
     this.#timeline = loadTimeline(disk, dataDir);
+    this.#mayContinueChain = loadLastBackup(disk, dataDir) !== undefined;
     this.#recorder = new SegmentRecorder(deps, (segment) => this.#enqueue(segment));
     const { firstIndex, lastIndex } = raft;
     const length = lastIndex - firstIndex + 1;
@@ -140,45 +172,48 @@ export class Archiver {
   }
 
   start(): void {
-    const { clock } = this.#deps;
+    const { clock, tasks } = this.#deps;
     this.#startedMs = clock.monotonicMs();
-    this.#timer = every(clock, SEGMENT_INTERVAL_MS, () => this.#tick());
-    this.#tick();
-  }
-
-  stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
-    this.#pendingTruncation?.timer.cancel();
+    tasks.spawn("archive sealing", this.#sealPeriodically());
+    tasks.spawn("archive upload", this.#uploadContinuously());
   }
 
   onApplied(): void {
-    if (!this.#isStopped) this.#recorder.onApplied();
+    if (!this.#deps.tasks.isCanceled) this.#recorder.onApplied();
   }
 
   onSnapshotInstalled(): void {
-    if (!this.#isStopped) this.#recorder.startNewChain();
+    if (!this.#deps.tasks.isCanceled) this.#recorder.startNewChain();
   }
 
-  /** Calls `done` once the timeline is known. Only one caller may wait at a time. */
-  whenTimelineKnown(done: (timeline: string) => void): void {
-    if (this.#startupState === undefined) done(this.#timeline!);
-    else this.#onTimelineKnown = done;
+  *awaitTimeline(): Task<string> {
+    yield* this.#changed.until(() => this.#startupState === undefined);
+    assert(this.#timeline !== undefined, "the archive has resumed without a timeline");
+    return this.#timeline;
   }
 
   /**
-   * Calls `proceed` once the entry at `index` is archived, or sooner if the destination is failing
-   * or slow. Only one caller may wait at a time.
+   * Calls `proceed` once the entry at `index` is archived, but within `MAX_TRUNCATION_DELAY_MS`. It
+   * does not wait at all if the destination is failing or slow, or if the disk is nearly full.
    */
   whenArchived(index: number, proceed: () => void): void {
-    const isArchived = index <= (this.#lastUpload?.info.toIndex ?? 0);
-    if (isArchived || this.#lastError !== undefined || this.#isStopped) {
-      proceed();
-      return;
+    if (!this.#isInService) proceed();
+    else this.#deps.tasks.spawn("WAL truncation", this.#delayTruncation(index, proceed));
+  }
+
+  *#delayTruncation(index: number, proceed: () => void): Task {
+    const { clock, reserve } = this.#deps;
+    const mayProceed = (): boolean =>
+      index <= (this.#lastUpload?.info.toIndex ?? 0) ||
+      this.#lastError !== undefined ||
+      this.#isTooSlowToAwait ||
+      this.#suspicion !== undefined;
+    if (!mayProceed() && !reserve.isAtRisk(0)) {
+      this.#recorder.seal();
+      yield* race([this.#changed.until(mayProceed), sleep(clock, MAX_TRUNCATION_DELAY_MS)]);
+      if (!mayProceed()) this.#isTooSlowToAwait = true;
     }
-    const timer = this.#deps.clock.after(MAX_TRUNCATION_DELAY_MS, () => this.#allowTruncation());
-    this.#pendingTruncation = { index, proceed, timer };
-    this.#recorder.seal();
+    proceed();
   }
 
   /**
@@ -187,73 +222,125 @@ export class Archiver {
    */
   get needsFullBackup(): boolean {
     const info = this.#lastUpload?.info;
-    return info !== undefined && this.#lastError === undefined && !this.#hasFullBackup(info);
+    if (info === undefined || this.#lastError !== undefined || !this.#isDataTrusted) return false;
+    return !this.#hasFullBackup(info);
   }
 
-  /** Deletes this member's segments that precede all of the `retained` full backups. */
+  /** Deletes, in the background, the segments that precede all of the `retained` full backups. */
   prune(retained: readonly BackupFile[]): void {
+    this.#pruning?.cancel();
+    this.#pruning = this.#deps.tasks.spawn("archive pruning", this.#prune(retained));
+  }
+
+  *#prune(retained: readonly BackupFile[]): Task {
     const { store, log } = this.#deps;
-    pruneSegments(store, this.#directory, retained, (error) => {
-      if (error !== null)
-        log.warn("failed to delete old backup segments", { error: error.message });
+    const error = yield* attempt(pruneSegments(store, this.#directory, retained));
+    if (error instanceof Error) {
+      log.warn("failed to delete old backup segments", { error: error.message });
+    }
+  }
+
+  /**
+   * Starts a new chain if the member's directory in the archive was emptied since the previous
+   * call. It looks for only one segment, because there may be 100,000.
+   * @throws Error if the destination fails
+   */
+  *checkSegmentsExist(): Task {
+    const { store, log, fullBackups } = this.#deps;
+    if (this.#unchecked === undefined) return;
+    const { oldest, newest } = this.#unchecked;
+    const exists = yield* segmentExists(store, this.#directory, oldest);
+    if (this.#unchecked === undefined) return;
+    this.#unchecked = { oldest: newest, newest: this.#unchecked.newest };
+    const base = fullBackups().latest?.base;
+    // A segment that precedes the newest full backup is not needed, and may have been pruned.
+    if (exists || oldest.toIndex <= (base?.index ?? 0)) return;
+    log.error("a backup segment has disappeared from the destination", {
+      name: segmentName(oldest),
     });
+    this.#abandonChain();
   }
 
   health(): ArchiveHealth {
-    const { clock, options } = this.#deps;
-    const point = this.#recoveryPoint;
+    const { clock, options, fullBackups } = this.#deps;
+    const { latest } = fullBackups();
+    const isRestorable = this.#suspicion === undefined && latest !== undefined;
+    const point = isRestorable ? this.#recoveryPoint : undefined;
     const ageMs = point === undefined ? -1 : Math.round(clock.monotonicMs() - point.endMs);
-    const unprotectedMs = ageMs < 0 ? clock.monotonicMs() - this.#startedMs : ageMs;
-    const failing = unprotectedMs > MAX_RECOVERY_POINT_AGE_MS;
+    const unprotectedMs = ageMs < 0 ? clock.monotonicMs() - (this.#startedMs ?? 0) : ageMs;
+    const failing = unprotectedMs > MAX_RECOVERY_POINT_AGE_MS || this.#suspicion !== undefined;
     return {
       location: options.directory,
       timeline: this.#timeline ?? "",
       ageMs,
-      revision: point?.revision ?? 0,
-      lastError: this.#lastError ?? (failing ? this.#delayReason() : ""),
+      // The segments before the newest full backup may have been pruned.
+      revision: point === undefined ? 0 : Math.max(point.revision, latest!.revision),
+      lastError: this.#suspicion ?? this.#lastError ?? (failing ? this.#delayReason() : ""),
       failing,
     };
   }
 
   #delayReason(): string {
-    if (this.#timer === undefined || this.#isStopped) return "this member is out of service";
-    if (this.#confirmation === "overdue") return "this member has not caught up with a leader";
+    if (!this.#isInService) return "this member is out of service";
+    if (!this.#isCaughtUp) return "this member has not caught up with a leader";
+    if (!this.#isDataTrusted) return "this member's data could not be compared with its peers'";
     if (this.needsFullBackup) return "waiting for a full backup";
     return "the destination is slow or is not responding";
   }
 
+  get #isInService(): boolean {
+    return this.#startedMs !== undefined && !this.#deps.tasks.isCanceled;
+  }
+
+  /** Why this member may have diverged; undefined if nothing suggests that. */
+  get #suspicion(): string | undefined {
+    return this.#comparison?.kind === "suspect"
+      ? this.#comparison.reason
+      : this.#deps.source.suspicion;
+  }
+
+  /** True if every peer that is needed and able to confirm this member's data has done so. */
+  get #isDataTrusted(): boolean {
+    return this.#comparison?.kind === "confirmed" || this.#comparison?.kind === "unconfirmed";
+  }
+
   #hasFullBackup({ timeline, chainStart }: SegmentInfo): boolean {
+    const { latest, isLatestSinceStartup } = this.#deps.fullBackups();
+    if (!isLatestSinceStartup && !this.#isConfirmedByPeers) return false;
     // `base` is the timeline and the Raft index at which the full backup was taken.
-    const base = this.#deps.latestBackup()?.base;
-    return base?.timeline === timeline && base.index >= chainStart;
+    return latest?.base?.timeline === timeline && latest.base.index >= chainStart;
   }
 
-  #tick(): void {
-    const { clock, awaitCaughtUp } = this.#deps;
-    if (this.#confirmation !== "done") {
-      this.#confirmation = "overdue";
-      // Upload without the confirmation. The cluster may have lost its quorum, and a restore would
-      // then need the latest entries.
-      this.#flush();
-      return;
-    }
-    this.#confirmation = "pending";
-    const startedMs = clock.wallMs();
-    awaitCaughtUp(() => {
-      if (this.#isStopped) return;
-      this.#confirmation = "done";
-      this.#recorder.confirmCaughtUp(startedMs);
-      this.#flush();
-    });
+  // Sealing
+
+  *#sealPeriodically(): Task {
+    for (;;) yield* all([sleep(this.#deps.clock, SEGMENT_INTERVAL_MS), this.#sealAndCompare()]);
   }
 
-  /**
-   * Seals the current segment and continues uploading. If earlier segments are still queued, the
-   * current one keeps growing instead, so that fewer files wait for upload.
-   */
-  #flush(): void {
+  *#sealAndCompare(): Task {
+    const { clock, source } = this.#deps;
+    // Without a confirmation, upload anyway. The cluster may have lost its quorum, and a restore
+    // would then need the latest entries.
+    const timeout = sleep(clock, SEGMENT_INTERVAL_MS);
+    this.#isCaughtUp = (yield* race<unknown>([this.#confirmCaughtUp(), timeout])) === true;
+    this.#isComparing = true;
+    // If earlier segments are still queued, let the current one grow, so that fewer files wait.
     if (this.#queue.length === 0) this.#recorder.seal();
-    this.#startNextTask();
+    const comparison = yield* source.compareWithPeers(/* minIndex */ 0);
+    // When a suspicion ends, the entries since the previous comparison are still suspect.
+    if (comparison.kind === "suspect" || this.#comparison?.kind === "suspect") this.#abandonChain();
+    if (comparison.kind === "confirmed" && comparison.peerCount > 0)
+      this.#isConfirmedByPeers = true;
+    this.#comparison = comparison;
+    this.#isComparing = false;
+    this.#changed.notify();
+  }
+
+  *#confirmCaughtUp(): Task<true> {
+    const startedMs = this.#deps.clock.wallMs();
+    yield* this.#deps.source.awaitCaughtUp();
+    this.#recorder.confirmCaughtUp(startedMs);
+    return true;
   }
 
   #enqueue(segment: SealedSegment): void {
@@ -271,53 +358,66 @@ export class Archiver {
     }
     this.#queue.push(segment);
     this.queuedBytes += segment.sizeBytes;
-    // After a failure, only the timer retries.
-    if (this.#lastError === undefined) this.#startNextTask();
+    this.#changed.notify();
   }
 
-  #startNextTask(): void {
-    if (this.#isBusy || this.#isStopped) return;
-    if (this.#startupState !== undefined) this.#resume(this.#startupState);
-    else if (this.#queue.length > 0) this.#upload(this.#queue[0]!);
+  /** Discards all entries that are not uploaded yet, and stops relying on the ones that are. */
+  #abandonChain(): void {
+    this.#recorder.discard();
+    this.#queue = [];
+    this.queuedBytes = 0;
+    this.#mayContinueChain = false;
+    this.#recoveryPoint = this.#lastUpload = this.#unchecked = undefined;
   }
 
-  /** Ends the current upload or `#resume`. If it succeeded, starts the next upload. */
-  #finishTask(error: Error | null): void {
-    const { log, options } = this.#deps;
-    this.#isBusy = false;
-    if (this.#isStopped) return;
-    if (error !== null && this.#lastError === undefined) {
-      log.error("continuous backup failed", { directory: options.directory, error: error.message });
-    } else if (error === null && this.#lastError !== undefined) {
+  // Uploading
+
+  *#uploadContinuously(): Task {
+    while (this.#startupState !== undefined) yield* this.#backOffOnError(this.#resume());
+    const mayUpload = (): boolean =>
+      this.#comparison !== undefined && !this.#isComparing && this.#suspicion === undefined;
+    for (;;) {
+      if (this.#queue.length === 0) this.#isTooSlowToAwait = false;
+      yield* this.#changed.until(() => this.#queue.length > 0 && mayUpload());
+      yield* this.#backOffOnError(this.#upload(this.#queue[0]!));
+    }
+  }
+
+  /** Runs `task` and records its outcome. After an error, also waits until a retry is due. */
+  *#backOffOnError(task: Task): Task {
+    const { clock, log, options } = this.#deps;
+    const result = yield* attempt(task);
+    const error = result instanceof Error ? result.message : undefined;
+    if (error !== undefined && this.#lastError === undefined) {
+      log.error("continuous backup failed", { directory: options.directory, error });
+    } else if (error === undefined && this.#lastError !== undefined) {
       log.info("continuous backup has recovered");
     }
-    this.#lastError = error?.message;
-    if (error === null) this.#startNextTask();
+    this.#lastError = error;
+    this.#changed.notify();
+    if (error !== undefined) yield* sleep(clock, SEGMENT_INTERVAL_MS);
   }
 
-  #upload(segment: SealedSegment): void {
+  *#upload(segment: SealedSegment): Task {
     const { store, options } = this.#deps;
     const info = { ...segment.info, timeline: this.#timeline!, chainStart: segment.chain.start };
     const path = `${this.#directory}/${segmentName(info)}${fileSuffix(options)}`;
-    this.#isBusy = true;
-    store.put(path, segment.buildContent(info), (error) => {
-      if (error === null && !this.#isStopped) {
-        // The queue may have overflowed in the meantime.
-        if (this.#queue[0] === segment) this.queuedBytes -= this.#queue.shift()!.sizeBytes;
-        this.uploadedBytes.add(segment.sizeBytes);
-        this.#onUploaded(info, path, segment.windowEndMs);
-      }
-      this.#finishTask(error);
-    });
-  }
-
-  #onUploaded(info: SegmentInfo, path: string, windowEndMs: number | undefined): void {
+    yield* this.#checkDiskSpace(segment.sizeBytes);
+    yield* waitFor<null>((done) => store.put(path, segment.buildContent(info), done));
+    this.uploadedBytes.add(segment.sizeBytes);
+    // The chain may have ended in the meantime.
+    if (this.#queue[0] !== segment) return;
+    this.queuedBytes -= this.#queue.shift()!.sizeBytes;
+    assert(this.queuedBytes >= 0, `the archive queue has ${this.queuedBytes} bytes`);
     const previous = this.#lastUpload;
     this.#lastUpload = { info, path };
-    if (windowEndMs !== undefined && this.#hasFullBackup(info)) {
-      this.#recoveryPoint = { revision: info.revision, endMs: windowEndMs };
-    }
     // `fromIndex` is exclusive, so a segment with `fromIndex === toIndex` has no entries.
+    if (info.toIndex > info.fromIndex) {
+      this.#unchecked = { oldest: this.#unchecked?.oldest ?? info, newest: info };
+    }
+    if (segment.windowEndMs !== undefined && this.#isDataTrusted && this.#hasFullBackup(info)) {
+      this.#recoveryPoint = { revision: info.revision, endMs: segment.windowEndMs };
+    }
     const isSuperseded =
       previous !== undefined &&
       previous.info.fromIndex === previous.info.toIndex &&
@@ -325,96 +425,79 @@ export class Archiver {
       previous.info.fromMs === info.fromMs;
     // The previous segment has no entries, and the new one covers its time window, so delete it. If
     // that fails, the empty segment is harmless and is pruned later.
-    if (isSuperseded) this.#deps.store.remove([previous.path], () => {});
-    if (info.toIndex >= (this.#pendingTruncation?.index ?? Infinity)) this.#allowTruncation();
+    if (isSuperseded) yield* attempt(removeFiles(store, [previous.path]));
   }
 
-  #allowTruncation(): void {
-    const { timer, proceed } = this.#pendingTruncation!;
-    this.#pendingTruncation = undefined;
-    timer.cancel();
-    proceed();
+  /** @throws DiskSpaceError if the destination shares a nearly full disk with the member's data */
+  *#checkDiskSpace(bytes: number): Task {
+    const { disk, store, reserve, options } = this.#deps;
+    if (isS3Location(options.directory) || !reserve.isAtRisk(bytes)) return;
+    // The calls below are synchronous, so first make sure that the mount is responding.
+    yield* listNames(store, "", { limit: 1 });
+    disk.makeDirectory(options.directory);
+    reserve.check(options.directory, "continuous backup", bytes);
   }
+
+  // Resuming after a restart
 
   /** Determines the timeline, and connects the new entries to the ones archived before startup. */
-  #resume(startup: StartupState): void {
-    const { store, log, maxQueueBytes } = this.#deps;
-    const { chain, firstIndex, entries, appliedIndex } = startup;
-    const timeline = this.#timeline;
-    this.#isBusy = true;
-    if (timeline === undefined) {
-      this.#startTimeline();
-      return;
+  *#resume(): Task {
+    const { disk, dataDir, log, source } = this.#deps;
+    if (this.#timeline === undefined || !(yield* this.#continueTimeline(this.#timeline))) {
+      const abandoned = this.#timeline;
+      this.#timeline = undefined;
+      // Catching up requires a quorum, so afterward there are peers to ask for their timeline.
+      yield* source.awaitCaughtUp();
+      const timeline = yield* chooseTimeline(this.#deps, abandoned);
+      saveTimeline(disk, dataDir, timeline);
+      this.#timeline = timeline;
     }
-    findLastSegment(store, this.#directory, { timeline, minIndex: firstIndex - 1 }, (last) => {
-      if (last instanceof Error) {
-        this.#finishTask(last);
-        return;
-      }
-      if (last !== undefined) {
-        // An entry is durable in the WAL before it is archived. If the log lacks the last archived
-        // entry, the data directory must be an old copy.
-        if (last.toIndex >= firstIndex && entries[last.toIndex - firstIndex]?.term !== last.term) {
-          log.warn(
-            "the data directory is older than this member's archive; starting a new timeline",
-            { timeline },
-          );
-          this.#startTimeline();
-          return;
-        }
-        const missing = entries.slice(last.toIndex + 1 - firstIndex, appliedIndex + 1 - firstIndex);
-        // Continue the old chain only if the missing entries fit in the queue.
-        if (payloadBytes(missing) <= maxQueueBytes) {
-          // The segments recorded since startup share `chain`, so they join the old chain too.
-          chain.start = last.chainStart;
-          if (missing.length > 0) {
-            this.#queueUnarchived(missing, startup, () => this.#finishResume(timeline));
-            return;
-          }
-        }
-      }
-      this.#finishResume(timeline);
-    });
+    this.#startupState = undefined;
+    log.info("started continuous backup", { timeline: this.#timeline });
   }
 
-  /** Queues the entries that were applied but not archived before the last shutdown. */
-  #queueUnarchived(entries: readonly Entry[], startup: StartupState, done: () => void): void {
-    const steps = recoverSegmentSteps(startup.chain, entries, startup);
-    const step = (): boolean => {
-      const { done: isEncoded, value: segment } = steps.next();
-      if (!isEncoded) return this.#isStopped;
+  /** Continues the timeline's last chain if possible. Returns false if the timeline has forked. */
+  *#continueTimeline(timeline: string): Task<boolean> {
+    const { store, log, maxQueueBytes } = this.#deps;
+    const startup = this.#startupState!;
+    const { chain, firstIndex, entries, appliedIndex } = startup;
+    const minIndex = firstIndex - 1;
+    const last = yield* findLastSegment(store, this.#directory, { timeline, minIndex });
+    if (last === undefined) return true;
+    // An entry is durable in the WAL before it is archived. If the log lacks the last archived
+    // entry, the data directory must be an old copy.
+    if (last.toIndex >= firstIndex && entries[last.toIndex - firstIndex]?.term !== last.term) {
+      log.warn("the data directory is older than this member's archive; starting a new timeline", {
+        timeline,
+      });
+      return false;
+    }
+    const missing = entries.slice(last.toIndex + 1 - firstIndex, appliedIndex + 1 - firstIndex);
+    // Continue the old chain only if the missing entries fit in the queue.
+    if (!this.#mayContinueChain || payloadBytes(missing) > maxQueueBytes) return true;
+    const segment = missing.length > 0 ? yield* this.#recoverSegment(missing, startup) : undefined;
+    // A comparison with the peers may have ended the chain in the meantime.
+    if (!this.#mayContinueChain) return true;
+    // The segments recorded since startup share `chain`, so they join the old chain too.
+    chain.start = last.chainStart;
+    if (last.toIndex > last.fromIndex) this.#unchecked = { oldest: last, newest: last };
+    if (segment !== undefined) {
       this.#queue.unshift(segment);
       this.queuedBytes += segment.sizeBytes;
-      return true;
+    }
+    return true;
+  }
+
+  /** Encodes the entries that were applied but not archived before the last shutdown. */
+  *#recoverSegment(entries: readonly Entry[], startup: StartupState): Task<SealedSegment> {
+    const steps = recoverSegmentSteps(startup.chain, entries, startup);
+    let segment: SealedSegment | undefined;
+    const step = (): boolean => {
+      segment = steps.next().value;
+      return segment !== undefined;
     };
     const label = { operation: "continuous backup", peer: null };
-    this.#deps.clock.jobs.internal.run({ step }, label, done);
-  }
-
-  #startTimeline(): void {
-    const { disk, dataDir, awaitCaughtUp } = this.#deps;
-    const abandoned = this.#timeline;
-    this.#timeline = undefined;
-    const requestPeerTimelines: TimelineDeps["requestPeerTimelines"] = (done) => {
-      if (!this.#isStopped) this.#deps.requestPeerTimelines(done);
-    };
-    // Catching up requires a quorum, so afterward there are peers to ask for their timeline.
-    awaitCaughtUp(() => {
-      chooseTimeline({ ...this.#deps, requestPeerTimelines }, abandoned, (timeline) => {
-        if (this.#isStopped) return;
-        const error = catchError(() => saveTimeline(disk, dataDir, timeline));
-        if (error === null) this.#finishResume(timeline);
-        else this.#finishTask(error);
-      });
-    });
-  }
-
-  #finishResume(timeline: string): void {
-    if (this.#isStopped) return;
-    this.#timeline = timeline;
-    this.#startupState = undefined;
-    this.#deps.log.info("started continuous backup", { timeline });
-    this.#onTimelineKnown?.(timeline);
-    this.#finishTask(null);
+    yield* runJob(this.#deps.clock.jobs.internal, { step }, label);
+    return segment!;
   }
 }

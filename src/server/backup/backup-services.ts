@@ -1,18 +1,16 @@
 // Creates the backup services that a member's options ask for.
 
 import { dirname } from "node:path/posix";
+import type { Disk } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
+import type { State } from "../../state/state.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 import { Archiver, type ArchiverDeps } from "./archiver.ts";
 import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
-import { type BackupStore, needsStaging } from "./backup-store.ts";
-import {
-  Backups,
-  type BackupsDeps,
-  type TestRestore,
-  testRestoreInProcess,
-  type WhenReachable,
-} from "./backups.ts";
+import { type BackupStore, catchError, type ListDirectory, needsStaging } from "./backup-store.ts";
+import { Backups, type BackupsDeps } from "./backups.ts";
+import { DiskReserve } from "./disk-reserve.ts";
+import { forgetLastBackup } from "./last-backup.ts";
 
 /**
  * Continuous backup uploads committed Raft entries in files called segments. This is the maximum
@@ -23,26 +21,31 @@ const MAX_ARCHIVE_QUEUE_BYTES = 64 << 20;
 
 /** What backups need from the process that runs the member. */
 export interface BackupHost {
-  /** Verifies a backup. Default: a test restore on this thread. */
-  readonly testRestore?: TestRestore;
-  /**
-   * Checks that the backup directory responds before it is used. By default, it is assumed to
-   * respond.
-   */
-  readonly whenReachable?: WhenReachable;
+  /** Default: a synchronous listing, which suits a disk that cannot hang. */
+  readonly listDirectory?: ListDirectory;
   /** Required for continuous backup, S3 and encryption. */
   readonly backupStore?: BackupStore | undefined;
 }
 
 type BackupServicesDeps = BackupSourceDeps &
-  Pick<ArchiverDeps, "disk" | "dataDir" | "log" | "random" | "clusterId" | "requestPeerTimelines"> &
-  Pick<BackupsDeps, "events"> & { readonly raft: Raft; readonly options: MemberOptions };
+  Pick<
+    ArchiverDeps,
+    "tasks" | "disk" | "dataDir" | "log" | "random" | "clusterId" | "requestPeerTimelines"
+  > &
+  Pick<BackupsDeps, "events"> & {
+    readonly raft: Raft;
+    readonly state: State;
+    readonly options: MemberOptions;
+    /** True if the member is quarantined, and its database is about to be replaced. */
+    readonly isRepairing: boolean;
+  };
 
 export function createBackupServices(
   deps: BackupServicesDeps,
   host: BackupHost,
 ): { readonly backups: Backups | undefined; readonly archiver: Archiver | undefined } {
   const { disk, dataDir, state } = deps;
+  if (deps.isRepairing) forgetLastBackup(disk, dataDir);
   const options = deps.options.backup;
   if (options === undefined) return { backups: undefined, archiver: undefined };
   const store = (): BackupStore => {
@@ -50,6 +53,7 @@ export function createBackupServices(
     throw new Error("this member supports only unencrypted full backups to a directory");
   };
   const source = new BackupSource(deps);
+  const reserve = new DiskReserve({ ...deps, maxWals: deps.options.maxWals, quota: state.quota });
   const archiver: Archiver | undefined = options.isContinuous
     ? new Archiver({
         ...deps,
@@ -58,20 +62,32 @@ export function createBackupServices(
         store: store(),
         maxQueueBytes:
           deps.options.archiveQueueBytes ?? scaleToMemory(deps.options, MAX_ARCHIVE_QUEUE_BYTES),
-        awaitCaughtUp: (done) => source.awaitCaughtUp(done),
-        latestBackup: () => backups.latest,
+        source,
+        reserve,
+        fullBackups: () => backups,
       })
     : undefined;
   // A full backup for S3, or an encrypted one, is first written and verified in this directory.
   const stagingDirectory = `${dirname(dataDir.snapDirectory)}/quorate-backup`;
-  const backups = new Backups({
+  const backups: Backups = new Backups({
     ...deps,
     options,
+    mvcc: state.mvcc,
     source,
+    reserve,
     archiver,
     staging: needsStaging(options) ? { directory: stagingDirectory, store: store() } : undefined,
-    testRestore: host.testRestore ?? ((path, done) => done(testRestoreInProcess(disk, path))),
-    whenReachable: host.whenReachable ?? ((_, done) => done()),
+    listDirectory: host.listDirectory ?? listSynchronously(disk),
   });
   return { backups, archiver };
+}
+
+export function listSynchronously(disk: Disk): ListDirectory {
+  return (path, done) => {
+    let names: string[] = [];
+    const error = catchError(() => {
+      if (disk.exists(path)) names = disk.list(path);
+    });
+    done(error ?? names);
+  };
 }

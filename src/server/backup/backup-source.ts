@@ -1,27 +1,46 @@
 // What backups need from a running member: a way to wait until the member has caught up, a database
-// snapshot with a summary of its expected content, and a comparison of the member's data with its
-// peers' data.
+// snapshot with a summary of its content, and a comparison of the member's data with its peers'.
 
+import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
+import { attempt, sleep, type Task, waitFor } from "../../io/task.ts";
+import { quorumOf } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { type ChecksumSample, compareChecksums } from "../integrity/checksum-history.ts";
+import { type ChecksumSample, hasSameData } from "../integrity/checksum-history.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
-import type { ReadWaiter } from "../replication/reads.ts";
+import { awaitReadBarrier, type ReadWaiter } from "../replication/reads.ts";
 
 /** How often to check for a leader, or to retry a failed ReadIndex request. */
 const CATCH_UP_RETRY_MS = 500;
 /** Peers that do not respond within this time are left out of the comparison. */
-const PEER_TIMEOUT_MS = 2000;
+const PEER_TIMEOUT_MS = 1000;
+/** Busy members have a checksum at a common log index only every 64 entries, so retry. */
+const MAX_COMPARISONS = 20;
+const COMPARISON_RETRY_MS = 250;
+
+const MISMATCH = "this member's data does not match a majority of its peers";
+
+/**
+ * The result of comparing this member's data with its peers'. `peerCount` is the number of other
+ * voters that have the same data.
+ * - "confirmed": a majority of the voters, which may be just this member, has the same data.
+ * - "unconfirmed": too many voters run etcd or are quarantined, and so have no checksum to report.
+ * - "inconclusive": too few voters have responded with a checksum at a common log index.
+ * - "suspect": this member may have diverged.
+ */
+export type Comparison =
+  | { readonly kind: "confirmed" | "unconfirmed" | "inconclusive"; readonly peerCount: number }
+  | { readonly kind: "suspect"; readonly reason: string };
 
 export interface BackupSourceDeps {
   readonly clock: Clock;
   readonly memberId: bigint;
-  readonly state: Pick<State, "alarms" | "mvcc">;
+  readonly state: Pick<State, "alarms" | "mvcc" | "members">;
   readonly backend: Backend;
   readonly raft: Pick<Raft, "lead">;
   /** Returns true if a linearizable read may run now. Otherwise it notifies `waiter` later. */
@@ -34,7 +53,6 @@ export interface BackupSourceDeps {
 
 export class BackupSource {
   readonly #deps: BackupSourceDeps;
-  #isStopped = false;
 
   constructor(deps: BackupSourceDeps) {
     this.#deps = deps;
@@ -48,73 +66,101 @@ export class BackupSource {
     return summarize(this.#deps.state.mvcc).keyCount;
   }
 
-  stop(): void {
-    this.#isStopped = true;
+  /** Why the periodic checks consider this member possibly diverged; undefined if they do not. */
+  get suspicion(): string | undefined {
+    const { consistency, state, memberId } = this.#deps;
+    if (consistency.mayHaveDiverged) return MISMATCH;
+    // Member ID 0 means that the check could not tell which member is wrong.
+    const hasAlarm = state.alarms
+      .list(AlarmType.CORRUPT)
+      .some(({ memberID }) => memberID === memberId || memberID === 0n);
+    return hasAlarm ? "the CORRUPT alarm is active for this member" : undefined;
   }
 
   /**
-   * Calls `done` when the member has applied everything that the cluster had committed at the time
-   * of this call. This is the barrier of a linearizable read, retried until it succeeds.
+   * Waits until the member has applied everything that the cluster had committed at the time of
+   * this call. This is the barrier of a linearizable read, retried until it succeeds.
    */
-  awaitCaughtUp(done: () => void): void {
+  *awaitCaughtUp(): Task {
     const { clock, readyOrWait, raft } = this.#deps;
-    if (this.#isStopped) return;
-    const retry = (): void => {
-      if (!this.#isStopped) clock.after(CATCH_UP_RETRY_MS, () => this.awaitCaughtUp(done));
-    };
-    if (raft.lead === 0n) retry();
-    else if (readyOrWait({ ready: done, fail: retry })) done();
+    while (raft.lead === 0n || (yield* attempt(awaitReadBarrier(readyOrWait))) instanceof Error) {
+      yield* sleep(clock, CATCH_UP_RETRY_MS);
+    }
   }
 
   /**
-   * Takes a snapshot of the database. `expected` summarizes the in-memory key index at exactly the
-   * same log entry, so that the caller can verify the snapshot's content.
+   * Takes a snapshot of the database, which the caller must close. `content` summarizes the
+   * in-memory key index at exactly the same log entry.
    */
-  snapshot(
-    ready: (snapshot: BackendSnapshot, expected: ContentSummary) => void,
-    failed: (error: Error) => void,
-  ): void {
+  *openSnapshot(): Task<{ snapshot: BackendSnapshot; content: ContentSummary }> {
     const { backend, state } = this.#deps;
-    let expected: ContentSummary;
+    let content: ContentSummary | undefined;
     // The snapshot reflects the backend's next commit. The "cut" is the moment at which the open
     // batch is closed for that commit.
     backend.atNextCut(() => {
-      expected = summarize(state.mvcc);
+      content = summarize(state.mvcc);
     });
-    backend.snapshot((snapshot) => ready(snapshot, expected), failed);
+    const snapshot = yield* backend.openSnapshot();
+    assert(content !== undefined, "a snapshot was taken without a commit");
+    return { snapshot, content };
   }
 
   /**
-   * Compares the member's revision and checksum with its peers' at a common log entry. Calls `done`
-   * with the number of peers compared, or with an error if the member may have diverged. Peers that
-   * run etcd report no checksum, so a CORRUPT alarm from the periodic HashKV comparison also causes
-   * an error.
+   * Compares this member with its peers at a log index of at least `minIndex`, which defaults to
+   * the applied index, until the result is conclusive.
+   * @throws Error if the member may have diverged, or if too few peers respond
    */
-  compareWithCluster(done: (result: number | Error) => void): void {
-    const { clock, memberId, state } = this.#deps;
-    const consistency = this.#deps.consistency;
-    const probedAtMs = clock.monotonicMs();
-    consistency.probePeers(PEER_TIMEOUT_MS, () => {
-      // A response's `marks` are the peer's checksum samples.
-      const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
-      for (const [id, { atMs, response }] of consistency.lastResponses) {
-        if (atMs >= probedAtMs && response !== "unsupported")
-          samplesByMember.set(id, response.marks);
+  *confirmWithPeers(
+    minIndex: number = this.#deps.backend.appliedIndex,
+  ): Task<{ readonly isConfirmed: boolean; readonly peerCount: number }> {
+    for (let count = 0; count < MAX_COMPARISONS; count++) {
+      const comparison = yield* this.compareWithPeers(minIndex);
+      if (comparison.kind === "suspect") throw new Error(comparison.reason);
+      const { kind, peerCount } = comparison;
+      if (kind !== "inconclusive") return { isConfirmed: kind === "confirmed", peerCount };
+      yield* sleep(this.#deps.clock, COMPARISON_RETRY_MS);
+    }
+    throw new Error("this member's data could not be compared with a majority of the members");
+  }
+
+  /** Compares with each voter once, at their newest common log index of at least `minIndex`. */
+  *compareWithPeers(minIndex: number): Task<Comparison> {
+    const { memberId, state, consistency } = this.#deps;
+    const samplesByPeer = yield* this.#fetchPeerSamples();
+    const reason = this.suspicion;
+    if (reason !== undefined) return { kind: "suspect", reason };
+    const { voters } = state.members.confState();
+    const counts = { same: 0, different: 0, unable: 0 };
+    for (const [id, samples] of samplesByPeer) {
+      if (!voters.includes(id)) continue;
+      const local = consistency.localSamples(samples.map(({ index }) => index));
+      const common = local
+        .filter(({ index }) => index >= minIndex && samples.some((peer) => peer.index === index))
+        .sort((a, b) => a.index - b.index)
+        .at(-1);
+      if (samples.length === 0) counts.unable++;
+      else if (common !== undefined) {
+        const peer = samples.find(({ index }) => index === common.index)!;
+        counts[hasSameData(common, peer) ? "same" : "different"]++;
       }
-      samplesByMember.set(
-        memberId,
-        consistency.localSamples([...samplesByMember.values()].flat().map(({ index }) => index)),
-      );
-      const compared = compareChecksums(samplesByMember);
-      const local = compared.get(memberId);
-      // Member ID 0 means that the check could not tell which member is wrong.
-      const hasAlarm = state.alarms
-        .list(AlarmType.CORRUPT)
-        .some(({ memberID }) => memberID === memberId || memberID === 0n);
-      if (local?.differs || consistency.mayHaveDiverged)
-        done(new Error("this member's data does not match a majority of its peers"));
-      else if (hasAlarm) done(new Error("the CORRUPT alarm is active for this member"));
-      else done(local === undefined ? 0 : compared.size - 1);
-    });
+    }
+    const peerCount = counts.same;
+    const missingCount = quorumOf(voters.length) - peerCount - Number(voters.includes(memberId));
+    if (missingCount <= 0) return { kind: "confirmed", peerCount };
+    if (counts.different > 0) return { kind: "suspect", reason: MISMATCH };
+    return { kind: counts.unable >= missingCount ? "unconfirmed" : "inconclusive", peerCount };
+  }
+
+  /** Returns the checksums of each peer that responds; none if it runs etcd or is quarantined. */
+  *#fetchPeerSamples(): Task<Map<bigint, readonly ChecksumSample[]>> {
+    const { clock, consistency } = this.#deps;
+    const probedAtMs = clock.monotonicMs();
+    yield* waitFor((resume) => consistency.probePeers(PEER_TIMEOUT_MS, () => resume()));
+    const samplesByPeer = new Map<bigint, readonly ChecksumSample[]>();
+    for (const [id, { atMs, response }] of consistency.lastResponses) {
+      if (atMs >= probedAtMs)
+        samplesByPeer.set(id, response === "unsupported" ? [] : response.marks);
+    }
+    return samplesByPeer;
   }
 }

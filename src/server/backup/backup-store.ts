@@ -3,6 +3,7 @@
 // encryption and a hung mount cannot delay clients.
 
 import type { Disk, Done } from "../../io/io.ts";
+import { type Task, waitFor } from "../../io/task.ts";
 import type { BackupOptions } from "../options.ts";
 
 /** A `BackupStore` encrypts the files whose names end with this suffix, in the age file format. */
@@ -30,6 +31,26 @@ export interface BackupStore {
 /** The operations that full backups need. */
 export type FullBackupStore = Omit<BackupStore, "put">;
 
+/**
+ * Lists a local directory without blocking, because a network file system may hang. A directory
+ * that does not exist has no names.
+ */
+export type ListDirectory = (path: string, done: (names: string[] | Error) => void) => void;
+
+/** The task form of `BackupStore.list`. */
+export function listNames(
+  store: Pick<BackupStore, "list">,
+  directory: string,
+  options: ListOptions = {},
+): Task<string[]> {
+  return waitFor((done) => store.list(directory, options, done));
+}
+
+/** The task form of `BackupStore.remove`. */
+export function* removeFiles(store: Pick<BackupStore, "remove">, paths: readonly string[]): Task {
+  if (paths.length > 0) yield* waitFor<null>((done) => store.remove(paths, done));
+}
+
 export function isS3Location(location: string): boolean {
   return location.startsWith("s3://");
 }
@@ -50,17 +71,16 @@ export function needsStaging(options: BackupOptions): boolean {
 
 /**
  * Returns the store for unencrypted full backups that are written directly into the backup
- * directory, without staging. It is synchronous.
+ * directory, without staging. Only `list` is asynchronous.
  */
-export function directoryStore(disk: Disk, root: string): FullBackupStore {
+export function directoryStore(
+  disk: Disk,
+  listDirectory: ListDirectory,
+  root: string,
+): FullBackupStore {
   return {
     list(directory, _options, done) {
-      let names: string[] = [];
-      const path = directory === "" ? root : `${root}/${directory}`;
-      const error = catchError(() => {
-        if (disk.exists(path)) names = disk.list(path);
-      });
-      done(error ?? names);
+      listDirectory(directory === "" ? root : `${root}/${directory}`, done);
     },
     putFile(path, localPath, done) {
       const error = catchError(() => {

@@ -1,17 +1,26 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { backupOf, restoreMember } from "../../../test/simulation/restoring.ts";
+import {
+  backupOf,
+  restoreMember,
+  runForceNewCluster,
+  summarizeBackup,
+} from "../../../test/simulation/restoring.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { urlOf } from "../../../test/simulation/sim-network.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import { TaskScope } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
+import { KeyIndex } from "../../state/mvcc/key-index.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Member } from "../member/member.ts";
+import { listSynchronously } from "./backup-services.ts";
 import { BackupSource } from "./backup-source.ts";
-import { Backups, testRestoreInProcess } from "./backups.ts";
+import { Backups } from "./backups.ts";
+import { DiskReserve } from "./disk-reserve.ts";
 
 const MINUTE_MS = 60_000;
 /** Short, because simulating an idle member for hours takes seconds. */
@@ -25,8 +34,7 @@ class Harness {
   readonly member: Member = this.cluster.member(1);
   readonly disk: SimDisk = this.cluster.world.machine(1n).disk;
   readonly errorLogs: unknown[] = [];
-  /** Changes the result of test restores. */
-  tamper = (restored: ContentSummary): ContentSummary | Error => restored;
+  tasks = new TaskScope();
   /** While set, the backup directory does not respond, and callers queue here. */
   blockedCallers: (() => void)[] | undefined;
   clockAheadMs = 0;
@@ -49,7 +57,15 @@ class Harness {
       setImmediate: (task) => member.clock.setImmediate(task),
       jobs: member.clock.jobs,
     };
+    const dataDir = { snapDirectory: "/data/member/snap", walDirectory: "/data/member/wal" };
+    const { backend, mvcc, state } = member;
+    const list = listSynchronously(disk);
+    this.tasks = new TaskScope();
     const backups = new Backups({
+      tasks: this.tasks,
+      dataDir,
+      mvcc,
+      reserve: new DiskReserve({ disk, dataDir, backend, maxWals: 5, quota: state.quota }),
       clock,
       disk,
       clusterId,
@@ -65,15 +81,17 @@ class Harness {
         readyOrWait: (waiter) => member.reads.readyOrWait(waiter),
         consistency: member.consistency,
       }),
-      testRestore: (path, done) => {
-        const restored = testRestoreInProcess(disk, path);
-        done(restored instanceof Error ? restored : this.tamper(restored));
+      listDirectory: (path, done) => {
+        if (this.blockedCallers === undefined) list(path, done);
+        else this.blockedCallers.push(() => list(path, done));
       },
-      whenReachable: (_, done) =>
-        this.blockedCallers === undefined ? done() : void this.blockedCallers.push(done),
     });
     backups.start();
     return backups;
+  }
+
+  stop(): void {
+    this.tasks.cancel();
   }
 
   /** Waits until there have been more than `count` attempts. Returns the last error, or null. */
@@ -95,10 +113,10 @@ function attemptsOf({ results }: Backups): number {
   return results.with("good").value + results.with("failed").value;
 }
 
-/** Test-restores the newest backup of member number `at`. */
-function restoreLatest(cluster: SmallCluster, at: number): ContentSummary | Error {
+/** Loads the newest backup of member number `at`. */
+function restoreLatest(cluster: SmallCluster, at: number): ContentSummary {
   const { name } = cluster.member(at).backups!.latest!;
-  return testRestoreInProcess(cluster.world.machine(BigInt(at)).disk, `/backups/${name}`);
+  return summarizeBackup(cluster.world.machine(BigInt(at)).disk, `/backups/${name}`);
 }
 
 test("the first backup is taken at startup, then one per interval, and old ones are deleted", () => {
@@ -117,7 +135,7 @@ test("the first backup is taken at startup, then one per interval, and old ones 
     harness.names().map((name) => name.replace(/^c-a-\d{8}T\d{6}Z-/, "")),
     ["r5-k1.db", "r6-k1.db", "r7-k1.db"],
   );
-  const restored = testRestoreInProcess(harness.disk, `/backups/${backups.latest!.name}`);
+  const restored = summarizeBackup(harness.disk, `/backups/${backups.latest!.name}`);
   assert.deepEqual(restored, summarize(harness.member.mvcc));
 });
 
@@ -208,7 +226,7 @@ test("after a restart, the last backup is known and the next is taken when it is
   const harness = new Harness();
   const first = harness.start();
   assert.equal(harness.attempt(first), null);
-  first.stop();
+  harness.stop();
   harness.runFor(INTERVAL_MS / 4);
   const second = harness.start();
   assert.ok(second.ageSeconds >= 150 && second.ageSeconds < 155, `${second.ageSeconds}`);
@@ -244,7 +262,7 @@ test("after a restart, a backup that is dated in the future does not delay the n
   harness.clockAheadMs = YEAR_MS;
   const first = harness.start();
   assert.equal(harness.attempt(first), null);
-  first.stop();
+  harness.stop();
   harness.clockAheadMs = 0;
   const second = harness.start();
   assert.ok(Number.isNaN(second.ageSeconds));
@@ -256,7 +274,7 @@ test("a cluster with a new ID, as after a restore, keeps the backups of the old 
   const harness = new Harness();
   const old = harness.start();
   assert.equal(harness.attempt(old), null);
-  old.stop();
+  harness.stop();
   const restored = harness.start({ clusterId: 0xdn, keepCount: 1 });
   assert.deepEqual([harness.attempt(restored), harness.attempt(restored)], [null, null]);
   assert.deepEqual(harness.names(), [old.latest!.name, restored.latest!.name]);
@@ -267,18 +285,97 @@ test("a backup that fails verification is reported and deleted, and the good one
   const backups = harness.start({ keepCount: 1 });
   assert.equal(harness.attempt(backups), null);
   const good = harness.names();
-  harness.tamper = () => new Error("page 7 is corrupted");
-  assert.equal(harness.attempt(backups), "the test restore failed: page 7 is corrupted");
-  assert.deepEqual(harness.errorLogs, ["the test restore failed: page 7 is corrupted"]);
-  for (const field of ["revision", "keyCount", "checksum"] as const) {
-    harness.tamper = (restored) => ({ ...restored, [field]: restored[field] + 1 });
-    assert.match(
-      harness.attempt(backups) ?? "",
-      /^the backup has .*, but the member had revision 2, 1 keys/,
-    );
-  }
+  // The destination stores something other than what the member wrote.
+  const open = harness.disk.open.bind(harness.disk);
+  harness.disk.open = (path, options) => {
+    const file = open(path, options);
+    const write = file.write.bind(file);
+    if (path.endsWith(".part"))
+      file.write = (bytes, at, done) =>
+        write(at === 0 ? bytes.with(9000, ~bytes[9000]!) : bytes, at, done);
+    return file;
+  };
+  const failure = "verification failed: the file does not match its SHA-256";
+  assert.equal(harness.attempt(backups), failure);
+  assert.deepEqual(harness.errorLogs, [failure]);
   assert.deepEqual(harness.names(), good);
-  assert.equal(backups.results.with("failed").value, 4);
+});
+
+test("a backup is rejected if its database lacks a key that the member serves", () => {
+  const harness = new Harness();
+  harness.write(5000);
+  // A bug like this one keeps the database's own checksums valid.
+  harness.member.backend.deleteRecord(harness.member.mvcc.currentRevision - 1, 0, false);
+  const backups = harness.start();
+  assert.match(harness.attempt(backups) ?? "", /the record at revision 5001 is missing/);
+  assert.deepEqual(harness.names(), []);
+});
+
+test("verification builds no key index, and needs no second copy of the database", (t) => {
+  const harness = new Harness();
+  const restore = t.mock.method(KeyIndex.prototype, "restore");
+  const open = t.mock.method(harness.disk, "open");
+  assert.equal(harness.attempt(harness.start()), null);
+  assert.equal(restore.mock.callCount(), 0);
+  const paths = open.mock.calls.map(({ arguments: [path] }) => path);
+  assert.equal(new Set(paths.filter((path) => path.startsWith("/backups/"))).size, 1);
+});
+
+test("a backup that has disappeared is no longer reported, and is replaced", () => {
+  const harness = new Harness();
+  harness.runFor(INTERVAL_MS);
+  const backups = harness.start();
+  assert.equal(harness.attempt(backups), null);
+  harness.runFor(MINUTE_MS);
+  harness.disk.remove("/backups");
+  harness.disk.availableBytes = 0;
+  harness.runFor(11_000);
+  assert.match(`${harness.errorLogs[0]}`, /has disappeared from the destination/);
+  assert.deepEqual([backups.latest, backups.ageSeconds], [undefined, Number.NaN]);
+  harness.disk.availableBytes = Number.POSITIVE_INFINITY;
+  assert.equal(harness.attempt(backups), null);
+  assert.equal(harness.names().length, 1);
+});
+
+test("a destination that stops responding between two backups is reported until it recovers", () => {
+  const harness = new Harness();
+  const backups = harness.start();
+  assert.equal(harness.attempt(backups), null);
+  harness.runFor(1000);
+  const queue: (() => void)[] = [];
+  harness.blockedCallers = queue;
+  harness.runFor(2 * MINUTE_MS);
+  assert.match(backups.lastFailure ?? "", /failed to check that the newest backup exists/);
+  harness.blockedCallers = undefined;
+  for (const done of queue) done();
+  assert.deepEqual([backups.lastFailure, attemptsOf(backups)], [null, 1]);
+});
+
+for (const isRestored of [true, false]) {
+  test(`after ${isRestored ? "a restore" : "--force-new-cluster"}, older backups do not count`, async () => {
+    const cluster = SmallCluster.started(1, 1, { backup });
+    cluster.putMany(cluster.member(1), 2);
+    cluster.world.runFor(15_000);
+    cluster.kill(1);
+    const machine = cluster.world.machine(1n);
+    if (isRestored) {
+      machine.disk.remove("/data");
+      restoreMember(cluster.world, machine, backupOf(3), cluster.optionsOf(1));
+    } else await runForceNewCluster(cluster, 1);
+    const { backups, mvcc } = cluster.start(1);
+    assert.ok(cluster.until(() => backups!.latest !== undefined));
+    assert.ok(backups!.isLatestSinceStartup);
+    assert.deepEqual(restoreLatest(cluster, 1), summarize(mvcc));
+  });
+}
+
+test("a member takes no backup while it cannot compare its data with a majority", (t) => {
+  const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 5000 } });
+  const { backups, consistency } = cluster.member(1);
+  cluster.world.runFor(2000);
+  t.mock.method(consistency, "localSamples", () => []);
+  assert.ok(cluster.until(() => backups!.lastFailure !== null));
+  assert.match(backups!.lastFailure!, /could not be compared with a majority/);
 });
 
 for (const operation of ["write", "close"] as const) {
@@ -309,21 +406,33 @@ for (const operation of ["write", "close"] as const) {
   });
 }
 
-test("no backup starts without space for it and its test restore", () => {
+test("no backup uses the space that the WAL and the database may need", () => {
   const harness = new Harness();
-  harness.disk.availableBytes = 64 << 20;
+  harness.disk.availableBytes = 400 << 20;
   const backups = harness.start();
-  assert.match(harness.attempt(backups, 0) ?? "", /for a backup and its test restore/);
+  assert.match(harness.attempt(backups, 0) ?? "", /reserved for the WAL and the database/);
   assert.deepEqual(harness.names(), []);
-  harness.disk.availableBytes = 65 << 20;
+  // On another disk, the backup needs only its own size.
+  harness.disk.freeBytes = (path?: string) => (path === "/backups" ? 1 << 20 : 1 << 30);
   assert.equal(harness.attempt(backups), null);
+});
+
+test("a backup is abandoned if the disk fills up while it is being written", () => {
+  const harness = new Harness();
+  harness.cluster.put(harness.member, "large", "v".repeat(1 << 20));
+  harness.write();
+  const backups = harness.start();
+  assert.ok(harness.cluster.until(() => harness.names().length > 0));
+  harness.disk.availableBytes = 100 << 20;
+  assert.match(harness.attempt(backups) ?? "", /not enough disk space for the rest of a backup/);
+  assert.deepEqual(harness.names(), []);
 });
 
 test("partial files from a crash are deleted, but not files that the operator has added", () => {
   const harness = new Harness();
   harness.disk.makeDirectory("/backups");
   const name = "c-a-20200101T000000Z-r9-k1.db";
-  for (const suffix of [".part", ".part.restore", ".gz"]) {
+  for (const suffix of [".part", ".gz"]) {
     harness.disk.open(`/backups/${name}${suffix}`, { mode: "create" }).close();
   }
   const backups = harness.start();
@@ -366,4 +475,24 @@ test("an unreadable page fails the backup, not the member", () => {
   assert.deepEqual(harness.names(), []);
   harness.write();
   assert.equal(harness.attempt(backups), null);
+});
+
+test("a member that stops at any point of a backup releases its database and its files", () => {
+  const cluster = SmallCluster.started(1, 3);
+  cluster.putMany(cluster.leader!, 5);
+  assert.ok(cluster.awaitResponses());
+  const at = cluster.numberOf(cluster.running.find((member) => member !== cluster.leader)!);
+  const { disk } = cluster.world.machine(BigInt(at));
+  disk.makeDirectory("/backups");
+  cluster.stop(at);
+  for (let eventCount = 0; disk.list("/backups").length === 0; eventCount += 3) {
+    // Starting fails if the previous member has left the database locked.
+    const { backend } = cluster.start(at, { backup, scrubIntervalMs: 0 });
+    assert.ok(cluster.until(() => backend.readTxCount > 1));
+    let leftCount = eventCount;
+    cluster.until(() => leftCount-- === 0);
+    cluster.stop(at);
+    assert.equal(backend.readTxCount, 1, `a snapshot is open after ${eventCount} events`);
+    assert.ok(!disk.list("/backups").some((name) => name.endsWith(".part")));
+  }
 });

@@ -1,37 +1,30 @@
-// Automatic backups, in the format of `etcdctl snapshot save`: the database and its SHA-256.
+// Automatic full backups.
 //
 // A well-formed file is not necessarily a good backup. A member that has just joined has a valid
 // but empty database, and a diverged member has a valid but wrong one. So an attempt has these
 // steps, and the file gets its final name (backup-files.ts) only if all of them succeed:
 //
 //   1. Wait until the member has caught up with the cluster.
-//   2. Pin a database snapshot, and record the member's revision, key count and checksum as of
-//      that snapshot.
-//   3. Compare the member's checksum with its peers'.
-//   4. Write and sync a temporary file.
-//   5. Restore the file as a test, and compare what it contains with the values from step 2.
-//   6. Rename the file. For S3 or encrypted backups, the file was written in the data directory
+//   2. Pin a database snapshot. Compare the member's checksum with its peers' both before and after
+//      the snapshot's log index, because they have no checksum at exactly that index.
+//   3. Write and sync a temporary file.
+//   4. Read the file back and verify it (snapshot-file.ts).
+//   5. Rename the file. For S3 or encrypted backups, the file was written in the data directory
 //      ("staged", see backup-store.ts), and is uploaded instead.
 //
-// Old backups are deleted only after a success. A step that hangs, for example on NFS, cannot be
-// canceled. It is reported as a failure after a timeout, but the attempt continues if the step
-// completes later.
+// Old backups are deleted only after a success. A step that hangs, for example on NFS, is reported
+// as a failure after a timeout, but the attempt continues if the step completes later. Between
+// attempts, the member checks that its newest backup still exists.
 
-import { createHash } from "node:crypto";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
-import { type Clock, type Disk, type File, removeQuietly, type Timer } from "../../io/io.ts";
-import {
-  type ContentSummary,
-  loadMvccFromFile,
-  summarize,
-  summaryText,
-} from "../../state/mvcc/content-summary.ts";
-import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
-import { copyBackup, openDatabase } from "../../storage/backup/backup.ts";
-import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
+import { type Clock, type Disk, removeQuietly } from "../../io/io.ts";
+import { attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import type { ContentSummary } from "../../state/mvcc/content-summary.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
 import type { BackupOptions } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { Archiver } from "./archiver.ts";
@@ -49,37 +42,53 @@ import {
   type FullBackupStore,
   fileSuffix,
   isS3Location,
+  type ListDirectory,
+  listNames,
+  removeFiles,
 } from "./backup-store.ts";
-
-/** Restores the backup at `path` to `<path>.restore`, checks the result, and removes it again. */
-export type TestRestore = (path: string, done: (result: ContentSummary | Error) => void) => void;
-
-/**
- * Calls `done` when the file system of a path responds. A network file system may hang, and a
- * synchronous call would then block the member.
- */
-export type WhenReachable = (path: string, done: () => void) => void;
+import type { DiskReserve } from "./disk-reserve.ts";
+import { loadLastBackup, saveLastBackup } from "./last-backup.ts";
+import { verifySnapshot, writeSnapshot } from "./snapshot-file.ts";
 
 export interface BackupsDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly disk: Disk;
+  readonly dataDir: Pick<DataDir, "snapDirectory">;
   readonly log: Logger;
   readonly clusterId: bigint;
   readonly memberId: bigint;
   readonly options: BackupOptions;
+  readonly mvcc: Mvcc;
   readonly source: BackupSource;
-  readonly testRestore: TestRestore;
-  readonly whenReachable: WhenReachable;
+  readonly reserve: DiskReserve;
+  readonly listDirectory: ListDirectory;
   /** If omitted, backups are written directly into `options.directory`. */
   readonly staging?: { readonly directory: string; readonly store: FullBackupStore } | undefined;
   /** Set if continuous backup is enabled. It archives the Raft entries between full backups. */
-  readonly archiver?: Pick<Archiver, "whenTimelineKnown" | "needsFullBackup" | "prune"> | undefined;
+  readonly archiver?:
+    | Pick<Archiver, "awaitTimeline" | "needsFullBackup" | "prune" | "checkSegmentsExist">
+    | undefined;
   readonly events?: Pick<EventLog, "record">;
 }
 
-const CHUNK_BYTES = 1 << 20;
-/** How often to check whether a backup is needed ahead of schedule (see `#planEarlyBackup`). */
+/** A backup that has been written to its temporary file. */
+interface WrittenBackup {
+  readonly file: BackupFile;
+  readonly sizeBytes: number;
+  /** When the snapshot was taken, on the monotonic clock. */
+  readonly takenMs: number;
+  /** True if a majority of the voters had the same data. `peerCount` of them are other members. */
+  readonly isConfirmed: boolean;
+  readonly peerCount: number;
+}
+
+/**
+ * How often to check that the newest backup exists, and whether one is needed ahead of schedule.
+ */
 const POLL_MS = 10_000;
+/** That check is reported after this number of consecutive errors, because S3 has sporadic ones. */
+const MAX_FAILED_POLLS = 3;
 /** Exponential backoff after a failure. It never exceeds the backup interval. */
 const MIN_RETRY_MS = 30_000;
 const MAX_RETRY_MS = 10 * 60_000;
@@ -91,31 +100,34 @@ const COPY_TIMEOUT_MS = 60 * 60_000;
 export class Backups {
   /** Attempts by result: "good" or "failed". */
   readonly results: Family<Counter> = new Family(["result"], () => new Counter());
-  /** The newest verified backup, which may be from before a restart. */
+  /** The newest verified backup of this database, which may be from before a restart. */
   latest: BackupFile | undefined;
-  /** The size of `latest`; NaN if that backup is from before a restart. */
-  latestBytes: number = Number.NaN;
-  /** Why the most recent attempt failed or is stuck; null after a success. */
-  lastFailure: string | null = null;
   readonly #deps: BackupsDeps;
   readonly #prefix: string;
   readonly #store: FullBackupStore;
   /** Where a backup is written and verified. */
   readonly #workDirectory: string;
+  /** More about `latest`; undefined if that backup is from before a restart. */
+  #written: WrittenBackup | undefined;
+  /** Why the most recent attempt failed or is stuck; null after a success. */
+  #attemptFailure: string | null = null;
+  /** Why it is unknown whether `latest` still exists. */
+  #pollFailure: string | null = null;
+  #failedPollCount = 0;
   /** When `latest` was taken. Monotonic, like all times below, because the wall clock may jump. */
   #latestMs = Number.NaN;
   #dueAtMs = 0;
   #retryMs = MIN_RETRY_MS;
   /** Until `untilMs`, a backup is due as soon as the store has `keyCount` keys. */
   #earlyBackup = { untilMs: 0, keyCount: 0 };
-  /** The next poll, or the timeout of the current step while an attempt is running. */
-  #timer: Timer | undefined;
-  #isStopped = false;
+  /** Incremented when a snapshot from the leader replaces the database. */
+  #databaseGeneration = 0;
 
   constructor(deps: BackupsDeps) {
+    const { disk, listDirectory, options, staging } = deps;
     this.#deps = deps;
-    this.#store = deps.staging?.store ?? directoryStore(deps.disk, deps.options.directory);
-    this.#workDirectory = deps.staging?.directory ?? deps.options.directory;
+    this.#store = staging?.store ?? directoryStore(disk, listDirectory, options.directory);
+    this.#workDirectory = staging?.directory ?? options.directory;
     // Export both counters from the start. Prometheus misses an increase if it never scraped the 0.
     for (const result of ["good", "failed"]) this.results.with(result);
     this.#prefix = `${deps.clusterId.toString(16)}-${deps.memberId.toString(16)}-`;
@@ -126,44 +138,67 @@ export class Backups {
     return (this.#deps.clock.monotonicMs() - this.#latestMs) / 1000;
   }
 
+  /** The size of `latest`; NaN if that backup is from before a restart. */
+  get latestBytes(): number {
+    return this.#written?.sizeBytes ?? Number.NaN;
+  }
+
+  /** True if `latest` was taken since this member started. */
+  get isLatestSinceStartup(): boolean {
+    return this.#written !== undefined;
+  }
+
+  /** What is wrong with backups, or null. */
+  get lastFailure(): string | null {
+    return this.#attemptFailure ?? this.#pollFailure;
+  }
+
   /** Starts the schedule. The first backup is due immediately, unless a recent one exists. */
   start(): void {
+    this.#deps.tasks.spawn("backups", this.#run());
+  }
+
+  *#run(): Task {
     const { clock, options } = this.#deps;
-    this.#listFiles((names) => {
-      const wallMs = clock.wallMs();
-      const files = this.#ownBackups(names, wallMs);
-      const newest = files.at(-1);
-      if (newest !== undefined && newest.unixMs <= wallMs) {
-        this.latest = newest;
-        this.#latestMs = clock.monotonicMs() - (wallMs - newest.unixMs);
-        this.#dueAtMs = this.#latestMs + options.intervalMs;
-        this.#planEarlyBackup(files);
-        this.lastFailure = null;
+    yield* attempt(this.#findLatest());
+    for (;;) {
+      if (this.#isDue()) {
+        const error = yield* attempt(this.#takeBackup());
+        if (error instanceof Error) this.#recordFailure(error.message);
+        const delayMs = error instanceof Error ? this.#retryMs : options.intervalMs;
+        this.#dueAtMs = clock.monotonicMs() + Math.min(delayMs, options.intervalMs);
+        this.#retryMs = error instanceof Error ? Math.min(2 * delayMs, MAX_RETRY_MS) : MIN_RETRY_MS;
       }
-      this.#poll();
-    });
+      const leftMs = Math.ceil(this.#dueAtMs - clock.monotonicMs());
+      yield* sleep(clock, Math.max(1, Math.min(POLL_MS, leftMs)));
+      yield* this.#pollDestination();
+    }
   }
 
-  stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
-    this.#deps.source.stop();
+  /** Continues the schedule from the backup that was taken before this member started. */
+  *#findLatest(): Task {
+    const { clock, disk, dataDir, options } = this.#deps;
+    const names = yield* this.#listFiles();
+    const wallMs = clock.wallMs();
+    const files = this.#ownBackups(names, wallMs);
+    const lastName = loadLastBackup(disk, dataDir);
+    const last = files.find(({ name }) => name === lastName);
+    if (last === undefined || last.unixMs > wallMs) return;
+    this.latest = last;
+    this.#latestMs = clock.monotonicMs() - (wallMs - last.unixMs);
+    this.#dueAtMs = this.#latestMs + options.intervalMs;
+    this.#planEarlyBackup(files);
+    this.#attemptFailure = null;
   }
 
-  #poll(): void {
+  #isDue(): boolean {
     const { clock, source, archiver } = this.#deps;
     const nowMs = clock.monotonicMs();
-    const isEarlyDue =
-      nowMs < this.#earlyBackup.untilMs && source.keyCount >= this.#earlyBackup.keyCount;
-    // After a failure, wait for the backoff (`#dueAtMs`) even if an early backup is needed.
-    const isNeeded = this.lastFailure === null && (isEarlyDue || archiver?.needsFullBackup);
-    if (nowMs >= this.#dueAtMs || isNeeded) this.#beginAttempt();
-    else this.#schedulePoll();
-  }
-
-  #schedulePoll(): void {
-    const leftMs = this.#dueAtMs - this.#deps.clock.monotonicMs();
-    this.#setTimer(Math.max(1, Math.min(POLL_MS, Math.ceil(leftMs))), () => this.#poll());
+    if (nowMs >= this.#dueAtMs) return true;
+    // After a failure, wait for the backoff even if an early backup is needed.
+    if (this.#attemptFailure !== null) return false;
+    const { untilMs, keyCount } = this.#earlyBackup;
+    return (nowMs < untilMs && source.keyCount >= keyCount) || archiver?.needsFullBackup === true;
   }
 
   /**
@@ -183,195 +218,204 @@ export class Backups {
     };
   }
 
-  #beginAttempt(): void {
-    const { source, archiver } = this.#deps;
-    const takeSnapshot = (timeline?: string): void => {
-      this.#reportIfStuck(COPY_TIMEOUT_MS, "the backup has not finished");
-      source.snapshot(
-        (snapshot, expected) => this.#save(snapshot, expected, timeline),
-        (error) => this.#fail(error),
-      );
+  *#pollDestination(): Task {
+    const report = (failure: string): void => {
+      this.#pollFailure = `failed to check that the newest backup exists: ${failure}`;
     };
-    this.#reportIfStuck(CATCH_UP_TIMEOUT_MS, "this member has not caught up with a leader");
-    source.awaitCaughtUp(() => {
-      // Do not copy the database unless the destination is accessible.
-      this.#listFiles((names) => {
-        const error = names instanceof Error ? names : catchError(() => this.#prepareDirectory());
-        if (error !== null) this.#fail(error);
-        else if (archiver === undefined) takeSnapshot();
-        else archiver.whenTimelineKnown(takeSnapshot);
-      });
+    const error = yield* attempt(this.#awaitDestination(this.#checkLatest(), report));
+    this.#failedPollCount = error instanceof Error ? this.#failedPollCount + 1 : 0;
+    if (!(error instanceof Error)) this.#pollFailure = null;
+    else if (this.#failedPollCount >= MAX_FAILED_POLLS) report(error.message);
+  }
+
+  /** Stops reporting `latest`, and makes a backup due, if a restore can no longer rely on it. */
+  *#checkLatest(): Task {
+    const { source, archiver } = this.#deps;
+    if (this.latest === undefined) return;
+    const { name } = this.latest;
+    if (source.suspicion !== undefined && this.#written?.isConfirmed !== true) {
+      this.#withdrawLatest(`the backup ${name} may contain diverged data: ${source.suspicion}`);
+    } else if (!(yield* listNames(this.#store, "")).includes(name)) {
+      this.#withdrawLatest(`the backup ${name} has disappeared from the destination`);
+    } else if (archiver !== undefined) yield* archiver.checkSegmentsExist();
+  }
+
+  #withdrawLatest(reason: string): void {
+    this.latest = this.#written = undefined;
+    this.#latestMs = Number.NaN;
+    this.#dueAtMs = 0;
+    this.#recordFailure(reason);
+  }
+
+  /** @throws Error if no backup was stored */
+  *#takeBackup(): Task {
+    const { clock, disk, dataDir, log, source, archiver, events } = this.#deps;
+    const lagging = "this member has not caught up with a leader";
+    yield* this.#reportIfStuck(source.awaitCaughtUp(), CATCH_UP_TIMEOUT_MS, lagging);
+    // Do not copy the database unless the destination is accessible.
+    yield* this.#listFiles();
+    this.#prepareDirectory();
+    const timeline = archiver && (yield* this.#awaitDestination(archiver.awaitTimeline()));
+    const unfinished = "the backup has not finished";
+    const written = yield* this.#reportIfStuck(this.#save(timeline), COPY_TIMEOUT_MS, unfinished);
+    const { file, sizeBytes, takenMs, peerCount } = written;
+    this.results.with("good").add();
+    this.latest = file;
+    this.#written = written;
+    this.#latestMs = takenMs;
+    this.#attemptFailure = this.#pollFailure = null;
+    // Until the listing below, assume that no further early backup is needed.
+    this.#earlyBackup.untilMs = 0;
+    events?.record(
+      "backup",
+      `Saved a backup of revision ${file.revision} with ${file.keyCount} keys`,
+    );
+    log.info("saved a backup and verified it", {
+      path: this.#pathOf(file.name),
+      revision: file.revision,
+      keys: file.keyCount,
+      size: humanSize(sizeBytes),
+      "compared-peers": peerCount,
+      took: `${Math.round(clock.monotonicMs() - takenMs)}ms`,
     });
+    const unsaved = catchError(() => saveLastBackup(disk, dataDir, file.name));
+    if (unsaved !== null) log.warn("failed to record the backup", { error: unsaved.message });
+    const error = yield* attempt(this.#deleteExpired(written));
+    if (error instanceof Error) log.warn("failed to delete old backups", { error: error.message });
   }
 
   /** @throws Error if the directory is not accessible or lacks space */
   #prepareDirectory(): void {
-    const { disk, source } = this.#deps;
+    const { disk, source, reserve } = this.#deps;
     const directory = this.#workDirectory;
     if (!disk.exists(directory)) disk.makeDirectory(directory);
     // Remove temporary files left by a crash. Other files with our prefix, such as `….db.gz`,
     // belong to the operator.
     for (const name of disk.list(directory)) {
-      if (name.startsWith(this.#prefix) && /\.db\.part(\.restore)?$/.test(name)) {
+      if (name.startsWith(this.#prefix) && name.endsWith(".db.part")) {
         disk.remove(`${directory}/${name}`);
       }
     }
-    const what = "a backup and its test restore";
-    checkDiskSpace(disk, directory, what, 2 * source.sizeBytes, WAL_RESERVE_BYTES);
+    reserve.check(directory, "a backup", source.sizeBytes);
   }
 
   /**
-   * Runs steps 3 to 6. With continuous backup, `timeline` identifies the cluster history that the
+   * Runs steps 2 to 5. With continuous backup, `timeline` identifies the cluster history that the
    * backup belongs to (a restore starts a new one).
    */
-  #save(snapshot: BackendSnapshot, expected: ContentSummary, timeline?: string): void {
-    const { clock, disk, log, options, source, testRestore } = this.#deps;
-    const startedMs = clock.monotonicMs();
-    const metadata = {
-      unixMs: clock.wallMs(),
-      revision: expected.revision,
-      keyCount: expected.keyCount,
-      ...(timeline === undefined
-        ? {}
-        : { base: { timeline, index: snapshot.appliedIndex, checksum: expected.checksum } }),
-    };
-    const name = backupName(this.#prefix, metadata);
-    const file = { ...metadata, name: name + fileSuffix(options) };
-    const partialPath = `${this.#workDirectory}/${name}.part`;
-    const discard = (error: Error): void => {
-      removeQuietly(disk, partialPath);
-      this.#fail(error);
-    };
-    const publish = (
-      restored: ContentSummary | Error,
-      sizeBytes: number,
-      peerCount: number,
-    ): void => {
-      const mismatch = checkRestored(restored, expected);
-      if (mismatch !== null) {
-        discard(mismatch);
-        return;
+  *#save(timeline: string | undefined): Task<WrittenBackup> {
+    const { clock, disk, options, source, reserve } = this.#deps;
+    yield* source.confirmWithPeers();
+    const generation = this.#databaseGeneration;
+    const { snapshot, content } = yield* source.openSnapshot();
+    const takenMs = clock.monotonicMs();
+    const { appliedIndex } = snapshot;
+    const file = this.#describe(content, appliedIndex, timeline);
+    const path = `${this.#workDirectory}/${backupName(this.#prefix, file)}.part`;
+    try {
+      const { isConfirmed, peerCount } = yield* source.confirmWithPeers(appliedIndex);
+      const checkSpace = (bytes: number): void =>
+        reserve.check(this.#workDirectory, "the rest of a backup", bytes);
+      const sizeBytes = yield* writeSnapshot(disk, snapshot, { path, checkSpace });
+      // Let the database reuse the snapshot's pages during the remaining steps.
+      snapshot.close();
+      const { revision } = content;
+      const error = yield* attempt(verifySnapshot(this.#deps, path, { appliedIndex, revision }));
+      if (generation !== this.#databaseGeneration) {
+        throw new Error("a snapshot from the leader replaced the database during the backup");
       }
-      this.#reportIfStuck(COPY_TIMEOUT_MS, "the upload has not finished");
-      this.#store.putFile(file.name, partialPath, (error) => {
-        removeQuietly(disk, partialPath);
-        if (error === null) onPublished(sizeBytes, peerCount);
-        else this.#fail(error);
-      });
-    };
-    const onPublished = (sizeBytes: number, peerCount: number): void => {
-      const text = `Saved a backup of revision ${file.revision} with ${file.keyCount} keys`;
-      this.#deps.events?.record("backup", text);
-      log.info("saved a backup and verified it", {
-        path: this.#pathOf(file.name),
-        revision: file.revision,
-        keys: file.keyCount,
-        size: humanSize(sizeBytes),
-        "compared-peers": peerCount,
-        took: `${Math.round(clock.monotonicMs() - startedMs)}ms`,
-      });
-      this.#succeed(file, sizeBytes, startedMs);
-    };
-    source.compareWithCluster((peerCountOrError) => {
-      if (peerCountOrError instanceof Error) {
-        snapshot.close();
-        this.#fail(peerCountOrError);
-        return;
+      if (error instanceof Error) throw new Error(`verification failed: ${error.message}`);
+      yield* this.#listFiles();
+      if (source.suspicion !== undefined) throw new Error(source.suspicion);
+      // Encryption makes a second copy, which may be on the member's disk too.
+      if (this.#workDirectory !== options.directory && !isS3Location(options.directory)) {
+        disk.makeDirectory(options.directory);
+        reserve.check(options.directory, "an encrypted backup", sizeBytes);
       }
-      writeSnapshot(disk, snapshot, partialPath, (sizeOrError) => {
-        if (sizeOrError instanceof Error) discard(sizeOrError);
-        else if (!this.#isStopped) {
-          testRestore(partialPath, (restored) => {
-            this.#awaitDirectory(() => publish(restored, sizeOrError, peerCountOrError));
-          });
-        }
-      });
-    });
+      yield* waitFor<null>((done) => this.#store.putFile(file.name, path, done));
+      return { file, sizeBytes, takenMs, isConfirmed, peerCount };
+    } finally {
+      snapshot.close();
+      removeQuietly(disk, path);
+    }
   }
 
-  #succeed(file: BackupFile, sizeBytes: number, startedMs: number): void {
+  /** Called when a snapshot from the leader has replaced the database and the key index. */
+  onSnapshotInstalled(): void {
+    this.#databaseGeneration++;
+  }
+
+  #describe(content: ContentSummary, index: number, timeline: string | undefined): BackupFile {
     const { clock, options } = this.#deps;
-    this.results.with("good").add();
-    this.latest = file;
-    this.latestBytes = sizeBytes;
-    this.#latestMs = startedMs;
-    this.lastFailure = null;
-    this.#listFiles((names) => {
-      // Sort as of the new backup's time, so that it is last even if the clock has jumped.
-      const files = this.#ownBackups(names, file.unixMs);
-      if (!(names instanceof Error)) this.#deleteExpired(names, files, file);
-      this.#planEarlyBackup(files.length > 0 ? files : [file]);
-      this.#retryMs = MIN_RETRY_MS;
-      this.#dueAtMs = clock.monotonicMs() + options.intervalMs;
-      this.#schedulePoll();
-    });
+    const { revision, keyCount, checksum } = content;
+    const base = timeline === undefined ? {} : { base: { timeline, index, checksum } };
+    const metadata = { unixMs: clock.wallMs(), revision, keyCount, ...base };
+    return { ...metadata, name: backupName(this.#prefix, metadata) + fileSuffix(options) };
   }
 
-  #deleteExpired(names: string[], files: readonly BackupFile[], newest: BackupFile): void {
-    const { log, options, archiver } = this.#deps;
+  *#deleteExpired({ file: newest, isConfirmed }: WrittenBackup): Task {
+    const { options, archiver } = this.#deps;
+    const names = yield* this.#listFiles();
+    // Sort as of the new backup's time, so that it is last even if the clock has jumped.
+    const files = this.#ownBackups(names, newest.unixMs);
+    // The older backups are all that is left if the destination has lost the new one.
+    if (!names.includes(newest.name)) return;
+    this.#planEarlyBackup(files);
     // With continuous backup, every gap in the archived entries triggers a full backup, and a
     // client that writes too fast can cause many gaps. Backups that are at least one interval apart
     // are therefore kept as well, so that a burst of new backups does not displace the older ones.
     const spacingMs = archiver === undefined ? 0 : options.intervalMs;
-    const expired = expiredBackups(files, options.keepCount, spacingMs).filter(
+    // A backup that the peers could not confirm displaces an older one only after the next backup.
+    // The periodic HashKV comparison has until then to find a divergence.
+    const keepCount = options.keepCount + Number(!isConfirmed && options.keepCount > 0);
+    const expired = expiredBackups(files, keepCount, spacingMs).filter(
       ({ name }) => name !== newest.name,
     );
     // An encrypted backup ends in ".db.age", and has the suffix ".part" while it is being stored.
     const interruptedUploads = names.filter(
       (name) => name.startsWith(this.#prefix) && name.endsWith(".db.age.part"),
     );
-    this.#store.remove([...expired.map(({ name }) => name), ...interruptedUploads], (error) => {
-      if (error !== null) log.warn("failed to delete an old backup", { error: error.message });
-      else archiver?.prune([newest, ...files.filter((file) => !expired.includes(file))]);
-    });
-  }
-
-  #fail(error: Error): void {
-    const { clock, options } = this.#deps;
-    this.#recordFailure(error.message);
-    this.#dueAtMs = clock.monotonicMs() + Math.min(this.#retryMs, options.intervalMs);
-    this.#retryMs = Math.min(2 * this.#retryMs, MAX_RETRY_MS);
-    this.#schedulePoll();
+    yield* removeFiles(this.#store, [...expired.map(({ name }) => name), ...interruptedUploads]);
+    archiver?.prune(files.filter((file) => !expired.includes(file)));
   }
 
   #recordFailure(failure: string): void {
     const { log, options } = this.#deps;
     this.results.with("failed").add();
-    this.lastFailure = failure;
+    this.#attemptFailure = failure;
     this.#deps.events?.record("backup", `Backup failed: ${failure}`, { failed: true });
     log.error("backup failed", { directory: options.directory, error: failure });
   }
 
-  #reportIfStuck(timeoutMs: number, what: string): void {
-    this.#setTimer(timeoutMs, () =>
-      this.#recordFailure(`${what} within ${shortDurationText(timeoutMs)}`),
+  /** Runs `task` to its end, but reports a failure if that takes longer than `timeoutMs`. */
+  *#reportIfStuck<T>(
+    task: Task<T>,
+    timeoutMs: number,
+    what: string,
+    report = (failure: string): void => this.#recordFailure(failure),
+  ): Task<T> {
+    const timer = this.#deps.clock.after(timeoutMs, () =>
+      report(`${what} within ${shortDurationText(timeoutMs)}`),
     );
+    try {
+      return yield* task;
+    } finally {
+      timer.cancel();
+    }
   }
 
-  #awaitDirectory(then: () => void): void {
-    const { options, whenReachable } = this.#deps;
-    this.#reportIfStuck(DIRECTORY_TIMEOUT_MS, `${options.directory} has not responded`);
-    whenReachable(this.#workDirectory, () => {
-      if (!this.#isStopped) then();
-    });
+  #awaitDestination<T>(task: Task<T>, report?: (failure: string) => void): Task<T> {
+    const what = `${this.#deps.options.directory} has not responded`;
+    return this.#reportIfStuck(task, DIRECTORY_TIMEOUT_MS, what, report);
   }
 
-  #setTimer(delayMs: number, task: () => void): void {
-    this.#timer?.cancel();
-    if (!this.#isStopped) this.#timer = this.#deps.clock.after(delayMs, task);
+  /** Also shows that the destination is responding, so that a synchronous call will not hang. */
+  #listFiles(): Task<string[]> {
+    return this.#awaitDestination(listNames(this.#store, ""));
   }
 
-  #listFiles(done: (names: string[] | Error) => void): void {
-    this.#awaitDirectory(() => {
-      this.#store.list(/* directory */ "", /* options */ {}, (names) => {
-        if (!this.#isStopped) done(names);
-      });
-    });
-  }
-
-  /** Returns this member's backups, oldest first; none if the listing has failed. */
-  #ownBackups(names: string[] | Error, wallMs: number): BackupFile[] {
-    if (names instanceof Error) return [];
+  /** Returns this member's backups, oldest first. */
+  #ownBackups(names: readonly string[], wallMs: number): BackupFile[] {
     const files = names.flatMap((name) => parseBackupName(this.#prefix, name) ?? []);
     return oldestFirst(files, wallMs);
   }
@@ -379,93 +423,5 @@ export class Backups {
   #pathOf(name: string): string {
     const { directory } = this.#deps.options;
     return `${isS3Location(directory) ? directory.split("?")[0] : directory}/${name}`;
-  }
-}
-
-function checkRestored(restored: ContentSummary | Error, expected: ContentSummary): Error | null {
-  if (restored instanceof Error) return new Error(`the test restore failed: ${restored.message}`);
-  const [found, wanted] = [summaryText(restored), summaryText(expected)];
-  return found === wanted
-    ? null
-    : new Error(`the backup has ${found}, but the member had ${wanted}`);
-}
-
-/**
- * Writes and syncs a snapshot and its hash, and closes the snapshot. `done` receives the size in
- * bytes.
- */
-export function writeSnapshot(
-  disk: Disk,
-  snapshot: BackendSnapshot,
-  path: string,
-  done: (result: number | Error) => void,
-): void {
-  let file: File;
-  try {
-    file = disk.open(path, { mode: "create" });
-  } catch (error) {
-    snapshot.close();
-    done(error as Error);
-    return;
-  }
-  const finish = (result: number | Error): void => {
-    snapshot.close();
-    // A network file system may report that it is full only when the file is closed.
-    const closeError = catchError(() => file.close());
-    done(result instanceof Error ? result : (closeError ?? result));
-  };
-  const hash = createHash("sha256");
-  const writeHash = (at: number): void => {
-    const digest = Uint8Array.from(hash.digest());
-    file.write(digest, at, (error) => {
-      if (error !== null) finish(error);
-      else file.sync((syncError) => finish(syncError ?? at + digest.length));
-    });
-  };
-  const copyFrom = (at: number): void => {
-    snapshot.prefetch(at, CHUNK_BYTES, () => {
-      const chunk = new Uint8Array(Math.min(CHUNK_BYTES, snapshot.sizeBytes - at));
-      const readError = catchError(() => snapshot.read(at, chunk));
-      if (readError !== null) {
-        finish(readError);
-        return;
-      }
-      hash.update(chunk);
-      const end = at + chunk.length;
-      file.write(chunk, at, (error) => {
-        if (error !== null) finish(error);
-        else if (end < snapshot.sizeBytes) copyFrom(end);
-        else writeHash(end);
-      });
-    });
-  };
-  copyFrom(0);
-}
-
-/**
- * A test restore on the calling thread, for the simulator and embedded members. It blocks until it
- * is done, so the server runs `etcdutl` in a child process instead (daemon/test-restore.ts).
- */
-export function testRestoreInProcess(disk: Disk, path: string): ContentSummary | Error {
-  const target = `${path}.restore`;
-  try {
-    const source = disk.open(path, { mode: "read" });
-    try {
-      copyBackup(disk, source, target, { skipHashCheck: false });
-    } finally {
-      source.close();
-    }
-    const store = openDatabase(disk.open(target, { mode: "read" }));
-    try {
-      const [problem] = store.checkIntegrity();
-      if (problem !== undefined) return new Error(problem);
-      return summarize(loadMvccFromFile(store, /* hashKey */ { low: 0, high: 0 }).mvcc);
-    } finally {
-      store.closeWhenUnused();
-    }
-  } catch (error) {
-    return error as Error;
-  } finally {
-    removeQuietly(disk, target);
   }
 }

@@ -249,7 +249,7 @@ test("resuming after an outage and a restart encodes the backlog in short steps"
 });
 
 test("the recovery point keeps aging after the wall clock steps backward", () => {
-  const cluster = archivedCluster(1);
+  const cluster = new ArchivedCluster(1, 1);
   cluster.bucket.status = "down";
   cluster.world.machine(1n).clock.skewMs = -3_600_000;
   cluster.world.runFor(40_000);
@@ -258,7 +258,7 @@ test("the recovery point keeps aging after the wall clock steps backward", () =>
 });
 
 test("a segment that was queued before a backward clock step reports its true age", () => {
-  const cluster = archivedCluster(1);
+  const cluster = new ArchivedCluster(1, 1);
   const archiver = cluster.member(1).archiver!;
   cluster.bucket.status = "hanging";
   cluster.put(cluster.leader!, "key", "value");
@@ -276,7 +276,9 @@ test("a hanging destination degrades the status, bounds the queue, and delays no
   cluster.bucket.status = "hanging";
   for (let round = 0; round < 40; round++) {
     const startMs = cluster.world.nowMs;
-    for (let count = 0; count < 5; count++) cluster.put(member, "key", "value");
+    // The large values fill a segment, which overflows the queue.
+    const value = round === 5 ? "v".repeat(900 << 10) : "value";
+    for (let count = 0; count < 5; count++) cluster.put(member, "key", value);
     assert.ok(cluster.awaitResponses() && cluster.world.nowMs - startMs < 500);
     cluster.world.runFor(1000);
     assert.ok(member.archiver!.queuedBytes <= 4000);
@@ -335,6 +337,92 @@ test("full backups after gaps do not displace the scheduled ones", async () => {
   assert.equal(cluster.member(1).archiver!.overflows.value, 3);
   assert.equal((await readCatalog(cluster.bucket))[0]!.backups.length, 3);
   await cluster.restore({ revision: 4 });
+});
+
+/** Restores the recovery point that a member reports, from only that member's files. */
+async function restoreReportedPoint(cluster: ArchivedCluster, at: number): Promise<number> {
+  const { id, archiver } = cluster.member(at);
+  const { files } = cluster.bucket;
+  for (const path of files.keys()) if (!path.includes(id.toString(16))) files.delete(path);
+  return cluster.restore({ revision: archiver!.health().revision });
+}
+
+test("a diverged member archives nothing, and starts a new chain after its repair", async () => {
+  const cluster = archivedCluster(3);
+  // The helper has deleted the newest full backups, so wait for their replacements.
+  cluster.world.runFor(15_000);
+  cluster.awaitArchived();
+  const diverged = cluster.running.find((member) => member !== cluster.leader)!;
+  const at = cluster.numberOf(diverged);
+  // Slot 1 belongs to no key, so the writes below do not undo the divergence.
+  diverged.mvcc.checksums.set(1, 12345);
+  cluster.put(cluster.leader!, "key", "during");
+  assert.ok(cluster.until(() => diverged.archiver!.health().failing));
+  assert.equal(diverged.archiver!.health().ageMs, -1);
+  assert.ok(
+    cluster.until(
+      () => cluster.member(at) !== diverged && !cluster.member(at).status.isQuarantined,
+    ),
+  );
+  writeRound(cluster, "after");
+  assert.ok(cluster.member(at).backups!.isLatestSinceStartup);
+  assert.equal(await restoreReportedPoint(cluster, at), 27);
+  assert.deepEqual(await verify(cluster), []);
+});
+
+for (const size of [1, 3]) {
+  test(`a restart needs a new full backup only without peers to confirm the data (${size})`, () => {
+    const cluster = new ArchivedCluster(1, size);
+    cluster.kill(1);
+    const { backups } = cluster.start(1);
+    cluster.awaitArchived();
+    assert.equal(backups!.isLatestSinceStartup, size === 1);
+  });
+}
+
+for (const [what, pattern] of [
+  ["everything", /./],
+  ["the full backups", /\.db$/],
+  ["the segments", /\.seg$/],
+] as const) {
+  test(`after ${what} disappeared, the reported recovery point can be restored`, async () => {
+    const cluster = new ArchivedCluster(1, 1);
+    writeRound(cluster);
+    cluster.world.runFor(20_000);
+    writeRound(cluster);
+    const { files } = cluster.bucket;
+    for (const path of files.keys()) if (pattern.test(path)) files.delete(path);
+    cluster.world.runFor(11_000);
+    writeRound(cluster);
+    assert.equal(await restoreReportedPoint(cluster, 1), 16);
+  });
+}
+
+test("the archive pauses before it uses the disk space of the WAL, and then resumes", () => {
+  const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } });
+  const { disk } = cluster.world.machine(1n);
+  cluster.world.runFor(1000);
+  disk.availableBytes = 300 << 20;
+  const archiver = cluster.member(1).archiver!;
+  const uploadedBytes = archiver.uploadedBytes.value;
+  cluster.put(cluster.leader!, "key", "value");
+  assert.ok(cluster.until(() => archiver.health().failing));
+  assert.match(archiver.health().lastError, /not enough disk space for continuous backup/);
+  assert.equal(archiver.uploadedBytes.value, uploadedBytes);
+  disk.availableBytes = Number.POSITIVE_INFINITY;
+  cluster.awaitArchived();
+});
+
+test("a hanging destination delays only the first truncation of the WAL", () => {
+  const cluster = new ArchivedCluster(1, 1, { snapshotCount: 10 });
+  const member = cluster.member(1);
+  cluster.bucket.status = "hanging";
+  for (const waitMs of [6000, 500, 500]) {
+    const previous = cluster.snapshotsOf(member).at(-1) ?? 0;
+    cluster.putMany(member, 12);
+    cluster.world.runFor(waitMs);
+    assert.ok(cluster.snapshotsOf(member).at(-1)! > previous);
+  }
 });
 
 test("login tokens are not archived", () => {

@@ -8,6 +8,7 @@ import { humanSize } from "../../base/human-size.ts";
 import { silentLogger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
 import { randomHashKey } from "../../io/node-random.ts";
+import { type Task, TaskScope } from "../../io/task.ts";
 import { EntryType } from "../../raft/ready.ts";
 import { apply, applyNextPart } from "../../state/apply.ts";
 import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
@@ -16,8 +17,8 @@ import { Backend } from "../../storage/backend.ts";
 import { BackupError, copyBackup } from "../../storage/backup/backup.ts";
 import { confChangeOf } from "../conf-change.ts";
 import type { ArchiveSource, FullBackup } from "./archive-catalog.ts";
-import { writeSnapshot } from "./backups.ts";
 import type { ArchivedEntry } from "./segment.ts";
+import { writeSnapshot } from "./snapshot-file.ts";
 
 /**
  * Batch limits so high that the backend never commits on its own. Instead, the replayer commits
@@ -110,6 +111,8 @@ export class Replayer {
   async apply(entry: ArchivedEntry): Promise<void> {
     const { state } = this;
     const { index, term, checksum } = entry;
+    // The backend asserts this, but here the entry is input.
+    if (term < this.#backend.term) throw new Error(`entry ${index} belongs to another history`);
     if (entry.type === EntryType.Normal) {
       const outcome = apply(state, index, term, entry.data);
       while (outcome.continuation !== null && !applyNextPart(state, outcome))
@@ -134,17 +137,28 @@ export class Replayer {
   /** Writes the current state in the format of `etcdctl snapshot save`. The path must be new. */
   save(path: string): Promise<void> {
     return this.#waitOrFail((resolve, reject) => {
-      this.#backend.snapshot((snapshot) => {
-        writeSnapshot(this.#disk, snapshot, path, (result) => {
-          if (result instanceof Error) reject(result);
-          else resolve();
-        });
-      }, reject);
+      new TaskScope().spawn("save", this.#save(path, resolve, reject));
     });
+  }
+
+  *#save(path: string, resolve: () => void, reject: (error: Error) => void): Task {
+    try {
+      const snapshot = yield* this.#backend.openSnapshot();
+      try {
+        yield* writeSnapshot(this.#disk, snapshot, { path });
+      } finally {
+        snapshot.close();
+      }
+      resolve();
+    } catch (error) {
+      reject(error as Error);
+    }
   }
 
   /** Closes and deletes the scratch database. */
   async close(): Promise<void> {
+    // Skip the final commit, because an entry that failed may be partially applied.
+    this.#backend.freeze();
     if (!this.#hasFailed) await this.#waitOrFail((resolve) => this.#backend.close(resolve));
     removeQuietly(this.#disk, this.#path);
   }

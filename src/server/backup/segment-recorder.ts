@@ -153,10 +153,17 @@ export class SegmentRecorder {
   startNewChain(): void {
     const { backend, mvcc } = this.#deps;
     this.seal();
-    this.#window = undefined;
-    this.#index = this.#fromIndex = backend.appliedIndex;
+    this.#index = backend.appliedIndex;
     this.#term = backend.term;
     this.#revision = mvcc.currentRevision;
+    this.discard();
+  }
+
+  /** Drops the entries that are not sealed yet, and starts a new chain after them. */
+  discard(): void {
+    this.#writer = new SegmentWriter();
+    this.#window = undefined;
+    this.#fromIndex = this.#index;
     this.chain = { start: this.#index };
   }
 

@@ -15,6 +15,7 @@
 
 import { dirname } from "node:path/posix";
 import { type Clock, type Disk, type Random, readSmallFile, writeSmallFile } from "../../io/io.ts";
+import { sleep, type Task, waitFor } from "../../io/task.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 
 const ID_BYTES = 6;
@@ -43,20 +44,17 @@ export interface TimelineDeps {
  * Adopts a peer's timeline ID or creates a new one. `abandoned` is the ID that this member is
  * giving up, if any. It is never adopted, even if a peer still reports it.
  */
-export function chooseTimeline(
-  deps: TimelineDeps,
-  abandoned: string | undefined,
-  done: (timeline: string) => void,
-  attempt = 1,
-): void {
-  deps.requestPeerTimelines((timelines) => {
+export function* chooseTimeline(deps: TimelineDeps, abandoned: string | undefined): Task<string> {
+  for (let attempt = 1; ; attempt++) {
+    const timelines = yield* waitFor<PeerTimelines>((done) => deps.requestPeerTimelines(done));
     const adopted = [...timelines.values()].find((id) => ID_PATTERN.test(id) && id !== abandoned);
+    if (adopted !== undefined) return adopted;
     const isLowest = [...timelines.keys()].every((peerId) => peerId > deps.memberId);
-    if (adopted !== undefined) done(adopted);
-    else if (isLowest || attempt === MAX_ATTEMPTS) {
-      done(Buffer.from(deps.random.bytes(ID_BYTES)).toString("hex"));
-    } else deps.clock.after(RETRY_MS, () => chooseTimeline(deps, abandoned, done, attempt + 1));
-  });
+    if (isLowest || attempt === MAX_ATTEMPTS) {
+      return Buffer.from(deps.random.bytes(ID_BYTES)).toString("hex");
+    }
+    yield* sleep(deps.clock, RETRY_MS);
+  }
 }
 
 /** Returns the stored ID, or undefined if the file is missing or unreadable. */

@@ -299,6 +299,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       peers.onSnapshotInstalled();
       publisher.onSnapshotInstalled();
       archiver?.onSnapshotInstalled();
+      backups?.onSnapshotInstalled();
       compactor.wake();
       // Treat the snapshot like a batch of applied entries (see `batchApplied` below).
       callbacks.applied();
@@ -456,6 +457,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       consistency,
       events,
       readyOrWait,
+      isRepairing: booted.isRepairing,
       requestPeerTimelines: (done) => health.requestPeerTimelines(done),
     },
     deps,

@@ -33,6 +33,7 @@ import {
   EntryType,
   encodeConfChange,
 } from "../../wire/generated/messages/raft.ts";
+import { forgetLastBackup } from "../backup/last-backup.ts";
 import { saveTimeline } from "../backup/timeline.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { confChangeOf } from "../conf-change.ts";
@@ -113,6 +114,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
       // The history may diverge from the old cluster's here. Delete the timeline ID, under which
       // continuous backup archives this history, so that later backups go to a new timeline.
       saveTimeline(disk, dataDir, undefined);
+      forgetLastBackup(disk, dataDir);
       await append(wal, forcedEntries, { ...hardState, commit: newCommit });
       const removed = [...isLearnerById.keys()].filter((id) => id !== nodeID);
       recordForcedIncarnation(disk, dataDir, removed);

@@ -1,0 +1,174 @@
+// Writes and verifies the file of a full backup, in the format of `etcdctl snapshot save`: the
+// database followed by its SHA-256.
+//
+// Verification runs inside the member, in time slices. Restoring the file in a child process would
+// be a more literal test, but a second runtime and a second key index count against the member's
+// memory limit. Instead, the file is compared with the key index that the member already has, which
+// takes a few buffers and one bit per key.
+
+import { createHash } from "node:crypto";
+import { Job } from "../../base/job.ts";
+import type { Clock, Disk, File } from "../../io/io.ts";
+import { finish, runJob, type Task, withCleanup } from "../../io/task.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
+import { recordChecksum } from "../../storage/checksum.ts";
+import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
+import { readStoreSummary, Store } from "../../storage/store.ts";
+import { type RecordObserver, Verification } from "../../storage/verify.ts";
+import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
+
+/** Hashing a chunk takes about 2 ms. */
+const CHUNK_BYTES = 1 << 20;
+/** Bounds the dirty pages, which count against a container's memory and delay the WAL's fsyncs. */
+const SYNC_EVERY_BYTES = 16 * CHUNK_BYTES;
+const HASH_BYTES = 32;
+/** Checking this number of keys takes less than 0.5 ms. */
+const KEYS_PER_STEP = 4096;
+const JOB_LABEL = { operation: "backup verification", peer: null };
+
+/**
+ * Writes and syncs a snapshot and its hash to a new file, and returns the file's size in bytes.
+ * `checkSpace` is called with the number of bytes left before each write, and may throw.
+ * @throws an I/O error
+ */
+export function* writeSnapshot(
+  disk: Disk,
+  snapshot: BackendSnapshot,
+  { path, checkSpace }: { readonly path: string; checkSpace?(leftBytes: number): void },
+): Task<number> {
+  const { sizeBytes } = snapshot;
+  const buffer = new Uint8Array(Math.min(CHUNK_BYTES, sizeBytes));
+  const hash = createHash("sha256");
+  const file = disk.open(path, { mode: "create" });
+  try {
+    for (let at = 0; at < sizeBytes; at += CHUNK_BYTES) {
+      const chunk = buffer.subarray(0, sizeBytes - at);
+      yield* finish<void>((resume) => snapshot.prefetch(at, chunk.length, resume));
+      snapshot.read(at, chunk);
+      hash.update(chunk);
+      checkSpace?.(sizeBytes - at);
+      yield* finish((done) => file.write(chunk, at, done));
+      if ((at + chunk.length) % SYNC_EVERY_BYTES === 0) yield* finish((done) => file.sync(done));
+    }
+    yield* finish((done) => file.write(Uint8Array.from(hash.digest()), sizeBytes, done));
+    yield* finish((done) => file.sync(done));
+  } finally {
+    // This can throw too: a network file system may report that it is full only now.
+    file.close();
+  }
+  return sizeBytes + HASH_BYTES;
+}
+
+/** The state of the member when the snapshot was taken. */
+interface Expected {
+  readonly appliedIndex: number;
+  readonly revision: number;
+}
+
+interface VerifyDeps {
+  readonly clock: Clock;
+  readonly disk: Disk;
+  readonly mvcc: Mvcc;
+}
+
+/**
+ * Reads back a backup of this member's database, and checks:
+ * - its SHA-256, as a restore does;
+ * - the structure of all pages, and the checksums of all buckets (storage/verify.ts);
+ * - its applied index and revision;
+ * - that it has the current record of every key that has not changed since the snapshot.
+ *
+ * @throws Error that describes the first problem
+ */
+export function* verifySnapshot(deps: VerifyDeps, path: string, expected: Expected): Task {
+  const file = deps.disk.open(path, { mode: "read" });
+  let store: Store | undefined;
+  try {
+    yield* verifyHash(file);
+    // Opening reads the meta pages synchronously.
+    yield* finish<void>((resume) => file.prefetch(0, CHUNK_BYTES, resume));
+    store = new Store(file, /* loadsFreelist */ false);
+  } finally {
+    if (store === undefined) file.close();
+  }
+  const close = finish<void>((resume) => store.closeWhenUnused(resume));
+  yield* withCleanup(verifyContent(deps, store, expected), close);
+}
+
+function* verifyHash(file: File): Task {
+  const sizeBytes = Math.max(0, file.sizeBytes() - HASH_BYTES);
+  const buffer = new Uint8Array(Math.min(CHUNK_BYTES, sizeBytes));
+  const hash = createHash("sha256");
+  for (let at = 0; at < sizeBytes; at += CHUNK_BYTES) {
+    const chunk = buffer.subarray(0, sizeBytes - at);
+    yield* finish<void>((resume) => file.prefetch(at, chunk.length + HASH_BYTES, resume));
+    hash.update(chunk.subarray(0, file.read(chunk, at)));
+  }
+  const stored = new Uint8Array(HASH_BYTES);
+  file.read(stored, sizeBytes);
+  if (!hash.digest().equals(stored)) throw new Error("the file does not match its SHA-256");
+}
+
+function* verifyContent({ clock, mvcc }: VerifyDeps, store: Store, expected: Expected): Task {
+  const keys = new LiveKeyCheck(mvcc, expected.revision);
+  const verification = new Verification(store.prefetcher, store.db.view, keys.visit);
+  yield* runJob(clock.jobs.internal, verification, JOB_LABEL);
+  if (verification.result instanceof Error) throw verification.result;
+  const { appliedIndex, lastRevision } = readStoreSummary(store);
+  // A compaction may have removed the newest record, if that was a tombstone.
+  const compacted = store.db.view.bucket(Bucket.meta)?.get(MetaKey.scheduledCompactRev);
+  const revision = Math.max(1, lastRevision, compacted ? readRevision(compacted).main : 0);
+  if (revision !== expected.revision || appliedIndex !== expected.appliedIndex) {
+    throw new Error(
+      `the file has revision ${revision} at index ${appliedIndex}, but the member had ` +
+        `revision ${expected.revision} at index ${expected.appliedIndex}`,
+    );
+  }
+  yield* runJob(clock.jobs.internal, Job.fromPhases([() => keys.checkNextKeys()]), JOB_LABEL);
+}
+
+/**
+ * Checks a backup's records against the member's key index, which keeps changing meanwhile. Keys
+ * that were written after the backup's revision are skipped. Checking them too would require
+ * blocking compaction for as long as the backup destination takes to respond.
+ */
+class LiveKeyCheck {
+  readonly #mvcc: Mvcc;
+  readonly #revision: number;
+  /** One bit per slot (a key's ID in the index), set if the backup has the key's newest record. */
+  readonly #isFound: Uint8Array;
+  readonly #record = new KeyValueView();
+  readonly #slots = new Uint32Array(KEYS_PER_STEP);
+  #nextKey = "";
+
+  constructor(mvcc: Mvcc, revision: number) {
+    this.#mvcc = mvcc;
+    this.#revision = revision;
+    this.#isFound = new Uint8Array(Math.ceil(mvcc.spaceUsage.slotCount / 8));
+  }
+
+  /** Must be called for every record of the backup. */
+  readonly visit: RecordObserver = (main, sub, bytes, start, end) => {
+    const { index, checksums } = this.#mvcc;
+    viewKeyValue(bytes, start, end, this.#record);
+    const slot = index.find(bytes, this.#record.keyStart, this.#record.keyEnd);
+    if (slot < 0 || index.history.modRevision(slot) !== main) return;
+    const checksum = recordChecksum(main, sub, /* tombstone */ false, bytes, start, end);
+    if (checksum === checksums.at(slot)) this.#isFound[slot >>> 3]! |= 1 << (slot & 7);
+  };
+
+  /** Returns true once all keys are checked. @throws Error if the backup lacks a record */
+  checkNextKeys(): boolean {
+    const { index } = this.#mvcc;
+    const count = index.collectLive(this.#nextKey, undefined, this.#slots, KEYS_PER_STEP);
+    for (const slot of this.#slots.subarray(0, count)) {
+      const revision = index.history.modRevision(slot);
+      if (revision > this.#revision || this.#isFound[slot >>> 3]! & (1 << (slot & 7))) continue;
+      throw new Error(`the record at revision ${revision} is missing or differs from the member's`);
+    }
+    if (count < KEYS_PER_STEP) return true;
+    this.#nextKey = `${index.keyOf(this.#slots[count - 1]!)}\0`;
+    return false;
+  }
+}
