@@ -1,20 +1,55 @@
 // Captures the request ID of a client's proposal, which links its response to a log entry. The API
-// does not expose the ID, so this module intercepts the ID generator.
+// does not expose the ID, so this module intercepts the ID generator. A write gets its ID when it
+// is proposed, so the two places where it can wait before that are intercepted too.
 
+import { SpaceQueue } from "../../../src/server/admission/space-queue.ts";
+import { Proposals, type Waiter } from "../../../src/server/replication/proposals.ts";
+import { Reads } from "../../../src/server/replication/reads.ts";
 import { RequestIds } from "../../../src/server/replication/request-ids.ts";
 
-let last: string | undefined;
+interface TrackedRequest {
+  requestId: string | undefined;
+}
+
+/** The request that the member is handling right now. */
+let current: TrackedRequest | undefined;
+const waitingForSpace = new WeakMap<Waiter, TrackedRequest | undefined>();
+
+/** Runs `handle`, and sets `request.requestId` whenever the request is proposed, now or later. */
+export function trackRequestId(request: TrackedRequest | undefined, handle: () => void): void {
+  const outer = current;
+  current = request;
+  try {
+    handle();
+  } finally {
+    current = outer;
+  }
+}
 
 const { nextLow } = RequestIds.prototype;
 RequestIds.prototype.nextLow = function (this: RequestIds): number {
   const low = nextLow.call(this);
-  last = `${this.high}.${low}`;
+  if (current !== undefined) current.requestId = `${this.high}.${low}`;
   return low;
 };
 
-/** Runs `task` and returns the id of the last request that it proposed. */
-export function captureRequestId(task: () => void): string | undefined {
-  last = undefined;
-  task();
-  return last;
-}
+const { wait } = Reads.prototype;
+Reads.prototype.wait = function (this: Reads, waiter): void {
+  const request = current;
+  wait.call(this, {
+    ready: () => trackRequestId(request, () => waiter.ready()),
+    fail: (error) => waiter.fail(error),
+  });
+};
+
+const { add } = SpaceQueue.prototype;
+SpaceQueue.prototype.add = function (this: SpaceQueue, write): void {
+  waitingForSpace.set(write.waiter, current);
+  add.call(this, write);
+};
+
+const { propose } = Proposals.prototype;
+Proposals.prototype.propose = function (this: Proposals, ...proposal): void {
+  const [, , , , waiter] = proposal;
+  trackRequestId(waitingForSpace.get(waiter) ?? current, () => propose.apply(this, proposal));
+};

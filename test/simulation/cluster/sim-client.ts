@@ -5,7 +5,7 @@
 import type { RpcError } from "../../../src/wire/status.ts";
 import type { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
-import { captureRequestId } from "./request-ids.ts";
+import { trackRequestId } from "./request-ids.ts";
 import { checkResponse, type SentRequest } from "./responses.ts";
 import { SimCall } from "./sim-call.ts";
 import type { SimNode } from "./sim-node.ts";
@@ -89,7 +89,7 @@ export class SimClient {
       else onResponse(response);
     }, this.username);
     const { request } = sent;
-    sent.requestId = captureRequestId(() => method.handle(call, request, 0, request.length));
+    trackRequestId(sent, () => method.handle(call, request, 0, request.length));
     isSynchronous = false;
     if (syncResponse !== undefined) onResponse(syncResponse);
   }
