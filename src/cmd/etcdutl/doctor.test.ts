@@ -61,6 +61,20 @@ test("doctor reports the contents and sizes of a healthy directory", async () =>
   assert.equal(json.database.keys, 31);
 });
 
+test("doctor keeps no Map with an entry per key, which would fail at 2^24 keys", async (t) => {
+  const keyCount = 2000;
+  const cluster = SmallCluster.started(1, 1);
+  cluster.putMany(cluster.member(1), keyCount);
+  assert.ok(cluster.awaitResponses());
+  cluster.stop(1);
+  const set = t.mock.method(Map.prototype, "set");
+  const { code, out } = await doctor(cluster.world.machine(1n).disk, DATABASE);
+  set.mock.restore();
+  assert.equal(code, 0, out);
+  assert.match(out, /2000 keys/);
+  assert.ok(set.mock.calls.every((call) => (call.this as Map<unknown, unknown>).size < keyCount));
+});
+
 test("doctor checks a single snapshot file", async () => {
   const { code, out } = await doctor(stoppedMember(), DATABASE);
   assert.equal(code, 0, out);

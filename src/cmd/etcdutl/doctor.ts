@@ -5,6 +5,7 @@
 // runs the real startup code on an in-memory overlay of the directory, so that it also catches any
 // problem that would prevent the member from starting but has no dedicated check.
 
+import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -255,6 +256,8 @@ const FREE_RATIO_THRESHOLD = 0.4;
 /** Doctor prints a note if old revisions (history) exceed this fraction of the data. */
 const HISTORY_RATIO_THRESHOLD = 0.5;
 const PREFIX_LEVELS = 3;
+/** Bounds the memory for statistics, because every key may have a prefix of its own. */
+const MAX_PREFIXES_PER_LEVEL = 100_000;
 
 /** The size of all keys under one prefix that ends with "/", or of all keys if `prefix` is "". */
 interface PrefixSize {
@@ -292,13 +295,18 @@ function checkDatabase(store: Store, path: string, report: Report): DatabaseStat
   }
   const meta = store.db.view.bucket(Bucket.meta);
   const metaUint64 = (key: Uint8Array): number => readUint64(meta?.get(key) ?? new Uint8Array(8));
-  const scan = new RecordScan(path, report);
+  let scan = new RecordScan(path, report, /* mvcc */ undefined);
   let content: ContentSummary | undefined;
   if (problems.length === 0) {
-    new FileRecords(store).scanRecords(/* fromMain */ 1, /* fromSub */ 0, scan.visit);
     const { mvcc } = loadMvccFromFile(store, randomHashKey(new NodeRandom()));
+    scan = new RecordScan(path, report, mvcc);
+    new FileRecords(store).scanRecords(/* fromMain */ 1, /* fromSub */ 0, scan.visit);
     checkAccounting(mvcc, path, scan, report);
     content = summarize(mvcc);
+    if (scan.hasOmittedPrefixes) {
+      const text = `sizes cover only the first ${MAX_PREFIXES_PER_LEVEL} prefixes of each depth`;
+      report.note(path, text, "no action needed; the totals are complete");
+    }
   }
   const finished = meta?.get(MetaKey.finishedCompactRev);
   const scheduled = meta?.get(MetaKey.scheduledCompactRev);
@@ -367,21 +375,31 @@ function checkAccounting(mvcc: Mvcc, path: string, scan: RecordScan, report: Rep
 }
 
 class RecordScan {
+  hasOmittedPrefixes = false;
   readonly #path: string;
   readonly #report: Report;
   readonly #view = new KeyValueView();
+  readonly #index: Mvcc["index"] | undefined;
+  // These two are indexed by slot, a key's ID in the index. A Map holds only 2^24 entries.
   /** Size of the newest record of each live key. */
-  readonly #liveRecordBytes = new Map<string, number>();
-  readonly #recordCounts = new Map<string, number>();
+  readonly #liveRecordBytes: Uint32Array;
+  readonly #recordCounts: Uint32Array;
+  #mostWritten: DatabaseStats["mostWritten"];
+  readonly #prefixCountsByLevel = new Uint32Array(PREFIX_LEVELS + 1);
   readonly #prefixSizes = new Map<string, PrefixSize>();
   #lastRevision = 0;
   #lastSub = 0;
   #records = 0;
   #tombstones = 0;
 
-  constructor(path: string, report: Report) {
+  /** `mvcc` was loaded from the same file. Without it, no record may be visited. */
+  constructor(path: string, report: Report, mvcc: Mvcc | undefined) {
     this.#path = path;
     this.#report = report;
+    this.#index = mvcc?.index;
+    const slotCount = mvcc?.spaceUsage.slotCount ?? 0;
+    this.#liveRecordBytes = new Uint32Array(slotCount);
+    this.#recordCounts = new Uint32Array(slotCount);
   }
 
   readonly visit = (
@@ -400,28 +418,25 @@ class RecordScan {
     this.#check(main, sub, tombstone || end === start, key);
     this.#records++;
     if (tombstone) this.#tombstones++;
-    this.#recordCounts.set(key, (this.#recordCounts.get(key) ?? 0) + 1);
+    const slot = this.#index!.find(bytes, view.keyStart, view.keyEnd);
+    assert(slot >= 0, "a record's key is not in the index (revision)", main);
+    const records = ++this.#recordCounts[slot]!;
+    if (records > (this.#mostWritten?.records ?? 0)) this.#mostWritten = { key, records };
     // The record's key in the database is its revision: 17 bytes, plus a marker for a tombstone.
     const sizeBytes = end - start + (tombstone ? 18 : 17);
-    const previous = this.#liveRecordBytes.get(key) ?? 0;
+    const previous = this.#liveRecordBytes[slot]!;
     for (const prefixSize of this.#prefixSizesOf(key)) {
       prefixSize.records++;
       prefixSize.liveBytes += (tombstone ? 0 : sizeBytes) - previous;
       prefixSize.historyBytes += previous + (tombstone ? sizeBytes : 0);
       prefixSize.keys += (tombstone ? 0 : 1) - (previous > 0 ? 1 : 0);
     }
-    if (tombstone) this.#liveRecordBytes.delete(key);
-    else this.#liveRecordBytes.set(key, sizeBytes);
+    this.#liveRecordBytes[slot] = tombstone ? 0 : sizeBytes;
     return true;
   };
 
   result() {
     const all = this.#prefixSizes.get("");
-    let mostWritten: { key: string; records: number } | undefined;
-    for (const [key, records] of this.#recordCounts) {
-      if (mostWritten === undefined || records > mostWritten.records)
-        mostWritten = { key, records };
-    }
     const total = (entry: PrefixSize): number => entry.liveBytes + entry.historyBytes;
     return {
       revision: this.#lastRevision,
@@ -431,7 +446,7 @@ class RecordScan {
       liveBytes: all?.liveBytes ?? 0,
       historyBytes: all?.historyBytes ?? 0,
       directories: [...this.#prefixSizes.values()].sort((a, b) => total(b) - total(a)),
-      mostWritten,
+      mostWritten: this.#mostWritten,
     };
   }
 
@@ -459,6 +474,11 @@ class RecordScan {
       const prefix = key.slice(0, end);
       let prefixSize = this.#prefixSizes.get(prefix);
       if (prefixSize === undefined) {
+        if (this.#prefixCountsByLevel[level] === MAX_PREFIXES_PER_LEVEL) {
+          this.hasOmittedPrefixes = true;
+          return;
+        }
+        this.#prefixCountsByLevel[level]!++;
         prefixSize = { prefix, keys: 0, liveBytes: 0, historyBytes: 0, records: 0 };
         this.#prefixSizes.set(prefix, prefixSize);
       }

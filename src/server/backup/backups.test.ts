@@ -369,6 +369,18 @@ for (const isRestored of [true, false]) {
   });
 }
 
+test("a backup that no peer can confirm does not displace the previous one", (t) => {
+  const options = { backup: { ...backup, intervalMs: 5000, keepCount: 1 }, consistencyCheckMs: 0 };
+  const cluster = SmallCluster.started(1, 3, options);
+  const namesOf = (at: number): string[] => cluster.world.machine(BigInt(at)).disk.list("/backups");
+  cluster.world.runFor(7000);
+  assert.equal(namesOf(1).length, 1);
+  // Like members that run etcd, the peers report no checksums.
+  for (const at of [2, 3]) t.mock.method(cluster.member(at).consistency, "localSamples", () => []);
+  cluster.world.runFor(15_000);
+  assert.deepEqual([cluster.member(1).backups!.lastFailure, namesOf(1).length], [null, 2]);
+});
+
 test("a member takes no backup while it cannot compare its data with a majority", (t) => {
   const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 5000 } });
   const { backups, consistency } = cluster.member(1);
@@ -437,6 +449,11 @@ test("partial files from a crash are deleted, but not files that the operator ha
   }
   const backups = harness.start();
   assert.equal(harness.attempt(backups), null);
+  assert.deepEqual(harness.names(), [`${name}.gz`, backups.latest!.name]);
+  // The same happens at a restart after which no backup is due.
+  harness.stop();
+  harness.disk.open(`/backups/${name}.part`, { mode: "create" }).close();
+  harness.start();
   assert.deepEqual(harness.names(), [`${name}.gz`, backups.latest!.name]);
 });
 

@@ -179,6 +179,8 @@ export class Backups {
   *#findLatest(): Task {
     const { clock, disk, dataDir, options } = this.#deps;
     const names = yield* this.#listFiles();
+    // Free the space now, because the next backup may be a day away.
+    this.#removePartialFiles();
     const wallMs = clock.wallMs();
     const files = this.#ownBackups(names, wallMs);
     const lastName = loadLastBackup(disk, dataDir);
@@ -287,16 +289,20 @@ export class Backups {
   /** @throws Error if the directory is not accessible or lacks space */
   #prepareDirectory(): void {
     const { disk, source, reserve } = this.#deps;
+    if (!disk.exists(this.#workDirectory)) disk.makeDirectory(this.#workDirectory);
+    this.#removePartialFiles();
+    reserve.check(this.#workDirectory, "a backup", source.sizeBytes);
+  }
+
+  /** Removes what a crash left behind. Other files with our prefix belong to the operator. */
+  #removePartialFiles(): void {
+    const { disk } = this.#deps;
     const directory = this.#workDirectory;
-    if (!disk.exists(directory)) disk.makeDirectory(directory);
-    // Remove temporary files left by a crash. Other files with our prefix, such as `….db.gz`,
-    // belong to the operator.
-    for (const name of disk.list(directory)) {
+    for (const name of disk.exists(directory) ? disk.list(directory) : []) {
       if (name.startsWith(this.#prefix) && name.endsWith(".db.part")) {
         disk.remove(`${directory}/${name}`);
       }
     }
-    reserve.check(directory, "a backup", source.sizeBytes);
   }
 
   /**

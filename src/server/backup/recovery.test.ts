@@ -182,6 +182,19 @@ test("a restore continues with the other members' segments if one member has div
   assert.deepEqual([...cluster.badFiles], [(await segmentAt(cluster, 11)).path]);
 });
 
+test("a wrong value that a member overwrote within a segment does not block later points", async () => {
+  const cluster = archivedCluster(1);
+  const { files } = cluster.bucket;
+  const segment = await segmentAt(cluster, 11);
+  const writer = new SegmentWriter();
+  for (const entry of decodeSegment(segment, files.get(segment.path)!)) {
+    writer.append(entry, entry.unixMs, entry.checksum + Number(entry.index < segment.toIndex));
+  }
+  files.set(segment.path, Buffer.concat(writer.finish()(segment)));
+  assert.equal(await cluster.restore(), 21);
+  await assert.rejects(cluster.restore({ revision: 10 }), /checksum mismatch/);
+});
+
 test("a timeline that has forked is not restored", async () => {
   // With the same seed, the second cluster is like a copy of the first one's data directory.
   const [cluster, copy] = [new ArchivedCluster(1, 1), new ArchivedCluster(1, 1)];

@@ -280,8 +280,14 @@ async function replay(
         break;
       }
       for (const entry of entries.slice(replayer.index - segment.fromIndex)) {
+        let isMatch: boolean;
         try {
-          await replayer.apply(entry);
+          isMatch = await replayer.apply(entry);
+          // A member compares itself with its peers only between segments, so it cannot notice a
+          // wrong value that is overwritten within one. The replay does not depend on that value.
+          if (!isMatch && (isAtGoal() || entry.index === segment.toIndex)) {
+            throw new Error(`checksum mismatch after replaying entry ${entry.index}`);
+          }
         } catch (error) {
           const cause = error as Error;
           throw new ReplayMismatch(
@@ -291,7 +297,7 @@ async function replay(
           );
         }
         if (isAtGoal()) return;
-        ({ revision, unixMs } = replayer);
+        if (isMatch) ({ revision, unixMs } = replayer);
       }
       deps.onProgress?.(replayer[goal.by] - start, goal.value - start, `at revision ${revision}`);
     }

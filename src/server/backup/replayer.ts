@@ -1,7 +1,7 @@
 // Rebuilds a past state in a scratch database. The replayer downloads a full backup, and then
 // applies the Raft entries that continuous backup has archived, using the same code as a member.
-// After each entry, the checksum of the keys must equal the checksum that the member recorded. This
-// rejects entries from a different history of the cluster.
+// It compares the checksum of the keys with the checksum that the member recorded, which reveals
+// entries from a different history of the cluster.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -107,8 +107,11 @@ export class Replayer {
     return this.state.mvcc.currentRevision;
   }
 
-  /** @throws Error if the result differs from the member's; the state is then unusable */
-  async apply(entry: ArchivedEntry): Promise<void> {
+  /**
+   * Returns false if the resulting checksum differs from the one that the member recorded.
+   * @throws Error if the entry cannot be applied; the state is then unusable
+   */
+  async apply(entry: ArchivedEntry): Promise<boolean> {
     const { state } = this;
     const { index, term, checksum } = entry;
     // The backend asserts this, but here the entry is input.
@@ -120,10 +123,6 @@ export class Replayer {
     } else {
       state.applyConfChange(index, term, confChangeOf(entry), () => NO_CONF_STATE);
     }
-    // A checksum of 0 means that the member did not record one.
-    if (checksum !== 0 && checksum !== state.mvcc.checksums.sum) {
-      throw new Error(`checksum mismatch after replaying entry ${index}`);
-    }
     this.unixMs = entry.unixMs;
     // Without compaction, a day of history might not fit in memory or within the quota.
     while (state.compaction.current !== undefined) {
@@ -132,6 +131,8 @@ export class Replayer {
       if (this.#backend.isOverloaded) await this.#commit();
     }
     if (this.#backend.uncommittedBytes >= MAX_UNCOMMITTED_BYTES) await this.#commit();
+    // A checksum of 0 means that the member did not record one.
+    return checksum === 0 || checksum === state.mvcc.checksums.sum;
   }
 
   /** Writes the current state in the format of `etcdctl snapshot save`. The path must be new. */

@@ -17,6 +17,8 @@ import { Store } from "../store.ts";
 const HASH_BYTES = 32;
 const DATABASE_ALIGNMENT_BYTES = 512;
 const COPY_CHUNK_BYTES = 1024 * 1024;
+/** A Set holds at most 2^24 elements, so keys are spread over this number of sets. */
+const KEY_SET_COUNT = 64;
 const SYNC_EVERY_BYTES = 64 * COPY_CHUNK_BYTES;
 
 /** Thrown for an unusable backup. The messages match etcd's. */
@@ -128,7 +130,7 @@ function hashAll(view: View): number {
 }
 
 function countKeys(view: View): { revision: number; totalKey: number } {
-  const keys = new Set<string>();
+  const keySets = Array.from({ length: KEY_SET_COUNT }, () => new Set<string>());
   const record = new KeyValueView();
   let revision = 0;
   const bucket = view.bucket(Bucket.key);
@@ -138,9 +140,10 @@ function countKeys(view: View): { revision: number; totalKey: number } {
     const valueStart = keyStart + keySize;
     viewKeyValue(bytes, valueStart, valueStart + valueSize, record);
     const key = latin1(bytes, record.keyStart, record.keyEnd);
+    const keys = keySets[(crc32c(bytes, record.keyStart, record.keyEnd, 0) >>> 0) % KEY_SET_COUNT]!;
     if (keySize === TOMBSTONE_KEY_BYTES) keys.delete(key);
     else keys.add(key);
     return true;
   });
-  return { revision, totalKey: keys.size };
+  return { revision, totalKey: keySets.reduce((sum, { size }) => sum + size, 0) };
 }

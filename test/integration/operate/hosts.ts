@@ -92,7 +92,7 @@ export class Hosts {
         const path = this.path(host, file);
         if (!existsSync(path)) continue;
         const pid = Number(readFileSync(path, "utf8"));
-        // The process group includes a member's test restore, which would keep creating files.
+        // Kill the whole process group, whose other processes could keep creating files.
         for (const target of pid > 0 ? [-pid, pid] : []) {
           try {
             process.kill(target, "SIGKILL");
