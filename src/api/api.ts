@@ -110,6 +110,7 @@ function serviceMethods(member: Member): [string, Method][] {
       status,
       state,
       backend,
+      tasks: member.tasks,
       defragmenter: member.defragmenter,
       isLeader: () => status.raftStatus().lead === member.id,
       moveLeader: (to, done) => member.leadership.move(to, done),

@@ -4,7 +4,7 @@
 import { createHash } from "node:crypto";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { PREFETCH_BYTES } from "../io/io.ts";
-import { SLICE_MS } from "../io/job-queue.ts";
+import { attempt, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { WriteAdmission } from "../server/admission/admission.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { majorMinor } from "../server/cluster/version-monitor.ts";
@@ -53,6 +53,7 @@ interface MaintenanceContext extends ServiceContext {
   readonly status: MemberStatus;
   readonly state: Pick<State, "alarms" | "members" | "quota" | "storageVersion">;
   readonly backend: Backend;
+  readonly tasks: TaskScope;
   readonly defragmenter: Pick<Defragmenter, "request">;
   isLeader(): boolean;
   moveLeader(to: bigint, done: (error: RpcError | null) => void): void;
@@ -192,107 +193,72 @@ function snapshotMethod(member: MaintenanceContext): Method {
   return {
     kind: "server-stream",
     handle: (call) => {
-      const stream = new SnapshotStream(member, call);
-      member.backend.snapshot(
-        (snapshot) => stream.start(snapshot),
-        (error) => call.fail(toInternalError(member.log, error)),
-        () => stream.isCanceled,
-      );
-      return { onCancel: () => stream.cancel() };
+      if (member.tasks.isCanceled) call.fail(Errors.Stopped);
+      const task = member.tasks.spawn("snapshot stream", streamSnapshot(member, call));
+      return { onCancel: () => task.cancel() };
     },
   };
 }
 
-class SnapshotStream {
-  readonly #member: MaintenanceContext;
-  readonly #call: StreamCall;
-  readonly #hash = createHash("sha256");
-  /** Reused for every blob, because allocating each would cause constant garbage collection. */
-  readonly #buffer = new Uint8Array(BLOB_BYTES);
-  readonly #startedAtMs: number;
-  #snapshot: BackendSnapshot | undefined;
-  #sentBytes = 0;
-  #prefetchedBytes = 0;
-  isCanceled = false;
-
-  constructor(member: MaintenanceContext, call: StreamCall) {
-    this.#member = member;
-    this.#call = call;
-    this.#startedAtMs = member.clock.monotonicMs();
+function* streamSnapshot(member: MaintenanceContext, call: StreamCall): Task {
+  try {
+    // An error such as an unreadable page fails only this call.
+    const error = yield* attempt(sendSnapshot(member, call));
+    if (error instanceof Error) call.fail(toInternalError(member.log, error));
+    else call.end();
+  } finally {
+    if (member.tasks.isCanceled) call.fail(Errors.Stopped);
   }
+}
 
-  start(snapshot: BackendSnapshot): void {
-    this.#snapshot = snapshot;
-    const fields = { "total-bytes": snapshot.sizeBytes };
-    this.#member.log.info("sending database snapshot to client", fields);
-    // Start asynchronously, because one backend commit may start the snapshots of many clients.
-    this.#member.clock.jobs.clients.enqueue(this.#pump);
-  }
-
-  cancel(): void {
-    this.isCanceled = true;
-    this.#snapshot?.close();
-    this.#snapshot = undefined;
-  }
-
-  readonly #pump = (untilMs = this.#member.clock.monotonicMs() + SLICE_MS): void => {
-    try {
-      this.#sendBatch(untilMs);
-    } catch (error) {
-      // An error such as an unreadable page fails only this call.
-      this.cancel();
-      this.#call.fail(toInternalError(this.#member.log, error));
-    }
-  };
-
-  #sendBatch(untilMs: number): void {
-    const snapshot = this.#snapshot;
-    if (snapshot === undefined) return;
-    for (let blobs = 0; blobs < BLOBS_PER_SLICE; blobs++) {
-      if (this.#call.queuedBytes > MAX_QUEUED_BYTES) {
-        this.#call.whenDrained(MAX_QUEUED_BYTES / 2, () => this.#pump());
-        return;
-      }
-      if (this.#sentBytes === snapshot.sizeBytes) {
-        this.#finish(snapshot);
-        return;
-      }
-      if (this.#sentBytes >= this.#prefetchedBytes) {
-        this.#prefetchedBytes += PREFETCH_BYTES;
-        snapshot.prefetch(this.#sentBytes, PREFETCH_BYTES, () =>
-          this.#member.clock.jobs.clients.enqueue(this.#pump),
-        );
-        return;
-      }
-      this.#sendBlob(snapshot);
-      if (this.#member.clock.monotonicMs() >= untilMs) break;
-    }
-    this.#member.clock.jobs.clients.enqueue(this.#pump);
-  }
-
-  #sendBlob(snapshot: BackendSnapshot): void {
-    const blob = this.#buffer.subarray(0, snapshot.sizeBytes - this.#sentBytes);
-    snapshot.read(this.#sentBytes, blob);
-    this.#hash.update(blob);
-    this.#sentBytes += blob.length;
-    const remainingBytes = snapshot.sizeBytes - this.#sentBytes;
-    sendStreamMessage(this.#call, encoder, { remainingBytes, blob, version: this.#version });
-  }
-
-  #finish(snapshot: BackendSnapshot): void {
-    const blob = this.#hash.digest();
-    sendStreamMessage(this.#call, encoder, { remainingBytes: 0, blob, version: this.#version });
-    this.#call.end();
-    this.#snapshot = undefined;
+function* sendSnapshot(member: MaintenanceContext, call: StreamCall): Task {
+  const { clock, log, backend } = member;
+  const beganMs = clock.monotonicMs();
+  const snapshot = yield* backend.openSnapshot();
+  const fields = { "total-bytes": snapshot.sizeBytes };
+  try {
+    log.info("sending database snapshot to client", fields);
+    yield* sendBlobs(member, call, snapshot);
+  } finally {
     snapshot.close();
-    const took = `${((this.#member.clock.monotonicMs() - this.#startedAtMs) / 1000).toFixed(3)}s`;
-    const fields = { "total-bytes": this.#sentBytes, took };
-    this.#member.log.info("successfully sent database snapshot to client", fields);
   }
+  const took = `${((clock.monotonicMs() - beganMs) / 1000).toFixed(3)}s`;
+  log.info("successfully sent database snapshot to client", { ...fields, took });
+}
 
-  get #version(): string {
-    return this.#member.state.storageVersion ?? "";
+function* sendBlobs(member: MaintenanceContext, call: StreamCall, snapshot: BackendSnapshot): Task {
+  const { clock, state } = member;
+  const { sizeBytes } = snapshot;
+  const hash = createHash("sha256");
+  // Reused for every blob, because allocating each would cause constant garbage collection.
+  const buffer = new Uint8Array(BLOB_BYTES);
+  const send = (blob: Uint8Array, remainingBytes: number): void =>
+    sendStreamMessage(call, encoder, { remainingBytes, blob, version: state.storageVersion ?? "" });
+  let sentBytes = 0;
+  let prefetchedBytes = 0;
+  while (sentBytes < sizeBytes) {
+    if (call.queuedBytes > MAX_QUEUED_BYTES) {
+      yield* waitFor((resume) => call.whenDrained(MAX_QUEUED_BYTES / 2, resume));
+    }
+    if (sentBytes >= prefetchedBytes) {
+      prefetchedBytes += PREFETCH_BYTES;
+      yield* waitFor((resume) => snapshot.prefetch(sentBytes, PREFETCH_BYTES, resume));
+    }
+    const untilMs = yield* waitFor<number>((resume) => clock.jobs.clients.enqueue(resume));
+    const endBytes = Math.min(sizeBytes, prefetchedBytes, sentBytes + BLOBS_PER_SLICE * BLOB_BYTES);
+    do {
+      const blob = buffer.subarray(0, sizeBytes - sentBytes);
+      snapshot.read(sentBytes, blob);
+      hash.update(blob);
+      sentBytes += blob.length;
+      send(blob, sizeBytes - sentBytes);
+    } while (
+      sentBytes < endBytes &&
+      call.queuedBytes <= MAX_QUEUED_BYTES &&
+      clock.monotonicMs() < untilMs
+    );
   }
+  send(hash.digest(), 0);
 }
 
 // Maintenance.Downgrade allows a rollback by one minor version. Enabling it lowers the cluster

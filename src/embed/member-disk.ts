@@ -7,16 +7,12 @@
 // member's completion callbacks are never invoked.
 
 import type { LockKind } from "../io/file-lock.ts";
-import type { Disk, Done, File, OpenOptions } from "../io/io.ts";
+import type { Done, File, OpenOptions } from "../io/io.ts";
+import { TrackedDisk } from "../io/tracked-disk.ts";
 
-export class MemberDisk implements Disk {
-  readonly #disk: Disk;
+export class MemberDisk extends TrackedDisk {
   readonly #files = new Set<MemberFile>();
   #isReleased = false;
-
-  constructor(disk: Disk) {
-    this.#disk = disk;
-  }
 
   /** Closes each file as soon as its in-flight I/O completes. */
   async release(): Promise<void> {
@@ -24,45 +20,17 @@ export class MemberDisk implements Disk {
     await Promise.all([...this.#files].map((file) => file.release()));
   }
 
-  open(path: string, options: OpenOptions): File {
+  override open(path: string, options: OpenOptions): File {
     if (this.#isReleased) throw releasedError(path);
-    const file = new MemberFile(this.#disk.open(path, options), () => this.#files.delete(file));
+    const file = new MemberFile(super.open(path, options), () => this.#files.delete(file));
     this.#files.add(file);
     return file;
   }
 
-  exists(path: string): boolean {
-    return this.#disk.exists(path);
-  }
-
-  isDirectory(path: string): boolean {
-    return this.#disk.isDirectory(path);
-  }
-
-  freeBytes(path: string): number {
-    return this.#disk.freeBytes(path);
-  }
-
-  list(directory: string): string[] {
-    return this.#disk.list(directory);
-  }
-
-  makeDirectory(path: string): void {
-    this.#disk.makeDirectory(path);
-  }
-
-  rename(from: string, to: string): void {
-    this.#disk.rename(from, to);
-  }
-
-  remove(path: string): void {
-    this.#disk.remove(path);
-  }
-
-  syncDirectory(directory: string, done?: Done): void {
-    if (done === undefined) this.#disk.syncDirectory(directory);
+  override syncDirectory(directory: string, done?: Done): void {
+    if (done === undefined) super.syncDirectory(directory);
     else {
-      this.#disk.syncDirectory(directory, (error) => {
+      super.syncDirectory(directory, (error) => {
         if (!this.#isReleased) done(error);
       });
     }

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { contentOf as fileContent, replaceFile } from "../../test/simulation/content-of.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
+import { startTask } from "../../test/support/run-task.ts";
 import { silentLogger } from "../base/log.ts";
 import { Backend } from "./backend.ts";
 import type { BackendOptions } from "./backend-options.ts";
@@ -121,10 +122,11 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
   put(backend, "old", 10);
   let pinned: { sizeBytes: number; read(at: number, target: Uint8Array): number; close(): void };
   fixture.wait((done) =>
-    backend.snapshot((snapshot) => {
+    startTask(backend.openSnapshot(), (snapshot) => {
+      if (snapshot instanceof Error) throw snapshot;
       pinned = snapshot;
       done();
-    }, assert.ifError),
+    }),
   );
   let isUnused = false;
   let isReplaced = false;

@@ -36,7 +36,6 @@ export class BackendSnapshot {
 
   constructor(store: Store, clock: Clock, metrics: BackendMetrics) {
     this.#store = store;
-    this.#view = store.pin();
     this.#clock = clock;
     this.#metrics = metrics;
     this.#startedMs = clock.monotonicMs();
@@ -45,12 +44,15 @@ export class BackendSnapshot {
       appliedIndex: this.appliedIndex,
       term: this.term,
     } = readStoreSummary(store));
-    const { meta } = this.#view;
+    const { view } = store.db;
+    const { meta } = view;
     this.txid = meta.txid;
     this.sizeBytes = meta.pageCount * meta.pageSize;
     this.#metaPages = new Uint8Array(2 * meta.pageSize);
     this.#metaPages.set(encodeMetaPage(meta, 0));
-    this.#metaPages.set(encodeMetaPage(fallbackMeta(this.#view), 1), meta.pageSize);
+    this.#metaPages.set(encodeMetaPage(fallbackMeta(view), 1), meta.pageSize);
+    // Pin last, because the reads above throw if the database is corrupted.
+    this.#view = store.pin();
   }
 
   /** Fills `target` from `position` on and returns the number of bytes read. */
@@ -72,6 +74,7 @@ export class BackendSnapshot {
 
   /** Calls `done` once this range can be read without blocking on the disk. */
   prefetch(position: number, lengthBytes: number, done: () => void): void {
+    assert(this.#isOpen, "prefetch from a closed snapshot");
     this.#store.prefetch(position, lengthBytes, done);
   }
 

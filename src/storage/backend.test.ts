@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimWorld } from "../../test/simulation/world.ts";
+import { startTask } from "../../test/support/run-task.ts";
 import { Job } from "../base/job.ts";
 import { silentLogger } from "../base/log.ts";
 import { Backend, type HashJob } from "./backend.ts";
@@ -112,10 +113,11 @@ class Harness {
   snapshot(): BackendSnapshot {
     let snapshot: BackendSnapshot | undefined;
     this.until((done) =>
-      this.backend.snapshot((ready) => {
+      startTask(this.backend.openSnapshot(), (ready) => {
+        if (ready instanceof Error) throw ready;
         snapshot = ready;
         done();
-      }, assert.ifError),
+      }),
     );
     return snapshot!;
   }

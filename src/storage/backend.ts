@@ -23,7 +23,7 @@ import { crc32c } from "../base/crc32c.ts";
 import { formatDurationMs } from "../base/duration-text.ts";
 import { Job } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
-import { type Task, waitFor } from "../io/task.ts";
+import { runJob, type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
 import type { View } from "./bolt/db.ts";
@@ -364,56 +364,33 @@ export class Backend {
     return 1 + this.#queue.store.pinCount;
   }
 
-  /** The task form of `snapshot`. The caller must close the result. */
-  openSnapshot(): Task<BackendSnapshot> {
-    return waitFor((resume) => {
-      let isCanceled = false;
-      this.snapshot(resume, resume, () => isCanceled);
-      return () => {
-        isCanceled = true;
-      };
-    });
-  }
-
   /**
    * Commits, then pins the resulting state (protects its pages from reuse) and verifies it, so that
-   * a snapshot never spreads corruption. Calls `ready` on success, or `failed` with a
-   * CorruptionError or an I/O error. Neither callback is called if the backend is frozen before the
-   * commit or if `isCanceled` returns true. Canceling also ends the verification.
+   * a snapshot never spreads corruption. The caller must close the result. If the backend is frozen
+   * before the commit, the task waits until it is canceled.
+   * @throws CorruptionError or an I/O error
    */
-  snapshot(
-    ready: (snapshot: BackendSnapshot) => void,
-    failed: (error: Error) => void,
-    isCanceled: () => boolean = () => false,
-  ): void {
+  *openSnapshot(): Task<BackendSnapshot> {
     const { clock } = this.#options;
-    this.commit(() => {
-      let snapshot: BackendSnapshot;
-      try {
-        snapshot = new BackendSnapshot(this.#queue.store, clock, this.metrics);
-      } catch (error) {
-        failed(this.#reportCorruption(error) as Error);
-        return;
-      }
-      const { job, finish } = this.verify();
-      const cancelable = {
-        step: () => isCanceled() || job.step(),
-        whenReady: (task: () => void) => job.whenReady(task),
-      };
-      clock.jobs.internal.run(
-        cancelable,
-        { operation: "snapshot verification", peer: null },
-        () => {
-          const error = finish();
-          if (isCanceled()) snapshot.close();
-          else if (error === null) ready(snapshot);
-          else {
-            snapshot.close();
-            failed(error);
-          }
-        },
-      );
-    });
+    yield* waitFor((resume) => this.commit(resume));
+    let snapshot: BackendSnapshot;
+    try {
+      snapshot = new BackendSnapshot(this.#queue.store, clock, this.metrics);
+    } catch (error) {
+      throw this.#reportCorruption(error);
+    }
+    const { job, finish } = this.verify();
+    let hasEnded = false;
+    let error: Error | null;
+    try {
+      yield* runJob(clock.jobs.internal, job, { operation: "snapshot verification", peer: null });
+      hasEnded = true;
+    } finally {
+      error = finish();
+      if (!hasEnded || error !== null) snapshot.close();
+    }
+    if (error !== null) throw error;
+    return snapshot;
   }
 
   /**
@@ -517,6 +494,11 @@ export class Backend {
    */
   replaceWith(from: Store, isUnused: () => boolean, done: () => void): void {
     this.#queue.replaceWith(from, isUnused, done);
+  }
+
+  /** Withdraws a `replaceWith` that is still waiting. Its caller must close the new store. */
+  cancelReplacement(): void {
+    this.#queue.cancelReplacement();
   }
 
   /** Returns the problems that `bbolt check` would report for the last committed state. */

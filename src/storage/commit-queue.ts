@@ -256,6 +256,12 @@ export class CommitQueue {
     this.#replaceWhenUnused();
   }
 
+  /** See `Backend.cancelReplacement`. */
+  cancelReplacement(): void {
+    this.#replacement = undefined;
+    if (!this.#isBusy) this.#runPending();
+  }
+
   /** See `Backend.close`. */
   close(done: () => void): void {
     if (this.#state === "failed") {

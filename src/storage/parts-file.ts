@@ -9,8 +9,9 @@
 import { dirname } from "node:path/posix";
 import { crc32 } from "node:zlib";
 import { allocUninitialized } from "../base/alloc.ts";
-import type { Disk, Done, File } from "../io/io.ts";
+import type { Disk, File } from "../io/io.ts";
 import { preferHugePages } from "../io/libc.ts";
+import { finish, type Task } from "../io/task.ts";
 
 const HEADER_BYTES = 8;
 /**
@@ -37,10 +38,10 @@ export class PartsWriter {
     return this.#file.path;
   }
 
-  /** Appends a part. Wait for `done` before the next call. */
-  write(part: Uint8Array, done: Done): void {
+  /** Appends a part. @throws an I/O error */
+  *write(part: Uint8Array): Task {
     const bytes = this.#encodeAndAdvance(part);
-    this.#file.write(bytes, this.#position - bytes.length, done);
+    yield* finish((done) => this.#file.write(bytes, this.#position - bytes.length, done));
   }
 
   /** Appends a part synchronously, for use at startup. @throws an I/O error */
@@ -60,20 +61,10 @@ export class PartsWriter {
     return bytes;
   }
 
-  /** Syncs and closes the file. Calls `done` once its directory entry is durable too. */
-  finish(done: Done): void {
-    this.#file.sync((error) => {
-      this.#file.close();
-      if (error !== null) {
-        done(error);
-        return;
-      }
-      try {
-        this.#disk.syncDirectory(dirname(this.#file.path), done);
-      } catch (failure) {
-        done(failure as Error);
-      }
-    });
+  /** Syncs the file and its directory. @throws an I/O error */
+  *finish(): Task {
+    yield* finish((done) => this.#file.sync(done));
+    yield* finish((done) => this.#disk.syncDirectory(dirname(this.#file.path), done));
   }
 
   /** Syncs the file and its directory synchronously. @throws an I/O error */

@@ -2,10 +2,12 @@
 // store, so a file that has been replaced stays open until the last reader has finished.
 
 import { basename, dirname } from "node:path/posix";
+import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import { UnusableDataError } from "../base/unusable-data-error.ts";
 import type { Clock, Disk, File } from "../io/io.ts";
+import { finish, type Task } from "../io/task.ts";
 import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
 import type { Span } from "./bolt/free-pages.ts";
@@ -161,6 +163,7 @@ export class Store {
   }
 
   unpin(view: View): void {
+    assert(this.#pinCount > 0, "store unpinned more often than pinned", this.file.path);
     this.#pinCount--;
     this.db.unpin(view);
     this.#closeIfUnused();
@@ -175,6 +178,12 @@ export class Store {
     this.#closeIfUnused();
     if (this.#prefetchCount > 0) this.#afterPrefetches = done;
     else done?.();
+  }
+
+  /** Closes the file, which must not be pinned, and waits until its lock is released. */
+  *close(): Task {
+    assert(this.#pinCount === 0, "store closed while it is pinned", this.#pinCount);
+    yield* finish((resume) => this.closeWhenUnused(() => resume(null)));
   }
 
   #closeIfUnused(): void {
@@ -227,23 +236,28 @@ export function openStore(options: StoreOptions): Store {
   return Job.runSync(openStoreSteps(options));
 }
 
-/** Like `openStore`, but as a generator that yields between steps, so that other work can run. */
+/**
+ * Like `openStore`, but as a generator that yields between steps, so that other work can run.
+ * Ending it early with `return` closes the file.
+ */
 export function* openStoreSteps(options: StoreOptions): Generator<undefined, Store> {
   const store = openWithoutFreelist(options);
   if (prepareBackgroundScan(store, options)) return store;
+  let isOpened = false;
   try {
     let readCount = 0;
     for (;;) {
       const { done, value } = withCorruptionContext(store.file, () => store.freelistScan.next());
-      if (done === true) return store;
+      if (done === true) break;
       readCount += value.count;
       const progress = Math.min(1, readCount / store.db.view.meta.pageCount);
-      if (options.shouldWaitForScan?.(progress) === false) return store;
+      if (options.shouldWaitForScan?.(progress) === false) break;
       yield;
     }
-  } catch (error) {
-    store.file.close();
-    throw error;
+    isOpened = true;
+    return store;
+  } finally {
+    if (!isOpened) store.file.close();
   }
 }
 

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { flipBitIn, PAGE_BYTES, readFile } from "../../test/simulation/corruption.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
+import { startTask } from "../../test/support/run-task.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
@@ -157,12 +158,13 @@ test("a snapshot's second meta page has valid checksums if and only if the first
   const fallbackOfSnapshot = (): View => {
     let bytes = Buffer.alloc(0);
     database.wait((done) =>
-      database.backend.snapshot((snapshot) => {
+      startTask(database.backend.openSnapshot(), (snapshot) => {
+        if (snapshot instanceof Error) throw snapshot;
         bytes = Buffer.alloc(snapshot.sizeBytes);
         snapshot.read(0, bytes);
         snapshot.close();
         done();
-      }, assert.ifError),
+      }),
     );
     return new Db(sourceOf(bytes.fill(0, 0, PAGE_BYTES))).view;
   };

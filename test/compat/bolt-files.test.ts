@@ -21,6 +21,7 @@ import { MetaKey } from "../../src/storage/schema.ts";
 import { openStore, type Store } from "../../src/storage/store.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
+import { startTask } from "../support/run-task.ts";
 
 const { bbolt, etcdutl } = stockBinaries("3.7") as { bbolt: string; etcdutl: string };
 const directory = mkdtempSync(join(tmpdir(), "quorate-bolt-"));
@@ -209,7 +210,11 @@ class Session {
   }
 
   snapshot(): Promise<BackendSnapshot> {
-    return new Promise((resolve, reject) => this.backend.snapshot(resolve, reject));
+    return new Promise((resolve, reject) =>
+      startTask(this.backend.openSnapshot(), (result) =>
+        result instanceof Error ? reject(result) : resolve(result),
+      ),
+    );
   }
 
   defragment(): Promise<Error | null> {

@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../src/base/log.ts";
 import type { Io } from "../../src/io/io.ts";
+import { TrackedDisk } from "../../src/io/tracked-disk.ts";
 import type { ProcessMemory } from "../../src/server/admission/memory-admission.ts";
 import type { BackupStore } from "../../src/server/backup/backup-store.ts";
 import { createMember } from "../../src/server/bootstrap/create-member.ts";
@@ -103,7 +104,9 @@ export class SmallCluster {
     const machine = this.world.machine(BigInt(at));
     // Garbled writes are excluded: they count as corruption, and the member would fail to start.
     machine.disk.fates = ["kept", "lost", "torn"];
-    const io = machine.start();
+    const machineIo = machine.start();
+    const disk = new TrackedDisk(machineIo.disk);
+    const io = { ...machineIo, disk };
     const { processStats } = this;
     const member: Member = createMember({
       ...(processStats === undefined
@@ -120,6 +123,8 @@ export class SmallCluster {
       onRemoved: () => this.removed.add(member),
       onRestart: () =>
         member.stop(() => {
+          // A real member restarts inside its process, where nothing would close a leaked file.
+          assert.deepEqual(disk.openPaths, [], "files are open after shutdown");
           machine.kill();
           this.start(at, options);
         }),

@@ -25,6 +25,7 @@ import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import { type Disk, type Io, readSmallFile, writeSmallFile } from "../../io/io.ts";
 import { randomHashKey } from "../../io/node-random.ts";
+import { TrackedDisk } from "../../io/tracked-disk.ts";
 import { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
 import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
@@ -122,6 +123,8 @@ export interface Booted {
   connect(listeners: StoreListeners & { readonly authListener: AuthStoreListener }): void;
   /** Returns the corruption that a background check found before `connect`, if any. */
   readonly corruption: () => CorruptionError | undefined;
+  /** The member opens all its files through this disk, so that shutdown can wait for them. */
+  readonly disk: TrackedDisk;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly wal: Wal;
@@ -212,7 +215,8 @@ interface BootHooks extends StoreListeners {
 export function* boot(deps: BootDeps): Generator<undefined, Booted> {
   const { io, options } = deps;
   try {
-    return yield* bootSteps(deps);
+    const disk = new TrackedDisk(io.disk);
+    return { ...(yield* bootSteps({ ...deps, io: { ...io, disk } })), disk };
   } catch (error) {
     const failure = mayBeCorruption(error)
       ? new DatabaseCorruptedError(memberPaths(options).database, (error as Error).message)
@@ -226,7 +230,7 @@ function mayBeCorruption(error: unknown): boolean {
   return CORRUPTION_SYMPTOMS.some((kind) => error instanceof kind);
 }
 
-function* bootSteps(deps: BootDeps): Generator<undefined, Booted> {
+function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> {
   const { io, options, log } = deps;
   const hooks: BootHooks = {
     isAwaited: () => false,

@@ -65,7 +65,7 @@ import { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { SnapshotInstaller } from "../snapshots/install.ts";
 import { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import { SnapshotReceiver } from "../snapshots/receiver.ts";
-import { isForRepair, SnapshotSender } from "../snapshots/sender.ts";
+import { SnapshotSender } from "../snapshots/sender.ts";
 import { EventLog } from "../usage/event-log.ts";
 import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
@@ -98,8 +98,8 @@ export interface MemberDeps extends MemberCallbacks, BackupHost {
  */
 export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot(deps))): Member {
   const { log, options } = deps;
-  const { clock, disk, random } = deps.io;
-  const { memberId, clusterId, dataDir, wal, backend, state, raft } = booted;
+  const { clock, random } = deps.io;
+  const { memberId, clusterId, disk, dataDir, wal, backend, state, raft } = booted;
   const { mvcc, members } = state;
   const metrics = new ServerMetrics();
   const header = new HeaderTemplate(clusterId, memberId);
@@ -312,11 +312,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     dataDir,
     raft,
     installer,
-    step: (message) => {
-      if (isForRepair(message)) repair?.onSnapshotReceived(message.snapshot!.metadata!);
-      else raft.step(message);
-      wake();
-    },
+    wake,
+    onRepairSnapshot: (snapshot) => repair?.onSnapshotReceived(snapshot),
   });
 
   // --- Membership
@@ -621,8 +618,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     leaseForwarding,
     watchScheduler,
     publisher,
-    installer,
-    snapshots,
     scrubber,
     compactor,
     checkpointer,
@@ -651,6 +646,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     // members of a new cluster.
     initialPeers: [...booted.remotes, ...booted.founders],
     bootCorruption: booted.corruption,
+    disk,
     wal,
     backend,
     loop,

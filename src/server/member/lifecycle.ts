@@ -14,6 +14,7 @@ import type { Logger } from "../../base/log.ts";
 import { every } from "../../io/every.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { race, sleep, type Task, TaskScope, waitFor } from "../../io/task.ts";
+import type { TrackedDisk } from "../../io/tracked-disk.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
@@ -27,8 +28,8 @@ import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 
 /** Delay between a member's removal and its shutdown, as in etcd. */
 const REMOVED_DELAY_MS = 1000;
-/** How often a quarantined member checks whether its last WAL write has completed. */
-const WAL_IDLE_POLL_MS = 5;
+/** How often shutdown checks whether the last disk operations have completed. */
+const DISK_POLL_MS = 5;
 
 /** How long shutdown waits for canceled tasks, one of which may be stuck on a hung disk. */
 const TASK_TIMEOUT_MS = 10_000;
@@ -72,6 +73,7 @@ interface LifecycleDeps {
   readonly initialPeers: readonly MemberRecord[];
   /** Returns the corruption that was detected while the data directory was opened, if any. */
   readonly bootCorruption: () => CorruptionError | undefined;
+  readonly disk: Pick<TrackedDisk, "openPaths">;
   readonly wal: Wal;
   readonly backend: Backend;
   readonly loop: Loop;
@@ -134,7 +136,10 @@ export class Lifecycle {
     leadership.shortenFirstElectionWait();
   }
 
-  /** Transfers leadership, stops the loop, commits, and closes the files. */
+  /**
+   * Transfers leadership, stops the loop, commits, and closes the files. When `done` is called, the
+   * member holds no file or lock, unless a disk is hung.
+   */
   stop(done: () => void): void {
     if (this.#isStopping) return;
     this.#isStopping = true;
@@ -169,15 +174,16 @@ export class Lifecycle {
       // interrupted the loop, or the loop may be waiting for a snapshot that only the next startup
       // installs.
       loop.stop(() => {});
-      while (!wal.isIdle) yield* sleep(clock, WAL_IDLE_POLL_MS);
       yield* this.#joinTasks();
+      while (!wal.isIdle) yield* sleep(clock, DISK_POLL_MS);
     } else {
       yield* waitFor((resume) => loop.stop(resume));
       yield* this.#joinTasks();
-      yield* waitFor((resume) => checkpointer.saveFinal(resume));
+      yield* checkpointer.saveFinal();
     }
     yield* waitFor((resume) => backend.close(() => resume()));
     wal.close();
+    yield* this.#awaitClosedFiles();
     // Release the pools, because an application that embeds the member keeps running.
     BufferPool.clearAll();
     done();
@@ -189,6 +195,18 @@ export class Lifecycle {
     yield* race([tasks.join(), sleep(clock, TASK_TIMEOUT_MS)]);
     const stuck = tasks.runningNames.join(", ");
     if (stuck !== "") log.warn("background tasks did not end before shutdown", { tasks: stuck });
+  }
+
+  /** Waits for the files that I/O in flight keeps open, so that the next startup can lock them. */
+  *#awaitClosedFiles(): Task {
+    const { clock, log, tasks, disk } = this.#deps;
+    // Do not wait for a stuck task a second time.
+    const untilMs = clock.monotonicMs() + (tasks.runningNames.length > 0 ? 0 : TASK_TIMEOUT_MS);
+    while (disk.openPaths.length > 0 && clock.monotonicMs() < untilMs) {
+      yield* sleep(clock, DISK_POLL_MS);
+    }
+    const paths = disk.openPaths;
+    if (paths.length > 0) log.warn("files were not closed before shutdown", { paths });
   }
 
   #endActivity(): void {

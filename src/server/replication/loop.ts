@@ -49,7 +49,9 @@ export interface LoopHooks extends ApplyHooks {
    * database file has been received.
    */
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void;
-  /** Replaces the state machine with the recorded snapshot. */
+  /**
+   * Replaces the state machine with the recorded snapshot. A shutdown cancels it without `done`.
+   */
   replaceState(index: number, done: Done): void;
   /** Called when the leader has changed or reads were confirmed. */
   onRaftUpdate(ready: Pick<Ready, "softState" | "readStates">): void;
@@ -165,7 +167,7 @@ export class Loop {
   #checkIdle(): void {
     // A cycle that is waiting for the stopped apply queue will never resume, so it counts as idle.
     const isIdle = this.#currentReady === undefined || this.#pausedCycle !== undefined;
-    if (!isIdle || this.#isInstallingSnapshot) return;
+    if (!isIdle) return;
     const done = this.#onStopped;
     this.#onStopped = undefined;
     done?.();
@@ -319,10 +321,7 @@ export class Loop {
   #onSnapshotInstalled(index: number, error: Error | null): void {
     this.#isInstallingSnapshot = false;
     this.#withheldBytes = 0;
-    if (this.#isStopped) {
-      this.#checkIdle();
-      return;
-    }
+    if (this.#isStopped) return;
     if (error !== null) {
       this.#hooks.fatal(error);
       return;

@@ -272,8 +272,6 @@ export class Peers implements PeerHandlers {
 
   stop(): void {
     this.#isStopped = true;
-    this.#deps.receiver.stop();
-    this.#deps.sender.stop();
     this.#deps.network.close();
   }
 

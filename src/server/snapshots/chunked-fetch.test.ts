@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { contentOf } from "../../../test/simulation/content-of.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
+import { runTask } from "../../../test/support/run-task.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Backend } from "../../storage/backend.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
@@ -37,63 +38,27 @@ test("a transfer can be resumed only from the same database transaction", () => 
       backend.put(Bucket.alarm, Buffer.from(`key ${key}`), Buffer.alloc(500, value));
     }
     // The applied index does not change, as when a compaction deletes records or the file shrinks.
-    backend.setApplied(7, 1);
-    let snapshot: BackendSnapshot | undefined;
-    backend.snapshot((taken) => {
-      snapshot = taken;
-    }, assert.ifError);
-    assert.ok(world.runUntil(() => snapshot !== undefined, 10_000));
-    return snapshot!;
+    if (backend.appliedIndex === 0) backend.setApplied(7, 1);
+    return runTask(backend.openSnapshot(), world);
   };
   const first = snapshotWith(1);
   const whole = new Uint8Array(first.sizeBytes);
   first.read(0, whole);
   const positionBytes = 20_000;
-  const fetchFrom = (state: BackendSnapshot): { isComplete: boolean; bytes: Uint8Array } => {
-    const outgoing = new OutgoingSnapshot(
-      { clock, disk, dataDir },
-      { database: state, secret },
-      () => {},
-    );
+  const fetchFrom = (state: BackendSnapshot): Uint8Array => {
+    const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database: state, secret });
     network.request = (_url, request, done) => {
       outgoing.handleFetch(parseFetch(request)!, done);
     };
     disk.remove("/data/part");
     const file = disk.open("/data/part", { mode: "create" });
     file.writeBlocking(whole.subarray(0, positionBytes), 0);
-    let isComplete: boolean | undefined;
     const deps = { clock, disk, network, dataDir, memberId: 2n };
-    resumeDatabase(
-      deps,
-      { urls: ["http://m1:2380"], secret },
-      { file, positionBytes },
-      (result) => {
-        isComplete = result;
-      },
-    );
-    assert.ok(world.runUntil(() => isComplete !== undefined, 10_000));
-    return { isComplete: isComplete!, bytes: contentOf(disk, "/data/part") };
+    runTask(resumeDatabase(deps, { urls: ["http://m1:2380"], secret }, file), world);
+    return contentOf(disk, "/data/part");
   };
-  assert.deepEqual(fetchFrom(first), { isComplete: true, bytes: whole });
-  assert.equal(fetchFrom(snapshotWith(2)).isComplete, false);
-});
-
-test("a stopped transfer sets no timer, which would keep the process alive", () => {
-  const world = new SimWorld(1);
-  const { clock, disk } = world.machine(1n).start();
-  const dataDir = DataDir.open(disk, silentLogger, { dataDir: "/data", walDir: undefined });
-  const empty = { checkpointId: 0, prefetch() {}, read: () => 0, close() {} };
-  const database = empty as unknown as BackendSnapshot;
-  const results: boolean[] = [];
-  const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database, secret }, (isOk) =>
-    results.push(isOk),
-  );
-  outgoing.handleFetch({ filePath: "/quorate/index", member: "2", from: 0, secret }, () => {});
-  clock.after = () => assert.fail("a timer was set");
-  outgoing.stop();
-  outgoing.source.close();
-  outgoing.onSendFinished(false);
-  assert.deepEqual(results, [false]);
+  assert.deepEqual(fetchFrom(first), whole);
+  assert.throws(() => fetchFrom(snapshotWith(2)), /a different snapshot/);
 });
 
 test("only a caller with the transfer's secret can read the database", () => {
@@ -102,7 +67,7 @@ test("only a caller with the transfer's secret can read the database", () => {
   const prefetch = (_position: number, _length: number, done: () => void): void => done();
   const fake = { checkpointId: 0, sizeBytes: 10, prefetch, read: () => 10, close() {} };
   const database = fake as unknown as BackendSnapshot;
-  const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database, secret }, () => {});
+  const outgoing = new OutgoingSnapshot({ clock, disk, dataDir }, { database, secret });
   const statusOf = (headers: Record<string, string>): number => {
     let status = 0;
     const request = { method: "GET", path: "/quorate/database?member=2&from=0", headers };

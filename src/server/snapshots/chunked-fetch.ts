@@ -19,21 +19,21 @@ import { dirname } from "node:path/posix";
 import {
   type Clock,
   type Disk,
-  type Done,
   type File,
   type Network,
   type PeerRequest,
   type PeerResponse,
   removeQuietly,
   type SnapshotSource,
-  type Timer,
 } from "../../io/io.ts";
+import { attempt, finish, sleep, type Task, waitFor } from "../../io/task.ts";
 import { idText } from "../../state/members.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { readNewestMeta } from "../../storage/bolt/meta.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
-import { requestPeer, textResponse } from "../peer-http.ts";
+import type { Message } from "../../wire/generated/messages/raft.ts";
+import { queryPeer, textResponse } from "../peer-http.ts";
 import { checkpointPath } from "./index-checkpointer.ts";
 
 const INDEX_PATH = "/quorate/index";
@@ -55,11 +55,6 @@ const IDLE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 const MAX_RETRIES = 40;
 /**
- * How long a follower that has the whole database waits for the checkpoint. This must be less than
- * one minute, the leader's timeout for the follower's response to the snapshot.
- */
-const CHECKPOINT_TIMEOUT_MS = 20_000;
-/**
  * With less free disk space than this, the follower stops fetching the checkpoint, to leave the
  * space to the WAL and the database.
  */
@@ -76,49 +71,36 @@ interface TransferFile extends Pick<SnapshotSource, "sizeBytes" | "read" | "pref
 
 /** A database that is being sent to a follower, with its index checkpoint. */
 export class OutgoingSnapshot {
-  /**
-   * The database as the peer transport reads it for POST /raft/snapshot. Closing this source does
-   * not close the database, because the follower may still fetch the rest in chunks.
-   */
-  readonly source: SnapshotSource;
   readonly #clock: Clock;
-  readonly #database: BackendSnapshot;
+  readonly #database: TransferFile;
   readonly #secret: Uint8Array;
   readonly #files: Map<string, TransferFile>;
   readonly #checkpointFile: File | undefined;
-  readonly #done: (isOk: boolean) => void;
-  #timer: Timer | undefined;
   /** True once the follower has requested a chunk, which shows that it can resume. */
   #canResume = false;
-  #isSourceClosed = false;
-  #isStopped = false;
-  #isFinished = false;
-  /** The number of chunk reads in progress. The files stay open until it is 0. */
+  /** When to stop waiting for the next chunk request, once POST /raft/snapshot has failed. */
+  #deadlineMs = 0;
+  #isClosed = false;
+  /** The number of chunk reads in progress. The checkpoint file stays open until it is 0. */
   #pendingReads = 0;
 
-  /** `done` is called when the follower no longer needs the database. */
+  /** The caller must call `close`, and only then close `database`. */
   constructor(
     { clock, disk, dataDir }: Pick<FetchDeps, "clock" | "disk" | "dataDir">,
     { database, secret }: { database: BackendSnapshot; secret: Uint8Array },
-    done: (isOk: boolean) => void,
   ) {
-    this.#clock = clock;
-    this.#database = database;
-    this.#secret = secret;
-    this.#done = done;
-    const prefetch = database.prefetch.bind(database);
-    const read = database.read.bind(database);
     const { txid, sizeBytes, checkpointId } = database;
-    this.#files = new Map([[DATABASE_PATH, { generation: txid, sizeBytes, read, prefetch }]]);
-    this.source = {
+    this.#clock = clock;
+    this.#secret = secret;
+    // The transport may continue after `close`. It fails the transfer when it reads nothing.
+    this.#database = {
+      generation: txid,
       sizeBytes,
-      prefetch,
-      read: (position, target) => (this.#isStopped ? 0 : read(position, target)),
-      close: () => {
-        this.#isSourceClosed = true;
-        if (this.#isStopped) this.#end(/* isOk */ false);
-      },
+      prefetch: (position, lengthBytes, done) =>
+        this.#isClosed ? done() : database.prefetch(position, lengthBytes, done),
+      read: (position, target) => (this.#isClosed ? 0 : database.read(position, target)),
     };
+    this.#files = new Map([[DATABASE_PATH, this.#database]]);
     try {
       const file = disk.open(checkpointPath(dataDir, checkpointId), { mode: "read" });
       this.#checkpointFile = file;
@@ -133,16 +115,30 @@ export class OutgoingSnapshot {
     }
   }
 
-  /** Called when the transport has closed the source and knows the result. */
-  onSendFinished(isOk: boolean): void {
-    if (isOk || !this.#canResume || this.#isStopped) this.#end(isOk);
-    else this.#keepOpenFor(RESUME_TIMEOUT_MS);
+  /**
+   * Sends the database with POST /raft/snapshot, and returns whether that succeeded. If it did not,
+   * first gives the follower time to fetch the rest in chunks.
+   */
+  *send(network: Pick<Network, "sendSnapshot">, message: Message): Task<boolean> {
+    const source = { ...this.#database, close() {} };
+    const isOk = yield* waitFor<boolean>((resume) => network.sendSnapshot(message, source, resume));
+    if (isOk || !this.#canResume) return isOk;
+    this.#deadlineMs = this.#clock.monotonicMs() + RESUME_TIMEOUT_MS;
+    for (
+      let leftMs = RESUME_TIMEOUT_MS;
+      leftMs >= 1;
+      leftMs = this.#deadlineMs - this.#clock.monotonicMs()
+    ) {
+      yield* sleep(this.#clock, leftMs);
+    }
+    // This reports a failure even if the follower has fetched everything. That is harmless, because
+    // Raft then already knows that the follower has the snapshot.
+    return false;
   }
 
-  /** Aborts the source. The transfer ends when the transport has closed it. */
-  stop(): void {
-    this.#isStopped = true;
-    if (this.#isSourceClosed) this.#end(/* isOk */ false);
+  close(): void {
+    this.#isClosed = true;
+    if (this.#pendingReads === 0) this.#checkpointFile?.close();
   }
 
   handleFetch(
@@ -155,39 +151,17 @@ export class OutgoingSnapshot {
     }
     this.#canResume = true;
     const file = this.#files.get(filePath);
-    if (this.#isFinished || file === undefined || !(from >= 0 && from < file.sizeBytes)) {
+    if (this.#isClosed || file === undefined || !(from >= 0 && from < file.sizeBytes)) {
       respond(textResponse(404, "404 page not found"));
       return;
     }
-    // The timer exists only once POST /raft/snapshot has failed. Chunk requests then extend it.
-    if (this.#timer !== undefined) this.#keepOpenFor(IDLE_TIMEOUT_MS);
+    this.#deadlineMs = this.#clock.monotonicMs() + IDLE_TIMEOUT_MS;
     this.#pendingReads++;
     file.prefetch(from, CHUNK_BYTES, () => {
-      respond(readChunk(file, from));
       this.#pendingReads--;
-      if (this.#isFinished) this.#closeFilesIfIdle();
+      respond(this.#isClosed ? textResponse(404, "404 page not found") : readChunk(file, from));
+      if (this.#isClosed) this.close();
     });
-  }
-
-  #keepOpenFor(durationMs: number): void {
-    this.#timer?.cancel();
-    // The timer reports a failure even if the follower has fetched everything. That is harmless,
-    // because Raft then already knows that the follower has the snapshot.
-    this.#timer = this.#clock.after(durationMs, () => this.#end(/* isOk */ false));
-  }
-
-  #end(isOk: boolean): void {
-    if (this.#isFinished) return;
-    this.#isFinished = true;
-    this.#timer?.cancel();
-    this.#closeFilesIfIdle();
-    this.#done(isOk);
-  }
-
-  #closeFilesIfIdle(): void {
-    if (this.#pendingReads > 0) return;
-    this.#database.close();
-    this.#checkpointFile?.close();
   }
 }
 
@@ -251,187 +225,86 @@ interface Chunk {
   /** Identifies the content: the checkpoint's ID, or the database's transaction ID. */
   readonly generation: number;
   readonly bytes: Uint8Array;
-  readonly positionBytes: number;
-}
-
-/** Fetches chunks until the end of the file, resuming after connection errors. */
-class ChunkFetcher {
-  readonly #deps: FetchDeps;
-  readonly #source: FetchSource;
-  readonly #path: string;
-  readonly #writeChunk: (chunk: Chunk, done: Done) => void;
-  readonly #done: (isComplete: boolean) => void;
-  #positionBytes: number;
-  #retries = 0;
-  #isWriting = false;
-  #isFinished = false;
-
-  constructor(
-    deps: FetchDeps,
-    start: { readonly source: FetchSource; readonly path: string; readonly at: number },
-    writeChunk: (chunk: Chunk, done: Done) => void,
-    done: (isComplete: boolean) => void,
-  ) {
-    this.#deps = deps;
-    this.#source = start.source;
-    this.#path = start.path;
-    this.#positionBytes = start.at;
-    this.#writeChunk = writeChunk;
-    this.#done = done;
-    this.#fetchNext();
-  }
-
-  stop(): void {
-    if (this.#isFinished) return;
-    this.#isFinished = true;
-    if (!this.#isWriting) this.#done(false);
-  }
-
-  #end(isComplete: boolean): void {
-    this.#isFinished = true;
-    this.#done(isComplete);
-  }
-
-  #fetchNext(): void {
-    const { network, memberId, clock } = this.#deps;
-    const path = `${this.#path}?member=${idText(memberId)}&from=${this.#positionBytes}`;
-    const { urls, secret } = this.#source;
-    const headers = { [SECRET_HEADER]: Buffer.from(secret).toString("hex") };
-    const request = { method: "GET", path, headers };
-    const read = (response: PeerResponse): PeerResponse => response;
-    requestPeer({ network, urls, request, read }, (response) => {
-      if (this.#isFinished) return;
-      if (!(response instanceof Error)) this.#onResponse(response);
-      else if (this.#retries++ === MAX_RETRIES) this.#end(/* isComplete */ false);
-      else {
-        clock.after(RETRY_MS, () => {
-          if (!this.#isFinished) this.#fetchNext();
-        });
-      }
-    });
-  }
-
-  #onResponse({ status, headers, body }: PeerResponse): void {
-    const generation = Number(headers[GENERATION_HEADER]);
-    if (status !== 200 || !Number.isSafeInteger(generation) || body.length === 0) {
-      this.#end(/* isComplete */ false);
-      return;
-    }
-    this.#retries = 0;
-    this.#isWriting = true;
-    this.#writeChunk({ generation, bytes: body, positionBytes: this.#positionBytes }, (error) => {
-      this.#isWriting = false;
-      this.#positionBytes += body.length;
-      const isComplete = this.#positionBytes >= Number(headers[SIZE_HEADER]);
-      if (this.#isFinished || error !== null) this.#end(/* isComplete */ false);
-      else if (isComplete) this.#end(/* isComplete */ true);
-      else this.#fetchNext();
-    });
-  }
-}
-
-/** Fetches the index checkpoint while the database is being received. */
-export class CheckpointFetcher {
-  readonly #deps: FetchDeps;
-  readonly #fetcher: ChunkFetcher;
-  readonly #onArrived: (checkpointId: number) => void;
-  #file: File | undefined;
-  #checkpointId = 0;
-  #path = "";
-  #isFinished = false;
-  #done: () => void = () => {};
-
-  /** `arrived` is called when the file is complete and has been renamed. */
-  constructor(deps: FetchDeps, source: FetchSource, arrived: (checkpointId: number) => void) {
-    this.#deps = deps;
-    this.#onArrived = arrived;
-    const start = { source, path: INDEX_PATH, at: 0 };
-    const writeChunk = (chunk: Chunk, done: Done): void => this.#writeChunk(chunk, done);
-    this.#fetcher = new ChunkFetcher(deps, start, writeChunk, (isComplete) =>
-      this.#end(isComplete),
-    );
-  }
-
-  /** Calls `done` when the fetch has ended. Cancels the fetch after `CHECKPOINT_TIMEOUT_MS`. */
-  whenFinished(done: () => void): void {
-    if (this.#isFinished) {
-      done();
-      return;
-    }
-    const timer = this.#deps.clock.after(CHECKPOINT_TIMEOUT_MS, () => this.stop());
-    this.#done = () => {
-      timer.cancel();
-      done();
-    };
-  }
-
-  /** Cancels the fetch and removes the incomplete file. */
-  stop(): void {
-    this.#fetcher.stop();
-  }
-
-  #writeChunk({ generation, bytes, positionBytes }: Chunk, done: Done): void {
-    const { disk, dataDir } = this.#deps;
-    try {
-      if (disk.freeBytes(dataDir.snapDirectory) < MIN_FREE_BYTES)
-        throw new Error("not enough disk space");
-      if (this.#file === undefined) {
-        this.#checkpointId = generation;
-        this.#path = checkpointPath(dataDir, generation);
-        if (disk.exists(this.#path)) throw new Error("the checkpoint already exists");
-        disk.remove(`${this.#path}${PARTIAL_SUFFIX}`);
-        this.#file = disk.open(`${this.#path}${PARTIAL_SUFFIX}`, { mode: "create" });
-      }
-      writeSynced(this.#file, bytes, positionBytes, done);
-    } catch (error) {
-      done(error as Error);
-    }
-  }
-
-  #end(isComplete: boolean): void {
-    const { disk } = this.#deps;
-    const finish = (): void => {
-      this.#isFinished = true;
-      this.#done();
-    };
-    try {
-      this.#file?.close();
-      if (isComplete) {
-        disk.rename(`${this.#path}${PARTIAL_SUFFIX}`, this.#path);
-        disk.syncDirectory(dirname(this.#path), finish);
-        this.#onArrived(this.#checkpointId);
-        return;
-      }
-    } catch {
-      // The follower continues without the checkpoint.
-    }
-    if (this.#file !== undefined) removeQuietly(disk, `${this.#path}${PARTIAL_SUFFIX}`);
-    finish();
-  }
+  /** True if the file ends with this chunk. */
+  readonly isLast: boolean;
 }
 
 /**
- * Resumes receiving a database at `positionBytes` after the connection to the leader broke. `done`
- * is never called synchronously. Fails if the leader is now sending the database as of a later
- * storage transaction, because its pages can differ even at the same applied index.
+ * Fetches the chunk at `positionBytes`, retrying after connection errors.
+ * @throws Error if the leader is unreachable or does not have the file
  */
-export function resumeDatabase(
-  deps: FetchDeps,
-  source: FetchSource,
-  { file, positionBytes }: { file: File; positionBytes: number },
-  done: (isComplete: boolean) => void,
-): { stop(): void } {
-  const writeChunk = (chunk: Chunk, written: Done): void => {
-    if (chunk.generation !== txidOf(file))
-      written(new Error("the leader is sending a different snapshot"));
-    else writeSynced(file, chunk.bytes, chunk.positionBytes, written);
+function* fetchChunk(
+  { network, memberId, clock }: FetchDeps,
+  { urls, secret }: FetchSource,
+  { filePath, positionBytes }: { filePath: string; positionBytes: number },
+): Task<Chunk> {
+  const path = `${filePath}?member=${idText(memberId)}&from=${positionBytes}`;
+  const request = {
+    method: "GET",
+    path,
+    headers: { [SECRET_HEADER]: Buffer.from(secret).toString("hex") },
   };
-  return new ChunkFetcher(
-    deps,
-    { source, path: DATABASE_PATH, at: positionBytes },
-    writeChunk,
-    done,
-  );
+  const query = { network, urls, request, read: (response: PeerResponse) => response };
+  let response = yield* attempt(queryPeer(query));
+  for (let retries = 0; response instanceof Error; retries++) {
+    if (retries === MAX_RETRIES) throw response;
+    yield* sleep(clock, RETRY_MS);
+    response = yield* attempt(queryPeer(query));
+  }
+  const { status, headers, body } = response;
+  const generation = Number(headers[GENERATION_HEADER]);
+  if (status !== 200 || !Number.isSafeInteger(generation) || body.length === 0) {
+    throw new Error(`the leader does not provide ${filePath} (status ${status})`);
+  }
+  const isLast = positionBytes + body.length >= Number(headers[SIZE_HEADER]);
+  return { generation, bytes: body, isLast };
+}
+
+/**
+ * Fetches the index checkpoint into its file, and returns its ID. Leaves no incomplete file.
+ * @throws Error if there is no checkpoint, or after a network or I/O error
+ */
+export function* fetchCheckpoint(deps: FetchDeps, source: FetchSource): Task<number> {
+  const { disk, dataDir } = deps;
+  let chunk = yield* fetchChunk(deps, source, { filePath: INDEX_PATH, positionBytes: 0 });
+  const checkpointId = chunk.generation;
+  const path = checkpointPath(dataDir, checkpointId);
+  if (disk.exists(path)) throw new Error("the checkpoint already exists");
+  const partialPath = `${path}${PARTIAL_SUFFIX}`;
+  disk.remove(partialPath);
+  const file = disk.open(partialPath, { mode: "create" });
+  try {
+    for (let positionBytes = 0; ; ) {
+      if (disk.freeBytes(dataDir.snapDirectory) < MIN_FREE_BYTES)
+        throw new Error("not enough disk space");
+      yield* writeSynced(file, chunk.bytes, positionBytes);
+      if (chunk.isLast) break;
+      positionBytes += chunk.bytes.length;
+      chunk = yield* fetchChunk(deps, source, { filePath: INDEX_PATH, positionBytes });
+    }
+    disk.rename(partialPath, path);
+  } finally {
+    file.close();
+    removeQuietly(disk, partialPath);
+  }
+  yield* finish((done) => disk.syncDirectory(dirname(path), done));
+  return checkpointId;
+}
+
+/**
+ * Appends the rest of the database to `file` after the connection to the leader broke.
+ * @throws Error after a network or I/O error, or if the leader is now sending the database as of a
+ * later storage transaction, because its pages can differ even at the same applied index
+ */
+export function* resumeDatabase(deps: FetchDeps, source: FetchSource, file: File): Task {
+  for (;;) {
+    const positionBytes = file.sizeBytes();
+    const chunk = yield* fetchChunk(deps, source, { filePath: DATABASE_PATH, positionBytes });
+    if (chunk.generation !== txidOf(file))
+      throw new Error("the leader is sending a different snapshot");
+    yield* writeSynced(file, chunk.bytes, positionBytes);
+    if (chunk.isLast) return;
+  }
 }
 
 /**
@@ -446,9 +319,7 @@ function txidOf(file: File): number | undefined {
 }
 
 /** Syncs each chunk, because syncing a large file in one go would stall all other disk writes. */
-function writeSynced(file: File, bytes: Uint8Array, positionBytes: number, done: Done): void {
-  file.write(bytes, positionBytes, (error) => {
-    if (error === null) file.sync(done);
-    else done(error);
-  });
+function* writeSynced(file: File, bytes: Uint8Array, positionBytes: number): Task {
+  yield* finish((done) => file.write(bytes, positionBytes, done));
+  yield* finish((done) => file.sync(done));
 }

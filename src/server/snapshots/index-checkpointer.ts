@@ -16,9 +16,18 @@
 // means that writes are waiting for the space that the compaction frees.
 
 import { dirname } from "node:path/posix";
-import { pushAll } from "../../base/lists.ts";
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import { type Clock, type Disk, type Random, removeQuietly, type Timer } from "../../io/io.ts";
+import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
+import {
+  attempt,
+  Condition,
+  runJob,
+  sleep,
+  type Task,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
 import {
   type CompactionJob,
   type CompactionProgress,
@@ -62,6 +71,7 @@ const READ_BYTES_PER_KEY = 16;
 
 interface IndexCheckpointerDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly disk: Disk;
   readonly random: Random;
   readonly log: Logger;
@@ -78,7 +88,6 @@ interface IndexCheckpointerDeps {
 export class IndexCheckpointer {
   readonly #deps: IndexCheckpointerDeps;
   readonly #random: Random;
-  #timer: Timer | undefined;
   /** When the last checkpoint ended, and how long it took. */
   #endedAtMs = -Infinity;
   #tookMs = 0;
@@ -93,8 +102,8 @@ export class IndexCheckpointer {
   #begunRevision = 0;
   /** Set at shutdown, when encoding a checkpoint no longer has to yield after every few keys. */
   #isShuttingDown = false;
-  /** Callbacks waiting for the running checkpoint. */
-  readonly #waiting: (() => void)[] = [];
+  /** Notified when `#isSaving` becomes false. */
+  readonly #saved = new Condition();
 
   constructor(deps: IndexCheckpointerDeps) {
     this.#deps = deps;
@@ -105,7 +114,7 @@ export class IndexCheckpointer {
 
   start(): void {
     this.#buildHashTable();
-    this.#schedule();
+    this.#deps.tasks.spawn("index checkpointer", this.#savePeriodically());
   }
 
   /** Called when the leader's database, possibly with a checkpoint, has replaced this member's. */
@@ -120,19 +129,23 @@ export class IndexCheckpointer {
    * Builds the key hash table in the background, because loading a checkpoint does not build it.
    */
   #buildHashTable(): void {
-    const { clock, state } = this.#deps;
+    const { clock, tasks, state } = this.#deps;
     const { index } = state.mvcc;
-    const step = (): boolean => index.fillHashTableStep();
-    clock.jobs.internal.run({ step }, { operation: "key hash table", peer: null }, () => {});
+    const job = { step: (): boolean => index.fillHashTableStep() };
+    const operation = "key hash table";
+    tasks.spawn(operation, runJob(clock.jobs.internal, job, { operation, peer: null }));
   }
 
-  #schedule(): void {
-    const { clock } = this.#deps;
-    this.#timer = clock.after(INTERVAL_MS, () => {
-      this.#schedule();
-      if (this.#isSaving || !this.#hasPausedLongEnough(PAUSE_FACTOR)) return;
-      if (this.#uncheckpointedBytes >= this.#thresholdBytes) this.#save();
-    });
+  *#savePeriodically(): Task {
+    for (;;) {
+      yield* sleep(this.#deps.clock, INTERVAL_MS);
+      if (this.#isSaving || !this.#hasPausedLongEnough(PAUSE_FACTOR)) continue;
+      if (this.#uncheckpointedBytes >= this.#thresholdBytes) yield* this.#save();
+    }
+  }
+
+  #startSaving(): void {
+    this.#deps.tasks.spawn("index checkpoint", this.#save());
   }
 
   #hasPausedLongEnough(pauseFactor: number): boolean {
@@ -149,7 +162,7 @@ export class IndexCheckpointer {
   mayCompactIndex({ revision }: CompactionJob, isUrgent: boolean): boolean {
     const { checkpointId, sizeInUseBytes } = this.#deps.backend;
     const isUseful = checkpointId === 0 && sizeInUseBytes >= this.#thresholdBytes && !isUrgent;
-    if (isUseful && !this.#isSaving && this.#begunRevision !== revision) this.#save();
+    if (isUseful && !this.#isSaving && this.#begunRevision !== revision) this.#startSaving();
     this.#begunRevision = revision;
     return isUrgent || !this.#isSaving;
   }
@@ -174,32 +187,26 @@ export class IndexCheckpointer {
     const mayTry = this.#triedRevision !== revision && hasPaused;
     if (isWorthwhile && mayTry && !isUrgent) {
       this.#triedRevision = revision;
-      this.#save();
+      this.#startSaving();
       return false;
     }
     discardCheckpoint(this.#deps);
     return true;
   }
 
-  stop(): void {
-    this.#timer?.cancel();
-  }
-
-  /** Writes the final checkpoint at shutdown, after the last write, and then calls `done`. */
-  saveFinal(done: () => void): void {
+  /** Writes the final checkpoint at shutdown, after the last write. */
+  *saveFinal(): Task {
+    // A checkpoint that shutdown could not cancel is stuck on the disk.
+    if (this.#isSaving) return;
     this.#isShuttingDown = true;
-    this.#saveIfAboveThreshold(this.#thresholdBytes / ON_DEMAND_THRESHOLD_DIVISOR, done);
+    yield* this.#saveIfAboveThreshold(this.#thresholdBytes / ON_DEMAND_THRESHOLD_DIVISOR);
   }
 
-  /**
-   * Writes a checkpoint if that is faster than having a follower read the records, then calls
-   * `done`.
-   */
-  saveForFollower(done: () => void): void {
+  /** Writes a checkpoint if that is faster than having a follower read the records. */
+  saveForFollower(): Task {
     const { keyCount } = this.#deps.state.mvcc.index;
-    this.#saveIfAboveThreshold(
+    return this.#saveIfAboveThreshold(
       this.#thresholdBytes / ON_DEMAND_THRESHOLD_DIVISOR + READ_BYTES_PER_KEY * keyCount,
-      done,
     );
   }
 
@@ -208,16 +215,9 @@ export class IndexCheckpointer {
    * checkpoint. A checkpoint that is being written may be far behind or become invalid, so the
    * condition is checked after that write completes.
    */
-  #saveIfAboveThreshold(thresholdBytes: number, done: () => void): void {
-    this.#afterSaving(() => {
-      if (!this.#isSaving && this.#uncheckpointedBytes > thresholdBytes) this.#save();
-      this.#afterSaving(done);
-    });
-  }
-
-  #afterSaving(task: () => void): void {
-    if (this.#isSaving) this.#waiting.push(task);
-    else task();
+  *#saveIfAboveThreshold(thresholdBytes: number): Task {
+    yield* this.#saved.until(() => !this.#isSaving);
+    if (this.#uncheckpointedBytes > thresholdBytes) yield* this.#save();
   }
 
   /** The size of the records that startup would have to read now. */
@@ -230,61 +230,48 @@ export class IndexCheckpointer {
     return this.#deps.options.maxStartupReadBytes ?? MAX_STARTUP_READ_BYTES;
   }
 
-  #save(): void {
-    const { clock, disk, state, dataDir, log } = this.#deps;
+  /** Writes and adopts a checkpoint. A failure is only logged. */
+  *#save(): Task {
+    const { clock, disk, state, backend, dataDir, log } = this.#deps;
+    assert(!this.#isSaving, "two index checkpoints are written concurrently");
     const checkpoint = state.startIndexCheckpoint();
     if (checkpoint === undefined || !hasDiskSpace(disk, dataDir, state)) return;
-    this.#isSaving = true;
-    const { writtenBytes } = this.#deps.backend;
+    const { writtenBytes } = backend;
     const beganMs = clock.monotonicMs();
     const id = 1 + this.#random.below(ID_RANGE - 1);
-    const end = (error: Error | null): void => {
-      this.#isSaving = false;
-      this.#endedAtMs = clock.monotonicMs();
-      this.#tookMs = this.#endedAtMs - beganMs;
-      if (error !== null) log.warn("failed to write the index checkpoint", { error });
-      if (error === null && checkpoint.isValid)
-        this.#adoptCheckpoint(id, writtenBytes, checkpoint.compactionProgress);
-      else removeQuietly(disk, checkpointPath(dataDir, id));
-      for (const done of this.#waiting.splice(0)) done();
-    };
+    const path = checkpointPath(dataDir, id);
+    this.#isSaving = true;
     try {
-      const writer = new PartsWriter(disk, checkpointPath(dataDir, id));
-      this.#write(checkpoint, writer, [], end);
-    } catch (error) {
-      end(error as Error);
+      const error = yield* attempt(this.#write(checkpoint, path));
+      if (error instanceof Error) log.warn("failed to write the index checkpoint", { error });
+      else if (checkpoint.isValid)
+        this.#adoptCheckpoint(id, writtenBytes, checkpoint.compactionProgress);
+    } finally {
+      this.#isSaving = false;
+      if (backend.checkpointId !== id) removeQuietly(disk, path);
     }
+    this.#endedAtMs = clock.monotonicMs();
+    this.#tookMs = this.#endedAtMs - beganMs;
+    this.#saved.notify();
   }
 
   /**
-   * Encodes a few keys per event-loop iteration. Whenever a section of the checkpoint is complete,
-   * writes it as one part of the file and waits for that write.
+   * Encodes a few keys per event-loop iteration, and writes each complete section of the checkpoint
+   * as one part of the file. Ends early if the checkpoint becomes invalid.
    */
-  #write(
-    checkpoint: IndexCheckpointWriter,
-    writer: PartsWriter,
-    sections: Uint8Array[],
-    end: (error: Error | null) => void,
-  ): void {
-    const next = (): void => this.#write(checkpoint, writer, sections, end);
-    const section = sections.shift();
-    if (!checkpoint.isValid) {
+  *#write(checkpoint: IndexCheckpointWriter, path: string): Task {
+    const { clock, disk } = this.#deps;
+    const writer = new PartsWriter(disk, path);
+    try {
+      while (checkpoint.isValid && !checkpoint.isDone) {
+        const sections = checkpoint.step();
+        if (sections.length === 0 && this.#isShuttingDown) continue;
+        for (const section of sections) yield* writer.write(section);
+        yield* waitFor<number>((resume) => clock.jobs.internal.enqueue(resume));
+      }
+      if (checkpoint.isValid) yield* writer.finish();
+    } finally {
       writer.close();
-      end(null);
-    } else if (section !== undefined) {
-      writer.write(section, (error) => {
-        if (error === null) {
-          next();
-          return;
-        }
-        writer.close();
-        end(error);
-      });
-    } else if (checkpoint.isDone) writer.finish(end);
-    else {
-      do pushAll(sections, checkpoint.step());
-      while (this.#isShuttingDown && sections.length === 0);
-      this.#deps.clock.jobs.internal.enqueue(next);
     }
   }
 

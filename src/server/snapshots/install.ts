@@ -20,8 +20,19 @@
 // register as a reader with a pin (`mvcc.pins`), and any component of `State` that caches data
 // needs a method to clear the cache, which `State.replace` must call.
 
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import { type Clock, type Disk, type Done, removeQuietly, type Timer } from "../../io/io.ts";
+import { type Clock, type Disk, type Done, removeQuietly } from "../../io/io.ts";
+import {
+  attempt,
+  Condition,
+  runJob,
+  sleep,
+  type Task,
+  type TaskHandle,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
 import type { HardState } from "../../raft/ready.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
 import type { KeySpaceLoader, State } from "../../state/state.ts";
@@ -47,6 +58,7 @@ const JOB_LABEL = { operation: "snapshot installation", peer: null };
 
 interface SnapshotInstallerDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly disk: Disk;
   readonly options: MemberOptions;
   readonly log: Logger;
@@ -61,13 +73,6 @@ interface SnapshotInstallerDeps {
    * Called right after the state is replaced, so that other components can refresh their caches.
    */
   readonly onReplaced: (index: number) => void;
-}
-
-interface PreparedSnapshot {
-  readonly store: Store;
-  readonly keys: KeySpaceLoader;
-  /** True if the leader's index checkpoint was used. */
-  readonly usedCheckpoint: boolean;
 }
 
 /**
@@ -102,10 +107,11 @@ class IncomingIndex {
 
 export class SnapshotInstaller {
   readonly #deps: SnapshotInstallerDeps;
-  /** The key index of the database that is still being received, and the timer that discards it. */
+  /** The key index of the database that is still being received, and the task that owns it. */
   #preloaded: IncomingIndex | undefined;
-  #preloadTimer: Timer | undefined;
-  #isStopped = false;
+  #preloadTask: TaskHandle | undefined;
+  #hasTransferEnded = false;
+  readonly #transferEnded = new Condition();
 
   constructor(deps: SnapshotInstallerDeps) {
     this.#deps = deps;
@@ -113,57 +119,59 @@ export class SnapshotInstaller {
 
   /** Starts loading the checkpoint of a database that is still being received. */
   onCheckpointReceived(checkpointId: number): void {
-    const { state, disk, dataDir, clock } = this.#deps;
-    this.#discardPreloaded();
-    let preloaded: IncomingIndex | undefined;
-    // Returns true when there is nothing more to do.
-    const step = (): boolean => {
-      if (this.#isStopped || this.#preloaded !== preloaded) return true;
-      try {
-        if (preloaded !== undefined) return preloaded.keys.preloadCheckpoint();
-        const checkpoint = new PartsReader(disk, checkpointPath(dataDir, checkpointId));
-        this.#preloaded = preloaded = new IncomingIndex(state, checkpointId, checkpoint);
-        return false;
-      } catch {
-        // `replace` loads the checkpoint again and logs the error.
-        this.#takePreloaded()?.close();
-        return true;
-      }
-    };
-    clock.jobs.internal.run({ step }, JOB_LABEL, () => {}, /* beginsNow */ true);
+    const previousId = this.#preloaded?.checkpointId ?? checkpointId;
+    this.#preloadTask?.cancel();
+    if (previousId !== checkpointId) this.#removeUnusedCheckpoint(previousId);
+    this.#hasTransferEnded = false;
+    this.#preloadTask = this.#deps.tasks.spawn("index preload", this.#preload(checkpointId));
   }
 
   /** Called when a transfer has completed or failed. Raft may ignore the snapshot either way. */
   onTransferEnded(): void {
-    if (this.#preloaded === undefined) return;
-    this.#preloadTimer ??= this.#deps.clock.after(PRELOAD_TTL_MS, () => this.#discardPreloaded());
+    this.#hasTransferEnded = true;
+    this.#transferEnded.notify();
   }
 
   /**
-   * Drops the key index of a database that was never installed, and removes its checkpoint file.
+   * Loads a checkpoint and keeps it until `#loadIndex` takes it, or until it expires. Cancellation
+   * keeps the file, because the next startup may have to finish the installation.
    */
-  #discardPreloaded(): void {
-    const { backend, disk, dataDir } = this.#deps;
-    const preloaded = this.#takePreloaded();
-    preloaded?.close();
-    // Keep the file if the current database uses the same checkpoint.
-    if (preloaded === undefined || preloaded.checkpointId === backend.checkpointId) return;
-    removeQuietly(disk, checkpointPath(dataDir, preloaded.checkpointId));
+  *#preload(checkpointId: number): Task {
+    const { state, disk, dataDir, clock } = this.#deps;
+    try {
+      const checkpoint = new PartsReader(disk, checkpointPath(dataDir, checkpointId));
+      this.#preloaded = new IncomingIndex(state, checkpointId, checkpoint);
+      const { keys } = this.#preloaded;
+      yield* runJob(clock.jobs.internal, { step: () => keys.preloadCheckpoint() }, JOB_LABEL);
+      yield* this.#transferEnded.until(() => this.#hasTransferEnded);
+      yield* sleep(clock, PRELOAD_TTL_MS);
+      this.#removeUnusedCheckpoint(checkpointId);
+    } catch {
+      // `replace` loads the checkpoint again and logs the error.
+    } finally {
+      this.#preloaded?.close();
+      this.#preloaded = undefined;
+    }
   }
 
-  #takePreloaded(): IncomingIndex | undefined {
-    const preloaded = this.#preloaded;
-    this.#preloadTimer?.cancel();
-    this.#preloaded = this.#preloadTimer = undefined;
-    return preloaded;
+  #removeUnusedCheckpoint(checkpointId: number): void {
+    const { backend, disk, dataDir } = this.#deps;
+    if (checkpointId !== backend.checkpointId)
+      removeQuietly(disk, checkpointPath(dataDir, checkpointId));
   }
 
   /** Records the snapshot and resets the WAL to it. An error is fatal. */
   record(snapshot: Snapshot, hardState: HardState, done: Done): void {
     const { dataDir, wal, log, backend, metrics, snapshots } = this.#deps;
     const { index, term, confState } = snapshot.metadata!;
+    const { appliedIndex } = backend;
+    assert(
+      index > appliedIndex,
+      "snapshot would roll the state back",
+      `${index} <= ${appliedIndex}`,
+    );
     const fields = {
-      "current-snapshot-index": backend.appliedIndex,
+      "current-snapshot-index": appliedIndex,
       "incoming-leader-snapshot-index": index,
       "incoming-leader-snapshot-term": term,
     };
@@ -171,8 +179,7 @@ export class SnapshotInstaller {
     log.info("applying snapshot", fields);
     const base = { index, term, confState: confState! };
     dataDir.saveSnapshot(base, snapshot.data, (error) => {
-      // The WAL is closed if the member was shut down in the meantime to quarantine its corrupted
-      // data. Ignore any error then, because the restart may have removed the temporary .snap file.
+      // A quarantined member shuts down without waiting for the Ready loop.
       if (wal.isClosed) return;
       if (error !== null) {
         done(error);
@@ -189,95 +196,117 @@ export class SnapshotInstaller {
     });
   }
 
-  /** Replaces the state with the recorded snapshot. An error is fatal unless `stop` was called. */
+  /**
+   * Replaces the state with the recorded snapshot. An error is fatal. If the member stops first,
+   * `done` is not called, and the next startup finishes the installation.
+   */
   replace(index: number, done: Done): void {
-    const { dataDir, backend, state, watch, log, metrics } = this.#deps;
-    const path = dataDir.receivedDatabasePath(index);
-    const hasNoPins = (): boolean => state.mvcc.pins.count === 0;
+    this.#deps.tasks.spawn("snapshot installation", this.#replace(index, done));
+  }
+
+  *#replace(index: number, done: Done): Task {
+    const { log, metrics } = this.#deps;
     log.info("restoring mvcc store");
-    this.#prepare(path, (prepared) => {
-      if (prepared instanceof Error) {
-        done(prepared);
-        return;
-      }
-      const { store } = prepared;
+    const error = yield* attempt(this.#install(index));
+    if (error instanceof Error) {
+      done(error);
+      return;
+    }
+    metrics.snapshotApplyInProgress.set(0);
+    log.info("applied snapshot", { "incoming-leader-snapshot-index": index });
+    done(null);
+  }
+
+  *#install(index: number): Task {
+    const { dataDir, backend, state, watch } = this.#deps;
+    const store = yield* this.#open(dataDir.receivedDatabasePath(index));
+    let isInUse = false;
+    try {
+      const incoming = yield* this.#loadIndex(store);
       watch.flush();
       state.mvcc.pins.abortReaders();
-      // The backend waits until all readers have released their pins.
-      backend.replaceWith(store, hasNoPins, () => {
-        this.#replaceState(index, prepared);
-        metrics.snapshotApplyInProgress.set(0);
-        log.info("applied snapshot", { "incoming-leader-snapshot-index": index });
-        done(null);
+      // The backend waits until all readers have released their pins. The state is replaced inside
+      // the callback, because the backend then runs callbacks that read it.
+      yield* waitFor((resume) => {
+        backend.replaceWith(
+          store,
+          () => state.mvcc.pins.count === 0,
+          () => {
+            isInUse = true;
+            this.#replaceState(index, incoming);
+            resume();
+          },
+        );
+        return () => backend.cancelReplacement();
       });
-    });
+    } finally {
+      if (!isInUse) store.closeWhenUnused();
+    }
   }
 
-  /**
-   * Drops the preloaded index and aborts a running `replace`. The next startup then finishes
-   * installing the snapshot.
-   */
-  stop(): void {
-    this.#isStopped = true;
-    this.#takePreloaded()?.close();
-  }
-
-  /** Opens the received database and loads its keys, leases and auth data, in time slices. */
-  #prepare(path: string, done: (prepared: PreparedSnapshot | Error) => void): void {
-    const { state, disk, clock, options, log } = this.#deps;
+  /** Opens the received database, in time slices. */
+  *#open(path: string): Task<Store> {
+    const { disk, clock, options } = this.#deps;
     const backgroundScanMinBytes = options.maxStartupReadBytes ?? MAX_STARTUP_READ_BYTES;
     const opening = openStoreSteps({ disk, path, backgroundScanMinBytes });
     let store: Store | undefined;
-    let incoming: IncomingIndex | undefined;
-    let failure: Error | undefined;
-    // Returns true when loading has finished or failed.
-    const step = (): boolean => {
-      try {
-        if (this.#isStopped) throw new Error("the member is stopping");
-        // The generator produces the store only in its last step.
-        store ??= opening.next().value;
-        if (store === undefined) return false;
-        incoming ??= this.#incomingIndexOf(store);
-        incoming.store = store;
-        return incoming.keys.step(options.keysPerStep ?? RECORDS_PER_STEP);
-      } catch (error) {
-        if (incoming !== undefined && incoming.checkpointId !== 0 && !this.#isStopped) {
-          log.warn("failed to load the leader's index checkpoint", { error });
-          // Start again without the checkpoint, and build the index from the database.
-          incoming.close();
-          incoming = new IncomingIndex(state, /* checkpointId */ 0, /* checkpoint */ undefined);
-          return false;
-        }
-        failure = error as Error;
-        return true;
-      }
-    };
-    clock.jobs.internal.run({ step }, JOB_LABEL, () => {
-      incoming?.close();
-      if (failure === undefined) {
-        done({ store: store!, keys: incoming!.keys, usedCheckpoint: incoming!.checkpointId !== 0 });
-        return;
-      }
-      store?.closeWhenUnused();
-      done(failure);
-    });
+    // The generator produces the store only in its last step.
+    const step = (): boolean => (store = opening.next().value) !== undefined;
+    try {
+      yield* runJob(clock.jobs.internal, { step }, JOB_LABEL);
+      return store!;
+    } finally {
+      // After a cancellation, this closes the file.
+      opening.return(store!);
+    }
+  }
+
+  /** Loads the keys, leases and auth data of the received database, in time slices. */
+  *#loadIndex(store: Store): Task<IncomingIndex> {
+    const { state, log } = this.#deps;
+    const incoming = this.#incomingIndexOf(store);
+    try {
+      return yield* this.#load(incoming, store);
+    } catch (error) {
+      if (incoming.checkpointId === 0) throw error;
+      log.warn("failed to load the leader's index checkpoint", { error });
+    }
+    // Start again without the checkpoint, and build the index from the database.
+    return yield* this.#load(new IncomingIndex(state, /* checkpointId */ 0, undefined), store);
+  }
+
+  *#load(incoming: IncomingIndex, store: Store): Task<IncomingIndex> {
+    const { clock, options } = this.#deps;
+    const step = (): boolean => incoming.keys.step(options.keysPerStep ?? RECORDS_PER_STEP);
+    incoming.store = store;
+    try {
+      yield* runJob(clock.jobs.internal, { step }, JOB_LABEL);
+      return incoming;
+    } finally {
+      incoming.close();
+    }
   }
 
   #incomingIndexOf(store: Store): IncomingIndex {
     const { state, disk, dataDir } = this.#deps;
     const { checkpointId } = readStoreSummary(store);
     const checkpoint = openCheckpoint(disk, dataDir, checkpointId);
-    const isPreloaded = checkpoint !== undefined && this.#preloaded?.checkpointId === checkpointId;
-    if (!isPreloaded) return new IncomingIndex(state, checkpointId, checkpoint);
+    const preloaded = this.#preloaded;
+    if (checkpoint === undefined || preloaded?.checkpointId !== checkpointId) {
+      return new IncomingIndex(state, checkpointId, checkpoint);
+    }
     checkpoint.close();
-    return this.#takePreloaded()!;
+    // Take the index from the preload task first, which would otherwise close it.
+    this.#preloaded = undefined;
+    this.#preloadTask!.cancel();
+    return preloaded;
   }
 
-  #replaceState(index: number, { keys, usedCheckpoint }: PreparedSnapshot): void {
+  #replaceState(index: number, { keys, checkpointId }: IncomingIndex): void {
     const { log, state, watch, onReplaced, backend, disk, dataDir, options } = this.#deps;
     const previousRevision = watch.revision;
     state.replace(keys);
-    if (!usedCheckpoint) discardCheckpoint(this.#deps);
+    if (checkpointId === 0) discardCheckpoint(this.#deps);
     if (!wasLastAppliedByQuorate(backend)) {
       // etcd wrote this database, and some etcd versions leave an outdated member list in it.
       const position = { snapshot: { index }, entries: [], appliedIndex: index };

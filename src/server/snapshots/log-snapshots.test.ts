@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { TaskScope } from "../../io/task.ts";
 import { RaftLog } from "../../raft/log.ts";
 import { EntryType } from "../../raft/ready.ts";
 import { type LogSnapshotDeps, LogSnapshots } from "./log-snapshots.ts";
@@ -35,6 +36,7 @@ function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?
   const options = { snapshotCount: 1e6, snapshotCatchupEntries: 500, maxSnapshots: 5, maxWals: 5 };
   const deps = {
     clock: new ManualClock(),
+    tasks: new TaskScope(),
     wal: { sizeBytes: 0, purge() {} },
     raft,
     options: { ...options, memoryBytes },
@@ -66,7 +68,14 @@ test("a log snapshot is due after a number of entries, or of bytes", () => {
     compactIndexForSize: () => 0,
   };
   const options = { snapshotCount: 100, snapshotCatchupEntries: 5, maxSnapshots: 5, maxWals: 5 };
-  const deps = { clock: new ManualClock(), raft, wal, options, snapshotIndex: 0 };
+  const deps = {
+    clock: new ManualClock(),
+    tasks: new TaskScope(),
+    raft,
+    wal,
+    options,
+    snapshotIndex: 0,
+  };
   const confState = { voters: [1n], learners: [] };
   Object.assign(raft, { status: () => ({ confState }), compact() {} });
   const snapshots = new LogSnapshots(deps as unknown as LogSnapshotDeps);
@@ -102,6 +111,7 @@ test("no snapshot is recorded at an index that a snapshot from the leader has su
   const log = new RaftLog({ index: 115, term: 9, confState }, []);
   const deps = {
     clock: new ManualClock(),
+    tasks: new TaskScope(),
     wal: { sizeBytes: 0, purge() {} },
     raft: { termAt: log.term.bind(log) },
     options: { snapshotCount: 10, maxWals: 5 },

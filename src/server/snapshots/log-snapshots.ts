@@ -13,8 +13,18 @@
 // In memory: at each of these snapshots, and at least every 100 entries or 4 MiB, the log is
 // compacted down to the catch-up entries that a slow follower may still need.
 
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Timer } from "../../io/io.ts";
+import type { Clock } from "../../io/io.ts";
+import {
+  attempt,
+  finish,
+  runJob,
+  sleep,
+  type Task,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -60,6 +70,7 @@ interface LogSnapshotOptions {
 
 export interface LogSnapshotDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly raft: Raft;
   readonly wal: Wal;
@@ -93,8 +104,6 @@ export class LogSnapshots {
   #isSaving = false;
   /** True while a snapshot from the leader is being installed. */
   #isInstallingSnapshot = false;
-  #purgeTimer: Timer | undefined;
-  #isStopped = false;
 
   constructor(deps: LogSnapshotDeps) {
     this.#deps = deps;
@@ -102,7 +111,8 @@ export class LogSnapshots {
     this.#diskSnapshotIndex = deps.snapshotIndex;
     // Purge now, so that the WAL learns how many segments to keep before it recycles old ones.
     if (deps.options.maxWals > 0) deps.wal.purge(deps.options.maxWals);
-    this.#schedulePurge();
+    // This is not a service, because a quarantined member also has a log to purge.
+    deps.tasks.spawn("log purge", this.#purgePeriodically());
   }
 
   /** The index of the newest snapshot that is recorded or being recorded. */
@@ -155,11 +165,6 @@ export class LogSnapshots {
     return count > 0 && sizeBytes > (options.snapshotBytes ?? SNAPSHOT_BYTES);
   }
 
-  stop(): void {
-    this.#isStopped = true;
-    this.#purgeTimer?.cancel();
-  }
-
   #compactMemory(index: number): void {
     const { raft, wal, options } = this.#deps;
     this.#memorySnapshotIndex = index;
@@ -192,7 +197,7 @@ export class LogSnapshots {
   saveNow(index: number, term: number): void {
     if (this.#isSaving) return;
     this.#isSaving = true;
-    const { backend, raft, log } = this.#deps;
+    const { tasks, raft, log } = this.#deps;
     const { confState } = raft.status();
     log.info("triggering snapshot", {
       "local-member-applied-index": index,
@@ -208,65 +213,58 @@ export class LogSnapshots {
       removed: members.removed(),
       version: members.clusterVersion,
     };
-    const { beforeTruncation = (_, proceed) => proceed() } = this.#deps;
-    backend.commit(() => beforeTruncation(index, () => this.#save(snapshot, membership)));
+    tasks.spawn("log snapshot", this.#saveOrFail(snapshot, membership));
   }
 
-  #save(snapshot: LogSnapshot, membership: V2Membership): void {
-    const { dataDir, wal, log, metrics, clock, fatal } = this.#deps;
-    // Never record an older snapshot after a newer one, because startup uses the last record.
-    const abortIfOutdated = (): boolean => {
-      if (snapshot.index >= this.#diskSnapshotIndex) return false;
-      this.#isSaving = false;
-      return true;
-    };
-    if (abortIfOutdated()) return;
+  *#saveOrFail(snapshot: LogSnapshot, membership: V2Membership): Task {
+    const error = yield* attempt(this.#save(snapshot, membership));
+    this.#isSaving = false;
+    if (error instanceof Error) this.#deps.fatal(error);
+  }
+
+  *#save(snapshot: LogSnapshot, membership: V2Membership): Task {
+    const { backend, dataDir, wal, log, metrics, clock, beforeTruncation } = this.#deps;
+    const { index } = snapshot;
+    // Never record an older snapshot after the leader's, because startup uses the last record.
+    const isOutdated = (): boolean => index < this.#diskSnapshotIndex;
+    yield* waitFor((resume) => backend.commit(resume));
+    if (beforeTruncation !== undefined) yield* waitFor((resume) => beforeTruncation(index, resume));
+    if (isOutdated()) return;
+    const { durableAppliedIndex } = backend;
+    assert(
+      index <= durableAppliedIndex,
+      "log snapshot is ahead of the database",
+      `${index} > ${durableAppliedIndex}`,
+    );
     const beganMs = clock.monotonicMs();
-    dataDir.saveSnapshot(snapshot, membership, (error) => {
-      // Ignore the result if the member has stopped. If it was then restarted in the same process,
-      // its startup may have removed the temporary `.snap` file and so caused an error here.
-      if (wal.isClosed) return;
-      if (error !== null) {
-        fatal(error);
-        return;
-      }
-      const tookSeconds = (clock.monotonicMs() - beganMs) / 1000;
-      metrics.snapSaveTotalSeconds.observe(tookSeconds);
-      metrics.snapFsyncSeconds.observe(tookSeconds);
-      if (abortIfOutdated()) return;
-      wal.saveSnapshot(snapshot, (walError) => {
-        this.#isSaving = false;
-        if (walError !== null) {
-          fatal(walError);
-          return;
-        }
-        log.info("saved snapshot to disk", { "snapshot-index": snapshot.index });
-        wal.release(snapshot.index);
-      });
-    });
+    yield* finish((done) => dataDir.saveSnapshot(snapshot, membership, done));
+    const tookSeconds = (clock.monotonicMs() - beganMs) / 1000;
+    metrics.snapSaveTotalSeconds.observe(tookSeconds);
+    metrics.snapFsyncSeconds.observe(tookSeconds);
+    if (isOutdated()) return;
+    // The WAL completes its write even if this task is canceled.
+    yield* waitFor<null>((done) => wal.saveSnapshot(snapshot, done));
+    log.info("saved snapshot to disk", { "snapshot-index": index });
+    wal.release(index);
   }
 
-  #schedulePurge(): void {
+  *#purgePeriodically(): Task {
     const { clock, wal, backend, dataDir, options } = this.#deps;
-    this.#purgeTimer = clock.after(PURGE_INTERVAL_MS, () => {
+    for (;;) {
+      yield* sleep(clock, PURGE_INTERVAL_MS);
       if (options.maxWals > 0) wal.purge(options.maxWals);
       // Delete databases that were received from the leader but never installed. Raft ignores a
       // snapshot that arrives too late, which leaves its database file on disk.
       dataDir.removeReceivedDbsBefore(
         Math.min(this.#diskSnapshotIndex, backend.durableAppliedIndex),
       );
-      if (options.maxSnapshots <= 0) {
-        this.#schedulePurge();
-        return;
-      }
+      if (options.maxSnapshots <= 0) continue;
       const job = dataDir.purgeSnapshots(options.maxSnapshots);
       // End the job early (by returning true) if a snapshot from the leader is being installed. A
       // newer database may have arrived, and the purge could then delete the older one that is
       // being installed, which the WAL still needs.
-      const step = (): boolean => this.#isStopped || this.#isInstallingSnapshot || job.step();
-      clock.jobs.internal.run({ step }, { operation: "snapshot purge", peer: null }, () => {
-        if (!this.#isStopped) this.#schedulePurge();
-      });
-    });
+      const step = (): boolean => this.#isInstallingSnapshot || job.step();
+      yield* runJob(clock.jobs.internal, { step }, { operation: "snapshot purge", peer: null });
+    }
   }
 }

@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Done } from "../../io/io.ts";
+import { TaskScope } from "../../io/task.ts";
 import { DataDir } from "../../storage/data-dir.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { ServerMetrics } from "../server-metrics.ts";
@@ -12,7 +13,7 @@ import { SnapshotReceiver } from "./receiver.ts";
 const CHUNK = new Uint8Array(4 << 20);
 
 /** Begins a transfer whose syncs complete only when the test calls an element of `syncs`. */
-function transfer() {
+function transfer(availableBytes = Infinity) {
   const world = new SimWorld(1);
   const machine = world.machine(1n);
   const { clock, disk, network } = machine.start();
@@ -22,6 +23,8 @@ function transfer() {
   const open = disk.open.bind(disk);
   disk.open = (path, options) =>
     Object.assign(open(path, options), { sync: syncs.push.bind(syncs) });
+  const tasks = new TaskScope();
+  machine.disk.availableBytes = availableBytes;
   const receiver = new SnapshotReceiver({
     clock,
     disk,
@@ -29,10 +32,12 @@ function transfer() {
     dataDir,
     log,
     memberId: 1n,
-    raft: { commit: 0 },
+    tasks,
+    raft: { commit: 0, step: () => assert.fail("raft got the snapshot") },
     metrics: new ServerMetrics(),
     installer: { onCheckpointReceived: () => {}, onTransferEnded: () => {} },
-    step: () => assert.fail("raft got the snapshot"),
+    wake: () => {},
+    onRepairSnapshot: () => assert.fail("the repair got the snapshot"),
   });
   const message = { snapshot: { metadata: { index: 9 } }, context: new Uint8Array(16) } as Message;
   const sink = receiver.receive(message, ["http://m2:2380"]);
@@ -43,7 +48,7 @@ function transfer() {
     world.runFor(1000);
   };
   const files = (): string[] => disk.list(dataDir.snapDirectory);
-  return { disk: machine.disk, receiver, message, sink, syncs, results, done, write, files };
+  return { disk: machine.disk, tasks, receiver, message, sink, syncs, results, done, write, files };
 }
 
 test("receiving continues during a sync, but pauses when the next sync is due", () => {
@@ -68,9 +73,9 @@ test("a failed sync rejects the snapshot at the next chunk or at the end", () =>
 });
 
 test("the file of a broken transfer is removed when its sync has ended", () => {
-  const { receiver, sink, syncs, write, files } = transfer();
+  const { tasks, sink, syncs, write, files } = transfer();
   write();
-  receiver.stop();
+  tasks.cancel();
   sink.abort(new Error("unexpected EOF"));
   assert.equal(files().length, 1);
   syncs[0]!(null);
@@ -78,14 +83,12 @@ test("the file of a broken transfer is removed when its sync has ended", () => {
 });
 
 test("a transfer is rejected and its file removed before it fills the disk", () => {
-  const { disk, sink, results, done, write, files } = transfer();
-  disk.availableBytes = CHUNK.length;
+  const { sink, results, done, write, files } = transfer(CHUNK.length);
   write();
-  assert.match(`${results.pop()}`, /not enough disk space for the next chunk/);
   assert.deepEqual(files(), []);
-  write();
   sink.end(done);
-  assert.deepEqual(results.map(String), Array(2).fill("Error: the transfer has ended"));
+  assert.equal(results.length, 2);
+  for (const error of results) assert.match(`${error}`, /not enough disk space for the next chunk/);
 });
 
 test("a transfer is rejected if its file cannot be created", () => {

@@ -14,16 +14,28 @@
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Done, type File, removeQuietly, type SnapshotSink } from "../../io/io.ts";
+import {
+  all,
+  attempt,
+  Condition,
+  finish,
+  race,
+  runJob,
+  sleep,
+  type Task,
+  type TaskScope,
+  withCleanup,
+} from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { openWithoutFreelist, readStoreSummary, type Store } from "../../storage/store.ts";
 import { Verification } from "../../storage/verify.ts";
-import type { Message } from "../../wire/generated/messages/raft.ts";
+import type { Message, SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import {
-  CheckpointFetcher,
   type FetchDeps,
   type FetchSource,
+  fetchCheckpoint,
   resumeDatabase,
 } from "./chunked-fetch.ts";
 import type { SnapshotInstaller } from "./install.ts";
@@ -34,24 +46,32 @@ import { isForRepair } from "./sender.ts";
  * received while a sync is running, so that disk and network I/O overlap.
  */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
+/**
+ * How long a follower that has the whole database waits for the checkpoint. This must be less than
+ * one minute, the leader's timeout for the follower's response to the snapshot.
+ */
+const CHECKPOINT_TIMEOUT_MS = 20_000;
+const STOPPING = "the member is stopping";
 
 interface SnapshotReceiverDeps extends FetchDeps {
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
-  readonly raft: Pick<Raft, "commit">;
+  readonly raft: Pick<Raft, "commit" | "step">;
   readonly installer: Pick<SnapshotInstaller, "onCheckpointReceived" | "onTransferEnded">;
+  /** Notifies the Ready loop that Raft has work. */
+  readonly wake: () => void;
   /**
-   * Passes the MsgSnap to Raft. If this member requested the snapshot to replace its corrupted
-   * database, passes it to the repair code (integrity/repair.ts) instead.
+   * Receives a snapshot instead of Raft, if this member requested it to replace its corrupted
+   * database (integrity/repair.ts).
    */
-  readonly step: (message: Message) => void;
+  readonly onRepairSnapshot: (snapshot: SnapshotMetadata) => void;
 }
 
 export class SnapshotReceiver {
   readonly #deps: SnapshotReceiverDeps;
   #transferCount = 0;
-  #lastSink: FileSink | undefined;
-  #isStopped = false;
+  #lastTransfer: IncomingSnapshot | undefined;
 
   constructor(deps: SnapshotReceiverDeps) {
     this.#deps = deps;
@@ -59,27 +79,16 @@ export class SnapshotReceiver {
 
   /** `urls` are the sender's peer URLs. */
   receive(message: Message, urls: readonly string[]): SnapshotSink {
+    const { tasks, dataDir } = this.#deps;
     const index = message.snapshot?.metadata?.index ?? 0;
     if (index === 0) return new RejectingSink(new Error("the snapshot message has no index"));
-    try {
-      this.#lastSink?.stopFetching();
-      const isStopped = (): boolean => this.#isStopped;
-      this.#lastSink = new FileSink(
-        this.#deps,
-        { message, urls },
-        this.#transferCount++,
-        isStopped,
-      );
-      return this.#lastSink;
-    } catch (error) {
-      return new RejectingSink(error as Error);
-    }
-  }
-
-  /** Stops the receiver: transfers that end later are not passed to Raft. */
-  stop(): void {
-    this.#isStopped = true;
-    this.#lastSink?.stopFetching();
+    if (tasks.isCanceled) return new RejectingSink(new Error(STOPPING));
+    const path = `${dataDir.snapDirectory}/tmp-${index}-${this.#transferCount++}.snap.db`;
+    this.#lastTransfer?.supersede();
+    const transfer = new IncomingSnapshot(this.#deps, { message, urls, path });
+    this.#lastTransfer = transfer;
+    tasks.spawn("snapshot receiver", transfer.run());
+    return transfer.sink;
   }
 }
 
@@ -102,272 +111,229 @@ export class RejectingSink implements SnapshotSink {
   abort(): void {}
 }
 
-class FileSink implements SnapshotSink {
-  readonly #deps: SnapshotReceiverDeps;
-  readonly #message: Message;
-  readonly #source: FetchSource;
-  readonly #checkpointFetcher: CheckpointFetcher;
-  readonly #index: number;
-  readonly #isStopped: () => boolean;
-  readonly #path: string;
-  readonly #file: File;
-  readonly #beganMs: number;
-  #sizeBytes = 0;
-  /** The size of the file when the latest sync was requested. */
-  #sizeAtLastSyncBytes = 0;
-  #isWriting = false;
-  #isSyncing = false;
-  /** Remembered because a later fsync would not report the error again. */
-  #syncError: Error | null = null;
-  #afterSync: (() => void) | undefined;
-  /** True once the sink accepts no more writes, because the transfer ended, failed or broke off. */
-  #isFinished = false;
-  /** The fetch of the rest of the database, which starts if the connection breaks. */
-  #resumedFetch: { stop(): void } | undefined;
-
-  constructor(
-    deps: SnapshotReceiverDeps,
-    { message, urls }: { message: Message; urls: readonly string[] },
-    transferNumber: number,
-    isStopped: () => boolean,
-  ) {
-    this.#deps = deps;
-    this.#message = message;
-    // The leader requires this secret in requests for the checkpoint and the rest of the database.
-    this.#source = { urls, secret: message.context };
-    const index = message.snapshot!.metadata!.index;
-    this.#index = index;
-    this.#isStopped = isStopped;
-    const { disk, dataDir, clock } = deps;
-    this.#beganMs = clock.monotonicMs();
-    this.#path = `${dataDir.snapDirectory}/tmp-${index}-${transferNumber}.snap.db`;
-    disk.remove(this.#path);
-    this.#file = disk.open(this.#path, { mode: "create" });
-    this.#checkpointFetcher = new CheckpointFetcher(deps, this.#source, (checkpointId) =>
-      deps.installer.onCheckpointReceived(checkpointId),
-    );
-  }
-
-  /** Cancels the checkpoint fetch and any resumed transfer. */
-  stopFetching(): void {
-    this.#checkpointFetcher.stop();
-    this.#resumedFetch?.stop();
-  }
+/** Lets a task pull the chunks that the transport pushes, one at a time. */
+class PullSink implements SnapshotSink {
+  readonly #changed = new Condition();
+  /** The transport's call that `next` has not returned yet. */
+  #incoming: Uint8Array | "end" | undefined;
+  /** Lets the transport continue after its last call. */
+  #acknowledge: Done | undefined;
+  #abortError: Error | undefined;
+  /** The response to all calls after `close`. */
+  #closeError: Error | undefined;
 
   write(bytes: Uint8Array, done: Done): void {
-    assert(!this.#isWriting, "a snapshot chunk arrived before the previous one was written");
-    if (this.#isFinished) {
-      done(new Error("the transfer has ended"));
-      return;
-    }
-    this.#isWriting = true;
-    const onWritten = (error: Error | null): void => {
-      this.#isWriting = false;
-      // If the connection broke during this write, `abort` has left it to us to fetch the rest.
-      if (this.#isFinished) this.#fetchRest();
-      else if (error !== null) {
-        this.#isFinished = true;
-        this.#warn(error);
-        this.#discard();
-      }
-      done(error);
-    };
-    // The leader does not announce the size, so check the free space before the first write and
-    // again after every `SYNC_EVERY_BYTES`.
-    const spaceError =
-      this.#sizeAtLastSyncBytes === this.#sizeBytes ? this.#checkDiskSpace() : null;
-    if (spaceError !== null) {
-      onWritten(spaceError);
-      return;
-    }
-    this.#file.write(bytes, this.#sizeBytes, (error) => {
-      if (error === null) this.#sizeBytes += bytes.length;
-      if (error === null && this.#sizeBytes - this.#sizeAtLastSyncBytes >= SYNC_EVERY_BYTES) {
-        this.#sizeAtLastSyncBytes = this.#sizeBytes;
-        this.#whenSynced(() => {
-          if (this.#syncError === null) this.#beginSync();
-          onWritten(this.#syncError);
-        });
-      } else onWritten(error);
-    });
-  }
-
-  #beginSync(): void {
-    this.#isSyncing = true;
-    this.#file.sync((error) => {
-      const task = this.#afterSync;
-      this.#isSyncing = false;
-      this.#syncError = error;
-      this.#afterSync = undefined;
-      task?.();
-    });
-  }
-
-  /** Calls `task` when no sync is in progress. Only one task may wait. */
-  #whenSynced(task: () => void): void {
-    if (this.#isSyncing) this.#afterSync = task;
-    else task();
-  }
-
-  #checkDiskSpace(): Error | null {
-    const { disk, dataDir } = this.#deps;
-    const what = "the next chunk of the leader's database";
-    try {
-      checkDiskSpace(disk, dataDir.snapDirectory, what, SYNC_EVERY_BYTES, WAL_RESERVE_BYTES);
-      return null;
-    } catch (error) {
-      return error as Error;
-    }
+    this.#push(bytes, done);
   }
 
   end(done: Done): void {
-    if (this.#isFinished) {
-      done(new Error("the transfer has ended"));
-      return;
-    }
-    this.#isFinished = true;
-    this.#save(done);
-  }
-
-  #save(done: Done): void {
-    const reject = (error: Error): void => {
-      this.#deps.log.warn("failed to save incoming database snapshot", { error });
-      this.#discard();
-      done(error);
-    };
-    const { clock, metrics } = this.#deps;
-    const syncBeganMs = clock.monotonicMs();
-    const onSynced = (error: Error | null): void => {
-      const nowMs = clock.monotonicMs();
-      metrics.snapDbFsyncSeconds.observe((nowMs - syncBeganMs) / 1000);
-      metrics.snapDbSaveSeconds.observe((nowMs - this.#beganMs) / 1000);
-      if (error !== null) reject(error);
-      else this.#checkpointFetcher.whenFinished(() => this.#verifyAndStep(done, reject));
-    };
-    this.#whenSynced(() => {
-      if (this.#syncError === null) this.#file.sync(onSynced);
-      else onSynced(this.#syncError);
-    });
+    this.#push("end", done);
   }
 
   abort(error: Error): void {
-    if (this.#isFinished) return;
-    this.#isFinished = true;
-    this.#warn(error);
-    if (!this.#isWriting) this.#fetchRest();
+    this.#abortError = error;
+    this.#changed.notify();
+  }
+
+  #push(item: Uint8Array | "end", done: Done): void {
+    if (this.#closeError !== undefined) {
+      done(this.#closeError);
+      return;
+    }
+    assert(
+      this.#acknowledge === undefined,
+      "a snapshot chunk arrived before the previous one was written",
+    );
+    this.#incoming = item;
+    this.#acknowledge = done;
+    this.#changed.notify();
+  }
+
+  /**
+   * Acknowledges the previous chunk. Returns the next one, or the error that broke the connection.
+   */
+  *next(): Task<Uint8Array | "end" | Error> {
+    if (this.#incoming === undefined) this.#respond(null);
+    yield* this.#changed.until(() => (this.#incoming ?? this.#abortError) !== undefined);
+    const item = this.#incoming ?? this.#abortError!;
+    this.#incoming = undefined;
+    return item;
+  }
+
+  /** Reports the result of the transfer to the transport. */
+  close(error: Error | null): void {
+    this.#closeError = error ?? new Error("the transfer has ended");
+    this.#respond(error);
+  }
+
+  #respond(error: Error | null): void {
+    const done = this.#acknowledge;
+    this.#acknowledge = undefined;
+    done?.(error);
+  }
+}
+
+/** One transfer. */
+class IncomingSnapshot {
+  readonly sink = new PullSink();
+  readonly #deps: SnapshotReceiverDeps;
+  readonly #message: Message;
+  readonly #metadata: SnapshotMetadata;
+  readonly #source: FetchSource;
+  /** The temporary file. */
+  readonly #path: string;
+  readonly #changed = new Condition();
+  #sizeBytes = 0;
+  #hasWholeDatabase = false;
+  #isSuperseded = false;
+
+  constructor(
+    deps: SnapshotReceiverDeps,
+    { message, urls, path }: { message: Message; urls: readonly string[]; path: string },
+  ) {
+    this.#deps = deps;
+    this.#message = message;
+    this.#metadata = message.snapshot!.metadata!;
+    // The leader requires this secret in requests for the checkpoint and the rest of the database.
+    this.#source = { urls, secret: message.context };
+    this.#path = path;
+  }
+
+  /** Called when a newer transfer begins. Stops fetching the checkpoint and the database. */
+  supersede(): void {
+    this.#isSuperseded = true;
+    this.#changed.notify();
+  }
+
+  *run(): Task {
+    const { disk, log, raft, installer, wake, onRepairSnapshot } = this.#deps;
+    let result: Error | null = new Error(STOPPING);
+    try {
+      const error = yield* attempt(this.#save());
+      installer.onTransferEnded();
+      result = error instanceof Error ? error : null;
+      if (result === null) {
+        if (isForRepair(this.#message)) onRepairSnapshot(this.#metadata);
+        else raft.step(this.#message);
+        wake();
+      } else if (this.#hasWholeDatabase)
+        log.warn("failed to save incoming database snapshot", { error });
+      else this.#warn(result);
+    } finally {
+      removeQuietly(disk, this.#path);
+      this.sink.close(result);
+    }
   }
 
   #warn(error: Error): void {
     this.#deps.log.warn("failed to receive a database snapshot", { path: this.#path, error });
   }
 
-  #fetchRest(): void {
-    if (this.#isStopped()) {
-      this.#discard();
-      return;
-    }
-    const from = { file: this.#file, positionBytes: this.#sizeBytes };
-    const fields = { path: this.#path, "received-bytes": this.#sizeBytes };
-    this.#deps.log.info("fetching the rest of the database snapshot", fields);
-    this.#resumedFetch = resumeDatabase(this.#deps, this.#source, from, (isComplete) => {
-      if (isComplete) this.#save(() => {});
-      else this.#discard();
-    });
+  /** Stores the verified database under its final name, unless the snapshot is obsolete. */
+  *#save(): Task {
+    const { disk, dataDir, log } = this.#deps;
+    yield* all([this.#receiveDatabase(), this.#receiveCheckpoint()]);
+    if (this.#isObsolete) return;
+    const store = openWithoutFreelist({ disk, path: this.#path });
+    // Wait for the lock to be released, because the next user of the file fails if it is locked.
+    yield* withCleanup(this.#verify(store), store.close());
+    if (this.#isObsolete) return;
+    const path = dataDir.receivedDatabasePath(this.#metadata.index);
+    disk.rename(this.#path, path);
+    yield* finish((done) => disk.syncDirectory(dataDir.snapDirectory, done));
+    log.info("saved database snapshot to disk", { path, bytes: this.#sizeBytes });
   }
 
-  #verifyAndStep(done: Done, reject: (error: Error) => void): void {
-    if (this.#isObsolete) {
-      this.#discardAndStep(done);
-      return;
+  /** The member continues without the checkpoint after any error. */
+  *#receiveCheckpoint(): Task {
+    const id = yield* race<unknown>([
+      attempt(fetchCheckpoint(this.#deps, this.#source)),
+      this.#checkpointTimeout(),
+      this.#changed.until(() => this.#isSuperseded),
+    ]);
+    if (typeof id === "number") this.#deps.installer.onCheckpointReceived(id);
+  }
+
+  *#checkpointTimeout(): Task {
+    yield* this.#changed.until(() => this.#hasWholeDatabase);
+    yield* sleep(this.#deps.clock, CHECKPOINT_TIMEOUT_MS);
+  }
+
+  *#receiveDatabase(): Task {
+    const { disk, clock, metrics } = this.#deps;
+    const beganMs = clock.monotonicMs();
+    disk.remove(this.#path);
+    const file = disk.open(this.#path, { mode: "create" });
+    try {
+      let status: unknown = yield* this.#receiveBatch(file);
+      while (status === "more")
+        [, status] = yield* all<unknown>([sync(file), this.#receiveBatch(file)]);
+      if (status instanceof Error) yield* this.#fetchRest(file, status);
+      this.#hasWholeDatabase = true;
+      this.#changed.notify();
+      const syncBeganMs = clock.monotonicMs();
+      yield* sync(file);
+      const nowMs = clock.monotonicMs();
+      metrics.snapDbFsyncSeconds.observe((nowMs - syncBeganMs) / 1000);
+      metrics.snapDbSaveSeconds.observe((nowMs - beganMs) / 1000);
+    } finally {
+      file.close();
     }
-    this.#file.close();
-    this.#verify((error) => {
-      if (error !== null) reject(error);
-      else if (this.#isObsolete) this.#discardAndStep(done);
-      else this.#renameAndStep(done, reject);
-    });
+  }
+
+  /** Writes chunks until a sync is due. If the connection breaks, returns its error. */
+  *#receiveBatch(file: File): Task<"more" | "end" | Error> {
+    const { disk, dataDir } = this.#deps;
+    // The leader does not announce the size, so check the free space before each batch.
+    const what = "the next chunk of the leader's database";
+    checkDiskSpace(disk, dataDir.snapDirectory, what, SYNC_EVERY_BYTES, WAL_RESERVE_BYTES);
+    const untilBytes = this.#sizeBytes + SYNC_EVERY_BYTES;
+    while (this.#sizeBytes < untilBytes) {
+      const chunk = yield* this.sink.next();
+      if (chunk === "end" || chunk instanceof Error) return chunk;
+      yield* finish((done) => file.write(chunk, this.#sizeBytes, done));
+      this.#sizeBytes += chunk.length;
+    }
+    return "more";
+  }
+
+  *#fetchRest(file: File, connectionError: Error): Task {
+    const fields = { path: this.#path, "received-bytes": this.#sizeBytes };
+    this.#warn(connectionError);
+    this.#deps.log.info("fetching the rest of the database snapshot", fields);
+    yield* race([
+      resumeDatabase(this.#deps, this.#source, file),
+      this.#changed.until(() => this.#isSuperseded),
+    ]);
+    if (this.#isSuperseded) throw new Error("a newer snapshot is being received");
+    this.#sizeBytes = file.sizeBytes();
   }
 
   /**
    * True if this member has already committed the snapshot's index. That happens when the leader
    * resends a snapshot because it did not learn that the earlier transfer succeeded. The new file
    * must then be discarded: the earlier transfer's database may be open under the same path, and
-   * renaming over it would lose later writes. A snapshot that repairs corruption is never obsolete.
+   * renaming over it would lose later writes. Raft still gets the message, so that it responds. A
+   * snapshot that repairs corruption is never obsolete.
    */
   get #isObsolete(): boolean {
-    return this.#index <= this.#deps.raft.commit && !isForRepair(this.#message);
-  }
-
-  /** Drops the file of an obsolete snapshot, but lets Raft respond to the MsgSnap. */
-  #discardAndStep(done: Done): void {
-    this.#discard();
-    if (!this.#isStopped()) this.#deps.step(this.#message);
-    done(null);
+    return this.#metadata.index <= this.#deps.raft.commit && !isForRepair(this.#message);
   }
 
   /** Verifies the whole database, because there is no rollback once Raft has the snapshot. */
-  #verify(done: Done): void {
-    const { disk, clock } = this.#deps;
-    let store: Store;
-    try {
-      store = openWithoutFreelist({ disk, path: this.#path });
-    } catch (error) {
-      done(error as Error);
-      return;
-    }
-    const verification = new Verification(store.prefetcher, store.db.view);
-    const job = {
-      step: () => this.#isStopped() || verification.step(),
-      whenReady: (task: () => void) => verification.whenReady(task),
-    };
-    clock.jobs.internal.run(job, { operation: "snapshot verification", peer: null }, () => {
-      const { result = new Error("the member is stopping") } = verification;
-      const error = result instanceof Error ? result : this.#checkAppliedIndex(store);
-      store.closeWhenUnused();
-      done(error);
-    });
+  *#verify(store: Store): Task {
+    const { jobs } = this.#deps.clock;
+    const job = new Verification(store.prefetcher, store.db.view);
+    yield* runJob(jobs.internal, job, { operation: "snapshot verification", peer: null });
+    // The file is a peer's input, so not even a failed assertion may stop the process.
+    if (job.result instanceof Error) throw new Error(job.result.message, { cause: job.result });
+    const { index } = this.#metadata;
+    const { appliedIndex } = readStoreSummary(store);
+    if (appliedIndex < index)
+      throw new Error(`the database of snapshot ${index} ends with entry ${appliedIndex}`);
   }
+}
 
-  #checkAppliedIndex(store: Store): Error | null {
-    try {
-      const { appliedIndex } = readStoreSummary(store);
-      if (appliedIndex >= this.#index) return null;
-      return new Error(`the database of snapshot ${this.#index} ends with entry ${appliedIndex}`);
-    } catch (error) {
-      return error as Error;
-    }
-  }
-
-  #renameAndStep(done: Done, reject: (error: Error) => void): void {
-    const { disk, dataDir, log, step } = this.#deps;
-    const path = dataDir.receivedDatabasePath(this.#index);
-    this.#deps.installer.onTransferEnded();
-    try {
-      disk.rename(this.#path, path);
-      disk.syncDirectory(dataDir.snapDirectory, (error) => {
-        if (error !== null) reject(error);
-        else if (this.#isStopped()) done(new Error("the member is stopping"));
-        else {
-          log.info("saved database snapshot to disk", { path, bytes: this.#sizeBytes });
-          step(this.#message);
-          done(null);
-        }
-      });
-    } catch (error) {
-      reject(error as Error);
-    }
-  }
-
-  #discard(): void {
-    this.#checkpointFetcher.stop();
-    this.#deps.installer.onTransferEnded();
-    this.#whenSynced(() => {
-      try {
-        this.#file.close();
-      } catch {
-        // The file was already closed.
-      }
-      removeQuietly(this.#deps.disk, this.#path);
-    });
-  }
+function sync(file: File): Task<null> {
+  return finish((done) => file.sync(done));
 }

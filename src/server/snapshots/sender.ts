@@ -10,10 +10,12 @@
 // The steps of a transfer are below. An index checkpoint is a saved copy of the key index. It is
 // written only if that is faster than having the follower rebuild the index from the database.
 //
-//   MsgSnap ─► index checkpoint ─► backend.snapshot ─► network.sendSnapshot ─► raft.reportSnapshot
+//   MsgSnap ─► index checkpoint ─► openSnapshot ─► network.sendSnapshot ─► raft.reportSnapshot
 
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Network, PeerRequest, PeerResponse, Random } from "../../io/io.ts";
+import { attempt, Condition, race, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
@@ -40,6 +42,7 @@ const MAX_PIN_ATTEMPTS = 10;
 interface SnapshotSenderDeps {
   readonly log: Logger;
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly random: Random;
   readonly disk: Disk;
   readonly dataDir: DataDir;
@@ -53,6 +56,9 @@ interface SnapshotSenderDeps {
   readonly wake: () => void;
 }
 
+/** Raft is not waiting for the result of a transfer that a newer one has superseded. */
+type TransferResult = "sent" | "failed" | "superseded";
+
 export class SnapshotSender {
   readonly #deps: SnapshotSenderDeps;
   readonly #random: Random;
@@ -62,7 +68,8 @@ export class SnapshotSender {
   readonly #inFlight = new Set<Message>();
   /** The index of the last configuration change. */
   #lastConfChangeIndex = 0;
-  #isStopped = false;
+  /** Notified when a transfer in `#outgoing` is superseded by a newer one. */
+  readonly #superseded = new Condition();
 
   constructor(deps: SnapshotSenderDeps) {
     this.#deps = deps;
@@ -74,14 +81,12 @@ export class SnapshotSender {
   }
 
   send(message: Message): void {
+    assert(message.type === MessageType.MsgSnap, "not a snapshot message", message.type);
     if (this.#inFlight.size >= MAX_IN_FLIGHT) {
       if (!isForRepair(message)) this.#deps.raft.reportSnapshot(message.to, /* ok */ false);
       return;
     }
-    this.#inFlight.add(message);
-    this.#deps.checkpointer.saveForFollower(() => {
-      if (!this.#isStopped) this.#pinCommitAndSend(message, MAX_PIN_ATTEMPTS);
-    });
+    this.#deps.tasks.spawn("snapshot sender", this.#sendAndReport(message));
   }
 
   /** Sends the database to a quarantined member. This member need not be the leader. */
@@ -110,40 +115,40 @@ export class SnapshotSender {
     return true;
   }
 
-  stop(): void {
-    this.#isStopped = true;
-    for (const outgoing of this.#outgoing.values()) outgoing.stop();
-  }
-
-  #onTransferEnded(message: Message, isOk: boolean): void {
-    this.#inFlight.delete(message);
-    if (this.#isStopped || isForRepair(message)) return;
+  *#sendAndReport(message: Message): Task {
     const { raft, wake } = this.#deps;
-    raft.reportSnapshot(message.to, isOk);
+    let result: TransferResult;
+    this.#inFlight.add(message);
+    try {
+      result = yield* this.#send(message);
+    } finally {
+      this.#inFlight.delete(message);
+    }
+    if (result === "superseded" || isForRepair(message)) return;
+    raft.reportSnapshot(message.to, result === "sent");
     wake();
   }
 
-  #pinCommitAndSend(message: Message, attemptsLeft: number): void {
-    const { backend, log } = this.#deps;
-    const failed = (error: Error): void => {
-      log.warn("failed to verify the database for a snapshot", { error });
-      this.#onTransferEnded(message, /* isOk */ false);
-    };
-    const ready = (database: BackendSnapshot): void => {
-      const index = database.appliedIndex;
-      if (this.#lastConfChangeIndex > index && attemptsLeft > 1) {
-        // A configuration change came after this commit, and the configuration as of the commit is
-        // no longer known. Retry with a newer commit.
-        database.close();
-        this.#pinCommitAndSend(message, attemptsLeft - 1);
-      } else if (this.#lastConfChangeIndex > index || !this.#fillMetadata(message, database)) {
-        database.close();
-        this.#onTransferEnded(message, /* isOk */ false);
-      } else {
-        this.#transfer(message, index, database);
+  *#send(message: Message): Task<TransferResult> {
+    const { backend, checkpointer, log } = this.#deps;
+    yield* checkpointer.saveForFollower();
+    for (let count = 0; count < MAX_PIN_ATTEMPTS; count++) {
+      const database = yield* attempt(backend.openSnapshot());
+      if (database instanceof Error) {
+        log.warn("failed to verify the database for a snapshot", { error: database });
+        return "failed";
       }
-    };
-    backend.snapshot(ready, failed, /* isCanceled */ () => this.#isStopped);
+      try {
+        // If a configuration change came after this commit, the configuration as of the commit is
+        // no longer known. Retry with a newer commit.
+        if (this.#lastConfChangeIndex > database.appliedIndex) continue;
+        if (!this.#fillMetadata(message, database)) return "failed";
+        return yield* this.#transfer(message, database);
+      } finally {
+        database.close();
+      }
+    }
+    return "failed";
   }
 
   /** Fills in the metadata. Returns false if the snapshot can no longer be sent. */
@@ -171,31 +176,33 @@ export class SnapshotSender {
     return true;
   }
 
-  #transfer(message: Message, index: number, database: BackendSnapshot): void {
+  *#transfer(message: Message, database: BackendSnapshot): Task<TransferResult> {
     const { log, memberId, network } = this.#deps;
+    const to = idText(message.to);
     log.info("sending merged snapshot", {
       from: idText(memberId),
-      to: idText(message.to),
-      "snapshot-index": index,
+      to,
+      "snapshot-index": database.appliedIndex,
       bytes: database.sizeBytes,
     });
-    const to = idText(message.to);
-    const previous = this.#outgoing.get(to);
     // The recipient must present this secret when it fetches chunks (see chunked-fetch.ts).
     const secret = this.#random.bytes(TRANSFER_SECRET_BYTES);
     message.context = secret;
-    const outgoing = new OutgoingSnapshot(this.#deps, { database, secret }, (isOk) => {
-      // A newer transfer has superseded this one, so Raft is no longer waiting for its result.
-      if (this.#outgoing.get(to) !== outgoing) {
-        this.#inFlight.delete(message);
-        return;
-      }
-      this.#outgoing.delete(to);
-      this.#onTransferEnded(message, isOk);
-    });
+    const outgoing = new OutgoingSnapshot(this.#deps, { database, secret });
+    const isSuperseded = (): boolean => this.#outgoing.get(to) !== outgoing;
     this.#outgoing.set(to, outgoing);
-    previous?.stop();
-    network.sendSnapshot(message, outgoing.source, (isOk) => outgoing.onSendFinished(isOk));
+    this.#superseded.notify();
+    try {
+      const isOk = yield* race<unknown>([
+        outgoing.send(network, message),
+        this.#superseded.until(isSuperseded),
+      ]);
+      if (isSuperseded()) return "superseded";
+      return isOk === true ? "sent" : "failed";
+    } finally {
+      outgoing.close();
+      if (!isSuperseded()) this.#outgoing.delete(to);
+    }
   }
 }
 

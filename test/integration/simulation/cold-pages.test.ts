@@ -16,6 +16,7 @@ import { memberOptions } from "../../simulation/member-options.ts";
 import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
 import { ServedMember } from "../../simulation/watch/served-member.ts";
 import { SimWorld } from "../../simulation/world.ts";
+import { runTask } from "../../support/run-task.ts";
 
 const EMPTY = new Uint8Array(0);
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
@@ -70,7 +71,7 @@ class Fixture {
     this.served = this.#start();
     // The backend's store is private, so capture it from the `pin` call that a snapshot makes.
     const pin = mock.method(Store.prototype, "pin");
-    this.served.member.backend.snapshot((image) => image.close(), assert.ifError);
+    runTask(this.served.member.backend.openSnapshot(), this.world).close();
     this.world.runFor(500);
     const { db } = pin.mock.calls[0]!.this as Store;
     pin.mock.restore();

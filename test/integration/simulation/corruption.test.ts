@@ -5,8 +5,11 @@ import { test } from "node:test";
 import { HealthChecks } from "../../../src/api/http/health-checks.ts";
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import { silentLogger } from "../../../src/base/log.ts";
+import type { Done } from "../../../src/io/io.ts";
+import { type Task, waitFor } from "../../../src/io/task.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
+import type { BackendSnapshot } from "../../../src/storage/backend-snapshot.ts";
 import { FREELIST_ABSENT, readNewestMeta } from "../../../src/storage/bolt/meta.ts";
 import { DataDir } from "../../../src/storage/data-dir.ts";
 import { Verification } from "../../../src/storage/verify.ts";
@@ -128,30 +131,33 @@ test("a follower rejects a snapshot that was corrupted after the leader had veri
   const warnings: string[] = [];
   cluster.log = { ...silentLogger, warn: (_, fields) => warnings.push(`${fields?.["error"]}`) };
   const { backend } = cluster.leader!;
-  const snapshot = backend.snapshot.bind(backend);
-  backend.snapshot = (ready, failed) =>
-    snapshot((database) => {
-      flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
-      ready(database);
-    }, failed);
+  const openSnapshot = backend.openSnapshot.bind(backend);
+  backend.openSnapshot = function* () {
+    const database = yield* openSnapshot();
+    flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
+    return database;
+  };
   cluster.start(lagging);
   assertRepaired(cluster, node);
   assert.match(warnings.join("\n"), /checksum mismatch in keys and values/);
   assert.ok(!diskOf(cluster, lagging).exists(`${DATABASE}.corrupted`));
 });
 
+const failToOpenSnapshot = (): Task<BackendSnapshot> =>
+  waitFor((resume) => resume(new Error("not now")));
+
 /** Returns a cluster with a member that stays quarantined, because no peer sends a snapshot. */
 function withQuarantined(): { cluster: SmallCluster; node: number; allowRepair: () => void } {
   const cluster = filledCluster(3);
   const node = followerOf(cluster);
   const backends = cluster.running.map(({ backend }) => backend);
-  for (const backend of backends) backend.snapshot = (_, failed) => failed(new Error("not now"));
+  for (const backend of backends) backend.openSnapshot = failToOpenSnapshot;
   cluster.stop(node);
   flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
   cluster.start(node);
   assert.ok(cluster.until(() => cluster.member(node).repair !== undefined));
   const allowRepair = (): void => {
-    for (const backend of backends) Reflect.deleteProperty(backend, "snapshot");
+    for (const backend of backends) Reflect.deleteProperty(backend, "openSnapshot");
   };
   return { cluster, node, allowRepair };
 }
@@ -182,7 +188,7 @@ test("a stopping leader does not transfer leadership to a quarantined member", (
   cluster.world.runFor(1000);
   cluster.stop(healthy);
   cluster.world.runFor(10_000);
-  cluster.start(healthy).backend.snapshot = (_, failed) => failed(new Error("not now"));
+  cluster.start(healthy).backend.openSnapshot = failToOpenSnapshot;
   cluster.world.runFor(15_000);
   assert.ok(cluster.member(node).status.isQuarantined);
   const startMs = cluster.world.nowMs;
@@ -222,24 +228,33 @@ test("a quarantined member with the longest log is repaired without a leader", (
   assert.equal(cluster.read(cluster.member(lagging), "acknowledged"), "by two");
 });
 
-test("a .snap write that fails after shutdown does not stop the restarted member", (t) => {
+test("shutdown waits for a .snap write, and ignores its failure", (t) => {
   const cluster = filledCluster(1);
-  // The next startup in the same process removes the temporary file that is still being written.
-  const save = t.mock.method(DataDir.prototype, "saveSnapshot", () => {});
+  const { clock } = cluster.member(1);
+  const save = t.mock.method(
+    DataDir.prototype,
+    "saveSnapshot",
+    (_: unknown, __: unknown, done: Done) => {
+      clock.after(1000, () => done(new Error("EIO")));
+    },
+  );
   cluster.putMany(cluster.leader!, 60, "more");
   assert.ok(cluster.until(() => save.mock.callCount() > 0));
+  const beganMs = cluster.world.nowMs;
   cluster.stop(1);
-  assert.doesNotThrow(() => save.mock.calls[0]!.arguments[2]!(new Error("ENOENT")));
+  assert.ok(cluster.world.nowMs - beganMs >= 1000);
 });
 
 test("canceling a snapshot stops its verification", (t) => {
   const cluster = filledCluster(1);
-  const { backend } = cluster.member(1);
-  const step = t.mock.method(Verification.prototype, "step");
-  const unexpected = (): void => assert.fail("a canceled snapshot has no result");
-  backend.snapshot(unexpected, unexpected, () => step.mock.callCount() > 0);
+  const { backend, tasks } = cluster.member(1);
+  const step = t.mock.method(Verification.prototype, "step", () => false);
+  const task = tasks.spawn("snapshot", backend.openSnapshot());
+  assert.ok(cluster.until(() => step.mock.callCount() > 0));
+  const stepCount = step.mock.callCount();
+  task.cancel();
   cluster.world.runFor(1000);
-  assert.equal(step.mock.callCount(), 1);
+  assert.equal(step.mock.callCount(), stepCount);
   assert.equal(backend.readTxCount, 1);
 });
 

@@ -4,6 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { waitFor } from "../../../src/io/task.ts";
 import { THROTTLE_PREFIX } from "../../../src/server/admission/throttle-keys.ts";
 import type { ProcessStats } from "../../../src/server/health/resources.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
@@ -311,7 +312,8 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "m2 has found a flipped bit in its database and is waiting for a snapshot.",
     status: "DEGRADED",
     inject: (cluster) => {
-      for (const { backend } of cluster.running) backend.snapshot = () => {};
+      for (const { backend } of cluster.running)
+        backend.openSnapshot = () => waitFor((resume) => resume(new Error("not now")));
       corrupt(cluster, 2);
     },
   },
