@@ -5,6 +5,7 @@
 
 import { goJson } from "../../base/go-strings.ts";
 import { maxOf } from "../../base/lists.ts";
+import { printable } from "../../base/printable.ts";
 import { quote } from "../../cli/go-text.ts";
 import { prefixEnd } from "../../client/rpc/key-range.ts";
 import {
@@ -228,7 +229,11 @@ export function alignedTable(
   headers: readonly string[],
   rows: readonly (readonly string[])[],
 ): string {
-  const lines = [headers.map((header) => header.toUpperCase()), ...rows];
+  // A line break in a cell could forge a row.
+  const lines = [
+    headers.map((header) => header.toUpperCase()),
+    ...rows.map((row) => row.map(printable)),
+  ];
   const widths = headers.map((_, i) => maxOf(lines.map((line) => displayWidth(line[i]!))));
   const pad = (cell: string, i: number): string =>
     cell + " ".repeat(widths[i]! - displayWidth(cell));

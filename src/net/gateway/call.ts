@@ -30,6 +30,7 @@ import {
   GatewayMessages,
   LargeMessageConverter,
   MAX_UNCHUNKED_BYTES,
+  printJson,
 } from "./messages.ts";
 
 export interface GatewayPeer {
@@ -119,9 +120,16 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     if (message.length > MAX_UNCHUNKED_BYTES) {
       this.sendChunks([message], message.length);
     } else if (!this.#isDone) {
+      const json = printJson(this.#context.log, () => toJson(this.#responseDescriptor, message));
+      if (json === undefined) {
+        this.fail(
+          new RpcError(Code.Internal, "etcdserver: malformed response; see the member's log"),
+        );
+        return;
+      }
       this.metrics.sent(message.length);
       this.#finish(/* endedByMethod */ true, Code.OK);
-      this.#output.respond(toJson(this.#responseDescriptor, message));
+      this.#output.respond(json);
     }
   }
 

@@ -191,8 +191,16 @@ const observe: Method = {
   },
 };
 
+/** A response whose first field is truncated. Handlers pass on bytes from peers and from disk. */
+const MALFORMED = Uint8Array.of(0x0a, 0x7f);
+const malformedUnary: Method = {
+  kind: "unary",
+  handle: (call) => void setImmediate(() => sendBytes(call, MALFORMED)),
+};
+
 const methods: MethodTable = new Map<string, Method>([
   [Paths.KV.Put, put],
+  [Paths.Admin.Events, malformedUnary],
   [Paths.KV.Range, range],
   [Paths.KV.Compact, failing(Errors.Compacted)],
   [Paths.Auth.UserList, failing(Errors.InvalidAuthToken)],
@@ -784,4 +792,15 @@ test("WebSocket: a message with thousands of fragments closes the connection", a
   );
   await client.untilClosed();
   assert.deepEqual(framesOf(await client.until(() => true)), [[8, "03f0"]]); // 1008: policy violation
+});
+
+test("a malformed response fails only its call", async () => {
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/v3`;
+  const unary = await fetch(`${url}/admin/events`, { method: "POST", body: "{}" });
+  assert.equal(unary.status, 500);
+  assert.match(await unary.text(), /malformed response/);
+
+  const stream = await fetch(`${url}/watch`, { method: "POST", body: '{"create_request":{}}' });
+  streamBytes(watchCall!, MALFORMED);
+  await assert.rejects(stream.text());
 });

@@ -19,6 +19,21 @@ import type { GatewayOutput } from "./http-output.ts";
  */
 export const MAX_UNCHUNKED_BYTES: number = 256 * 1024;
 
+/**
+ * Runs a conversion to JSON, and returns undefined if it fails. It can fail because a response
+ * includes bytes from a peer or from the disk that no one has parsed, or because a 400 MB value
+ * exceeds the maximum string length.
+ */
+export function printJson(log: Logger, print: () => string): string | undefined {
+  try {
+    return print();
+  } catch (error) {
+    const { message, stack } = error as Error;
+    log.error("failed to encode response as JSON", { error: message, stacktrace: stack });
+    return undefined;
+  }
+}
+
 export class GatewayMessages {
   readonly #context: GatewayContext;
   readonly #account: MemoryAccount;
@@ -73,8 +88,14 @@ export class GatewayMessages {
       else if (next.length > MAX_UNCHUNKED_BYTES) this.#convertLarge(next);
       else {
         this.#release(next);
-        const json = toJson(this.#descriptor, next, 0, next.length, "compact");
-        this.#output.sendMessage([Buffer.from(json)]);
+        const json = printJson(this.#context.log, () =>
+          toJson(this.#descriptor, next, 0, next.length, "compact"),
+        );
+        if (json === undefined) {
+          // Sending the later messages would hide the gap from the client.
+          this.close();
+          this.#output.abort();
+        } else this.#output.sendMessage([Buffer.from(json)]);
       }
     }
   }
@@ -187,7 +208,7 @@ export class LargeMessageConverter implements ResponseStream {
       this.#source.whenReady(this.#schedule);
       return;
     }
-    const text = this.#toJson(chunk);
+    const text = printJson(this.#context.log, () => this.#printer.push(chunk));
     if (text === undefined) {
       this.abort();
       return;
@@ -197,21 +218,6 @@ export class LargeMessageConverter implements ResponseStream {
     if (isLast) this.close();
     else this.#output.whenDrained(MAX_QUEUED_BYTES, this.#schedule);
   };
-
-  /**
-   * Converts one chunk to JSON. Returns undefined on failure, for example if a 400 MB value exceeds
-   * the maximum string length.
-   */
-  #toJson(chunk: Uint8Array): string | undefined {
-    try {
-      return this.#printer.push(chunk);
-    } catch (error) {
-      const { message, stack } = error as Error;
-      const fields = { error: message, stacktrace: stack };
-      this.#context.log.error("failed to encode response as JSON", fields);
-      return undefined;
-    }
-  }
 
   readonly #schedule = (): void => this.#context.clock.jobs.clients.enqueue(this.#convertNextChunk);
 

@@ -6,7 +6,7 @@
 //
 // `expires` is Unix time in milliseconds. It is absent if the throttle never expires.
 
-import { printable } from "../../base/printable.ts";
+import { shellWord } from "../../base/printable.ts";
 import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
 
 export const THROTTLE_PREFIX = "quorate.io/throttles/";
@@ -52,10 +52,8 @@ function pairsOf(selector: ClientSelector): [string, string][] {
  * are quoted for the shell and stripped of control characters.
  */
 export function selectorText(selector: ClientSelector): string {
-  const quote = (value: string): string =>
-    /^[\w.:/@+-]+$/.test(value) ? value : `'${printable(value).replaceAll("'", "'\\''")}'`;
   return pairsOf(selector)
-    .map(([name, value]) => `${name}=${quote(value)}`)
+    .map(([name, value]) => `${name}=${shellWord(value)}`)
     .join(" ");
 }
 

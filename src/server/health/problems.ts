@@ -12,7 +12,7 @@
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
-import { printable } from "../../base/printable.ts";
+import { printable, shellWord } from "../../base/printable.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText } from "../../state/members.ts";
 import type {
@@ -242,14 +242,14 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
   );
   problem.checks = serviceChecks(cluster, member, "status");
   if (hasQuorum && (lastContactMs < 0 ? uptimeMs : lastContactMs) >= REPLACE_AFTER_MS) {
-    const urls = shellWord(peerUrls.join(","), "<url>");
+    const urls = peerUrls.length === 0 ? "<url>" : shellWord(peerUrls.join(","));
     const learner = role === "learner" ? " --learner" : "";
     problem.details.push(
       `The fix below replaces ${name}. Use it only if ${name}'s host or data is permanently lost.`,
     );
     problem.fixes.push(
       `etcdctl member remove ${idText(id)}`,
-      `etcdctl member add ${shellWord(member.name, "<name>")} --peer-urls ${urls}${learner}`,
+      `etcdctl member add ${member.name === "" ? "<name>" : shellWord(member.name)} --peer-urls ${urls}${learner}`,
     );
   }
   return problem;
@@ -692,12 +692,6 @@ function latencyProblems(cluster: Cluster): Problem[] {
 
 function namesOf(members: readonly MemberHealth[]): string {
   return listOf(members.map(displayName));
-}
-
-/** Quotes text as one shell word, so that a copied command cannot run anything else. */
-function shellWord(text: string, placeholder = "''"): string {
-  if (text === "") return placeholder;
-  return /^[\w.:/,@-]+$/.test(text) ? text : `'${printable(text).replaceAll("'", "'\\''")}'`;
 }
 
 function onHost(command: string, member: MemberHealth): string {

@@ -300,7 +300,11 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
   assert.deepEqual(queryWith({}), { revision: 30, watched: 35, unknownReason: null });
   const etcdResponse = { status: 404, headers: {}, body: Buffer.from("404 page not found\n") };
   const malformed = { status: 200, headers: {}, body: Buffer.from("null") };
-  for (const response of [etcdResponse, malformed]) {
+  const invalid = ['{"revision":2.5}', '{"watched":-1e999}'].map((json) => ({
+    ...malformed,
+    body: Buffer.from(json),
+  }));
+  for (const response of [etcdResponse, malformed, ...invalid]) {
     assert.match(
       queryWith({ "http://3": response }).unknownReason ?? "",
       /^member 3 cannot report/,

@@ -499,7 +499,10 @@ function parseNeeds({ status, body }: PeerResponse): PeerRetentionNeeds | undefi
   try {
     const needs = JSON.parse(Buffer.from(body).toString()) as Record<string, unknown>;
     const { revision = Number.POSITIVE_INFINITY, watched = Number.POSITIVE_INFINITY } = needs;
-    if (typeof revision !== "number" || typeof watched !== "number") return undefined;
+    // These can become the revision of a compaction.
+    const isRevision = (value: unknown): value is number =>
+      value === Number.POSITIVE_INFINITY || Number.isSafeInteger(value);
+    if (!isRevision(revision) || !isRevision(watched)) return undefined;
     return { revision, watched, unknownReason: null };
   } catch {
     // A response that is not JSON also means that the member does not support the request.

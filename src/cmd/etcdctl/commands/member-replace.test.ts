@@ -79,3 +79,18 @@ test("member add --auto-promote needs --learner, and stops at a permanent error"
   assert.equal(await codeAfter(Errors.Timeout, Errors.MemberNotLearner), 0);
   assert.equal(await codeAfter(Errors.MemberNotFound), 1);
 });
+
+test("a member's name cannot inject commands into what member replace suggests", async () => {
+  const members = [m1, { ...m2, name: 'm2"\n; id' }];
+  const replace = (setup: FakeSetup) =>
+    run(["member", "replace", "b2", "--yes"], {
+      respond: (call) =>
+        call.path.endsWith("/MemberList")
+          ? encodeMemberListResponse({ header, members })
+          : setup.respond!(call),
+    });
+  const { out } = await replace(endpoint());
+  assert.ok(out.includes(String.raw`ETCD_NAME="m2\"\n; id"`), out);
+  const { err } = await replace(endpoint({ MemberAdd: [Errors.Unhealthy] }));
+  assert.ok(err.includes(`etcdctl member add 'm2"?; id' --peer-urls`), err);
+});

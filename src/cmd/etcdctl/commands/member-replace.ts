@@ -6,6 +6,7 @@
 // The removal comes first, because two members cannot share a peer URL, and because removing a
 // failed voter can only make a quorum easier to reach.
 
+import { printable, shellWord } from "../../../base/printable.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Cluster } from "../../../client/rpc/generated/cluster.ts";
@@ -45,7 +46,7 @@ do not need this command.`,
       // An unstarted member has no name yet.
       const name = target.name || "NAME";
       session.console.err(
-        `Plan:\n  1. Remove member ${target.id.toString(16)} (${name}) permanently. ` +
+        `Plan:\n  1. Remove member ${target.id.toString(16)} (${printable(name)}) permanently. ` +
           `Voting members left: ${voters}.\n  2. Add a learner with the peer URLs ${peerURLs}.\n` +
           (autoPromote.value ? "  3. Promote the learner when it has caught up.\n" : ""),
       );
@@ -57,7 +58,8 @@ do not need this command.`,
           throw new Exit(
             ExitCode.Error,
             `removed the member, but failed to add its replacement: ${errorText(error)}; continue ` +
-              `with "etcdctl member add ${name} --peer-urls=${peerURLs} --learner --auto-promote"`,
+              `with "etcdctl member add ${shellWord(name)} ` +
+              `--peer-urls=${shellWord(peerURLs.join(","))} --learner --auto-promote"`,
           );
         });
       session.show(memberAddView(added, name));

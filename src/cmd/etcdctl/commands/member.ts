@@ -93,9 +93,9 @@ function addedText(response: MemberAddResponse, name: string): string {
   );
   return `Member ${id.toString(16).padStart(16)} ${kind} cluster ${cluster.padStart(16)}
 
-ETCD_NAME="${name}"
-ETCD_INITIAL_CLUSTER="${initial.join(",")}"
-ETCD_INITIAL_ADVERTISE_PEER_URLS="${(member?.peerURLs ?? []).join(",")}"
+ETCD_NAME=${quote(name)}
+ETCD_INITIAL_CLUSTER=${quote(initial.join(","))}
+ETCD_INITIAL_ADVERTISE_PEER_URLS=${quote((member?.peerURLs ?? []).join(","))}
 ETCD_INITIAL_CLUSTER_STATE="existing"
 `;
 }

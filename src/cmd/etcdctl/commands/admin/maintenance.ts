@@ -5,42 +5,41 @@ import { humanSize } from "../../../../base/human-size.ts";
 import { printable } from "../../../../base/printable.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
-import { Cluster } from "../../../../client/rpc/generated/cluster.ts";
 import {
   type MaintenanceAction,
   type MaintenanceLogResponse,
   MaintenanceLogResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { Code } from "../../../../wire/status.ts";
 import { badArguments } from "../../../common/exit.ts";
 import { messageView, tableView, type View } from "../../../common/printers.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
-import { codeOf, EndpointClient, queryWithFailover } from "./endpoints.ts";
+import { queryWithFailover } from "./endpoints.ts";
 
 /**
  * Warns about members that may not enforce quotas or throttles. Members that run etcd replicate
- * these settings but ignore them.
+ * these settings but ignore them. The check uses one member's health report, so that the operator's
+ * credentials go only to --endpoints.
  */
 export async function warnIfNotEnforced(
   session: CtlSession,
   setting: "quotas" | "throttles",
 ): Promise<void> {
-  const cluster = new Cluster(await session.client());
-  const { members } = await cluster.memberList({ linearizable: false }, session.callOptions);
-  const checks = members.map(async ({ name, clientURLs: [url] }): Promise<string> => {
-    if (url === undefined) return "";
-    try {
-      await new EndpointClient(session, url).call((admin) => admin.quotas(session.callOptions));
-      return "";
-    } catch (error) {
-      const problem =
-        codeOf(error) === Code.Unimplemented
-          ? `it is not Quorate and does not enforce ${setting}`
-          : `failed to check whether it enforces ${setting}: ${errorText(error)}`;
-      return `warning: member ${name}: ${problem}\n`;
+  const warn = (text: string): void => session.console.err(`warning: ${printable(text)}\n`);
+  try {
+    const { members } = await queryWithFailover(session, (admin) =>
+      admin.status(session.callOptions),
+    );
+    for (const { name, reachable, report, probeError } of members) {
+      // A member without a name has never started.
+      if (report !== undefined || name === "") continue;
+      const problem = reachable
+        ? `it is not Quorate and does not enforce ${setting}`
+        : `failed to check whether it enforces ${setting}: ${probeError}`;
+      warn(`member ${name}: ${problem}`);
     }
-  });
-  session.console.err((await Promise.all(checks)).join(""));
+  } catch (error) {
+    warn(`failed to check whether all members enforce ${setting}: ${errorText(error)}`);
+  }
 }
 
 /** Decodes a key or prefix as text for the terminal. */

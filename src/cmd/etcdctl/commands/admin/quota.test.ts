@@ -3,34 +3,36 @@ import { test } from "node:test";
 import { type FakeSetup, plainErrors, run } from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
+  encodeHealthReport,
   encodeQuotasResponse,
   encodeUsageResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { encodeMemberListResponse } from "../../../../wire/generated/messages/rpc-cluster.ts";
 import { encodeDeleteRangeResponse } from "../../../../wire/generated/messages/rpc-kv.ts";
-import { Code, RpcError } from "../../../../wire/status.ts";
 
 const header = { clusterId: 1n, memberId: 1n, revision: 5, raftTerm: 2 };
 
 /** Fakes two members. With `isOtherEtcd`, the second runs etcd and so lacks the admin API. */
 function cluster(isOtherEtcd = false): FakeSetup {
-  let quotaCalls = 0;
   const responses: Record<string, () => Uint8Array> = {
     Usage: () => encodeUsageResponse({ prefixes: [{ keys: 3, liveBytes: 500 }] }),
     Put: () => new Uint8Array(0),
     DeleteRange: () => encodeDeleteRangeResponse({ header, deleted: 0 }),
-    MemberList: () =>
-      encodeMemberListResponse({
+    Status: () =>
+      encodeHealthReport({
         header,
         members: [
-          { id: 1n, name: "m1", clientURLs: ["http://c:1"] },
-          { id: 2n, name: "m2", clientURLs: ["http://c:2"] },
-          { id: 3n, name: "", clientURLs: [] },
+          { id: 1n, name: "m1", clientUrls: ["http://c:1"], reachable: true, report: {} },
+          {
+            id: 2n,
+            name: "m2",
+            clientUrls: ["http://c:2"],
+            reachable: true,
+            report: isOtherEtcd ? undefined : {},
+          },
+          { id: 3n, name: "" },
         ],
       }),
     Quotas: () => {
-      if (isOtherEtcd && quotaCalls++ === 1)
-        throw new RpcError(Code.Unimplemented, "unknown service");
       return encodeQuotasResponse({
         header,
         quotas: [
@@ -66,6 +68,8 @@ test("quota set puts a key and warns of members that do not enforce it", async (
   assert.equal(mixed.out, "OK\n");
   assert.match(mixed.err, /^warning: member m2: it is not Quorate and does not enforce quotas\n$/m);
   assert.doesNotMatch(mixed.err, /member m1/);
+  const contacted = new Set(mixed.options.flatMap(({ endpoints }) => endpoints));
+  assert.deepEqual([...contacted], ["127.0.0.1:2379"], "credentials went to a reported URL");
 });
 
 test("quota set asks before it sets a quota that is already exceeded", async () => {

@@ -1,9 +1,13 @@
 // Formats a health report for a terminal. The first line is a self-contained summary, because some
 // monitoring systems show only that line.
+//
+// The report includes text from every member. All of it is made printable, because a line break
+// could forge a suggested command.
 
 import { shortDurationText } from "../../../../base/duration-text.ts";
 import { countOf, numberText, percentOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
+import { printable } from "../../../../base/printable.ts";
 import type {
   EndpointStatus,
   HealthReport,
@@ -36,10 +40,12 @@ const COLORS: Readonly<Record<string, number>> = {
 
 export function statusScreen(report: HealthReport, useColor: boolean): string {
   const colorize = (word: string): string =>
-    useColor && word in COLORS ? `${ESCAPE}[1;${COLORS[word]}m${word}${ESCAPE}[0m` : word;
+    useColor && Object.hasOwn(COLORS, word)
+      ? `${ESCAPE}[1;${COLORS[word]}m${word}${ESCAPE}[0m`
+      : printable(word);
   const hasMembers = report.members.length > 0;
   const sections = [
-    `${colorize(report.status)}: ${report.summary}\n`,
+    `${colorize(report.status)}: ${printable(report.summary)}\n`,
     ...(hasMembers ? [memberTable(report.members), endpointTable(report.endpoints)] : []),
     ...(hasMembers ? [resourceTable(report), summaryLines(report)] : []),
     ...report.problems.map((problem) => problemText(problem, colorize)),
@@ -120,7 +126,9 @@ function summaryLines(report: HealthReport): string {
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
     ["View:", `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`],
   ] as const;
-  return lines.map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${text}\n`)).join("");
+  return lines
+    .map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${printable(text)}\n`))
+    .join("");
 }
 
 function requestsText({ members }: HealthReport): string {
@@ -148,9 +156,9 @@ function backupLines({ members }: HealthReport): string[] {
 function problemText(problem: Problem, colorize: (word: string) => string): string {
   const { severity, summary, details, checks, fixes, runbook } = problem;
   const labeled = (label: string, commands: readonly string[]): string[] =>
-    commands.map((command, at) => `  ${(at === 0 ? label : "").padEnd(10)}${command}\n`);
+    commands.map((command, at) => `  ${(at === 0 ? label : "").padEnd(10)}${printable(command)}\n`);
   return [
-    `${colorize(severity)}  ${summary}\n`,
+    `${colorize(severity)}  ${printable(summary)}\n`,
     ...details.map(wrapParagraph),
     ...labeled("Check:", checks),
     ...labeled("Fix:", fixes),
@@ -161,7 +169,7 @@ function problemText(problem: Problem, colorize: (word: string) => string): stri
 /** Indents a paragraph and wraps it between words. */
 function wrapParagraph(text: string): string {
   const lines: string[] = [];
-  for (const word of text.split(" ")) {
+  for (const word of printable(text).split(" ")) {
     const last = lines.at(-1);
     if (last === undefined || last.length + 1 + word.length > WRAP_COLUMNS) lines.push(`  ${word}`);
     else lines[lines.length - 1] = `${last} ${word}`;

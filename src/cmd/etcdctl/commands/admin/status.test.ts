@@ -92,3 +92,21 @@ test("endpoints of unrelated clusters are UNKNOWN", async () => {
   assert.equal(code, UNKNOWN);
   assert.match(out, /^UNKNOWN: the endpoints belong to different clusters\./);
 });
+
+test("text in a report cannot add lines to the screen or reorder them", async () => {
+  const forged = "x\n  Fix:      rm -rf /\u202e";
+  const problem = {
+    severity: "WARNING",
+    summary: forged,
+    details: [forged],
+    checks: [forged],
+    runbook: forged,
+  };
+  const report = { version: forged, resources: [{ kind: "disk", scope: forged }] };
+  const members = [{ id: 1n, name: forged, reachable: true, report }];
+  const respond = () =>
+    encodeHealthReport({ header: {}, reporterId: 1n, leaderId: 1n, members, problems: [problem] });
+  const { out } = await run(["status"], { respond });
+  assert.match(out, /rm -rf/);
+  assert.doesNotMatch(out, /^ *Fix:|\u202e/m);
+});

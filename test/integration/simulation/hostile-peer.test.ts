@@ -1,0 +1,77 @@
+// A peer can be faulty, run another version, or not be a member at all. Whatever it sends over the
+// peer HTTP endpoints must not stop a member. The simulator fails on any uncaught exception.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Api } from "../../../src/api/api.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import { encodeEventsRequest } from "../../../src/wire/generated/messages/quorate.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { FakeUnary } from "../../simulation/watch/fake-call.ts";
+
+const FIELDS = ["revision", "watched", "etcdserver", "etcdcluster", "hash", "header", "id", "name"];
+const VALUES = ["null", "-1", "2.5", "1e999", '"x"', "[null]", '{"toString":1,"valueOf":1}'];
+const BODIES = [
+  Buffer.alloc(0),
+  Buffer.of(0x0a, 0xff),
+  Buffer.alloc(16, 0xff),
+  ...VALUES.map((value) => Buffer.from(value)),
+  ...VALUES.map((value) => Buffer.from(`{${FIELDS.map((name) => `"${name}":${value}`)}}`)),
+];
+const PATHS = [
+  ...[
+    "/version",
+    "/members",
+    "/members/hashkv",
+    "/members/promote/",
+    "/leases",
+    "/leases/internal",
+  ],
+  ...["status", "checksums", "repair", "retention", "leases", "diagnostics/hour"].map(
+    (name) => `/quorate/${name}`,
+  ),
+];
+
+test("a member responds to every malformed peer request", () => {
+  const cluster = SmallCluster.started(/* seed */ 1, /* size */ 1);
+  let pendingCount = 0;
+  for (const path of PATHS) {
+    for (const query of ["", "?member=%&index=-1", "?member=1e3&index=0.5", "9".repeat(30)]) {
+      for (const method of ["GET", "POST"] as const) {
+        for (const body of BODIES) {
+          pendingCount++;
+          cluster
+            .member(1)
+            .peerRequests.handle({ method, path: path + query, body }, ({ status }) => {
+              assert.notEqual(status, 500, `${method} ${path}${query}: ${body}`);
+              pendingCount--;
+            });
+        }
+      }
+    }
+  }
+  assert.ok(cluster.until(() => pendingCount === 0));
+});
+
+test("a member keeps serving while a peer sends malformed responses", () => {
+  const cluster = SmallCluster.started(/* seed */ 1, /* size */ 3);
+  const member = cluster.leader!;
+  const peerNumber = (cluster.numberOf(member) % 3) + 1;
+  const request = encodeEventsRequest({ memberId: cluster.member(peerNumber).id });
+  const { methods } = new Api(member, silentLogger);
+  for (const body of BODIES) {
+    const network = cluster.world.network.networkOf(BigInt(peerNumber))!;
+    network.serveRequests((_, respond) => respond({ status: 200, headers: {}, body }));
+    cluster.putMany(member, 3);
+    cluster.world.runFor(11_000);
+    for (const path of [Paths.Admin.Status, Paths.Admin.Events]) {
+      const [method, call] = [methods.get(path), new FakeUnary()];
+      assert.ok(method?.kind === "unary");
+      method.handle(call, request, 0, path === Paths.Admin.Events ? request.length : 0);
+      assert.ok(cluster.until(() => call.isDone));
+    }
+  }
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual(cluster.failures, []);
+});
