@@ -5,6 +5,7 @@ import { statSync } from "node:fs";
 import { join } from "node:path";
 import { quote } from "../cli/go-text.ts";
 import type { Disk } from "../io/io.ts";
+import { EVICTED_NAME } from "../server/auto-join/evicted-data.ts";
 import type { EtcdConfig } from "./config/flags.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";
 
@@ -15,7 +16,7 @@ import type { ProcessLogger } from "./telemetry/logger.ts";
 export function inspectDataDirectory(config: EtcdConfig, disk: Disk, log: ProcessLogger): void {
   const names = listDirectory(config.dataDir, disk, log);
   for (const name of names) {
-    if (name === "member" || name === "proxy") continue;
+    if (name === "member" || name === "proxy" || EVICTED_NAME.test(name)) continue;
     log.warn("found invalid file under data directory", {
       filename: name,
       "data-dir": config.dataDir,

@@ -950,7 +950,7 @@ test("--auto-join requires authenticated peers and an explicit initial cluster",
   writeFileSync(secretFile, "0123456789abcdef\n");
   assert.match(await errorOf(withSecret), /requires --initial-cluster/);
   const { loaded } = await load(validArgs(...withSecret, "--name=not-a-founder"));
-  assert.deepEqual(loaded?.autoJoin, { secret: "0123456789abcdef" });
+  assert.equal(loaded?.autoJoin?.secret, "0123456789abcdef");
   assert.equal((await load(validArgs())).loaded?.autoJoin, undefined);
 
   const https = "--listen-peer-urls=https://127.0.0.1:21311";

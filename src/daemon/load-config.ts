@@ -330,12 +330,15 @@ function checkStartupOptions(
 const MIN_SECRET_LENGTH = 16;
 
 /** @throws ParseError */
-function readAutoJoin({ autoJoin, autoJoinSecretFile }: EtcdConfig): AutoJoinOptions | undefined {
+function readAutoJoin(config: EtcdConfig): AutoJoinOptions | undefined {
+  const { autoJoin, autoJoinSecretFile } = config;
   if (!autoJoin) return undefined;
-  if (autoJoinSecretFile === "") return { secret: undefined };
+  const peerUrls = config.advertisePeerUrls.map((url) => url.text);
+  const mayBootstrap = config.initialClusterState === "new";
+  if (autoJoinSecretFile === "") return { secret: undefined, peerUrls, mayBootstrap };
   try {
     const secret = Buffer.from(readKeyFile(autoJoinSecretFile)!).toString("latin1").trim();
-    if (secret.length >= MIN_SECRET_LENGTH) return { secret };
+    if (secret.length >= MIN_SECRET_LENGTH) return { secret, peerUrls, mayBootstrap };
     throw new Error(`the secret must have at least ${MIN_SECRET_LENGTH} bytes`);
   } catch (error) {
     throw new ParseError(`--auto-join-secret-file: ${(error as Error).message}`);

@@ -2,7 +2,7 @@
 // matching case applies ("state" is --initial-cluster-state):
 //
 //   has data           nothing to query. --force-new-cluster rewrites the WAL first.
-//   --auto-join        nothing yet. start.ts runs the `Joiner` once it can serve health probes.
+//   --auto-join        nothing yet. `openMember` finds the cluster, while health probes are served.
 //   state "existing"   fetch the cluster ID and this member's ID from the current members
 //   state "new"        check that this member is not already bootstrapped, then run discovery
 
@@ -115,9 +115,9 @@ function parseDiscoveredCluster(found: string): ClusterUrls {
 async function clusterForRestart(config: EtcdConfig): Promise<ClusterUrls> {
   try {
     const cluster = parseClusterUrls(config.initialCluster);
-    // With --auto-join, a member that is not listed in --initial-cluster needs that list to
-    // announce itself to the members in it.
-    if (config.autoJoin && !cluster.has(config.name)) return cluster;
+    // With --auto-join, the member also needs the list to announce itself, and to join again after
+    // an eviction.
+    if (config.autoJoin) return cluster;
     if (config.initialClusterState !== "new") return new Map();
     const problem = await checkNewCluster(config, cluster, lookupHost);
     return problem === undefined ? cluster : new Map();

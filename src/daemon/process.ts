@@ -30,8 +30,8 @@ export interface Host {
   onFailed(): void;
   /**
    * Called when the member has stopped and must be restarted, in order to enter or leave quarantine
-   * (the mode in which a member with corrupted data runs). If the host does not implement this
-   * method, the member stops with a fatal error instead.
+   * (the mode in which a member with corrupted data runs), or to join again after an eviction. If
+   * the host does not implement this method, the member stops with a fatal error instead.
    */
   restart?(): void;
 }

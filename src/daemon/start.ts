@@ -11,15 +11,13 @@ import { LockedFile } from "../io/locked-file.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { NodeRandom } from "../io/node-random.ts";
 import { stallMeter } from "../io/stall-meter.ts";
+import { toPromise } from "../io/task.ts";
 import { PeerTransport } from "../net/peer/transport.ts";
 import { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import { HandshakeQueue } from "../net/tls/handshake-queue.ts";
-import { Joiner } from "../server/auto-join/joiner.ts";
 import { needsStaging } from "../server/backup/backup-store.ts";
-import { type Booted, boot } from "../server/bootstrap/boot.ts";
-import { createMember, type MemberDeps } from "../server/bootstrap/create-member.ts";
+import { type OpenMemberDeps, openMember } from "../server/bootstrap/open-member.ts";
 import type { Member } from "../server/member/member.ts";
-import type { JoinedCluster } from "../server/options.ts";
 import { idText } from "../state/members.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import type { HttpHandler } from "../wire/rpc.ts";
@@ -38,12 +36,6 @@ import { fatalErrorText, isFileError } from "./telemetry/fatal-error.ts";
 import { processInfo, processMemory } from "./telemetry/process-info.ts";
 import { logListening, logStart, stallLogger } from "./telemetry/start-log.ts";
 import type { Tracing } from "./telemetry/tracing.ts";
-
-/**
- * How long loading the data directory may run before it yields to the event loop. Signals and
- * health probes wait at most this long.
- */
-const BOOT_SLICE_MS = 10;
 
 /** How long calls in progress may take to finish after a signal. */
 const STOP_GRACE_MS = 1000;
@@ -86,7 +78,6 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
   const tls = await portTls(loaded.config, "client", security);
   const resources = { network, clock, disk, prepared, host, security: { tls, handshakes, expiry } };
   const running = new RunningMember(loaded, ports, resources);
-  if (loaded.autoJoin && !loaded.memberInitialized) await running.autoJoin(network);
   await running.open();
   // Give the host a way to stop the member, because `start` below waits for a quorum.
   host.onAwaitingQuorum(() => running.stop());
@@ -116,7 +107,7 @@ export class RunningMember {
   readonly #ports: Ports;
   readonly #clock: Clock;
   readonly #clientPorts: ClientPorts;
-  #deps: MemberDeps;
+  readonly #deps: OpenMemberDeps;
   readonly #host: Host;
   readonly #backupStore: WorkerStore | undefined;
   #member: Member | undefined;
@@ -170,6 +161,9 @@ export class RunningMember {
       },
       onFatal: (error) => this.#fail(error),
       flushResponses: () => this.#clientPorts.flush(),
+      onWaiting: (reason) => {
+        this.#clientPorts.startupDelayReason = reason && `waiting to join a cluster: ${reason}`;
+      },
       onReady: () => this.#settleStartup(),
       onRestart: host.restart && (() => void this.stop().then(host.restart)),
       onRemoved: () => {
@@ -184,32 +178,7 @@ export class RunningMember {
     return this.#stopPromise !== undefined;
   }
 
-  /**
-   * Waits until this member, which has no data, may bootstrap or join a cluster. This can take
-   * indefinitely.
-   */
-  async autoJoin(network: PeerTransport): Promise<void> {
-    const { config, log } = this.#loaded;
-    const { io, options } = this.#deps;
-    const joined = await new Promise<JoinedCluster | undefined>((onDecided) => {
-      const joiner = new Joiner({
-        io: { ...io, network },
-        log,
-        options,
-        peerUrls: urlTexts(config.advertisePeerUrls),
-        mayBootstrap: config.initialClusterState === "new",
-        onWaiting: (reason) => {
-          this.#clientPorts.startupDelayReason = `waiting to join a cluster: ${reason}`;
-        },
-        onDecided,
-      });
-      joiner.start();
-    });
-    this.#clientPorts.startupDelayReason = undefined;
-    this.#deps = { ...this.#deps, options: { ...options, joined } };
-  }
-
-  /** Loads the data directory in time slices, so that signals are still handled. */
+  /** Creates the member. With --auto-join, this can take indefinitely. */
   async open(): Promise<void> {
     const { config, log } = this.#loaded;
     if (config.enablePprof) {
@@ -221,25 +190,9 @@ export class RunningMember {
       const { Tracing } = await import("./telemetry/tracing.ts");
       this.#tracing = new Tracing(config.tracing, log);
     }
-    this.#member = createMember(this.#deps, await this.#boot());
+    this.#member = await toPromise(openMember(this.#deps));
     if (config.memoryMlock && !this.#member.status.isQuarantined)
       await this.#lockDatabase(memberPaths(this.#deps.options).database);
-  }
-
-  /**
-   * Loads the data directory step by step. This bypasses the `JobQueue`, which would log slow steps
-   * as event-loop stalls even though there are no clients to delay yet.
-   */
-  async #boot(): Promise<Booted> {
-    const steps = boot(this.#deps);
-    for (;;) {
-      const untilMs = this.#clock.monotonicMs() + BOOT_SLICE_MS;
-      do {
-        const { done, value } = steps.next();
-        if (done === true) return value;
-      } while (this.#clock.monotonicMs() < untilMs);
-      await new Promise<void>((resolve) => this.#clock.setImmediate(resolve));
-    }
   }
 
   /** Locks the database in memory (--memory-mlock). As in etcd, a failure aborts startup. */
@@ -341,7 +294,7 @@ export class RunningMember {
   async #abandon(): Promise<void> {
     this.#member?.abandon();
     this.#backupStore?.close();
-    this.#deps.io.network?.close();
+    this.#deps.io.network.close();
     await this.#clientPorts.close(/* graceMs */ 0);
     closePorts(this.#ports);
     this.#host.onFailed();

@@ -289,6 +289,15 @@ export function writeSmallFile(disk: Disk, path: string, text: string): void {
   }
 }
 
+/** Creates or replaces a file atomically and durably. */
+export function replaceSmallFile(disk: Disk, path: string, text: string): void {
+  const temporary = `${path}.tmp`;
+  disk.remove(temporary);
+  writeSmallFile(disk, temporary, text);
+  disk.rename(temporary, path);
+  disk.syncDirectory(path.slice(0, path.lastIndexOf("/")));
+}
+
 /** Returns up to the first `maxBytes` of a file as text. Default: 4 KiB. */
 export function readSmallFile(
   disk: Disk,

@@ -265,6 +265,16 @@ export class TaskScope {
   }
 }
 
+/** Runs a task that is never canceled, for `async` code outside the member. */
+export function toPromise<T>(task: Task<T>): Promise<T> {
+  return new Promise((resolve, reject) => {
+    new Fiber(task, (outcome) => {
+      if (outcome.kind === "threw") reject(outcome.error);
+      else resolve((outcome as Returned<T>).value);
+    }).start();
+  });
+}
+
 type Returned<T> = { readonly kind: "returned"; readonly value: T };
 type Outcome<T> =
   | Returned<T>

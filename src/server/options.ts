@@ -71,6 +71,10 @@ export interface JoinedCluster {
 export interface AutoJoinOptions {
   /** Authenticates join requests. Undefined if peer TLS alone authenticates them. */
   readonly secret: string | undefined;
+  /** This member's --initial-advertise-peer-urls. */
+  readonly peerUrls: readonly string[];
+  /** False with --initial-cluster-state=existing. */
+  readonly mayBootstrap: boolean;
 }
 
 /**
@@ -119,10 +123,7 @@ export interface MemberOptions extends TestOptions {
   readonly initialClusterToken: string;
   /** Set on the first start of a member that was added to an existing cluster. */
   readonly joined?: JoinedCluster | undefined;
-  /**
-   * Default: off. If set, a member without data must first find its cluster by running a `Joiner`
-   * (auto-join/joiner.ts), and only then can the member be created.
-   */
+  /** Default: off. Requires that the member is created with `openMember`. */
   readonly autoJoin?: AutoJoinOptions | undefined;
 
   readonly tickMs: number;

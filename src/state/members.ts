@@ -22,6 +22,17 @@ type MemberStore = Pick<RecordStore, "get" | "put" | "delete" | "forEach">;
 const encoder = new TextEncoder();
 const textDecoder = new TextDecoder();
 
+/**
+ * The context of a removal that auto-join has proposed, which is called an eviction. etcd ignores
+ * the context of a removal.
+ */
+export const EVICTION_CONTEXT: Uint8Array = encoder.encode("evicted");
+/**
+ * Starts an evicted ID's value in the bucket of removed IDs. The member's peer URLs follow. etcd
+ * never reads these values.
+ */
+const EVICTED_PREFIX = "evicted ";
+
 /** Raft's configuration after a change. */
 export interface ConfState {
   readonly voters: readonly bigint[];
@@ -61,6 +72,8 @@ export class Members {
   readonly #serverVersion: string;
   readonly #members = new Map<bigint, MemberRecord>();
   readonly #removed = new Set<bigint>();
+  /** The peer URLs of the removed IDs for which `isEvicted` is true. */
+  readonly #evicted = new Map<bigint, string>();
 
   constructor(
     records: MemberStore,
@@ -76,8 +89,11 @@ export class Members {
       const { isPromote: _isPromote, ...member } = decodeMember(value);
       this.#members.set(member.id, member);
     });
-    this.#records.forEach(Bucket.membersRemoved, (key) => {
-      this.#removed.add(BigInt(`0x${textDecoder.decode(key)}`));
+    this.#records.forEach(Bucket.membersRemoved, (key, value) => {
+      const id = BigInt(`0x${textDecoder.decode(key)}`);
+      const text = textDecoder.decode(value);
+      this.#removed.add(id);
+      if (text.startsWith(EVICTED_PREFIX)) this.#evicted.set(id, text.slice(EVICTED_PREFIX.length));
     });
     const version = this.#records.get(Bucket.cluster, ClusterKey.clusterVersion);
     if (version !== undefined) this.#checkAndSetVersion(textDecoder.decode(version));
@@ -88,6 +104,7 @@ export class Members {
   clear(): void {
     this.#members.clear();
     this.#removed.clear();
+    this.#evicted.clear();
     this.clusterVersion = undefined;
     this.downgrade = { enabled: false, targetVersion: "" };
   }
@@ -98,6 +115,14 @@ export class Members {
 
   isRemoved(id: bigint): boolean {
     return this.#removed.has(id);
+  }
+
+  /**
+   * Reports whether auto-join has removed this ID, and no operator has removed a member with the
+   * same peer URLs since. Only then may the member's host join again by itself.
+   */
+  isEvicted(id: bigint): boolean {
+    return this.#evicted.has(id);
   }
 
   /** Returns the members sorted by ID. */
@@ -157,7 +182,10 @@ export class Members {
   apply(change: ConfChange): void {
     const { nodeId } = change;
     if (change.type === ConfChangeType.ConfChangeRemoveNode) {
+      const urls = this.#members.get(nodeId)?.peerUrls.toSorted().join() ?? "";
       this.#remove(nodeId);
+      if (Buffer.compare(change.context, EVICTION_CONTEXT) === 0) this.#markEvicted(nodeId, urls);
+      else this.#forgetEvictionsAt(urls);
       return;
     }
     const { isPromote, ...proposed } = decodeChangeContext(change)!;
@@ -237,6 +265,20 @@ export class Members {
     const key = encoder.encode(idText(id));
     this.#records.delete(Bucket.members, key);
     this.#records.put(Bucket.membersRemoved, key, MEMBER_REMOVED);
+  }
+
+  #markEvicted(id: bigint, urls: string): void {
+    this.#evicted.set(id, urls);
+    const value = encoder.encode(EVICTED_PREFIX + urls);
+    this.#records.put(Bucket.membersRemoved, encoder.encode(idText(id)), value);
+  }
+
+  #forgetEvictionsAt(urls: string): void {
+    for (const [id, evictedUrls] of this.#evicted) {
+      if (evictedUrls !== urls) continue;
+      this.#evicted.delete(id);
+      this.#records.put(Bucket.membersRemoved, encoder.encode(idText(id)), MEMBER_REMOVED);
+    }
   }
 
   #save(member: MemberRecord): void {

@@ -8,7 +8,7 @@
 //   machine.crash(); machine.start(); …
 
 import { assert } from "../../src/base/assert.ts";
-import type { Io } from "../../src/io/io.ts";
+import type { Io, RequestNetwork } from "../../src/io/io.ts";
 import { Schedule, SimClock } from "./sim-clock.ts";
 import { SimDisk } from "./sim-disk.ts";
 import { SimNetworkFabric } from "./sim-network.ts";
@@ -96,7 +96,7 @@ export class SimMachine {
     });
   }
 
-  start(): Io {
+  start(): Io & { readonly network: RequestNetwork } {
     this.#startCount++;
     this.clock = new SimClock(this.#world.schedule);
     this.clock.skewMs = this.wallSkewMs;

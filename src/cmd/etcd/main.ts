@@ -59,8 +59,8 @@ async function run(signals: StopSignals): Promise<void> {
   tuneJit();
   const host = {
     ...processHost(configDeps.disk, signals, log),
-    // The member restarts inside this process to recover from corruption. The restart must not
-    // repeat --force-new-cluster, which would remove any members added since startup.
+    // The member restarts inside this process to recover from corruption or eviction. The restart
+    // must not repeat --force-new-cluster, which would remove any members added since startup.
     restart: () =>
       void launch({
         ...loadedConfig,

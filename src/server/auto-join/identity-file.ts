@@ -7,7 +7,8 @@
 // An empty member never reads the second file, so an ID that may have voted is never used with
 // another log, even if only the WAL directory was lost.
 
-import { type Disk, type Random, readSmallFile, writeSmallFile } from "../../io/io.ts";
+import { createHash } from "node:crypto";
+import { type Disk, type Random, readSmallFile, replaceSmallFile } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type DataDirOptions, makeDirectoryDurably, memberPaths } from "../../storage/data-dir.ts";
 import { decodePeerMembers, encodePeerMembers } from "../peer-http.ts";
@@ -20,6 +21,23 @@ export interface JoinIdentity {
    * Empty if it has not agreed to any.
    */
   readonly founders: readonly MemberRecord[];
+}
+
+/** The low bits of an ID that are random. The other 24 bits are a hash of them. */
+const RANDOM_ID_BITS = 40;
+
+/**
+ * Reports whether a member chose this ID itself with --auto-join. The ID has to show that, because
+ * etcd's member record has no field for it. Any other ID passes with a probability of 2^-24.
+ */
+export function isAutoJoinId(id: bigint): boolean {
+  return id === tagged(id);
+}
+
+function tagged(id: bigint): bigint {
+  const random = BigInt.asUintN(RANDOM_ID_BITS, id);
+  const hash = createHash("sha256").update(`auto-join ${random}`).digest().readBigUInt64BE();
+  return hash - BigInt.asUintN(RANDOM_ID_BITS, hash) + random;
 }
 
 export class IdentityFile {
@@ -50,19 +68,14 @@ export class IdentityFile {
 
   /** Saves and returns an identity with a new ID. */
   create(random: Random): JoinIdentity {
-    return this.save({ id: Buffer.from(random.bytes(8)).readBigUInt64BE() || 1n, founders: [] });
+    return this.save({ id: tagged(Buffer.from(random.bytes(8)).readBigUInt64BE()), founders: [] });
   }
 
   /** Replaces the unused identity atomically and durably, and returns `identity`. */
   save(identity: JoinIdentity): JoinIdentity {
-    const disk = this.#disk;
-    const temporary = `${this.#unusedPath}.tmp`;
-    makeDirectoryDurably(disk, this.#directory);
-    disk.remove(temporary);
+    makeDirectoryDurably(this.#disk, this.#directory);
     const founders = Buffer.from(encodePeerMembers(identity.founders));
-    writeSmallFile(disk, temporary, `${identity.id}\n${founders}`);
-    disk.rename(temporary, this.#unusedPath);
-    disk.syncDirectory(this.#directory);
+    replaceSmallFile(this.#disk, this.#unusedPath, `${identity.id}\n${founders}`);
     return identity;
   }
 

@@ -4,33 +4,48 @@
 // existing member with the same peer URLs. An admission has these steps:
 //
 //   linearizable read ─► find the predecessor ─► probe the joiner's URLs
-//                     ─► remove the predecessor, if any ─► add the joiner as a learner
+//                     ─► evict a dead learner, if --max-learners is reached
+//                     ─► evict the predecessor, if any ─► add the joiner as a learner
 //
 // An admission keeps no state. Each attempt derives its steps from the membership, so the joiner
 // resumes an interrupted admission by asking any member again. docs/internals/auto-join.md explains
 // why no step can lose a quorum.
 
 import type { Logger } from "../../base/log.ts";
-import { every } from "../../io/every.ts";
-import type { Clock, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
+import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { compareMajorMinor, idText, type MemberRecord, type Members } from "../../state/members.ts";
+import {
+  compareMajorMinor,
+  idText,
+  isVersion,
+  type MemberRecord,
+  type Members,
+} from "../../state/members.ts";
 import { RpcError } from "../../wire/status.ts";
-import type { Membership } from "../cluster/membership.ts";
+import type { MembersDone, Membership } from "../cluster/membership.ts";
 import { type MemberOptions, MIN_CLUSTER_VERSION } from "../options.ts";
-import type { ReadWaiter } from "../replication/reads.ts";
+import { awaitReadBarrier, type ReadWaiter } from "../replication/reads.ts";
+import { isAutoJoinId } from "./identity-file.ts";
 import {
   haveSameUrls,
   JoinChannel,
   JoinRejection,
+  type JoinRequest,
   type JoinResult,
-  STATUS_REMOVED,
+  JoinStatus,
+  type PeerState,
 } from "./protocol.ts";
 
 /** The interval of announcements and of attempts at promotion. */
 const PERIOD_MS = 1000;
 /** A learner logs why it was not promoted each time that this many attempts have failed. */
 const ATTEMPTS_PER_WARNING = 10;
+/**
+ * How long a learner must be disconnected before it has to make way for a joiner. This outlasts a
+ * restart of its process. A learner that returns later joins again.
+ */
+const DEAD_LEARNER_MS = 30_000;
 
 const NO_QUORUM =
   "the cluster has no quorum; if a majority of the members has lost its data, an operator must " +
@@ -38,6 +53,7 @@ const NO_QUORUM =
 
 interface JoinServiceDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly options: Pick<
     MemberOptions,
@@ -48,25 +64,17 @@ interface JoinServiceDeps {
   readonly network: Pick<Network, "request" | "activeSinceMs">;
   readonly raft: Pick<Raft, "lead">;
   readonly members: Members;
-  readonly membership: Pick<Membership, "addMember" | "remove" | "promote">;
+  readonly membership: Pick<Membership, "addMember" | "evict" | "promote">;
   /** Returns true if a linearizable read can be served now. Otherwise calls `waiter` later. */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
-  /**
-   * False if an operator added this member. It then does not promote itself, because the operator
-   * may want it to remain a learner.
-   */
-  readonly isAutoJoined: boolean;
 }
-
-type Done = (error?: Error) => void;
 
 export class JoinService {
   readonly #deps: JoinServiceDeps;
   readonly #channel: JoinChannel;
-  #timer: Timer | undefined;
+  /** When this member first saw each currently disconnected learner as disconnected. */
+  #disconnectedSinceMs = new Map<bigint, number>();
   #isAdmitting = false;
-  #isPromoting = false;
-  #failedPromotions = 0;
 
   constructor(deps: JoinServiceDeps) {
     this.#deps = deps;
@@ -74,37 +82,76 @@ export class JoinService {
   }
 
   start(): void {
-    const { clock, members, memberId, isAutoJoined } = this.#deps;
-    this.#timer = every(clock, PERIOD_MS, () => {
-      const self = members.find(memberId);
-      // A member has no name until it has published its attributes at its first startup.
-      if (self === undefined || self.name === "") return;
-      this.#announce(self);
-      if (self.isLearner && isAutoJoined) this.#promoteIfCaughtUp();
-    });
-  }
-
-  stop(): void {
-    this.#timer?.cancel();
+    const { tasks, memberId } = this.#deps;
+    tasks.spawn("auto-join announcements", this.#watchPeers());
+    // An operator who has added this member may want it to remain a learner.
+    if (isAutoJoinId(memberId)) tasks.spawn("auto-join promotion", this.#becomeVoter());
   }
 
   handleRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void {
-    const { clusterId, members } = this.#deps;
-    const state = (): JoinResult => ({ isEmpty: false, clusterId, members: members.all() });
-    this.#channel.receive(request, respond, ({ action, members: [joiner], query }, done) => {
-      // "prepare" asks an empty member to help bootstrap a new cluster. "probe" and "announce" only
-      // get this member's state as their response (protocol.ts).
-      if (action === "prepare") done(new Error("it is a member of a cluster"));
-      else if (action !== "admit") done(state());
-      else if (this.#isAdmitting) done(new Error("another admission is in progress"));
-      else {
-        this.#isAdmitting = true;
-        this.#admit(joiner!, query["version"] ?? "", (error) => {
-          this.#isAdmitting = false;
-          done(error ?? state());
-        });
-      }
+    const { tasks } = this.#deps;
+    this.#channel.receive(request, respond, (join, done) => {
+      if (join.action === "probe" || join.action === "announce") done(this.#state());
+      else if (join.action === "prepare") done(new Error("it is a member of a cluster"));
+      else if (tasks.isCanceled) done(new Error("it is quarantined or stopping"));
+      else tasks.spawn("auto-join request", this.#serve(join, done));
     });
+  }
+
+  /** Reports whether auto-join has added this learner, and it has been disconnected for long. */
+  isDeadLearner({ id }: MemberRecord): boolean {
+    const { clock, network } = this.#deps;
+    const sinceMs = this.#disconnectedSinceMs.get(id) ?? Number.POSITIVE_INFINITY;
+    const isDisconnected = network.activeSinceMs(id) === undefined;
+    return isAutoJoinId(id) && isDisconnected && clock.monotonicMs() - sinceMs >= DEAD_LEARNER_MS;
+  }
+
+  #state(): PeerState {
+    const { clusterId, members } = this.#deps;
+    return { isEmpty: false, clusterId, members: members.all() };
+  }
+
+  *#serve(
+    { action, members: [joiner], query }: Required<JoinRequest>,
+    done: (result: JoinResult) => void,
+  ): Task {
+    const work =
+      action === "admit"
+        ? this.#admitOneAtATime(joiner!, query["version"] ?? "")
+        : this.#checkStanding(query);
+    const error = yield* attempt(work);
+    done(error instanceof Error ? error : this.#state());
+  }
+
+  /** @throws JoinRejection if the member has been removed */
+  *#checkStanding({ cluster, member = "" }: Readonly<Record<string, string>>): Task {
+    const { clusterId, members } = this.#deps;
+    if (cluster !== idText(clusterId)) throw new Error("it belongs to another cluster");
+    if (!/^[0-9a-f]{1,16}$/.test(member)) throw new Error("malformed member ID");
+    const id = BigInt(`0x${member}`);
+    // Only an operator's removal is final, so any other response needs a quorum.
+    if (!members.isRemoved(id) || members.isEvicted(id)) yield* this.#catchUp();
+    if (members.isEvicted(id)) throw new JoinRejection(JoinStatus.Evicted, "it was evicted");
+    if (members.isRemoved(id)) throw new JoinRejection(JoinStatus.Removed, "it was removed");
+  }
+
+  // --- Announcements
+
+  *#watchPeers(): Task {
+    const { clock, members, memberId, network } = this.#deps;
+    for (;;) {
+      yield* sleep(clock, PERIOD_MS);
+      const nowMs = clock.monotonicMs();
+      this.#disconnectedSinceMs = new Map(
+        members
+          .confState()
+          .learners.filter((id) => id !== memberId && network.activeSinceMs(id) === undefined)
+          .map((id) => [id, this.#disconnectedSinceMs.get(id) ?? nowMs]),
+      );
+      const self = members.find(memberId);
+      // A member has no name until it has published its attributes at its first startup.
+      if (self !== undefined && self.name !== "") this.#announce(self);
+    }
   }
 
   /**
@@ -112,7 +159,7 @@ export class JoinService {
    * its --initial-cluster does not list this member.
    */
   #announce(self: MemberRecord): void {
-    const { members, network, options } = this.#deps;
+    const { members, network, options, tasks } = this.#deps;
     const all = members.all();
     const disconnected = all
       .filter(({ id }) => id !== self.id && network.activeSinceMs(id) === undefined)
@@ -123,31 +170,44 @@ export class JoinService {
     const hasFounder = all.some(({ name }) => options.initialCluster.has(name));
     const founders = hasFounder ? [] : options.initialCluster.values();
     for (const urls of [...disconnected, ...founders]) {
-      this.#channel.send(urls, { action: "announce", members: [self] }, () => {});
+      // Do not wait for the response, because an unreachable peer would delay the next round.
+      const announcement = this.#channel.send(urls, { action: "announce", members: [self] });
+      tasks.spawn("auto-join announcement", attempt(announcement));
     }
   }
 
-  #admit(joiner: MemberRecord, version: string, done: Done): void {
-    const { members } = this.#deps;
-    this.#catchUp((readError) => {
-      if (readError !== undefined || members.find(joiner.id) !== undefined) {
-        done(readError);
-        return;
-      }
-      // Find the predecessor first. If the probe then reaches the empty joiner at the same URLs,
-      // the predecessor's disk must be gone.
-      const predecessor = members.all().find((member) => haveSameUrls(member, joiner));
-      const obstacle = this.#checkJoiner(joiner, version, predecessor);
-      if (obstacle !== undefined) {
-        done(obstacle);
-        return;
-      }
-      this.#verifyUrls(joiner, (probeError) => {
-        if (probeError !== undefined) done(probeError);
-        else if (predecessor === undefined) this.#addLearner(joiner, done);
-        else this.#replace(predecessor, joiner, done);
-      });
-    });
+  // --- Admissions
+
+  *#admitOneAtATime(joiner: MemberRecord, version: string): Task {
+    if (this.#isAdmitting) throw new Error("another admission is in progress");
+    this.#isAdmitting = true;
+    try {
+      yield* this.#admit(joiner, version);
+    } finally {
+      this.#isAdmitting = false;
+    }
+  }
+
+  /** @throws Error with the reason for the joiner's log */
+  *#admit(joiner: MemberRecord, version: string): Task {
+    const { members, membership } = this.#deps;
+    yield* this.#catchUp();
+    const existing = members.find(joiner.id);
+    if (existing !== undefined && haveSameUrls(existing, joiner)) return;
+    // Find the predecessor first. If the probe then reaches the empty joiner at the same URLs, the
+    // predecessor is not running.
+    const predecessor = members.all().find((member) => haveSameUrls(member, joiner));
+    const obstacle = this.#checkJoiner(joiner, version, predecessor);
+    if (obstacle !== undefined) throw obstacle;
+    yield* this.#verifyUrls(joiner);
+    // Do not evict the predecessor before its replacement can be added.
+    if (!predecessor?.isLearner) yield* this.#makeRoomForLearner();
+    if (predecessor !== undefined) {
+      yield* this.#evict(predecessor, "removing a member that has lost its data", joiner);
+    }
+    yield* change("failed to add a learner", (done) =>
+      membership.addMember({ ...joiner, isLearner: true, name: "" }, done),
+    );
   }
 
   /** Returns why the joiner cannot become a member, or undefined. */
@@ -157,11 +217,18 @@ export class JoinService {
     predecessor: MemberRecord | undefined,
   ): Error | undefined {
     const { members } = this.#deps;
-    if (members.isRemoved(id))
-      return new JoinRejection(STATUS_REMOVED, "the member ID has been removed from the cluster");
+    if (members.isRemoved(id) || members.find(id) !== undefined) {
+      return new JoinRejection(JoinStatus.Removed, "the member ID has already been used");
+    }
+    if (predecessor?.isLearner && !isAutoJoinId(predecessor.id)) {
+      return new Error(
+        "an operator has added a learner with its peer URLs; start it without --auto-join, or " +
+          `run "etcdctl member remove ${idText(predecessor.id)}"`,
+      );
+    }
+    if (!isVersion(version)) return new Error("its version is malformed");
     const clusterVersion = members.clusterVersion ?? MIN_CLUSTER_VERSION;
-    // The negation also rejects NaN, which a non-numeric minor version can produce.
-    if (!(compareMajorMinor(version, clusterVersion) >= 0)) {
+    if (compareMajorMinor(version, clusterVersion) < 0) {
       return new Error(`version ${version} is older than the cluster version ${clusterVersion}`);
     }
     // A member has no name until it has started for the first time.
@@ -180,39 +247,59 @@ export class JoinService {
   }
 
   /** Checks that the joiner is still empty, and that its peer URLs lead to it. */
-  #verifyUrls({ id, peerUrls }: MemberRecord, done: Done): void {
-    this.#channel.send(peerUrls, { action: "probe" }, (state) => {
-      if (state instanceof Error) done(new Error(`failed to probe ${peerUrls}: ${state.message}`));
-      else if (state.isEmpty && state.members[0]!.id === id) done();
-      else done(new Error(`another member is running at ${peerUrls}`));
-    });
-  }
-
-  #replace(predecessor: MemberRecord, joiner: MemberRecord, done: Done): void {
-    const { log, membership } = this.#deps;
-    log.warn("removing a member that has lost its data", {
-      name: joiner.name,
-      "removed-member-id": idText(predecessor.id),
-      "replacement-member-id": idText(joiner.id),
-    });
-    membership.remove(predecessor.id, (result) => {
-      if (result instanceof RpcError)
-        done(new Error(`failed to remove the old member: ${result.message}`));
-      else this.#addLearner(joiner, done);
-    });
-  }
-
-  #addLearner({ id, peerUrls }: MemberRecord, done: Done): void {
-    const { members, membership, options } = this.#deps;
-    const { learners } = members.confState();
-    if (learners.length >= options.maxLearners) {
-      done(new Error(`--max-learners is reached; the learners are [${learners.map(idText)}]`));
-      return;
+  *#verifyUrls({ id, peerUrls }: MemberRecord): Task {
+    const state = yield* attempt(this.#channel.send(peerUrls, { action: "probe" }));
+    if (state instanceof Error) {
+      // The joiner has chosen the URLs, so it must not learn what they respond with.
+      const reason = state instanceof JoinRejection ? `HTTP status ${state.status}` : state.message;
+      throw new Error(`failed to probe ${peerUrls}: ${reason}`);
     }
-    membership.addMember({ id, peerUrls, isLearner: true, name: "", clientUrls: [] }, (result) => {
-      if (result instanceof RpcError) done(new Error(`failed to add a learner: ${result.message}`));
-      else done();
+    if (!state.isEmpty || state.members[0]!.id !== id) {
+      throw new Error(`another member is running at ${peerUrls}`);
+    }
+  }
+
+  /** @throws Error if --max-learners is reached and no learner is dead */
+  *#makeRoomForLearner(): Task {
+    const { members, options } = this.#deps;
+    const learners = members.all().filter(({ isLearner }) => isLearner);
+    if (learners.length < options.maxLearners) return;
+    const dead = learners.find((learner) => this.isDeadLearner(learner));
+    if (dead === undefined) {
+      const ids = learners.map(({ id }) => idText(id));
+      throw new Error(`--max-learners is reached; the learners are [${ids}]`);
+    }
+    yield* this.#evict(dead, "removing a learner that has failed while joining");
+  }
+
+  *#evict({ id, peerUrls }: MemberRecord, message: string, replacement?: MemberRecord): Task {
+    const { log, membership } = this.#deps;
+    log.warn(message, {
+      "removed-member-id": idText(id),
+      "removed-member-peer-urls": peerUrls,
+      ...(replacement && {
+        name: replacement.name,
+        "replacement-member-id": idText(replacement.id),
+      }),
     });
+    yield* change("failed to remove the old member", (done) => membership.evict(id, done));
+  }
+
+  // --- Promotion
+
+  *#becomeVoter(): Task {
+    const { clock, log, members, memberId } = this.#deps;
+    let failureCount = 0;
+    while (members.find(memberId)?.isLearner !== false) {
+      yield* sleep(clock, PERIOD_MS);
+      const self = members.find(memberId);
+      // Wait until this member has received its own addition and has published its name.
+      if (!self?.isLearner || self.name === "") continue;
+      const error = yield* attempt(this.#promoteIfCaughtUp());
+      if (error instanceof Error && ++failureCount % ATTEMPTS_PER_WARNING === 0) {
+        log.warn("waiting to be promoted", { reason: error.message });
+      }
+    }
   }
 
   /**
@@ -220,33 +307,26 @@ export class JoinService {
    * makes the proposal itself, because asking the leader to promote it would require an
    * administrator's token when auth is enabled.
    */
-  #promoteIfCaughtUp(): void {
-    if (this.#isPromoting) return;
-    const { clock, log, members, membership, memberId, options } = this.#deps;
+  *#promoteIfCaughtUp(): Task {
+    const { clock, members, membership, memberId, options } = this.#deps;
     const deadlineMs = clock.monotonicMs() + options.electionMs;
-    const finish = (reason?: string): void => {
-      this.#isPromoting = false;
-      if (reason !== undefined && ++this.#failedPromotions % ATTEMPTS_PER_WARNING === 0) {
-        log.warn("waiting to be promoted", { reason });
-      }
-    };
-    this.#isPromoting = true;
-    this.#catchUp((error) => {
-      if (!members.find(memberId)?.isLearner) finish();
-      else if (error !== undefined) finish(error.message);
-      else if (clock.monotonicMs() > deadlineMs) finish("it lags by more than an election timeout");
-      else {
-        membership.promote(memberId, (result) =>
-          finish(result instanceof RpcError ? result.message : undefined),
-        );
-      }
-    });
+    yield* this.#catchUp();
+    if (!members.find(memberId)?.isLearner) return;
+    if (clock.monotonicMs() > deadlineMs)
+      throw new Error("it lags by more than an election timeout");
+    yield* change("the promotion failed", (done) => membership.promote(memberId, done));
   }
 
   /** Waits until this member has applied everything that is committed now. */
-  #catchUp(done: Done): void {
+  *#catchUp(): Task {
     const { raft, readyOrWait } = this.#deps;
-    if (raft.lead === 0n) done(new Error(NO_QUORUM));
-    else if (readyOrWait({ ready: done, fail: ({ message }) => done(new Error(message)) })) done();
+    if (raft.lead === 0n) throw new Error(NO_QUORUM);
+    yield* awaitReadBarrier(readyOrWait);
   }
+}
+
+/** Waits for a membership change. @throws Error that starts with `errorPrefix` */
+function* change(errorPrefix: string, propose: (done: MembersDone) => void): Task {
+  const result = yield* waitFor<readonly MemberRecord[] | RpcError>(propose);
+  if (result instanceof RpcError) throw new Error(`${errorPrefix}: ${result.message}`);
 }

@@ -18,17 +18,22 @@
 // - A member that has decided to bootstrap or has been admitted never again reports that it is
 //   empty.
 // - A member does not prepare a new cluster while it is asking to be admitted to an existing one.
+// - A member stops reporting that it is empty as soon as a volume is mounted over its directory.
 
+import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io, RequestNetwork } from "../../io/io.ts";
+import { all, attempt, sleep, type Task } from "../../io/task.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import { checkWritable, memberPaths } from "../../storage/data-dir.ts";
 import { clusterIdOf } from "../cluster/identity.ts";
 import { type JoinedCluster, type MemberOptions, requestTimeoutMs } from "../options.ts";
-import { requestAll, textResponse } from "../peer-http.ts";
+import { textResponse } from "../peer-http.ts";
+import { EvictedData } from "./evicted-data.ts";
 import { IdentityFile, type JoinIdentity } from "./identity-file.ts";
+import { Ownership } from "./ownership.ts";
 import {
   haveSameUrls,
   JOIN_PREFIX,
@@ -36,9 +41,9 @@ import {
   JoinRejection,
   type JoinRequest,
   type JoinResult,
+  JoinStatus,
   type PeerState,
   PROBE_TIMEOUT_MS,
-  STATUS_REMOVED,
 } from "./protocol.ts";
 
 /** The pause between two rounds. */
@@ -62,18 +67,18 @@ interface JoinerDeps {
     MemberOptions,
     "name" | "dataDir" | "walDir" | "initialCluster" | "electionMs" | "autoJoin"
   >;
-  /** This member's peer URLs. If it is a founder, `initialCluster` takes precedence. */
-  readonly peerUrls: readonly string[];
-  /** False if this member may only join an existing cluster. */
-  readonly mayBootstrap: boolean;
   /** Called after each round that ends without a decision. */
   readonly onWaiting: (reason: string) => void;
-  /**
-   * Called once, when the member can be created. Pass `joined` as `MemberOptions.joined`. If
-   * `joined` is undefined, the member bootstraps the cluster that is in its identity file.
-   */
-  readonly onDecided: (joined: JoinedCluster | undefined) => void;
 }
+
+export type JoinDecision =
+  | { readonly kind: "join"; readonly cluster: JoinedCluster }
+  /** Bootstrap the cluster that is in the identity file. */
+  | { readonly kind: "bootstrap" }
+  /** Start over, because the data directory is no longer the one that the joiner started on. */
+  | { readonly kind: "directory-replaced" };
+
+type RoundResult = JoinDecision | { readonly kind: "wait"; readonly reason: string };
 
 interface ProbedPeer {
   readonly peer: MemberRecord;
@@ -88,6 +93,7 @@ export class Joiner {
   readonly #founders: readonly MemberRecord[];
   /** The other founders, and the members that have announced themselves. */
   readonly #peers: MemberRecord[];
+  readonly #peerUrls: readonly string[];
   readonly #startedMs: number;
   #identity: JoinIdentity;
   /** True if the latest round found that all peers are empty, and no peer was added since. */
@@ -99,8 +105,11 @@ export class Joiner {
   /** @throws Error if the data directory is not writable, or has a database without a WAL */
   constructor(deps: JoinerDeps) {
     const { io, options } = deps;
+    assert(options.autoJoin !== undefined, "a joiner needs --auto-join");
+    const { secret, peerUrls } = options.autoJoin;
     this.#deps = deps;
-    this.#channel = new JoinChannel(io.network, options.autoJoin?.secret);
+    this.#peerUrls = options.initialCluster.get(options.name) ?? peerUrls;
+    this.#channel = new JoinChannel(io.network, secret);
     this.#identityFile = new IdentityFile(io.disk, options);
     this.#founders = [...options.initialCluster.keys()]
       .sort()
@@ -118,26 +127,52 @@ export class Joiner {
         `restore the missing WAL directory, or remove ${options.dataDir} to rejoin the cluster`,
       );
     }
-    // Save the identity again, because the previous process may have been killed before it synced
-    // the file.
-    this.#identity = unused
-      ? this.#identityFile.save(unused)
-      : this.#identityFile.create(io.random);
+    // An identity that was copied from another host must not be used here too. Otherwise save it
+    // again, because the previous process may have been killed before it synced the file.
+    const ownership = new Ownership(io.disk, options, { name: options.name, peerUrls });
+    this.#identity =
+      unused && ownership.isRecorded
+        ? this.#identityFile.save(unused)
+        : this.#identityFile.create(io.random);
+    ownership.record();
   }
 
-  start(): void {
-    this.#deps.io.network.serveRequests((request, respond) => {
-      if (this.#isDecided || !request.path.startsWith(JOIN_PREFIX)) {
+  /** Serves the peers' requests, and probes the peers until this member can be created. */
+  *run(): Task<JoinDecision> {
+    const { io } = this.#deps;
+    io.network.serveRequests((request, respond) => {
+      if (this.#isDecided || !request.path.startsWith(JOIN_PREFIX) || this.#isDirectoryReplaced) {
         respond(textResponse(503, "the member is starting"));
       } else this.#channel.receive(request, respond, (join, done) => done(this.#handle(join)));
     });
-    this.#probe();
+    try {
+      for (;;) {
+        const result = yield* this.#runRound();
+        if (this.#isDirectoryReplaced) return { kind: "directory-replaced" };
+        if (result.kind !== "wait") return this.#logged(result);
+        this.#reportWaiting(result.reason);
+        yield* sleep(io.clock, RETRY_MS);
+      }
+    } finally {
+      this.#isDecided = true;
+    }
   }
 
   get #self(): MemberRecord {
-    const { options, peerUrls } = this.#deps;
-    const urls = options.initialCluster.get(options.name) ?? peerUrls;
-    return { ...newMember(options.name, urls), id: this.#identity.id };
+    return { ...newMember(this.#deps.options.name, this.#peerUrls), id: this.#identity.id };
+  }
+
+  /** True if a volume was mounted over the directory, which hides the identity file. */
+  get #isDirectoryReplaced(): boolean {
+    return this.#identityFile.readUnused()?.id !== this.#identity.id;
+  }
+
+  /** Returns why this member may only join an existing cluster, or undefined. */
+  get #bootstrapObstacle(): string | undefined {
+    const { io, options } = this.#deps;
+    if (!options.autoJoin?.mayBootstrap) return "it has --initial-cluster-state=existing";
+    const [path] = new EvictedData(io.disk, options).list();
+    return path && `it has the data of an earlier cluster in ${path}`;
   }
 
   /** The ID of the cluster that this member has prepared, or 0. */
@@ -148,33 +183,31 @@ export class Joiner {
 
   // --- Rounds
 
-  #probe(): void {
+  *#runRound(): Task<RoundResult> {
     const peers = [...this.#peers];
-    requestAll<MemberRecord, JoinResult>(
-      peers,
-      ({ peerUrls }, done) => this.#channel.send(peerUrls, { action: "probe" }, done),
-      (results) => {
-        const probed: ProbedPeer[] = [];
-        const failures: string[] = [];
-        results.forEach((state, at) => {
-          const peer = peers[at]!;
-          // An empty peer lists only itself in `state.members`.
-          if (state instanceof Error) failures.push(`${peer.name}: ${state.message}`);
-          else if (state.isEmpty && state.members[0]!.name !== peer.name) {
-            failures.push(
-              `${peer.name}: its peer URL is served by the member ${state.members[0]!.name}`,
-            );
-          } else probed.push({ peer, state });
-        });
-        for (const { name } of this.#peers.slice(peers.length)) {
-          failures.push(`${name}: it has just announced itself`);
-        }
-        this.#evaluate(probed, failures);
-      },
+    const results = yield* all(
+      peers.map(({ peerUrls }) => attempt(this.#channel.send(peerUrls, { action: "probe" }))),
     );
+    if (this.#isDirectoryReplaced) return { kind: "directory-replaced" };
+    const probed: ProbedPeer[] = [];
+    const failures: string[] = [];
+    results.forEach((state, at) => {
+      const peer = peers[at]!;
+      // An empty peer lists only itself in `state.members`.
+      if (state instanceof Error) failures.push(`${peer.name}: ${state.message}`);
+      else if (state.isEmpty && state.members[0]!.name !== peer.name) {
+        failures.push(
+          `${peer.name}: its peer URL is served by the member ${state.members[0]!.name}`,
+        );
+      } else probed.push({ peer, state });
+    });
+    for (const { name } of this.#peers.slice(peers.length)) {
+      failures.push(`${name}: it has just announced itself`);
+    }
+    return yield* this.#evaluate(probed, failures);
   }
 
-  #evaluate(probed: readonly ProbedPeer[], failures: readonly string[]): void {
+  *#evaluate(probed: readonly ProbedPeer[], failures: readonly string[]): Task<RoundResult> {
     const running = probed.filter(({ state }) => !state.isEmpty);
     const clusterIds = new Set(running.map(({ state }) => state.clusterId));
     this.#areAllPeersEmpty = running.length === 0 && failures.length === 0;
@@ -187,18 +220,21 @@ export class Joiner {
     );
     if (clusterIds.size > 1) {
       const list = running.map(({ peer, state }) => `${peer.name}: ${idText(state.clusterId)}`);
-      this.#retryLater(`the peers belong to different clusters (${list.join("; ")})`);
-    } else if (clusterIds.has(this.#preparedClusterId) && isListed)
-      this.#decide(/* joined */ undefined);
-    else if (running.length > 0) {
+      return wait(`the peers belong to different clusters (${list.join("; ")})`);
+    }
+    if (clusterIds.has(this.#preparedClusterId) && isListed) return { kind: "bootstrap" };
+    if (running.length > 0) {
       // Ask the members in rotation, because one of them may be cut off from the quorum.
-      this.#requestAdmission(running[this.#admissionAttempts++ % running.length]!.peer);
-    } else if (failures.length > 0) {
-      this.#retryLater(`cannot tell whether a cluster exists (${failures.join("; ")})`);
-    } else this.#bootstrapIfCoordinator(probed);
+      const { peer } = running[this.#admissionAttempts++ % running.length]!;
+      return yield* this.#requestAdmission(peer);
+    }
+    if (failures.length > 0) {
+      return wait(`cannot tell whether a cluster exists (${failures.join("; ")})`);
+    }
+    return yield* this.#bootstrapIfCoordinator(probed);
   }
 
-  #requestAdmission({ name, peerUrls }: MemberRecord): void {
+  *#requestAdmission({ name, peerUrls }: MemberRecord): Task<RoundResult> {
     const request = {
       action: "admit",
       members: [this.#self],
@@ -206,64 +242,59 @@ export class Joiner {
       // Wait longer than the peer's own timeout, so that the peer's error arrives.
       timeoutMs: requestTimeoutMs(this.#deps.options) + PROBE_TIMEOUT_MS,
     } as const;
-    this.#channel.send(peerUrls, request, (result) => {
-      if (result instanceof Error) {
-        // If the cluster has removed this member's ID, retry with a new one.
-        if (result instanceof JoinRejection && result.status === STATUS_REMOVED) {
-          this.#identity = this.#identityFile.create(this.#deps.io.random);
-        }
-        this.#retryLater(`${name} has not admitted this member: ${result.message}`);
-        return;
+    const result = yield* attempt(this.#channel.send(peerUrls, request));
+    if (this.#isDirectoryReplaced) return { kind: "directory-replaced" };
+    if (result instanceof Error) {
+      if (result instanceof JoinRejection && result.status === JoinStatus.Removed) {
+        this.#identity = this.#identityFile.create(this.#deps.io.random);
       }
-      const { id } = this.#identity;
-      this.#identity = this.#identityFile.save({ id, founders: [] });
-      this.#decide({ memberId: id, clusterId: result.clusterId, members: result.members });
-    });
+      return wait(`${name} has not admitted this member: ${result.message}`);
+    }
+    const { id } = this.#identity;
+    const { clusterId, members } = result;
+    if (result.isEmpty || !members.some((member) => member.id === id)) {
+      return wait(`${name} does not list this member`);
+    }
+    this.#identity = this.#identityFile.save({ id, founders: [] });
+    return { kind: "join", cluster: { memberId: id, clusterId, members } };
   }
 
-  #bootstrapIfCoordinator(probed: readonly ProbedPeer[]): void {
-    const { io, options, mayBootstrap } = this.#deps;
-    const coordinator = this.#founders[0]!.name;
-    if (!mayBootstrap) {
-      this.#retryLater(
-        "no peer has data, and --initial-cluster-state=existing forbids a bootstrap",
-      );
-    } else if (coordinator !== options.name) {
-      this.#retryLater(`no peer has data; ${coordinator} is expected to bootstrap the cluster`);
-    } else if (io.clock.monotonicMs() < this.#startedMs + BOOTSTRAP_DELAY_MS) {
-      this.#retryLater(
-        "listening for members of an existing cluster before bootstrapping a new one",
-      );
-    } else this.#prepare(probed.filter(({ peer }) => this.#founders.includes(peer)));
+  *#bootstrapIfCoordinator(probed: readonly ProbedPeer[]): Task<RoundResult> {
+    const { io, options } = this.#deps;
+    const coordinator = this.#founders[0]?.name;
+    const obstacle = this.#bootstrapObstacle;
+    if (obstacle !== undefined) {
+      return wait(`no peer has data, and this member may not bootstrap because ${obstacle}`);
+    }
+    if (coordinator !== options.name) {
+      return wait(`no peer has data; ${coordinator} is expected to bootstrap the cluster`);
+    }
+    if (io.clock.monotonicMs() < this.#startedMs + BOOTSTRAP_DELAY_MS) {
+      return wait("listening for members of an existing cluster before bootstrapping a new one");
+    }
+    return yield* this.#prepare(probed.filter(({ peer }) => this.#founders.includes(peer)));
   }
 
   /** Asks the other founders to prepare the cluster, and bootstraps it if all of them do. */
-  #prepare(others: readonly ProbedPeer[]): void {
+  *#prepare(others: readonly ProbedPeer[]): Task<RoundResult> {
     const founders = [this.#self, ...others.map(({ state }) => state.members[0]!)];
     this.#identity = this.#identityFile.save({ id: this.#identity.id, founders });
-    requestAll<ProbedPeer, string | undefined>(
-      others,
-      ({ peer, state }, done) => {
+    const results = yield* all(
+      others.map(({ peer, state }) => {
         const query = { to: peer.name, replaces: idText(state.clusterId) };
-        this.#channel.send(
-          peer.peerUrls,
-          { action: "prepare", members: founders, query },
-          (result) => done(result instanceof Error ? `${peer.name}: ${result.message}` : undefined),
-        );
-      },
-      (results) => {
-        const failures = results.filter((failure) => failure !== undefined);
-        if (!this.#areAllPeersEmpty) failures.push("a running member has announced itself");
-        if (failures.length === 0) this.#decide(/* joined */ undefined);
-        else
-          this.#retryLater(
-            `not all initial members are ready to bootstrap (${failures.join("; ")})`,
-          );
-      },
+        const request = { action: "prepare", members: founders, query } as const;
+        return attempt(this.#channel.send(peer.peerUrls, request));
+      }),
     );
+    const failures = results.flatMap((result, at) =>
+      result instanceof Error ? `${others[at]!.peer.name}: ${result.message}` : [],
+    );
+    if (!this.#areAllPeersEmpty) failures.push("a running member has announced itself");
+    if (failures.length === 0) return { kind: "bootstrap" };
+    return wait(`not all initial members are ready to bootstrap (${failures.join("; ")})`);
   }
 
-  #retryLater(reason: string): void {
+  #reportWaiting(reason: string): void {
     const { io, log, onWaiting } = this.#deps;
     const nowMs = io.clock.monotonicMs();
     if (nowMs >= this.#nextLogMs) {
@@ -271,31 +302,28 @@ export class Joiner {
       log.warn("waiting to join a cluster", { reason });
     }
     onWaiting(reason);
-    io.clock.after(RETRY_MS, () => this.#probe());
   }
 
-  /** Ends the rounds. If `joined` is undefined, this member bootstraps the prepared cluster. */
-  #decide(joined: JoinedCluster | undefined): void {
-    const { log, onDecided } = this.#deps;
-    this.#isDecided = true;
-    log.info(
+  #logged(decision: JoinDecision): JoinDecision {
+    const joined = decision.kind === "join" ? decision.cluster : undefined;
+    this.#deps.log.info(
       joined ? "admitted to an existing cluster" : "all initial members agreed to bootstrap",
       {
         "local-member-id": idText(this.#identity.id),
         "cluster-id": idText(joined?.clusterId ?? this.#preparedClusterId),
       },
     );
-    onDecided(joined);
+    return decision;
   }
 
   // --- Requests from peers
 
   #handle({ action, members, query }: Required<JoinRequest>): JoinResult {
-    if (action === "admit") return new Error("it has no data");
+    if (action === "admit" || action === "standing") return new Error("it has no data");
     if (action === "announce") this.#addPeer(members[0]!);
     if (action === "prepare") {
       const obstacle = this.#checkPrepare(members, query);
-      if (obstacle !== undefined) return new Error(obstacle);
+      if (obstacle !== undefined) return obstacle;
       this.#identity = this.#identityFile.save({ id: this.#identity.id, founders: members });
     }
     return { isEmpty: true, clusterId: this.#preparedClusterId, members: [this.#self] };
@@ -316,19 +344,28 @@ export class Joiner {
   #checkPrepare(
     founders: readonly MemberRecord[],
     { to, replaces }: Readonly<Record<string, string>>,
-  ): string | undefined {
+  ): Error | undefined {
     const { id, name } = this.#self;
     const describe = (list: readonly MemberRecord[]): string =>
       list.map((founder) => `${founder.name}=${founder.peerUrls}`).join();
-    if (describe(founders) !== describe(this.#founders)) return "its --initial-cluster differs";
-    if (!this.#deps.mayBootstrap) return "it has --initial-cluster-state=existing";
-    if (!this.#areAllPeersEmpty) return "it has not confirmed that none of its peers has data";
+    if (describe(founders) !== describe(this.#founders)) {
+      return new Error("its --initial-cluster differs");
+    }
+    const obstacle = this.#bootstrapObstacle;
+    if (obstacle !== undefined) return new Error(obstacle);
+    if (!this.#areAllPeersEmpty) {
+      return new Error("it has not confirmed that none of its peers has data");
+    }
     const isCurrent =
       to === name &&
       replaces === idText(this.#preparedClusterId) &&
       founders.some((founder) => founder.id === id);
-    return isCurrent ? undefined : "its state has changed since the probe";
+    return isCurrent ? undefined : new Error("its state has changed since the probe");
   }
+}
+
+function wait(reason: string): RoundResult {
+  return { kind: "wait", reason };
 }
 
 function newMember(name: string, peerUrls: readonly string[]): MemberRecord {

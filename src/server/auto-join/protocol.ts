@@ -8,24 +8,27 @@
 //   announce               the sender     running member → empty member
 //   prepare?replaces=ID    the founders   coordinator → empty founder
 //   admit?version=X.Y.Z    the sender     empty member → running member
+//   standing?cluster=ID&member=ID         member with data → running member
 //
 // `probe` asks for the recipient's state. `announce` tells the recipient that a cluster is already
 // running. `prepare` asks it to durably save the founders of a new cluster. The recipient does so
 // only if `replaces` is the cluster ID from the last `prepare` that it accepted. `admit` asks it to
-// add the sender to its cluster.
+// add the sender to its cluster. `standing` asks it whether a member was removed, and by whom.
 //
 // Bodies are lists of members, encoded as for GET /members. A successful response reports the
 // recipient's state. With a shared secret, every request carries an HMAC of its path and body.
 
 import { createHmac, timingSafeEqual } from "node:crypto";
+import { printable } from "../../base/printable.ts";
 import { parseEtcdUrl } from "../../base/urls.ts";
 import type { Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Task } from "../../io/task.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import {
   decodePeerMembers,
   encodePeerMembers,
   methodNotAllowed,
-  requestPeer,
+  queryPeer,
   textResponse,
 } from "../peer-http.ts";
 
@@ -34,15 +37,27 @@ export const JOIN_PREFIX = "/quorate/join/";
 export const PROBE_TIMEOUT_MS = 2000;
 /** Limits an encoded list of members. A member needs a few hundred bytes. */
 export const MAX_MEMBERS_BYTES: number = 16 * 1024;
-/** The status of the response to `admit` if the sender's ID has been removed from the cluster. */
-export const STATUS_REMOVED = 410;
+/** Limits how long a request can keep a member busy with probes. Members rarely have two URLs. */
+const MAX_PEER_URLS = 8;
+/** Limits the text of a peer's error, which is logged. */
+const MAX_ERROR_BYTES = 1024;
+
+/** The HTTP statuses that the sender acts on. */
+export const JoinStatus = {
+  /** The recipient runs without --auto-join. */
+  Unsupported: 404,
+  /** For `standing`: auto-join has removed the ID, and the member may join again. */
+  Evicted: 409,
+  /** For `standing`: an operator has removed the ID. For `admit`: the sender needs a new ID. */
+  Removed: 410,
+} as const;
 
 const SIGNATURE_HEADER = "quorate-join-signature";
 const STATE_HEADER = "quorate-join-state";
 const CLUSTER_ID_HEADER = "x-etcd-cluster-id";
 
 export interface JoinRequest {
-  readonly action: "probe" | "announce" | "prepare" | "admit";
+  readonly action: "probe" | "announce" | "prepare" | "admit" | "standing";
   readonly members?: readonly MemberRecord[];
   readonly query?: Readonly<Record<string, string>>;
 }
@@ -82,12 +97,14 @@ export class JoinChannel {
     this.#secret = secret;
   }
 
-  /** Sends a request to the first of `urls` that accepts it. */
+  /**
+   * Sends a request to the first of `urls` that accepts it.
+   * @throws JoinRejection, or another Error if there is no usable response
+   */
   send(
     urls: readonly string[],
     { action, members = [], query, timeoutMs }: JoinRequest & { readonly timeoutMs?: number },
-    done: (result: JoinResult) => void,
-  ): void {
+  ): Task<PeerState> {
     const path = `${JOIN_PREFIX}${action}?${new URLSearchParams(query)}`;
     const body = encodePeerMembers(members);
     const headers = { [SIGNATURE_HEADER]: this.#sign(path, body) };
@@ -98,7 +115,7 @@ export class JoinChannel {
       body,
       timeoutMs: timeoutMs ?? PROBE_TIMEOUT_MS,
     };
-    requestPeer({ network: this.#network, urls, request, read: decodeState }, done);
+    return queryPeer({ network: this.#network, urls, request, read: decodeState });
   }
 
   /** Authenticates and decodes a request, passes it to `handle`, and encodes the result. */
@@ -115,7 +132,10 @@ export class JoinChannel {
     } else {
       const request = decodeRequest(path, body);
       if (request === undefined) respond(textResponse(400, "malformed join request"));
-      else handle(request, (result) => respond(encodeResult(result)));
+      else if (this.#secret === undefined && !request.members.every(usesTls)) {
+        // The probe of a plaintext URL would not prove that the sender owns it.
+        respond(textResponse(403, "peer URLs must use TLS unless --auto-join-secret-file is set"));
+      } else handle(request, (result) => respond(encodeResult(result)));
     }
   }
 
@@ -141,11 +161,16 @@ function decodeRequest(path: string, body: Uint8Array): Required<JoinRequest> | 
   try {
     const members = decodePeerMembers(body);
     const isValid =
-      action === "probe" ||
+      ((action === "probe" || action === "standing") && members.length === 0) ||
       (action === "prepare" && members.length > 0) ||
       ((action === "announce" || action === "admit") && members.length === 1);
     if (!isValid || !members.every(isWellFormed)) return undefined;
-    return { action, members, query: Object.fromEntries(new URLSearchParams(search)) };
+    if (new Set(members.map(({ id }) => id)).size < members.length) return undefined;
+    return {
+      action,
+      members: members.map(withoutAttributes),
+      query: Object.fromEntries(new URLSearchParams(search)),
+    };
   } catch {
     return undefined;
   }
@@ -158,9 +183,17 @@ function decodeRequest(path: string, body: Uint8Array): Required<JoinRequest> | 
  */
 function isWellFormed({ id, peerUrls }: MemberRecord): boolean {
   const isValidId = id !== 0n && id === BigInt.asUintN(64, id);
-  return (
-    isValidId && peerUrls.length > 0 && peerUrls.every((url) => parseEtcdUrl(url).text === url)
-  );
+  const isValidCount = peerUrls.length > 0 && peerUrls.length <= MAX_PEER_URLS;
+  return isValidId && isValidCount && peerUrls.every((url) => parseEtcdUrl(url).text === url);
+}
+
+function usesTls({ peerUrls }: MemberRecord): boolean {
+  return peerUrls.every((url) => /^(https|unixs):/.test(url));
+}
+
+/** Drops the fields that a peer must not choose, because founders are written to the first log. */
+function withoutAttributes({ id, name, peerUrls }: MemberRecord): MemberRecord {
+  return { id, name, peerUrls, isLearner: false, clientUrls: [] };
 }
 
 function encodeResult(result: JoinResult): PeerResponse {
@@ -177,10 +210,23 @@ function encodeResult(result: JoinResult): PeerResponse {
 
 /** @throws JoinRejection, or another Error if the response is malformed */
 function decodeState({ status, headers, body }: PeerResponse): PeerState {
-  if (status === 404) throw new JoinRejection(status, "it is running without --auto-join");
-  if (status !== 200) throw new JoinRejection(status, Buffer.from(body).toString().trim());
+  if (status === JoinStatus.Unsupported) {
+    throw new JoinRejection(status, "it is running without --auto-join");
+  }
+  if (status !== 200) {
+    const text = Buffer.from(body.subarray(0, MAX_ERROR_BYTES)).toString().trim();
+    throw new JoinRejection(status, printable(text));
+  }
   const isEmpty = headers[STATE_HEADER] === "empty";
+  const clusterId = headers[CLUSTER_ID_HEADER] ?? "";
   const members = decodePeerMembers(body);
-  if (isEmpty && members.length !== 1) throw new Error("malformed join response");
-  return { isEmpty, clusterId: BigInt(`0x${headers[CLUSTER_ID_HEADER]}`), members };
+  const isValid = isEmpty
+    ? members.length === 1 && members.every(isWellFormed)
+    : headers[STATE_HEADER] === "member";
+  if (!isValid || !/^[0-9a-f]{1,16}$/.test(clusterId)) throw new Error("malformed join response");
+  return {
+    isEmpty,
+    clusterId: BigInt(`0x${clusterId}`),
+    members: isEmpty ? members.map(withoutAttributes) : members,
+  };
 }

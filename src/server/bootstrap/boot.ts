@@ -61,6 +61,7 @@ import { reclaimableBytes } from "../admission/quota-admission.ts";
 import { QUOTA_KEY_PREFIX } from "../admission/quota-keys.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
+import { Ownership } from "../auto-join/ownership.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { CHECKSUM_FORMAT, type ChecksumSample } from "../integrity/checksum-history.ts";
 import { quarantineDataDir } from "../integrity/quarantine.ts";
@@ -156,8 +157,6 @@ export interface Booted {
   readonly restoredChecksum: ChecksumSample | undefined;
   /** True if the member is quarantined: `backend` and `state` are placeholders. */
   readonly isRepairing: boolean;
-  /** True if this member chose its own ID with --auto-join. */
-  readonly isAutoJoined: boolean;
 }
 
 /** The options that decide how a data directory is opened. */
@@ -282,6 +281,10 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
   const booted = isRestart
     ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
     : bootstrap(deps, walOptions, { backend, dataDir, founders });
+  if (options.autoJoin !== undefined) {
+    const self = { name: options.name, peerUrls: options.autoJoin.peerUrls };
+    new Ownership(io.disk, options, self).claim(state.members.find(booted.memberId));
+  }
   // The identity file holds the member ID that --auto-join chose. Mark the ID as used now that a
   // WAL exists. Otherwise the file would make this member look new if the WAL were lost later.
   // This applies even without --auto-join, if an earlier startup left an unused file behind.
@@ -291,7 +294,6 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
     ...loaded,
     dataDir,
     isRepairing,
-    isAutoJoined: identity?.id === booted.memberId,
     corruption: () => hooks.corruption,
     connect({ authListener, ...listeners }) {
       Object.assign(hooks, listeners);

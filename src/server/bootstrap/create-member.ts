@@ -24,6 +24,8 @@ import { Throttles } from "../admission/throttles.ts";
 import { Authentication } from "../auth/authentication.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
 import { Reauthorizer } from "../auth/reauthorizer.ts";
+import { EvictedData } from "../auto-join/evicted-data.ts";
+import { EvictionWatch } from "../auto-join/eviction-watch.ts";
 import { JoinService } from "../auto-join/join-service.ts";
 import { type BackupHost, createBackupServices } from "../backup/backup-services.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
@@ -117,6 +119,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   // --- Proposals and reads
 
+  const isJustRestored = (): boolean => booted.restoredChecksum?.index === raft.lastIndex;
   const unguardedNetwork = deps.io.network ?? NO_NETWORK;
   // After a restore or --force-new-cluster, this guard blocks peers that still have the cluster's
   // earlier history (see cluster/incarnation.ts).
@@ -126,7 +129,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     dataDir,
     members,
     network: unguardedNetwork,
-    isJustRestored: booted.restoredChecksum?.index === raft.lastIndex,
+    random,
+    isJustRestored: isJustRestored(),
   });
   const timeouts = new Timeouts({ ...env, network, raft, members });
   const proposals = new Proposals({
@@ -349,7 +353,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     appliedWait,
     reconfigCheck,
   });
-  const { isAutoJoined } = booted;
   const joinService =
     options.autoJoin &&
     new JoinService({
@@ -361,7 +364,19 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       members,
       membership,
       readyOrWait,
-      isAutoJoined,
+    });
+  const stopPermanently = (): void => lifecycle.handleRemoval();
+  const evictionWatch =
+    options.autoJoin &&
+    new EvictionWatch({
+      ...env,
+      disk,
+      network,
+      raft,
+      members,
+      isJustRestored,
+      restart,
+      stopPermanently,
     });
 
   // --- Maintenance, backups and health
@@ -475,6 +490,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     repair,
     consistency,
     processStats: deps.processStats,
+    instanceId: Buffer.from(random.fork("instance").bytes(8)).toString("hex"),
+    evictedData: options.autoJoin && new EvictedData(disk, options),
   });
 
   const diagnostics = new Diagnostics({
@@ -518,7 +535,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing: booted.isRepairing,
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
-    onRemoved: () => lifecycle.handleRemoval(),
+    onRemoved: evictionWatch ? () => evictionWatch.onRemoved() : stopPermanently,
   });
   const applier = new Applier({
     ...env,
@@ -647,6 +664,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     initialPeers: [...booted.remotes, ...booted.founders],
     bootCorruption: booted.corruption,
     disk,
+    evictionWatch,
     wal,
     backend,
     loop,

@@ -33,6 +33,7 @@ import {
   EntryType,
   encodeConfChange,
 } from "../../wire/generated/messages/raft.ts";
+import { EvictedData } from "../auto-join/evicted-data.ts";
 import { forgetLastBackup } from "../backup/last-backup.ts";
 import { saveTimeline } from "../backup/timeline.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
@@ -115,6 +116,7 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
       // continuous backup archives this history, so that later backups go to a new timeline.
       saveTimeline(disk, dataDir, undefined);
       forgetLastBackup(disk, dataDir);
+      new EvictedData(disk, options).unmark();
       await append(wal, forcedEntries, { ...hardState, commit: newCommit });
       const removed = [...isLearnerById.keys()].filter((id) => id !== nodeID);
       recordForcedIncarnation(disk, dataDir, removed);

@@ -21,6 +21,7 @@
 //   - Its member list is empty, or shows the peer itself as unpublished.
 //   - Both our membership and its member list show us as unpublished. We were then restored later
 //     than the peer, which may have published in the meantime.
+//   - It shares a token with us.
 //   - An admitted peer vouches for it.
 // - A peer that is not in our membership is admitted if an admitted peer vouches for it.
 // - A peer that --force-new-cluster removed is never admitted.
@@ -29,6 +30,12 @@
 // that is not in our membership by listing it at all. Vouching covers members that joined while we
 // were down. The drawback is that we must then reach one admitted peer before we can follow those
 // members.
+//
+// Tokens cover a restored peer that first started while we were down, when no admitted peer is
+// running to vouch for it. Each restored member creates a random token, and sends its tokens in a
+// header of GET /members. Until it has published, it also keeps the tokens of each peer that it
+// admits. A member of an old incarnation has already published, so it never acquires a new token.
+// etcd members have no tokens.
 //
 // Only members that were restored or started with --force-new-cluster have this guard. The guard
 // has one blind spot: if this member never started in the old incarnation, it cannot recognize an
@@ -43,15 +50,16 @@ import {
   type PeerHandlers,
   type PeerRequest,
   type PeerResponse,
+  type Random,
   readSmallFile,
+  replaceSmallFile,
   type SnapshotSource,
-  type Timer,
-  writeSmallFile,
 } from "../../io/io.ts";
+import { all, attempt, Condition, sleep, type Task, TaskScope } from "../../io/task.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
-import { decodePeerMembers, requestAll, requestPeer } from "../peer-http.ts";
+import { decodePeerMembers, queryPeer } from "../peer-http.ts";
 import { RejectingSink } from "../snapshots/receiver.ts";
 
 /** Short, because restored members cannot elect a leader until they have admitted each other. */
@@ -59,6 +67,11 @@ const PROBE_INTERVAL_MS = 200;
 /** Allows for a TLS handshake between regions. */
 const PROBE_TIMEOUT_MS = 2000;
 const WARNING_INTERVAL_MS = 60_000;
+const TOKENS_HEADER = "quorate-incarnation-tokens";
+/** A member collects one token per restored member. Clusters rarely have more than seven. */
+const MAX_TOKENS = 32;
+const TOKEN_BYTES = 16;
+const TOKEN_PATTERN = /^[0-9a-f]{32}$/;
 /** The error of a request to a peer that is not admitted. */
 export const PREVIOUS_INCARNATION_MESSAGE =
   "the member belongs to a previous incarnation of the cluster";
@@ -69,12 +82,21 @@ interface Admissions {
   readonly unverified: Set<bigint>;
   /** Members removed by --force-new-cluster. They are still listed until the removal is applied. */
   readonly excluded: ReadonlySet<bigint>;
+  /** This member's own token, and those that it has collected. */
+  readonly tokens: Set<string>;
+}
+
+/** A peer's response to GET /members. */
+interface PeerView {
+  readonly members: readonly MemberRecord[];
+  readonly tokens: readonly string[];
 }
 
 interface GuardDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly log: Logger;
+  readonly random: Random;
   readonly network: Network;
   readonly dataDir: DataDir;
   readonly members: Members;
@@ -90,7 +112,7 @@ export function recordForcedIncarnation(
   dataDir: DataDir,
   removed: readonly bigint[],
 ): void {
-  save(disk, dataDir, { unverified: new Set(), excluded: new Set(removed) });
+  save(disk, dataDir, { unverified: new Set(), excluded: new Set(removed), tokens: new Set() });
 }
 
 /**
@@ -101,14 +123,16 @@ export function guardIncarnation(deps: GuardDeps): Network {
   const { disk, dataDir, members, memberId, isJustRestored } = deps;
   if (isJustRestored && !disk.exists(pathOf(dataDir))) {
     const others = members.all().filter(({ id }) => id !== memberId);
-    save(disk, dataDir, { unverified: new Set(others.map(({ id }) => id)), excluded: new Set() });
+    const token = Buffer.from(deps.random.fork("incarnation").bytes(TOKEN_BYTES)).toString("hex");
+    const unverified = new Set(others.map(({ id }) => id));
+    save(disk, dataDir, { unverified, excluded: new Set(), tokens: new Set([token]) });
   }
   const admissions = load(deps);
   return admissions === undefined ? deps.network : new IncarnationGuard(deps, admissions);
 }
 
 /** Exchanges Raft messages only with admitted peers. */
-class IncarnationGuard implements Network {
+export class IncarnationGuard implements Network {
   readonly #deps: GuardDeps;
   readonly #network: Network;
   readonly #admissions: Admissions;
@@ -119,9 +143,9 @@ class IncarnationGuard implements Network {
   /** The last member outside our membership that has sent us a message since the previous probe. */
   #unknownSender: bigint | undefined;
   #nextWarningMs = 0;
-  /** Set from the time a probe is scheduled until it has finished. */
-  #probeTimer: Timer | undefined;
-  #isClosed = false;
+  /** Separate from the member's tasks, because a quarantined member still needs its peers. */
+  readonly #tasks = new TaskScope();
+  readonly #hasWork = new Condition();
 
   constructor(deps: GuardDeps, admissions: Admissions) {
     this.#deps = deps;
@@ -140,7 +164,13 @@ class IncarnationGuard implements Network {
       onUnreachable: (id) => handlers.onUnreachable(id),
       onRefused: (id) => handlers.onRefused(id),
       onRemoved: () => handlers.onRemoved(),
-      onRequest: (request, respond) => handlers.onRequest(request, respond),
+      onRequest: (request, respond) => {
+        if (request.path !== "/members") return handlers.onRequest(request, respond);
+        handlers.onRequest(request, (response) => {
+          const tokens = [...this.#admissions.tokens].join();
+          respond({ ...response, headers: { ...response.headers, [TOKENS_HEADER]: tokens } });
+        });
+      },
       onMessage: (message) => {
         if (this.#checkSender(message.from)) handlers.onMessage(message);
       },
@@ -149,13 +179,14 @@ class IncarnationGuard implements Network {
           ? handlers.onSnapshot(message)
           : new RejectingSink(new Error(PREVIOUS_INCARNATION_MESSAGE)),
     });
+    this.#tasks.spawn("incarnation guard", this.#run());
   }
 
   // Do not dial a peer before it is admitted, because a peer from the old incarnation could respond
   // that we have been removed, which would stop this member.
   addPeer(id: bigint, urls: readonly string[]): void {
     this.#peers.set(id, urls);
-    if (this.#admissions.unverified.has(id)) this.#scheduleProbe(0);
+    if (this.#admissions.unverified.has(id)) this.#hasWork.notify();
     else this.#admit(id);
   }
 
@@ -200,9 +231,13 @@ class IncarnationGuard implements Network {
   }
 
   close(): void {
-    this.#isClosed = true;
-    this.#probeTimer?.cancel();
+    this.#tasks.cancel();
     this.#network.close();
+  }
+
+  /** Reports whether a peer with these tokens was restored together with this member. */
+  sharesToken(tokens: readonly string[]): boolean {
+    return tokens.some((token) => this.#admissions.tokens.has(token));
   }
 
   /** Returns true if the sender is admitted. Otherwise arranges for it to be checked. */
@@ -210,7 +245,7 @@ class IncarnationGuard implements Network {
     if (this.#admitted.has(id)) return true;
     if (!this.#peers.has(id) && !this.#deps.members.isRemoved(id)) {
       this.#unknownSender = id;
-      this.#scheduleProbe(0);
+      this.#hasWork.notify();
     }
     return false;
   }
@@ -235,96 +270,86 @@ class IncarnationGuard implements Network {
     return [...this.#admissions.unverified].filter((id) => this.#peers.has(id));
   }
 
-  #scheduleProbe(delayMs: number): void {
-    if (this.#isClosed) return;
-    this.#probeTimer ??= this.#deps.clock.after(delayMs, () => this.#probe());
-  }
-
-  #probe(): void {
-    const unknown = this.#unknownSender;
-    this.#unknownSender = undefined;
-    requestAll(
-      this.#unverifiedPeers(),
-      (id, done: (suspect: bigint | undefined) => void) => this.#verify(id, done),
-      (results) => {
-        const suspects = [...results, unknown].filter((id) => id !== undefined);
-        this.#requestVouches(suspects, () => {
-          this.#probeTimer = undefined;
-          // After an unknown sender, schedule another probe even if it has nothing to check. That
-          // limits the rate at which unknown senders can trigger probes.
-          if (results.length > 0 || unknown !== undefined) this.#scheduleProbe(PROBE_INTERVAL_MS);
-        });
-      },
-    );
+  *#run(): Task {
+    const { clock } = this.#deps;
+    for (;;) {
+      yield* this.#hasWork.until(
+        () => this.#unknownSender !== undefined || this.#unverifiedPeers().length > 0,
+      );
+      // Let the caller of `addPeer` add the other peers too.
+      yield* sleep(clock, 0);
+      const unknown = this.#unknownSender;
+      this.#unknownSender = undefined;
+      const results = yield* all(this.#unverifiedPeers().map((id) => this.#verify(id)));
+      const suspects = [...results, unknown].filter((id) => id !== undefined);
+      if (suspects.length > 0) {
+        yield* all([...this.#admitted].map((witness) => this.#requestVouches(witness, suspects)));
+        this.#warnOfRejected(suspects.filter((id) => !this.#admitted.has(id)));
+      }
+      // This also limits the rate at which unknown senders can trigger probes.
+      yield* sleep(clock, PROBE_INTERVAL_MS);
+    }
   }
 
   /**
-   * Admits the peer if possible. Passes its ID to `done` if it responded, but its member list
-   * suggests that it belongs to another incarnation. In all other cases, passes undefined.
+   * Admits the peer if possible. Returns its ID if it responded, but its member list suggests that
+   * it belongs to another incarnation.
    */
-  #verify(id: bigint, done: (suspect: bigint | undefined) => void): void {
+  *#verify(id: bigint): Task<bigint | undefined> {
     const { members, memberId } = this.#deps;
     if (isPublished(members.find(id))) {
       this.#admit(id);
-      done(undefined);
-      return;
+      return undefined;
     }
-    this.#fetchMembers(id, (view) => {
-      if (view === undefined) {
-        done(undefined);
-        return;
-      }
-      // If the peer's ID is not in the list that it returned, a member with another ID has taken
-      // over the URL.
-      const [peerInView, selfInView] = [id, memberId].map((wantedId) =>
-        view.find((member) => member.id === wantedId),
-      );
-      const hasEmptyLog = view.length === 0;
-      const wasRestoredAfterPeer =
-        selfInView !== undefined &&
-        !isPublished(selfInView) &&
-        !isPublished(members.find(memberId));
-      const isAdmissible =
-        hasEmptyLog ||
-        (peerInView !== undefined && (!isPublished(peerInView) || wasRestoredAfterPeer));
-      if (isAdmissible) this.#admit(id);
-      done(isAdmissible ? undefined : id);
-    });
-  }
-
-  #requestVouches(suspects: readonly bigint[], done: () => void): void {
-    const witnesses = suspects.length === 0 ? [] : [...this.#admitted];
-    requestAll(
-      witnesses,
-      (witness, onDone: (result: undefined) => void) =>
-        this.#fetchMembers(witness, (view) => {
-          for (const id of suspects) {
-            const member = view?.find((listed) => listed.id === id);
-            // For a member that we do not know, being listed is enough, because it may be a new
-            // voter whose vote is required before it can publish.
-            if (this.#admissions.unverified.has(id) ? isPublished(member) : member) this.#admit(id);
-          }
-          onDone(undefined);
-        }),
-      () => {
-        this.#warnOfRejected(suspects.filter((id) => !this.#admitted.has(id)));
-        done();
-      },
+    const view = yield* attempt(this.#fetchView(id));
+    if (view instanceof Error) return undefined;
+    // If the peer's ID is not in the list that it returned, a member with another ID has taken over
+    // the URL.
+    const [peerInView, selfInView] = [id, memberId].map((wantedId) =>
+      view.members.find((member) => member.id === wantedId),
     );
+    const hasPublished = isPublished(members.find(memberId));
+    const hasEmptyLog = view.members.length === 0;
+    const wasRestoredAfterPeer =
+      selfInView !== undefined && !isPublished(selfInView) && !hasPublished;
+    const isAdmissible =
+      hasEmptyLog ||
+      (peerInView !== undefined &&
+        (!isPublished(peerInView) || wasRestoredAfterPeer || this.sharesToken(view.tokens)));
+    if (!isAdmissible) return id;
+    // `#admit` saves the tokens, so they are durable before the first Raft message.
+    const { tokens } = this.#admissions;
+    for (const token of hasPublished ? [] : view.tokens) {
+      if (tokens.size < MAX_TOKENS) tokens.add(token);
+    }
+    this.#admit(id);
+    return undefined;
   }
 
-  /** Gets a peer's view of the membership; undefined if it is unreachable or in another cluster. */
-  #fetchMembers(id: bigint, done: (view: readonly MemberRecord[] | undefined) => void): void {
-    const read = ({ headers, body }: PeerResponse): MemberRecord[] => {
+  *#requestVouches(witness: bigint, suspects: readonly bigint[]): Task {
+    const view = yield* attempt(this.#fetchView(witness));
+    if (view instanceof Error) return;
+    for (const id of suspects) {
+      const member = view.members.find((listed) => listed.id === id);
+      // For a member that we do not know, being listed is enough, because it may be a new voter
+      // whose vote is required before it can publish.
+      if (this.#admissions.unverified.has(id) ? isPublished(member) : member) this.#admit(id);
+    }
+  }
+
+  /** @throws Error if the peer is unreachable or in another cluster */
+  #fetchView(id: bigint): Task<PeerView> {
+    const read = ({ headers, body }: PeerResponse): PeerView => {
       const isOurs = headers["x-etcd-cluster-id"] === idText(this.#deps.clusterId);
       if (!isOurs) throw new Error("cluster ID mismatch");
-      return decodePeerMembers(body);
+      const tokens = (headers[TOKENS_HEADER] ?? "").split(",");
+      return {
+        members: decodePeerMembers(body),
+        tokens: tokens.filter((token) => TOKEN_PATTERN.test(token)),
+      };
     };
     const request = { method: "GET", path: "/members", timeoutMs: PROBE_TIMEOUT_MS } as const;
-    const urls = this.#peers.get(id) ?? [];
-    requestPeer({ network: this.#network, urls, request, read }, (result) => {
-      if (!this.#isClosed) done(result instanceof Error ? undefined : result);
-    });
+    return queryPeer({ network: this.#network, urls: this.#peers.get(id) ?? [], request, read });
   }
 
   #warnOfRejected(ids: readonly bigint[]): void {
@@ -348,14 +373,13 @@ function pathOf({ snapDirectory }: DataDir): string {
   return `${dirname(snapDirectory)}/quorate-incarnation`;
 }
 
-function save(disk: Disk, dataDir: DataDir, { unverified, excluded }: Admissions): void {
-  const path = pathOf(dataDir);
-  const temporary = `${path}.tmp`;
-  const content = { unverified: [...unverified].map(idText), excluded: [...excluded].map(idText) };
-  disk.remove(temporary);
-  writeSmallFile(disk, temporary, `${JSON.stringify(content)}\n`);
-  disk.rename(temporary, path);
-  disk.syncDirectory(dirname(path));
+function save(disk: Disk, dataDir: DataDir, { unverified, excluded, tokens }: Admissions): void {
+  const content = {
+    unverified: [...unverified].map(idText),
+    excluded: [...excluded].map(idText),
+    tokens: [...tokens],
+  };
+  replaceSmallFile(disk, pathOf(dataDir), `${JSON.stringify(content)}\n`);
 }
 
 function load({ disk, dataDir, log }: GuardDeps): Admissions | undefined {
@@ -364,8 +388,12 @@ function load({ disk, dataDir, log }: GuardDeps): Admissions | undefined {
   const parseIds = (ids: readonly string[]): Set<bigint> =>
     new Set(ids.map((id) => BigInt(`0x${id}`)));
   try {
-    const { unverified, excluded } = JSON.parse(readSmallFile(disk, path));
-    return { unverified: parseIds(unverified), excluded: parseIds(excluded) };
+    const { unverified, excluded, tokens } = JSON.parse(readSmallFile(disk, path));
+    return {
+      unverified: parseIds(unverified),
+      excluded: parseIds(excluded),
+      tokens: new Set(tokens),
+    };
   } catch (error) {
     log.warn("ignoring an unreadable incarnation file", { path, error });
     return undefined;

@@ -15,6 +15,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import {
+  EVICTION_CONTEXT,
   encodeMember,
   encodePromotion,
   idText,
@@ -105,11 +106,20 @@ export class Membership {
   }
 
   remove(id: bigint, done: MembersDone): void {
+    this.#remove(id, NO_CONTEXT, done);
+  }
+
+  /** Removes a member on behalf of auto-join, which allows its host to join again. */
+  evict(id: bigint, done: MembersDone): void {
+    this.#remove(id, EVICTION_CONTEXT, done);
+  }
+
+  #remove(id: bigint, context: Uint8Array, done: MembersDone): void {
     const { check, members } = this.#deps;
     const rejection = check?.checkRemoval(id) ?? null;
     if (rejection !== null) done(rejection);
     else if (members.isLastVoter(id)) done(Errors.MemberNotEnoughStarted);
-    else this.#propose("ConfChangeRemoveNode", id, NO_CONTEXT, done);
+    else this.#propose("ConfChangeRemoveNode", id, context, done);
   }
 
   update(id: bigint, peerUrls: readonly string[], done: MembersDone): void {

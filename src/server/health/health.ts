@@ -12,6 +12,7 @@
 // demand. The reports are encoded as protobuf so that they can be decoded during a rolling upgrade,
 // when versions differ in their fields.
 
+import { basename } from "node:path/posix";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { Job } from "../../base/job.ts";
@@ -38,6 +39,7 @@ import { displayName } from "../../wire/health-report.ts";
 import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
+import type { EvictedData } from "../auto-join/evicted-data.ts";
 import { fetchVersions } from "../cluster/version-monitor.ts";
 import { type ChecksumSample, compareChecksums } from "../integrity/checksum-history.ts";
 import type { ConsistencyCheck, PeerChecksumReport } from "../integrity/consistency-check.ts";
@@ -98,6 +100,10 @@ interface HealthDeps {
   >;
   readonly memory: Pick<MemoryAdmission, "stats">;
   readonly processStats: (() => ProcessStats) | undefined;
+  /** Random, and different after every startup. */
+  readonly instanceId: string;
+  /** Undefined without --auto-join. */
+  readonly evictedData: Pick<EvictedData, "list"> | undefined;
 }
 
 /**
@@ -171,6 +177,7 @@ export class Health {
       throttles: this.#deps.throttles.active,
       quarantined: quarantine.phase !== undefined,
       repairError: repair?.lastError ?? "",
+      evictedDataPaths: this.#evictedDataPaths(),
     };
   }
 
@@ -225,6 +232,15 @@ export class Health {
     });
   }
 
+  #evictedDataPaths(): string[] {
+    try {
+      return this.#deps.evictedData?.list() ?? [];
+    } catch {
+      // A member must be able to report its health while its disk is failing.
+      return [];
+    }
+  }
+
   #cachedReport(audience: Audience): HealthReport {
     const atMs = this.#deps.clock.monotonicMs();
     let cached = this.#cache.get(audience);
@@ -262,6 +278,7 @@ export class Health {
       unixMs,
       prefixQuotas,
       endpoints: [],
+      reporterInstance: this.#deps.instanceId,
       autoMaintenance: this.#deps.options.autoMaintenance ?? "off",
     };
   }
@@ -474,6 +491,7 @@ function redact(member: MemberHealth, audience: Audience): MemberHealth {
     certificates: member.report.certificates.map((certificate) =>
       certificate.kind === "client" ? { ...certificate, subject: "", source: "" } : certificate,
     ),
+    evictedDataPaths: member.report.evictedDataPaths.map((path) => basename(path)),
     throttles: member.report.throttles.map((throttle) => ({ ...throttle, selector: undefined })),
     backup: backup && {
       ...withoutError(backup),

@@ -76,6 +76,7 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   replicationProblems,
   certificateProblems,
   resourceProblems,
+  evictedDataProblems,
   throttleProblems,
   failedRequestProblems,
   voterCountProblems,
@@ -363,6 +364,23 @@ function quarantineProblems(cluster: Cluster): Problem[] {
       ],
       checks: serviceChecks(cluster, member, "logs"),
       runbook: "corrupted-member",
+    });
+  });
+}
+
+function evictedDataProblems({ reporting }: Cluster): Problem[] {
+  return reporting.flatMap((member) => {
+    const paths = member.report.evictedDataPaths;
+    if (paths.length === 0) return [];
+    return newProblem("evicted-data", {
+      severity: "WARNING",
+      memberId: member.id,
+      summary: `${displayName(member)} has rejoined the cluster, and its old data still uses disk space`,
+      details: [
+        `The old data is in ${printable(paths.join(", "))}. Delete it once all members are healthy.`,
+        "The usual cause is that the member started before its volume was mounted.",
+      ],
+      runbook: "member-down",
     });
   });
 }

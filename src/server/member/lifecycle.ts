@@ -18,6 +18,7 @@ import type { TrackedDisk } from "../../io/tracked-disk.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
+import type { EvictionWatch } from "../auto-join/eviction-watch.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
@@ -53,8 +54,9 @@ export interface MemberCallbacks {
   /** Called when this member was removed from its cluster and must stop permanently. */
   readonly onRemoved?: () => void;
   /**
-   * Called on entering or leaving quarantine. The owner must stop this member and create a new one
-   * on the same data directory. If omitted, `onFatal` is called instead.
+   * Called on entering or leaving quarantine, and after an eviction by auto-join. The owner must
+   * stop this member and create a new one on the same data directory. If omitted, `onFatal` is
+   * called instead.
    */
   readonly onRestart?: (() => void) | undefined;
 }
@@ -74,6 +76,8 @@ interface LifecycleDeps {
   /** Returns the corruption that was detected while the data directory was opened, if any. */
   readonly bootCorruption: () => CorruptionError | undefined;
   readonly disk: Pick<TrackedDisk, "openPaths">;
+  /** Undefined without --auto-join. */
+  readonly evictionWatch: EvictionWatch | undefined;
   readonly wal: Wal;
   readonly backend: Backend;
   readonly loop: Loop;
@@ -88,6 +92,8 @@ interface LifecycleDeps {
 
 export class Lifecycle {
   readonly #deps: LifecycleDeps;
+  /** The tasks that keep running in quarantine. They hold no files. */
+  readonly #consensusTasks = new TaskScope();
   #tick: Timer | undefined;
   /** True once `stop` or `abandon` has been called. */
   #isStopping = false;
@@ -122,6 +128,8 @@ export class Lifecycle {
     const { clock, tickMs, onTick, peers, repair, loop, owner, services, leadership } = this.#deps;
     peers.isParticipating = true;
     this.#tick = every(clock, tickMs, onTick);
+    const { evictionWatch } = this.#deps;
+    if (evictionWatch) this.#consensusTasks.spawn("eviction watch", evictionWatch.run());
     if (this.#isQuarantined) {
       // A quarantined member does not publish its client URLs. It is ready now, so that it can
       // report that it is unavailable.
@@ -212,6 +220,7 @@ export class Lifecycle {
   #endActivity(): void {
     this.#deps.leadership.stop();
     this.#tick?.cancel();
+    this.#consensusTasks.cancel();
     this.#deps.peers.stop();
     this.stopServices();
   }
@@ -241,7 +250,12 @@ export class Lifecycle {
     if (this.#isStopping) return;
     const { onRestart } = this.#deps.owner;
     if (onRestart !== undefined) onRestart();
-    else this.reportFatal(new Error("the member must be restarted to enter or leave quarantine"));
+    else
+      this.reportFatal(
+        new Error(
+          "the member must be restarted to enter or leave quarantine, or to rejoin its cluster",
+        ),
+      );
   }
 
   /**

@@ -3,8 +3,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
-import { JoinChannel } from "../../../src/server/auto-join/protocol.ts";
+import { writeSmallFile } from "../../../src/io/io.ts";
+import { attempt, type Task, TaskScope } from "../../../src/io/task.ts";
+import { EvictedData } from "../../../src/server/auto-join/evicted-data.ts";
+import { JoinChannel, type JoinRequest } from "../../../src/server/auto-join/protocol.ts";
+import type { MemberRecord } from "../../../src/state/members.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
+import type { HealthReport } from "../../../src/wire/generated/messages/quorate.ts";
 import { type Host, JoinCluster, Rule } from "../../simulation/auto-join/join-cluster.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
@@ -38,16 +43,58 @@ function assertWaits(cluster: JoinCluster, host: Host, reason: RegExp): void {
 
 const idsOf = ({ member }: Host): bigint[] => member!.members.all().map(({ id }) => id);
 
+const evictedPaths = ({ machine, options }: Host): string[] =>
+  new EvictedData(machine.disk, options).list();
+
+function recordOf(id: bigint, peerUrls = [urlOf(id)]): MemberRecord {
+  return { id, name: `m${id}`, peerUrls, isLearner: false, clientUrls: [] };
+}
+
+/** Sends a request from a stopped host to the machine `to`. Returns the error, or "". */
+function send(cluster: JoinCluster, from: Host, to: bigint, request: JoinRequest): string {
+  const channel = new JoinChannel(from.machine.start().network, from.options.autoJoin!.secret);
+  let error: string | undefined;
+  function* run(): Task {
+    const result = yield* attempt(channel.send([urlOf(to)], request));
+    error = result instanceof Error ? result.message : "";
+  }
+  new TaskScope().spawn("request", run());
+  assert.ok(cluster.world.runUntil(() => error !== undefined, 5000));
+  return error!;
+}
+
+/** Reboots hosts, and starts them on the other one of their volume and its bare mount point. */
+function toggleMounts(cluster: JoinCluster, ...hosts: Host[]): void {
+  for (const host of hosts) cluster.rebootAndToggleMount(host);
+  for (const host of hosts) cluster.start(host);
+}
+
+/** Copies the data directory of a stopped host, as cloning its disk image would. */
+function cloneDataDir(source: Host, target: Host, path = source.options.dataDir): void {
+  const [from, to] = [source.machine.disk, target.machine.disk];
+  if (from.isDirectory(path)) {
+    to.makeDirectory(path);
+    for (const name of from.list(path)) cloneDataDir(source, target, `${path}/${name}`);
+    return;
+  }
+  const [original, copy] = [from.open(path, { mode: "read" }), to.open(path, { mode: "create" })];
+  // The rest of a preallocated WAL segment is zero.
+  const bytes = new Uint8Array(Math.min(original.sizeBytes(), 1 << 20));
+  original.read(bytes, 0);
+  copy.writeBlocking(bytes, 0);
+  for (const file of [original, copy]) file.close();
+}
+
 test("a bootstrap waits for every founder, and for permission", () => {
   const cluster = new JoinCluster(1, 3);
   const [m1, m2, m3] = cluster.hosts as Hosts;
   cluster.start(m2);
   assertWaits(cluster, m1, /cannot tell whether a cluster exists \(m3: .*no such host/);
-  m3.mayBootstrap = false;
+  m3.configureAutoJoin({ mayBootstrap: false });
   cluster.start(m3);
   assertWaits(cluster, m1, /m3: it has --initial-cluster-state=existing/);
   m3.kill();
-  m3.mayBootstrap = true;
+  m3.configureAutoJoin({ mayBootstrap: true });
   const { options } = m3;
   m3.options = { ...options, initialCluster: new Map([...options.initialCluster].slice(1)) };
   cluster.start(m3);
@@ -118,8 +165,14 @@ test("a host that is misconfigured or unauthenticated cannot change the membersh
   const { options } = m4;
   const withoutM3 = [...options.initialCluster].slice(0, 2);
   for (const [changes, reason] of [
-    [{ autoJoin: { secret: "another secret" } }, /different --auto-join-secret-file/],
-    [{ autoJoin: { secret: undefined } }, /different --auto-join-secret-file/],
+    [
+      { autoJoin: { ...options.autoJoin!, secret: "another secret" } },
+      /different --auto-join-secret-file/,
+    ],
+    [
+      { autoJoin: { ...options.autoJoin!, secret: undefined } },
+      /different --auto-join-secret-file/,
+    ],
     [m3.options, /another member is running at http:\/\/m3:2380/],
     [{ name: "m3", initialCluster: new Map(withoutM3) }, /conflict with m3=/],
     [{ initialCluster: new Map([...withoutM3, ["m4", [urlOf(3n)]]]) }, /conflict with m3=/],
@@ -132,18 +185,19 @@ test("a host that is misconfigured or unauthenticated cannot change the membersh
   assert.deepEqual(idsOf(m1), ids);
 });
 
-test("an admission with a malformed URL or an old version is rejected", () => {
+test("an admission with malformed URLs, or a malformed or old version, is rejected", () => {
   const [cluster, , , , m4] = bootstrapped(3, 1);
-  const channel = new JoinChannel(m4.machine.start().network, m4.options.autoJoin!.secret);
-  const errorOf = (peerUrls: string[], version: string): string => {
-    const members = [{ id: 4n, name: "m4", peerUrls, isLearner: false, clientUrls: [] }];
-    let text = "";
-    channel.send([urlOf(1n)], { action: "admit", members, query: { version } }, (result) => {
-      text = String(result);
+  const errorOf = (peerUrls: string[], version: string): string =>
+    send(cluster, m4, 1n, {
+      action: "admit",
+      members: [recordOf(4n, peerUrls)],
+      query: { version },
     });
-    cluster.world.runUntil(() => text !== "", 5000);
-    return text;
-  };
+  const manyUrls = Array.from({ length: 100 }, (_, at) => `http://m4:${3000 + at}`);
+  assert.match(errorOf(manyUrls, "3.7.5"), /malformed join request/);
+  for (const version of ["", "4", "9.x", "Infinity.0.0"]) {
+    assert.match(errorOf([urlOf(4n)], version), /its version is malformed/);
+  }
   assert.match(errorOf([urlOf(4n), "no URL"], "3.7.5"), /malformed join request/);
   assert.match(errorOf([urlOf(4n)], "3.6.0"), /older than the cluster version/);
 });
@@ -251,13 +305,7 @@ test("an announcement prevents a bootstrap even before its sender has been probe
   cluster.start(m1);
   cluster.start(m2);
   world.runFor(4500);
-  const channel = new JoinChannel(m3.machine.start().network, m3.options.autoJoin!.secret);
-  const members = [{ id: 3n, name: "m3", peerUrls: [urlOf(3n)], isLearner: false, clientUrls: [] }];
-  let isDelivered = false;
-  channel.send([urlOf(2n)], { action: "announce", members }, (result) => {
-    isDelivered = !(result instanceof Error);
-  });
-  assert.ok(world.runUntil(() => isDelivered, 400));
+  assert.equal(send(cluster, m3, 2n, { action: "announce", members: [recordOf(3n)] }), "");
   // m2's probe of m3 is still pending when m1 asks m2 to prepare.
   world.network.isolate(3n);
   assertWaits(cluster, m1, /m2: it has not confirmed that none of its peers has data/);
@@ -298,4 +346,178 @@ test("a learner that cannot be promoted logs the reason", () => {
   assert.ok(self()!.isLearner);
   cluster.world.network.isolate(2n);
   assert.ok(cluster.world.runUntil(() => warnings.includes("waiting to be promoted"), 120_000));
+});
+
+test("without a secret, a peer cannot make a member contact a plaintext URL", () => {
+  const cluster = new JoinCluster(1, 1, 1);
+  const [m1, m2] = cluster.hosts as Hosts;
+  for (const host of cluster.hosts) host.configureAutoJoin({ secret: undefined });
+  cluster.start(m1);
+  const members = [recordOf(2n, ["https://m2:2380", "http://169.254.169.254:80"])];
+  assert.match(send(cluster, m2, 1n, { action: "announce", members }), /must use TLS/);
+  assertHeals(cluster);
+  const query = { version: "3.7.5" };
+  assert.match(send(cluster, m2, 1n, { action: "admit", members, query }), /must use TLS/);
+});
+
+// Cloned disks
+
+test("a copy of another member's data directory does not start until it is claimed", () => {
+  const [cluster, m1, m2] = bootstrapped(1, 1);
+  cluster.world.runFor(6000);
+  m1.kill();
+  cloneDataDir(m1, m2);
+  const refusal = /belongs to the member m1=http:\/\/m1:2380, but .* specify m2=http:\/\/m2:2380/;
+  const ownerPath = "/data/member/quorate-owner";
+  assert.throws(() => cluster.start(m2), refusal);
+  m2.kill();
+  // A directory that was created without --auto-join has no such file.
+  m2.machine.disk.remove(ownerPath);
+  assert.throws(() => cluster.start(m2), refusal);
+  m2.kill();
+  writeSmallFile(m2.machine.disk, ownerPath, "m2=http://m2:2380\n");
+  cluster.start(m2);
+  assert.ok(cluster.awaitHealed());
+  assert.equal(cluster.checkWrites(), 1);
+});
+
+test("copies of a directory that has an ID but no data bootstrap with different IDs", () => {
+  const cluster = new JoinCluster(1, 3);
+  const [m1, m2, m3] = cluster.hosts as Hosts;
+  cluster.start(m1);
+  m1.kill();
+  for (const host of [m2, m3]) cloneDataDir(m1, host);
+  cluster.startAll();
+  assertHeals(cluster);
+});
+
+// Late mounts
+
+for (const walDir of [undefined, "/data/wal"]) {
+  test(`a member that is mounted late rejoins every time (WAL directory: ${walDir})`, () => {
+    const cluster = new JoinCluster(1, 3, 0, { walDir });
+    const [m1, , m3] = cluster.hosts as Hosts;
+    cluster.startAll();
+    assertHeals(cluster);
+    for (let count = 0; count < 4; count++) {
+      toggleMounts(cluster, m3);
+      assertHeals(cluster);
+    }
+    const { disk } = m3.machine;
+    for (const path of ["/data/member.evicted-1", "/data/member.evicted-2"]) {
+      assert.ok(disk.exists(`${path}/snap/db`));
+      const wal = walDir === undefined ? `${path}/wal` : path.replace("/data", walDir);
+      assert.ok(disk.list(wal).some((name) => name.endsWith(".wal")));
+    }
+    let report: HealthReport | undefined;
+    m1.member!.health.report("admin", (result) => {
+      report = result;
+    });
+    assert.ok(cluster.world.runUntil(() => report !== undefined, 5000));
+    const problem = report!.problems.find(({ code }) => code === "evicted-data");
+    assert.match(problem!.details[0]!, /member\.evicted-1, \/data\/member\.evicted-2/);
+  });
+}
+
+test("a member rejoins even if its replacement was never added", () => {
+  const [cluster, m1, m2, m3] = bootstrapped(3);
+  const { id } = m3.member!;
+  m3.kill();
+  cluster.world.runFor(6000);
+  m1.member!.membership.evict(id, () => {});
+  assert.ok(cluster.awaitHealed());
+  // The record of the eviction must survive a restart.
+  for (const host of [m1, m2]) host.crash();
+  cluster.startAll();
+  assert.ok(cluster.awaitHealed());
+  assert.ok(cluster.violations.delete(Rule.NoRemoval));
+  assertHeals(cluster);
+});
+
+test("an evicted member stays out after an operator has removed its replacement", () => {
+  const [cluster, m1, , m3] = bootstrapped(3);
+  toggleMounts(cluster, m3);
+  assertHeals(cluster);
+  const { id } = m3.member!;
+  cluster.rebootAndToggleMount(m3);
+  cluster.world.runFor(6000);
+  m1.member!.membership.remove(id, () => {});
+  assert.ok(cluster.awaitHealed());
+  cluster.start(m3);
+  assert.ok(cluster.world.runUntil(() => !m3.isUp, 10_000));
+  assert.ok(m3.hasWal);
+  assert.deepEqual(evictedPaths(m3), []);
+});
+
+test("an evicted member keeps its data in place while there is no quorum or no disk space", () => {
+  const [cluster, , m2, m3] = bootstrapped(3);
+  toggleMounts(cluster, m3);
+  assertHeals(cluster);
+  m2.kill();
+  toggleMounts(cluster, m3);
+  cluster.world.runFor(10_000);
+  assert.equal(cluster.rejoinCount, 0);
+  m3.machine.disk.availableBytes = 1 << 20;
+  cluster.start(m2);
+  cluster.world.runFor(10_000);
+  assert.equal(cluster.rejoinCount, 0);
+  m3.machine.disk.availableBytes = Number.POSITIVE_INFINITY;
+  assertHeals(cluster);
+});
+
+test("a member with data that was set aside never bootstraps a cluster", () => {
+  const cluster = new JoinCluster(1, 1);
+  const [m1] = cluster.hosts as Hosts;
+  m1.machine.disk.makeDirectory("/data/member.evicted-1");
+  assertWaits(cluster, m1, /may not bootstrap because .* \/data\/member\.evicted-1/);
+});
+
+test("two members that wait for their volumes use them as soon as they are mounted", () => {
+  const [cluster, m1, m2, m3] = bootstrapped(3);
+  const ids = idsOf(m1);
+  toggleMounts(cluster, m2, m3);
+  assertWaits(cluster, m2, /the cluster has no quorum/);
+  m2.toggleMount();
+  m3.toggleMount();
+  assertHeals(cluster);
+  assert.deepEqual(idsOf(m1), ids);
+});
+
+test("the cluster that forms when all volumes are late does not displace the original", () => {
+  const [cluster, m1] = bootstrapped(3);
+  const ids = idsOf(m1);
+  toggleMounts(cluster, ...cluster.hosts);
+  assert.ok(cluster.awaitHealed());
+  for (const host of cluster.hosts) {
+    toggleMounts(cluster, host);
+    cluster.world.runFor(10_000);
+  }
+  assert.ok(cluster.violations.delete(Rule.OneCluster));
+  assertHeals(cluster);
+  assert.deepEqual(idsOf(m1), ids);
+});
+
+// Dead learners
+
+test("a learner that dies while joining makes way for the next joiner, and can return", () => {
+  const [cluster, , m2, m3] = bootstrapped(1, 2);
+  cluster.start(m2);
+  assert.ok(cluster.world.runUntil(() => m2.member !== undefined, 20_000));
+  m2.kill();
+  assertWaits(cluster, m3, /--max-learners is reached/);
+  assertHeals(cluster);
+  cluster.start(m2);
+  assertHeals(cluster);
+});
+
+test("a learner that an operator has added is neither removed nor replaced", () => {
+  const [cluster, m1, m2, m3] = bootstrapped(1, 2);
+  const { members, membership } = m1.member!;
+  membership.add([urlOf(2n)], /* isLearner */ true, () => {});
+  cluster.world.runFor(40_000);
+  const { learners } = members.confState();
+  assertWaits(cluster, m3, /--max-learners is reached/);
+  m3.kill();
+  assertWaits(cluster, m2, /an operator has added a learner/);
+  assert.deepEqual(members.confState().learners, learners);
 });

@@ -124,3 +124,18 @@ test("a member that is restored late joins, even while another member is down", 
   assert.ok(cluster.awaitReady() && cluster.awaitApplied());
   assert.equal(cluster.read(cluster.member(1), "k"), "new");
 });
+
+test("two restored members that have never run at the same time elect a leader", () => {
+  const cluster = previousIncarnation(5, /* isRestored */ true);
+  for (const node of [1, 2, 3]) restore(cluster, node);
+  for (const node of [1, 2]) cluster.start(node);
+  assert.ok(cluster.awaitReady());
+  cluster.crash(2);
+  cluster.start(3);
+  assert.ok(cluster.awaitReady());
+  put(cluster, "new");
+  cluster.kill(1);
+  cluster.start(2);
+  assert.ok(cluster.awaitReady() && cluster.awaitApplied());
+  assert.equal(cluster.read(cluster.member(2), "k"), "new");
+});

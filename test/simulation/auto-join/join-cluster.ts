@@ -2,11 +2,11 @@
 // must hold whatever happens to them. Violations are collected, so that one does not mask another.
 
 import { type Logger, silentLogger } from "../../../src/base/log.ts";
-import type { PeerRequest, RequestNetwork } from "../../../src/io/io.ts";
-import { Joiner } from "../../../src/server/auto-join/joiner.ts";
-import { createMember } from "../../../src/server/bootstrap/create-member.ts";
+import type { PeerRequest } from "../../../src/io/io.ts";
+import { type Task, TaskScope } from "../../../src/io/task.ts";
+import { openMember } from "../../../src/server/bootstrap/open-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
-import type { MemberOptions } from "../../../src/server/options.ts";
+import type { AutoJoinOptions, MemberOptions } from "../../../src/server/options.ts";
 import { RangeResult, range } from "../../../src/state/range/range.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import { hasWal } from "../../../src/storage/wal/segment.ts";
@@ -26,7 +26,7 @@ import { type SimMachine, SimWorld } from "../world.ts";
 export const Rule = {
   OneCluster: "there is never a second cluster",
   OneLogPerId: "a member ID is never used with a second log",
-  NoRemoval: "a member that has its data is never removed",
+  NoRemoval: "a voter that has always had its data is never removed",
   NoLostWrite: "no acknowledged write is lost",
   Heals: "the cluster heals when the faults stop",
 } as const;
@@ -34,17 +34,24 @@ export const Rule = {
 /** Enough for several members to be replaced one after another. */
 const HEAL_LIMIT_MS = 120_000;
 
+/** Where a host keeps the one of its two data directories that is not visible. */
+const HIDDEN_PATH = "/hidden";
+
 export class Host {
   readonly machine: SimMachine;
   options: MemberOptions;
-  mayBootstrap = true;
   isUp = false;
   /** Undefined while the host is down or waiting to join. */
   member: Member | undefined;
   /** The cluster of the WAL on this host's disk. */
   clusterId: bigint | undefined;
-  wipeCount = 0;
+  /** Identifies the visible log. It changes when the log is wiped, hidden or set aside. */
+  logNumber = 0;
+  /** False while the data directory is the bare mount point of the host's volume. */
+  isMounted = true;
   waitReason = "";
+  #logCount = 0;
+  #hidden: Pick<Host, "clusterId" | "logNumber"> = { clusterId: undefined, logNumber: -1 };
 
   constructor(machine: SimMachine, options: MemberOptions) {
     this.machine = machine;
@@ -81,7 +88,30 @@ export class Host {
       disk.syncDirectory(path.slice(0, path.lastIndexOf("/")) || "/");
     }
     this.clusterId = undefined;
-    this.wipeCount++;
+    this.beginLog();
+  }
+
+  beginLog(): void {
+    this.logNumber = ++this.#logCount;
+  }
+
+  /** Mounts or unmounts the volume. The mount point keeps the files that were written to it. */
+  toggleMount(): void {
+    const { disk } = this.machine;
+    const { dataDir } = this.options;
+    for (const path of [dataDir, HIDDEN_PATH]) disk.makeDirectory(path);
+    disk.rename(dataDir, "/swap");
+    disk.rename(HIDDEN_PATH, dataDir);
+    disk.rename("/swap", HIDDEN_PATH);
+    disk.syncDirectory("/");
+    const visible = { clusterId: this.clusterId, logNumber: this.logNumber };
+    Object.assign(this, this.#hidden);
+    this.#hidden = visible;
+    this.isMounted = !this.isMounted;
+  }
+
+  configureAutoJoin(changes: Partial<AutoJoinOptions>): void {
+    this.options = { ...this.options, autoJoin: { ...this.options.autoJoin!, ...changes } };
   }
 
   #clearProcess(): void {
@@ -102,7 +132,12 @@ export class JoinCluster {
   /** The requests of empty members that can change state, for replaying them later. */
   readonly sentRequests: { readonly url: string; readonly request: PeerRequest }[] = [];
   loggerOf: (host: Host) => Logger = () => silentLogger;
-  /** The log with which each member ID has sent a Raft message, as a host name and a wipe count. */
+  /** How often a member has restarted to join again after an eviction. */
+  rejoinCount = 0;
+  /** The IDs whose data has been unmounted. Auto-join may evict only these, and learners. */
+  readonly #unmountedIds = new Set<bigint>();
+  readonly #idsByLog = new Map<string, bigint>();
+  /** The log with which each member ID has sent a Raft message. */
   readonly #logIdentities = new Map<bigint, string>();
   readonly #raftSafety = new Map<bigint, RaftSafety>();
   #writeCount = 0;
@@ -111,9 +146,10 @@ export class JoinCluster {
     this.world = new SimWorld(seed);
     const ids = Array.from({ length: founders + others }, (_, at) => BigInt(at + 1));
     const initialCluster = new Map(ids.slice(0, founders).map((id) => [`m${id}`, [urlOf(id)]]));
-    const common = { initialCluster, autoJoin: { secret: "the shared secret" }, ...options };
+    const common = { initialCluster, ...options };
     this.hosts = ids.map((id) => {
-      const own = { name: `m${id}`, clientUrls: [`http://m${id}:2379`] };
+      const autoJoin = { secret: "the shared secret", peerUrls: [urlOf(id)], mayBootstrap: true };
+      const own = { name: `m${id}`, clientUrls: [`http://m${id}:2379`], autoJoin };
       return new Host(this.world.machine(id), memberOptions({ ...common, ...own }));
     });
     this.world.network.onSent = (message) => this.#checkSent(message);
@@ -121,51 +157,56 @@ export class JoinCluster {
 
   /** Starts a process as daemon/start.ts does. */
   start(host: Host): void {
-    const { machine, mayBootstrap } = host;
-    const io = machine.start();
-    const log = this.loggerOf(host);
-    const open = (joined = host.options.joined): void => {
-      const member = createMember({
-        io,
-        log,
-        options: { ...host.options, joined },
-        onFatal: (error) => {
-          throw error;
-        },
-        flushResponses: () => {},
-        onReady: () => {},
-        onRemoved: () => {
-          this.violations.set(Rule.NoRemoval, host.options.name);
-          host.kill();
-        },
-      });
-      this.#onOpened(host, member);
-      member.start();
+    const io = host.machine.start();
+    const sendRequest = io.network.request.bind(io.network);
+    io.network.request = (url, request, done) => {
+      if (/prepare|admit/.test(request.path)) this.sentRequests.push({ url, request });
+      sendRequest(url, request, done);
     };
-    host.isUp = true;
-    if (host.hasWal || host.options.autoJoin === undefined) {
-      open();
-      return;
-    }
-    const port = this.world.network.networkOf(machine.id)!;
-    const network: RequestNetwork = {
-      serveRequests: (handle) => port.serveRequests(handle),
-      request: (url, request, done) => {
-        if (!request.path.includes("probe")) this.sentRequests.push({ url, request });
-        port.request(url, request, done);
-      },
-    };
-    new Joiner({
-      io: { ...io, network },
-      log,
+    const opening = openMember({
+      io,
+      log: this.loggerOf(host),
       options: host.options,
-      peerUrls: [urlOf(machine.id)],
-      mayBootstrap,
-      onWaiting: (reason) => {
-        host.waitReason = reason;
+      onFatal: (error) => {
+        throw error;
       },
-      onDecided: open,
-    }).start();
+      flushResponses: () => {},
+      onWaiting: (reason) => {
+        host.waitReason = reason ?? "";
+      },
+      onReady: () => {},
+      onRemoved: () => {
+        this.violations.set(Rule.NoRemoval, host.options.name);
+        host.kill();
+      },
+      onRestart: () => {
+        this.rejoinCount++;
+        const { id, members } = host.member!;
+        if (!this.#unmountedIds.has(id) && members.find(id)?.isLearner === false) {
+          this.violations.set(Rule.NoRemoval, host.options.name);
+        }
+        host.member!.stop(() => {
+          host.kill();
+          this.start(host);
+        });
+      },
+    });
+    const onOpened = (member: Member): void => this.#onOpened(host, member);
+    function* run(): Task {
+      const member = yield* opening;
+      onOpened(member);
+      member.start();
+    }
+    host.isUp = true;
+    new TaskScope().spawn("startup", run());
+  }
+
+  /** Cuts a host's power, and mounts or unmounts its volume. */
+  rebootAndToggleMount(host: Host): void {
+    host.crash();
+    const id = this.#idsByLog.get(logName(host));
+    if (id !== undefined) this.#unmountedIds.add(id);
+    host.toggleMount();
   }
 
   startAll(): void {
@@ -222,6 +263,9 @@ export class JoinCluster {
     const { id, clusterId } = member;
     host.member = member;
     host.clusterId = clusterId;
+    // A new ID on a directory that was not wiped means that the old log was set aside.
+    if ((this.#idsByLog.get(logName(host)) ?? id) !== id) host.beginLog();
+    this.#idsByLog.set(logName(host), id);
     const rival = this.hosts.find((other) => (other.clusterId ?? clusterId) !== clusterId);
     if (rival !== undefined) {
       this.violations.set(Rule.OneCluster, `${host.options.name} and ${rival.options.name}`);
@@ -233,7 +277,7 @@ export class JoinCluster {
   #checkSent(message: Message): void {
     const host = this.hosts.find(({ member }) => member?.id === message.from);
     if (host === undefined) return;
-    const log = `${host.options.name}/${host.wipeCount}`;
+    const log = logName(host);
     if ((this.#logIdentities.get(message.from) ?? log) !== log)
       this.violations.set(Rule.OneLogPerId, log);
     this.#logIdentities.set(message.from, log);
@@ -244,6 +288,10 @@ export class JoinCluster {
       this.violations.set(error.rule, error.message);
     }
   }
+}
+
+function logName({ machine, logNumber }: Host): string {
+  return `m${machine.id}/${logNumber}`;
 }
 
 function hasKey({ mvcc }: Member, key: string): boolean {

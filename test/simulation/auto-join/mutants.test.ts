@@ -4,8 +4,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { attempt } from "../../../src/io/task.ts";
+import { EvictionWatch } from "../../../src/server/auto-join/eviction-watch.ts";
 import { IdentityFile } from "../../../src/server/auto-join/identity-file.ts";
-import { JoinChannel, type JoinResult } from "../../../src/server/auto-join/protocol.ts";
+import { JoinChannel, type PeerState } from "../../../src/server/auto-join/protocol.ts";
 import { Membership } from "../../../src/server/cluster/membership.ts";
 import { replace } from "../mutants/replace.ts";
 import { Rule } from "./join-cluster.ts";
@@ -29,14 +31,14 @@ function combine(...restores: (() => void)[]): () => void {
 /** Makes every join request that fails look as if an empty member had accepted it. */
 function treatFailuresAsEmpty(): () => void {
   return replace(JoinChannel.prototype, "send", (send) => {
-    return function (this: JoinChannel, urls, request, done) {
+    return function* (this: JoinChannel, urls, request) {
       const name = new URL(urls[0]!).hostname;
       const id = BigInt(name.slice(1));
       const members = [{ id, name, peerUrls: urls, isLearner: false, clientUrls: [] }];
-      const empty: JoinResult = { isEmpty: true, clusterId: 0n, members };
-      send.call(this, urls, request, (result) =>
-        done(result instanceof Error && request.action !== "admit" ? empty : result),
-      );
+      const result = yield* attempt(send.call(this, urls, request));
+      if (!(result instanceof Error)) return result;
+      if (request.action === "admit") throw result;
+      return { isEmpty: true, clusterId: 0n, members };
     };
   });
 }
@@ -57,7 +59,7 @@ const MUTANTS: readonly Mutant[] = [
     violates: Rule.NoRemoval,
     inject: () => {
       // Each channel responds to its own probe with the member that last asked it for admission.
-      const joiners = new WeakMap<JoinChannel, JoinResult>();
+      const joiners = new WeakMap<JoinChannel, PeerState>();
       const restoreReceive = replace(JoinChannel.prototype, "receive", (receive) => {
         return function (this: JoinChannel, request, respond, handle) {
           receive.call(this, request, respond, (join, done) => {
@@ -68,10 +70,9 @@ const MUTANTS: readonly Mutant[] = [
         };
       });
       const restoreSend = replace(JoinChannel.prototype, "send", (send) => {
-        return function (this: JoinChannel, urls, request, done) {
+        return function* (this: JoinChannel, urls, request) {
           const joiner = request.action === "probe" ? joiners.get(this) : undefined;
-          if (joiner === undefined) send.call(this, urls, request, done);
-          else done(joiner);
+          return joiner ?? (yield* send.call(this, urls, request));
         };
       });
       return combine(restoreReceive, restoreSend);
@@ -89,6 +90,11 @@ const MUTANTS: readonly Mutant[] = [
           };
         }),
       ),
+  },
+  {
+    name: "an evicted member does not join again",
+    violates: Rule.Heals,
+    inject: () => replace(EvictionWatch.prototype, "run", () => function* () {}),
   },
   {
     name: "a learner is never promoted",

@@ -1,5 +1,6 @@
 // One random run: hosts with --auto-join start in any order under a write load, while disks are
-// wiped, processes crash or pause, and the network is cut, delays messages or replays requests.
+// wiped or mounted late, processes crash or pause, and the network is cut, delays messages or
+// replays requests.
 //
 // In most runs a majority always keeps its data, and the cluster must heal and have every
 // acknowledged write. The other runs wipe any number of disks. Their cluster may stay unavailable,
@@ -35,6 +36,7 @@ export class JoinSimulation {
   readonly #random: SimRandom;
   readonly #founders: readonly Host[];
   readonly #keepsMajority: boolean;
+  readonly #hasLateMounts: boolean;
   /** Hosts that the others know as voters. Initially these are the founders. */
   readonly #intact: Set<Host>;
   /** Hosts that were wiped and whose old ID may still count toward the quorum. */
@@ -51,6 +53,7 @@ export class JoinSimulation {
     this.#founders = this.cluster.hosts.slice(0, founders);
     this.#intact = new Set(this.#founders);
     this.#keepsMajority = !this.#random.oneIn(4);
+    this.#hasLateMounts = this.#keepsMajority && this.#random.oneIn(2);
   }
 
   /** Returns the violations by rule. */
@@ -99,6 +102,7 @@ export class JoinSimulation {
       this.#startLater(host);
     };
     const wipe = restart(() => this.#wipeIfAllowed(host));
+    const toggleMount = restart(() => this.#toggleMountIfAllowed(host));
     const heal = (): void => network.heal();
     this.#pick([
       ...[wipe, wipe, wipe, heal, heal, heal],
@@ -106,6 +110,7 @@ export class JoinSimulation {
         wipe();
         network.isolate(id);
       },
+      ...(this.#hasLateMounts ? [toggleMount, toggleMount, toggleMount] : []),
       () => this.#replayRequests(host),
       restart(() => host.crash()),
       restart(() => host.kill()),
@@ -126,19 +131,33 @@ export class JoinSimulation {
   }
 
   #wipeIfAllowed(host: Host): void {
+    if (!this.#tryLoseData(host)) return;
+    const { snap, wal } = memberPaths(host.options);
+    // Sometimes leave the identity file behind.
+    host.wipe(this.#random.oneIn(3) ? [snap, wal] : undefined);
+  }
+
+  /** To the cluster, each change of the visible directory is the loss of a disk. */
+  #toggleMountIfAllowed(host: Host): void {
+    if (!this.#tryLoseData(host)) return;
+    // The harness's own renames must not be interrupted.
+    host.machine.disk.clearFaults();
+    this.cluster.rebootAndToggleMount(host);
+  }
+
+  /** Records that `host` loses its data, unless this run has to spare it. */
+  #tryLoseData(host: Host): boolean {
     const intactCount = this.#intact.size - Number(this.#intact.has(host));
     const wipedCount = this.#wiped.size + Number(!this.#wiped.has(host));
-    if (this.#keepsMajority && wipedCount >= intactCount) return;
+    if (this.#keepsMajority && wipedCount >= intactCount) return false;
     // Spare the only founder that still has data if the cluster also has other hosts. Empty
     // founders form a second cluster if no other member can reach them, which is a documented
     // limitation.
     const isLastFounder = this.#founders.every((other) => (other === host) === !!other.clusterId);
-    if (isLastFounder && this.cluster.hosts.length > this.#founders.length) return;
-    const { snap, wal } = memberPaths(host.options);
-    // Sometimes leave the identity file behind.
-    host.wipe(this.#random.oneIn(3) ? [snap, wal] : undefined);
+    if (isLastFounder && this.cluster.hosts.length > this.#founders.length) return false;
     this.#intact.delete(host);
     this.#wiped.add(host);
+    return true;
   }
 
   #recordReplacements(): void {

@@ -253,6 +253,16 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       killAndWait(10, 3)(cluster);
     },
   },
+  "duplicate-member": {
+    description: "A second host runs a single-member cluster under the same member ID.",
+    status: "CRITICAL",
+    size: 1,
+    flags: ["--endpoints=http://m1:2379,http://m1:12379,http://m2:2379"],
+    inject: (cluster) => {
+      cluster.start(2, { initialCluster: new Map([["m2", [urlOf(1n)]]]) });
+      cluster.world.runFor(2000);
+    },
+  },
   "wrong-endpoint": {
     description: "The cluster is healthy, but one of the endpoints is not a member.",
     status: "DEGRADED",

@@ -24,10 +24,10 @@ export const QuotasRequest_DESCRIPTOR: MessageDescriptor<QuotasRequest, QuotasRe
 export const QuotaUsage_DESCRIPTOR: MessageDescriptor<QuotaUsage, QuotaUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotaUsage", "proto3", "prefix:1b max_bytes:2i max_keys:3i bytes:4i keys:5i problem:6s");
 export const QuotasResponse_DESCRIPTOR: MessageDescriptor<QuotasResponse, QuotasResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasResponse", "proto3", "header:1m quotas:2m*", () => [ResponseHeader_DESCRIPTOR, QuotaUsage_DESCRIPTOR]);
 export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportRequest, HealthReportRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReportRequest", "proto3");
-export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m*", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
+export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m wal_fsync_p99_ms:11i longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m wal_fsync_p99_ms:11i longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s evicted_data_paths:30s*", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR]);
 export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s");
 export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateInit> = /* @__PURE__ */ describeMessage("quoratepb.Certificate", "proto3", "kind:1s subject:2s source:3s expires_unix_ms:4i severity:5s");
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
@@ -759,6 +759,7 @@ export interface HealthReport {
   prefixQuotas: Resource[];
   autoMaintenance: string;
   endpoints: EndpointStatus[];
+  reporterInstance: string;
 }
 
 export interface HealthReportInit {
@@ -774,6 +775,7 @@ export interface HealthReportInit {
   readonly prefixQuotas?: readonly (ResourceInit | Uint8Array)[] | undefined;
   readonly autoMaintenance?: string | undefined;
   readonly endpoints?: readonly (EndpointStatusInit | Uint8Array)[] | undefined;
+  readonly reporterInstance?: string | undefined;
 }
 
 export function newHealthReport(): HealthReport {
@@ -921,6 +923,7 @@ export interface MemberReport {
   throttles: Throttle[];
   quarantined: boolean;
   repairError: string;
+  evictedDataPaths: string[];
 }
 
 export interface MemberReportInit {
@@ -940,6 +943,7 @@ export interface MemberReportInit {
   readonly throttles?: readonly (ThrottleInit | Uint8Array)[] | undefined;
   readonly quarantined?: boolean | undefined;
   readonly repairError?: string | undefined;
+  readonly evictedDataPaths?: readonly string[] | undefined;
 }
 
 export function newMemberReport(): MemberReport {

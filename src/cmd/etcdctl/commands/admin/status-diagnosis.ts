@@ -50,6 +50,11 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
     return unknownReport([differentClusters([best, ...unrelated])], endpoints);
 
   const merged = { ...best, endpoints };
+  const duplicates = findDuplicateMembers(results);
+  if (duplicates.length > 0) {
+    // As in a split brain, the advice for other problems could destroy data.
+    return { ...merged, ...summarize({ ...merged, problems: duplicates }) };
+  }
   const quorums = findCompetingQuorums(reports);
   if (quorums !== undefined) {
     // Report only the split brain. During a split brain, following the advice for another problem,
@@ -175,6 +180,32 @@ function findCompetingQuorums(
     if (b !== undefined) return [a, b];
   }
   return undefined;
+}
+
+/** Returns a problem for each member ID that more than one process reports as its own. */
+function findDuplicateMembers(results: readonly EndpointResult[]): Problem[] {
+  const responses = results.filter((result) => result.report !== undefined);
+  const keys = new Set(responses.map(({ report }) => reporterKey(report)));
+  return [...keys].flatMap((key) => {
+    const sameId = responses.filter(({ report }) => reporterKey(report) === key);
+    const processCount = new Set(sameId.map(({ report }) => report.reporterInstance)).size;
+    if (processCount === 1) return [];
+    const memberId = sameId[0]!.report.reporterId;
+    return newProblem("duplicate-member", {
+      severity: "CRITICAL",
+      memberId,
+      summary: `${processCount} processes share the member ID ${memberId.toString(16)}`,
+      details: [
+        ...sameId.map(
+          ({ endpoint, report }) =>
+            `${endpoint} is ${reporterName(report)}, at revision ${report.header?.revision}.`,
+        ),
+        "This happens if a data directory or disk image is copied, or if separate clusters have the same peer URLs and token.",
+        "The processes may have accepted different writes. Stop the clients, save a snapshot of each process, and keep only one of them running.",
+      ],
+      runbook: "split-brain",
+    });
+  });
 }
 
 function membershipText(report: HealthReport): string {

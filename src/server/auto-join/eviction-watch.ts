@@ -1,0 +1,127 @@
+// Brings back a member that auto-join has evicted although it still had its data. That happens if
+// the member started once before its volume was mounted, or was down for too long as a learner.
+//
+// While this member has no leader, or after it was told that it has been removed, it asks its peers
+// for its standing in the cluster:
+//
+//   evicted by auto-join     mark the data to be set aside, and restart as an empty member
+//   removed by an operator   stop permanently, as etcd does
+//   unknown                  keep the data, and ask again
+//
+// A peer reports an eviction only if it has this member's cluster ID and has just confirmed a
+// quorum. So data is set aside only while its own cluster is running and has every acknowledged
+// write.
+
+import type { Logger } from "../../base/log.ts";
+import type { Clock, Disk, Network } from "../../io/io.ts";
+import { all, attempt, sleep, type Task } from "../../io/task.ts";
+import type { Raft } from "../../raft/raft.ts";
+import { idText, type Members } from "../../state/members.ts";
+import type { MemberOptions } from "../options.ts";
+import { EvictedData } from "./evicted-data.ts";
+import { JoinChannel, JoinRejection, JoinStatus } from "./protocol.ts";
+
+const INTERVAL_MS = 1000;
+const LOG_INTERVAL_MS = 10_000;
+
+interface EvictionWatchDeps {
+  readonly clock: Clock;
+  readonly disk: Disk;
+  readonly log: Logger;
+  readonly options: Pick<
+    MemberOptions,
+    "name" | "dataDir" | "walDir" | "autoJoin" | "initialCluster"
+  >;
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  readonly network: Pick<Network, "request">;
+  readonly raft: Pick<Raft, "lead">;
+  readonly members: Members;
+  /** Returns true if the log has not grown since this member was restored from a backup. */
+  readonly isJustRestored: () => boolean;
+  readonly restart: () => void;
+  readonly stopPermanently: () => void;
+}
+
+export class EvictionWatch {
+  readonly #deps: EvictionWatchDeps;
+  readonly #channel: JoinChannel;
+  #isRemovalReported = false;
+  #nextLogMs = 0;
+
+  constructor(deps: EvictionWatchDeps) {
+    this.#deps = deps;
+    this.#channel = new JoinChannel(deps.network, deps.options.autoJoin?.secret);
+  }
+
+  /** Called when this member has applied its own removal, or a peer has reported it. */
+  onRemoved(): void {
+    const { members, memberId, stopPermanently } = this.#deps;
+    this.#isRemovalReported = true;
+    if (members.isRemoved(memberId) && !members.isEvicted(memberId)) stopPermanently();
+  }
+
+  /** Must keep running in quarantine, because an evicted member cannot be repaired. */
+  *run(): Task {
+    const { clock, raft, isJustRestored, restart, stopPermanently } = this.#deps;
+    for (;;) {
+      yield* sleep(clock, INTERVAL_MS);
+      // A restore can reuse the IDs of a cluster that is still running and has evicted them.
+      if (!this.#isRemovalReported && (raft.lead !== 0n || isJustRestored())) continue;
+      const standing = yield* this.#queryStanding();
+      if (standing === "removed") return stopPermanently();
+      if (standing === "evicted" && this.#markData()) return restart();
+      if (standing === "unknown" && this.#isRemovalReported) {
+        this.#logWaiting("no member with a quorum has confirmed why this member was removed");
+      }
+    }
+  }
+
+  *#queryStanding(): Task<"evicted" | "removed" | "unknown"> {
+    const { memberId, clusterId } = this.#deps;
+    const query = { cluster: idText(clusterId), member: idText(memberId) };
+    const results = yield* all(
+      this.#peerUrls().map((urls) =>
+        attempt(this.#channel.send(urls, { action: "standing", query })),
+      ),
+    );
+    const statuses = results.map((result) => (result instanceof JoinRejection ? result.status : 0));
+    // A peer that got its database from an etcd member reports every eviction as a removal.
+    if (statuses.includes(JoinStatus.Evicted)) return "evicted";
+    if (statuses.includes(JoinStatus.Removed)) return "removed";
+    const isUnsupported = statuses.every((status) => status === JoinStatus.Unsupported);
+    return isUnsupported && this.#isRemovalReported ? "removed" : "unknown";
+  }
+
+  /** Includes the founders, because a learner knows no members until it has received the log. */
+  #peerUrls(): (readonly string[])[] {
+    const { members, memberId, options } = this.#deps;
+    const listed = members.all().filter(({ id }) => id !== memberId);
+    const founders = [...options.initialCluster].filter(
+      ([name]) => name !== options.name && !listed.some((member) => member.name === name),
+    );
+    return [...listed.map(({ peerUrls }) => peerUrls), ...founders.map(([, urls]) => urls)];
+  }
+
+  /** Returns false if the disk is full or failing. */
+  #markData(): boolean {
+    const { disk, log, options, memberId } = this.#deps;
+    try {
+      new EvictedData(disk, options).mark();
+    } catch (error) {
+      this.#logWaiting((error as Error).message);
+      return false;
+    }
+    log.warn("auto-join has evicted this member; restarting to join again under a new ID", {
+      "local-member-id": idText(memberId),
+    });
+    return true;
+  }
+
+  #logWaiting(reason: string): void {
+    const { clock, log } = this.#deps;
+    if (clock.monotonicMs() < this.#nextLogMs) return;
+    this.#nextLogMs = clock.monotonicMs() + LOG_INTERVAL_MS;
+    log.warn("waiting to rejoin the cluster", { reason });
+  }
+}

@@ -1,0 +1,74 @@
+// A data directory belongs to one member on one host. Copies of a directory, such as clones of a
+// disk image, would otherwise run under one member ID, vote twice, or each lead a cluster.
+//
+// With --auto-join, member/quorate-owner records the name and the peer URLs that the directory was
+// last started with, as NAME=URL[,URL…]. A member may start if its flags match that file or its
+// record in the membership. The second case covers directories that were created without
+// --auto-join, and changes made with "etcdctl member update".
+
+import { type Disk, readSmallFile, replaceSmallFile } from "../../io/io.ts";
+import { idText, type MemberRecord } from "../../state/members.ts";
+import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
+
+type Owner = Pick<MemberRecord, "name" | "peerUrls">;
+
+export class Ownership {
+  readonly #disk: Disk;
+  readonly #dataDir: string;
+  readonly #path: string;
+  readonly #self: Owner;
+
+  /** `self` has the values of --name and --initial-advertise-peer-urls. */
+  constructor(disk: Disk, options: DataDirOptions, self: Owner) {
+    this.#disk = disk;
+    this.#dataDir = options.dataDir;
+    this.#path = `${memberPaths(options).member}/quorate-owner`;
+    this.#self = self;
+  }
+
+  /** True if the file names this member. */
+  get isRecorded(): boolean {
+    return this.#read() === ownerText(this.#self);
+  }
+
+  record(): void {
+    replaceSmallFile(this.#disk, this.#path, `${ownerText(this.#self)}\n`);
+  }
+
+  /**
+   * Records this member as the owner of a directory that has data, unless it has another owner.
+   * `listed` is the record of the directory's member ID in the membership, if there is one yet.
+   *
+   * @throws Error that explains how to change the owner
+   */
+  claim(listed: MemberRecord | undefined): void {
+    if (this.isRecorded) return;
+    const { name, peerUrls } = this.#self;
+    const self = ownerText(this.#self);
+    // A member has no name until it has started for the first time.
+    const listedOwner = listed && ownerText({ ...listed, name: listed.name || name });
+    const owner = this.#read() ?? listedOwner;
+    if (owner === undefined || listedOwner === self) {
+      this.record();
+      return;
+    }
+    const id = listed === undefined ? "ID" : idText(listed.id);
+    throw new Error(
+      `${this.#dataDir} belongs to the member ${owner}, but --name and ` +
+        `--initial-advertise-peer-urls specify ${self}; if the directory is a copy, for example ` +
+        "from a disk image, remove it so that this host joins as a new member; to rename or move " +
+        "the member, make sure that no other host runs it, run " +
+        `"etcdctl member update ${id} --peer-urls=${peerUrls}" if its URLs have changed, and ` +
+        `then run "echo '${self}' > ${this.#path}"`,
+    );
+  }
+
+  #read(): string | undefined {
+    if (!this.#disk.exists(this.#path)) return undefined;
+    return readSmallFile(this.#disk, this.#path).trim();
+  }
+}
+
+function ownerText({ name, peerUrls }: Owner): string {
+  return `${name}=${peerUrls.toSorted()}`;
+}
