@@ -12,6 +12,15 @@ test("a released buffer is reused once, and only if it is large enough", () => {
   assert.equal(pool.acquire(1001).length, 1001);
 });
 
+test("a pool keeps at most maxBuffers", () => {
+  const pool = new BufferPool({ maxBuffers: 1 });
+  const [kept, dropped] = [pool.acquire(10), pool.acquire(10)];
+  pool.release(kept);
+  pool.release(dropped);
+  assert.equal(pool.acquire(10), kept);
+  assert.notEqual(pool.acquire(10), dropped);
+});
+
 test("grow preserves the contents", () => {
   const pool = new BufferPool();
   const larger = pool.grow(Uint8Array.of(1, 2, 3), 2, 4);

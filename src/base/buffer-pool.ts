@@ -4,25 +4,36 @@
 
 import { allocUninitialized } from "./alloc.ts";
 
-/** Maximum buffers per pool. Eight are enough for a database commit of 10,000 records. */
-const MAX_POOLED_BUFFERS = 8;
+/** Eight buffers are enough for a database commit of 10,000 records. */
+const DEFAULT_MAX_BUFFERS = 8;
 /**
  * Buffers above this size are not pooled. This size fits the watch events of the largest
  * transaction allowed by the default limits, including previous values.
  */
 const MAX_POOLED_BUFFER_BYTES = 4 << 20;
 
+interface BufferPoolOptions {
+  /** How many released buffers the pool keeps. */
+  readonly maxBuffers?: number;
+  /** Creates a buffer when the pool has none to reuse. */
+  readonly allocate?: (length: number) => Uint8Array;
+}
+
 /** A process-wide pool for one purpose, shared by all members in the process. */
 export class BufferPool {
   static readonly #all: BufferPool[] = [];
   readonly #buffers: Uint8Array[] = [];
+  readonly #maxBuffers: number;
+  readonly #allocate: (length: number) => Uint8Array;
 
   /** Releases the buffers of all pools to the garbage collector. */
   static clearAll(): void {
     for (const pool of BufferPool.#all) pool.#buffers.length = 0;
   }
 
-  constructor() {
+  constructor(options: BufferPoolOptions = {}) {
+    this.#maxBuffers = options.maxBuffers ?? DEFAULT_MAX_BUFFERS;
+    this.#allocate = options.allocate ?? allocUninitialized;
     BufferPool.#all.push(this);
   }
 
@@ -33,7 +44,7 @@ export class BufferPool {
       const buffer = this.#buffers.pop()!;
       if (buffer.length >= minLength) return buffer;
     }
-    return allocUninitialized(minLength);
+    return this.#allocate(minLength);
   }
 
   /**
@@ -49,7 +60,7 @@ export class BufferPool {
   /** Returns a buffer to the pool. The caller must not use it afterwards. */
   release(buffer: Uint8Array): void {
     const shouldPool =
-      buffer.length <= MAX_POOLED_BUFFER_BYTES && this.#buffers.length < MAX_POOLED_BUFFERS;
+      buffer.length <= MAX_POOLED_BUFFER_BYTES && this.#buffers.length < this.#maxBuffers;
     if (shouldPool) this.#buffers.push(buffer);
   }
 }

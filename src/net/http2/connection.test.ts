@@ -21,7 +21,6 @@ import type { Method } from "../../wire/rpc.ts";
 import { GrpcMetrics } from "../grpc/metrics.ts";
 import { GrpcService } from "../grpc/service.ts";
 import { defaultLimits } from "../limits.ts";
-import { OutputBufferPool } from "../output-buffer-pool.ts";
 import { Http2Connection, Keepalive } from "./connection.ts";
 import { ErrorCode, Flag, FrameType, Setting } from "./frames.ts";
 import { Outbox } from "./outbox.ts";
@@ -88,7 +87,6 @@ class Harness {
       limits: { ...defaultLimits, maxConcurrentStreams: 10 },
       outbox: new Outbox(this.clock),
       inputJobs: new JobQueue(this.clock),
-      pool: new OutputBufferPool(),
       budget: new SharedBudget(this.clock, 1 << 20),
       responses: new ResponseScheduler(this.clock),
       goAwayCounts: new Float64Array(14),

@@ -104,7 +104,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     this.remoteAddress = remoteAddress;
     this.clientInfo = new ClientInfo(remoteAddress, clientNameOf(socket));
     this.isSecure = "encrypted" in socket;
-    this.#output = new OutputBuffer(socket, context.pool);
+    this.#output = new OutputBuffer(socket);
     this.#sender = new Http2Sender(this, this.#output, context.outbox, context.responses);
     this.#account = context.budget.open(clientNetworkOf(socket.remoteAddress), this);
     this.#streams = new OpenStreams(this, context.clock, this.#account, this.#sender);

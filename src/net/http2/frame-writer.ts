@@ -4,7 +4,7 @@
 // event-loop iteration.
 
 import { writeUint32 } from "../../base/big-endian.ts";
-import { BULK_BUFFER_BYTES } from "../output-buffer-pool.ts";
+import { BULK_BUFFER_BYTES } from "../output-buffers.ts";
 import {
   DEFAULT_MAX_FRAME_BYTES,
   DEFAULT_WINDOW_BYTES,

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Clock } from "../../io/io.ts";
 import { createJobQueues } from "../../io/job-queue.ts";
-import { OUTPUT_BUFFER_BYTES, OutputBufferPool } from "../output-buffer-pool.ts";
+import { acquireOutputBuffer, OUTPUT_BUFFER_BYTES } from "../output-buffers.ts";
 import { Outbox } from "./outbox.ts";
 import { MAX_SOCKET_BACKLOG_BYTES, OutputBuffer } from "./output-buffer.ts";
 
@@ -26,7 +26,7 @@ function put(output: OutputBuffer, text: string): void {
 
 test("all output between two flushes is one write", () => {
   const socket = new FakeSocket();
-  const output = new OutputBuffer(socket, new OutputBufferPool());
+  const output = new OutputBuffer(socket);
   put(output, "one ");
   put(output, "two");
   output.flush();
@@ -39,7 +39,7 @@ test("all output between two flushes is one write", () => {
 
 test("a full buffer is flushed immediately, and a large message gets its own buffer", () => {
   const socket = new FakeSocket();
-  const output = new OutputBuffer(socket, new OutputBufferPool());
+  const output = new OutputBuffer(socket);
   put(output, "a".repeat(40_000));
   put(output, "b".repeat(40_000));
   put(output, "c".repeat(200_000));
@@ -52,8 +52,7 @@ test("a full buffer is flushed immediately, and a large message gets its own buf
 
 test("pooled buffers are returned when they are empty, and never while being written", () => {
   const socket = new FakeSocket();
-  const pool = new OutputBufferPool();
-  const output = new OutputBuffer(socket, pool);
+  const output = new OutputBuffer(socket);
   put(output, "x");
   const first = output.bytes;
   output.flush();
@@ -68,7 +67,7 @@ test("pooled buffers are returned when they are empty, and never while being wri
   socket.writableLength = 0;
   put(output, "later");
   assert.ok(
-    output.bytes === first || pool.acquire(1) === first,
+    output.bytes === first || acquireOutputBuffer(1) === first,
     "the first buffer is back in the pool",
   );
 });
@@ -76,7 +75,7 @@ test("pooled buffers are returned when they are empty, and never while being wri
 test("a socket above the limit is backlogged until it drains", () => {
   const socket = new FakeSocket();
   socket.isSlow = true;
-  const output = new OutputBuffer(socket, new OutputBufferPool());
+  const output = new OutputBuffer(socket);
   for (let bytes = 0; bytes <= MAX_SOCKET_BACKLOG_BYTES; bytes += OUTPUT_BUFFER_BYTES) {
     assert.equal(output.isBacklogged, false);
     put(output, "x".repeat(OUTPUT_BUFFER_BYTES));

@@ -6,7 +6,7 @@
 // pool immediately if the kernel accepts the write synchronously (`writableLength` is 0), and
 // otherwise after the write completes.
 
-import type { OutputBufferPool } from "../output-buffer-pool.ts";
+import { acquireOutputBuffer, releaseOutputBuffer } from "../output-buffers.ts";
 
 /** The part of a socket that this file needs. */
 interface ByteSink {
@@ -35,14 +35,12 @@ export class OutputBuffer {
   /** Called when the kernel has accepted a write. */
   onWritten: (() => void) | undefined;
   readonly #sink: ByteSink;
-  readonly #pool: OutputBufferPool;
   /** Buffers that were passed to the socket and have not been returned to the pool yet. */
   #inFlight: Uint8Array[] = [];
   #isClosed = false;
 
-  constructor(sink: ByteSink, pool: OutputBufferPool) {
+  constructor(sink: ByteSink) {
     this.#sink = sink;
-    this.#pool = pool;
   }
 
   /** Bytes that the kernel has not accepted yet. */
@@ -60,12 +58,12 @@ export class OutputBuffer {
     if (this.length + size <= this.bytes.length) return;
     this.flush();
     if (this.bytes.length < size) {
-      this.#pool.release(this.bytes);
+      releaseOutputBuffer(this.bytes);
       // Return the buffers of completed writes to the pool first. TLS writes never complete
       // synchronously, but they have usually completed by the next event-loop iteration.
       if (this.#inFlight.length > 0 && this.#sink.writableLength === 0)
         this.#releaseWrittenBuffers();
-      this.bytes = this.#pool.acquire(size);
+      this.bytes = acquireOutputBuffer(size);
     }
   }
 
@@ -76,14 +74,14 @@ export class OutputBuffer {
     this.bytes = EMPTY;
     this.length = 0;
     if (this.#isClosed) {
-      this.#pool.release(bytes);
+      releaseOutputBuffer(bytes);
       return;
     }
     this.writtenBytes += length;
     this.#sink.write(bytes.subarray(0, length), this.onWritten);
     const backlogBytes = this.#sink.writableLength;
     if (backlogBytes === 0) {
-      this.#pool.release(bytes);
+      releaseOutputBuffer(bytes);
     } else {
       this.#inFlight.push(bytes);
       this.isBacklogged = backlogBytes > MAX_SOCKET_BACKLOG_BYTES;
@@ -101,7 +99,7 @@ export class OutputBuffer {
   }
 
   #releaseWrittenBuffers(): void {
-    for (const bytes of this.#inFlight) this.#pool.release(bytes);
+    for (const bytes of this.#inFlight) releaseOutputBuffer(bytes);
     this.#inFlight = [];
   }
 }

@@ -28,7 +28,6 @@ import {
   MAX_WINDOW_GROWTHS_PER_SECOND,
   MIN_USEFUL_WINDOW_UPDATE_BYTES,
 } from "../limits.ts";
-import type { OutputBufferPool } from "../output-buffer-pool.ts";
 import { HeaderBlock } from "./frame-reader.ts";
 import {
   ConnectionError,
@@ -445,7 +444,6 @@ export interface Http2Context {
   readonly limits: Limits;
   readonly outbox: Outbox;
   readonly inputJobs: JobQueue;
-  readonly pool: OutputBufferPool;
   /** The budget for memory held on behalf of clients. */
   readonly budget: SharedBudget;
   readonly responses: ResponseScheduler;

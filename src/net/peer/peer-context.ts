@@ -2,7 +2,6 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, PeerHandlers } from "../../io/io.ts";
-import type { OutputBufferPool } from "../output-buffer-pool.ts";
 import type { HttpClient } from "./http-client.ts";
 import type { PeerMetrics } from "./peer-metrics.ts";
 
@@ -31,7 +30,6 @@ export interface PeerContext {
   readonly log: Logger;
   readonly metrics: PeerMetrics;
   readonly timeouts: PeerTimeouts;
-  readonly bufferPool: OutputBufferPool;
   readonly client: HttpClient;
   /** The local member's identity, and its handlers for incoming traffic. */
   readonly local: PeerHandlers;

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Entry, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { OutputBufferPool } from "../output-buffer-pool.ts";
 import { MsgAppDecoder, MsgAppEncoder } from "./stream-codecs.ts";
 import { ChunkedOutput } from "./stream-writer.ts";
 
@@ -21,7 +20,7 @@ function unchunked(body: Buffer): Buffer {
 test("large entries are sent without a copy and arrive in order", () => {
   const writes: Uint8Array[] = [];
   const sink = { write: (bytes: Uint8Array) => writes.push(bytes) > 0, writableLength: 1 };
-  const output = new ChunkedOutput(sink, new OutputBufferPool());
+  const output = new ChunkedOutput(sink);
   const [encoder, decoder] = [new MsgAppEncoder(), new MsgAppDecoder(2n, 1n)];
   const entries = [10, 1_400_000, 0, 200_000, 300_000, 70_000].map((size, at): Entry => {
     return { type: 0, term: 0, index: at + 1, data: new Uint8Array(size).fill(at) };
@@ -48,7 +47,7 @@ test("large entries are sent without a copy and arrive in order", () => {
 test("a buffer is reused once its write has completed, and not before", () => {
   const callbacks: (() => void)[] = [];
   const write = (_bytes: Uint8Array, done: () => void) => callbacks.push(done) > 0;
-  const output = new ChunkedOutput({ write, writableLength: 1 }, new OutputBufferPool());
+  const output = new ChunkedOutput({ write, writableLength: 1 });
   const send = (): Uint8Array => {
     output.ensure(1);
     const { bytes } = output;

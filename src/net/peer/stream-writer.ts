@@ -6,7 +6,7 @@
 import type { Socket } from "node:net";
 import type { Counter } from "../../base/metrics.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
-import type { OutputBufferPool } from "../output-buffer-pool.ts";
+import { acquireOutputBuffer, releaseOutputBuffer } from "../output-buffers.ts";
 import { hexId } from "./compatibility.ts";
 import { networkErrorText } from "./http-client.ts";
 import type { PeerContext } from "./peer-context.ts";
@@ -150,7 +150,7 @@ class Link {
   ) {
     this.#socket = socket;
     this.#encoder = encoder;
-    this.#output = new ChunkedOutput(socket, context.bufferPool);
+    this.#output = new ChunkedOutput(socket);
     this.#closeTimeoutMs = context.timeouts.writeMs;
     // Disable the HTTP request timeouts. `tick` detects a peer that does not read.
     socket.setTimeout(0);
@@ -235,21 +235,19 @@ export class ChunkedOutput implements FrameOutput {
   /** Set whenever a write completes. The caller resets it. */
   hasProgressed = false;
   readonly #sink: ChunkSink;
-  readonly #pool: OutputBufferPool;
   readonly #onWritten = (): void => {
     this.hasProgressed = true;
     const { frameCount, buffer } = this.#writes.shift()!;
     this.#queuedFrames -= frameCount;
-    this.#pool.release(buffer);
+    releaseOutputBuffer(buffer);
   };
   /** The pending writes, oldest first. Each owns its buffer until it completes. */
   readonly #writes: { readonly frameCount: number; readonly buffer: Uint8Array }[] = [];
   #queuedFrames = 0;
   #unflushedFrames = 0;
 
-  constructor(sink: ChunkSink, pool: OutputBufferPool) {
+  constructor(sink: ChunkSink) {
     this.#sink = sink;
-    this.#pool = pool;
   }
 
   /** Frames that the kernel has not accepted yet. */
@@ -267,7 +265,7 @@ export class ChunkedOutput implements FrameOutput {
       if (this.length + sizeBytes + TAIL_BYTES <= this.bytes.length) return;
       this.flush();
     }
-    this.bytes = this.#pool.acquire(HEAD_BYTES + sizeBytes + TAIL_BYTES);
+    this.bytes = acquireOutputBuffer(HEAD_BYTES + sizeBytes + TAIL_BYTES);
     this.length = HEAD_BYTES;
   }
 

@@ -22,7 +22,6 @@ import type {
   Timer,
 } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
-import { OutputBufferPool } from "../output-buffer-pool.ts";
 import { clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import type { Listener } from "../server/listener.ts";
 import { hexId, peerRequestHeaders } from "./compatibility.ts";
@@ -109,7 +108,6 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
       localId,
       metrics: this.metrics,
       timeouts: this.#timeouts,
-      bufferPool: new OutputBufferPool(),
       client: this.#client,
       local: handlers,
       requestHeaders: () => peerRequestHeaders(handlers),

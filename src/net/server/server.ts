@@ -40,7 +40,6 @@ import {
   TICK_MS,
   TICKS_PER_SWEEP,
 } from "../limits.ts";
-import { OutputBufferPool } from "../output-buffer-pool.ts";
 import { clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import { TlsAcceptor, type TlsAcceptorOptions } from "../tls/acceptor.ts";
 import { HandshakeQueue } from "../tls/handshake-queue.ts";
@@ -138,7 +137,6 @@ export class ClientServer {
       limits,
       outbox: this.#outbox,
       inputJobs: new JobQueue(clock),
-      pool: new OutputBufferPool(),
       budget,
       responses: new ResponseScheduler(clock),
       goAwayCounts: this.goAwayCounts,

@@ -10,7 +10,6 @@
 
 import type { Socket } from "node:net";
 import { readUint32, writeUint32 } from "../../../base/big-endian.ts";
-import { OutputBufferPool } from "../../output-buffer-pool.ts";
 import { FrameReader, HeaderBlock } from "../frame-reader.ts";
 import {
   ConnectionError,
@@ -72,9 +71,6 @@ interface SessionListener {
   onProtocolError(reason: string): void;
 }
 
-/** All connections of a process share the buffers. */
-const pool = new OutputBufferPool();
-
 export class ClientSession {
   readonly #socket: Socket;
   readonly #listener: SessionListener;
@@ -122,7 +118,7 @@ export class ClientSession {
     this.#socket = socket;
     this.#listener = listener;
     this.#encoder = new RequestEncoder(common);
-    this.#output = new OutputBuffer(socket, pool);
+    this.#output = new OutputBuffer(socket);
     socket.on("data", (chunk: Buffer) => this.#onChunk(chunk));
     socket.on("drain", () => {
       this.#output.onDrain();
