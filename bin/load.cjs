@@ -115,7 +115,7 @@ function withModuleWrapper(source) {
 
 /**
  * Sets the process title for ps, pgrep and pidof. All local users can read it, so `args` must not
- * contain passargs.
+ * contain passwords.
  */
 function setTitle(binary, args) {
   process.title = [binary, ...args].join(" ");

@@ -5,11 +5,10 @@
 // revision, and `sub` is the sub revision.
 
 import { allocUninitialized } from "../base/alloc.ts";
+import { TWO_TO_32 } from "../base/uint64.ts";
 import type { BucketView } from "./bolt/bucket.ts";
 import { checkedNextDepth, type Page } from "./bolt/page.ts";
 import { REVISION_BYTES, TOMBSTONE_KEY_BYTES } from "./schema.ts";
-
-const TWO_TO_32 = 2 ** 32;
 
 /** A search result. Callers reuse one object for all searches. */
 export interface FoundRecord {

@@ -30,6 +30,7 @@
 import { readUint32, writeUint32 } from "../base/big-endian.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { latin1Bytes } from "../base/latin1.ts";
+import { TWO_TO_32 } from "../base/uint64.ts";
 
 export const Bucket = {
   alarm: "alarm",
@@ -112,7 +113,6 @@ export const TOMBSTONE_KEY_BYTES = 18;
 const SEPARATOR_AT = 8;
 const SEPARATOR = 0x5f;
 const TOMBSTONE_MARK = 0x74;
-const TWO_TO_32 = 2 ** 32;
 
 interface Revision {
   readonly main: number;

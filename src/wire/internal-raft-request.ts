@@ -12,6 +12,7 @@
 // timestamp and counter. `idLow48` fits in a number and is unique per member, so the hot path needs
 // no bigint.
 
+import { TWO_TO_32 } from "../base/uint64.ts";
 import { ProtoError, Reader, TWO_REQUESTS_MESSAGE } from "./protobuf/reader.ts";
 import {
   copyRange,
@@ -72,7 +73,6 @@ const USERNAME_TAG = (2 << 3) | 2;
 const AUTH_REVISION_TAG = (3 << 3) | 0;
 
 const TWO_TO_16 = 0x1_0000;
-const TWO_TO_32 = 0x1_0000_0000;
 
 export function sizeOfProposal(
   idHigh: number,

@@ -2,6 +2,7 @@
 // everything else, which keeps heartbeats from being blocked by large appends.
 
 import { readUint32, writeUint32 } from "../../base/big-endian.ts";
+import { TWO_TO_32 } from "../../base/uint64.ts";
 import {
   decodeMessage,
   type Entry,
@@ -342,7 +343,7 @@ class FrameInput extends UnreadBytes {
   readLength(at: number, max: number): number {
     const bytes = this.bytes;
     const high = readUint32(bytes, at);
-    const value = high * 0x1_0000_0000 + readUint32(bytes, at + 4);
+    const value = high * TWO_TO_32 + readUint32(bytes, at + 4);
     if (value > max) throw new FrameError("rafthttp: error limit exceeded");
     return value;
   }
@@ -350,7 +351,7 @@ class FrameInput extends UnreadBytes {
 
 /** Writes a big-endian 8-byte length and returns the offset after it. */
 export function writeLength(target: Uint8Array, at: number, value: number): number {
-  writeUint32(target, at, Math.floor(value / 0x1_0000_0000));
+  writeUint32(target, at, Math.floor(value / TWO_TO_32));
   writeUint32(target, at + 4, value >>> 0);
   return at + 8;
 }

@@ -12,6 +12,7 @@
 // and a DataView for every 4 KiB page would cost more than reading the page.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
+import { TWO_TO_32 } from "../../base/uint64.ts";
 
 /** Thrown for a structurally invalid file. The message usually includes the page and its offset. */
 export class BoltError extends CorruptionError {
@@ -33,7 +34,6 @@ export const BUCKET_HEADER_BYTES = 16;
 /** bbolt's limit on the number of elements per page. */
 export const MAX_ELEMENTS = 0xfffe;
 
-const TWO_TO_32 = 2 ** 32;
 const MAX_HIGH_WORD = 2 ** 21;
 
 /** Reads a little-endian u64. Returns -1, which callers treat as invalid, if it is 2^53 or more. */

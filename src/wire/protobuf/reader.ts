@@ -11,6 +11,8 @@
 // a 64-bit field to `number`, values are clamped to the largest double that still fits in 64 bits,
 // so that they can be encoded again.
 
+import { TWO_TO_32 } from "../../base/uint64.ts";
+
 export const EMPTY_BYTES: Uint8Array = new Uint8Array(0);
 
 /**
@@ -25,7 +27,6 @@ const MAX_DEPTH = 1000;
  */
 const MAX_GROUP_DEPTH = 10_001;
 
-const TWO_TO_32 = 0x1_0000_0000;
 /** The largest doubles below 2^63 and 2^64. */
 const MAX_INT64_DOUBLE = 2 ** 63 - 1024;
 const MAX_UINT64_DOUBLE = 2 ** 64 - 2048;

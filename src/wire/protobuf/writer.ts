@@ -6,9 +6,8 @@
 // `Math.floor(value / 2^32)` is exact for all doubles. A negative number takes ten bytes.
 // A bigint is split by storing it in `bigScratch` and reading `wordScratch`, which share a buffer.
 
+import { TWO_TO_32 } from "../../base/uint64.ts";
 import { bigScratch, HIGH_WORD, LOW_WORD, wordScratch } from "./reader.ts";
-
-const TWO_TO_32 = 0x1_0000_0000;
 
 /** Below this length a loop is faster than `TypedArray.prototype.set`. */
 const SHORT_COPY_BYTES = 16;
