@@ -43,22 +43,19 @@ const COMMAND_LINE_TOOLS: EntryPoints = {
   etcdutl: "src/cmd/etcdutl/main.ts",
 };
 
-const STANDALONE_SERVER: EntryPoints = {
+const STANDALONE: EntryPoints = {
+  loader: "src/cmd/standalone/loader.ts",
   etcd: "src/cmd/standalone/etcd.ts",
+  etcdctl: "src/cmd/standalone/etcdctl.ts",
+  etcdutl: "src/cmd/standalone/etcdutl.ts",
   ...LAZY_MODULES,
 };
 
-/** The release server embeds these bundles as assets, and loads each of them on first use. */
+/** The release executable embeds these bundles as assets, and loads each of them on first use. */
 export const ON_DEMAND_BUNDLES: readonly string[] = Object.keys({
   ...LAZY_MODULES,
   ...WORKERS,
 }).map((name) => `${name}.cjs`);
-
-const STANDALONE: EntryPoints = {
-  loader: "src/cmd/standalone/loader.ts",
-  etcdctl: "src/cmd/standalone/etcdctl.ts",
-  ...WORKERS,
-};
 
 const SERVER_PACKAGE: EntryPoints = {
   index: "src/embed/client.ts",
@@ -105,18 +102,18 @@ export async function bundleAll(): Promise<void> {
   await Promise.all([bundleBinaries(join(ROOT, "dist", "programs")), bundlePackages()]);
 }
 
-/** Builds the inputs of the release binaries in `outdir`. Returns the bundled packages. */
+/** Builds the inputs of the release executable in `outdir`. Returns the bundled packages. */
 export async function bundleStandalone(outdir: string): Promise<PackageInfo[]> {
   const options = {
     ...COMMON_JS,
     outdir,
-    // Bun would replace `__filename` with the path on the build machine.
+    // An embedded bundle has no file of its own.
     banner: { js: declareModuleUrl("process.execPath") },
   };
   const plugins = [externalizeLazyModules()];
-  const server = bundleScripts({ ...options, entryPoints: STANDALONE_SERVER, plugins });
-  const others = bundleScripts({ ...options, entryPoints: STANDALONE });
-  return bundledPackages(await Promise.all([server, others, bundleConsole(outdir)]));
+  const programs = bundleScripts({ ...options, entryPoints: STANDALONE, plugins });
+  const workers = bundleScripts({ ...options, entryPoints: WORKERS });
+  return bundledPackages(await Promise.all([programs, workers, bundleConsole(outdir)]));
 }
 
 async function bundleBinaries(outdir: string): Promise<void> {

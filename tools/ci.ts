@@ -5,7 +5,13 @@
 // run at normal priority, at most two jobs at a time, while CPU-bound jobs use the idle time at
 // low priority.
 
-import { installPackages, type Job, JobRunner, WITH_NEWEST_NODE } from "./jobs.ts";
+import {
+  installPackages,
+  type Job,
+  JobRunner,
+  WITH_EMBEDDED_NODE,
+  WITH_NEWEST_NODE,
+} from "./jobs.ts";
 
 const BACKGROUND_NICENESS = 19;
 const BINARIES = "dist/ci-binaries";
@@ -26,13 +32,17 @@ const stockBuilt = background("build-stock", "npm run stock -- --compat");
 await foreground("unit", "npm test");
 await foreground("build", "npm run build");
 
-/** Tests the release binaries, which embed Bun, and then the newest supported Node.js. */
+/** Tests the release binaries, storage on their Node.js, and I/O on the newest supported one. */
 async function runOtherRuntimes(): Promise<void> {
   await foreground(
     "release-smoke",
     `npm run release -- --programs ${BINARIES} && export QUORATE_PROGRAMS=$PWD/${BINARIES} && ` +
       "npm test -- test/integration/process && " +
       "npm test -- test/integration/operate/pages -t backups",
+  );
+  await foreground(
+    "embedded-node",
+    `${WITH_EMBEDDED_NODE} npm test -- src/storage src/cmd/etcdutl`,
   );
   await foreground(
     "newest-node",

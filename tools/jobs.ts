@@ -27,8 +27,19 @@ interface JobResult {
 /** Test runners repeat their failures at the end of the log. */
 const FAILURE_TAIL_LINES = 300;
 
-/** A command prefix that puts Node.js 26, the newest supported version, first in PATH. */
-export const WITH_NEWEST_NODE: string = `npm exec --yes --package=node-linux-${process.arch}@26 --`;
+const NODE_PACKAGE = `node-linux-${process.arch}`;
+const releaseManifest = JSON.parse(readFileSync(join(ROOT, "tools/release/package.json"), "utf8"));
+
+/** Returns a command prefix that puts this version of Node.js first in PATH. */
+const withNode = (version: string): string =>
+  `npm exec --yes --package=${NODE_PACKAGE}@${version} --`;
+
+/** Runs a command on the newest supported Node.js. */
+export const WITH_NEWEST_NODE: string = withNode("26");
+/** Runs a command on the Node.js that the release executable embeds. */
+export const WITH_EMBEDDED_NODE: string = withNode(
+  releaseManifest.optionalDependencies[NODE_PACKAGE],
+);
 
 export class JobRunner {
   readonly #name: string;

@@ -7,7 +7,14 @@
 //     npm run nightly -- --list [--json]  prints the jobs
 
 import { parseArgs } from "node:util";
-import { installPackages, type Job, JobRunner, missingPackages, WITH_NEWEST_NODE } from "./jobs.ts";
+import {
+  installPackages,
+  type Job,
+  JobRunner,
+  missingPackages,
+  WITH_EMBEDDED_NODE,
+  WITH_NEWEST_NODE,
+} from "./jobs.ts";
 
 const FULL = "QUORATE_TEST_FULL=1 QUORATE_TEST_MINUTES=60";
 const E2E = "npm run test:e2e --";
@@ -30,7 +37,8 @@ const JOBS: readonly Job[] = [
   { name: "flood", command: `${E2E} flood` },
   {
     name: "install",
-    command: `npm run release && ${E2E} install`,
+    // The release workflow sets RELEASE_FLAGS, so that this job tests what is then published.
+    command: `npm run release -- $RELEASE_FLAGS && ${E2E} install`,
     needs: {
       debootstrap: "debootstrap",
       runc: "runc",
@@ -59,6 +67,7 @@ const JOBS: readonly Job[] = [
     name: "newest-node-full",
     command: `${FULL} ${WITH_NEWEST_NODE} bash -c 'npm test && npm run test:integration'`,
   },
+  { name: "embedded-node-full", command: `${FULL} ${WITH_EMBEDDED_NODE} npm test` },
   { name: "fuzz", command: "npm run fuzz -- --seconds 60" },
   { name: "simulator", command: "npm run sim -- --seeds 300 --quiet" },
   { name: "simulator-mutants", command: "npm run sim -- --mutants" },

@@ -1,27 +1,32 @@
-// `npm run release`: builds the release artifacts in dist/release/, for amd64 and arm64.
+// `npm run release`: builds the release artifacts in dist/release/, for this host's architecture.
 //
 //   quorate-v0.1.0-linux-amd64.tar.gz          etcd, etcdctl and etcdutl
 //   etcd-server_3.7.5+quorate0.1.0_amd64.deb   the same with a systemd unit, for Debian and Ubuntu
-//   quorate-v0.1.0-oci.tar                     a multi-architecture container image
+//   quorate-v0.1.0-oci.tar                     a container image
 //   sbom.json, SHA256SUMS                      the software bill of materials and checksums
 //
-// `npm run release -- --programs DIRECTORY` builds only the three binaries for this host, and
-// `npm run release -- --image FILE` only the container image for this host.
+// Options:
+//
+//   --programs DIRECTORY   builds only the three binaries
+//   --image FILE           builds only the container image
+//   --add EXECUTABLE       adds the other architecture, from the `etcd` that --programs built there
 
 import { cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { PRODUCT_VERSION } from "../src/base/etcd-version.ts";
-import { formatLicenses, type PackageInfo } from "./bundle/licenses.ts";
+import { formatLicenses } from "./bundle/licenses.ts";
 import { bundleStandalone } from "./bundle.ts";
 import { ROOT } from "./paths.ts";
 import {
-  buildBinaries,
+  architectureOf,
+  buildExecutable,
   hostArchitecture,
+  installBinaries,
   runtimeFile,
   runtimePackages,
 } from "./release/binaries.ts";
-import { type Architecture, createArchive, sha256 } from "./release/common.ts";
+import { createArchive, sha256 } from "./release/common.ts";
 import { buildDebianPackage } from "./release/debian.ts";
 import { baseLibraries, ImageBuilder } from "./release/image.ts";
 
@@ -29,41 +34,47 @@ import { baseLibraries, ImageBuilder } from "./release/image.ts";
 const DOCUMENTS = ["CHANGELOG.md", "LICENSE", "NOTICE", "deploy", "docs"];
 
 const { values: options } = parseArgs({
-  options: { image: { type: "string" }, programs: { type: "string" } },
+  options: { add: { type: "string" }, image: { type: "string" }, programs: { type: "string" } },
 });
 const bundleDir = join(ROOT, "dist", "standalone");
 const bundled = await bundleStandalone(bundleDir);
-if (options.programs !== undefined) {
-  buildBinaries(hostArchitecture(), bundleDir, resolve(options.programs));
-} else if (options.image !== undefined) {
-  await buildHostImage(resolve(options.image), [...runtimePackages(), ...bundled]);
-} else {
-  await buildRelease(join(ROOT, "dist", "release"), [...runtimePackages(), ...bundled]);
-}
+const packages = [...runtimePackages(), ...bundled];
+const hostExecutable = buildExecutable(bundleDir);
+if (options.programs !== undefined) installBinaries(hostExecutable, resolve(options.programs));
+else if (options.image !== undefined) await buildHostImage(resolve(options.image));
+else await buildRelease(join(ROOT, "dist", "release"));
 
-async function buildHostImage(file: string, packages: readonly PackageInfo[]): Promise<void> {
+async function buildHostImage(file: string): Promise<void> {
   const staging = `${file}.staging`;
-  stageRelease(hostArchitecture(), staging, packages);
+  stageRelease(hostExecutable, staging);
   const image = new ImageBuilder(`${file}.layout`);
   await image.add(hostArchitecture(), staging);
   image.write(file);
   rmSync(staging, { recursive: true });
 }
 
-async function buildRelease(outdir: string, packages: readonly PackageInfo[]): Promise<void> {
+async function buildRelease(outdir: string): Promise<void> {
+  const executables = [hostExecutable];
+  if (options.add !== undefined) {
+    if (architectureOf(options.add) === hostArchitecture()) {
+      throw new Error(`--add: ${options.add} has this host's architecture`);
+    }
+    executables.push(options.add);
+  }
   rmSync(outdir, { recursive: true, force: true });
   const image = new ImageBuilder(join(outdir, "image"));
-  for (const arch of ["amd64", "arm64"] as const) {
+  for (const executable of executables) {
+    const arch = architectureOf(executable);
     const name = `quorate-v${PRODUCT_VERSION}-linux-${arch}`;
     const staging = join(outdir, name);
-    stageRelease(arch, staging, packages);
+    stageRelease(executable, staging);
     createArchive(`${staging}.tar.gz`, outdir, name);
     buildDebianPackage(arch, staging, outdir);
     await image.add(arch, staging);
     rmSync(staging, { recursive: true });
   }
   image.write(join(outdir, `quorate-v${PRODUCT_VERSION}-oci.tar`));
-  writeFileSync(join(outdir, "sbom.json"), `${JSON.stringify(createSbom(packages), null, 2)}\n`);
+  writeFileSync(join(outdir, "sbom.json"), `${JSON.stringify(createSbom(), null, 2)}\n`);
   const checksums = readdirSync(outdir).map(
     (name) => `${sha256(readFileSync(join(outdir, name)))}  ${name}\n`,
   );
@@ -71,16 +82,16 @@ async function buildRelease(outdir: string, packages: readonly PackageInfo[]): P
 }
 
 /** Fills `staging` with the content of the release archive for one architecture. */
-function stageRelease(arch: Architecture, staging: string, packages: readonly PackageInfo[]): void {
-  buildBinaries(arch, bundleDir, staging);
+function stageRelease(executable: string, staging: string): void {
+  installBinaries(executable, staging);
   for (const path of DOCUMENTS) cpSync(join(ROOT, path), join(staging, path), { recursive: true });
   cpSync(join(ROOT, "tools/release/README.md"), join(staging, "README.md"));
-  cpSync(runtimeFile(arch, "koffi"), join(staging, "lib/quorate/koffi.node"));
+  cpSync(runtimeFile(architectureOf(executable), "koffi"), join(staging, "lib/quorate/koffi.node"));
   writeFileSync(join(staging, "LICENSES.txt"), formatLicenses(packages));
 }
 
 /** Returns the bill of materials in CycloneDX format, which vulnerability scanners read. */
-function createSbom(packages: readonly PackageInfo[]): object {
+function createSbom(): object {
   return {
     bomFormat: "CycloneDX",
     specVersion: "1.5",
@@ -114,6 +125,5 @@ function createSbom(packages: readonly PackageInfo[]): object {
 
 function packageUrl(name: string, version: string): string {
   if (name === "node") return `pkg:github/nodejs/node@v${version}`;
-  if (name === "bun") return `pkg:github/oven-sh/bun@bun-v${version}`;
   return `pkg:npm/${name.replace("@", "%40")}@${version}`;
 }

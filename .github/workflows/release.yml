@@ -13,7 +13,26 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  # The executable contains a code cache, which only a host of the same architecture can produce.
+  build-arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: npm run release -- --programs dist/arm64
+      - name: Test the binaries
+        run: sudo --preserve-env env "PATH=$PATH" npm test -- test/integration/process
+        env:
+          QUORATE_PROGRAMS: ${{ github.workspace }}/dist/arm64
+      - uses: actions/upload-artifact@v4
+        with:
+          name: arm64
+          path: dist/arm64/etcd
+          if-no-files-found: error
+
   build:
+    needs: build-arm64
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -21,8 +40,14 @@ jobs:
       - uses: ./.github/actions/setup
       - name: Check that the tag matches the package version
         run: test "$GITHUB_REF_NAME" = "v$(node -p 'require("./package.json").version')"
+      - uses: actions/download-artifact@v4
+        with:
+          name: arm64
+          path: dist/arm64
       - name: Build the artifacts with npm run release, and test their installation
         run: sudo --preserve-env env "PATH=$PATH" npm run nightly -- --install package install
+        env:
+          RELEASE_FLAGS: --add dist/arm64/etcd
       - uses: actions/upload-artifact@v4
         with:
           name: release

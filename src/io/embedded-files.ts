@@ -6,18 +6,16 @@ import { join } from "node:path";
 
 type Sea = typeof import("node:sea");
 
-/** The virtual directory in which a Bun-compiled binary finds its embedded files. */
-const BUN_ROOT = "/$bunfs/root/";
-
-/** Reports whether this is a Node.js single executable application. Bun and Deno lack node:sea. */
+/**
+ * Reports whether this is a Node.js single executable application. Other runtimes may lack
+ * node:sea.
+ */
 export function isSingleExecutable(): boolean {
   return (process.getBuiltinModule("node:sea") as Sea | undefined)?.isSea() === true;
 }
 
 /** Returns an embedded file's content, or undefined when not running from a release binary. */
 export function embeddedFile(name: string): Uint8Array | undefined {
-  // The ".bin" suffix keeps Bun from treating a ".node" file as a module.
-  if (process.argv[1]?.startsWith(BUN_ROOT)) return readFileSync(`${BUN_ROOT}${name}.bin`);
   if (!isSingleExecutable()) return undefined;
   return new Uint8Array(process.getBuiltinModule("node:sea").getRawAsset(name) as ArrayBuffer);
 }

@@ -9,8 +9,7 @@
 // Set ETCD, ETCDCTL or ETCDUTL to test other binaries. With an empty E2E_TEST_MINIMAL, the common
 // tests also run with every TLS configuration. Needs Go.
 //
-// Run it on an idle machine. Many tests have short deadlines, and
-// TestEtcdHealthyWithTinySnapshotCatchupEntries needs both cores of a two-core machine.
+// Run it on an idle machine. Many tests have short deadlines.
 
 import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";

@@ -1,6 +1,6 @@
 // Installs the packed npm packages in a new project and uses them as a consumer would: from Vitest,
-// Jest and node:test, with the oldest and newest supported TypeScript, and on the newest Node.js,
-// Bun and Deno. Also runs publint and attw. Needs npm and its registry.
+// Jest and node:test, with the oldest and newest supported TypeScript, and on the newest Node.js
+// and Deno. Also runs publint and attw. Needs npm and its registry.
 //
 //   npm run test:e2e -- package
 
@@ -22,10 +22,9 @@ const TOOLS = [
   "@types/node@20",
   "valibot",
 ];
-/** The platform packages that contain the binaries. `node`, `bun` and `deno` only wrap them. */
+/** The platform packages that contain the binaries. `node` and `deno` only wrap them. */
 const RUNTIMES = {
   node: `node-linux-${process.arch}`,
-  bun: `@oven/bun-linux-${process.arch}`,
   deno: denoPackage(),
 };
 
@@ -144,7 +143,6 @@ try {
   }
   run("Node", process.execPath, "program.js");
   run("the newest Node", join(project, "node_modules", RUNTIMES.node, "bin", "node"), "program.js");
-  run("Bun", join(project, "node_modules", RUNTIMES.bun, "bin", "bun"), "program.js");
   run("Deno", join(project, "node_modules", RUNTIMES.deno, "deno"), "run", "-A", "program.js");
   for (const name of ["quorate", "quorate-client"]) {
     run(`publint ${name}`, tool("publint"), `node_modules/${name}`, "--strict");

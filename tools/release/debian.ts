@@ -158,8 +158,8 @@ export function buildDebianPackage(arch: Architecture, staging: string, outdir: 
     mkdirSync(join(folder, path, ".."), { recursive: true });
     writeFileSync(join(folder, path), content, { mode });
   };
-  // etcdutl is a hard link and takes no space.
-  const sizeBytes = statSync(join(staging, "etcd")).size + statSync(join(staging, "etcdctl")).size;
+  // etcdctl and etcdutl are hard links and take no space.
+  const sizeBytes = statSync(join(staging, "etcd")).size;
   write("DEBIAN/control", control(arch, Math.ceil(sizeBytes / 1024)));
   for (const [name, text] of Object.entries(MAINTAINER_SCRIPTS))
     write(`DEBIAN/${name}`, text, 0o755);

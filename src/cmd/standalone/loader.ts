@@ -1,18 +1,20 @@
-// The main script of the standalone server binary. It runs the embedded bundle of etcd.ts with the
-// V8 code cache (precompiled bytecode) from tools/release/code-cache.ts.
+// The main script of the release executable, which is installed as etcd, etcdctl and etcdutl. It
+// runs one of the three embedded bundles with its V8 code cache (precompiled bytecode) from
+// tools/release/code-cache.ts, and never reads the other two.
 //
 // Node.js can embed a code cache itself (`useCodeCache`), but that cache covers only top-level
 // code. Every start would then parse and compile each function that it calls.
 
 import { getRawAsset } from "node:sea";
 import { compileFunction, Script } from "node:vm";
+import { selectProgram } from "./select-program.ts";
 
 const asset = (name: string): Buffer => Buffer.from(getRawAsset(name) as ArrayBuffer);
 
 const loadedModules = new Map<string, { exports: unknown }>();
 
 /**
- * Extends `require` to the modules that tools/bundle.ts leaves out of the main bundle, such as the
+ * Extends `require` to the modules that tools/bundle.ts leaves out of the main bundles, such as the
  * S3 client. They are separate assets, so that startup does not spend time loading a code cache for
  * them.
  */
@@ -30,8 +32,10 @@ function requireEmbedded(id: string): unknown {
   return module.exports;
 }
 
-// The cache is empty in a binary that was built on another architecture. V8 then ignores it.
-const options = { filename: "etcd.cjs", cachedData: asset("etcd.cache") };
-const script = new Script(asset("etcd.js").toString("latin1"), options);
+const { argv, argv0, execPath } = process;
+const { program, args } = selectProgram({ argv0, execPath, args: argv.slice(2) });
+process.argv = [...argv.slice(0, 2), ...args];
+const options = { filename: `${program}.cjs`, cachedData: asset(`${program}.cache`) };
+const script = new Script(asset(`${program}.js`).toString("latin1"), options);
 // The script evaluates to `function (require) { … }`, a wrapper around the bundle.
 script.runInThisContext()(requireEmbedded);

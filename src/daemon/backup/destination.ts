@@ -32,12 +32,16 @@ export async function openDestination(options: DestinationOptions): Promise<File
     ...files,
     async *read(path) {
       if (!path.endsWith(ENCRYPTED_SUFFIX)) yield* files.read(path);
-      else if (identityFiles.length > 0) yield* await decrypter.decrypt(streamOf(files.read(path)));
+      else if (identityFiles.length > 0)
+        yield* await decrypter.decrypt(ReadableStream.from(files.read(path)));
       else throw new Error("the file is encrypted; set --age-identity");
     },
     async write(path, content) {
       const isEncrypted = path.endsWith(ENCRYPTED_SUFFIX);
-      await files.write(path, isEncrypted ? await encrypter.encrypt(streamOf(content)) : content);
+      await files.write(
+        path,
+        isEncrypted ? await encrypter.encrypt(ReadableStream.from(content)) : content,
+      );
     },
   };
 }
@@ -52,17 +56,4 @@ function addIdentities(decrypter: Decrypter, path: string): void {
     // Do not pass on the library's error message, because it may quote the private key.
     throw new Error(`${path} is not an age identity file: expected lines with AGE-SECRET-KEY-1…`);
   }
-}
-
-/** Like `ReadableStream.from`, which Bun lacks. */
-function streamOf(chunks: AsyncIterable<Uint8Array>): ReadableStream<Uint8Array> {
-  const iterator = chunks[Symbol.asyncIterator]();
-  return new ReadableStream({
-    async pull(controller) {
-      const { done, value } = await iterator.next();
-      if (done === true) controller.close();
-      else controller.enqueue(value);
-    },
-    cancel: async () => void (await iterator.return?.()),
-  });
 }
