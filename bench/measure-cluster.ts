@@ -7,7 +7,6 @@ import { alternateLoads, capture, type Load, median, runLoad, warmUp } from "./l
 import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
 import { KINDS, type ServerKind, withBothServers } from "./servers.ts";
 
-const PORT: Record<ServerKind, number> = { stock: 26100, quorate: 26200 };
 const KEYS = 100_000;
 const KILLS = 15;
 /**
@@ -67,7 +66,7 @@ const LOADS: readonly ClusterLoad[] = [
 ];
 
 export function measureCluster(bench: Bench): Promise<Row[]> {
-  const start = (kind: ServerKind) => BenchCluster.start(kind, bench.binaries, PORT[kind]);
+  const start = (kind: ServerKind) => BenchCluster.start(kind, bench.binaries);
   return withBothServers(start, async (clusters) => {
     const targetOf = (load: ClusterLoad) => (kind: ServerKind) => ({
       server: clusters[kind],
@@ -95,7 +94,7 @@ export async function measureFailover(bench: Bench): Promise<Row[]> {
   const gapMs = { stock: 0, quorate: 0 };
   for (const kind of KINDS) {
     process.stderr.write(`failover, ${kind} …\n`);
-    const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
+    const cluster = await BenchCluster.start(kind, bench.binaries);
     gapMs[kind] = median(await failoverTimes(cluster).finally(() => cluster.stop()));
   }
   return [
@@ -113,7 +112,7 @@ export async function measureHighRtt(bench: Bench): Promise<Row[]> {
   const lost: Record<ServerKind, number[]> = { stock: [], quorate: [] };
   for (const kind of KINDS) {
     process.stderr.write(`3 members, ${RTT_MS} ms RTT, ${kind} …\n`);
-    const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind], { rttMs: RTT_MS });
+    const cluster = await BenchCluster.start(kind, bench.binaries, { rttMs: RTT_MS });
     for (const load of loads) {
       const result = await runLoad(cluster, loadOf(bench, cluster, load, 100 * load.clients));
       rates[kind].push(result.requestsPerSecond);
@@ -121,7 +120,7 @@ export async function measureHighRtt(bench: Bench): Promise<Row[]> {
     const leader = await cluster.leaderIndex();
     for (const index of [leader, (leader + 1) % 3]) {
       const args = [
-        `--endpoint=${cluster.endpointOf(index)}`,
+        `--endpoint=${cluster.endpoints[index]}`,
         `--total=${RENEWED_LEASES}`,
         "--ttl=10",
       ];
@@ -161,11 +160,11 @@ async function failoverTimes(cluster: BenchCluster): Promise<number[]> {
     const leader = await cluster.leaderIndex();
     const survivors = cluster.endpoints.filter((_, member) => member !== leader);
     const killedAt = performance.now();
-    const dead = cluster.kill(leader);
+    const dead = cluster.members[leader]!.stop("SIGKILL");
     await Promise.any(survivors.map(writeOnce));
     failoverMs.push(performance.now() - killedAt);
     await dead;
-    cluster.startMember(leader);
+    cluster.members[leader]!.start();
     await cluster.untilHealthy();
   }
   return failoverMs;
@@ -194,15 +193,15 @@ export async function measureCatchUp(bench: Bench): Promise<Row[]> {
   const seconds = { stock: 0, quorate: 0 };
   for (const kind of KINDS) {
     process.stderr.write(`follower catch-up of 1 GB, ${kind} …\n`);
-    const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
+    const cluster = await BenchCluster.start(kind, bench.binaries);
     const stoppedIndex = ((await cluster.leaderIndex()) + 1) % 3;
     const liveEndpoints = cluster.endpoints.filter((_, index) => index !== stoppedIndex);
-    await cluster.kill(stoppedIndex);
+    await cluster.members[stoppedIndex]!.stop("SIGKILL");
     const fill = [`--endpoint=${liveEndpoints[0]}`, `--keys=${GIGABYTE_KEYS}`, "--val-size=1000"];
     await capture(bench.tools.load, ["fill", ...fill, "--clients=20"]);
     idle[kind] = (await runLoad(cluster, steadyPuts(bench, liveEndpoints, 10))).p99Ms;
     const startedAt = performance.now();
-    cluster.startMember(stoppedIndex);
+    cluster.members[stoppedIndex]!.start();
     const [result] = await Promise.all([
       runLoad(cluster, steadyPuts(bench, liveEndpoints, 30)),
       untilCaughtUp(cluster, stoppedIndex).then(() => {

@@ -42,7 +42,7 @@ export async function measureFirstPuts(bench: Bench): Promise<Row[]> {
 export async function measureNewCluster(bench: Bench): Promise<Row[]> {
   const workload = "Put without warm-up, 3 members";
   const medianOf = await alternate(bench, workload, async (kind) => {
-    const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
+    const cluster = await BenchCluster.start(kind, bench.binaries);
     const load = put(
       bench.tools,
       cluster.endpoints.join(","),

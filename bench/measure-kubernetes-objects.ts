@@ -19,7 +19,6 @@ import {
   withBothServers,
 } from "./servers.ts";
 
-const PORT: Record<ServerKind, number> = { stock: 26600, quorate: 26700 };
 const BARE_PORT = 26800;
 const API_SERVERS = 3;
 const PAGE_OBJECTS = 500;
@@ -83,7 +82,7 @@ export async function measureKubernetesObjects(
 ): Promise<Row[]> {
   const samples = WORKLOADS.map((): Record<ServerKind, Sample[]> => ({ stock: [], quorate: [] }));
   const options = { ...topology, tls, flags: [`--quota-backend-bytes=${QUOTA_BYTES}`] };
-  const start = (kind: ServerKind) => BenchCluster.start(kind, bench.binaries, PORT[kind], options);
+  const start = (kind: ServerKind) => BenchCluster.start(kind, bench.binaries, options);
   await withBothServers(start, async (clusters) => {
     for (let round = 0; round <= bench.rounds; round++) {
       for (const kind of KINDS) {

@@ -10,7 +10,6 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
-import { once } from "node:events";
 import { existsSync, mkdtempSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -18,7 +17,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../src/client/rpc/client.ts";
 import { capture } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Server, type ServerKind, serverArguments, startServer } from "./servers.ts";
+import { type Server, type ServerKind, spawnServer, startServer } from "./servers.ts";
 
 const PARTS = ["--keys", "--shrink", "--objects"];
 const PORT = 26590;
@@ -283,16 +282,16 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
     "--initial-cluster-state=existing",
     `--initial-cluster=bench=http://127.0.0.1:${PORT + 1},new=${peer}`,
   ];
-  const binary = leader.kind === "stock" ? bench.binaries.stockEtcd : bench.binaries.quorateEtcd;
-  const learner = spawn(binary, serverArguments({ port, flags }, dataDir), { stdio: "ignore" });
-  const exited = once(learner, "exit");
+  const learner = spawnServer(
+    { kind: leader.kind, binaries: bench.binaries, port, flags },
+    dataDir,
+  );
   try {
     const startMs = performance.now();
     let [receivedBytes, lastByteMs] = [0, startMs];
     let hasFailed = false;
     while (!(await hasObjects(port))) {
-      const hasExited = learner.exitCode !== null || learner.signalCode !== null;
-      hasFailed = hasExited || performance.now() - startMs > JOINING_TIMEOUT_MS;
+      hasFailed = !learner.isRunning || performance.now() - startMs > JOINING_TIMEOUT_MS;
       if (hasFailed && leader.kind === "quorate")
         throw new Error("the new member did not become ready");
       if (hasFailed) break;
@@ -306,8 +305,7 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
     return { megabytesPerSecond, diskMegabytesPerSecond, firstResponseMs };
   } finally {
     writer.kill();
-    learner.kill("SIGKILL");
-    await exited;
+    await learner.kill();
     await client.cluster.memberRemove({ id: member!.id });
     client.close();
     rmSync(dataDir, { recursive: true, force: true });

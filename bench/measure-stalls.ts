@@ -127,9 +127,9 @@ interface Terms {
 /** Sends a cluster the requests that take longest to apply. Returns the term before and after. */
 async function termsOfCluster(bench: Bench): Promise<Terms> {
   process.stderr.write(`filling three members with ${KEYS} keys …\n`);
-  const cluster = await BenchCluster.start("quorate", bench.binaries, PORT, { flags: FLAGS });
+  const cluster = await BenchCluster.start("quorate", bench.binaries, { flags: FLAGS });
   const at = await cluster.leaderIndex();
-  const endpoint = cluster.endpointOf(at);
+  const endpoint = cluster.endpoints[at]!;
   await fillAt(bench, endpoint);
   const { term: before } = await cluster.status(at);
   const client = new RawClient(endpoint);

@@ -1,7 +1,7 @@
 // Entry point of `npm run bench [-- GROUP ...] [--rounds N] [--seconds S] [--binaries DIRECTORY]`.
 // Builds etcd, the release binaries and the load generators, runs the selected benchmarks against
 // etcd and Quorate on this host, prints the results, and updates results.tsv, RESULTS.md and the
-// charts. RESULTS.md lists the groups and explains the method.
+// charts. README.md lists the groups, and RESULTS.md explains the method.
 
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -1,13 +1,14 @@
 // Starts a single etcd or Quorate member for a benchmark, and reads its CPU time and memory usage
 // from /proc.
 
-import { type ChildProcess, execFileSync, fork, spawn } from "node:child_process";
+import { execFileSync, fork } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createConnection } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { identityFlags, MemberProcess } from "../test/support/member-process.ts";
 
 export const KINDS = ["stock", "quorate"] as const;
 export type ServerKind = (typeof KINDS)[number];
@@ -66,27 +67,24 @@ const IDLE_INTERVAL_MS = 100;
 const IDLE_TIMEOUT_MS = 5000;
 /** etcd reads its entire database at startup, which takes minutes for large stores. */
 const START_TIMEOUT_MS = 1800_000;
+const STOP_TIMEOUT_MS = 90_000;
+
+export function binaryOf(kind: ServerKind, binaries: Binaries): string {
+  return kind === "stock" ? binaries.stockEtcd : binaries.quorateEtcd;
+}
 
 export async function startServer(options: ServerOptions): Promise<Server> {
   const isTemporary = options.dataDir === undefined;
   const dataDir = options.dataDir ?? mkdtempSync(join(tmpdir(), `quorate-bench-${options.kind}-`));
-  const args = serverArguments(options, dataDir);
-  const binary =
-    options.kind === "stock" ? options.binaries.stockEtcd : options.binaries.quorateEtcd;
   const startedAt = performance.now();
-  // etcd logs errors on every shutdown. Quorate should not, so its errors are shown.
-  const stderr = options.kind === "stock" ? "ignore" : "inherit";
-  const { preload } = options;
-  const register = new URL("../tools/register.js", import.meta.url);
-  const env =
-    preload === undefined ? {} : { NODE_OPTIONS: `--import=${register} --import=${preload}` };
-  const stdio = ["ignore", "ignore", stderr] as const;
-  const child = spawn(binary, args, { stdio: [...stdio], env: { ...process.env, ...env } });
-  await untilReady(options.port, child, options.tls !== undefined);
-  const pid = child.pid!;
+  const member = spawnServer(options, dataDir);
+  // etcd listens before it is ready to serve, so prefer the health endpoint.
+  const isReady = () => (options.tls ? acceptsConnections(options.port) : member.isHealthy());
+  await member.untilReady(isReady, START_TIMEOUT_MS);
+  const pid = member.child.pid!;
   return {
     kind: options.kind,
-    endpoint: `127.0.0.1:${options.port}`,
+    endpoint: member.endpoint,
     pid,
     dataDir,
     startedAfterMs: performance.now() - startedAt,
@@ -94,7 +92,9 @@ export async function startServer(options: ServerOptions): Promise<Server> {
     memoryBytes: () => memoryBytes(pid),
     peakBytes: () => statusBytes(pid, "VmHWM"),
     stop: async () => {
-      await stopProcess(child);
+      await member.stopOrKill(STOP_TIMEOUT_MS);
+      // etcd logs errors on every shutdown. Quorate should not, so its errors are shown.
+      if (options.kind === "quorate") process.stderr.write(member.log);
       if (isTemporary) rmSync(dataDir, { recursive: true, force: true });
     },
   };
@@ -108,11 +108,13 @@ export async function startBareServer(
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-bare-"));
   const json = JSON.stringify({ ...options, path: join(directory, "log") });
   const child = fork(new URL("bare-server.ts", import.meta.url), [json], { execPath: node });
+  const exited = once(child, "exit");
   await once(child, "message");
   return {
     cpuSeconds: () => cpuSeconds(child.pid!),
     stop: async () => {
-      await stopProcess(child);
+      child.kill();
+      await exited;
       rmSync(directory, { recursive: true });
     },
   };
@@ -141,60 +143,26 @@ export async function untilIdle(server: Pick<Server, "cpuSeconds">): Promise<voi
   }
 }
 
-/** Returns the command line of a single-member cluster. `options.flags` override the defaults. */
-export function serverArguments(
-  options: Pick<ServerOptions, "port" | "tls" | "flags">,
-  dataDir: string,
-): string[] {
-  const scheme = options.tls === undefined ? "http" : "https";
-  const client = `${scheme}://127.0.0.1:${options.port}`;
-  const peer = `http://127.0.0.1:${options.port + 1}`;
-  return [
-    "--name",
-    "bench",
-    "--data-dir",
-    join(dataDir, "data"),
-    "--log-level",
-    "error",
-    "--listen-client-urls",
-    client,
-    "--advertise-client-urls",
-    client,
-    "--listen-peer-urls",
-    peer,
-    "--initial-advertise-peer-urls",
-    peer,
-    "--initial-cluster",
-    `bench=${peer}`,
-    ...(options.tls === undefined
-      ? []
-      : ["--cert-file", options.tls.certFile, "--key-file", options.tls.keyFile]),
-    ...(options.flags ?? []),
+/** Spawns a single-member cluster without waiting for it. `options.flags` override the defaults. */
+export function spawnServer(options: ServerOptions, directory: string): MemberProcess {
+  const { kind, binaries, port, tls, flags = [], preload } = options;
+  const endpoint = `127.0.0.1:${port}`;
+  const clientUrl = `${tls === undefined ? "http" : "https"}://${endpoint}`;
+  const peerUrl = `http://127.0.0.1:${port + 1}`;
+  const dataDir = join(directory, "data");
+  const command = [
+    binaryOf(kind, binaries),
+    ...identityFlags({ name: "bench", dataDir, clientUrl, peerUrl }),
+    `--initial-cluster=bench=${peerUrl}`,
+    "--log-level=error",
+    ...(tls === undefined ? [] : [`--cert-file=${tls.certFile}`, `--key-file=${tls.keyFile}`]),
+    ...flags,
   ];
-}
-
-async function untilReady(port: number, child: ChildProcess, isTls: boolean): Promise<void> {
-  const deadline = performance.now() + START_TIMEOUT_MS;
-  while (performance.now() < deadline) {
-    if (child.exitCode !== null) throw new Error(`the server exited with ${child.exitCode}`);
-    // etcd listens before it is ready to serve, so prefer the health endpoint.
-    if (isTls ? await acceptsConnections(port) : await isHealthy(port)) return;
-    await sleep(5);
-  }
-  child.kill("SIGKILL");
-  throw new Error("the server did not start");
-}
-
-export async function isHealthy(
-  port: number,
-  timeoutMs: number = START_TIMEOUT_MS,
-): Promise<boolean> {
-  try {
-    const signal = AbortSignal.timeout(timeoutMs);
-    return (await fetch(`http://127.0.0.1:${port}/health`, { signal })).ok;
-  } catch {
-    return false;
-  }
+  const register = new URL("../tools/register.js", import.meta.url);
+  const preloading = preload && { NODE_OPTIONS: `--import=${register} --import=${preload}` };
+  const env = { ...process.env, ...preloading };
+  mkdirSync(directory, { recursive: true });
+  return new MemberProcess({ command, endpoint, logPath: `${dataDir}.log`, env });
 }
 
 function acceptsConnections(port: number): Promise<boolean> {
@@ -205,15 +173,6 @@ function acceptsConnections(port: number): Promise<boolean> {
       resolve(true);
     });
     socket.once("error", () => resolve(false));
-  });
-}
-
-function stopProcess(child: ChildProcess): Promise<void> {
-  return new Promise((resolve) => {
-    if (child.exitCode !== null) return resolve();
-    child.once("exit", () => resolve());
-    child.kill("SIGTERM");
-    setTimeout(() => child.kill("SIGKILL"), 90_000).unref();
   });
 }
 

@@ -1,10 +1,11 @@
 // Runs stock etcd as a child process of a test, with its etcdctl.
 
 import assert from "node:assert/strict";
-import { type ChildProcess, spawn, spawnSync } from "node:child_process";
+import { spawnSync } from "node:child_process";
 import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
 import { stockBinaries } from "../../tools/stock.ts";
+import { identityFlags, MemberProcess } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
 
 interface StockPrograms {
@@ -24,8 +25,7 @@ export class StockEtcd {
   readonly peerUrl: string;
   readonly #programs: StockPrograms;
   readonly clientUrl: string;
-  #process: ChildProcess | undefined;
-  #output = "";
+  #process: MemberProcess | undefined;
 
   /** Uses free ports and a data directory under `root`. */
   static async create(programs: StockPrograms, root: string): Promise<StockEtcd> {
@@ -44,35 +44,20 @@ export class StockEtcd {
   }
 
   async start(...flags: string[]): Promise<void> {
-    this.#output = "";
-    const child = spawn(this.#programs.etcd, [
-      "--name=m",
-      `--data-dir=${this.dataDir}`,
-      `--listen-client-urls=${this.clientUrl}`,
-      `--advertise-client-urls=${this.clientUrl}`,
-      `--listen-peer-urls=${this.peerUrl}`,
-      `--initial-advertise-peer-urls=${this.peerUrl}`,
-      `--initial-cluster=m=${this.peerUrl}`,
-      "--log-level=info",
-      ...flags,
-    ]);
-    this.#process = child;
-    child.stderr.on("data", (data: Buffer) => {
-      this.#output += data;
+    const { dataDir, clientUrl, peerUrl } = this;
+    const identity = identityFlags({ name: "m", dataDir, clientUrl, peerUrl });
+    const member = new MemberProcess({
+      command: [this.#programs.etcd, ...identity, `--initial-cluster=m=${peerUrl}`, ...flags],
+      endpoint: clientUrl,
+      logPath: `${dataDir}.log`,
     });
-    await new Promise<void>((resolve, reject) => {
-      child.stderr.on("data", () => {
-        if (this.#output.includes("ready to serve client requests")) resolve();
-      });
-      child.once("exit", (code) => reject(new Error(`etcd exited (${code}): ${this.#output}`)));
-    });
+    this.#process = member;
+    // Waits without a request, which would show up in the traces that a test compares.
+    await member.untilReady(() => member.log.includes("ready to serve client requests"));
   }
 
-  async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
-    const child = this.#process!;
-    const exited = new Promise((resolve) => child.once("exit", resolve));
-    child.kill(signal);
-    await exited;
+  stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
+    return this.#process!.stop(signal);
   }
 
   ctl(input: string | undefined, ...args: string[]): string {

@@ -10,7 +10,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
-import { SecureCluster, type SecureMember } from "../integration/cluster/secure-cluster.ts";
+import { ClusterCertificates } from "../integration/cluster/cluster-certificates.ts";
+import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";
 import { until } from "../support/until.ts";
@@ -20,14 +21,12 @@ const POLL = { next: () => sleep(200) };
 
 const directory = mkdtempSync(join(tmpdir(), "quorate-auto-join-"));
 console.log(`logs are in ${directory}`);
-const cluster = await SecureCluster.start(
-  directory,
-  [OUR_ETCD, OUR_ETCD, OUR_ETCD],
-  new CertificateAuthority(directory),
+const cluster = await ProcessCluster.start(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD], {
+  tls: new ClusterCertificates(directory, new CertificateAuthority(directory)),
   // With a short log, the replacements catch up from a snapshot.
-  ["--auto-join", "--snapshot-count=200", "--snapshot-catchup-entries=50"],
-);
-const clients = cluster.members.map((member) => cluster.connect(member));
+  flags: ["--auto-join", "--snapshot-count=200", "--snapshot-catchup-entries=50"],
+});
+const clients = cluster.members.map((member) => member.connect());
 const acknowledged: string[] = [];
 let failedCount = 0;
 let isLoadStopped = false;
@@ -53,10 +52,10 @@ async function writeThrough(at: number): Promise<void> {
   }
 }
 
-async function wipe(member: SecureMember): Promise<void> {
+async function wipe(member: ClusterMember): Promise<void> {
   await member.stop("SIGKILL");
-  rmSync(join(directory, member.name), { recursive: true });
-  cluster.restart(member);
+  rmSync(member.config.dataDir, { recursive: true });
+  member.start();
 }
 
 /** Waits until every member lists three started voters, and returns their IDs by name. */
@@ -98,11 +97,13 @@ async function wipeEachInTurn(): Promise<void> {
   for (const member of cluster.members) {
     const writeCount = acknowledged.length;
     await until(() => acknowledged.length > writeCount + 500, POLL);
-    const oldId = (await untilHealed()).get(member.name);
+    const oldId = (await untilHealed()).get(member.config.name);
     const startMs = performance.now();
     await wipe(member);
-    assert.notEqual((await untilHealed()).get(member.name), oldId);
-    console.log(`${member.name} was replaced in ${Math.round(performance.now() - startMs)} ms`);
+    assert.notEqual((await untilHealed()).get(member.config.name), oldId);
+    console.log(
+      `${member.config.name} was replaced in ${Math.round(performance.now() - startMs)} ms`,
+    );
   }
   isLoadStopped = true;
   await load;
@@ -110,19 +111,22 @@ async function wipeEachInTurn(): Promise<void> {
 }
 
 async function wipeMajority(): Promise<void> {
-  const [first, second, survivor] = cluster.members as [SecureMember, SecureMember, SecureMember];
+  const [first, second, survivor] = cluster.members as [
+    ClusterMember,
+    ClusterMember,
+    ClusterMember,
+  ];
   await Promise.all([first.stop("SIGKILL"), second.stop("SIGKILL")]);
   for (const member of [first, second]) {
-    const logStart = member.log.length;
     await wipe(member);
-    await until(() => member.log.includes("the cluster has no quorum", logStart), POLL);
+    await until(() => member.log.includes("the cluster has no quorum"), POLL);
   }
-  assert.equal((await cluster.probe(first, "/livez")).status, 200);
-  const readiness = await cluster.probe(first, "/readyz");
+  assert.equal((await first.probe("/livez")).status, 200);
+  const readiness = await first.probe("/readyz");
   assert.equal(readiness.status, 503);
   assert.match(readiness.body, /waiting to join a cluster: m3 has not admitted this member/);
-  await survivor.stop();
-  cluster.restart(survivor, ["--force-new-cluster"]);
+  await survivor.stop("SIGTERM");
+  survivor.start(["--force-new-cluster"]);
   await untilHealed();
   console.log("two empty members waited, and joined after --force-new-cluster on the third");
 }

@@ -1,7 +1,8 @@
 // Runs an etcd or Quorate member as a child process. Tests can run both on the same data directory.
+// Clusters, transcripts and benchmarks all start their members with this class.
 
 import { type ChildProcess, spawn } from "node:child_process";
-import { closeSync, openSync, readFileSync } from "node:fs";
+import { closeSync, fstatSync, openSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
 import { killOnExit } from "./kill-on-exit.ts";
@@ -16,49 +17,71 @@ const START_TIMEOUT_MS = 120_000;
 /** Some tests fill a disk until the member exits. */
 const EXIT_TIMEOUT_MS = 300_000;
 const LOG_TAIL_CHARACTERS = 3000;
+/** Short, because benchmarks measure the startup time. */
+const POLL_MS = 10;
 
 /** An environment with only PATH, so that ETCD_* variables cannot affect the child. */
 export const BARE_ENVIRONMENT: Readonly<Record<string, string | undefined>> = {
   PATH: process.env["PATH"],
 };
 
-/** Returns the flags for member m1. With `usesDiscovery`, --initial-cluster is omitted. */
-export function memberFlags(dataDir: string, ports: Ports, usesDiscovery = false): string[] {
-  const client = `http://127.0.0.1:${ports.client}`;
-  const peer = `http://127.0.0.1:${ports.peer}`;
+interface MemberIdentity {
+  readonly name: string;
+  readonly dataDir: string;
+  readonly clientUrl: string;
+  readonly peerUrl: string;
+  /** Where the other members dial this one. Default: `peerUrl`. */
+  readonly advertisedPeerUrl?: string;
+}
+
+/** Returns the flags that set a member's name, data directory and addresses. */
+export function identityFlags(identity: MemberIdentity): string[] {
+  const { name, dataDir, clientUrl, peerUrl, advertisedPeerUrl = peerUrl } = identity;
   return [
-    "--name",
-    "m1",
-    "--data-dir",
-    dataDir,
-    "--listen-client-urls",
-    client,
-    "--advertise-client-urls",
-    client,
-    "--listen-peer-urls",
-    peer,
-    "--initial-advertise-peer-urls",
-    peer,
-    ...(usesDiscovery ? [] : ["--initial-cluster", `m1=${peer}`]),
-    "--initial-cluster-state",
-    "new",
+    `--name=${name}`,
+    `--data-dir=${dataDir}`,
+    `--listen-client-urls=${clientUrl}`,
+    `--advertise-client-urls=${clientUrl}`,
+    `--listen-peer-urls=${peerUrl}`,
+    `--initial-advertise-peer-urls=${advertisedPeerUrl}`,
   ];
 }
 
+/** Returns the flags for member m1. With `usesDiscovery`, --initial-cluster is omitted. */
+export function memberFlags(dataDir: string, ports: Ports, usesDiscovery = false): string[] {
+  const clientUrl = `http://127.0.0.1:${ports.client}`;
+  const peerUrl = `http://127.0.0.1:${ports.peer}`;
+  return [
+    ...identityFlags({ name: "m1", dataDir, clientUrl, peerUrl }),
+    ...(usesDiscovery ? [] : [`--initial-cluster=m1=${peerUrl}`]),
+    "--initial-cluster-state=new",
+  ];
+}
+
+interface ProcessOptions {
+  /** The binary and its arguments. */
+  readonly command: readonly string[];
+  /** Where the member serves clients. */
+  readonly endpoint: string;
+  /** The member's output is appended to this file. */
+  readonly logPath: string;
+  /** Default: `BARE_ENVIRONMENT`. */
+  readonly env?: typeof BARE_ENVIRONMENT;
+  readonly cwd?: string;
+}
+
+/** The member is still running, but did not become ready in time. */
+export class NotReadyError extends Error {}
+
 export class MemberProcess {
   readonly endpoint: string;
-  readonly client: Client;
   readonly child: ChildProcess;
-  readonly #exited: Promise<void>;
+  readonly #logPath: string;
+  readonly #logStartBytes: number;
+  readonly #exited: Promise<unknown>;
+  #client: Client | undefined;
 
-  private constructor(child: ChildProcess, endpoint: string) {
-    this.child = child;
-    this.endpoint = endpoint;
-    this.client = new Client({ endpoints: [endpoint] });
-    this.#exited = new Promise((resolve) => child.once("exit", () => resolve()));
-  }
-
-  /** Starts a member that logs to `<dataDir>.log`. Resolves once it is healthy. */
+  /** Starts a single member that logs to `<dataDir>.log`. Resolves once it is healthy. */
   static async start(
     program: string,
     dataDir: string,
@@ -66,41 +89,95 @@ export class MemberProcess {
     flags: readonly string[] = [],
     usesDiscovery = false,
   ): Promise<MemberProcess> {
-    const log = openSync(`${dataDir}.log`, "a");
-    const child = spawn(program, [...memberFlags(dataDir, ports, usesDiscovery), ...flags], {
-      stdio: ["ignore", log, log],
-      env: BARE_ENVIRONMENT,
+    const member = new MemberProcess({
+      command: [program, ...memberFlags(dataDir, ports, usesDiscovery), ...flags],
+      endpoint: `127.0.0.1:${ports.client}`,
+      logPath: `${dataDir}.log`,
     });
-    closeSync(log);
-    killOnExit(child);
-    const member = new MemberProcess(child, `127.0.0.1:${ports.client}`);
-    await member.#untilReady(dataDir);
+    try {
+      await member.untilReady(() => member.isHealthy("?exclude=NOSPACE"));
+    } catch (error) {
+      await member.kill();
+      throw error;
+    }
     return member;
   }
 
-  async #untilReady(dataDir: string): Promise<void> {
-    const deadline = performance.now() + START_TIMEOUT_MS;
-    while (performance.now() < deadline) {
-      if (this.child.exitCode !== null || this.child.signalCode !== null) break;
-      try {
-        // The member listens before it is ready, so the first request may block for a long time.
-        const signal = AbortSignal.timeout(START_TIMEOUT_MS);
-        const response = await fetch(`http://${this.endpoint}/health?exclude=NOSPACE`, { signal });
-        if (response.ok) return;
-      } catch {
-        // Not listening yet.
-      }
-      await sleep(20);
-    }
-    this.child.kill("SIGKILL");
-    const tail = readFileSync(`${dataDir}.log`, "utf8").slice(-LOG_TAIL_CHARACTERS);
-    throw new Error(`the member did not start; its log ends with\n${tail}`);
+  /** Spawns the process without waiting for it. It is killed when this process exits. */
+  constructor({ command, endpoint, logPath, env = BARE_ENVIRONMENT, cwd }: ProcessOptions) {
+    const [program = "", ...args] = command;
+    const log = openSync(logPath, "a");
+    this.endpoint = endpoint;
+    this.#logPath = logPath;
+    this.#logStartBytes = fstatSync(log).size;
+    this.child = spawn(program, args, { stdio: ["ignore", log, log], env, cwd });
+    closeSync(log);
+    killOnExit(this.child);
+    this.#exited = new Promise((resolve) => this.child.once("exit", resolve));
   }
 
+  /** A client without TLS, which is closed when the member is stopped. */
+  get client(): Client {
+    this.#client ??= new Client({ endpoints: [this.endpoint] });
+    return this.#client;
+  }
+
+  /** The signal that terminated the process, or its exit code. Undefined while it is running. */
+  get exitStatus(): string | undefined {
+    return this.child.signalCode ?? this.child.exitCode?.toString();
+  }
+
+  get isRunning(): boolean {
+    return this.exitStatus === undefined;
+  }
+
+  /** The output of this process, without that of earlier ones in the same file. */
+  get log(): string {
+    return readFileSync(this.#logPath).subarray(this.#logStartBytes).toString();
+  }
+
+  /**
+   * Asks /health without TLS. A member listens before it is ready, so this may take long.
+   * @throws Error if the member is not listening
+   */
+  async isHealthy(query = ""): Promise<boolean> {
+    const signal = AbortSignal.timeout(START_TIMEOUT_MS);
+    return (await fetch(`http://${this.endpoint}/health${query}`, { signal })).ok;
+  }
+
+  /**
+   * Polls until `probe` neither throws nor returns false.
+   * @throws NotReadyError after `timeoutMs`, or Error if the process exits. Both quote the log.
+   */
+  async untilReady(probe: () => unknown, timeoutMs: number = START_TIMEOUT_MS): Promise<void> {
+    const deadline = performance.now() + timeoutMs;
+    const logTail = (): string => `its log ends with\n${this.log.slice(-LOG_TAIL_CHARACTERS)}`;
+    let cause: unknown;
+    while (this.isRunning) {
+      try {
+        if ((await probe()) !== false) return;
+      } catch (error) {
+        cause = error;
+      }
+      if (performance.now() > deadline) {
+        throw new NotReadyError(`${this.endpoint} is not ready; ${logTail()}`, { cause });
+      }
+      await sleep(POLL_MS);
+    }
+    throw new Error(`the member did not start (exit ${this.exitStatus}); ${logTail()}`);
+  }
+
+  /** Sends `signal` and resolves when the process has exited. */
   async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
-    this.client.close();
+    this.#client?.close();
     this.child.kill(signal);
-    await within(this.#exited, `the member to exit after ${signal}`, EXIT_TIMEOUT_MS);
+    await within(this.#exited, `${this.endpoint} to exit after ${signal}`, EXIT_TIMEOUT_MS);
+  }
+
+  /** Sends SIGTERM, and SIGKILL if the process is still running after `graceMs`. */
+  async stopOrKill(graceMs: number): Promise<void> {
+    const timer = setTimeout(() => this.child.kill("SIGKILL"), graceMs);
+    await this.stop().finally(() => clearTimeout(timer));
   }
 
   /** Sends `signal`, and returns the signal that terminated the process, or null if it exited. */
@@ -109,15 +186,13 @@ export class MemberProcess {
     return this.child.signalCode;
   }
 
-  /** Resolves when the process has exited on its own. */
-  async waitForExit(): Promise<void> {
-    await within(this.#exited, "the member to exit", EXIT_TIMEOUT_MS);
-    this.client.close();
+  /** Resolves when the process has exited on its own. Rejects after `timeoutMs`. */
+  async waitForExit(timeoutMs: number = EXIT_TIMEOUT_MS): Promise<void> {
+    await within(this.#exited, `${this.endpoint} to exit`, timeoutMs);
+    this.#client?.close();
   }
 
-  async kill(): Promise<void> {
-    this.client.close();
-    this.child.kill("SIGKILL");
-    await within(this.#exited, "the member to exit after SIGKILL");
+  kill(): Promise<void> {
+    return this.stop("SIGKILL");
   }
 }

@@ -7,7 +7,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { stockBinaries } from "../../../tools/stock.ts";
-import { SecureCluster, type SecureMember } from "../../integration/cluster/secure-cluster.ts";
+import { ClusterCertificates } from "../../integration/cluster/cluster-certificates.ts";
+import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { runMixedLoad } from "../../support/mixed-load.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
@@ -29,7 +30,8 @@ const clients: Readonly<Record<string, Identity | undefined>> = {
   wrongAddress: ca.issue("elsewhere", { hosts: ["10.1.2.3"] }),
 };
 
-async function admissions({ ports }: SecureMember): Promise<string[]> {
+async function admissions({ config }: ClusterMember): Promise<string[]> {
+  const ports = { client: config.clientPort, peer: config.peerPort, metrics: config.metricsPort };
   const found: string[] = [];
   for (const [name, identity] of Object.entries(clients)) {
     for (const [port, number] of Object.entries(ports)) {
@@ -41,8 +43,8 @@ async function admissions({ ports }: SecureMember): Promise<string[]> {
   return found;
 }
 
-async function makeLeader(cluster: SecureCluster, member: SecureMember): Promise<void> {
-  const [target, ...others] = [member, ...cluster.members].map((peer) => cluster.connect(peer));
+async function makeLeader(cluster: ProcessCluster, member: ClusterMember): Promise<void> {
+  const [target, ...others] = [member, ...cluster.members].map((peer) => peer.connect());
   try {
     const id = (await target!.maintenance.status()).header!.memberId;
     await eventually(async () => {
@@ -58,8 +60,8 @@ async function makeLeader(cluster: SecureCluster, member: SecureMember): Promise
   }
 }
 
-async function hashes(cluster: SecureCluster): Promise<Set<number>> {
-  const all = cluster.members.map((member) => cluster.connect(member));
+async function hashes(cluster: ProcessCluster): Promise<Set<number>> {
+  const all = cluster.members.map((member) => member.connect());
   try {
     // A linearizable read makes each member apply everything that was written.
     const responses = await Promise.all(all.map(({ kv }) => kv.range({ key: Buffer.from("x") })));
@@ -73,11 +75,12 @@ async function hashes(cluster: SecureCluster): Promise<Set<number>> {
 
 test("TLS on all ports: each member leads once, and all reject the same clients", async () => {
   const [stock, older] = [stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
-  const cluster = await SecureCluster.start(root, [OUR_ETCD, stock, older], ca);
+  const tls = new ClusterCertificates(root, ca);
+  const cluster = await ProcessCluster.start(root, [OUR_ETCD, stock, older], { tls });
   try {
     for (const [seed, member] of cluster.members.entries()) {
       await makeLeader(cluster, member);
-      const client = cluster.connect(member);
+      const client = member.connect();
       await runMixedLoad(client, seed, OPERATIONS);
       client.close();
       assert.equal((await hashes(cluster)).size, 1);

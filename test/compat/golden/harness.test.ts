@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { Background } from "./background.ts";
 import { compareTranscripts, parseKnown, showDifference, staleKnown } from "./compare.ts";
 import { bytesOfBlock, decodeLoosely, escapeLine } from "./escape.ts";
-import { chooseIdentity } from "./member.ts";
+import { chooseIdentity } from "./identity.ts";
 import { Normalizer } from "./normalize.ts";
 import { protobufLines } from "./protobuf-text.ts";
 import { runTranscript } from "./run-transcript.ts";

@@ -1,8 +1,10 @@
 // The servers of a transcript: one server or a cluster of three, and the members that join later.
 
+import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { assertFree, GoldenMember, type Identity } from "./member.ts";
+import { identityFlags, MemberProcess, NotReadyError } from "../../support/member-process.ts";
+import type { Identity } from "./identity.ts";
 import { request } from "./raw-http.ts";
 import { TimeoutError } from "./timeouts.ts";
 
@@ -10,6 +12,7 @@ const CLUSTER = [1, 2, 3];
 const LEAD_ATTEMPTS = 30;
 const LEAD_PAUSE_MS = 300;
 const VERSION_MS = 30_000;
+const STOP_MS = 60_000;
 
 type JsonResponse = Readonly<Record<string, unknown>>;
 
@@ -24,7 +27,7 @@ interface ServersOptions {
 
 export class Servers {
   readonly #options: ServersOptions;
-  readonly #running = new Map<number, GoldenMember>();
+  readonly #running = new Map<number, MemberProcess>();
 
   constructor(options: ServersOptions) {
     this.#options = options;
@@ -39,22 +42,21 @@ export class Servers {
     number: number,
     overrides: { readonly flags?: readonly string[]; readonly directory?: string },
   ): Promise<void> {
-    const member = await this.#spawn(number, [number], "new", overrides.flags, overrides.directory);
-    await member.ready();
+    await this.#spawn(number, [number], "new", overrides.flags, overrides.directory);
+    await this.#untilReady(number);
   }
 
   /** Starts three members and makes the first one the leader. */
   async startCluster(): Promise<void> {
-    const members: GoldenMember[] = [];
-    for (const number of CLUSTER) members.push(await this.#spawn(number, CLUSTER, "new"));
-    for (const member of members) await member.ready();
+    for (const number of CLUSTER) await this.#spawn(number, CLUSTER, "new");
+    for (const number of CLUSTER) await this.#untilReady(number);
     await this.makeLeader(1);
   }
 
   /** Starts a member that was added as a learner. */
   async join(number: number): Promise<void> {
-    const member = await this.#spawn(number, [...CLUSTER, number], "existing");
-    await member.ready(/* isLearner */ true);
+    await this.#spawn(number, [...CLUSTER, number], "existing");
+    await this.#untilReady(number, /* isLearner */ true);
   }
 
   /** Moves leadership to this member. @throws Error when that fails */
@@ -96,13 +98,15 @@ export class Servers {
     return (members as { readonly ID: string }[]).map(({ ID }) => BigInt(ID));
   }
 
-  /** Returns how a server exited by itself. */
+  /** Returns how a server exited by itself, or "none" if it keeps running. */
   async exited(number: number): Promise<string> {
-    return (await this.#running.get(number)?.exited()) ?? "none";
+    const member = this.#running.get(number);
+    await member?.waitForExit(STOP_MS).catch(() => {});
+    return member?.exitStatus ?? "none";
   }
 
   async stop(number: number): Promise<void> {
-    await this.#running.get(number)?.stop();
+    await this.#running.get(number)?.stopOrKill(STOP_MS);
     this.#running.delete(number);
   }
 
@@ -116,26 +120,53 @@ export class Servers {
     state: "new" | "existing",
     flags: readonly string[] = [],
     dataDirectory: string = `srv/m${number}`,
-  ): Promise<GoldenMember> {
+  ): Promise<void> {
     const { program, directory, environment, identity } = this.#options;
     const peerPort = (n: number): number => this.#options.peerPorts[n - 1]!;
     const clientPort = this.clientPort(number);
     for (const port of [clientPort, peerPort(number)]) await assertFree(port);
-    const member = new GoldenMember({
-      program,
-      directory,
-      environment,
-      state,
-      flags,
-      clientPort,
-      name: `m${number}`,
-      peerPort: peerPort(number),
-      token: identity.token,
-      dataDirectory: join(directory, dataDirectory),
-      initialCluster: cluster.map((n) => `m${n}=http://127.0.0.1:${peerPort(n)}`).join(","),
+    const peerUrl = (n: number): string => `http://127.0.0.1:${peerPort(n)}`;
+    const endpoint = `127.0.0.1:${clientPort}`;
+    const name = `m${number}`;
+    const dataDir = join(directory, dataDirectory);
+    const command = [
+      ...program,
+      ...identityFlags({
+        name,
+        dataDir,
+        clientUrl: `http://${endpoint}`,
+        peerUrl: peerUrl(number),
+      }),
+      `--initial-cluster=${cluster.map((n) => `m${n}=${peerUrl(n)}`).join(",")}`,
+      `--initial-cluster-token=${identity.token}`,
+      `--initial-cluster-state=${state}`,
+      "--log-level=error",
+      ...flags,
+    ];
+    mkdirSync(join(directory, "srv"), { recursive: true });
+    const logPath = join(directory, "srv", `${name}.log`);
+    const member = new MemberProcess({
+      command,
+      endpoint,
+      logPath,
+      env: environment,
+      cwd: directory,
     });
     this.#running.set(number, member);
-    return member;
+  }
+
+  /** Resolves when the cluster version is set and the member, unless a learner, is healthy. */
+  async #untilReady(number: number, isLearner = false): Promise<void> {
+    const isReady = async (): Promise<boolean> => {
+      const { etcdcluster } = await this.#request(number, "GET", "/version");
+      if (!/^\d/.test(`${etcdcluster}`)) return false;
+      return isLearner || (await this.#request(number, "GET", "/health"))["health"] === "true";
+    };
+    try {
+      await this.#running.get(number)!.untilReady(isReady);
+    } catch (error) {
+      throw error instanceof NotReadyError ? new TimeoutError(error.message) : error;
+    }
   }
 
   #post(number: number, path: string, body: object): Promise<JsonResponse> {
@@ -152,4 +183,21 @@ export class Servers {
     const response = await request({ port, method, path, headers: [], body, timeoutMs: 5000 });
     return JSON.parse(response.body.toString("utf8")) as JsonResponse;
   }
+}
+
+/** @throws Error if another process is listening on the port */
+async function assertFree(port: number): Promise<void> {
+  try {
+    await request({
+      port,
+      method: "GET",
+      path: "/",
+      headers: [],
+      body: undefined,
+      timeoutMs: 10_000,
+    });
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code === "ECONNREFUSED") return;
+  }
+  throw new Error(`port ${port} is in use`);
 }

@@ -7,11 +7,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { Client } from "../../../src/client/rpc/client.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { SecureCluster, type SecureMember } from "./secure-cluster.ts";
+import { ClusterCertificates } from "./cluster-certificates.ts";
+import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 
 /** How many new connections to make to each member between two steps. */
 const NEW_CONNECTIONS = 5;
@@ -23,13 +25,13 @@ after(() => rmSync(root, { recursive: true, force: true }));
 /** Writes through every member, over one long-lived connection each and over new connections. */
 class Writers {
   readonly failures: string[] = [];
-  readonly #cluster: SecureCluster;
+  readonly #cluster: ProcessCluster;
   readonly #running: Promise<void>[];
   /** How many new connections have completed a put, by member. */
   readonly #newConnections = new Map<string, number>();
   #isStopped = false;
 
-  constructor(cluster: SecureCluster) {
+  constructor(cluster: ProcessCluster) {
     this.#cluster = cluster;
     this.#running = cluster.members.flatMap((member) => [
       this.#writeOnOneConnection(member),
@@ -39,7 +41,7 @@ class Writers {
 
   /** Resolves when each member has served several connections opened after this call. */
   async untilNewConnections(): Promise<void> {
-    const targets = this.#cluster.members.map(({ name }) => [
+    const targets = this.#cluster.members.map(({ config: { name } }) => [
       name,
       this.#countOf(name) + NEW_CONNECTIONS,
     ]);
@@ -59,22 +61,22 @@ class Writers {
     return this.#newConnections.get(name) ?? 0;
   }
 
-  async #writeOnOneConnection(member: SecureMember): Promise<void> {
-    const client = this.#cluster.connect(member);
+  async #writeOnOneConnection(member: ClusterMember): Promise<void> {
+    const client = member.connect();
     while (!this.#isStopped) await this.#put(client, member);
     client.close();
   }
 
-  async #writeOnNewConnections(member: SecureMember): Promise<void> {
+  async #writeOnNewConnections(member: ClusterMember): Promise<void> {
     while (!this.#isStopped) {
-      const client = this.#cluster.connect(member);
+      const client = member.connect();
       await this.#put(client, member);
       client.close();
-      this.#newConnections.set(member.name, this.#countOf(member.name) + 1);
+      this.#newConnections.set(member.config.name, this.#countOf(member.config.name) + 1);
     }
   }
 
-  async #put(client: ReturnType<SecureCluster["connect"]>, { name }: SecureMember): Promise<void> {
+  async #put(client: Client, { config: { name } }: ClusterMember): Promise<void> {
     try {
       await client.kv.put({ key: Buffer.from(name), value: Buffer.from("v") });
     } catch (error) {
@@ -89,31 +91,33 @@ test("no request fails during a CA rotation, and the old CA is rejected afterwar
     new CertificateAuthority(root, "old"),
     new CertificateAuthority(root, "next"),
   ];
-  const cluster = await SecureCluster.start(root, [OUR_ETCD, OUR_ETCD, OUR_ETCD], old);
+  const tls = new ClusterCertificates(root, old);
+  const cluster = await ProcessCluster.start(root, [OUR_ETCD, OUR_ETCD, OUR_ETCD], { tls });
   const writers = new Writers(cluster);
   try {
     await writers.untilNewConnections();
-    writeFileSync(cluster.trustedFile, old.cert + next.cert);
+    writeFileSync(tls.trustedFile, old.cert + next.cert);
     await writers.untilNewConnections();
-    cluster.installCertificates(next);
+    tls.reissue(next);
     await writers.untilNewConnections();
-    writeFileSync(cluster.trustedFile, next.cert);
+    writeFileSync(tls.trustedFile, next.cert);
     await writers.untilNewConnections();
     await writers.stop();
     assert.deepEqual(writers.failures, []);
 
     const stale = old.issue("late", { hosts: [] });
-    for (const { ports } of cluster.members) {
-      const port = { kind: "grpc", number: ports.client } as const;
+    for (const { config } of cluster.members) {
+      const port = { kind: "grpc", number: config.clientPort } as const;
       assert.equal(await isAdmitted(port, next.cert, stale), false);
     }
 
     // The members must also accept each other's certificates when they reconnect.
-    const [, , last] = cluster.members as [SecureMember, SecureMember, SecureMember];
-    await last.stop();
-    cluster.restart(last);
-    await cluster.untilHealthy(last);
-    for (const { log } of cluster.members) {
+    const [, , last] = cluster.members as [ClusterMember, ClusterMember, ClusterMember];
+    await last.stop("SIGTERM");
+    const logBeforeRestart = last.log;
+    last.start();
+    await last.untilHealthy();
+    for (const log of [logBeforeRestart, ...cluster.members.map((member) => member.log)]) {
       assert.equal(/rejected connection on peer.*/.exec(log)?.[0], undefined);
     }
   } finally {

@@ -7,6 +7,7 @@
 //
 // A raft stream is dialed by its receiver, so this cut is a one-way partition: m1 stops hearing m2.
 
+import { once } from "node:events";
 import { connect, createServer, type Server, type Socket } from "node:net";
 
 /** Limits how much of a request the proxy reads to find the sender's name. */
@@ -114,6 +115,27 @@ export class PeerProxy {
     if (link.from !== undefined && this.#cutFrom.has(link.from)) this.#silence(link);
     else link.upstream.write(bytes);
   }
+}
+
+/** Relays connections to `targetPort` instead of cutting them, and delays each direction. */
+export async function listenDelaying(
+  port: number,
+  targetPort: number,
+  delayMs: number,
+): Promise<Server> {
+  const relay = (from: Socket, to: Socket): void => {
+    from.on("data", (bytes) => setTimeout(() => to.write(bytes), delayMs));
+    from.on("close", () => setTimeout(() => to.destroySoon(), delayMs));
+    // A close event follows every error.
+    from.on("error", () => {});
+  };
+  const server = createServer({ noDelay: true }, (caller) => {
+    const member = connect({ host: "127.0.0.1", port: targetPort, noDelay: true });
+    relay(caller, member);
+    relay(member, caller);
+  });
+  await once(server.listen(port, "127.0.0.1"), "listening");
+  return server;
 }
 
 function senderOf(head: string): bigint | undefined {

@@ -13,8 +13,8 @@ import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { programPath } from "../../support/programs.ts";
 import { atIntervals, until } from "../../support/until.ts";
+import { ClusterCertificates } from "../cluster/cluster-certificates.ts";
 import { ProcessCluster } from "../cluster/process-cluster.ts";
-import { SecureCluster } from "../cluster/secure-cluster.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-no-majority-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -83,16 +83,17 @@ test("a member that starts without a quorum serves only its status, and other cl
 test("with TLS and authentication, a leaderless member reports its status without addresses", async (t) => {
   const folder = mkdtempSync(join(root, "secure-"));
   const issuer = new CertificateAuthority(folder, "authority");
-  const cluster = await SecureCluster.start(folder, [OUR_ETCD, OUR_ETCD], issuer);
+  const tls = new ClusterCertificates(folder, issuer);
+  const cluster = await ProcessCluster.start(folder, [OUR_ETCD, OUR_ETCD], { tls });
   t.after(() => cluster.close());
   const [survivor, other] = [cluster.members[0]!, cluster.members[1]!];
-  const client = cluster.connect(survivor);
+  const client = survivor.connect();
   await client.kv.put({ key: SECRET, value: SECRET });
   await client.auth.userAdd({ name: "root", password: "words" });
   await client.auth.userGrantRole({ user: "root", role: "root" });
   await client.auth.authEnable();
   client.close();
-  const { trustedFile } = cluster;
+  const { trustedFile } = tls;
   const { certFile, keyFile } = issuer.issue("root", { hosts: [], usages: ["clientAuth"] });
   const [ca, cert, key] = [trustedFile, certFile, keyFile].map((file) => readFileSync(file));
   /** Calls the gateway as the console does. The certificate's CN must not count as a login. */
@@ -122,8 +123,8 @@ test("with TLS and authentication, a leaderless member reports its status withou
   assert.doesNotMatch(await call("admin/status", {}), /127\.0\.0\.1|checksum/);
   assert.match(await call("kv/range", read), /user name is empty/);
 
-  await survivor.stop();
-  cluster.restart(survivor);
+  await survivor.stop("SIGTERM");
+  survivor.start();
   assert.match(await untilCritical(survivor.endpoint, ...flags), redacted);
   assert.match(await untilCritical(survivor.endpoint, ...flags, "--user=root:words"), redacted);
   assert.match(await call("admin/status", {}), /"status":"CRITICAL"/);

@@ -6,21 +6,21 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
-import { SecureCluster } from "../cluster/secure-cluster.ts";
+import { ClusterCertificates } from "../cluster/cluster-certificates.ts";
+import { ProcessCluster } from "../cluster/process-cluster.ts";
 
 test("a throttle on a certificate name also covers the JSON gateway", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "quorate-throttles-"));
   const issuer = new CertificateAuthority(folder, "authority");
-  const cluster = await SecureCluster.start(folder, [OUR_ETCD], issuer);
+  const tls = new ClusterCertificates(folder, issuer);
+  const cluster = await ProcessCluster.start(folder, [OUR_ETCD], { tls });
   t.after(async () => {
     await cluster.close();
     rmSync(folder, { recursive: true, force: true });
   });
   const clientNamed = (name: string) => {
     const { certFile, keyFile } = issuer.issue(name, { hosts: [], usages: ["clientAuth"] });
-    const [ca, cert, key] = [cluster.trustedFile, certFile, keyFile].map((file) =>
-      readFileSync(file),
-    );
+    const [ca, cert, key] = [tls.trustedFile, certFile, keyFile].map((file) => readFileSync(file));
     const options = { method: "POST", headers: { "Quorate-Console": "1" }, ca, cert, key };
     return (method: string, body: object): Promise<string> =>
       new Promise((resolve, reject) => {
