@@ -161,9 +161,11 @@ async function failoverTimes(cluster: BenchCluster): Promise<number[]> {
     const survivors = cluster.endpoints.filter((_, member) => member !== leader);
     const killedAt = performance.now();
     const dead = cluster.members[leader]!.stop("SIGKILL");
-    await Promise.any(survivors.map(writeOnce));
+    const writes = survivors.map(writeOnce);
+    await Promise.any(writes);
     failoverMs.push(performance.now() - killedAt);
-    await dead;
+    // A write that was still retrying when the cluster stops would never end.
+    await Promise.all([dead, ...writes]);
     cluster.members[leader]!.start();
     await cluster.untilHealthy();
   }
