@@ -41,6 +41,13 @@ const SKIPPED: readonly (readonly [RegExp, string])[] = [
 /** Tests that overwrite one key until NOSPACE, which auto-maintenance prevents by design. */
 const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHandler)$/;
 
+/**
+ * Tests that start etcdctl 1,000 times in 30 s, or 400 times with TLS in 40 s. Starting Node.js
+ * that often takes too long on two cores, so they run stock etcdctl against our server.
+ */
+const NEEDS_STOCK_ETCDCTL =
+  /^(TestEtcdHealthyWithTinySnapshotCatchupEntries|TestCtlV3AuthCertCNWithWithConcurrentOperation)$/;
+
 /** A few tests need a non-loopback address. No packet leaves the namespace. */
 const NETWORK_SETUP = `ip link set lo up
 ip link add outer type veth peer name inner
@@ -56,12 +63,12 @@ function outputOf(command: string, args: readonly string[], cwd?: string): strin
 }
 
 /** Links the binaries under test into a directory, with the names that etcd's tests expect. */
-function linkPrograms(folder: string): string {
+function linkPrograms(folder: string, etcdctl = process.env["ETCDCTL"]): string {
   const ours = dirname(OUR_ETCD);
-  const { ETCD, ETCDCTL, ETCDUTL } = process.env;
+  const { ETCD, ETCDUTL } = process.env;
   const programs = {
     etcd: ETCD ?? join(ours, "etcd"),
-    etcdctl: ETCDCTL ?? join(ours, "etcdctl"),
+    etcdctl: etcdctl ?? join(ours, "etcdctl"),
     etcdutl: ETCDUTL ?? join(ours, "etcdutl"),
     "etcd-last-release": stockBinaries("3.6")["etcd"]!,
   };
@@ -75,6 +82,7 @@ class Runner {
   readonly #testBinaries = stockBinaries(process.argv[4] === "proxied" ? "proxied-tests" : "tests");
   readonly #sources: string;
   readonly #binDir: string;
+  readonly #binDirWithStockEtcdctl: string;
   readonly #canUnshare: boolean;
 
   constructor(directory: string) {
@@ -82,6 +90,8 @@ class Runner {
     const list = ["list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3"];
     this.#sources = outputOf("go", list, module);
     this.#binDir = linkPrograms(join(directory, "bin"));
+    const stockEtcdctl = stockBinaries("3.7")["etcdctl"];
+    this.#binDirWithStockEtcdctl = linkPrograms(join(directory, "bin-stock"), stockEtcdctl);
     this.#canUnshare = spawnSync("unshare", ["-n", "ip", "link", "set", "lo", "up"]).status === 0;
   }
 
@@ -100,7 +110,8 @@ class Runner {
 
   /** Runs one test. Returns "" if it passed, otherwise what it printed. */
   async run({ suite, name }: Test): Promise<string> {
-    const args = ["-bin-dir", this.#binDir, "-test.v", "-test.run", `^${name}$`];
+    const binDir = NEEDS_STOCK_ETCDCTL.test(name) ? this.#binDirWithStockEtcdctl : this.#binDir;
+    const args = ["-bin-dir", binDir, "-test.v", "-test.run", `^${name}$`];
     const command = [this.#testBinaries[suite]!, ...args].join(" ");
     const shell = this.#canUnshare ? `${NETWORK_SETUP}\nexec ${command}` : `exec ${command}`;
     const [program, ...shellArgs] = this.#canUnshare ? ["unshare", "-n", "sh"] : ["sh"];
