@@ -20,10 +20,17 @@ export function loadLastBackup(disk: Disk, dataDir: Directory): string | undefin
   }
 }
 
-/** A crash may lose the record, which only causes an extra backup. @throws an I/O error */
+/**
+ * Replaces the record atomically, because losing it in a crash would leave a gap in the archive.
+ * @throws an I/O error
+ */
 export function saveLastBackup(disk: Disk, dataDir: Directory, name: string): void {
-  disk.remove(pathOf(dataDir));
-  writeSmallFile(disk, pathOf(dataDir), name);
+  const path = pathOf(dataDir);
+  const temporaryPath = `${path}.tmp`;
+  disk.remove(temporaryPath);
+  writeSmallFile(disk, temporaryPath, name);
+  disk.rename(temporaryPath, path);
+  disk.syncDirectory(dirname(path));
 }
 
 /** Durably deletes the record. @throws an I/O error */

@@ -231,6 +231,21 @@ test("a member that is killed just after a WAL snapshot continues its chain of s
   assert.deepEqual(await verify(cluster), []);
 });
 
+test("a power loss just after a full backup does not end the chain", async () => {
+  const cluster = new ArchivedCluster(1, 1);
+  for (let round = 0; round < 6; round++) {
+    cluster.put(cluster.leader!, "key", "value");
+    assert.ok(cluster.awaitResponses());
+    cluster.world.runFor(500);
+    cluster.crash(1);
+    cluster.start(1);
+    // Without peers, each restart takes a full backup.
+    cluster.awaitArchived();
+  }
+  const [timeline] = await readCatalog(cluster.bucket);
+  assert.equal(new Set(timeline!.segments.map(({ chainStart }) => chainStart)).size, 1);
+});
+
 test("resuming after an outage and a restart encodes the backlog in short steps", (t) => {
   const cluster = archivedCluster(1);
   cluster.bucket.status = "down";
