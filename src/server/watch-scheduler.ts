@@ -12,6 +12,7 @@ import { exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
 import type { JobLabel } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
+import { nextIteration, runJob, sleep, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
 
@@ -50,11 +51,11 @@ class WatchMetrics {
 export class WatchScheduler {
   readonly metrics: WatchMetrics = new WatchMetrics();
   readonly #clock: Clock;
+  readonly #tasks: TaskScope;
   readonly #random: Random;
   readonly #store: WatchableStore;
   readonly #backend: WatchedBackend;
   readonly #progressIntervalMs: number;
-  #catchUpTimer: Timer | undefined;
   #pauseTimer: Timer | undefined;
   /** The end of the current pause. Until then, changes are collected instead of sent. */
   #pausedUntilMs = 0;
@@ -64,8 +65,7 @@ export class WatchScheduler {
   #isCallingListeners = false;
   /** The current delivery's responses minus its events. The pause is proportional to this count. */
   #fanOutCount = 0;
-  #isCatchUpScheduled = false;
-  #isStopped = false;
+  #isCatchingUp = false;
   #previousAppliedIndex = 0;
   #catchUpPauseFactor = MAX_PAUSE_FACTOR;
   #lagCheckedAtMs = 0;
@@ -73,12 +73,14 @@ export class WatchScheduler {
 
   constructor(deps: {
     clock: Clock;
+    tasks: TaskScope;
     random: Random;
     store: WatchableStore;
     backend: WatchedBackend;
     progressNotifyMs: number;
   }) {
     this.#clock = deps.clock;
+    this.#tasks = deps.tasks;
     this.#random = deps.random;
     this.#store = deps.store;
     this.#backend = deps.backend;
@@ -96,7 +98,7 @@ export class WatchScheduler {
       return;
     }
     const beganMs = this.#clock.monotonicMs();
-    if (beganMs < this.#pausedUntilMs && store.canDeferFlush) {
+    if (beganMs < this.#pausedUntilMs && store.canDeferFlush && !this.#tasks.isCanceled) {
       store.deferFlush();
       this.#pauseTimer ??= this.#clock.after(this.#pausedUntilMs - beganMs, this.#endPause);
       return;
@@ -106,7 +108,7 @@ export class WatchScheduler {
 
   readonly #endPause = (): void => {
     this.#pauseTimer = undefined;
-    if (!this.#isStopped) this.#flush(this.#clock.monotonicMs());
+    this.#flush(this.#clock.monotonicMs());
   };
 
   #flush(beganMs: number): void {
@@ -145,7 +147,7 @@ export class WatchScheduler {
 
   /** Schedules the next slice of an unfinished delivery or of an unsynced watcher's catch-up. */
   readonly wake = (): void => {
-    if (this.#isStopped) return;
+    if (this.#tasks.isCanceled) return;
     const store = this.#store;
     if (store.isDelivering && !this.#isDeliveryScheduled) {
       this.#isDeliveryScheduled = true;
@@ -155,24 +157,25 @@ export class WatchScheduler {
         /* isUrgent */ true,
       );
     }
-    if (store.hasCatchUpWork && !this.#isCatchUpScheduled) {
-      this.#isCatchUpScheduled = true;
-      this.#clock.setImmediate(this.#catchUpStep);
-    }
+    if (store.hasCatchUpWork && !this.#isCatchingUp)
+      this.#tasks.spawn("watch catch-up", this.#catchUp());
     if (store.hasPendingListeners && !this.#isCallingListeners) {
-      this.#isCallingListeners = true;
-      const job = { step: () => this.#isStopped || store.callListeners() };
-      this.#clock.jobs.clients.add(job, LISTENER_JOB_LABEL, () => {
-        this.#isCallingListeners = false;
-        this.wake();
-      });
+      this.#tasks.spawn(LISTENER_JOB_LABEL.operation, this.#callListeners());
     }
   };
+
+  *#callListeners(): Task {
+    this.#isCallingListeners = true;
+    const job = { step: () => this.#store.callListeners() };
+    yield* runJob(this.#clock.jobs.clients, job, LISTENER_JOB_LABEL);
+    this.#isCallingListeners = false;
+    this.wake();
+  }
 
   readonly #continueDelivery = (): void => {
     this.#isDeliveryScheduled = false;
     const store = this.#store;
-    if (this.#isStopped || !store.isDelivering) return;
+    if (this.#tasks.isCanceled || !store.isDelivering) return;
     stallMeter.label("events for watchers");
     this.#fanOutCount += this.#runStep("continueDelivery", this.#clock.monotonicMs());
     if (store.isDelivering) this.wake();
@@ -186,34 +189,32 @@ export class WatchScheduler {
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#catchUpTimer?.cancel();
     this.#pauseTimer?.cancel();
   }
 
-  readonly #catchUpStep = (): void => {
-    this.#isCatchUpScheduled = false;
+  *#catchUp(): Task {
     const store = this.#store;
-    if (this.#isStopped || !store.hasCatchUpWork) return;
-    stallMeter.label("history for watchers");
-    const beganMs = this.#clock.monotonicMs();
-    this.#runStep("continueCatchUp", beganMs);
-    if (!store.hasCatchUpWork) return;
-    const tookMs = this.#clock.monotonicMs() - beganMs;
-    this.#isCatchUpScheduled = true;
-    this.#backend.afterPrefetch(() => this.#scheduleCatchUp(tookMs));
-  };
+    this.#isCatchingUp = true;
+    yield* nextIteration(this.#clock);
+    while (store.hasCatchUpWork) {
+      stallMeter.label("history for watchers");
+      const beganMs = this.#clock.monotonicMs();
+      this.#runStep("continueCatchUp", beganMs);
+      if (store.hasCatchUpWork) yield* this.#pauseCatchUp(this.#clock.monotonicMs() - beganMs);
+    }
+    this.#isCatchingUp = false;
+  }
 
-  #scheduleCatchUp(tookMs: number): void {
+  /** Waits for the pages that the last slice needed, and pauses if entries are being applied. */
+  *#pauseCatchUp(tookMs: number): Task {
+    yield* waitFor((resume) => this.#backend.afterPrefetch(resume));
     const applied = this.#backend.appliedIndex;
     const isBusy = applied !== this.#previousAppliedIndex;
     this.#previousAppliedIndex = applied;
-    if (!isBusy) {
-      this.#clock.setImmediate(this.#catchUpStep);
-      return;
-    }
-    this.#adjustCatchUpPause();
-    this.#catchUpTimer = this.#clock.after(tookMs * this.#catchUpPauseFactor, this.#catchUpStep);
+    if (isBusy) {
+      this.#adjustCatchUpPause();
+      yield* sleep(this.#clock, tookMs * this.#catchUpPauseFactor);
+    } else yield* nextIteration(this.#clock);
   }
 
   /** Halves the pauses while the lag grows, and doubles them when it shrinks. */

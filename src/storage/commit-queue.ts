@@ -68,6 +68,8 @@ export class CommitQueue {
   #state: "open" | "closing" | "closed" | "failed" = "open";
   #missingBuckets: readonly string[] = [];
   #replacement: Replacement | undefined;
+  /** Checks again whether the old database still has readers. */
+  #replacementTimer: Timer | undefined;
   /** True while the file is being truncated, which blocks commits. */
   #isTruncating = false;
   /** True while the open batch contains a partially applied entry, which blocks commits. */
@@ -259,19 +261,21 @@ export class CommitQueue {
   /** See `Backend.cancelReplacement`. */
   cancelReplacement(): void {
     this.#replacement = undefined;
+    this.#replacementTimer?.cancel();
     if (!this.#isBusy) this.#runPending();
   }
 
   /** See `Backend.close`. */
   close(done: () => void): void {
+    this.defragmentation.close();
     if (this.#state === "failed") {
+      this.#stopTimer();
       this.#whenIdle = done;
       this.#clock.setImmediate(() => this.#closeIfIdle());
       return;
     }
     assert(this.#state === "open", "the backend is closed twice");
     assert(!this.#hasPartialEntry, "backend closed while an entry is partially applied");
-    this.defragmentation.close();
     this.#state = "closing";
     this.commit(() => {
       this.#state = "closed";
@@ -429,7 +433,8 @@ export class CommitQueue {
     if (replacement === undefined || this.#isBusy || this.#state === "failed") return;
     const { from, isUnused, done } = replacement;
     if (!isUnused()) {
-      this.#clock.after(READERS_RETRY_MS, this.#replaceWhenUnused);
+      this.#replacementTimer?.cancel();
+      this.#replacementTimer = this.#clock.after(READERS_RETRY_MS, this.#replaceWhenUnused);
       return;
     }
     const { disk, path } = this.#options;

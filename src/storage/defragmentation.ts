@@ -11,6 +11,9 @@
 // place would overwrite and truncate pages that the copying process has not read yet. Shrinking is
 // therefore postponed while another process has the file open. Checking for such a process after
 // each commit is enough, because a commit never overwrites the previous state's pages.
+//
+// This class is part of the commit path, which calls it at each stage of a commit, so it is not a
+// task. The task that drives a defragmentation is in server/maintenance/defragmenter.ts.
 
 import { dirname } from "node:path/posix";
 import { formatDurationMs } from "../base/duration-text.ts";
@@ -158,9 +161,10 @@ export class Defragmentation {
       });
     }
     if (clock.monotonicMs() - this.#postponedSinceMs >= MAX_POSTPONE_MS) return true;
+    if (this.#isClosed) return false;
     this.#pollTimer = clock.after(POSTPONE_POLL_MS, () => {
       this.#pollTimer = undefined;
-      if (this.#isClosed || !this.mayShrink()) return;
+      if (!this.mayShrink()) return;
       // The truncation follows a commit, so request one even if all pages have been moved.
       this.#isTailUnreferenced = false;
       if (this.#pendingRequests.length > 0) this.#begin();
@@ -223,6 +227,7 @@ export class Defragmentation {
   close(): void {
     this.#isClosed = true;
     this.#pollTimer?.cancel();
+    this.#pauseTimer?.cancel();
     this.#deps.options.clock.setImmediate(() => {
       if (this.#activeRequests.length + this.#pendingRequests.length > 0)
         this.#end(new InterruptedError());

@@ -6,6 +6,7 @@ import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node
 import type { SecureContext } from "node:tls";
 import { systemErrorText } from "../../base/file-error.ts";
 import type { PeerResponse } from "../../io/io.ts";
+import { attempt, type Task, waitFor } from "../../io/task.ts";
 import { nodeHttp, nodeHttps } from "../lazy-node.ts";
 import { tcpOptions } from "../tcp.ts";
 import { tlsErrorText } from "../tls/tls-error-text.ts";
@@ -78,15 +79,15 @@ export class HttpClient implements DialOptions {
       // Set Content-Length explicitly, because a GET request can have a body only with this header.
       const length = body === undefined ? {} : { "Content-Length": String(body.length) };
       try {
-        const attempt = this.open(call, { ...headers, ...length });
-        request = attempt;
-        attempt.on("response", (response) => readResponse(response, finish));
-        attempt.on("error", (error: Error & { code?: string }) => {
-          const isPooledConnectionReset = attempt.reusedSocket && error.code === "ECONNRESET";
+        const opened = this.open(call, { ...headers, ...length });
+        request = opened;
+        opened.on("response", (response) => readResponse(response, finish));
+        opened.on("error", (error: Error & { code?: string }) => {
+          const isPooledConnectionReset = opened.reusedSocket && error.code === "ECONNRESET";
           if (isPooledConnectionReset && canRetry && !isDone) send(/* canRetry */ false);
           else finish(new Error(networkErrorText(error, peerAddress(url).text)));
         });
-        attempt.end(body);
+        opened.end(body);
       } catch (error) {
         // Never call `done` synchronously.
         process.nextTick(finish, error);
@@ -96,6 +97,11 @@ export class HttpClient implements DialOptions {
     // peer may have processed it, and a proposal would then be applied twice.
     send(/* canRetry */ call.method === "GET");
     return cancel;
+  }
+
+  /** The task form of `call`. It returns an error instead of throwing it. */
+  fetch(call: HttpCall): Task<PeerResponse | Error> {
+    return attempt(waitFor<PeerResponse>((resume) => this.call(call, resume)));
   }
 
   /**

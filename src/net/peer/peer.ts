@@ -11,6 +11,7 @@
 
 import type { Socket } from "node:net";
 import type { SnapshotSource } from "../../io/io.ts";
+import { TaskScope } from "../../io/task.ts";
 import { type Message, MessageType } from "../../wire/generated/messages/raft.ts";
 import { hexId } from "./compatibility.ts";
 import type { PeerContext } from "./peer-context.ts";
@@ -32,7 +33,7 @@ export class Peer {
   readonly #picker: UrlPicker;
   readonly #pipeline: Pipeline;
   readonly #writers: Readonly<Record<StreamKind, StreamWriter>>;
-  readonly #readers: readonly StreamReader[];
+  readonly #tasks = new TaskScope();
   readonly #probers: readonly Prober[];
   readonly #snapshots = new Set<SnapshotUpload>();
 
@@ -45,20 +46,19 @@ export class Peer {
     this.status = new PeerStatus(context, id);
     this.#picker = new UrlPicker(urls);
     const common = { context, peerId, picker: this.#picker, status: this.status };
-    this.#pipeline = new Pipeline(common);
+    this.#pipeline = new Pipeline({ ...common, tasks: this.#tasks });
     this.#writers = {
       msgapp: new StreamWriter({ ...common, kind: "msgapp" }),
       message: new StreamWriter({ ...common, kind: "message" }),
     };
-    this.#readers = [
-      new StreamReader({ ...common, kind: "msgapp" }),
-      new StreamReader({ ...common, kind: "message" }),
-    ];
-    for (const reader of this.#readers) reader.start();
+    for (const kind of ["msgapp", "message"] as const) {
+      this.#tasks.spawn("peer stream reader", new StreamReader({ ...common, kind }).run());
+    }
     this.#probers = [
       new Prober(context, "ROUND_TRIPPER_SNAPSHOT", peerId, urls),
       new Prober(context, "ROUND_TRIPPER_RAFT_MESSAGE", peerId, urls),
     ];
+    for (const prober of this.#probers) prober.start(this.#tasks);
     context.log.info("started remote peer", { "remote-peer-id": id });
   }
 
@@ -120,10 +120,8 @@ export class Peer {
     log.info("stopping remote peer", { "remote-peer-id": this.#peerIdHex });
     this.#writers.msgapp.stop();
     this.#writers.message.stop();
-    this.#pipeline.stop();
+    this.#tasks.cancel();
     for (const upload of this.#snapshots) upload.abort();
-    for (const reader of this.#readers) reader.stop();
-    for (const prober of this.#probers) prober.stop();
     this.status.stopTracking();
     log.info("stopped remote peer", { "remote-peer-id": this.#peerIdHex });
   }
@@ -140,13 +138,20 @@ export class Peer {
 export class Remote {
   readonly #context: PeerContext;
   readonly #status: PeerStatus;
+  readonly #tasks = new TaskScope();
   readonly #pipeline: Pipeline;
 
   constructor(context: PeerContext, peerId: bigint, urls: readonly string[]) {
     this.#context = context;
     this.#status = new PeerStatus(context, hexId(peerId));
     const picker = new UrlPicker(urls);
-    this.#pipeline = new Pipeline({ context, peerId, picker, status: this.#status });
+    this.#pipeline = new Pipeline({
+      context,
+      tasks: this.#tasks,
+      peerId,
+      picker,
+      status: this.#status,
+    });
   }
 
   send(message: Message): void {
@@ -155,7 +160,7 @@ export class Remote {
   }
 
   stop(): void {
-    this.#pipeline.stop();
+    this.#tasks.cancel();
     this.#status.stopTracking();
   }
 }

@@ -3,6 +3,7 @@
 // known membership yet.
 
 import type { PeerResponse } from "../../io/io.ts";
+import { all, Condition, type Task, type TaskScope } from "../../io/task.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { httpStatusText } from "../http1/connection.ts";
 import { CLUSTER_ID_MISMATCH, hexId, INCOMPATIBLE_VERSION } from "./compatibility.ts";
@@ -21,6 +22,8 @@ const MAX_REQUESTS_IN_FLIGHT = 4;
 
 interface PipelineDeps {
   readonly context: PeerContext;
+  /** Canceled when the peer is removed or the transport is closed. */
+  readonly tasks: TaskScope;
   readonly peerId: bigint;
   readonly picker: UrlPicker;
   readonly status: PeerStatus;
@@ -30,58 +33,49 @@ export class Pipeline {
   readonly #deps: PipelineDeps;
   readonly #peerIdHex: string;
   readonly #queue: Uint8Array[] = [];
-  /** The cancel function of each request in flight. */
-  readonly #cancels = new Set<() => void>();
-  #isStopped = false;
+  readonly #queued = new Condition();
 
   constructor(deps: PipelineDeps) {
     this.#deps = deps;
     this.#peerIdHex = hexId(deps.peerId);
-    this.#log("started HTTP pipelining with remote peer");
+    deps.tasks.spawn("peer pipeline", this.#run());
   }
 
   /** Returns false when the queue is full. */
   send(message: Message): boolean {
     if (this.#queue.length >= MAX_QUEUED_MESSAGES) return false;
     this.#queue.push(encodeRaftMessage(message));
-    this.#pump();
+    this.#queued.notify();
     return true;
   }
 
-  stop(): void {
-    this.#isStopped = true;
-    this.#queue.length = 0;
-    for (const cancel of this.#cancels) cancel();
-    this.#cancels.clear();
-    this.#log("stopped HTTP pipelining with remote peer");
-  }
-
-  #pump(): void {
-    while (
-      !this.#isStopped &&
-      this.#cancels.size < MAX_REQUESTS_IN_FLIGHT &&
-      this.#queue.length > 0
-    ) {
-      this.#post(this.#queue.shift()!);
+  *#run(): Task {
+    this.#log("started HTTP pipelining with remote peer");
+    try {
+      yield* all(Array.from({ length: MAX_REQUESTS_IN_FLIGHT }, () => this.#postQueued()));
+    } finally {
+      this.#log("stopped HTTP pipelining with remote peer");
     }
   }
 
-  #post(body: Uint8Array): void {
-    const { context, peerId, picker } = this.#deps;
-    const url = picker.pick();
-    const headers = { ...context.requestHeaders(), "Content-Type": "application/protobuf" };
-    const timeoutMs = context.timeouts.dialMs + context.timeouts.readMs;
-    const call = { method: "POST", url, path: "/raft", headers, body } as const;
-    const cancel = context.client.call({ ...call, timeoutMs }, (response) => {
-      this.#cancels.delete(cancel);
+  /** Posts one message at a time. */
+  *#postQueued(): Task {
+    const { context, tasks, peerId, picker } = this.#deps;
+    for (;;) {
+      yield* this.#queued.until(() => this.#queue.length > 0);
+      const body = this.#queue.shift()!;
+      const url = picker.pick();
+      const headers = { ...context.requestHeaders(), "Content-Type": "application/protobuf" };
+      const timeoutMs = context.timeouts.dialMs + context.timeouts.readMs;
+      const call = { method: "POST", url, path: "/raft", headers, body, timeoutMs } as const;
+      const response = yield* context.client.fetch(call);
       const error =
         response instanceof Error
           ? response.message
           : checkPostResponse(context, peerId, `${url}/raft`, response);
-      if (!this.#isStopped) this.#onPosted(body.length, url, error);
-      this.#pump();
-    });
-    this.#cancels.add(cancel);
+      // The response may have told this member that it was removed, which stops the transport.
+      if (!tasks.isCanceled) this.#onPosted(body.length, url, error);
+    }
   }
 
   #onPosted(sizeBytes: number, url: string, error: string | null): void {

@@ -3,7 +3,8 @@
 // snapshot transport.
 
 import type { Histogram } from "../../base/metrics.ts";
-import type { PeerResponse, Timer } from "../../io/io.ts";
+import type { PeerResponse } from "../../io/io.ts";
+import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { hexId } from "./compatibility.ts";
 import type { PeerContext } from "./peer-context.ts";
 
@@ -28,9 +29,6 @@ export class Prober {
   readonly #roundTripSeconds: Histogram;
   #urls: readonly string[];
   #urlIndex = 0;
-  #probeTimer: Timer | null = null;
-  #reportTimer: Timer | null = null;
-  #cancelProbe: (() => void) | null = null;
   #isHealthy = false;
   #error: string | null = null;
   #roundTripMs = 0;
@@ -42,8 +40,11 @@ export class Prober {
     this.#id = hexId(peerId);
     this.#urls = urls;
     this.#roundTripSeconds = context.metrics.roundTripSeconds.with(this.#id);
-    this.#probeLater();
-    this.#reportLater(UNHEALTHY_REPORT_MS);
+  }
+
+  start(tasks: TaskScope): void {
+    tasks.spawn("peer probes", this.#probePeriodically());
+    tasks.spawn("peer probe reports", this.#reportPeriodically());
   }
 
   update(urls: readonly string[]): void {
@@ -51,33 +52,23 @@ export class Prober {
     this.#urlIndex = 0;
   }
 
-  stop(): void {
-    this.#probeTimer?.cancel();
-    this.#reportTimer?.cancel();
-    this.#cancelProbe?.();
-  }
-
-  #probeLater(): void {
-    const { clock, timeouts } = this.#context;
-    this.#probeTimer = clock.after(timeouts.probeMs, () => this.#probe());
-  }
-
-  #probe(): void {
+  *#probePeriodically(): Task {
     const { client, clock, timeouts } = this.#context;
-    const beganMs = clock.monotonicMs();
-    const call = {
-      method: "GET",
-      url: this.#urls[this.#urlIndex] ?? "",
-      path: PATH,
-      headers: {},
-      timeoutMs: timeouts.dialMs + timeouts.readMs,
-      // If true, the probe opens its own connection instead of reusing a pooled one.
-      bypassesPool: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
-    } as const;
-    this.#cancelProbe = client.call(call, (response) => {
-      this.#record(response, `${call.url}${PATH}`, clock.monotonicMs() - beganMs);
-      this.#probeLater();
-    });
+    for (;;) {
+      yield* sleep(clock, timeouts.probeMs);
+      const beganMs = clock.monotonicMs();
+      const url = this.#urls[this.#urlIndex] ?? "";
+      const response = yield* client.fetch({
+        method: "GET",
+        url,
+        path: PATH,
+        headers: {},
+        timeoutMs: timeouts.dialMs + timeouts.readMs,
+        // If true, the probe opens its own connection instead of reusing a pooled one.
+        bypassesPool: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
+      });
+      this.#record(response, `${url}${PATH}`, clock.monotonicMs() - beganMs);
+    }
   }
 
   #record(response: PeerResponse | Error, url: string, roundTripMs: number): void {
@@ -95,8 +86,11 @@ export class Prober {
     this.#clockDriftMs = this.#context.clock.wallMs() - result.wallMs - this.#roundTripMs / 2;
   }
 
-  #reportLater(delayMs: number): void {
-    this.#reportTimer = this.#context.clock.after(delayMs, () => this.#report());
+  *#reportPeriodically(): Task {
+    for (;;) {
+      yield* sleep(this.#context.clock, this.#isHealthy ? HEALTHY_REPORT_MS : UNHEALTHY_REPORT_MS);
+      this.#report();
+    }
   }
 
   #report(): void {
@@ -112,7 +106,6 @@ export class Prober {
       log.warn("prober found high clock drift", { ...fields, ...drift, ...error });
     }
     this.#roundTripSeconds.observe(this.#roundTripMs / 1000);
-    this.#reportLater(this.#isHealthy ? HEALTHY_REPORT_MS : UNHEALTHY_REPORT_MS);
   }
 }
 

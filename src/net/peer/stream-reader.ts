@@ -10,8 +10,8 @@
 
 import type { Socket } from "node:net";
 import type { Counter } from "../../base/metrics.ts";
-import type { Timer } from "../../io/io.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
+import { sleep, type Task, waitFor } from "../../io/task.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import {
   type BodyFraming,
@@ -54,11 +54,6 @@ export class StreamReader {
   readonly #deps: StreamReaderDeps;
   readonly #fields: Readonly<Record<string, string>>;
   readonly #receivedBytes: Counter;
-  #attempt: Attempt | null = null;
-  #timer: Timer | null = null;
-  /** The earliest time for the next attempt. */
-  #nextDialMs = 0;
-  #isStopped = false;
 
   constructor(deps: StreamReaderDeps) {
     const { context, kind, peerId } = deps;
@@ -72,25 +67,32 @@ export class StreamReader {
     };
   }
 
-  start(): void {
-    this.#deps.context.log.info("started stream reader with remote peer", this.#fields);
-    this.#dial();
+  /** Reads from the peer, and reconnects, until the task is canceled. */
+  *run(): Task {
+    const { log, clock, timeouts } = this.#deps.context;
+    let nextDialMs = 0;
+    log.info("started stream reader with remote peer", this.#fields);
+    try {
+      for (;;) {
+        this.#onClosed(yield* this.#readUntilClosed());
+        // Redial immediately the first time and then once per interval, like etcd's rate limiter.
+        const nowMs = clock.monotonicMs();
+        const dialMs = Math.max(nowMs, nextDialMs);
+        nextDialMs = dialMs + timeouts.redialMs;
+        yield* sleep(clock, dialMs - nowMs);
+      }
+    } finally {
+      log.info("stopped stream reader with remote peer", this.#fields);
+    }
   }
 
-  stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
-    this.#attempt?.abort();
-    this.#deps.context.log.info("stopped stream reader with remote peer", this.#fields);
-  }
-
-  #dial(): void {
-    this.#attempt = new Attempt(this.#deps, {
-      receivedBytes: this.#receivedBytes,
-      onUp: () => this.#onUp(),
-      onClosed: (failure) => this.#onClosed(failure),
+  #readUntilClosed(): Task<Failure> {
+    return waitFor((onClosed) => {
+      const hooks = { receivedBytes: this.#receivedBytes, onUp: () => this.#onUp(), onClosed };
+      const attempt = new Attempt(this.#deps, hooks);
+      attempt.start();
+      return () => attempt.abort();
     });
-    this.#attempt.start();
   }
 
   #onUp(): void {
@@ -101,7 +103,6 @@ export class StreamReader {
   }
 
   #onClosed(failure: Failure): void {
-    if (this.#isStopped) return;
     const { context, kind, peerId, picker, status } = this.#deps;
     const { wasUp, error } = failure;
     if (wasUp) {
@@ -114,16 +115,6 @@ export class StreamReader {
     picker.recordAttempt(failure.url, failure.isRefused);
     // ECONNREFUSED on all of the peer's URLs means that its process has exited. Tell this member.
     if (failure.isRefused && picker.isRefusedEverywhere) context.local.onRefused(peerId);
-    this.#redialLater();
-  }
-
-  /** Redials immediately the first time and then once per interval, like etcd's rate limiter. */
-  #redialLater(): void {
-    const { clock, timeouts } = this.#deps.context;
-    const nowMs = clock.monotonicMs();
-    const dialMs = Math.max(nowMs, this.#nextDialMs);
-    this.#nextDialMs = dialMs + timeouts.redialMs;
-    this.#timer = clock.after(dialMs - nowMs, () => this.#dial());
   }
 }
 

@@ -44,6 +44,7 @@ import { Repair } from "../integrity/repair.ts";
 import { Scrubber } from "../integrity/scrubber.ts";
 import { LeaseClock } from "../leases/clock.ts";
 import { LeaseForwarding } from "../leases/forwarding.ts";
+import { LeaseIds } from "../leases/lease-ids.ts";
 import { Compactor } from "../maintenance/compactor.ts";
 import { Defragmenter } from "../maintenance/defragmenter.ts";
 import { MaintenanceScheduler } from "../maintenance/scheduler.ts";
@@ -60,7 +61,6 @@ import { Loop } from "../replication/loop.ts";
 import { Peers } from "../replication/peers.ts";
 import { Proposals } from "../replication/proposals.ts";
 import { Reads, type ReadWaiter } from "../replication/reads.ts";
-import { RequestIds } from "../replication/request-ids.ts";
 import { Timeouts } from "../replication/timeouts.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
@@ -173,6 +173,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const watchScheduler: WatchScheduler = new WatchScheduler({
     clock,
+    tasks,
     backend,
     random: random.fork("watch"),
     store: watch,
@@ -191,7 +192,20 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     hasher: deps.hasher,
     onPermissionsReduced: () => reauthorizer.recheckAll(),
   });
-  const usage = new UsageMonitor({ ...env, state, backend, wal, watch });
+  const usage: UsageMonitor = new UsageMonitor({
+    ...env,
+    status,
+    state,
+    backend,
+    wal,
+    watch,
+    processStats: deps.processStats,
+    onSample: (stats) => {
+      if (stats !== undefined) health.sampleRequests(stats.requests);
+      throttles.deleteExpired();
+      prefixQuotas.sampleUsage();
+    },
+  });
   const events = new EventLog(clock, members);
   const memory = new MemoryAdmission({ ...env, mvcc, memory: deps.memory });
   const spaceAlarm = new SpaceAlarm({ ...env, state, admission: internalWriter });
@@ -242,13 +256,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const isPrimary = (): boolean => leaseClock.isPrimary;
   const leaseForwarding = new LeaseForwarding({ ...env, network, raft, members, isPrimary });
-  const leaseIds = new RequestIds(memberId, clock.wallMs());
-  const nextLeaseId = (): bigint => {
-    for (;;) {
-      const id = BigInt.asUintN(63, leaseIds.toBigInt(leaseIds.nextLow()));
-      if (id !== 0n && !state.leases.exists(id)) return id;
-    }
-  };
+  const leaseIds = new LeaseIds(memberId, clock.wallMs(), state.leases);
 
   // --- Snapshots
 
@@ -411,17 +419,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     usage,
     quotaAdmission,
     memory,
-    onPeriodicCheck: () => {
-      const stats = deps.processStats?.();
-      if (stats !== undefined) health.sampleRequests(stats.requests);
-      usage.sample(
-        stats,
-        // A member that is out of contact with the cluster may have an old revision.
-        /* isStale */ !status.hasActiveLeader || status.isJoining || status.isQuarantined,
-      );
-      throttles.deleteExpired();
-      prefixQuotas.sampleUsage();
-    },
   });
   const corruption = new CorruptionCheck({
     ...env,
@@ -632,7 +629,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     appliedWait,
     promotion,
     leaseClock,
-    leaseForwarding,
     watchScheduler,
     publisher,
     scrubber,
@@ -719,7 +715,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     memory,
     leaseClock,
     leaseForwarding,
-    nextLeaseId,
+    nextLeaseId: leaseIds.next,
     leadership,
     membership,
     promotion,

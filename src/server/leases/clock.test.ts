@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
+import { TaskScope } from "../../io/task.ts";
 import { NO_USER } from "../../state/auth/permissions.ts";
 import { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -28,6 +29,7 @@ function newLeaseClock(
   checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [],
 ): LeaseClock {
   return new LeaseClock({
+    tasks: new TaskScope(),
     clock,
     log: silentLogger,
     leases: state.leases,

@@ -16,12 +16,14 @@
 // Revokes are rate-limited to leave capacity for client requests. A new leader also staggers the
 // expiry times if many leases would expire together.
 
+import { assert } from "../../base/assert.ts";
 import { Heap } from "../../base/heap.ts";
 import type { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
 import type { Clock, Timer } from "../../io/io.ts";
+import { runJob, sleep, type Task, type TaskHandle, type TaskScope } from "../../io/task.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import {
   hasSharedCheckpoint,
@@ -73,6 +75,7 @@ class LeaseMetrics {
 }
 
 interface LeaseClockDeps extends CheckpointDeps {
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly leases: Leases;
   readonly electionMs: number;
@@ -104,6 +107,7 @@ export class LeaseClock implements LeaseListener {
   readonly #expiredWithRenewals = new Set<LeaseTimer>();
   /** Starts the timers after a promotion. Undefined once all have been started. */
   #starter: LeaseTimerStarter | undefined;
+  #starterTask: TaskHandle | undefined;
   /** True between `promote` and `demote`. */
   #isPromoted = false;
   /** The revokes in flight, with the number of keys that each deletes. */
@@ -113,7 +117,6 @@ export class LeaseClock implements LeaseListener {
   #wakeup: Timer | undefined;
   #wakeupAtMs = Number.POSITIVE_INFINITY;
   #lastBatchMs = Number.NEGATIVE_INFINITY;
-  #isStopped = false;
 
   constructor(deps: LeaseClockDeps) {
     this.#deps = deps;
@@ -134,21 +137,26 @@ export class LeaseClock implements LeaseListener {
 
   /** Called when this member is the leader and has applied all entries of earlier terms. */
   promote(): void {
+    const { tasks } = this.#deps;
     this.demote();
+    // Entries are still applied for a moment after the member has begun to stop.
+    if (tasks.isCanceled) return;
     this.#isPromoted = true;
     if (this.#leases.count > 0) this.#checkpoints.announceResetSupport();
     const earliestExpiryMs = this.#clock.monotonicMs() + this.#deps.electionMs;
     const starter = new LeaseTimerStarter(this.#leases, this.#timers, earliestExpiryMs, (timer) =>
       this.#add(timer),
     );
+    this.#starterTask = tasks.spawn("lease timer startup", this.#startTimers(starter));
+  }
+
+  *#startTimers(starter: LeaseTimerStarter): Task {
     this.#starter = starter;
-    // The job ends early if a demotion or another promotion has replaced the starter.
-    const job = { step: () => this.#starter !== starter || starter.step() };
-    this.#clock.jobs.internal.run(job, { operation: "lease timer startup", peer: null }, () => {
-      if (this.#starter !== starter) return;
-      this.#starter = undefined;
-      this.#armWakeup();
+    yield* runJob(this.#clock.jobs.internal, starter, {
+      operation: "lease timer startup",
+      peer: null,
     });
+    this.#starter = undefined;
     this.#armWakeup();
   }
 
@@ -158,6 +166,7 @@ export class LeaseClock implements LeaseListener {
     this.#isPromoted = false;
     this.#wakeup?.cancel();
     this.#wakeupAtMs = Number.POSITIVE_INFINITY;
+    this.#starterTask?.cancel();
     this.#starter = undefined;
     const waitingRenewals = Array.from(this.#expiredWithRenewals, (timer) =>
       timer.waitingRenewals.splice(0),
@@ -169,13 +178,12 @@ export class LeaseClock implements LeaseListener {
   }
 
   stop(): void {
-    this.#isStopped = true;
-    this.#wakeup?.cancel();
+    this.demote();
   }
 
   /** Resets the lease to its full TTL. The caller must have confirmed leadership with a quorum. */
   renew(id: bigint, renewal: Renewal): void {
-    if (!this.isPrimary || this.#isStopped) {
+    if (!this.isPrimary) {
       renewal.notPrimary();
       return;
     }
@@ -192,10 +200,20 @@ export class LeaseClock implements LeaseListener {
       timer.expiryMs = this.#clock.monotonicMs() + timer.lease.ttl * 1000;
       this.#checkpoints.reset(timer, (isCommitted) => {
         if (isCommitted) this.#renewNow(timer, renewal);
-        else this.#clock.after(RESET_RETRY_MS, () => this.renew(id, renewal));
+        else if (this.#deps.tasks.isCanceled) renewal.notPrimary();
+        else this.#deps.tasks.spawn("lease renewal retry", this.#renewLater(id, renewal));
       });
     } else {
       this.#renewNow(timer, renewal);
+    }
+  }
+
+  *#renewLater(id: bigint, renewal: Renewal): Task {
+    try {
+      yield* sleep(this.#clock, RESET_RETRY_MS);
+    } finally {
+      // The caller needs a response even if the member is stopping.
+      this.renew(id, renewal);
     }
   }
 
@@ -264,7 +282,7 @@ export class LeaseClock implements LeaseListener {
   }
 
   #armWakeup(): void {
-    if (!this.#isPromoted || this.#isStopped) return;
+    if (!this.#isPromoted) return;
     const dueAtMs = Math.min(this.#timers.nextDueAtMs, this.#checkpoints.nextDueAtMs);
     const atMs = Math.max(dueAtMs, this.#lastBatchMs + REVOKE_BATCH_INTERVAL_MS);
     if (atMs >= this.#wakeupAtMs) return;
@@ -351,6 +369,11 @@ export class LeaseClock implements LeaseListener {
   /** Stops counting the revoke toward the limits on revokes in flight. */
   #removeOutstandingRevoke(timer: LeaseTimer): void {
     this.#outstandingKeys -= this.#outstanding.get(timer) ?? 0;
+    assert(
+      this.#outstandingKeys >= 0,
+      "negative count of keys being revoked",
+      this.#outstandingKeys,
+    );
     this.#outstanding.delete(timer);
     this.#armWakeup();
   }

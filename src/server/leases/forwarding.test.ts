@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
+import { TaskScope } from "../../io/task.ts";
 import { encodeLeaseKeepAliveResponse } from "../../wire/generated/messages/rpc-lease.ts";
 import { textResponse } from "../peer-http.ts";
 import { LeaseForwarding, type LeaseForwardingDeps } from "./forwarding.ts";
@@ -17,6 +18,7 @@ test("a client with thousands of renewals does not delay other clients", () => {
   };
   const clock = new ManualClock();
   const forwarding = new LeaseForwarding({
+    tasks: new TaskScope(),
     clock,
     network,
     raft: { lead: 2n, term: 1 },

@@ -12,6 +12,7 @@
 
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Clock, Network, PeerResponse } from "../../io/io.ts";
+import { attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -23,7 +24,7 @@ import {
 import { Reader } from "../../wire/protobuf/reader.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
-import { requestPeer } from "../peer-http.ts";
+import { queryPeer } from "../peer-http.ts";
 import {
   decodeRenewalBatch,
   encodeRenewalBatch,
@@ -56,6 +57,7 @@ const ELECTION_TIMEOUTS_PER_ATTEMPT = 2;
 
 export interface LeaseForwardingDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly network: Pick<Network, "request">;
   readonly raft: Raft;
   readonly members: Members;
@@ -132,7 +134,6 @@ export class LeaseForwarding {
   #isScheduled = false;
   /** The last term whose leader turned out not to support batches. */
   #unbatchedTerm = -1;
-  #isStopped = false;
 
   constructor(deps: LeaseForwardingDeps) {
     this.#deps = deps;
@@ -146,10 +147,6 @@ export class LeaseForwarding {
   timeToLive(id: bigint, keys: boolean, client: string, caller: TimeToLiveCaller): void {
     const deadlineMs = this.#newDeadlineMs();
     this.#enqueue({ kind: "timeToLive", id, keys, client, caller, deadlineMs });
-  }
-
-  stop(): void {
-    this.#isStopped = true;
   }
 
   #newDeadlineMs(): number {
@@ -214,61 +211,72 @@ export class LeaseForwarding {
     requests: readonly Request[],
     exchangeFor: (unexpired: readonly Request[]) => Exchange,
   ): void {
-    const { clock, raft, members, memberId, network, options, isPrimary } = this.#deps;
-    const startMs = clock.monotonicMs();
-    const leader = members.find(raft.lead);
+    const { clock, tasks, raft, members } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const hasLeader = members.find(raft.lead) !== undefined;
     const unexpired: Request[] = [];
     for (const request of requests) {
-      if (this.#isStopped) request.caller.fail(Errors.Stopped);
-      else if (request.deadlineMs > startMs) unexpired.push(request);
-      else request.caller.fail(leader === undefined ? Errors.NoLeader : Errors.Timeout);
+      if (tasks.isCanceled) request.caller.fail(Errors.Stopped);
+      else if (request.deadlineMs > nowMs) unexpired.push(request);
+      else request.caller.fail(hasLeader ? Errors.Timeout : Errors.NoLeader);
     }
     if (unexpired.length === 0) return;
-    this.#inFlight++;
-    const maxRemainingMs = unexpired.reduce(
-      (ms, { deadlineMs }) => Math.max(ms, deadlineMs - startMs),
+    tasks.spawn(
+      "lease forwarding",
+      this.#forward(unexpired, () => exchangeFor(unexpired)),
+    );
+  }
+
+  /** Requeues the requests that get no response. They count as in flight until then. */
+  *#forward(requests: readonly LeaseRequest[], newExchange: () => Exchange): Task {
+    const { clock, raft, members, memberId, options, isPrimary } = this.#deps;
+    const leader = members.find(raft.lead);
+    const nowMs = clock.monotonicMs();
+    const remainingMs = requests.reduce(
+      (ms, { deadlineMs }) => Math.max(ms, deadlineMs - nowMs),
       0,
     );
-    if (leader === undefined) {
-      this.#endAttempt(unexpired, Math.min(options.electionMs, maxRemainingMs));
-    } else if (leader.id !== memberId) {
-      const { path, body, read } = exchangeFor(unexpired);
-      const headers = { "content-type": "application/protobuf" };
-      const timeoutMs = Math.min(
-        maxRemainingMs,
-        ELECTION_TIMEOUTS_PER_ATTEMPT * options.electionMs,
-      );
-      const request = { method: "POST", path, headers, body, timeoutMs } as const;
-      requestPeer(
-        { network, urls: leader.peerUrls, request, read },
-        (delivery: Delivery | Error) => {
-          // Discard a response that is handled after the timeout, which happens if this process was
-          // paused. The lease may have expired since the leader responded.
-          const isLate = clock.monotonicMs() - startMs >= timeoutMs;
-          this.#endAttempt(isLate || delivery instanceof Error ? unexpired : delivery());
-        },
-      );
-    } else if (isPrimary()) {
-      this.#endAttempt([]);
-      for (const { caller } of unexpired) caller.handleLocally();
-    } else {
-      // This member was elected, but has not applied all entries of earlier terms yet.
-      this.#endAttempt(unexpired);
+    let retries = requests;
+    this.#inFlight++;
+    try {
+      if (leader === undefined) {
+        yield* sleep(clock, Math.min(options.electionMs, remainingMs));
+        return;
+      }
+      if (leader.id !== memberId) {
+        const delivery = yield* this.#queryLeader(leader.peerUrls, newExchange(), remainingMs);
+        retries = delivery?.() ?? requests;
+      } else if (isPrimary()) {
+        retries = [];
+        for (const { caller } of requests) caller.handleLocally();
+      }
+      // Otherwise this member was elected, but has not applied all entries of earlier terms yet.
+      if (retries.length > 0) yield* sleep(clock, RETRY_MS);
+    } finally {
+      this.#inFlight--;
+      // If the member is stopping, the next attempt fails them.
+      for (const request of retries) this.#enqueue(request);
+      this.#schedule();
     }
   }
 
-  /**
-   * Ends an attempt. If there are `retries`, the attempt counts as in flight until they are
-   * requeued.
-   */
-  #endAttempt(retries: readonly LeaseRequest[], delayMs = RETRY_MS): void {
-    const release = (): void => {
-      this.#inFlight--;
-      for (const request of retries) this.#enqueue(request);
-      this.#schedule();
-    };
-    if (retries.length === 0) release();
-    else this.#deps.clock.after(delayMs, release);
+  /** Returns undefined if there is no usable response. */
+  *#queryLeader(
+    urls: readonly string[],
+    exchange: Exchange,
+    remainingMs: number,
+  ): Task<Delivery | undefined> {
+    const { clock, network, options } = this.#deps;
+    const { path, body, read } = exchange;
+    const headers = { "content-type": "application/protobuf" };
+    const timeoutMs = Math.min(remainingMs, ELECTION_TIMEOUTS_PER_ATTEMPT * options.electionMs);
+    const request = { method: "POST", path, headers, body, timeoutMs } as const;
+    const startMs = clock.monotonicMs();
+    const delivery = yield* attempt(queryPeer({ network, urls, request, read }));
+    // Discard a response that is handled after the timeout, which happens if this process was
+    // paused. The lease may have expired since the leader responded.
+    const isLate = clock.monotonicMs() - startMs >= timeoutMs;
+    return isLate || delivery instanceof Error ? undefined : delivery;
   }
 }
 

@@ -53,8 +53,6 @@ interface SchedulerDeps {
   readonly usage: Pick<UsageMonitor, "currentSizes">;
   readonly quotaAdmission: Pick<QuotaAdmission, "usedBytes">;
   readonly memory: Pick<MemoryAdmission, "maxHistoryRecords">;
-  /** Called before each periodic check, for housekeeping that shares this timer. */
-  readonly onPeriodicCheck: () => void;
 }
 
 export class MaintenanceScheduler {
@@ -117,14 +115,13 @@ export class MaintenanceScheduler {
   }
 
   *#checkPeriodically(): Task {
-    const { clock, state, backend, onPeriodicCheck } = this.#deps;
+    const { clock, state, backend } = this.#deps;
     for (;;) {
       this.#historyWindow.record({
         atMs: clock.monotonicMs(),
         revision: state.mvcc.currentRevision,
         writtenBytes: backend.writtenBytes,
       });
-      onPeriodicCheck();
       this.#check();
       const isNoSpace = this.auto.mode === "on" && state.alarms.isActive(AlarmType.NOSPACE);
       yield* sleep(clock, isNoSpace ? NOSPACE_INTERVAL_MS : CHECK_INTERVAL_MS);

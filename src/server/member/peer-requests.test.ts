@@ -9,6 +9,7 @@ import {
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
+import { TaskScope } from "../../io/task.ts";
 import { NO_USER } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
@@ -46,6 +47,7 @@ class Peer {
       return this.readError === undefined;
     };
     this.leaseClock = new LeaseClock({
+      tasks: new TaskScope(),
       clock,
       log: silentLogger,
       leases: state.leases,

@@ -5,6 +5,7 @@
 import { Job } from "../../base/job.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
+import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { COLUMN_COUNT, Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
 import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
@@ -18,6 +19,8 @@ import { type SizeSample, TimeSeries } from "./time-series.ts";
 import { TopKeysScan } from "./usage.ts";
 import { Writers } from "./writers.ts";
 
+/** The interval between two samples of the time series. */
+const SAMPLE_INTERVAL_MS = 10_000;
 /** How often to check which prefixes have gained keys. */
 const GROWTH_CHECK_INTERVAL_MS = 60_000;
 /**
@@ -48,12 +51,18 @@ interface ProcessSample {
 
 interface UsageMonitorDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly metrics: ServerMetrics;
   readonly options: Pick<MemberOptions, "warningUnaryRequestMs">;
   readonly state: Pick<State, "mvcc">;
   readonly backend: Pick<Backend, "sizeBytes" | "sizeInUseBytes">;
   readonly wal: Pick<Wal, "metrics">;
   readonly watch: Pick<WatchableStore, "eventsSent">;
+  readonly status: { readonly hasActiveLeader: boolean; readonly isJoining: boolean };
+  /** If undefined, the resource usage of the process is unknown. */
+  readonly processStats: (() => ProcessSample) | undefined;
+  /** Called after each sample, for other housekeeping at the same interval. */
+  readonly onSample: (stats: ProcessSample | undefined) => void;
 }
 
 export class UsageMonitor {
@@ -67,7 +76,6 @@ export class UsageMonitor {
   #lastGrowthCheckMs = Number.NEGATIVE_INFINITY;
   #cachedScan: { readonly result: TopKeysScan; readonly atMs: number } | undefined;
   #scanWaiters: ((scan: TopKeysScan) => void)[] = [];
-  #isStopped = false;
 
   constructor(deps: UsageMonitorDeps) {
     this.#deps = deps;
@@ -75,8 +83,8 @@ export class UsageMonitor {
     this.#startedMs = deps.clock.monotonicMs();
   }
 
-  stop(): void {
-    this.#isStopped = true;
+  start(): void {
+    this.#deps.tasks.spawn("usage sampling", this.#samplePeriodically());
   }
 
   get uptimeMs(): number {
@@ -116,31 +124,34 @@ export class UsageMonitor {
       return;
     }
     this.#scanWaiters.push(done);
-    if (this.#scanWaiters.length > 1) return;
-    const scan = new TopKeysScan(this.#deps.state.mvcc);
-    const { clock } = this.#deps;
-    const job = { step: () => this.#isStopped || scan.step(KEYS_PER_SCAN_STEP) };
-    clock.jobs.internal.run(job, { operation: "key usage scan", peer: null }, () => {
-      if (this.#isStopped) return;
-      this.#cachedScan = { result: scan, atMs: clock.monotonicMs() };
-      // Call one waiter per step.
-      const responses = Job.fromPhases(
-        this.#scanWaiters.splice(0).map((waiter) => () => void waiter(scan)),
-      );
-      clock.jobs.internal.run(
-        responses,
-        { operation: "key usage responses", peer: null },
-        () => {},
-      );
-    });
+    if (this.#scanWaiters.length === 1) this.#deps.tasks.spawn("key usage scan", this.#scan());
   }
 
-  /**
-   * Appends a sample to the time series. Called about every 10 s. `isStale` is true if the member
-   * is out of contact with the cluster, so that its revision may be old.
-   */
-  sample(stats: ProcessSample | undefined, isStale: boolean): void {
-    const { state, watch, metrics, wal } = this.#deps;
+  *#scan(): Task {
+    const { clock, state } = this.#deps;
+    const scan = new TopKeysScan(state.mvcc);
+    const job = { step: () => scan.step(KEYS_PER_SCAN_STEP) };
+    yield* runJob(clock.jobs.internal, job, { operation: "key usage scan", peer: null });
+    this.#cachedScan = { result: scan, atMs: clock.monotonicMs() };
+    // Call one waiter per step.
+    const responses = Job.fromPhases(
+      this.#scanWaiters.splice(0).map((waiter) => () => void waiter(scan)),
+    );
+    yield* runJob(clock.jobs.internal, responses, { operation: "key usage responses", peer: null });
+  }
+
+  *#samplePeriodically(): Task {
+    const { clock, processStats, onSample } = this.#deps;
+    for (;;) {
+      const stats = processStats?.();
+      this.#sample(stats);
+      onSample(stats);
+      yield* sleep(clock, SAMPLE_INTERVAL_MS);
+    }
+  }
+
+  #sample(stats: ProcessSample | undefined): void {
+    const { status, state, watch, metrics, wal } = this.#deps;
     const { puts, ranges } = state.mvcc.metrics;
     const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.currentSizes();
     // -1 means that the measurement is not available.
@@ -151,7 +162,8 @@ export class UsageMonitor {
     );
     this.timeSeries.record({
       atMs,
-      isStale,
+      // A member that is out of contact with the cluster may have an old revision.
+      isStale: !status.hasActiveLeader || status.isJoining,
       puts: puts.value,
       reads: ranges.value,
       watch_events: watch.eventsSent,

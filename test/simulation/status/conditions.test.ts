@@ -322,8 +322,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "m2 has found a flipped bit in its database and is waiting for a snapshot.",
     status: "DEGRADED",
     inject: (cluster) => {
-      for (const { backend } of cluster.running)
-        backend.openSnapshot = () => waitFor((resume) => resume(new Error("not now")));
+      for (const { backend } of cluster.running) backend.openSnapshot = () => waitFor(() => {});
       corrupt(cluster, 2);
     },
   },
