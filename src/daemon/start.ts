@@ -234,13 +234,7 @@ export class RunningMember {
     const { config, memberInitialized } = this.#loaded;
     if (!memberInitialized || !gateEnabled(config.featureGates, "InitialCorruptCheck")) return;
     if (this.#member!.status.isQuarantined) return;
-    const { corruption } = this.#member!;
-    await new Promise<void>((resolve, reject) => {
-      corruption.checkAtStart((error) => {
-        if (error === null) resolve();
-        else reject(error);
-      });
-    });
+    await toPromise(this.#member!.corruption.checkAtStart());
   }
 
   /**

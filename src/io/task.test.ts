@@ -200,3 +200,29 @@ test("a job takes no step after cancellation, and its errors reach the task", ()
   clock.advance(1);
   assert.deepEqual([stepCount, log], [20, ["broken caught", "broken cleaned up"]]);
 });
+
+test("a served task responds once, even if it is canceled or never starts", () => {
+  const scope = new TaskScope();
+  const responses: string[] = [];
+  const respond = (response: string): void => void responses.push(response);
+  scope.serve(
+    "done",
+    waitFor<string>((resume) => resume("result")),
+    respond,
+    "unused",
+  );
+  scope.serve(
+    "pending",
+    waitFor<string>(() => {}),
+    respond,
+    "canceled",
+  );
+  scope.cancel();
+  scope.serve(
+    "late",
+    waitFor<string>(() => {}),
+    respond,
+    "not started",
+  );
+  assert.deepEqual(responses, ["result", "canceled", "not started"]);
+});

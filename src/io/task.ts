@@ -159,6 +159,8 @@ export function* attempt<T>(task: Task<T>): Task<T | Error> {
  * Runs the tasks concurrently and returns their results in the same order.
  * @throws the first error, after canceling the other tasks
  */
+export function all<A, B>(tasks: readonly [Task<A>, Task<B>]): Task<[A, B]>;
+export function all<T>(tasks: readonly Task<T>[]): Task<T[]>;
 export function* all<T>(tasks: readonly Task<T>[]): Task<T[]> {
   const outcomes = yield* runConcurrently(tasks, (outcome) => outcome.kind === "threw");
   return outcomes.map((outcome) => (outcome as Returned<T>).value);
@@ -251,6 +253,23 @@ export class TaskScope {
     if (this.#isCanceled) fiber.cancel();
     fiber.start();
     return fiber;
+  }
+
+  /**
+   * Spawns a task for a caller that needs a response in any case. Calls `respond` once: with the
+   * task's result, or with `ifCanceled`.
+   */
+  serve<T, C>(name: string, task: Task<T>, respond: (result: T | C) => void, ifCanceled: C): void {
+    function* run(): Task {
+      let result: T | C = ifCanceled;
+      try {
+        result = yield* task;
+      } finally {
+        respond(result);
+      }
+    }
+    if (this.#isCanceled) respond(ifCanceled);
+    else this.spawn(name, run());
   }
 
   /** Cancels all tasks, newest first. Those that are in a disk operation end after it. */

@@ -182,6 +182,8 @@ export interface MemberOptions extends TestOptions {
   readonly strictReconfigCheck: boolean;
   /** Time between two background scans of the database file for corruption; 0 disables them. */
   readonly scrubIntervalMs: number;
+  /** If false, the member never quarantines itself (integrity/quarantine.ts). Default: true. */
+  readonly autoRepair?: boolean | undefined;
   /** Time between two comparisons of the members' data by the leader; 0 disables them. */
   readonly corruptCheckMs: number;
   /** Time between two comparisons of compaction hashes by the leader; 0 disables them. */

@@ -1,10 +1,12 @@
 // Helpers for HTTP requests between members: sending them, and formatting responses as etcd does.
 
+import { printable } from "../base/printable.ts";
 import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
 import { type Task, waitFor } from "../io/task.ts";
 import {
   decodeMemberValue,
   encodeMember,
+  idText,
   type MemberRecord,
   parseWithIds,
 } from "../state/members.ts";
@@ -80,6 +82,51 @@ export function requestAll<Target, Result>(
       if (pendingCount === 0) done(results);
     });
   });
+}
+
+// Identifies the sender of a response, because a failed member's address may have been reused by
+// another member or another cluster.
+
+const CLUSTER_ID_HEADER = "x-etcd-cluster-id";
+const MEMBER_ID_HEADER = "x-server-from";
+export const CLUSTER_ID_MISMATCH = "cluster ID mismatch";
+
+export interface Responder {
+  readonly clusterId: bigint;
+  readonly memberId: bigint;
+}
+
+export function responderHeaders({ clusterId, memberId }: Responder): Record<string, string> {
+  return { [CLUSTER_ID_HEADER]: idText(clusterId), [MEMBER_ID_HEADER]: idText(memberId) };
+}
+
+/** @throws Error unless the response is a success of at most `maxBytes` from `expected` */
+export function checkResponder(
+  { status, headers, body }: PeerResponse,
+  expected: Responder,
+  maxBytes: number,
+): void {
+  if (status !== 200) throw new Error(`unexpected status ${status}`);
+  if (headers[CLUSTER_ID_HEADER] !== idText(expected.clusterId))
+    throw new Error(CLUSTER_ID_MISMATCH);
+  if (headers[MEMBER_ID_HEADER] !== idText(expected.memberId))
+    throw new Error("member ID mismatch");
+  if (body.length > maxBytes) throw new Error(`the response is larger than ${maxBytes} bytes`);
+}
+
+/** The inverse of `idText`. @throws SyntaxError if `text` is not a 64-bit ID in hexadecimal */
+export function parseIdText(text: unknown): bigint {
+  if (typeof text === "string" && /^[0-9a-f]{1,16}$/.test(text)) return BigInt(`0x${text}`);
+  throw new SyntaxError("invalid member ID");
+}
+
+/** Longer error messages from a peer are cut off, because they end up in logs and reports. */
+const MAX_ERROR_TEXT_BYTES = 200;
+
+/** Returns the start of the message in a peer's error response. */
+export function errorTextOf({ status, body }: PeerResponse): string {
+  const text = Buffer.from(body.subarray(0, MAX_ERROR_TEXT_BYTES)).toString().trim();
+  return printable(text) || `HTTP status ${status}`;
 }
 
 // Formats responses to peers as Go's net/http does.

@@ -2,9 +2,11 @@
 
 import { silentLogger } from "../../src/base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../src/io/io.ts";
+import { type Task, TaskScope, waitFor } from "../../src/io/task.ts";
 import type { ProgressStatus, RaftStatus } from "../../src/raft/ready.ts";
 import { LearnerPromotion } from "../../src/server/cluster/learner-promotion.ts";
 import { Membership } from "../../src/server/cluster/membership.ts";
+import type { CopyState, CopyStates } from "../../src/server/cluster/peer-status.ts";
 import { ReconfigCheck } from "../../src/server/cluster/reconfig-check.ts";
 import { AppliedWait } from "../../src/server/replication/applied-wait.ts";
 import type { MemberRecord } from "../../src/state/members.ts";
@@ -33,6 +35,17 @@ export class MembershipFixture {
   readonly proposed: ConfChange[] = [];
   /** The time at which each peer connected. Peers without an entry are down. */
   readonly activeSinceMs: Map<bigint, number> = new Map();
+  /** The state of members' data. Default: usable if the member is connected. */
+  readonly copies: Map<bigint, CopyState> = new Map();
+  readonly peerStatus = {
+    checkCopies: (): Task<CopyStates> =>
+      waitFor((resume) =>
+        resume((id) => {
+          const isUp = id === LOCAL_ID || this.activeSinceMs.has(id);
+          return this.copies.get(id) ?? (isUp ? "usable" : "unknown");
+        }),
+      ),
+  };
   readonly peerRequests: (PeerRequest & { readonly url: string })[] = [];
   /** Each member's match index, as the leader sees it. */
   readonly match: Map<bigint, number> = new Map();
@@ -58,11 +71,12 @@ export class MembershipFixture {
     };
     const ids = { memberId: LOCAL_ID, clusterId: CLUSTER_ID };
     const check = isStrict
-      ? new ReconfigCheck({ clock, log, members, network, ...ids })
+      ? new ReconfigCheck({ clock, log, members, network, peerStatus: this.peerStatus, ...ids })
       : undefined;
     const options = { electionMs: 1000 };
     this.membership = new Membership({
       clock,
+      tasks: new TaskScope(),
       log,
       members,
       check,

@@ -857,6 +857,19 @@ const MAINTENANCE_FLAGS = {
     HOUR_NS,
     "Interval between background scans for database corruption; 0 disables them.",
   ),
+  consistencyCheckMs: flag(
+    "consistency-check-interval",
+    duration,
+    10 * SECOND_NS,
+    "Interval between comparisons of this member's data with its peers'; 0 disables them.",
+  ),
+  autoRepair: flag(
+    "auto-repair",
+    bool,
+    true,
+    "Replace a corrupted or diverged database with a peer's. If false, a corrupted member exits " +
+      "and a diverged member keeps serving.",
+  ),
   backup: {
     directory: flag(
       "backup-dir",

@@ -28,10 +28,7 @@ export interface BackupHost {
 }
 
 type BackupServicesDeps = BackupSourceDeps &
-  Pick<
-    ArchiverDeps,
-    "tasks" | "disk" | "dataDir" | "log" | "random" | "clusterId" | "requestPeerTimelines"
-  > &
+  Pick<ArchiverDeps, "tasks" | "disk" | "dataDir" | "log" | "random" | "clusterId" | "peerStatus"> &
   Pick<BackupsDeps, "events"> & {
     readonly raft: Raft;
     readonly state: State;

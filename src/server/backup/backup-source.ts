@@ -3,7 +3,7 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
-import { attempt, sleep, type Task, waitFor } from "../../io/task.ts";
+import { attempt, sleep, type Task } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
@@ -11,14 +11,11 @@ import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { type ChecksumSample, hasSameData } from "../integrity/checksum-history.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import { awaitReadBarrier, type ReadWaiter } from "../replication/reads.ts";
 
 /** How often to check for a leader, or to retry a failed ReadIndex request. */
 const CATCH_UP_RETRY_MS = 500;
-/** Peers that do not respond within this time are left out of the comparison. */
-const PEER_TIMEOUT_MS = 1000;
 /** Busy members have a checksum at a common log index only every 64 entries, so retry. */
 const MAX_COMPARISONS = 20;
 const COMPARISON_RETRY_MS = 250;
@@ -29,7 +26,7 @@ const MISMATCH = "this member's data does not match a majority of its peers";
  * The result of comparing this member's data with its peers'. `peerCount` is the number of other
  * voters that have the same data.
  * - "confirmed": a majority of the voters, which may be just this member, has the same data.
- * - "unconfirmed": too many voters run etcd or are quarantined, and so have no checksum to report.
+ * - "unconfirmed": too many voters run etcd, are quarantined or hold an unverified copy.
  * - "inconclusive": too few voters have responded with a checksum at a common log index.
  * - "suspect": this member may have diverged.
  */
@@ -45,10 +42,7 @@ export interface BackupSourceDeps {
   readonly raft: Pick<Raft, "lead">;
   /** Returns true if a linearizable read may run now. Otherwise it notifies `waiter` later. */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
-  readonly consistency: Pick<
-    ConsistencyCheck,
-    "probePeers" | "lastResponses" | "mayHaveDiverged" | "localSamples"
-  >;
+  readonly consistency: Pick<ConsistencyCheck, "compareWithEachPeer" | "mayHaveDiverged">;
 }
 
 export class BackupSource {
@@ -126,41 +120,16 @@ export class BackupSource {
   /** Compares with each voter once, at their newest common log index of at least `minIndex`. */
   *compareWithPeers(minIndex: number): Task<Comparison> {
     const { memberId, state, consistency } = this.#deps;
-    const samplesByPeer = yield* this.#fetchPeerSamples();
+    const results = yield* consistency.compareWithEachPeer(minIndex);
     const reason = this.suspicion;
     if (reason !== undefined) return { kind: "suspect", reason };
     const { voters } = state.members.confState();
     const counts = { same: 0, different: 0, unable: 0 };
-    for (const [id, samples] of samplesByPeer) {
-      if (!voters.includes(id)) continue;
-      const local = consistency.localSamples(samples.map(({ index }) => index));
-      const common = local
-        .filter(({ index }) => index >= minIndex && samples.some((peer) => peer.index === index))
-        .sort((a, b) => a.index - b.index)
-        .at(-1);
-      if (samples.length === 0) counts.unable++;
-      else if (common !== undefined) {
-        const peer = samples.find(({ index }) => index === common.index)!;
-        counts[hasSameData(common, peer) ? "same" : "different"]++;
-      }
-    }
+    for (const [id, result] of results) if (voters.includes(id)) counts[result]++;
     const peerCount = counts.same;
     const missingCount = quorumOf(voters.length) - peerCount - Number(voters.includes(memberId));
     if (missingCount <= 0) return { kind: "confirmed", peerCount };
     if (counts.different > 0) return { kind: "suspect", reason: MISMATCH };
     return { kind: counts.unable >= missingCount ? "unconfirmed" : "inconclusive", peerCount };
-  }
-
-  /** Returns the checksums of each peer that responds; none if it runs etcd or is quarantined. */
-  *#fetchPeerSamples(): Task<Map<bigint, readonly ChecksumSample[]>> {
-    const { clock, consistency } = this.#deps;
-    const probedAtMs = clock.monotonicMs();
-    yield* waitFor((resume) => consistency.probePeers(PEER_TIMEOUT_MS, () => resume()));
-    const samplesByPeer = new Map<bigint, readonly ChecksumSample[]>();
-    for (const [id, { atMs, response }] of consistency.lastResponses) {
-      if (atMs >= probedAtMs)
-        samplesByPeer.set(id, response === "unsupported" ? [] : response.marks);
-    }
-    return samplesByPeer;
   }
 }

@@ -11,12 +11,13 @@ import { urlOf } from "../../../test/simulation/sim-network.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { TaskScope } from "../../io/task.ts";
+import { TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
 import { KeyIndex } from "../../state/mvcc/key-index.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Member } from "../member/member.ts";
+import { textResponse } from "../peer-http.ts";
 import { listSynchronously } from "./backup-services.ts";
 import { BackupSource } from "./backup-source.ts";
 import { Backups } from "./backups.ts";
@@ -376,7 +377,8 @@ test("a backup that no peer can confirm does not displace the previous one", (t)
   cluster.world.runFor(7000);
   assert.equal(namesOf(1).length, 1);
   // Like members that run etcd, the peers report no checksums.
-  for (const at of [2, 3]) t.mock.method(cluster.member(at).consistency, "localSamples", () => []);
+  for (const at of [2, 3])
+    t.mock.method(cluster.member(at).consistency, "handleRequest", () => textResponse(404, ""));
   cluster.world.runFor(15_000);
   assert.deepEqual([cluster.member(1).backups!.lastFailure, namesOf(1).length], [null, 2]);
 });
@@ -385,7 +387,9 @@ test("a member takes no backup while it cannot compare its data with a majority"
   const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 5000 } });
   const { backups, consistency } = cluster.member(1);
   cluster.world.runFor(2000);
-  t.mock.method(consistency, "localSamples", () => []);
+  t.mock.method(consistency, "compareWithEachPeer", () =>
+    waitFor<unknown>((resume) => resume(new Map())),
+  );
   assert.ok(cluster.until(() => backups!.lastFailure !== null));
   assert.match(backups!.lastFailure!, /could not be compared with a majority/);
 });

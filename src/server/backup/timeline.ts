@@ -15,7 +15,7 @@
 
 import { dirname } from "node:path/posix";
 import { type Clock, type Disk, type Random, readSmallFile, writeSmallFile } from "../../io/io.ts";
-import { sleep, type Task, waitFor } from "../../io/task.ts";
+import { sleep, type Task } from "../../io/task.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 
 const ID_BYTES = 6;
@@ -37,7 +37,7 @@ export interface TimelineDeps {
   readonly clock: Clock;
   readonly random: Random;
   readonly memberId: bigint;
-  readonly requestPeerTimelines: (done: (timelines: PeerTimelines) => void) => void;
+  readonly peerStatus: { fetchTimelines(): Task<PeerTimelines> };
 }
 
 /**
@@ -46,7 +46,7 @@ export interface TimelineDeps {
  */
 export function* chooseTimeline(deps: TimelineDeps, abandoned: string | undefined): Task<string> {
   for (let attempt = 1; ; attempt++) {
-    const timelines = yield* waitFor<PeerTimelines>((done) => deps.requestPeerTimelines(done));
+    const timelines = yield* deps.peerStatus.fetchTimelines();
     const adopted = [...timelines.values()].find((id) => ID_PATTERN.test(id) && id !== abandoned);
     if (adopted !== undefined) return adopted;
     const isLowest = [...timelines.keys()].every((peerId) => peerId > deps.memberId);

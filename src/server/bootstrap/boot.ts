@@ -175,6 +175,7 @@ export type BootOptions = Pick<
   | "preVote"
   | "quotaBackendBytes"
   | "autoMaintenance"
+  | "autoRepair"
   | BackendOptionName
   | "compactionBatchLimit"
   | "unsafeNoFsync"
@@ -259,7 +260,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
       loaded = yield* loadDatabase(deps, hooks, dataDir, snapshot?.index ?? 0);
   } catch (error) {
     const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseCorruptedError;
-    if (!isCorrupted || snapshot === undefined) throw error;
+    if (!isCorrupted || snapshot === undefined || options.autoRepair === false) throw error;
     if (!hasPeers(io.disk, dataDir, snapshot, options.maxLearners)) throw error;
     quarantineDataDir(
       dataDir,

@@ -32,6 +32,7 @@ import { guardIncarnation } from "../cluster/incarnation.ts";
 import { Leadership } from "../cluster/leadership.ts";
 import { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import { Membership } from "../cluster/membership.ts";
+import { PeerStatus } from "../cluster/peer-status.ts";
 import { Publisher } from "../cluster/publisher.ts";
 import { ReconfigCheck } from "../cluster/reconfig-check.ts";
 import { Diagnostics } from "../health/diagnostics.ts";
@@ -39,6 +40,7 @@ import { Health } from "../health/health.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import { CorruptionCheck } from "../integrity/corruption-check.ts";
+import { Provenance } from "../integrity/provenance.ts";
 import { Quarantine } from "../integrity/quarantine.ts";
 import { Repair } from "../integrity/repair.ts";
 import { Scrubber } from "../integrity/scrubber.ts";
@@ -258,6 +260,30 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const leaseForwarding = new LeaseForwarding({ ...env, network, raft, members, isPrimary });
   const leaseIds = new LeaseIds(memberId, clock.wallMs(), state.leases);
 
+  // --- Comparisons with the peers
+
+  const provenance = new Provenance({ ...env, disk, dataDir, members });
+  const corruption = new CorruptionCheck({
+    ...env,
+    network,
+    state,
+    admission,
+    readyOrWait,
+    isLeader,
+  });
+  const consistency: ConsistencyCheck = new ConsistencyCheck({
+    ...env,
+    network,
+    state,
+    quarantine,
+    provenance,
+    corruption,
+    restored: booted.restoredChecksum,
+    intervalMs: options.consistencyCheckMs ?? CONSISTENCY_CHECK_MS,
+    lastIndex: () => raft.lastIndex,
+    onDisputed: () => sender.onDisputed(),
+  });
+
   // --- Snapshots
 
   const { startupReadBytes, snapshotIndex } = booted;
@@ -282,8 +308,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       archiver === undefined ? proceed() : archiver.whenArchived(index, proceed),
     fatal,
   });
-  const sender = new SnapshotSender({
+  const sender: SnapshotSender = new SnapshotSender({
     ...env,
+    sourceCheck: consistency,
     disk,
     random,
     network,
@@ -338,10 +365,15 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     isLeader,
     onPublished: deps.onReady,
   });
-  const isQuarantined = (id: bigint): boolean => consistency.isQuarantined(id);
-  const leadership = new Leadership({ ...env, network, raft, members, isQuarantined, wake });
+  const peerStatus: PeerStatus = new PeerStatus({
+    ...env,
+    network,
+    members,
+    localReport: () => health.localReport(),
+  });
+  const leadership = new Leadership({ ...env, network, raft, members, peerStatus, wake });
   const reconfigCheck = options.strictReconfigCheck
-    ? new ReconfigCheck({ ...env, network, members })
+    ? new ReconfigCheck({ ...env, network, members, peerStatus })
     : undefined;
   const timeoutError = (sinceMs: number) => timeouts.errorFor(sinceMs);
   const membership = new Membership({
@@ -420,25 +452,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     quotaAdmission,
     memory,
   });
-  const corruption = new CorruptionCheck({
-    ...env,
-    network,
-    state,
-    admission,
-    readyOrWait,
-    isLeader,
-  });
-  const consistency: ConsistencyCheck = new ConsistencyCheck({
-    ...env,
-    network,
-    state,
-    quarantine,
-    corruption,
-    restored: booted.restoredChecksum,
-    intervalMs: options.consistencyCheckMs ?? CONSISTENCY_CHECK_MS,
-    lastIndex: () => raft.lastIndex,
-    healthReport: () => health.encodedLocalReport(),
-  });
   const advice = (): string => recoveryAdvice(disk, options, members.all());
   const repair = booted.isRepairing
     ? new Repair({
@@ -449,6 +462,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
         raft,
         members,
         snapshots,
+        provenance,
         advice,
         restart,
         fatal,
@@ -467,7 +481,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       events,
       readyOrWait,
       isRepairing: booted.isRepairing,
-      requestPeerTimelines: (done) => health.requestPeerTimelines(done),
+      peerStatus,
     },
     deps,
   );
@@ -485,7 +499,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     archiver,
     quarantine,
     repair,
+    peerStatus,
     consistency,
+    provenance,
     processStats: deps.processStats,
     instanceId: Buffer.from(random.fork("instance").bytes(8)).toString("hex"),
     evictedData: options.autoJoin && new EvictedData(disk, options),
@@ -513,6 +529,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     readyOrWait,
     leaseClock,
     promotion,
+    peerStatus,
     consistency,
     maintenance,
     sender,
@@ -572,6 +589,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     peers,
     reads,
     quarantine,
+    provenance,
     restart,
     fatal,
     listener: {
@@ -636,6 +654,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     checkpointer,
     corruption,
     consistency,
+    peerStatus,
     usage,
     maintenance,
     ...[joinService, archiver, backups].filter((service) => service !== undefined),
@@ -728,6 +747,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     backups,
     archiver,
     health,
+    peerStatus,
     consistency,
     corruption,
     scrubber,

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { LOCAL_ID, MembershipFixture } from "../../../test/support/membership-fixture.ts";
 import { silentLogger } from "../../base/log.ts";
+import { TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { Leadership } from "./leadership.ts";
 
@@ -23,8 +24,10 @@ function stoppingLeader() {
     lead: LOCAL_ID,
     transferLeadership: (to: bigint) => targets.push(to),
   };
+  const tasks = new TaskScope();
   const leadership = new Leadership({
-    isQuarantined: () => false,
+    tasks,
+    peerStatus: cluster.peerStatus,
     clock: cluster.clock,
     log: silentLogger,
     network: { activeSinceMs: (id) => cluster.activeSinceMs.get(id) },
@@ -34,11 +37,15 @@ function stoppingLeader() {
     options: { electionMs: 1000, tickMs: 100, initialElectionTickAdvance: true, name: "m1" },
     wake() {},
   });
-  const state = { ...cluster, targets, raft, isDone: false };
-  leadership.transferForShutdown(() => {
-    state.isDone = true;
-  });
-  return state;
+  tasks.spawn("shutdown", leadership.transferForShutdown());
+  return {
+    ...cluster,
+    targets,
+    raft,
+    get isDone() {
+      return tasks.runningNames.length === 0;
+    },
+  };
 }
 
 test("at shutdown, the leader transfers to the longest-connected voter and waits for it", () => {

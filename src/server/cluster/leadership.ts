@@ -2,12 +2,14 @@
 // an election timeout. Also shortens the wait before the first election after startup.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, Timer } from "../../io/io.ts";
+import type { Clock, Network } from "../../io/io.ts";
+import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { type MemberOptions, requestTimeoutMs } from "../options.ts";
+import { canStandIn, type PeerStatus } from "./peer-status.ts";
 
 /** How often, and for how long after startup, to check whether the peers are connected. */
 const PEERS_CHECK_MS = 50;
@@ -20,6 +22,7 @@ const timedOut: RpcError = new RpcError(
 
 interface LeadershipDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly network: Pick<Network, "activeSinceMs">;
   readonly raft: Raft;
@@ -29,11 +32,7 @@ interface LeadershipDeps {
     MemberOptions,
     "electionMs" | "tickMs" | "initialElectionTickAdvance" | "name"
   >;
-  /**
-   * Reports whether a peer was quarantined at the last contact. A quarantined peer has a corrupted
-   * database and would ignore a leadership transfer.
-   */
-  readonly isQuarantined: (id: bigint) => boolean;
+  readonly peerStatus: Pick<PeerStatus, "checkCopies">;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
@@ -46,8 +45,6 @@ const FORWARDING_TICKS = 2;
 
 export class Leadership {
   readonly #deps: LeadershipDeps;
-  #transferTimer: Timer | undefined;
-  #peersTimer: Timer | undefined;
 
   constructor(deps: LeadershipDeps) {
     this.#deps = deps;
@@ -69,53 +66,55 @@ export class Leadership {
    * `to` as the leader, or with an error after a timeout.
    */
   move(to: bigint, done: (error: RpcError | null) => void): void {
-    this.#move(to, done);
+    this.#deps.tasks.serve("leadership transfer", this.#move(to), done, Errors.Stopped);
+  }
+
+  *#move(to: bigint): Task<RpcError | null> {
+    const { log, raft, members, memberId, peerStatus } = this.#deps;
+    const target = members.find(to);
+    if (target === undefined || target.isLearner) return Errors.BadLeaderTransferee;
+    const copyOf = yield* peerStatus.checkCopies();
+    // Like etcd, try a member that does not respond. The transfer then times out.
+    if (copyOf(to) !== "unknown" && !canStandIn(copyOf(to), copyOf(memberId))) {
+      log.warn("rejecting leadership transfer; the transferee has no usable copy of the data", {
+        "transferee-member-id": idText(to),
+        "transferee-data": copyOf(to),
+      });
+      return Errors.BadLeaderTransferee;
+    }
+    return yield* this.#transfer(to, () => (raft.lead === to ? null : undefined));
   }
 
   /**
-   * `onDisconnected` is passed only for a transfer at shutdown, which differs in two ways. If `to`
-   * disconnects, `onDisconnected` is called instead of `done`. And the transfer succeeds as soon as
-   * any other member leads, even if that member is not `to`.
+   * Starts a transfer, and calls `outcome` on every tick until it returns null for success, or an
+   * error. Returns that result, or an error after a timeout.
    */
-  #move(to: bigint, done: (error: RpcError | null) => void, onDisconnected?: () => void): void {
-    const { clock, log, network, raft, members, memberId, options, wake } = this.#deps;
-    const target = members.find(to);
-    if (target === undefined || target.isLearner) {
-      done(Errors.BadLeaderTransferee);
-      return;
-    }
+  *#transfer(to: bigint, outcome: () => RpcError | null | undefined): Task<RpcError | null> {
+    const { clock, log, raft, memberId, options, wake } = this.#deps;
     const beganMs = clock.monotonicMs();
     const from = raft.lead;
     const fields = { "local-member-id": idText(memberId) };
-    const toField = { "transferee-member-id": idText(to) };
     log.info("leadership transfer starting", {
       ...fields,
       "current-leader-member-id": idText(from),
-      ...toField,
+      "transferee-member-id": idText(to),
     });
     raft.transferLeadership(to);
     wake();
-    const check = (): void => {
-      const tookMs = clock.monotonicMs() - beganMs;
-      const { lead } = raft;
-      const hasOtherLeader = lead !== memberId && lead !== 0n;
-      if (lead === to || (hasOtherLeader && onDisconnected !== undefined)) {
-        const took = `${tookMs.toFixed(3)}ms`;
-        const leaders = {
-          "old-leader-member-id": idText(from),
-          "new-leader-member-id": idText(lead),
-        };
-        log.info("leadership transfer finished", { ...fields, ...leaders, took });
-        done(null);
-      } else if (onDisconnected !== undefined && network.activeSinceMs(to) === undefined) {
-        onDisconnected();
-      } else if (tookMs >= requestTimeoutMs(options)) {
-        done(timedOut);
-      } else {
-        this.#transferTimer = clock.after(options.tickMs, check);
-      }
-    };
-    check();
+    let result = outcome();
+    while (result === undefined) {
+      if (clock.monotonicMs() - beganMs >= requestTimeoutMs(options)) return timedOut;
+      yield* sleep(clock, options.tickMs);
+      result = outcome();
+    }
+    if (result !== null) return result;
+    log.info("leadership transfer finished", {
+      ...fields,
+      "old-leader-member-id": idText(from),
+      "new-leader-member-id": idText(raft.lead),
+      took: `${(clock.monotonicMs() - beganMs).toFixed(3)}ms`,
+    });
+    return null;
   }
 
   /**
@@ -123,7 +122,7 @@ export class Leadership {
    * voter also shuts down, the next voter is tried, so that stopping a whole cluster does not wait
    * for a timeout.
    */
-  transferForShutdown(done: () => void): void {
+  *transferForShutdown(): Task {
     const { clock, log, raft, members, memberId, options } = this.#deps;
     const fields = {
       "local-member-id": idText(memberId),
@@ -131,33 +130,38 @@ export class Leadership {
     };
     if (!raft.isLeader) {
       log.info("skipped leadership transfer; local server is not leader", fields);
-      done();
       return;
     }
     const { voters } = members.confState();
     if (voters.length <= 1) {
       log.info("skipped leadership transfer for single voting member cluster", fields);
-      done();
       return;
     }
-    const finish = (error: RpcError | null): void => {
-      if (error === null) {
-        this.#transferTimer = clock.after(FORWARDING_TICKS * options.tickMs, done);
-        return;
-      }
+    const error = yield* this.#transferToAny(voters);
+    if (error === null) yield* sleep(clock, FORWARDING_TICKS * options.tickMs);
+    else {
       const local = { "local-member-id": idText(memberId) };
       log.warn("leadership transfer failed", { ...local, error: error.message });
-      done();
-    };
-    const moveToNext = (): void => {
-      // Prefer voters that are not quarantined. A quarantined voter is still tried as a last
-      // resort, because its quarantine may have ended since the last contact.
-      const healthy = voters.filter((id) => !this.#deps.isQuarantined(id));
-      const target = this.#longestConnected(healthy) ?? this.#longestConnected(voters);
-      if (target === undefined) finish(Errors.Unhealthy);
-      else this.#move(target, finish, moveToNext);
-    };
-    moveToNext();
+    }
+  }
+
+  *#transferToAny(voters: readonly bigint[]): Task<RpcError | null> {
+    const { network, raft, memberId, peerStatus } = this.#deps;
+    const copyOf = yield* peerStatus.checkCopies();
+    const usable = voters.filter((id) => copyOf(id) === "usable");
+    // A quarantined member would ignore the transfer. Any other one could win the election anyway.
+    const eligible = voters.filter((id) => copyOf(id) !== "quarantined");
+    const hasOtherLeader = (): boolean => raft.lead !== memberId && raft.lead !== 0n;
+    while (!hasOtherLeader()) {
+      const to = this.#longestConnected(usable) ?? this.#longestConnected(eligible);
+      if (to === undefined) return Errors.Unhealthy;
+      const result = yield* this.#transfer(to, () => {
+        if (hasOtherLeader()) return null;
+        return network.activeSinceMs(to) === undefined ? Errors.Unhealthy : undefined;
+      });
+      if (result !== Errors.Unhealthy) return result;
+    }
+    return null;
   }
 
   #longestConnected(voters: readonly bigint[]): bigint | undefined {
@@ -179,17 +183,22 @@ export class Leadership {
    * can be skipped.
    */
   shortenFirstElectionWait(): void {
-    const { clock, options } = this.#deps;
+    const { tasks, options } = this.#deps;
     if (options.initialElectionTickAdvance === false) return;
+    tasks.spawn("first election", this.#skipTicksOnceConnected());
+  }
+
+  *#skipTicksOnceConnected(): Task {
+    const { clock } = this.#deps;
     const untilMs = clock.monotonicMs() + PEERS_WAIT_MS;
-    const check = (): void => {
+    while (clock.monotonicMs() < untilMs) {
+      yield* sleep(clock, PEERS_CHECK_MS);
       // Like etcd, wait for at least two connected peers.
-      if (this.#activePeerCount() > 1) this.#skipTicks();
-      else if (clock.monotonicMs() < untilMs) {
-        this.#peersTimer = clock.after(PEERS_CHECK_MS, check);
+      if (this.#activePeerCount() > 1) {
+        this.#skipTicks();
+        return;
       }
-    };
-    this.#peersTimer = clock.after(PEERS_CHECK_MS, check);
+    }
   }
 
   #activePeerCount(): number {
@@ -212,10 +221,5 @@ export class Leadership {
     });
     for (let tick = 0; tick < ticks; tick++) raft.tick();
     wake();
-  }
-
-  stop(): void {
-    this.#transferTimer?.cancel();
-    this.#peersTimer?.cancel();
   }
 }

@@ -45,6 +45,33 @@ test("an added member's ID comes from its URLs and the time; the response waits 
   assert.equal(response.value?.length, 4);
 });
 
+test("a removal must leave a quorum of copies that are as good as the removed one", () => {
+  const cases = [
+    [["usable", "usable", "quarantined"], false],
+    [["usable", "usable", "disputed"], false],
+    [["usable", "usable", "unknown"], false],
+    [["disputed", "usable", "disputed"], false],
+    [["usable", "disputed", "quarantined"], false],
+    [["usable", "quarantined", "usable"], true],
+    [["usable", "unknown", "usable"], true],
+    [["disputed", "disputed", "usable"], true],
+  ] as const;
+  for (const [[local, removed, other], isAllowed] of cases) {
+    const cluster = threeMembers().connected(TWO, THREE);
+    cluster.copies.set(LOCAL_ID, local).set(TWO, removed).set(THREE, other);
+    cluster.membership.remove(TWO, () => {});
+    assert.equal(cluster.proposed.length === 1, isAllowed, `${[local, removed, other]}`);
+  }
+});
+
+test("a quarantined learner is not promoted", () => {
+  const cluster = threeMembers().withMember(0x44n, "http://4:4", { isLearner: true });
+  cluster.copies.set(0x44n, "quarantined");
+  const response = recordResponse();
+  cluster.membership.promote(0x44n, response.done);
+  assert.equal(response.value, Errors.LearnerNotReady.message);
+});
+
 test("the last voter cannot be removed, strict check or not", () => {
   const cluster = new MembershipFixture(/* isStrict */ false).withMember(LOCAL_ID, "http://1:1");
   const response = recordResponse();

@@ -13,6 +13,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import type { Task, TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import {
   EVICTION_CONTEXT,
@@ -36,6 +37,7 @@ export type MembersDone = (result: readonly MemberRecord[] | RpcError) => void;
 
 interface MembershipDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly memberId: bigint;
   readonly members: Members;
@@ -99,10 +101,14 @@ export class Membership {
 
   /** Adds a member whose ID the caller has chosen. */
   addMember(added: MemberRecord, done: MembersDone): void {
-    const rejection = this.#deps.check?.checkAddition(added) ?? null;
+    const { check } = this.#deps;
+    const rejection = check?.checkAddition(added) ?? null;
     const type = added.isLearner ? "ConfChangeAddLearnerNode" : "ConfChangeAddNode";
     if (rejection !== null) done(rejection);
-    else this.#propose(type, added.id, encodeMember(added), done);
+    else {
+      const propose = (): void => this.#propose(type, added.id, encodeMember(added), done);
+      this.#afterCheck(check?.checkAdditionCopies(), propose, done);
+    }
   }
 
   remove(id: bigint, done: MembersDone): void {
@@ -119,7 +125,10 @@ export class Membership {
     const rejection = check?.checkRemoval(id) ?? null;
     if (rejection !== null) done(rejection);
     else if (members.isLastVoter(id)) done(Errors.MemberNotEnoughStarted);
-    else this.#propose("ConfChangeRemoveNode", id, context, done);
+    else {
+      const propose = (): void => this.#propose("ConfChangeRemoveNode", id, context, done);
+      this.#afterCheck(check?.checkRemovalCopies(id), propose, done);
+    }
   }
 
   update(id: bigint, peerUrls: readonly string[], done: MembersDone): void {
@@ -130,7 +139,20 @@ export class Membership {
 
   /** Promotes a learner to voter. The caller has checked that it is ready. */
   promote(id: bigint, done: MembersDone): void {
-    this.#propose("ConfChangeAddNode", id, encodePromotion(id), done);
+    const propose = (): void => this.#propose("ConfChangeAddNode", id, encodePromotion(id), done);
+    this.#afterCheck(this.#deps.check?.checkPromotionCopies(id), propose, done);
+  }
+
+  /** Runs a check that has to ask the peers, if there is one, and then proposes or rejects. */
+  #afterCheck(
+    check: Task<RpcError | null> | undefined,
+    propose: () => void,
+    reject: MembersDone,
+  ): void {
+    const proceed = (rejection: RpcError | null): void =>
+      rejection === null ? propose() : reject(rejection);
+    if (check === undefined) propose();
+    else this.#deps.tasks.serve("reconfig check", check, proceed, Errors.Stopped);
   }
 
   // --- Called by the Ready loop

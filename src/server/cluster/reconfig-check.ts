@@ -1,13 +1,18 @@
 // `--strict-reconfig-check`: rejects membership changes that would put the quorum at risk. The
 // check runs before the change is proposed and uses this member's local view: which members have
 // ever started (published a name), and which have been connected to it for a while.
+//
+// etcd's checks count votes. A quarantined member votes although it has no data, so the methods
+// whose names end in `Copies` repeat the checks, counting only usable copies (peer-status.ts).
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
+import type { Task } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
+import { type CopyStates, canStandIn, type PeerStatus } from "./peer-status.ts";
 
 /**
  * How long a connection must have lasted for its member to count as healthy (etcd: HealthInterval).
@@ -19,6 +24,7 @@ interface ReconfigCheckDeps {
   readonly log: Logger;
   readonly members: Members;
   readonly network: Pick<Network, "activeSinceMs">;
+  readonly peerStatus: Pick<PeerStatus, "checkCopies">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
 }
@@ -84,6 +90,50 @@ export class ReconfigCheck {
     };
     const message = "rejecting member promote request; not enough healthy members";
     return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
+  }
+
+  /** Returns the error that rejects an addition for lack of usable copies, or null. */
+  *checkAdditionCopies(): Task<RpcError | null> {
+    const copyOf = yield* this.#deps.peerStatus.checkCopies();
+    const voters = this.#voters();
+    const usable = voters.filter(({ id }) => copyOf(id) === "usable");
+    if (voters.length === 1 || usable.length >= quorumOf(voters.length + 1)) return null;
+    return this.#rejectForCopies("add", copyOf, Errors.Unhealthy);
+  }
+
+  /** Returns the error that rejects the removal for lack of usable copies, or null. */
+  *checkRemovalCopies(id: bigint): Task<RpcError | null> {
+    const { members, memberId, network, peerStatus } = this.#deps;
+    const copyOf = yield* peerStatus.checkCopies();
+    const removed = copyOf(id);
+    const others = this.#voters().filter((voter) => voter.id !== id);
+    if (members.find(id)?.isLearner === true || removed === "quarantined") return null;
+    // Removing a member that is down costs no copy that the cluster can use. A connected member
+    // that was too slow to respond may have a usable one.
+    if (id !== memberId && network.activeSinceMs(id) === undefined) return null;
+    const remaining = others.filter((voter) => canStandIn(copyOf(voter.id), removed));
+    if (remaining.length >= quorumOf(others.length)) return null;
+    return this.#rejectForCopies("remove", copyOf, Errors.Unhealthy);
+  }
+
+  /** Returns the error that rejects the promotion for lack of usable copies, or null. */
+  *checkPromotionCopies(id: bigint): Task<RpcError | null> {
+    const copyOf = yield* this.#deps.peerStatus.checkCopies();
+    // As in etcd, a member that is down does not prevent a promotion.
+    const isUnusable = (of: bigint): boolean => ["quarantined", "disputed"].includes(copyOf(of));
+    // A quarantined learner stores every entry, so it looks caught up to the leader.
+    if (isUnusable(id)) return this.#rejectForCopies("promote", copyOf, Errors.LearnerNotReady);
+    const others = this.#voters().filter((voter) => voter.id !== id);
+    const usable = others.filter((voter) => !isUnusable(voter.id));
+    if (usable.length + 1 >= quorumOf(others.length + 1)) return null;
+    return this.#rejectForCopies("promote", copyOf, Errors.MemberNotEnoughStarted);
+  }
+
+  #rejectForCopies(action: string, copyOf: CopyStates, error: RpcError): RpcError {
+    const { members, memberId } = this.#deps;
+    const copies = members.all().map(({ id }) => `${idText(id)}: ${copyOf(id)}`);
+    const message = `rejecting member ${action} request; not enough usable copies of the data`;
+    return this.#reject(message, { "local-member-id": idText(memberId), copies }, error);
   }
 
   /**

@@ -12,6 +12,7 @@
 // receiving member checks it, just as when a learner promotion is forwarded.
 
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { attempt, runJob, type Task, type TaskScope } from "../../io/task.ts";
 import type { Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
@@ -26,21 +27,30 @@ import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { AutoMaintenance } from "../maintenance/auto-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
-import { requestPeer, textResponse } from "../peer-http.ts";
+import { errorTextOf, queryPeer, textResponse } from "../peer-http.ts";
 import { EXPENSIVE_BYTES, EXPENSIVE_KEYS, MAX_CLIENTS } from "../usage/client-activity.ts";
 import { type EventLog, MAX_EVENTS_PER_KIND } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 
 export const DIAGNOSTICS_PATH = "/quorate/diagnostics/";
 const PEER_TIMEOUT_MS = 2000;
+/** Every report has a bounded number of rows, which take far less than this. */
+const MAX_REPORT_BYTES = 4 << 20;
 
 const REPORTS = ["hour", "day", "events", "activity"] as const;
 /** "hour" and "day" are the two windows of the time series. */
 export type DiagnosticReport = (typeof REPORTS)[number];
 
+interface DiagnosticsRequest {
+  readonly report: DiagnosticReport;
+  readonly memberId: bigint;
+  readonly token: string | undefined;
+}
+
 interface DiagnosticsDeps {
   readonly memberId: bigint;
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly options: Pick<MemberOptions, "warningUnaryRequestMs">;
   readonly network: Pick<Network, "request">;
   readonly members: Pick<Members, "find">;
@@ -62,42 +72,32 @@ export class Diagnostics {
    * `memberId` of 0 selects this member. Fails with MemberNotFound, or with Unavailable if the peer
    * request fails.
    */
-  fetch(
-    request: { report: DiagnosticReport; memberId: bigint; token: string | undefined },
-    done: (response: Uint8Array | RpcError) => void,
-  ): void {
-    const { report, memberId, token } = request;
+  fetch(request: DiagnosticsRequest, done: (response: Uint8Array | RpcError) => void): void {
+    this.#deps.tasks.serve("diagnostics", this.#fetch(request), done, Errors.Stopped);
+  }
+
+  *#fetch({ report, memberId, token }: DiagnosticsRequest): Task<Uint8Array | RpcError> {
     const { network, members } = this.#deps;
-    if (memberId === 0n || memberId === this.#deps.memberId) {
-      this.#encode(report, done);
-      return;
-    }
+    if (memberId === 0n || memberId === this.#deps.memberId) return yield* this.#encode(report);
     const member = members.find(memberId);
-    if (member === undefined) {
-      done(Errors.MemberNotFound);
-      return;
-    }
-    const peerRequest = {
+    if (member === undefined) return Errors.MemberNotFound;
+    const request = {
       method: "GET",
       path: `${DIAGNOSTICS_PATH}${report}?member=${memberId}`,
       headers: token === undefined || !needsAdmin(report) ? {} : { authorization: token },
       timeoutMs: PEER_TIMEOUT_MS,
     };
-    requestPeer(
-      { network, urls: member.peerUrls, request: peerRequest, read: readBody },
-      (result) => {
-        if (!(result instanceof Error)) done(result);
-        else {
-          const message = `etcdserver: failed to query ${displayName(member)}: ${result.message}`;
-          done(new RpcError(Code.Unavailable, message));
-        }
-      },
+    const body = yield* attempt(
+      queryPeer({ network, urls: member.peerUrls, request, read: readBody }),
     );
+    if (!(body instanceof Error)) return body;
+    const message = `etcdserver: failed to query ${displayName(member)}: ${body.message}`;
+    return new RpcError(Code.Unavailable, message);
   }
 
   /** Handles a peer's request for a path under `DIAGNOSTICS_PATH`. */
   handlePeerRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void {
-    const { auth, memberId } = this.#deps;
+    const { auth, memberId, tasks } = this.#deps;
     const { path, headers = {} } = request;
     // The ID guards against a peer URL that now belongs to another member.
     const report = REPORTS.find((name) => path === `${DIAGNOSTICS_PATH}${name}?member=${memberId}`);
@@ -112,21 +112,30 @@ export class Diagnostics {
       clientInfo: { commonName: "", remoteAddress: "" },
     } as const;
     const denial = needsAdmin(report) ? auth.checkAdminCall(caller) : null;
-    if (denial !== null) respond(textResponse(403, denial.message));
-    else this.#encode(report, (body) => respond({ status: 200, headers: {}, body }));
+    if (denial !== null) {
+      respond(textResponse(403, denial.message));
+      return;
+    }
+    const send = (body: Uint8Array | RpcError): void =>
+      respond(
+        body instanceof RpcError
+          ? textResponse(503, body.message)
+          : { status: 200, headers: {}, body },
+      );
+    tasks.serve("diagnostics", this.#encode(report), send, Errors.Stopped);
   }
 
-  #encode(report: DiagnosticReport, done: (response: Uint8Array) => void): void {
+  *#encode(report: DiagnosticReport): Task<Uint8Array> {
     const { clock, usage } = this.#deps;
-    if (report === "activity") this.#encodeActivity(done);
-    else if (report === "events") done(encodeEventsResponse({ events: this.#events() }));
-    else {
-      const samples = usage.timeSeries[report];
-      const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - samples.lastMs));
-      done(
-        encodeTimeSeriesResponse({ endUnixMs, stepMs: samples.stepMs, series: samples.series() }),
-      );
-    }
+    if (report === "activity") return yield* this.#encodeActivity();
+    if (report === "events") return encodeEventsResponse({ events: this.#events() });
+    const samples = usage.timeSeries[report];
+    const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - samples.lastMs));
+    return encodeTimeSeriesResponse({
+      endUnixMs,
+      stepMs: samples.stepMs,
+      series: samples.series(),
+    });
   }
 
   #events(): ClusterEventInit[] {
@@ -142,29 +151,26 @@ export class Diagnostics {
     return [...events.list(), ...actions].sort((a, b) => a.unixMs - b.unixMs);
   }
 
-  #encodeActivity(done: (response: Uint8Array) => void): void {
+  *#encodeActivity(): Task<Uint8Array> {
     const { clock, usage, options } = this.#deps;
     const { activity } = usage;
     const watchers = new Map<string, ClientWatches>();
     const label = { operation: "count of watchers per client", peer: null };
-    clock.jobs.clients.run(activity.countWatchers(watchers), label, () => {
-      const writers = usage.writers.top(MAX_CLIENTS).map((row) => {
-        const { user, certificateName, address, agent, writes, bytes } = row;
-        const client = { user, certificateName, address, agent };
-        return { client, writes, bytes, rejected: row.rejected };
-      });
-      done(
-        encodeActivityResponse({
-          uptimeMs: Math.round(usage.uptimeMs),
-          readers: activity.readers(),
-          writers,
-          watchers: [...watchers.values()],
-          costlyRequests: activity.costlyRequests(),
-          slowThresholdMs: Math.round(options.warningUnaryRequestMs),
-          expensiveKeys: EXPENSIVE_KEYS,
-          expensiveBytes: EXPENSIVE_BYTES,
-        }),
-      );
+    yield* runJob(clock.jobs.clients, activity.countWatchers(watchers), label);
+    const writers = usage.writers.top(MAX_CLIENTS).map((row) => {
+      const { user, certificateName, address, agent, writes, bytes } = row;
+      const client = { user, certificateName, address, agent };
+      return { client, writes, bytes, rejected: row.rejected };
+    });
+    return encodeActivityResponse({
+      uptimeMs: Math.round(usage.uptimeMs),
+      readers: activity.readers(),
+      writers,
+      watchers: [...watchers.values()],
+      costlyRequests: activity.costlyRequests(),
+      slowThresholdMs: Math.round(options.warningUnaryRequestMs),
+      expensiveKeys: EXPENSIVE_KEYS,
+      expensiveBytes: EXPENSIVE_BYTES,
     });
   }
 }
@@ -173,8 +179,10 @@ function needsAdmin(report: DiagnosticReport): boolean {
   return report === "events" || report === "activity";
 }
 
-function readBody({ status, body }: PeerResponse): Uint8Array {
-  if (status === 200) return body;
+function readBody(response: PeerResponse): Uint8Array {
+  const { status, body } = response;
   if (status === 404) throw new Error("it runs etcd or an older version of Quorate");
-  throw new Error(Buffer.from(body.subarray(0, 200)).toString().trim() || `HTTP status ${status}`);
+  if (status !== 200) throw new Error(errorTextOf(response));
+  if (body.length > MAX_REPORT_BYTES) throw new Error("its response is too large");
+  return body;
 }

@@ -29,6 +29,42 @@ test("every member of a healthy cluster gives the same report", () => {
   }
 });
 
+test("a peer with another checksum format still has its health reported", () => {
+  const cluster = new StatusCluster(3);
+  cluster.stats.set(3, { connections: 1000 });
+  const { consistency } = cluster.member(3);
+  const handleRequest = consistency.handleRequest.bind(consistency);
+  consistency.handleRequest = (request) => {
+    const response = handleRequest(request);
+    const content = {
+      ...JSON.parse(Buffer.from(response.body).toString()),
+      format: 99,
+      samples: 1,
+    };
+    return { ...response, body: Buffer.from(JSON.stringify(content)) };
+  };
+  const { members, problems } = cluster.report(1);
+  assert.deepEqual([members[2]!.status, members[2]!.checksum], ["healthy", ""]);
+  assert.deepEqual(
+    problems.map(({ code }) => code),
+    ["connections"],
+  );
+});
+
+test("malformed responses, and responses from the wrong member, are ignored", () => {
+  const cluster = new StatusCluster(3);
+  const [m2, m3] = [cluster.member(2), cluster.member(3)];
+  m3.peerStatus.handleRequest = () => m2.peerStatus.handleRequest();
+  const valid = m2.consistency.handleRequest({ method: "GET", path: "/" });
+  const content = {
+    ...JSON.parse(Buffer.from(valid.body).toString()),
+    samples: [null, { index: "1" }],
+  };
+  m2.consistency.handleRequest = () => ({ ...valid, body: Buffer.from(JSON.stringify(content)) });
+  const { members } = cluster.report(1);
+  assert.deepEqual([members[1]!.checksum, members[2]!.probeError], ["", "member ID mismatch"]);
+});
+
 test("memory is RSS against the limit of the cgroup, even if the heap is fuller", () => {
   const cluster = new StatusCluster(1);
   cluster.stats.set(1, { rssBytes: 20e6 });

@@ -8,9 +8,7 @@
 // fact to `MemberReport` (proto/quorate.proto) and `localReport`, a rule to problems.ts, and a
 // scenario to test/simulation/status.
 //
-// Members exchange their reports in the consistency check (consistency-check.ts), every 10 s and on
-// demand. The reports are encoded as protobuf so that they can be decoded during a rolling upgrade,
-// when versions differ in their fields.
+// Members exchange their reports through cluster/peer-status.ts.
 
 import { basename } from "node:path/posix";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
@@ -19,20 +17,19 @@ import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { Clock, Network } from "../../io/io.ts";
+import { all, runJob, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
-import type { MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
-import {
-  type ArchiveHealth,
-  type BackupHealth,
-  type Certificate,
-  decodeMemberReport,
-  encodeMemberReport,
-  type HealthReport,
-  type MemberHealth,
-  type MemberReport,
-  type Resource,
+import { checksumText } from "../../storage/checksum.ts";
+import type {
+  ArchiveHealth,
+  BackupHealth,
+  Certificate,
+  HealthReport,
+  MemberHealth,
+  MemberReport,
+  Resource,
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
@@ -40,9 +37,10 @@ import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import type { EvictedData } from "../auto-join/evicted-data.ts";
-import { fetchVersions } from "../cluster/version-monitor.ts";
-import { type ChecksumSample, compareChecksums } from "../integrity/checksum-history.ts";
-import type { ConsistencyCheck, PeerChecksumReport } from "../integrity/consistency-check.ts";
+import { type PeerContact, type PeerStatus, STATUS_TIMEOUT_MS } from "../cluster/peer-status.ts";
+import { fetchVersions, type MemberVersions } from "../cluster/version-monitor.ts";
+import type { ComparisonResult, ConsistencyCheck } from "../integrity/consistency-check.ts";
+import type { Provenance } from "../integrity/provenance.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 import type { Repair } from "../integrity/repair.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
@@ -52,8 +50,6 @@ import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import { evaluateCluster } from "./problems.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
 
-/** A healthy member responds within milliseconds. */
-const PROBE_TIMEOUT_MS = 1000;
 /** How long the results of a round of probes are reused, measured from the start of the round. */
 const PROBE_CACHE_MS = 1000;
 /** Requests within this time share one report, because 1,000 reports take about 500 ms to build. */
@@ -80,6 +76,7 @@ interface BackupStatus {
 
 interface HealthDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly network: Pick<Network, "request" | "activeSinceMs">;
   readonly options: MemberOptions;
@@ -94,10 +91,9 @@ interface HealthDeps {
   readonly archiver?: { health(): ArchiveHealth } | undefined;
   readonly quarantine: Pick<Quarantine, "phase">;
   readonly repair: Pick<Repair, "lastError"> | undefined;
-  readonly consistency: Pick<
-    ConsistencyCheck,
-    "probePeers" | "hasDiverged" | "lastResponses" | "localSamples" | "probeErrors"
-  >;
+  readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
+  readonly consistency: Pick<ConsistencyCheck, "compare" | "disputedBy" | "withheldFrom">;
+  readonly provenance: Pick<Provenance, "copies">;
   readonly memory: Pick<MemoryAdmission, "stats">;
   readonly processStats: (() => ProcessStats) | undefined;
   /** Random, and different after every startup. */
@@ -113,14 +109,21 @@ interface HealthDeps {
  */
 export type Audience = "admin" | "user" | "unauthenticated";
 
+/** The results of one round of probes. */
+interface Probes {
+  readonly startedMs: number;
+  readonly responses: ReadonlyMap<bigint, PeerContact | Error>;
+  readonly comparison: ComparisonResult;
+}
+
 export class Health {
   readonly #deps: HealthDeps;
   readonly #requestWindow = new RequestWindow();
   /** Callers that are waiting for the current round of probes. */
-  readonly #waiting: (() => void)[] = [];
+  readonly #waiting: ((probes: Probes) => void)[] = [];
   /** The versions of members that run Go etcd and therefore send no report. */
   readonly #goEtcdVersions = new Map<bigint, string>();
-  #probeStartedMs = Number.NEGATIVE_INFINITY;
+  #probes: Probes | undefined;
   readonly #cache = new Map<Audience, { readonly atMs: number; readonly report: HealthReport }>();
 
   constructor(deps: HealthDeps) {
@@ -134,29 +137,54 @@ export class Health {
 
   /** Probes all members and calls `done` with the report, whose header is left unset. */
   report(audience: Audience, done: (report: HealthReport) => void): void {
-    const { clock, consistency } = this.#deps;
-    const nowMs = clock.monotonicMs();
-    const respond = (): void => done(this.#cachedReport(audience));
-    if (this.#waiting.length === 0 && nowMs - this.#probeStartedMs < PROBE_CACHE_MS) {
-      respond();
+    const { clock, tasks } = this.#deps;
+    const respond = (probes: Probes): void => done(this.#cachedReport(audience, probes));
+    const latest = this.#probes;
+    if (latest !== undefined && clock.monotonicMs() - latest.startedMs < PROBE_CACHE_MS) {
+      respond(latest);
       return;
     }
     this.#waiting.push(respond);
-    if (this.#waiting.length > 1) return;
-    this.#probeStartedMs = nowMs;
+    if (this.#waiting.length === 1) tasks.spawn("health report", this.#probeAndRespond());
+  }
+
+  *#probeAndRespond(): Task {
+    const { clock, consistency } = this.#deps;
+    const startedMs = clock.monotonicMs();
+    const [responses, comparison] = yield* all([this.#pollPeers(), consistency.compare()]);
+    const probes = { startedMs, responses, comparison };
+    this.#probes = probes;
     this.#cache.clear();
-    consistency.probePeers(PROBE_TIMEOUT_MS, () => {
-      this.#fetchGoEtcdVersions(() => {
-        // Respond to one caller per step, so that many callers do not block the event loop.
-        const job = Job.fromPhases(this.#waiting.splice(0).map((task) => () => void task()));
-        clock.jobs.internal.run(job, { operation: "health reports", peer: null }, () => {});
-      });
+    // Respond to one caller per step, so that many callers do not block the event loop.
+    const job = Job.fromPhases(
+      this.#waiting.splice(0).map((respond) => () => void respond(probes)),
+    );
+    yield* runJob(clock.jobs.internal, job, { operation: "health reports", peer: null });
+  }
+
+  /** Polls the peers' status, and the versions of those that run etcd. */
+  *#pollPeers(): Task<Probes["responses"]> {
+    const { state, peerStatus } = this.#deps;
+    const responses = yield* peerStatus.poll();
+    const members = state.members.all().filter(({ id }) => {
+      const response = responses.get(id);
+      return isContact(response) && response.report === undefined;
     });
+    const { clusterVersion } = state.members;
+    const query = { ...this.#deps, members, clusterVersion, timeoutMs: STATUS_TIMEOUT_MS };
+    const fetched = yield* waitFor<readonly MemberVersions[]>((resume) =>
+      fetchVersions(query, resume),
+    );
+    for (const { id, versions } of fetched) {
+      if (versions !== undefined) this.#goEtcdVersions.set(id, versions.etcdserver);
+    }
+    return responses;
   }
 
   /** Returns what this member reports about itself. */
   localReport(): MemberReport {
     const { raft, backend, clock, processStats, quarantine, repair } = this.#deps;
+    const { consistency, provenance } = this.#deps;
     const stats = processStats?.();
     return {
       version: PRODUCT_VERSION,
@@ -178,12 +206,10 @@ export class Health {
       quarantined: quarantine.phase !== undefined,
       repairError: repair?.lastError ?? "",
       evictedDataPaths: this.#evictedDataPaths(),
+      disputedBy: consistency.disputedBy,
+      withheldFrom: consistency.withheldFrom,
+      unverifiedCopies: provenance.copies,
     };
-  }
-
-  /** Returns `localReport` in the form in which it is sent to other members. */
-  encodedLocalReport(): string {
-    return Buffer.from(encodeMemberReport(this.localReport())).toString("base64");
   }
 
   /**
@@ -213,25 +239,6 @@ export class Health {
     };
   }
 
-  /**
-   * Probes the peers, and passes to `done` the timeline of each peer that responds and has
-   * continuous backup enabled. A timeline is the ID of one history of the cluster. A restore from a
-   * backup starts a new one.
-   */
-  requestPeerTimelines(done: (timelines: Map<bigint, string>) => void): void {
-    const { clock, consistency } = this.#deps;
-    const probedAtMs = clock.monotonicMs();
-    consistency.probePeers(PROBE_TIMEOUT_MS, () => {
-      const timelines = new Map<bigint, string>();
-      for (const [id, latest] of consistency.lastResponses) {
-        const archive =
-          latest.atMs >= probedAtMs ? decodeReport(latest)?.backup?.archive : undefined;
-        if (archive !== undefined) timelines.set(id, archive.timeline);
-      }
-      done(timelines);
-    });
-  }
-
   #evictedDataPaths(): string[] {
     try {
       return this.#deps.evictedData?.list() ?? [];
@@ -241,17 +248,17 @@ export class Health {
     }
   }
 
-  #cachedReport(audience: Audience): HealthReport {
+  #cachedReport(audience: Audience, probes: Probes): HealthReport {
     const atMs = this.#deps.clock.monotonicMs();
     let cached = this.#cache.get(audience);
     if (cached === undefined || atMs - cached.atMs >= REPORT_CACHE_MS) {
-      cached = { atMs, report: this.#buildReport(audience) };
+      cached = { atMs, report: this.#buildReport(audience, probes) };
       this.#cache.set(audience, cached);
     }
     return cached.report;
   }
 
-  #buildReport(audience: Audience): HealthReport {
+  #buildReport(audience: Audience, probes: Probes): HealthReport {
     const { state, usage, clock, raft, memberId } = this.#deps;
     const prefixQuotas = audience === "admin" ? this.#prefixQuotas() : [];
     const unixMs = Math.round(clock.wallMs());
@@ -265,7 +272,8 @@ export class Health {
       leaderId: raft.lead,
       unixMs,
       uptimeMs: usage.uptimeMs,
-      members: this.#members().map((member) => redact(member, audience)),
+      members: this.#members(probes).map((member) => redact(member, audience)),
+      isDivergenceDecided: probes.comparison.isDecided,
       prefixQuotas,
       alarms: state.alarms.list(AlarmType.NONE), // NONE selects all types.
       leaderChanges: changes.reduce((sum, count) => sum + count, 0),
@@ -283,48 +291,22 @@ export class Health {
     };
   }
 
-  #fetchGoEtcdVersions(done: () => void): void {
-    const { state } = this.#deps;
-    const { clusterVersion } = state.members;
-    const members = state.members.all().filter(({ id }) => this.#responseOf(id) === "unsupported");
-    fetchVersions(
-      { ...this.#deps, members, clusterVersion, timeoutMs: PROBE_TIMEOUT_MS },
-      (all) => {
-        for (const { id, versions } of all) {
-          if (versions !== undefined) this.#goEtcdVersions.set(id, versions.etcdserver);
-        }
-        done();
-      },
-    );
-  }
-
-  /**
-   * Returns a member's response to the latest round of probes, or undefined if its probe failed.
-   * The response is "unsupported" if the member runs etcd or uses another checksum format.
-   */
-  #responseOf(id: bigint): PeerChecksumReport["response"] | undefined {
-    const latest = this.#deps.consistency.lastResponses.get(id);
-    return latest !== undefined && latest.atMs >= this.#probeStartedMs
-      ? latest.response
-      : undefined;
-  }
-
-  #members(): MemberHealth[] {
-    const { state, memberId, clock, consistency, raft, network } = this.#deps;
+  #members({ responses, comparison }: Probes): MemberHealth[] {
+    const { state, memberId, clock, peerStatus, raft, network } = this.#deps;
     const records = state.members.all().sort((a, b) => (displayName(a) < displayName(b) ? -1 : 1));
-    const { lastResponses, probeErrors } = consistency;
-    const comparisons = this.#compareChecksums(records);
     const local = this.localReport();
     const newestIndex = Math.max(raft.commit, local.appliedIndex);
     return records.map((record): MemberHealth => {
       const { id, isLearner } = record;
       const isLocal = id === memberId;
-      const last = lastResponses.get(id);
-      const reachable = isLocal || this.#responseOf(id) !== undefined;
-      const report = isLocal ? local : decodeReport(last);
+      const last = peerStatus.lastContact(id);
+      const response = responses.get(id);
+      const reachable = isLocal || isContact(response);
+      const report = isLocal ? local : last?.report;
       const silentMs = last === undefined ? -1 : Math.round(clock.monotonicMs() - last.atMs);
       const lag = report === undefined ? this.#matchLag(id) : newestIndex - report.appliedIndex;
-      const compared = comparisons.get(id);
+      const sample = comparison.samples.get(id);
+      const isDisputed = reachable && report !== undefined && report.disputedBy.length > 0;
       return {
         id,
         name: printable(record.name),
@@ -333,30 +315,19 @@ export class Health {
         role: isLearner ? "learner" : id === raft.lead ? "leader" : "follower",
         status: "", // Set by `evaluateCluster`.
         reachable,
-        probeError: reachable ? "" : printable(probeErrors.get(id) ?? ""),
+        probeError: response instanceof Error ? printable(response.message) : "",
         raftConnected: isLocal || network.activeSinceMs(id) !== undefined,
         lastContactMs: reachable ? 0 : silentMs,
         etcdVersion: printable(report?.etcdVersion ?? this.#goEtcdVersions.get(id) ?? ""),
         raftLag: reachable && lag !== undefined ? Math.max(0, lag) : -1,
-        revision: compared?.revision ?? 0,
-        checksum: compared?.checksum ?? "",
-        comparedIndex: compared?.comparedIndex ?? 0,
-        diverged: compared?.differs === true || consistency.hasDiverged(id),
+        revision: sample?.revision ?? 0,
+        checksum: sample === undefined ? "" : checksumText(sample.fingerprint),
+        comparedIndex: sample?.index ?? 0,
+        // A member's own report of a dispute may be older than a comparison that has decided it.
+        diverged: comparison.suspects.has(id) || (isDisputed && !comparison.isDecided),
         report,
       };
     });
-  }
-
-  #compareChecksums(records: readonly MemberRecord[]): ReturnType<typeof compareChecksums> {
-    const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
-    for (const { id } of records) {
-      const response = this.#responseOf(id);
-      // `marks` is the name of the checksum samples in the peer protocol.
-      if (typeof response === "object") samplesByMember.set(id, response.marks);
-    }
-    const indexes = [...samplesByMember.values()].flat().map(({ index }) => index);
-    samplesByMember.set(this.#deps.memberId, this.#deps.consistency.localSamples(indexes));
-    return compareChecksums(samplesByMember);
   }
 
   /**
@@ -458,18 +429,8 @@ function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: numbe
   return { kind, subject: printable(subject), source: printable(source), expiresUnixMs, severity };
 }
 
-/**
- * Decodes the report in a peer's response. Returns undefined if the peer runs etcd, which sends no
- * report. Also returns undefined if the report is malformed, so that it cannot crash this member.
- */
-function decodeReport(latest: PeerChecksumReport | undefined): MemberReport | undefined {
-  if (typeof latest?.response !== "object" || latest.response.report === undefined)
-    return undefined;
-  try {
-    return decodeMemberReport(Buffer.from(latest.response.report, "base64"));
-  } catch {
-    return undefined;
-  }
+function isContact(response: PeerContact | Error | undefined): response is PeerContact {
+  return response !== undefined && !(response instanceof Error);
 }
 
 /** The parts of a probe error that contain no host name or address. */

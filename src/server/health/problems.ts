@@ -48,6 +48,8 @@ interface ClusterObservation {
   readonly uptimeMs: number;
   /** The members, without their `status`, which `evaluateCluster` computes. */
   readonly members: readonly MemberHealth[];
+  /** True if a majority of witnesses has outvoted the members that are marked as diverged. */
+  readonly isDivergenceDecided?: boolean;
   readonly prefixQuotas: readonly Resource[];
   readonly alarms: readonly AlarmMember[];
   /** The number of leader changes within `THRESHOLDS.leaderChangesWindowMinutes`. */
@@ -103,7 +105,8 @@ export function evaluateCluster(
   const quorum = quorumOf(voters.length);
   const hasQuorum = leaderId !== 0n && voters.filter(isConnected).length >= quorum;
   const dependable = voters.filter(
-    ({ reachable, status }) => reachable && status !== "no leader" && status !== "quarantined",
+    ({ reachable, status }) =>
+      reachable && !["no leader", "quarantined", "diverged"].includes(status),
   );
   const faultTolerance = hasQuorum ? Math.max(0, dependable.length - quorum) : -1;
   const cluster: Cluster = {
@@ -385,26 +388,55 @@ function evictedDataProblems({ reporting }: Cluster): Problem[] {
   });
 }
 
-function divergenceProblems({ members, alarms }: Cluster): Problem[] {
+function divergenceProblems(cluster: Cluster): Problem[] {
+  const { members, alarms, isDivergenceDecided } = cluster;
   const corrupt = alarms.filter(({ alarm }) => alarm === AlarmType.CORRUPT);
   const diverged = members.filter(
     ({ id, diverged }) => diverged || corrupt.some(({ memberID }) => memberID === id),
   );
   if (diverged.length === 0 && corrupt.length === 0) return [];
-  const isMinority = diverged.length > 0 && diverged.length <= members.length / 2;
+  // Without a mismatch of its own, the reporter relies on the check that raised the alarm.
+  const isMinority = members.some((member) => member.diverged)
+    ? isDivergenceDecided
+    : diverged.length > 0 && diverged.length <= members.length / 2;
   const details = ["Possible causes are disk corruption, copied files or a partial restore."];
   if (corrupt.length > 0) details.push("The CORRUPT alarm is active, so writes are rejected.");
+  if (!isMinority) details.push(...disputeDetails(cluster));
   return [
     newProblem("diverged", {
       severity: "CRITICAL",
       summary: isMinority
         ? `${namesOf(diverged)} ${diverged.length === 1 ? "has" : "have"} diverged from the majority`
-        : "members have diverged, and no majority agrees",
+        : "members have diverged, and no independent majority agrees",
       details,
       checks: ["etcdctl endpoint hashkv --cluster -w table"],
       runbook: "corrupted-member",
     }),
   ];
+}
+
+/** Explains why the cluster cannot decide which data is correct, and what it holds back. */
+function disputeDetails({ members, reporting }: Cluster): string[] {
+  const namesById = (ids: readonly bigint[]): string =>
+    listOf(ids.map((id) => memberNameById({ members }, id)));
+  const details: string[] = [];
+  for (const member of reporting) {
+    const { disputedBy, withheldFrom } = member.report;
+    const name = displayName(member);
+    if (disputedBy.length > 0) details.push(`${name} disagrees with ${namesById(disputedBy)}.`);
+    if (withheldFrom.length > 0) {
+      details.push(`${name} is withholding a snapshot from ${namesById(withheldFrom)}.`);
+    }
+  }
+  for (const id of new Set(reporting.flatMap(({ report }) => report.unverifiedCopies))) {
+    details.push(
+      `${namesById([id])} has an unverified copy of another member's data, so it does not count.`,
+    );
+  }
+  details.push(
+    "No member is repaired automatically. Start any member that is down, or follow the runbook to decide which data is correct.",
+  );
+  return details;
 }
 
 function noSpaceProblems({ members, alarms }: Cluster): Problem[] {

@@ -2,7 +2,6 @@
 // 64th log index. All members must have the same values at the same index, so the history lets
 // members be compared even if one is a few seconds ahead or behind.
 
-import { quorumOf } from "../../raft/quorum.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 
 /** The state after applying the entry at `index`. Sent to peers as JSON. */
@@ -70,22 +69,20 @@ export function hasSameData(left: ChecksumSample, right: ChecksumSample): boolea
   return left.revision === right.revision && left.fingerprint === right.fingerprint;
 }
 
-interface ChecksumComparison {
-  readonly revision: number;
-  readonly checksum: string;
-  readonly comparedIndex: number;
-  /** True if the checksum differs from the majority's, or if there is no majority. */
-  readonly differs: boolean;
+/** The samples of several members at one log index. */
+interface ComparableSamples {
+  readonly index: number;
+  readonly samples: ReadonlyMap<bigint, ChecksumSample>;
 }
 
 /**
  * Picks the log index that the most members have sampled, or the newest such index if there are
- * several, and compares the members' samples at that index. Members without a sample at that index
- * are omitted from the result.
+ * several. If they agree there, a mismatch at a later index takes precedence, so that a member that
+ * is stuck at an old index cannot hide it. Members without a sample at the index are omitted.
  */
-export function compareChecksums(
+export function selectComparable(
   samplesByMember: ReadonlyMap<bigint, readonly ChecksumSample[]>,
-): ReadonlyMap<bigint, ChecksumComparison> {
+): ComparableSamples {
   const byIndex = new Map<number, Map<bigint, ChecksumSample>>();
   for (const [id, samples] of samplesByMember) {
     for (const sample of samples) {
@@ -93,19 +90,14 @@ export function compareChecksums(
       byIndex.set(sample.index, atIndex.set(id, sample));
     }
   }
-  let best = new Map<bigint, ChecksumSample>();
-  for (const [, atIndex] of [...byIndex].sort(([a], [b]) => b - a)) {
-    if (atIndex.size > best.size) best = atIndex;
-  }
-  const result = new Map<bigint, ChecksumComparison>();
-  for (const [id, sample] of best) {
-    const equalCount = [...best.values()].filter((other) => hasSameData(sample, other)).length;
-    result.set(id, {
-      revision: sample.revision,
-      checksum: sample.fingerprint.toString(16).padStart(8, "0"),
-      comparedIndex: sample.index,
-      differs: equalCount < quorumOf(best.size),
-    });
-  }
-  return result;
+  const candidates = [...byIndex]
+    .map(([index, samples]) => ({ index, samples }))
+    .sort((a, b) => b.samples.size - a.samples.size || b.index - a.index);
+  const [best = { index: 0, samples: new Map() }] = candidates;
+  return candidates.find((other) => other.index >= best.index && hasMismatch(other)) ?? best;
+}
+
+function hasMismatch({ samples }: ComparableSamples): boolean {
+  const [first, ...others] = samples.values();
+  return others.some((other) => !hasSameData(first!, other));
 }

@@ -3,39 +3,48 @@
 // different backup, a copied data directory or a bug in apply. The scrubber (the background check
 // of the database file) cannot either, because such a database is internally consistent. Each
 // member therefore keeps samples: its revision and checksum at every 64th log index
-// (checksum-history.ts).
-//
-//   every member ─ GET /quorate/checksums?index=n ─► every peer      n: a recently sampled index
-//                ◄─ revision and checksum now, at its newest sample, and at n
+// (checksum-history.ts), and requests a few of them from every peer (checksum-protocol.ts).
 //
 // Almost always, one of the returned log indexes is common to all members, and divergence.ts
 // evaluates the checksums at that index. Members that are slow or down are compared later. A peer
-// that runs etcd responds with 404, so a mixed cluster also compares HashKV, at a low rate to bound
+// that runs etcd has no checksums, so a mixed cluster also compares HashKV, at a low rate to bound
 // its cost.
+//
+// Checksums are also compared on demand: for the health report, and before this member's data
+// leaves it as a snapshot or a backup. Every comparison updates provenance.ts, but only the
+// periodic ones can lead to a quarantine or an alarm.
 //
 // A member that was just restored from a backup compares itself with its peers before it joins Raft
 // (`compareIfRestored`). Every member remembers the state it was restored to, so that members that
 // start later can still be compared with it.
 
+import type { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
+import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
+import { checksumText } from "../../storage/checksum.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { jsonResponse, requestAll, requestPeer } from "../peer-http.ts";
+import { CLUSTER_ID_MISMATCH, queryPeer } from "../peer-http.ts";
 import {
-  CHECKSUM_FORMAT,
   ChecksumHistory,
   type ChecksumSample,
-  compareChecksums,
   hasSameData,
+  selectComparable,
 } from "./checksum-history.ts";
+import {
+  CHECKSUMS_PATH,
+  type ChecksumResponse,
+  decodeChecksumResponse,
+  encodeChecksumResponse,
+} from "./checksum-protocol.ts";
 import type { CorruptionCheck } from "./corruption-check.ts";
-import { type Digests, DivergenceDetector } from "./divergence.ts";
+import { type Comparison, DivergenceDetector, evaluate, type Standing } from "./divergence.ts";
+import type { Provenance } from "./provenance.ts";
 import type { Quarantine } from "./quarantine.ts";
 
-export const CHECKSUMS_PATH = "/quorate/checksums";
 /**
  * HashKV reads the whole store, which takes about 10 ms per megabyte. The pause between two HashKV
  * comparisons is a fixed time plus a time per byte of data, which limits HashKV to 0.1% of one
@@ -43,85 +52,82 @@ export const CHECKSUMS_PATH = "/quorate/checksums";
  */
 const HASH_PAUSE_MS = 30_000;
 const HASH_PAUSE_PER_BYTE_MS = 0.01;
-/** Delay before the comparison that confirms a mismatch. */
-const CONFIRMATION_DELAY_MS = 1000;
-/** Timeout of a restored member's requests to its peers. */
-const RESTORE_PROBE_TIMEOUT_MS = 1000;
+/** Time between two comparisons while a mismatch is unconfirmed or a dispute is open. */
+const URGENT_INTERVAL_MS = 1000;
+/** Peers that do not respond within this time are left out of a comparison on demand. */
+const PROBE_TIMEOUT_MS = 1000;
 const RESTORE_PROBE_RETRY_MS = 200;
 
 interface ConsistencyCheckDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly state: State;
   readonly network: Pick<Network, "request">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  readonly quarantine: Pick<Quarantine, "enter" | "phase">;
+  readonly quarantine: Pick<Quarantine, "enter" | "phase" | "isEnabled">;
+  readonly provenance: Provenance;
   /** Returns the index of the last entry in this member's log. */
   readonly lastIndex: () => number;
   /** The state that this member was restored to; undefined if it was not restored from a backup. */
   readonly restored: ChecksumSample | undefined;
-  /** Time between two comparisons; 0 disables them. */
+  /** Time between two comparisons. 0 disables them, and this member then ignores disputes. */
   readonly intervalMs: number;
   /** Compares HashKV, and raises the CORRUPT alarm. */
   readonly corruption: Pick<CorruptionCheck, "checkAtStart" | "collectHashes" | "raiseAlarm">;
-  /** Returns this member's encoded health report, which is opaque here (health/health.ts). */
-  readonly healthReport: () => string;
+  /** Called after each comparison that leaves this member's data disputed. */
+  readonly onDisputed: () => void;
 }
 
-/**
- * The JSON body of a response to `CHECKSUMS_PATH`. The field names are part of the peer protocol.
- */
-interface ChecksumResponse {
-  /** The cluster ID, because a failed member's address may have been reused by another cluster. */
-  readonly cluster: string;
-  readonly restored?: ChecksumSample | undefined;
-  readonly isQuarantined: boolean;
-  /** The peer's checksum samples. */
-  readonly marks: readonly ChecksumSample[];
-  /** The peer's encoded health report. */
-  readonly report?: string;
-}
-
-/** The latest response from a peer. */
-export interface PeerChecksumReport {
-  readonly atMs: number;
-  readonly response: ChecksumResponse | "unsupported";
-}
-
-interface ProbeResult {
+interface PeerChecksums extends ChecksumResponse {
   readonly member: MemberRecord;
-  /** "unsupported" means that the peer runs etcd or uses a different checksum format. */
-  readonly response: ChecksumResponse | "unsupported" | "unreachable";
+}
+
+/** One comparison of checksums. */
+interface Round extends Comparison {
+  /** The peers that responded. */
+  readonly peers: readonly PeerChecksums[];
+  /** The compared members' samples at `index`. */
+  readonly samples: ReadonlyMap<bigint, ChecksumSample>;
+}
+
+export interface ComparisonResult {
+  /** The samples of the members that could be compared, all at the same log index. */
+  readonly samples: ReadonlyMap<bigint, ChecksumSample>;
+  /** The members outside the majority, or all that were compared if they differ without one. */
+  readonly suspects: ReadonlySet<bigint>;
+  /** True if a majority of witnesses has outvoted the suspects. */
+  readonly isDecided: boolean;
 }
 
 export class ConsistencyCheck {
   readonly history: ChecksumHistory = new ChecksumHistory();
-  /** The latest response from each peer, by member ID. */
-  readonly lastResponses: Map<bigint, PeerChecksumReport> = new Map();
-  /**
-   * Why the last request to each member failed. Only meaningful while the member is unreachable.
-   */
-  readonly probeErrors: Map<bigint, string> = new Map();
   readonly #deps: ConsistencyCheckDeps;
-  #timer: Timer | undefined;
   /** The earliest time for the next HashKV comparison with etcd members. */
   #hashesDueAtMs = 0;
-  #hasLoggedWait = false;
+  /** Identifies the peers that responded before the last HashKV comparison. */
+  #hashedPeers = "";
   /** Addresses at which a member of another cluster has responded. */
   readonly #foreignUrls = new Set<string>();
+  /** The members that have needed a snapshot during the current dispute. */
+  readonly #withheldFrom = new Set<bigint>();
   readonly #checksumDetector: DivergenceDetector;
   readonly #hashKvDetector: DivergenceDetector;
-  #isStopped = false;
 
   constructor(deps: ConsistencyCheckDeps) {
     this.#deps = deps;
-    const { log, memberId, state, quarantine, corruption } = deps;
+    const { log, memberId, state, quarantine, provenance, corruption } = deps;
     const detectorDeps = {
       log,
       memberId,
       members: state.members,
-      quarantine: quarantine.enter.bind(quarantine),
+      onOutvoted: (error: CorruptionError) => {
+        if (!quarantine.isEnabled) return;
+        // In this order, a crash in between cannot leave the diverged data undisputed.
+        quarantine.enter(error);
+        provenance.concede();
+      },
       raiseAlarm: () => {
         // Member ID 0 means that the corrupted member is unknown.
         if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raiseAlarm(0n);
@@ -131,42 +137,30 @@ export class ConsistencyCheck {
     this.#hashKvDetector = new DivergenceDetector(detectorDeps, "HashKV");
   }
 
-  /** True while the latest comparison suggests that this member may have diverged. */
+  /** The members that dispute this member's data (provenance.ts). */
+  get disputedBy(): bigint[] {
+    return this.#deps.intervalMs === 0 ? [] : this.#deps.provenance.disputedBy;
+  }
+
   get mayHaveDiverged(): boolean {
-    const { memberId } = this.#deps;
-    return this.#checksumDetector.isSuspect(memberId) || this.#hashKvDetector.isSuspect(memberId);
+    return this.disputedBy.length > 0;
   }
 
-  /**
-   * Reports whether two consecutive comparisons have found that a member's data differs from the
-   * majority's.
-   */
+  /** The members to which this member sends no snapshot because it may have diverged. */
+  get withheldFrom(): bigint[] {
+    return this.mayHaveDiverged ? [...this.#withheldFrom] : [];
+  }
+
+  /** Reports whether two consecutive periodic comparisons have had a member as a suspect. */
   hasDiverged(id: bigint): boolean {
-    return this.#checksumDetector.hasDiverged(id) || this.#hashKvDetector.hasDiverged(id);
+    return [this.#checksumDetector, this.#hashKvDetector].some(({ confirmedFinding }) =>
+      confirmedFinding?.suspects.includes(id),
+    );
   }
 
-  /**
-   * Reports whether a peer was quarantined (out of service because its data is corrupted) according
-   * to its latest response.
-   */
-  isQuarantined(id: bigint): boolean {
-    const response = this.lastResponses.get(id)?.response;
-    return typeof response === "object" && response.isQuarantined;
-  }
-
-  /** Schedules the next comparison. Each comparison calls this method again when it finishes. */
   start(): void {
-    const { clock, intervalMs } = this.#deps;
-    if (intervalMs === 0 || this.#isStopped) return;
-    const isUrgent =
-      this.#checksumDetector.needsConfirmation || this.#hashKvDetector.needsConfirmation;
-    const delayMs = isUrgent ? Math.min(intervalMs, CONFIRMATION_DELAY_MS) : intervalMs;
-    this.#timer = clock.after(delayMs, () => this.#compare(() => this.start()));
-  }
-
-  stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    const { tasks, intervalMs } = this.#deps;
+    if (intervalMs > 0) tasks.spawn("consistency check", this.#comparePeriodically());
   }
 
   /** Called after each applied entry. */
@@ -177,78 +171,207 @@ export class ConsistencyCheck {
 
   handleRequest({ path }: PeerRequest): PeerResponse {
     const index = Number(new URLSearchParams(path.split("?", 2)[1]).get("index") ?? 0);
-    const { restored, clusterId } = this.#deps;
-    const body: ChecksumResponse = {
-      cluster: idText(clusterId),
+    const { restored, quarantine, provenance } = this.#deps;
+    const content = {
+      samples: this.#localSamples([index]),
       restored,
-      isQuarantined: this.#deps.quarantine.phase !== undefined,
-      marks: this.localSamples([index]),
-      report: this.#deps.healthReport(),
+      isQuarantined: quarantine.phase !== undefined,
+      copies: provenance.copies,
+      disputedBy: this.disputedBy,
     };
-    return jsonResponse(200, JSON.stringify({ format: CHECKSUM_FORMAT, ...body }));
+    return encodeChecksumResponse(content, this.#deps);
   }
 
-  /** Returns this member's current checksum, its newest sample, and the samples at `indexes`. */
-  localSamples(indexes: readonly number[]): ChecksumSample[] {
-    if (this.#deps.quarantine.phase !== undefined) return [];
-    const samples = [
-      this.#currentChecksum(),
-      this.history.newest,
-      ...indexes.map((index) => this.history.at(index)),
-    ];
-    return samples.filter((candidate) => candidate !== undefined);
-  }
-
-  /** Probes all peers now. When `done` is called, `lastResponses` contains the results. */
-  probePeers(timeoutMs: number, done: () => void): void {
-    this.#probe(this.#peers(), timeoutMs, done);
+  /** Compares the members' checksums now, and adds the latest confirmed result of HashKV. */
+  *compare(): Task<ComparisonResult> {
+    const round = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    const findings = [
+      evaluate(round, this.#deps.state.members.confState().voters),
+      this.#hashKvDetector.confirmedFinding,
+    ].filter((finding) => finding !== undefined);
+    const decided = findings.filter(({ kind }) => kind === "minority");
+    const relevant = decided.length > 0 ? decided : findings;
+    return {
+      samples: round.samples,
+      suspects: new Set(relevant.flatMap(({ suspects }) => suspects)),
+      isDecided: decided.length > 0,
+    };
   }
 
   /**
-   * Compares a restored member that has not yet joined its cluster with its peers. Calls `done`
-   * with null once a majority has the same data, or with the reason why this member must not start.
-   * Any two majorities overlap, so all members that join have the same data.
+   * Compares this member with each peer at their newest common log index of at least `minIndex`.
+   * A peer is omitted if it does not respond or if there is no such index. It is "unable" to
+   * confirm the data if it has no checksums, or if either member holds an unverified copy.
    */
-  compareIfRestored(done: (reason: string | null) => void): void {
-    const { restored, lastIndex, memberId, corruption, clock, log } = this.#deps;
-    // Skip the comparison if the log has grown since the restore. The new entries came from a
-    // leader, or from --force-new-cluster, which needs no peers.
-    if (restored === undefined || lastIndex() > restored.index) {
-      done(null);
-      return;
+  *compareWithEachPeer(minIndex: number): Task<Map<bigint, "same" | "different" | "unable">> {
+    const { peers } = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    const { memberId, provenance } = this.#deps;
+    const isLocalCopy = provenance.copies.includes(memberId);
+    const results = new Map<bigint, "same" | "different" | "unable">();
+    for (const { member, samples = [], copies } of peers) {
+      const local = this.#localSamples(samples.map(({ index }) => index));
+      const [common] = samples
+        .filter(({ index }) => index >= minIndex && local.some((own) => own.index === index))
+        .sort((a, b) => b.index - a.index);
+      if (samples.length === 0) results.set(member.id, "unable");
+      if (common === undefined) continue;
+      const isSame = hasSameData(common, local.find(({ index }) => index === common.index)!);
+      const isIndependent = !isLocalCopy && !copies.includes(member.id);
+      results.set(member.id, !isSame ? "different" : isIndependent ? "same" : "unable");
     }
-    this.#probe(this.#peers(), RESTORE_PROBE_TIMEOUT_MS, (results) => {
-      const different = findConflictingPeer(results, restored);
-      if (different !== undefined) {
-        done(restoreMismatchMessage(memberId, different.member));
-        return;
-      }
-      const reached = results.filter(({ response }) => response !== "unreachable");
-      if (reached.length + 1 < quorumOf(results.length + 1)) {
-        if (!this.#hasLoggedWait)
-          log.info("waiting to compare the restored data with other members");
-        this.#hasLoggedWait = true;
-        this.#timer = clock.after(RESTORE_PROBE_RETRY_MS, () => this.compareIfRestored(done));
-        return;
-      }
-      const unsupported = unsupportedPeers(results);
-      if (unsupported.length === 0) done(null);
-      else {
-        // These peers cannot report checksums, so compare HashKV with them instead.
-        const compared = (error: Error | null): void =>
-          done(error === null ? null : restoreMismatchMessage(memberId, unsupported[0]!));
-        corruption.checkAtStart(compared, unsupported);
-      }
+    return results;
+  }
+
+  /**
+   * Checks that this member may send its database to member `to`. It compares first, because a
+   * member can be elected and asked for a snapshot before its first periodic comparison.
+   *
+   * @throws Error if this member may have diverged, or cannot record the copy
+   */
+  *checkSnapshotSource(to: bigint): Task {
+    const { clock, state, provenance, intervalMs } = this.#deps;
+    if (intervalMs === 0) return;
+    const { peers } = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    if (this.mayHaveDiverged) {
+      this.onSnapshotWithheld(to);
+      // Raft asks again after the next heartbeat, so slow it down.
+      yield* sleep(clock, URGENT_INTERVAL_MS);
+      throw new Error("this member's data may have diverged");
+    }
+    // A member that runs Quorate records the copy itself when it installs the snapshot.
+    const recipient = peers.find(({ member }) => member.id === to);
+    if (recipient?.samples === undefined && !provenance.copies.includes(to)) {
+      provenance.recordCopy(to, state.appliedIndex);
+    }
+  }
+
+  /** Reports that member `to` gets no snapshot because this member may have diverged. */
+  onSnapshotWithheld(to: bigint): void {
+    if (this.#withheldFrom.has(to)) return;
+    this.#withheldFrom.add(to);
+    this.#deps.log.warn("withholding a snapshot because this member's data may have diverged", {
+      to: idText(to),
+      "disputed-by": this.disputedBy.map(idText),
+      runbook: "etcdctl runbook corrupted-member",
     });
   }
 
-  /** Returns the current checksum, or undefined while an entry is partially applied. */
-  #currentChecksum(): ChecksumSample | undefined {
-    const { readableIndex, mvcc } = this.#deps.state;
-    if (readableIndex < 0) return undefined;
-    const { currentRevision, checksums } = mvcc;
-    // `fingerprint` is the peer protocol's name for the checksum.
-    return { index: readableIndex, revision: currentRevision, fingerprint: checksums.sum };
+  /**
+   * Compares a restored member that has not yet joined its cluster with its peers, and returns once
+   * a majority has the same data. Any two majorities overlap, so all members that join have the
+   * same data.
+   *
+   * @throws Error with the reason why this member must not start
+   */
+  *compareIfRestored(): Task {
+    const { restored, lastIndex, memberId, corruption, clock, log } = this.#deps;
+    // Skip the comparison if the log has grown since the restore. The new entries came from a
+    // leader, or from --force-new-cluster, which needs no peers.
+    if (restored === undefined || lastIndex() > restored.index) return;
+    for (let attempts = 0; ; attempts++) {
+      const peers = yield* this.#probe(PROBE_TIMEOUT_MS);
+      const different = findConflictingPeer(peers, restored);
+      if (different !== undefined) throw restoreMismatch(memberId, different.member);
+      if (peers.length + 1 >= quorumOf(this.#peers().length + 1)) {
+        // Compare HashKV with the peers that cannot report checksums.
+        const others = peers.filter(lacksChecksums).map(({ member }) => member);
+        if (others.length === 0) return;
+        const mismatch = yield* attempt(corruption.checkAtStart(others));
+        if (mismatch instanceof Error) throw restoreMismatch(memberId, others[0]!);
+        return;
+      }
+      if (attempts === 0) log.info("waiting to compare the restored data with other members");
+      yield* sleep(clock, RESTORE_PROBE_RETRY_MS);
+    }
+  }
+
+  *#comparePeriodically(): Task {
+    const { clock, intervalMs } = this.#deps;
+    for (;;) {
+      const isUrgent = this.#needsConfirmation || this.mayHaveDiverged;
+      yield* sleep(clock, isUrgent ? Math.min(intervalMs, URGENT_INTERVAL_MS) : intervalMs);
+      const round = yield* this.#compareChecksums(intervalMs);
+      this.#checksumDetector.observe(round);
+      if (round.peers.some(lacksChecksums)) yield* this.#compareHashesIfDue(round);
+      else this.#hashKvDetector.reset();
+    }
+  }
+
+  get #needsConfirmation(): boolean {
+    return this.#checksumDetector.needsConfirmation || this.#hashKvDetector.needsConfirmation;
+  }
+
+  *#compareChecksums(timeoutMs: number): Task<Round> {
+    // On a busy cluster, the peers may respond before they have this member's later samples.
+    const before = this.#localSamples([]);
+    const peers = yield* this.#probe(timeoutMs);
+    const samplesByMember = new Map(peers.map(({ member, samples = [] }) => [member.id, samples]));
+    const indexes = [...samplesByMember.values()].flat().map(({ index }) => index);
+    samplesByMember.set(this.#deps.memberId, [...before, ...this.#localSamples(indexes)]);
+    const { index, samples } = selectComparable(samplesByMember);
+    const digests = new Map<bigint, string>();
+    for (const [id, { fingerprint, revision }] of samples) {
+      digests.set(id, `${checksumText(fingerprint)} at revision ${revision}`);
+    }
+    const round = { index, digests, peers, samples, ...this.#standingOf(peers) };
+    this.#updateProvenance(round);
+    return round;
+  }
+
+  *#compareHashesIfDue(round: Round): Task {
+    const { clock, corruption, state } = this.#deps;
+    // etcd before 3.6 can compute different hashes after a compaction.
+    if (compareMajorMinor(state.members.clusterVersion ?? "3.0.0", "3.6") < 0) return;
+    // A peer that has returned may settle a dispute, which should not wait for the pause to end.
+    const peers = round.peers.map(({ member, isQuarantined }) => [member.id, isQuarantined]).join();
+    const hasNewEvidence = this.mayHaveDiverged && peers !== this.#hashedPeers;
+    const isDue = clock.monotonicMs() >= this.#hashesDueAtMs || this.#needsConfirmation;
+    if (!isDue && !hasNewEvidence) return;
+    const hashes = yield* corruption.collectHashes();
+    if (hashes === undefined) return;
+    const pauseMs = HASH_PAUSE_MS + state.mvcc.spaceUsage.recordBytes * HASH_PAUSE_PER_BYTE_MS;
+    this.#hashesDueAtMs = clock.monotonicMs() + pauseMs;
+    this.#hashedPeers = peers;
+    // Probe again, because a peer may have installed a snapshot before it computed its hash.
+    const comparison = { ...hashes, ...this.#standingOf(yield* this.#probe(PROBE_TIMEOUT_MS)) };
+    this.#updateProvenance(comparison);
+    this.#hashKvDetector.observe(comparison);
+  }
+
+  #standingOf(peers: readonly PeerChecksums[]): Standing {
+    const { memberId, provenance } = this.#deps;
+    const idsOf = (list: readonly PeerChecksums[]) => new Set(list.map(({ member }) => member.id));
+    const quarantined = peers.filter(({ isQuarantined }) => isQuarantined);
+    return {
+      copies: new Set([provenance, ...peers].flatMap(({ copies }) => copies)),
+      quarantined: idsOf(quarantined),
+      conceded: idsOf(quarantined.filter(({ disputedBy }) => !disputedBy.includes(memberId))),
+    };
+  }
+
+  #updateProvenance(comparison: Comparison): void {
+    const { log, provenance, quarantine, onDisputed } = this.#deps;
+    if (quarantine.phase !== undefined) return;
+    provenance.update(comparison);
+    if (this.mayHaveDiverged) onDisputed();
+    else if (this.#withheldFrom.size > 0) {
+      this.#withheldFrom.clear();
+      log.info("no longer withholding snapshots, because no member disputes this member's data");
+    }
+  }
+
+  /** Returns this member's current checksum, its newest sample, and the samples at `indexes`. */
+  #localSamples(indexes: readonly number[]): ChecksumSample[] {
+    const { quarantine, state } = this.#deps;
+    if (quarantine.phase !== undefined) return [];
+    const { readableIndex: index, mvcc } = state;
+    // There is no current checksum while an entry is partially applied.
+    const current =
+      index < 0
+        ? undefined
+        : { index, revision: mvcc.currentRevision, fingerprint: mvcc.checksums.sum };
+    const samples = [current, this.history.newest, ...indexes.map((at) => this.history.at(at))];
+    return samples.filter((sample) => sample !== undefined);
   }
 
   #peers(): MemberRecord[] {
@@ -256,30 +379,22 @@ export class ConsistencyCheck {
     return state.members.all().filter(({ id }) => id !== memberId);
   }
 
-  #probe(
-    members: readonly MemberRecord[],
-    timeoutMs: number,
-    done: (results: ProbeResult[]) => void,
-  ): void {
-    const { network, clock, clusterId } = this.#deps;
-    const read = (response: PeerResponse): { body?: ChecksumResponse } =>
-      parseChecksumResponse(response, clusterId);
-    const onFailure = (url: string, error: Error): void => this.#logForeignCluster(url, error);
+  /** Requests every peer's checksums, and returns those that arrive. */
+  *#probe(timeoutMs: number): Task<PeerChecksums[]> {
+    const { network, clusterId } = this.#deps;
     // Request a slightly older sample, so that peers with a little replication lag also have it.
     const path = `${CHECKSUMS_PATH}?index=${this.history.laggingSample?.index ?? 0}`;
-    const request = { method: "GET", path, timeoutMs } as const;
-    const probeOne = (member: MemberRecord, onResponse: (result: ProbeResult) => void): void =>
-      requestPeer({ network, urls: member.peerUrls, request, read, onFailure }, (result) => {
-        const response = result instanceof Error ? "unreachable" : (result.body ?? "unsupported");
-        if (result instanceof Error) this.probeErrors.set(member.id, result.message);
-        if (response !== "unreachable") {
-          this.lastResponses.set(member.id, { atMs: clock.monotonicMs(), response });
-        }
-        onResponse({ member, response });
+    const request = { method: "GET", path, timeoutMs };
+    const onFailure = (url: string, error: Error): void => this.#logForeignCluster(url, error);
+    const probeOne = (member: MemberRecord): Task<PeerChecksums | Error> => {
+      const read = (response: PeerResponse): PeerChecksums => ({
+        member,
+        ...decodeChecksumResponse(response, { clusterId, memberId: member.id }),
       });
-    requestAll(members, probeOne, (results) => {
-      if (!this.#isStopped) done(results);
-    });
+      return attempt(queryPeer({ network, urls: member.peerUrls, request, read, onFailure }));
+    };
+    const results = yield* all(this.#peers().map(probeOne));
+    return results.filter((result): result is PeerChecksums => !(result instanceof Error));
   }
 
   #logForeignCluster(url: string, error: Error): void {
@@ -287,120 +402,37 @@ export class ConsistencyCheck {
     this.#foreignUrls.add(url);
     this.#deps.log.warn("a member's address belongs to another cluster", { url });
   }
+}
 
-  #compare(done: () => void): void {
-    const before = this.#currentChecksum();
-    this.#probe(this.#peers(), this.#deps.intervalMs, (results) => {
-      const quarantined = results
-        .filter(({ response }) => typeof response === "object" && response.isQuarantined)
-        .map(({ member }) => member.id);
-      this.#checksumDetector.observe(this.#checksumsOf(results, before), quarantined);
-      if (unsupportedPeers(results).length > 0) this.#compareHashes(quarantined, done);
-      else {
-        // HashKV is no longer compared, so clear any earlier mismatch.
-        this.#hashKvDetector.observe(new Map(), quarantined);
-        done();
-      }
-    });
-  }
-
-  /**
-   * Returns the revisions and checksums at the log index for which most members have a sample.
-   * `before` is this member's checksum from just before it sent the probes.
-   */
-  #checksumsOf(results: readonly ProbeResult[], before: ChecksumSample | undefined): Digests {
-    const samplesByMember = new Map<bigint, readonly ChecksumSample[]>();
-    for (const { member, response } of results) {
-      if (typeof response === "object") samplesByMember.set(member.id, response.marks);
-    }
-    const localSamples = this.localSamples(
-      [...samplesByMember.values()].flat().map(({ index }) => index),
-    );
-    samplesByMember.set(
-      this.#deps.memberId,
-      before === undefined ? localSamples : [before, ...localSamples],
-    );
-    const compared = [...compareChecksums(samplesByMember)];
-    return new Map(
-      compared.map(([id, sample]) => [id, `${sample.checksum} at revision ${sample.revision}`]),
-    );
-  }
-
-  #compareHashes(quarantined: readonly bigint[], done: () => void): void {
-    const { clock, corruption, state } = this.#deps;
-    // etcd before 3.6 can compute different hashes after a compaction.
-    const isComparable = compareMajorMinor(state.members.clusterVersion ?? "3.0.0", "3.6") >= 0;
-    const isDue =
-      clock.monotonicMs() >= this.#hashesDueAtMs ||
-      this.#hashKvDetector.needsConfirmation ||
-      this.#checksumDetector.needsConfirmation;
-    if (!isComparable || !isDue) {
-      done();
-      return;
-    }
-    corruption.collectHashes((digests) => {
-      if (digests !== undefined) {
-        const pauseMs = HASH_PAUSE_MS + state.mvcc.spaceUsage.recordBytes * HASH_PAUSE_PER_BYTE_MS;
-        this.#hashesDueAtMs = clock.monotonicMs() + pauseMs;
-        this.#hashKvDetector.observe(digests, quarantined);
-      }
-      done();
-    });
-  }
+/** Reports whether a peer runs etcd or uses a different checksum format. */
+function lacksChecksums({ samples }: PeerChecksums): boolean {
+  return samples === undefined;
 }
 
 /**
- * Returns a peer whose data conflicts with `restored`, the state to which this member was restored.
+ * Returns a peer whose data conflicts with `own`, the state to which this member was restored.
  * Peers that were restored at the same log index conflict if they were restored to different data.
  * If there are no such peers, any peer that has advanced past that index conflicts, because it
  * shows that only this member was restored.
  */
 function findConflictingPeer(
-  results: readonly ProbeResult[],
-  restored: ChecksumSample,
-): ProbeResult | undefined {
-  const wasRestoredAtSameIndex = ({ response }: ProbeResult): boolean =>
-    typeof response === "object" && response.restored?.index === restored.index;
-  const matchesRestored = ({ response }: ProbeResult): boolean =>
-    typeof response === "object" && hasSameData(response.restored!, restored);
-  const restoredPeers = results.filter(wasRestoredAtSameIndex);
-  if (restoredPeers.length > 0) return restoredPeers.find((result) => !matchesRestored(result));
-  const hasAdvanced = ({ response }: ProbeResult): boolean =>
-    typeof response === "object" && response.marks.some(({ index }) => index > restored.index);
-  return results.find(hasAdvanced);
+  peers: readonly PeerChecksums[],
+  own: ChecksumSample,
+): PeerChecksums | undefined {
+  const restoredPeers = peers.filter(({ restored }) => restored?.index === own.index);
+  if (restoredPeers.length > 0) {
+    return restoredPeers.find(({ restored }) => !hasSameData(restored!, own));
+  }
+  return peers.find(({ samples }) => samples?.some(({ index }) => index > own.index));
 }
 
-function unsupportedPeers(results: readonly ProbeResult[]): MemberRecord[] {
-  return results.filter(({ response }) => response === "unsupported").map(({ member }) => member);
-}
-
-function restoreMismatchMessage(memberId: bigint, { id, name }: MemberRecord): string {
-  return (
+function restoreMismatch(memberId: bigint, { id, name }: MemberRecord): Error {
+  const error = new Error(
     `this member was restored from different data than member ${idText(id)} (${name}). ` +
-    'Restore the same backup on every host, with the same flags ("etcdutl snapshot ' +
-    'restore"). If the other members already serve clients, replace this one instead: ' +
-    `"etcdctl member remove ${idText(memberId)}", "etcdctl member add", and start it without data`
+      'Restore the same backup on every host, with the same flags ("etcdutl snapshot ' +
+      'restore"). If the other members already serve clients, replace this one instead: ' +
+      `"etcdctl member remove ${idText(memberId)}", "etcdctl member add", and start it without data`,
   );
-}
-
-const CLUSTER_ID_MISMATCH = "cluster ID mismatch";
-
-/**
- * Returns an empty object if the peer does not support the request.
- *
- * @throws Error if the response is invalid or comes from another cluster
- */
-function parseChecksumResponse(
-  { status, body }: PeerResponse,
-  clusterId: bigint,
-): { readonly body?: ChecksumResponse } {
-  if (status === 404) return {};
-  if (status !== 200) throw new Error(`unexpected status ${status}`);
-  const parsed = JSON.parse(Buffer.from(body).toString()) as ChecksumResponse & {
-    readonly format: number;
-  };
-  if (parsed.format !== CHECKSUM_FORMAT) return {};
-  if (parsed.cluster !== idText(clusterId)) throw new Error(CLUSTER_ID_MISMATCH);
-  if (!Array.isArray(parsed.marks)) throw new Error("the response contains no checksums");
-  return { body: parsed };
+  // A mismatch is not a bug, so the error has no stack trace.
+  return Object.assign(error, { stack: undefined });
 }

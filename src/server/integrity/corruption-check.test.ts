@@ -5,6 +5,7 @@ import { hashOf } from "../../../test/model/hash-of.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Logger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
+import { attempt, type Task, TaskScope } from "../../io/task.ts";
 import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import { decodeAlarmRequest } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { ServerMetrics } from "../server-metrics.ts";
@@ -53,6 +54,7 @@ class Fixture {
     const log: Logger = { debug() {}, info: write, warn: write, error: write, named: () => log };
     this.check = new CorruptionCheck({
       clock,
+      tasks: new TaskScope(),
       log,
       memberId: LOCAL,
       clusterId: 0xccn,
@@ -91,23 +93,25 @@ class Fixture {
     this.peers.set("http://2", hash).set("http://3", hash);
   }
 
-  checkAtStart(): string | null {
-    let result: string | null | undefined;
-    this.check.checkAtStart((error) => {
-      result = error?.message ?? null;
-    });
+  /** Runs a task that does not have to wait for time to pass. */
+  run<T>(task: Task<T>): T {
+    const results: T[] = [];
+    const record = function* (): Task {
+      results.push(yield* task);
+    };
+    new TaskScope().spawn("test", record());
     this.clock.advance(0);
-    assert.ok(result !== undefined);
-    return result;
+    assert.equal(results.length, 1);
+    return results[0]!;
+  }
+
+  checkAtStart(): string | null {
+    const result = this.run(attempt(this.check.checkAtStart()));
+    return result instanceof Error ? result.message : null;
   }
 
   checkNow(): void {
-    let isDone = false;
-    this.check.checkNow(() => {
-      isDone = true;
-    });
-    this.clock.advance(0);
-    assert.ok(isDone);
+    this.run(this.check.checkNow());
   }
 
   #respond(url: string, revision: number): PeerResponse | Error {
@@ -177,13 +181,8 @@ test("periodic check: raises the alarm for a follower that is ahead of the leade
   assert.deepEqual(fixture.alarms, [TWO, TWO]);
 });
 
-function collect(fixture: Fixture): Digests | undefined {
-  let digests: Digests | undefined;
-  fixture.check.collectHashes((collected) => {
-    digests = collected;
-  });
-  fixture.clock.advance(0);
-  return digests;
+function collect(fixture: Fixture): Digests["digests"] | undefined {
+  return fixture.run(fixture.check.collectHashes())?.digests;
 }
 
 test("a caught-up peer is reported as behind or ahead if its revision differs", () => {

@@ -20,7 +20,8 @@
 //   has been compacted.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
+import type { Clock, Network, PeerResponse } from "../../io/io.ts";
+import { all, attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import { type KeyValueHash, KeyValueHashJob } from "../../state/mvcc/hash.ts";
@@ -34,17 +35,18 @@ import {
   encodeAlarmRequest,
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { RpcError } from "../../wire/status.ts";
+import { RpcError, RpcFailure } from "../../wire/status.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import { requestTimeoutMs } from "../options.ts";
-import { requestAll, requestPeer } from "../peer-http.ts";
+import { errorTextOf, queryPeer } from "../peer-http.ts";
 import { toInternalError } from "../replication/internal-error.ts";
-import type { ReadWaiter } from "../replication/reads.ts";
+import { awaitReadBarrier, type ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { Digests } from "./divergence.ts";
 
 interface CorruptionCheckDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly state: State;
@@ -68,9 +70,6 @@ type Revisions = Pick<Mvcc, "currentRevision" | "compactRevision">;
 export class CorruptionCheck {
   readonly #deps: CorruptionCheckDeps;
   readonly #compactHashes: CompactHashCheck;
-  /** The timers of the periodic check and the compact hash check, in that order. */
-  readonly #timers: (Timer | undefined)[] = [];
-  #isStopped = false;
 
   constructor(deps: CorruptionCheckDeps) {
     this.#deps = deps;
@@ -79,140 +78,102 @@ export class CorruptionCheck {
       memberId: deps.memberId,
       timeoutMs: requestTimeoutMs(deps.options),
       hashes: () => deps.state.hashes.all(),
-      fetchHashes: (revision, done) => this.#fetchHashes(revision, /* subset */ undefined, done),
+      fetchHashes: (revision) => this.#fetchHashes(revision),
       raiseAlarm: (id) => this.raiseAlarm(id),
     });
   }
 
   /** Starts the periodic checks. */
   start(): void {
-    const { options, log, memberId } = this.#deps;
+    const { options, log, memberId, tasks } = this.#deps;
     if (options.corruptCheckMs > 0) {
       log.info("enabled corruption checking", {
         "local-member-id": idText(memberId),
         interval: `${options.corruptCheckMs / 1000}s`,
       });
-      this.#repeat(/* timerSlot */ 0, options.corruptCheckMs, (done) => this.checkNow(done));
+      const checks = this.#repeat(options.corruptCheckMs, () => this.checkNow());
+      tasks.spawn("corruption check", checks);
     }
     if (options.compactHashCheckMs > 0) {
-      this.#repeat(/* timerSlot */ 1, options.compactHashCheckMs, (done) =>
-        this.#compactHashes.check(done),
-      );
+      const checks = this.#repeat(options.compactHashCheckMs, () => this.#compactHashes.check());
+      tasks.spawn("compact hash check", checks);
     }
-  }
-
-  stop(): void {
-    this.#isStopped = true;
-    for (const timer of this.#timers) timer?.cancel();
   }
 
   /**
-   * Compares this member with all reachable members. If `done` receives an error, this member must
-   * not start. If `subset` is given, only those members are compared, and a member that has not
-   * reached this member's revision also counts as a mismatch.
+   * Compares this member with all reachable members. If `subset` is given, only those members are
+   * compared, and a member that has not reached this member's revision also counts as a mismatch.
+   *
+   * @throws Error if this member must not start
    */
-  checkAtStart(done: (error: Error | null) => void, subset?: readonly MemberRecord[]): void {
+  *checkAtStart(subset?: readonly MemberRecord[]): Task {
     const { log, memberId, options } = this.#deps;
     const fields = { "local-member-id": idText(memberId) };
     const timeout = `${requestTimeoutMs(options) / 1000}s`;
     log.info("starting initial corruption check", { ...fields, timeout });
-    this.#hash((local) => {
-      if (local instanceof RpcError) {
-        done(new Error(`${idText(memberId)} failed to fetch hash (${local.message})`));
-        return;
-      }
-      const isStable = this.#isHashStable;
-      this.#fetchHashes(local.revision, subset, (peers) => {
-        const isBehind = ({ response }: PeerHash): boolean => response === Errors.FutureRev;
-        const mismatches = peers.filter(
-          (peer) =>
-            (isStable && this.#isMismatch(local, peer)) || (subset !== undefined && isBehind(peer)),
-        ).length;
-        if (mismatches > 0) {
-          done(new Error(`${idText(memberId)} found data inconsistency with peers`));
-          return;
-        }
-        log.info("initial corruption checking passed; no corruption", fields);
-        done(null);
-      });
-    });
+    const local = yield* attempt(this.#hash());
+    if (local instanceof Error) {
+      throw new Error(`${idText(memberId)} failed to fetch hash (${local.message})`);
+    }
+    const isStable = this.#isHashStable;
+    const peers = yield* this.#fetchHashes(local.revision, subset);
+    const isBehind = ({ response }: PeerHash): boolean => response === Errors.FutureRev;
+    const mismatches = peers.filter(
+      (peer) =>
+        (isStable && this.#isMismatch(local, peer)) || (subset !== undefined && isBehind(peer)),
+    );
+    if (mismatches.length > 0) {
+      throw new Error(`${idText(memberId)} found data inconsistency with peers`);
+    }
+    log.info("initial corruption checking passed; no corruption", fields);
   }
 
   /** Compares the other members with this leader, and raises the alarm for those that differ. */
-  checkNow(done: () => void): void {
-    const { log, state, readyOrWait } = this.#deps;
-    if (!this.#canCompare) {
-      done();
-      return;
+  *checkNow(): Task {
+    if (!this.#canCompare) return;
+    const failure = yield* attempt(this.#compareWithFollowers());
+    if (failure instanceof Error) {
+      this.#deps.log.warn("failed to check hash KV", { error: failure.message });
     }
-    const failed = ({ message }: RpcError): void => {
-      log.warn("failed to check hash KV", { error: message });
-      done();
-    };
-    const compare = (first: KeyValueHash, peers: PeerHash[]): void => {
-      const { currentRevision, compactRevision } = state.mvcc;
-      this.#hash((second) => {
-        if (second instanceof RpcError) {
-          failed(second);
-          return;
-        }
-        this.#compareAndRaiseAlarm(first, second, { currentRevision, compactRevision }, peers);
-        done();
-      });
-    };
-    this.#hash((first) => {
-      if (first instanceof RpcError) {
-        failed(first);
-        return;
-      }
-      this.#fetchHashes(first.revision, /* subset */ undefined, (peers) => {
-        const ready = (): void => compare(first, peers);
-        if (readyOrWait({ ready, fail: failed })) ready();
-      });
-    });
+  }
+
+  *#compareWithFollowers(): Task {
+    const { state, readyOrWait } = this.#deps;
+    const first = yield* this.#hash();
+    const peers = yield* this.#fetchHashes(first.revision);
+    yield* awaitReadBarrier(readyOrWait);
+    const { currentRevision, compactRevision } = state.mvcc;
+    const second = yield* this.#hash();
+    this.#compareAndRaiseAlarm(first, second, { currentRevision, compactRevision }, peers);
   }
 
   /**
    * Collects every member's hash at this member's current revision, omitting hashes that are not
-   * comparable. Passes undefined if no comparison is possible right now.
+   * comparable. Returns undefined if no comparison is possible right now.
    */
-  collectHashes(done: (digests: Digests | undefined) => void): void {
+  *collectHashes(): Task<Digests | undefined> {
     const { state, memberId, readyOrWait } = this.#deps;
-    if (!this.#canCompare) {
-      done(undefined);
-      return;
+    if (!this.#canCompare) return undefined;
+    const index = state.appliedIndex;
+    const local = yield* attempt(this.#hash());
+    if (local instanceof Error) return undefined;
+    const peers = yield* this.#fetchHashes(local.revision, yield* this.#awaitPeersCaughtUp());
+    if ((yield* attempt(awaitReadBarrier(readyOrWait))) instanceof Error) return undefined;
+    const digests = new Map([[memberId, checksumText(local.hash)]]);
+    for (const { id, response } of peers) {
+      // At this point, replication lag cannot explain a peer that is behind or ahead, so either
+      // counts as a mismatch. Before it responded, the peer had applied every entry that this
+      // member hashed. This member has since caught up with the peer.
+      if (response === Errors.FutureRev) digests.set(id, "behind");
+      else if (response instanceof RpcError || response instanceof Error) continue;
+      else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
+      // After a compaction to revision 0, a member that has restarted reports -1 as its compact
+      // revision, so treat -1 as 0.
+      else if (Math.max(0, response.compactRevision) === Math.max(0, local.compactRevision)) {
+        digests.set(id, checksumText(response.hash));
+      }
     }
-    const collect = (local: KeyValueHash, peers: readonly PeerHash[]): void => {
-      const digests = new Map([[memberId, checksumText(local.hash)]]);
-      for (const { id, response } of peers) {
-        // At this point, replication lag cannot explain a peer that is behind or ahead, so either
-        // counts as a mismatch. Before it responded, the peer had applied every entry that this
-        // member hashed (`#awaitCaughtUp`). This member has since caught up with the peer
-        // (`readyOrWait`).
-        if (response === Errors.FutureRev) digests.set(id, "behind");
-        else if (response instanceof RpcError || response instanceof Error) continue;
-        else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
-        // After a compaction to revision 0, a member that has restarted reports -1 as its compact
-        // revision, so treat -1 as 0.
-        else if (Math.max(0, response.compactRevision) === Math.max(0, local.compactRevision)) {
-          digests.set(id, checksumText(response.hash));
-        }
-      }
-      done(digests);
-    };
-    this.#hash((local) => {
-      if (local instanceof RpcError) {
-        done(undefined);
-        return;
-      }
-      const others = state.members.all().filter(({ id }) => id !== memberId);
-      this.#awaitCaughtUp(others, (caughtUp) => {
-        this.#fetchHashes(local.revision, caughtUp, (peers) => {
-          const ready = (): void => collect(local, peers);
-          if (readyOrWait({ ready, fail: () => done(undefined) })) ready();
-        });
-      });
-    });
+    return { index, digests };
   }
 
   /** True if the hash of the current revision does not depend on the progress of a compaction. */
@@ -228,62 +189,56 @@ export class CorruptionCheck {
   }
 
   /**
-   * Calls `done` with the members that have applied every entry committed before this call. It
+   * Returns the peers that have applied every entry committed before this call. It
    * requests /downgrade/enabled from each member and ignores the content of the response. Both
    * Quorate and etcd perform a linearizable read for that path, so a successful response proves
    * that the member has caught up.
    */
-  #awaitCaughtUp(
-    members: readonly MemberRecord[],
-    done: (caughtUp: readonly MemberRecord[]) => void,
-  ): void {
-    const { network, options } = this.#deps;
+  *#awaitPeersCaughtUp(): Task<MemberRecord[]> {
+    const { network, options, state, memberId } = this.#deps;
     const timeoutMs = requestTimeoutMs(options);
     const request = { method: "GET", path: "/downgrade/enabled", timeoutMs } as const;
     const read = ({ status }: PeerResponse): object => {
       if (status !== 200) throw new Error(`status ${status}`);
       return {};
     };
-    const requestOne = (member: MemberRecord, onResult: (caughtUp: MemberRecord[]) => void): void =>
-      requestPeer({ network, urls: member.peerUrls, request, read }, (result) =>
-        onResult(result instanceof Error ? [] : [member]),
-      );
-    requestAll(members, requestOne, (caughtUp) => {
-      if (!this.#isStopped) done(caughtUp.flat());
-    });
+    const peers = state.members.all().filter(({ id }) => id !== memberId);
+    const results = yield* all(
+      peers.map(({ peerUrls: urls }) => attempt(queryPeer({ network, urls, request, read }))),
+    );
+    return peers.filter((_, at) => !(results[at] instanceof Error));
   }
 
-  /**
-   * Repeats a check while this member is the leader. Runs never overlap. `timerSlot` is the
-   * position of the check's timer in `#timers`.
-   */
-  #repeat(timerSlot: number, intervalMs: number, check: (done: () => void) => void): void {
-    this.#timers[timerSlot] = this.#deps.clock.after(intervalMs, () => {
-      const scheduleNext = (): void => {
-        if (!this.#isStopped) this.#repeat(timerSlot, intervalMs, check);
+  /** Repeats a check while this member is the leader. */
+  *#repeat(intervalMs: number, check: () => Task): Task {
+    const { clock, isLeader } = this.#deps;
+    for (;;) {
+      yield* sleep(clock, intervalMs);
+      if (isLeader()) yield* check();
+    }
+  }
+
+  /** Computes HashKV at the current revision. @throws RpcFailure */
+  #hash(): Task<KeyValueHash> {
+    return waitFor((resume) => {
+      let isCanceled = false;
+      const done = (hash: KeyValueHash | RpcError): void =>
+        resume(hash instanceof RpcError ? new RpcFailure(hash) : hash);
+      hashKv(this.#deps, this.#deps.state.mvcc.currentRevision, done, () => isCanceled);
+      return () => {
+        isCanceled = true;
       };
-      if (this.#deps.isLeader()) check(scheduleNext);
-      else scheduleNext();
     });
   }
 
-  #hash(done: (hash: KeyValueHash | RpcError) => void): void {
-    hashKv(this.#deps, this.#deps.state.mvcc.currentRevision, done, () => this.#isStopped);
-  }
-
-  /** Fetches the hashes of the members in `subset`, or of all peers if it is undefined. */
+  /** Fetches the hashes of `members`, except for this one. */
   #fetchHashes(
     revision: number,
-    subset: readonly MemberRecord[] | undefined,
-    done: (hashes: PeerHash[]) => void,
-  ): void {
-    const { network, log, memberId, clusterId, state, options } = this.#deps;
-    const members = subset ?? state.members.all();
-    const timeoutMs = requestTimeoutMs(options);
-    const query = { network, log, memberId, clusterId, members, revision, timeoutMs };
-    fetchHashes(query, (hashes) => {
-      if (!this.#isStopped) done(hashes);
-    });
+    members: readonly MemberRecord[] = this.#deps.state.members.all(),
+  ): Task<PeerHash[]> {
+    const { memberId } = this.#deps;
+    const peers = members.filter(({ id, peerUrls }) => id !== memberId && peerUrls.length > 0);
+    return all(peers.map((peer) => fetchHash(this.#deps, peer, revision)));
   }
 
   #isMismatch(local: KeyValueHash, { id, urls, response }: PeerHash): boolean {
@@ -421,7 +376,7 @@ interface CompactHashCheckDeps {
   readonly timeoutMs: number;
   /** Returns the hashes of this member's last compactions, in ascending order of revision. */
   readonly hashes: () => readonly KeyValueHash[];
-  readonly fetchHashes: (revision: number, done: (hashes: PeerHash[]) => void) => void;
+  readonly fetchHashes: (revision: number) => Task<PeerHash[]>;
   /** Raises the CORRUPT alarm for a member. Pass 0 if the corrupted member is unknown. */
   readonly raiseAlarm: (id: bigint) => void;
 }
@@ -434,8 +389,8 @@ class CompactHashCheck {
     this.#deps = deps;
   }
 
-  check(done: () => void): void {
-    const { log, memberId, timeoutMs, hashes } = this.#deps;
+  *check(): Task {
+    const { log, memberId, timeoutMs, hashes, fetchHashes } = this.#deps;
     log.info("starting compact hash check", {
       "local-member-id": idText(memberId),
       timeout: `${timeoutMs / 1000}s`,
@@ -443,24 +398,13 @@ class CompactHashCheck {
     const unchecked = hashes()
       .filter(({ revision }) => revision > this.#lastCheckedRevision)
       .reverse();
-    this.#checkNext(unchecked, 0, done);
-  }
-
-  #checkNext(hashes: readonly KeyValueHash[], at: number, done: () => void): void {
-    const { log, fetchHashes } = this.#deps;
-    const finish = (count: number): void => {
-      log.info("finished compaction hash check", { "number-of-hashes-checked": count });
-      done();
-    };
-    const local = hashes[at];
-    if (local === undefined) {
-      finish(hashes.length);
-      return;
+    let checkedCount = 0;
+    for (const local of unchecked) {
+      checkedCount++;
+      const peers = yield* fetchHashes(local.revision);
+      if (peers.length > 0 && this.#compareHashes(local, peers)) break;
     }
-    fetchHashes(local.revision, (peers) => {
-      if (peers.length > 0 && this.#compareHashes(local, peers)) finish(at + 1);
-      else this.#checkNext(hashes, at + 1, done);
-    });
+    log.info("finished compaction hash check", { "number-of-hashes-checked": checkedCount });
   }
 
   /**
@@ -569,58 +513,33 @@ interface HashResponse {
   readonly currentRevision: number;
 }
 
-interface HashQuery {
-  readonly network: Pick<Network, "request">;
-  readonly log: Logger;
-  readonly members: readonly MemberRecord[];
-  readonly memberId: bigint;
-  readonly clusterId: bigint;
-  readonly revision: number;
-  readonly timeoutMs: number;
-}
-
-/** Requests the hash from every member except this one. */
-function fetchHashes(query: HashQuery, done: (hashes: PeerHash[]) => void): void {
-  const { members, memberId, clusterId, revision, timeoutMs, log, network } = query;
+function* fetchHash(
+  { network, log, memberId, clusterId, options }: CorruptionCheckDeps,
+  { id, peerUrls: urls }: MemberRecord,
+  revision: number,
+): Task<PeerHash> {
   const request = {
     method: "GET",
     path: "/members/hashkv",
     headers: { "content-type": "application/json", "x-etcd-cluster-id": idText(clusterId) },
     body: Buffer.from(JSON.stringify(revision === 0 ? {} : { revision })),
-    timeoutMs,
+    timeoutMs: requestTimeoutMs(options),
   } as const;
-  const requestOne = (
-    { id, peerUrls: urls }: MemberRecord,
-    onHash: (hash: PeerHash) => void,
-  ): void => {
-    let rejection: RpcError | undefined;
-    const read = (response: PeerResponse): HashResponse => {
-      rejection = rejectionOf(response);
-      if (rejection !== undefined) throw new Error(rejection.message);
-      return readHash(response);
-    };
-    const onFailure = (url: string, error: Error): void =>
-      log.warn("failed hash kv request", {
-        "local-member-id": idText(memberId),
-        "requested-revision": revision,
-        "remote-peer-endpoint": url,
-        error,
-      });
-    requestPeer({ network, urls, request, read, onFailure }, (response) => {
-      onHash({
-        id,
-        urls,
-        response: response instanceof Error ? (rejection ?? response) : response,
-      });
+  const onFailure = (url: string, error: Error): void =>
+    log.warn("failed hash kv request", {
+      "local-member-id": idText(memberId),
+      "requested-revision": revision,
+      "remote-peer-endpoint": url,
+      error,
     });
-  };
-  const others = members.filter(({ id, peerUrls }) => id !== memberId && peerUrls.length > 0);
-  requestAll(others, requestOne, done);
+  const response = yield* attempt(queryPeer({ network, urls, request, read: readHash, onFailure }));
+  return { id, urls, response: response instanceof RpcFailure ? response.rpcError : response };
 }
 
 /** Returns the error with which a healthy member rejected the request, if any. */
-function rejectionOf({ status, body }: PeerResponse): RpcError | undefined {
-  const text = Buffer.from(body).toString("utf8");
+function rejectionOf(response: PeerResponse): RpcError | undefined {
+  const { status } = response;
+  const text = errorTextOf(response);
   if (status === 400) {
     return [Errors.Compacted, Errors.FutureRev].find(({ message }) =>
       text.includes(message.replace(/^etcdserver: /, "")),
@@ -630,20 +549,21 @@ function rejectionOf({ status, body }: PeerResponse): RpcError | undefined {
   return isOtherCluster ? Errors.ClusterIDMismatch : undefined;
 }
 
-/** @throws Error if the status is not 200 or the body is not JSON */
-function readHash({ status, body }: PeerResponse): HashResponse {
-  const text = Buffer.from(body).toString("utf8");
-  if (status !== 200) throw new Error(`unknown error: ${text.trim()}`);
-  const parsed = JSON.parse(text) as {
-    readonly header?: { readonly revision?: number };
-    readonly hash?: number;
-    readonly compact_revision?: number;
-  } | null;
-  return {
-    hash: Number(parsed?.hash ?? 0),
-    compactRevision: Number(parsed?.compact_revision ?? 0),
-    currentRevision: Number(parsed?.header?.revision ?? 0),
-  };
+/** @throws RpcFailure if a healthy member rejected the request, or else Error if it is invalid */
+function readHash(response: PeerResponse): HashResponse {
+  const rejection = rejectionOf(response);
+  if (rejection !== undefined) throw new RpcFailure(rejection);
+  if (response.status !== 200) throw new Error(`unknown error: ${errorTextOf(response)}`);
+  // Go's encoding/json leaves zero values out.
+  const {
+    header,
+    hash = 0,
+    compact_revision: compactRevision = 0,
+  } = JSON.parse(Buffer.from(response.body).toString());
+  const result = { hash, compactRevision, currentRevision: header?.revision ?? 0 };
+  // Otherwise a malformed response would count as a different hash.
+  if (!Object.values(result).every(Number.isInteger)) throw new Error("invalid hash response");
+  return result;
 }
 
 /** Keys or records per step: half a millisecond of work. */

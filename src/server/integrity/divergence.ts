@@ -5,10 +5,14 @@
 // one that is safe. A quarantined member stays out of service until its database has been replaced
 // (quarantine.ts).
 //
+// Only witnesses form a majority. A witness is a voter whose database is not an unverified copy of
+// another member's (provenance.ts).
+//
 //   finding                                    response
 //   a majority agrees, but not this member     this member quarantines itself
 //   a majority agrees, including this member   log it; a diverged member quarantines itself
-//   absent voters could complete a majority    log it and wait for them
+//   a majority would need absent voters,       log it, keep every copy, and wait for those voters
+//   or unverified copies                       or for an operator
 //   no majority is possible                    raise the cluster-wide CORRUPT alarm
 //
 // A member that runs etcd cannot quarantine itself. It is reported, and an operator replaces it.
@@ -18,8 +22,26 @@ import type { Logger } from "../../base/log.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type Members } from "../../state/members.ts";
 
-/** Each member's digest at the same log position. Equal data produces equal strings. */
-export type Digests = ReadonlyMap<bigint, string>;
+/** A single voter must not outvote a learner, because one against one is no evidence. */
+const MIN_WITNESSES = 2;
+
+/** The members' digests at one position of the log. Equal data produces equal strings. */
+export interface Digests {
+  readonly index: number;
+  readonly digests: ReadonlyMap<bigint, string>;
+}
+
+/** Which members count in a comparison. */
+export interface Standing {
+  /** The members whose database is an unverified copy. */
+  readonly copies: ReadonlySet<bigint>;
+  /** The members that have no data to compare. */
+  readonly quarantined: ReadonlySet<bigint>;
+  /** The quarantined members that do not dispute this member's data. */
+  readonly conceded: ReadonlySet<bigint>;
+}
+
+export type Comparison = Digests & Standing;
 
 interface Finding {
   readonly kind: "minority" | "undecided" | "no-majority";
@@ -31,7 +53,8 @@ interface DivergenceDeps {
   readonly log: Logger;
   readonly memberId: bigint;
   readonly members: Pick<Members, "confState">;
-  readonly quarantine: (error: CorruptionError) => void;
+  /** Called when a majority has outvoted this member. */
+  readonly onOutvoted: (error: CorruptionError) => void;
   readonly raiseAlarm: () => void;
 }
 
@@ -56,59 +79,84 @@ export class DivergenceDetector {
     return this.#finding !== undefined && !this.#isConfirmed;
   }
 
-  /** Reports whether the latest comparison suggests that a member may have diverged. */
-  isSuspect(id: bigint): boolean {
-    return this.#finding?.suspects.includes(id) ?? false;
+  /** The finding of the last two comparisons, if they had the same one. */
+  get confirmedFinding(): Finding | undefined {
+    return this.#isConfirmed ? this.#finding : undefined;
   }
 
-  /** Like `isSuspect`, but true only once two consecutive comparisons had the same finding. */
-  hasDiverged(id: bigint): boolean {
-    return this.#isConfirmed && this.isSuspect(id);
+  /** Forgets the last finding, because this kind of digest is no longer compared. */
+  reset(): void {
+    this.#finding = undefined;
+    this.#isConfirmed = false;
   }
 
-  /** Evaluates one comparison. The `quarantined` members cannot be part of a majority. */
-  observe(digests: Digests, quarantined: readonly bigint[]): void {
-    const { log, memberId, members, quarantine, raiseAlarm } = this.#deps;
-    const finding = evaluate(digests, members.confState().voters, quarantined);
+  observe(comparison: Comparison): void {
+    const { log, memberId, members, onOutvoted, raiseAlarm } = this.#deps;
+    const finding = evaluate(comparison, members.confState().voters);
     const isRepeated = finding !== undefined && keyOf(finding) === keyOf(this.#finding);
     const isNewlyConfirmed = isRepeated && !this.#isConfirmed;
     this.#finding = finding;
     this.#isConfirmed = isRepeated;
     if (!isRepeated) return;
     if (isNewlyConfirmed) {
+      const digests = [...comparison.digests].map(([id, digest]) => `${idText(id)}: ${digest}`);
       log.error("members have diverged", {
         "local-member-id": idText(memberId),
         finding: finding.kind,
         suspects: finding.suspects.map(idText),
-        [this.#digestName]: [...digests].map(([id, digest]) => `${idText(id)}: ${digest}`),
+        [this.#digestName]: digests,
+        "unverified-copies": [...comparison.copies].map(idText),
         runbook: "etcdctl runbook corrupted-member",
       });
     }
     if (finding.kind === "no-majority") raiseAlarm();
-    else if (finding.kind === "minority" && this.isSuspect(memberId)) {
-      quarantine(new CorruptionError(`its ${this.#digestName} differs from the majority's`));
+    else if (finding.kind === "minority" && finding.suspects.includes(memberId)) {
+      onOutvoted(new CorruptionError(`its ${this.#digestName} differs from the majority's`));
     }
   }
 }
 
-function evaluate(
-  digests: Digests,
-  voters: readonly bigint[],
-  quarantined: readonly bigint[],
-): Finding | undefined {
+/** Returns undefined if all compared members agree. */
+export function evaluate(comparison: Comparison, voters: readonly bigint[]): Finding | undefined {
+  const { digests, quarantined } = comparison;
   const distinct = [...new Set(digests.values())];
   if (distinct.length <= 1) return undefined;
   const compared = [...digests.keys()].sort();
-  const quorum = quorumOf(voters.length);
-  const votesFor = (digest: string): number =>
-    voters.filter((id) => digests.get(id) === digest).length;
-  const majority = distinct.find((digest) => votesFor(digest) >= quorum);
+  const majority = majorityDigest(comparison, voters);
   if (majority !== undefined) {
     return { kind: "minority", suspects: compared.filter((id) => digests.get(id) !== majority) };
   }
-  const absent = voters.filter((id) => !digests.has(id) && !quarantined.includes(id)).length;
-  const isUndecided = distinct.some((digest) => votesFor(digest) + absent >= quorum);
+  // Copies count here. Otherwise the alarm would stop a cluster in which most members agree.
+  const absent = voters.filter((id) => !digests.has(id) && !quarantined.has(id)).length;
+  const isUndecided = distinct.some(
+    (digest) => countWith(digest, digests, voters) + absent >= quorumOf(voters.length),
+  );
   return { kind: isUndecided ? "undecided" : "no-majority", suspects: compared };
+}
+
+/** Returns the digest on which enough witnesses agree to form a quorum, if there is one. */
+export function majorityDigest(
+  { digests, copies }: Comparison,
+  voters: readonly bigint[],
+): string | undefined {
+  const witnesses = voters.filter((id) => !copies.has(id));
+  const needed = Math.max(MIN_WITNESSES, quorumOf(voters.length));
+  return [...digests.values()].find((digest) => countWith(digest, digests, witnesses) >= needed);
+}
+
+/** Returns the digest that every voter with data has, if all of them were compared. */
+export function unanimousDigest(
+  { digests, quarantined }: Comparison,
+  voters: readonly bigint[],
+): string | undefined {
+  const distinct = new Set(
+    voters.filter((id) => !quarantined.has(id)).map((id) => digests.get(id)),
+  );
+  return distinct.size === 1 ? [...distinct][0] : undefined;
+}
+
+function countWith(digest: string, digests: Digests["digests"], ids: readonly bigint[]): number {
+  return ids.filter((id) => digests.get(id) === digest).length;
 }
 
 function keyOf(finding: Finding | undefined): string {

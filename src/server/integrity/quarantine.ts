@@ -21,6 +21,7 @@
 import type { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import { nextIteration, sleep, type Task, TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
@@ -39,6 +40,7 @@ interface QuarantineDeps {
   readonly backend: Pick<Backend, "freeze">;
   readonly dataDir: DataDir;
   readonly tickMs: number;
+  readonly options: { readonly autoRepair?: boolean | undefined };
   /** True if the member was started on a placeholder database. */
   readonly isRepairing: boolean;
   /** Stops everything that uses the state machine. Raft and the peer transport keep running. */
@@ -53,6 +55,8 @@ export class Quarantine {
   /** Undefined while the member is in service. */
   phase: "stopping" | "repairing" | undefined;
   readonly #deps: QuarantineDeps;
+  /** Separate from the member's tasks, which entering quarantine cancels. */
+  readonly #tasks = new TaskScope();
 
   constructor(deps: QuarantineDeps) {
     this.#deps = deps;
@@ -61,14 +65,24 @@ export class Quarantine {
     deps.raft.resign();
   }
 
+  /** False with --auto-repair=false. The member then never sets its database aside. */
+  get isEnabled(): boolean {
+    return this.#deps.options.autoRepair !== false;
+  }
+
   /**
    * Begins the quarantine. It may be called from deep inside a read or an apply, so it changes only
    * what must not wait, and leaves the rest to the next event-loop iteration.
    */
   enter(error: CorruptionError): void {
-    const { clock, log, raft, backend, dataDir, stopServices, wake, fatal } = this.#deps;
+    const { log, raft, backend, dataDir, wake, fatal } = this.#deps;
     if (this.phase === "repairing") {
       // The member is already quarantined and runs on the placeholder, so it has no fallback left.
+      fatal(error);
+      return;
+    }
+    if (!this.isEnabled) {
+      backend.freeze();
       fatal(error);
       return;
     }
@@ -86,17 +100,21 @@ export class Quarantine {
       fatal(failure as Error);
       return;
     }
-    clock.setImmediate(() => {
-      stopServices();
-      this.#restartAsFollower(wasLeader ? FORWARDING_TICKS : 0);
-    });
+    this.#tasks.spawn("quarantine", this.#restartAsFollower(wasLeader));
   }
 
-  /** Waits until this member is no longer the leader, then `ticksLeft` more ticks, and restarts. */
-  #restartAsFollower(ticksLeft: number): void {
-    const { clock, raft, tickMs, restart } = this.#deps;
-    if (!raft.isLeader && ticksLeft === 0) restart();
-    else clock.after(tickMs, () => this.#restartAsFollower(ticksLeft - (raft.isLeader ? 0 : 1)));
+  /** Called at shutdown, which makes a pending restart unnecessary. */
+  stop(): void {
+    this.#tasks.cancel();
+  }
+
+  *#restartAsFollower(wasLeader: boolean): Task {
+    const { clock, raft, tickMs, stopServices, restart } = this.#deps;
+    yield* nextIteration(clock);
+    stopServices();
+    while (raft.isLeader) yield* sleep(clock, tickMs);
+    if (wasLeader) yield* sleep(clock, FORWARDING_TICKS * tickMs);
+    restart();
   }
 }
 

@@ -15,6 +15,7 @@
 // installed only once the WAL durably contains the entry at the copy's applied index, and no
 // snapshot records are written in the meantime.
 
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import {
   type Clock,
@@ -23,15 +24,17 @@ import {
   type PeerRequest,
   type PeerResponse,
   removeQuietly,
-  type Timer,
 } from "../../io/io.ts";
+import { attempt, Condition, race, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
-import { methodNotAllowed, requestPeer, textResponse } from "../peer-http.ts";
+import { errorTextOf, methodNotAllowed, queryPeer, textResponse } from "../peer-http.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
+import type { ConsistencyCheck } from "./consistency-check.ts";
+import type { Provenance } from "./provenance.ts";
 
 export const REPAIR_PATH = "/quorate/repair";
 
@@ -42,6 +45,7 @@ const MAX_RETRY_MS = 30_000;
 
 interface RepairDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly disk: Disk;
   readonly log: Logger;
   readonly network: Pick<Network, "request">;
@@ -49,6 +53,7 @@ interface RepairDeps {
   readonly members: Members;
   readonly memberId: bigint;
   readonly dataDir: DataDir;
+  readonly provenance: Pick<Provenance, "recordCopy">;
   /**
    * Writes the WAL's snapshot records, except while `isSuspended`. `lastIndex` is the index of the
    * newest record.
@@ -64,23 +69,16 @@ export class Repair {
   /** Why the last attempt failed, and what to do about it; empty if none has. */
   lastError = "";
   readonly #deps: RepairDeps;
-  #timer: Timer | undefined;
-  #attempts = 0;
-  /** The verified snapshot, which is installed once this member's log has reached its index. */
+  /** A verified snapshot that has not been installed or discarded yet. */
   #received: SnapshotMetadata | undefined;
-  #isStopped = false;
+  readonly #arrival = new Condition();
 
   constructor(deps: RepairDeps) {
     this.#deps = deps;
   }
 
   start(): void {
-    this.#after(MIN_RETRY_MS, () => this.#attempt());
-  }
-
-  stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
+    this.#deps.tasks.spawn("repair", this.#run());
   }
 
   /**
@@ -88,95 +86,100 @@ export class Repair {
    * index.
    */
   onSnapshotReceived(snapshot: SnapshotMetadata): void {
-    if (this.#isStopped) return;
     this.#received = snapshot;
-    this.#deps.snapshots.isSuspended = true;
-    this.#install(snapshot);
+    this.#arrival.notify();
   }
 
-  #after(delayMs: number, task: () => void): void {
-    this.#timer?.cancel();
-    if (!this.#isStopped) this.#timer = this.#deps.clock.after(delayMs, task);
+  *#run(): Task {
+    const { clock, log, snapshots } = this.#deps;
+    for (let attempts = 0; ; attempts++) {
+      const delayMs = Math.min(MAX_RETRY_MS, MIN_RETRY_MS * 2 ** Math.max(0, attempts - 1));
+      // A transfer that seemed to have failed may still be resumed and complete.
+      yield* this.#unlessReceived(sleep(clock, delayMs));
+      snapshots.isSuspended = true;
+      const result = yield* attempt(this.#fetchSnapshot(attempts));
+      if (!(result instanceof Error)) {
+        this.#install(result);
+        return;
+      }
+      const error = result.message;
+      if (error !== this.lastError) log.warn("failed to repair this member", { error });
+      this.lastError = error;
+      // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
+      snapshots.isSuspended = false;
+    }
   }
 
-  #attempt(): void {
-    const { raft, members, memberId, snapshots } = this.#deps;
+  /** Runs `task`, but only until a snapshot has arrived. */
+  #unlessReceived(task: Task): Task {
+    return race([this.#arrival.until(() => this.#received !== undefined), task]);
+  }
+
+  /**
+   * Returns a snapshot once it has arrived and this member's log has reached its index.
+   * @throws Error if this attempt has failed
+   */
+  *#fetchSnapshot(attempts: number): Task<SnapshotMetadata> {
+    const { clock, disk, raft, dataDir, snapshots } = this.#deps;
+    yield* this.#unlessReceived(this.#requestTransfer(attempts));
+    for (;;) {
+      // Read it again after each wait, because a newer snapshot may have arrived.
+      const snapshot = this.#received;
+      assert(snapshot !== undefined, "a transfer ended with neither a snapshot nor an error");
+      // Startup would reject a database that is older than the WAL's last snapshot record.
+      if (snapshot.index < snapshots.lastIndex) {
+        this.#received = undefined;
+        removeQuietly(disk, dataDir.receivedDatabasePath(snapshot.index));
+        throw new Error("the peer's snapshot is older than this member's log");
+      }
+      if (raft.isEntryDurable(snapshot.index, snapshot.term)) return snapshot;
+      yield* sleep(clock, POLL_MS);
+    }
+  }
+
+  /**
+   * Asks a peer for a snapshot, and polls the peer until the task is canceled or an error occurs.
+   */
+  *#requestTransfer(attempts: number): Task {
+    const { clock, log, raft, members, memberId, advice } = this.#deps;
     // Try the leader first, because it is the most up to date. After each failed attempt, start
     // with the next peer in the list.
     const peers = members.all().filter(({ id }) => id !== memberId);
     peers.sort((a, b) => Number(b.id === raft.lead) - Number(a.id === raft.lead));
-    const first = this.#attempts % Math.max(1, peers.length);
-    snapshots.isSuspended = true;
-    this.#tryPeers([...peers.slice(first), ...peers.slice(0, first)], []);
-  }
-
-  #tryPeers([peer, ...rest]: readonly MemberRecord[], failures: readonly string[]): void {
-    const { log, advice } = this.#deps;
-    if (peer === undefined) {
-      const reasons = failures.length === 0 ? "there are no other members" : failures.join("; ");
-      this.#retry(`no peer can provide a snapshot (${reasons}). To recover, ${advice()}`);
-      return;
-    }
-    this.#send("POST", peer, (error) => {
-      if (error !== null) {
-        this.#tryPeers(rest, [...failures, `${peer.name || idText(peer.id)}: ${error.message}`]);
-        return;
+    const first = attempts % Math.max(1, peers.length);
+    const failures: string[] = [];
+    for (const peer of [...peers.slice(first), ...peers.slice(0, first)]) {
+      const name = peer.name || idText(peer.id);
+      const rejection = yield* attempt(this.#send("POST", peer));
+      if (rejection instanceof Error) {
+        failures.push(`${name}: ${rejection.message}`);
+        continue;
       }
       log.info("requested a snapshot to repair this member", { "remote-peer-id": idText(peer.id) });
-      this.#poll(peer);
-    });
+      for (;;) {
+        yield* sleep(clock, POLL_MS);
+        const failure = yield* attempt(this.#send("GET", peer));
+        if (failure instanceof Error) throw new Error(`the snapshot transfer from ${name} failed`);
+      }
+    }
+    const reasons = failures.length === 0 ? "there are no other members" : failures.join("; ");
+    throw new Error(`no peer can provide a snapshot (${reasons}). To recover, ${advice()}`);
   }
 
-  #poll(peer: MemberRecord): void {
-    this.#after(POLL_MS, () =>
-      this.#send("GET", peer, (error) => {
-        if (error === null) this.#poll(peer);
-        else this.#retry(`the snapshot transfer from ${peer.name || idText(peer.id)} failed`);
-      }),
-    );
-  }
-
-  #send(method: string, peer: MemberRecord, done: (error: Error | null) => void): void {
+  #send(method: string, peer: MemberRecord): Task<PeerResponse> {
     const { network, memberId } = this.#deps;
     const request = { method, path: `${REPAIR_PATH}?member=${idText(memberId)}` };
     const read = (response: PeerResponse): PeerResponse => {
       if (response.status === 200) return response;
-      const text = Buffer.from(response.body).toString().trim();
-      throw new Error(response.status === 404 ? "not a Quorate member" : text);
+      throw new Error(response.status === 404 ? "not a Quorate member" : errorTextOf(response));
     };
-    requestPeer({ network, urls: peer.peerUrls, request, read }, (result) => {
-      if (this.#isStopped || this.#received !== undefined) return;
-      done(result instanceof Error ? result : null);
-    });
+    return queryPeer({ network, urls: peer.peerUrls, request, read });
   }
 
-  #retry(lastError: string): void {
-    const { log, snapshots } = this.#deps;
-    const delayMs = Math.min(MAX_RETRY_MS, MIN_RETRY_MS * 2 ** this.#attempts++);
-    if (lastError !== this.lastError)
-      log.warn("failed to repair this member", { error: lastError });
-    this.lastError = lastError;
-    // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
-    snapshots.isSuspended = false;
-    this.#after(delayMs, () => this.#attempt());
-  }
-
-  #install(snapshot: SnapshotMetadata): void {
-    const { disk, log, raft, dataDir, snapshots, restart, fatal } = this.#deps;
-    const { index, term } = snapshot;
-    // Startup would reject a database that is older than the WAL's last snapshot record.
-    if (index < snapshots.lastIndex) {
-      this.#received = undefined;
-      removeQuietly(disk, dataDir.receivedDatabasePath(index));
-      this.#retry("the peer's snapshot is older than this member's log");
-      return;
-    }
-    if (!raft.isEntryDurable(index, term)) {
-      this.#after(POLL_MS, () => this.#install(snapshot));
-      return;
-    }
-    this.stop();
+  #install({ index }: SnapshotMetadata): void {
+    const { log, memberId, dataDir, provenance, restart, fatal } = this.#deps;
     try {
+      provenance.recordCopy(memberId, index);
       dataDir.useReceivedDatabase(index);
     } catch (error) {
       fatal(error as Error);
@@ -194,18 +197,20 @@ export function handleRepairRequest(
     readonly members: Members;
     readonly memberId: bigint;
     readonly sender: Pick<SnapshotSender, "isSendingTo" | "sendForRepair">;
-    /** True if the consistency check suggests that this member's own data may have diverged. */
-    readonly mayHaveDiverged: boolean;
+    readonly consistency: Pick<ConsistencyCheck, "mayHaveDiverged" | "onSnapshotWithheld">;
   },
 ): PeerResponse {
-  const { members, memberId, sender, mayHaveDiverged } = deps;
+  const { members, memberId, sender, consistency } = deps;
   if (method !== "GET" && method !== "POST") return methodNotAllowed("GET, POST");
   const requestedId = new URLSearchParams(path.split("?", 2)[1]).get("member");
   const to = members.all().find(({ id }) => id !== memberId && idText(id) === requestedId)?.id;
   if (to === undefined) return textResponse(400, "unknown member");
   if (sender.isSendingTo(to)) return textResponse(200, "sending");
   if (method === "GET") return textResponse(410, "no transfer in progress");
-  if (mayHaveDiverged) return textResponse(503, "its data may have diverged");
+  if (consistency.mayHaveDiverged) {
+    consistency.onSnapshotWithheld(to);
+    return textResponse(503, "its data may have diverged");
+  }
   sender.sendForRepair(to);
   return textResponse(200, "sending");
 }

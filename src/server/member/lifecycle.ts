@@ -13,7 +13,7 @@ import type { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
 import { every } from "../../io/every.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { race, sleep, type Task, TaskScope, waitFor } from "../../io/task.ts";
+import { attempt, race, sleep, type Task, TaskScope, waitFor } from "../../io/task.ts";
 import type { TrackedDisk } from "../../io/tracked-disk.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -111,17 +111,19 @@ export class Lifecycle {
    * first compares its data with its peers'. Until that is done, it responds but does not vote.
    */
   start(): void {
-    const { peers, initialPeers, bootCorruption, consistency } = this.#deps;
+    const { peers, initialPeers, bootCorruption, tasks } = this.#deps;
     peers.isParticipating = false;
     peers.start(initialPeers);
     const corruption = bootCorruption();
     if (corruption !== undefined) this.handleCorruption(corruption);
-    consistency.compareIfRestored((mismatch) => {
-      if (this.#isStopping) return;
-      // A mismatch is not a bug, so its error has no stack trace.
-      if (mismatch === null) this.#joinConsensus();
-      else this.reportFatal(Object.assign(new Error(mismatch), { stack: undefined }));
-    });
+    tasks.spawn("startup", this.#joinUnlessRestoredDifferently());
+  }
+
+  *#joinUnlessRestoredDifferently(): Task {
+    const mismatch = yield* attempt(this.#deps.consistency.compareIfRestored());
+    if (this.#isStopping) return;
+    if (mismatch instanceof Error) this.reportFatal(mismatch);
+    else this.#joinConsensus();
   }
 
   #joinConsensus(): void {
@@ -151,8 +153,8 @@ export class Lifecycle {
   stop(done: () => void): void {
     if (this.#isStopping) return;
     this.#isStopping = true;
-    if (this.#isQuarantined) this.#stopNow(done);
-    else this.#deps.leadership.transferForShutdown(() => this.#stopNow(done));
+    // Shutdown cancels the member's own scope, so it cannot run in it.
+    new TaskScope().spawn("shutdown", this.#shutDown(done));
   }
 
   /**
@@ -167,12 +169,12 @@ export class Lifecycle {
     this.#deps.loop.stop(() => {});
   }
 
-  #stopNow(done: () => void): void {
+  *#shutDown(done: () => void): Task {
+    if (!this.#isQuarantined) yield* this.#deps.leadership.transferForShutdown();
     if (this.#isStopped) return;
     this.#isStopped = true;
     this.#endActivity();
-    // The member's own scope is canceled by now.
-    new TaskScope().spawn("shutdown", this.#close(done));
+    yield* this.#close(done);
   }
 
   *#close(done: () => void): Task {
@@ -218,7 +220,7 @@ export class Lifecycle {
   }
 
   #endActivity(): void {
-    this.#deps.leadership.stop();
+    this.#deps.quarantine.stop();
     this.#tick?.cancel();
     this.#consensusTasks.cancel();
     this.#deps.peers.stop();
@@ -230,7 +232,6 @@ export class Lifecycle {
     if (this.#areServicesStopped) return;
     this.#areServicesStopped = true;
     this.#deps.tasks.cancel();
-    this.#deps.repair?.stop();
     for (const service of this.#deps.services.toReversed()) service.stop?.();
   }
 

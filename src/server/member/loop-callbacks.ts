@@ -12,6 +12,7 @@ import type { Entry, HardState, Ready } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
+import type { Provenance } from "../integrity/provenance.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 import type { Applier, CachedTime } from "../replication/applier.ts";
 import type { LoopHooks } from "../replication/loop.ts";
@@ -45,6 +46,7 @@ interface LoopCallbacksDeps {
   readonly peers: Peers;
   readonly reads: Reads;
   readonly quarantine: Quarantine;
+  readonly provenance: Pick<Provenance, "recordCopy">;
   readonly listener: LoopListener;
   readonly restart: () => void;
   readonly fatal: (error: Error) => void;
@@ -155,7 +157,15 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void {
-    this.#deps.installer.record(snapshot, hardState, done);
+    const { installer, provenance, memberId } = this.#deps;
+    // This comes first, because a crash after `record` lets startup install the snapshot.
+    try {
+      provenance.recordCopy(memberId, snapshot.metadata!.index);
+    } catch (error) {
+      done(error as Error);
+      return;
+    }
+    installer.record(snapshot, hardState, done);
   }
 
   replaceState(index: number, done: Done): void {

@@ -20,6 +20,7 @@ import type { Backups } from "../backup/backups.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import type { Membership } from "../cluster/membership.ts";
+import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { Diagnostics } from "../health/diagnostics.ts";
 import type { Health } from "../health/health.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
@@ -106,6 +107,7 @@ export interface Member {
   /** Uploads committed Raft entries between full backups. Undefined if continuous backup is off. */
   readonly archiver: Archiver | undefined;
   readonly health: Health;
+  readonly peerStatus: PeerStatus;
   /** Quorate's periodic comparison of the members' checksums. */
   readonly consistency: ConsistencyCheck;
   /** etcd's HashKV comparisons. */

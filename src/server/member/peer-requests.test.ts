@@ -79,7 +79,9 @@ class Peer {
       diagnostics: { handlePeerRequest: () => assert.fail("unexpected request") },
       metrics: new ServerMetrics(),
       auth: { checkAdminCall: () => this.denial },
+      peerStatus: { handleRequest: () => assert.fail("unexpected request") },
       consistency: {
+        onSnapshotWithheld() {},
         mayHaveDiverged: false,
         handleRequest: () => ({ status: 200, headers: {}, body: new Uint8Array(0) }),
       },

@@ -7,7 +7,8 @@
 // Quorate adds these paths:
 //
 //   path                    implemented in
-//   /quorate/checksums      integrity/consistency-check.ts
+//   /quorate/status         cluster/peer-status.ts
+//   /quorate/checksums      integrity/checksum-protocol.ts
 //   /quorate/diagnostics    health/diagnostics.ts
 //   /quorate/repair         integrity/repair.ts
 //   /quorate/leases         leases/renewal-batch.ts
@@ -27,8 +28,10 @@ import type { Authentication } from "../auth/authentication.ts";
 import type { JoinService } from "../auto-join/join-service.ts";
 import { JOIN_PREFIX } from "../auto-join/protocol.ts";
 import { type LearnerPromotion, NOT_LEARNER_MESSAGE } from "../cluster/learner-promotion.ts";
+import { type PeerStatus, STATUS_PATH } from "../cluster/peer-status.ts";
 import { DIAGNOSTICS_PATH, type Diagnostics } from "../health/diagnostics.ts";
-import { CHECKSUMS_PATH, type ConsistencyCheck } from "../integrity/consistency-check.ts";
+import { CHECKSUMS_PATH } from "../integrity/checksum-protocol.ts";
+import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import { hashKv } from "../integrity/corruption-check.ts";
 import { handleRepairRequest, REPAIR_PATH } from "../integrity/repair.ts";
 import type { LeaseClock } from "../leases/clock.ts";
@@ -51,7 +54,11 @@ interface PeerRequestsDeps {
   readonly metrics: ServerMetrics;
   readonly leaseClock: LeaseClock;
   readonly promotion: LearnerPromotion;
-  readonly consistency: Pick<ConsistencyCheck, "handleRequest" | "mayHaveDiverged">;
+  readonly consistency: Pick<
+    ConsistencyCheck,
+    "handleRequest" | "mayHaveDiverged" | "onSnapshotWithheld"
+  >;
+  readonly peerStatus: Pick<PeerStatus, "handleRequest">;
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly applied: AppliedWait;
   readonly memberId: bigint;
@@ -73,7 +80,7 @@ const PROMOTE_PREFIX = "/members/promote/";
  * The only paths that a member serves while it is quarantined (out of service because its database
  * is corrupted). They do not need the database.
  */
-const QUARANTINE_PATHS: readonly string[] = ["/version", CHECKSUMS_PATH];
+const QUARANTINE_PATHS: readonly string[] = ["/version", STATUS_PATH, CHECKSUMS_PATH];
 const MAX_ID = 2n ** 64n - 1n;
 
 export class PeerRequests {
@@ -125,18 +132,14 @@ export class PeerRequests {
           respond(this.#deps.consistency.handleRequest(request)),
         );
         break;
-      case REPAIR_PATH: {
-        const { members, memberId, sender, consistency } = this.#deps;
-        respond(
-          handleRepairRequest(request, {
-            members,
-            memberId,
-            sender,
-            mayHaveDiverged: consistency.mayHaveDiverged,
-          }),
+      case STATUS_PATH:
+        this.#requireMethod("GET", request, respond, () =>
+          respond(this.#deps.peerStatus.handleRequest()),
         );
         break;
-      }
+      case REPAIR_PATH:
+        respond(handleRepairRequest(request, this.#deps));
+        break;
       case RETENTION_PATH:
         respond(this.#deps.maintenance.handleRetentionRequest());
         break;

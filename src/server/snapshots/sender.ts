@@ -7,6 +7,8 @@
 // A quarantined member (one whose data was found to be corrupted) requests the same transfer
 // outside of Raft, to repair its database (integrity/repair.ts).
 //
+// A member that may have diverged sends no snapshot, because the recipient would inherit its data.
+//
 // The steps of a transfer are below. An index checkpoint is a saved copy of the key index. It is
 // written only if that is faster than having the follower rebuild the index from the database.
 //
@@ -39,7 +41,15 @@ const MAX_IN_FLIGHT = 16;
  */
 const MAX_PIN_ATTEMPTS = 10;
 
+/** Decides whether this member's data may be copied. See `ConsistencyCheck`. */
+interface SourceCheck {
+  readonly mayHaveDiverged: boolean;
+  /** @throws Error if the snapshot must not be sent */
+  checkSnapshotSource(to: bigint): Task;
+}
+
 interface SnapshotSenderDeps {
+  readonly sourceCheck: SourceCheck;
   readonly log: Logger;
   readonly clock: Clock;
   readonly tasks: TaskScope;
@@ -68,8 +78,8 @@ export class SnapshotSender {
   readonly #inFlight = new Set<Message>();
   /** The index of the last configuration change. */
   #lastConfChangeIndex = 0;
-  /** Notified when a transfer in `#outgoing` is superseded by a newer one. */
-  readonly #superseded = new Condition();
+  /** Notified when a transfer in `#outgoing` is superseded, or this member may have diverged. */
+  readonly #interruption = new Condition();
 
   constructor(deps: SnapshotSenderDeps) {
     this.#deps = deps;
@@ -78,6 +88,11 @@ export class SnapshotSender {
 
   onConfigurationChanged(index: number): void {
     this.#lastConfChangeIndex = index;
+  }
+
+  /** Aborts the transfers in progress, because this member may have diverged. */
+  onDisputed(): void {
+    this.#interruption.notify();
   }
 
   send(message: Message): void {
@@ -130,7 +145,9 @@ export class SnapshotSender {
   }
 
   *#send(message: Message): Task<TransferResult> {
-    const { backend, checkpointer, log } = this.#deps;
+    const { backend, checkpointer, log, sourceCheck } = this.#deps;
+    const rejection = yield* attempt(sourceCheck.checkSnapshotSource(message.to));
+    if (rejection instanceof Error) return "failed";
     yield* checkpointer.saveForFollower();
     for (let count = 0; count < MAX_PIN_ATTEMPTS; count++) {
       const database = yield* attempt(backend.openSnapshot());
@@ -161,7 +178,7 @@ export class SnapshotSender {
     const isWanted = isForRepair(message)
       ? !this.#outgoing.has(idText(message.to))
       : raft.isLeader && raft.term === message.term && term >= 0;
-    if (!isWanted) return false;
+    if (!isWanted || this.#deps.sourceCheck.mayHaveDiverged) return false;
     const { members } = state;
     const { voters, learners } = members.confState();
     // As in etcd, the snapshot's `data` holds the membership in the format of the old v2 store.
@@ -177,7 +194,7 @@ export class SnapshotSender {
   }
 
   *#transfer(message: Message, database: BackendSnapshot): Task<TransferResult> {
-    const { log, memberId, network } = this.#deps;
+    const { log, memberId, network, sourceCheck } = this.#deps;
     const to = idText(message.to);
     log.info("sending merged snapshot", {
       from: idText(memberId),
@@ -191,11 +208,11 @@ export class SnapshotSender {
     const outgoing = new OutgoingSnapshot(this.#deps, { database, secret });
     const isSuperseded = (): boolean => this.#outgoing.get(to) !== outgoing;
     this.#outgoing.set(to, outgoing);
-    this.#superseded.notify();
+    this.#interruption.notify();
     try {
       const isOk = yield* race<unknown>([
         outgoing.send(network, message),
-        this.#superseded.until(isSuperseded),
+        this.#interruption.until(() => isSuperseded() || sourceCheck.mayHaveDiverged),
       ]);
       if (isSuperseded()) return "superseded";
       return isOk === true ? "sent" : "failed";

@@ -13,6 +13,7 @@ import type { BackendSnapshot } from "../../../src/storage/backend-snapshot.ts";
 import { FREELIST_ABSENT, readNewestMeta } from "../../../src/storage/bolt/meta.ts";
 import { DataDir } from "../../../src/storage/data-dir.ts";
 import { Verification } from "../../../src/storage/verify.ts";
+import { Errors } from "../../../src/wire/errors.ts";
 import type { HttpRequest } from "../../../src/wire/rpc.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "../../simulation/corruption.ts";
@@ -195,6 +196,67 @@ test("a stopping leader does not transfer leadership to a quarantined member", (
   cluster.stop(cluster.numberOf(leader));
   assert.ok(cluster.world.nowMs - startMs < leader.options.electionMs);
   assert.equal(cluster.leader, cluster.member(healthy));
+});
+
+/** Runs an administrative operation, and returns what it passes to its callback. */
+function resultOf(
+  cluster: SmallCluster,
+  start: (done: (result: unknown) => void) => void,
+): unknown {
+  const results: unknown[] = [];
+  start((result) => void results.push(result));
+  assert.ok(cluster.until(() => results.length > 0));
+  return results[0];
+}
+
+test("while a member is quarantined, changes that rely on its copy are rejected", () => {
+  const { cluster, node, allowRepair } = withQuarantined();
+  // Connections count only after 5 s.
+  cluster.world.runFor(6000);
+  const { membership, leadership } = cluster.leader!;
+  const { id } = cluster.member(node);
+  const healthy = cluster.running.find((member) => member !== cluster.leader && member.id !== id)!;
+  const remove = () => resultOf(cluster, (done) => membership.remove(healthy.id, done));
+  assert.equal(remove(), Errors.Unhealthy);
+  assert.equal(
+    resultOf(cluster, (done) => membership.add(["http://m4:2380"], false, done)),
+    Errors.Unhealthy,
+  );
+  assert.equal(
+    resultOf(cluster, (done) => leadership.move(id, done)),
+    Errors.BadLeaderTransferee,
+  );
+  allowRepair();
+  assertRepaired(cluster, node);
+  cluster.world.runFor(6000);
+  assert.ok(Array.isArray(remove()));
+});
+
+test("a removal is rejected even if the quarantine began a moment ago", () => {
+  const cluster = filledCluster(3);
+  cluster.world.runFor(20_000);
+  const [corrupted, healthy] = cluster.running.filter((member) => member !== cluster.leader);
+  flipBitIn(diskOf(cluster, cluster.numberOf(corrupted!)), VALUE_TO_CORRUPT, 1001);
+  assert.throws(() => cluster.read(corrupted!, "key100"), CorruptionError);
+  const { membership } = cluster.leader!;
+  assert.equal(
+    resultOf(cluster, (done) => membership.remove(healthy!.id, done)),
+    Errors.Unhealthy,
+  );
+});
+
+test("with --auto-repair=false, a corrupted member exits and leaves its database in place", () => {
+  const cluster = filledCluster(3, { autoRepair: false });
+  const node = followerOf(cluster);
+  const errors: Error[] = [];
+  cluster.onFatal = (_, error) => void errors.push(error);
+  flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT, 1001);
+  assert.throws(() => cluster.read(cluster.member(node), "key100"), CorruptionError);
+  assert.ok(errors[0] instanceof CorruptionError);
+  cluster.kill(node);
+  flipBitIn(diskOf(cluster, node), "LEASE_ID", 7);
+  assert.throws(() => cluster.start(node), /corrupted/);
+  assert.ok(!diskOf(cluster, node).exists(`${DATABASE}.corrupted`));
 });
 
 test("the quarantine survives a power failure", () => {

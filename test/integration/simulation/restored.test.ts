@@ -8,6 +8,7 @@ import type { Member } from "../../../src/server/member/member.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { diverge } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
+import { moveLeader, restartAsEtcd } from "../../simulation/roles.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
@@ -226,11 +227,9 @@ test("with an etcd member as the tiebreaker, Quorate is repaired and a diverged 
   for (const isLeaderEtcd of [false, true]) {
     for (const etcdDiverges of [false, true]) {
       const cluster = withOneKey(4);
-      const etcd = cluster.running.find((member) => (member === cluster.leader) === isLeaderEtcd)!;
-      const notFound = { status: 404, headers: {}, body: new Uint8Array(0) };
-      // An etcd member does not run the consistency check.
-      etcd.consistency.stop();
-      Object.assign(etcd.consistency, { handleRequest: () => notFound });
+      const at = cluster.numberOf(cluster.leader!);
+      const etcd = restartAsEtcd(cluster, isLeaderEtcd ? at : (at % 3) + 1);
+      if (isLeaderEtcd) moveLeader(cluster, etcd);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), [], "false alarm");
       diverge(etcdDiverges ? etcd : cluster.running.findLast((member) => member !== etcd)!);

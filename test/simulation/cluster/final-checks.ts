@@ -205,7 +205,7 @@ export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
 
 /** The files that a member may retain indefinitely, relative to its data directory. */
 const EXPECTED_FILES: readonly RegExp[] = [
-  /^member\/quorate-(restored|incarnation)$/,
+  /^member\/quorate-(restored|incarnation|provenance)$/,
   /^member\/snap\/db(\.corrupted)?$/,
   /^member\/snap\/[0-9a-f]{16}-[0-9a-f]{16}\.snap(\.broken)?$/,
   /^member\/wal\/[0-9a-f]{16}-[0-9a-f]{16}\.wal(\.broken)?$/,

@@ -1,0 +1,160 @@
+// Tells this member what state its peers are in. Each member describes itself in a `MemberReport`
+// (health/health.ts), which its peers poll periodically and on demand:
+//
+//   GET /quorate/status  ─►  the report as protobuf, with the cluster ID and member ID in headers
+//
+// Protobuf lets members of different versions read each other's reports during a rolling upgrade. A
+// quarantined member keeps responding. A member that runs etcd responds with 404.
+//
+// An open connection does not show that a peer holds usable data, because a quarantined member
+// stays connected and votes. Safety checks therefore call `checkCopies`. It never uses cached
+// reports, because they would miss a quarantine that began since the last poll.
+
+import type { Clock, Network, PeerResponse } from "../../io/io.ts";
+import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import type { MemberRecord, Members } from "../../state/members.ts";
+import {
+  decodeMemberReport,
+  encodeMemberReport,
+  type MemberReport,
+} from "../../wire/generated/messages/quorate.ts";
+import { checkResponder, queryPeer, responderHeaders } from "../peer-http.ts";
+
+export const STATUS_PATH = "/quorate/status";
+/** The periodic poll records when a peer was last seen, and what it reported before it failed. */
+const POLL_INTERVAL_MS = 10_000;
+/** A healthy member responds within milliseconds. */
+export const STATUS_TIMEOUT_MS = 1000;
+/** A report normally has about a kilobyte. This limit bounds the time to decode one. */
+const MAX_REPORT_BYTES = 1 << 20;
+
+interface PeerStatusDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly network: Pick<Network, "request" | "activeSinceMs">;
+  readonly members: Pick<Members, "all" | "find">;
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  readonly localReport: () => MemberReport;
+}
+
+/** A peer's response. */
+export interface PeerContact {
+  /** The monotonic time of the response. */
+  readonly atMs: number;
+  /** Undefined if the peer runs etcd. */
+  readonly report: MemberReport | undefined;
+}
+
+/**
+ * The state of a member's copy of the data. It is "disputed" if it may have diverged
+ * (integrity/provenance.ts), and "unknown" if the member is disconnected or did not respond. A
+ * member that runs etcd reports neither problem, so its copy is "usable" whenever it responds.
+ */
+export type CopyState = "usable" | "disputed" | "quarantined" | "unknown";
+
+/** Returns the state of a member's copy. */
+export type CopyStates = (id: bigint) => CopyState;
+
+export class PeerStatus {
+  readonly #deps: PeerStatusDeps;
+  readonly #lastContacts = new Map<bigint, PeerContact>();
+
+  constructor(deps: PeerStatusDeps) {
+    this.#deps = deps;
+  }
+
+  start(): void {
+    this.#deps.tasks.spawn("peer status", this.#pollPeriodically());
+  }
+
+  handleRequest(): PeerResponse {
+    const body = encodeMemberReport(this.#deps.localReport());
+    return { status: 200, headers: responderHeaders(this.#deps), body };
+  }
+
+  /** Returns a peer's latest response, or undefined if there has been none since startup. */
+  lastContact(id: bigint): PeerContact | undefined {
+    return this.#lastContacts.get(id);
+  }
+
+  /** Polls all peers now. Returns each one's response, or the reason why there is none. */
+  poll(): Task<Map<bigint, PeerContact | Error>> {
+    return this.#poll(this.#peers());
+  }
+
+  /** Asks the connected peers for the state of their copies. The result includes this member. */
+  *checkCopies(): Task<CopyStates> {
+    const { network, memberId, localReport } = this.#deps;
+    const connected = this.#peers().filter(({ id }) => network.activeSinceMs(id) !== undefined);
+    const responses = yield* this.#poll(connected);
+    const local = copyStateOf(localReport());
+    return (id) => {
+      if (id === memberId) return local;
+      const response = responses.get(id);
+      if (response === undefined || response instanceof Error) return "unknown";
+      return response.report === undefined ? "usable" : copyStateOf(response.report);
+    };
+  }
+
+  /**
+   * Returns the timeline of each peer that responds and has continuous backup enabled. A timeline
+   * is the ID of one history of the cluster (backup/timeline.ts).
+   */
+  *fetchTimelines(): Task<Map<bigint, string>> {
+    const timelines = new Map<bigint, string>();
+    for (const [id, response] of yield* this.poll()) {
+      const archive = response instanceof Error ? undefined : response.report?.backup?.archive;
+      if (archive !== undefined) timelines.set(id, archive.timeline);
+    }
+    return timelines;
+  }
+
+  *#pollPeriodically(): Task {
+    const { clock, members } = this.#deps;
+    for (;;) {
+      yield* sleep(clock, POLL_INTERVAL_MS);
+      yield* this.poll();
+      for (const id of this.#lastContacts.keys()) {
+        if (members.find(id) === undefined) this.#lastContacts.delete(id);
+      }
+    }
+  }
+
+  #peers(): MemberRecord[] {
+    const { members, memberId } = this.#deps;
+    return members.all().filter(({ id }) => id !== memberId);
+  }
+
+  *#poll(peers: readonly MemberRecord[]): Task<Map<bigint, PeerContact | Error>> {
+    const responses = yield* all(peers.map((peer) => attempt(this.#query(peer))));
+    return new Map(peers.map(({ id }, at) => [id, responses[at]!]));
+  }
+
+  *#query({ id, peerUrls: urls }: MemberRecord): Task<PeerContact> {
+    const { clock, network, clusterId } = this.#deps;
+    const request = { method: "GET", path: STATUS_PATH, timeoutMs: STATUS_TIMEOUT_MS };
+    const read = (response: PeerResponse): PeerContact => {
+      const atMs = clock.monotonicMs();
+      if (response.status === 404) return { atMs, report: undefined };
+      checkResponder(response, { clusterId, memberId: id }, MAX_REPORT_BYTES);
+      return { atMs, report: decodeMemberReport(response.body) };
+    };
+    const contact = yield* queryPeer({ network, urls, request, read });
+    this.#lastContacts.set(id, contact);
+    return contact;
+  }
+}
+
+function copyStateOf({ quarantined, disputedBy }: MemberReport): CopyState {
+  if (quarantined) return "quarantined";
+  return disputedBy.length > 0 ? "disputed" : "usable";
+}
+
+/**
+ * Reports whether `copy` can stand in for `other`. A disputed copy can stand in for another one, so
+ * that an operator can remove either side of a dispute, or move leadership to it.
+ */
+export function canStandIn(copy: CopyState, other: CopyState): boolean {
+  return copy === "usable" || (copy === "disputed" && other === "disputed");
+}

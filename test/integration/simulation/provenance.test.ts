@@ -1,0 +1,185 @@
+// Tests that diverged data does not spread, and that a copy does not vote with its source.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import { DATABASE, diverge, flipBitIn } from "../../simulation/corruption.ts";
+import { moveLeader, restartAsEtcd } from "../../simulation/roles.ts";
+import { StatusCluster } from "../../simulation/status/status-cluster.ts";
+
+const SHORT_LOG = { snapshotCount: 20, snapshotCatchupEntries: 5 };
+/** Long enough for several comparisons, even of HashKV, and for a repair. */
+const SETTLE_MS = 45_000;
+
+/** Returns a cluster that m1 leads. The `lagging` members are stopped and will need a snapshot. */
+function withLagging(
+  size: number,
+  lagging: number[],
+  options: Partial<MemberOptions> = {},
+): StatusCluster {
+  const cluster = new StatusCluster(size, { ...SHORT_LOG, ...options });
+  for (const at of lagging) cluster.stop(at);
+  write(cluster, 100);
+  return cluster;
+}
+
+function write(cluster: StatusCluster, count: number): void {
+  for (let written = 0; written < count; written += 20) {
+    cluster.putMany(cluster.leader!, 20);
+    assert.ok(cluster.awaitResponses());
+    cluster.world.runFor(200);
+  }
+}
+
+/** Returns the members' values of the key "a", which is "2" if a member has diverged. */
+function valuesOf(cluster: StatusCluster, ...numbers: number[]): string {
+  return numbers.map((at) => cluster.read(cluster.member(at), "a")).join("");
+}
+
+function hasCaughtUp(cluster: StatusCluster, at: number): boolean {
+  return cluster.read(cluster.member(at), "key0") !== undefined;
+}
+
+/**
+ * Lets a stopped member catch up from the leader while the members in `unaware` cannot be asked.
+ */
+function copyUnnoticed(cluster: StatusCluster, start: () => void, unaware: number[]): void {
+  for (const at of unaware) cluster.stop(at);
+  start();
+  cluster.world.runFor(5000);
+  for (const at of unaware) cluster.start(at);
+}
+
+/** Follows the runbook to discard the data of the given members. */
+function discard(cluster: StatusCluster, ...numbers: number[]): void {
+  for (const at of numbers) {
+    cluster.stop(at);
+    const { disk } = cluster.world.machine(BigInt(at));
+    disk.rename(DATABASE, `${DATABASE}.corrupted`);
+    disk.remove("/data/member/quorate-provenance");
+  }
+  for (const at of numbers) cluster.start(at);
+}
+
+test("a diverged leader withholds snapshots and reports it, until an operator decides", () => {
+  const cluster = withLagging(3, [3]);
+  // No periodic comparison has noticed this when m3 asks for the snapshot.
+  diverge(cluster.member(1));
+  cluster.start(3);
+  cluster.world.runFor(SETTLE_MS);
+  assert.ok(!hasCaughtUp(cluster, 3));
+  assert.equal(valuesOf(cluster, 1, 2, 3), "211");
+  const { status, problems, faultTolerance } = cluster.report(2);
+  assert.deepEqual([status, faultTolerance], ["CRITICAL", 0]);
+  assert.ok(problems[0]!.details.includes("m1 is withholding a snapshot from m3."));
+
+  discard(cluster, 1);
+  cluster.world.runFor(SETTLE_MS);
+  assert.ok(hasCaughtUp(cluster, 3));
+  assert.equal(valuesOf(cluster, 1, 2, 3), "111");
+  assert.equal(cluster.report(2).status, "HEALTHY");
+});
+
+test("a dispute outlasts a power failure and the absence of the other member", () => {
+  const cluster = withLagging(3, [3]);
+  diverge(cluster.member(1));
+  write(cluster, 20);
+  assert.ok(cluster.until(() => cluster.member(1).consistency.mayHaveDiverged));
+  cluster.stop(2);
+  cluster.crash(1);
+  const backup = { directory: "/backups", intervalMs: 5000, keepCount: 2 };
+  const { backups } = cluster.start(1, { backup });
+  cluster.start(3);
+  cluster.world.runFor(SETTLE_MS);
+  assert.equal(cluster.leader, cluster.member(1));
+  assert.ok(!hasCaughtUp(cluster, 3));
+  assert.equal(backups!.latest, undefined);
+  assert.equal(cluster.report(1).status, "CRITICAL");
+});
+
+test("a copy made before anyone noticed does not outvote the correct member", () => {
+  const cluster = withLagging(3, [3]);
+  copyUnnoticed(cluster, () => {
+    diverge(cluster.member(1));
+    cluster.start(3);
+  }, [2]);
+  // The copy is remembered across a power failure.
+  cluster.crash(3);
+  cluster.start(3);
+  cluster.world.runFor(SETTLE_MS);
+  assert.equal(valuesOf(cluster, 1, 2, 3), "212");
+  for (const at of [1, 2, 3]) {
+    const { summary, problems } = cluster.report(at);
+    assert.match(summary, /no independent majority/);
+    assert.match(problems[0]!.details.join(), /m3 has an unverified copy/);
+  }
+  assert.deepEqual(cluster.leader!.status.alarms, []);
+
+  discard(cluster, 1, 3);
+  cluster.world.runFor(SETTLE_MS);
+  assert.equal(valuesOf(cluster, 1, 2, 3), "111");
+  assert.equal(cluster.report(2).status, "HEALTHY");
+});
+
+test("an etcd member that received a snapshot is not a witness either", () => {
+  const cluster = withLagging(3, [3]);
+  const startEtcd = (): void => {
+    diverge(cluster.member(1));
+    restartAsEtcd(cluster, 3);
+  };
+  copyUnnoticed(cluster, startEtcd, [2]);
+  cluster.world.runFor(SETTLE_MS);
+  assert.equal(valuesOf(cluster, 1, 2, 3), "212");
+  assert.ok(!cluster.member(2).status.isQuarantined);
+});
+
+test("a copy of a copy, and a repaired member, are not witnesses", () => {
+  const cluster = withLagging(5, [4, 5]);
+  cluster.stop(2);
+  cluster.stop(3);
+  diverge(cluster.member(1));
+  cluster.start(4);
+  cluster.start(5);
+  assert.ok(cluster.awaitReady());
+  // m5 is repaired from the leader, m4, whose data came from m1.
+  moveLeader(cluster, cluster.member(4));
+  discard(cluster, 5);
+  cluster.world.runFor(15_000);
+  // Let m2 and m3 catch up from the log.
+  cluster.start(2);
+  cluster.start(3);
+  cluster.world.runFor(SETTLE_MS);
+  assert.equal(valuesOf(cluster, 1, 2, 3, 4, 5), "21122");
+  assert.equal(cluster.report(2).status, "CRITICAL");
+});
+
+test("a cluster in which every database is a copy can still outvote a diverged member", () => {
+  const cluster = withLagging(3, []);
+  discard(cluster, 2, 3);
+  cluster.world.runFor(20_000);
+  discard(cluster, 1);
+  cluster.world.runFor(20_000);
+  diverge(cluster.member(2));
+  cluster.world.runFor(20_000);
+  assert.equal(valuesOf(cluster, 1, 2, 3), "111");
+});
+
+test("a member does not withdraw its objection by finding unrelated corruption", () => {
+  const cluster = withLagging(3, [3]);
+  cluster.put(cluster.leader!, "b", "<to be corrupted>");
+  diverge(cluster.member(1));
+  cluster.world.runFor(15_000);
+  flipBitIn(cluster.world.machine(2n).disk, "<to be corrupted>");
+  assert.throws(() => cluster.read(cluster.member(2), "b"));
+  cluster.start(3);
+  cluster.world.runFor(SETTLE_MS);
+  assert.ok(cluster.member(2).status.isQuarantined && !hasCaughtUp(cluster, 3));
+});
+
+test("with --auto-repair=false, an outvoted member is reported and keeps its data", () => {
+  const cluster = withLagging(3, [], { autoRepair: false });
+  diverge(cluster.member(2));
+  cluster.world.runFor(20_000);
+  assert.equal(valuesOf(cluster, 1, 2, 3), "121");
+  assert.equal(cluster.report(1).summary, "m2 has diverged from the majority.");
+});
