@@ -9,6 +9,7 @@
 import type { Socket } from "node:net";
 import { ParseError } from "../cli/go-text.ts";
 import type { Clock, Disk, Network } from "../io/io.ts";
+import { toPromise } from "../io/task.ts";
 import { lookupHost } from "../net/resolver.ts";
 import type { Listener } from "../net/server/listener.ts";
 import { initialMembers } from "../server/bootstrap/boot.ts";
@@ -65,15 +66,17 @@ export async function prepareStart(
   const query = { network: deps.network, log, name: config.name, members: configuredMembers };
   if (config.initialClusterState === "existing") {
     const resolve = withRetries(lookupHost, log, deps.clock);
-    const joined = await joinCluster({
-      ...query,
-      options: config,
-      compareUrls: (a, b) => compareUrls(a, b, resolve),
-    });
+    const joined = await toPromise(
+      joinCluster({
+        ...query,
+        options: config,
+        compareUrls: (a, b) => compareUrls(a, b, resolve),
+      }),
+    );
     return { initialCluster: loaded.initialCluster, joined };
   }
   rejectPeerConnections(deps.peerPort);
-  await checkNotBootstrapped(query);
+  await toPromise(checkNotBootstrapped(query));
   if (config.discovery === undefined) {
     return { initialCluster: loaded.initialCluster, joined: undefined };
   }

@@ -99,6 +99,7 @@ export class MembershipFixture {
     const raft = this.#raft();
     this.promotion = new LearnerPromotion({
       clock,
+      tasks: new TaskScope(),
       log,
       members,
       reconfigCheck: check,

@@ -35,6 +35,7 @@ import { Membership } from "../cluster/membership.ts";
 import { PeerStatus } from "../cluster/peer-status.ts";
 import { Publisher } from "../cluster/publisher.ts";
 import { ReconfigCheck } from "../cluster/reconfig-check.ts";
+import { VersionMonitor } from "../cluster/version-monitor.ts";
 import { Diagnostics } from "../health/diagnostics.ts";
 import { Health } from "../health/health.ts";
 import type { ProcessStats } from "../health/resources.ts";
@@ -357,14 +358,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   // --- Membership
 
-  const publisher = new Publisher({
-    ...env,
-    network,
-    state,
-    admission,
-    isLeader,
-    onPublished: deps.onReady,
-  });
+  const versionMonitor = new VersionMonitor({ ...env, network, state, admission, isLeader });
+  const publisher = new Publisher({ ...env, state, admission, onPublished: deps.onReady });
   const peerStatus: PeerStatus = new PeerStatus({
     ...env,
     network,
@@ -562,9 +557,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     snapshots,
     fatal,
     listener: {
-      termStarted: () => publisher.checkVersion(),
+      termStarted: () => versionMonitor.check(),
       becameLeader: () => leaseClock.promote(),
-      clusterVersionSet: () => publisher.syncStorageVersion(),
+      clusterVersionSet: () => versionMonitor.syncStorageVersion(),
       compactionScheduled: () => {
         compactor.wake();
         events.compacted(mvcc.compactRevision);
@@ -645,10 +640,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     proposals,
     membership,
     appliedWait,
-    promotion,
     leaseClock,
     watchScheduler,
-    publisher,
+    versionMonitor,
     scrubber,
     compactor,
     checkpointer,

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
+import { toPromise } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { encodePeerMembers } from "../peer-http.ts";
 import { checkNotBootstrapped, joinCluster } from "./join.ts";
@@ -60,16 +61,18 @@ function network({ existing = EXISTING, clusterVersion = "3.7.0", ...scenario }:
 }
 
 function join(scenario: Scenario) {
-  return joinCluster({
-    network: network(scenario),
-    log: scenario.log ?? silentLogger,
-    name: "m3",
-    members: scenario.configured ?? CONFIGURED,
-    options: { electionMs: 1000, maxLearners: scenario.maxLearners ?? 1 },
-    compareUrls:
-      scenario.compareUrls ??
-      (async (a, b) => a.join() === b.join() || `${a.join()} is not ${b.join()}`),
-  });
+  return toPromise(
+    joinCluster({
+      network: network(scenario),
+      log: scenario.log ?? silentLogger,
+      name: "m3",
+      members: scenario.configured ?? CONFIGURED,
+      options: { electionMs: 1000, maxLearners: scenario.maxLearners ?? 1 },
+      compareUrls:
+        scenario.compareUrls ??
+        (async (a, b) => a.join() === b.join() || `${a.join()} is not ${b.join()}`),
+    }),
+  );
 }
 
 test("a joining member gets the IDs that the cluster assigned", async () => {
@@ -123,7 +126,9 @@ test("joining fails if the cluster has more learners than this member allows", a
 test("a member of a new cluster that has run before does not start with an empty log", async () => {
   const existing = CONFIGURED.map((record) => ({ ...record, clientUrls: ["http://c"] }));
   const check = (scenario: Scenario) =>
-    checkNotBootstrapped({ network: network(scenario), name: "m3", members: CONFIGURED });
+    toPromise(
+      checkNotBootstrapped({ network: network(scenario), name: "m3", members: CONFIGURED }),
+    );
   await assert.rejects(check({ existing }), {
     message: "member 5d has already been bootstrapped",
   });

@@ -8,14 +8,11 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
+import { attempt, type Task, waitFor } from "../../io/task.ts";
 import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
-import {
-  clusterVersionOf,
-  fetchVersions,
-  type MemberVersions,
-} from "../cluster/version-monitor.ts";
+import { clusterVersionOf, fetchVersions } from "../cluster/version-monitor.ts";
 import { type JoinedCluster, MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
-import { decodePeerMembers, requestPeer } from "../peer-http.ts";
+import { decodePeerMembers, queryPeer } from "../peer-http.ts";
 
 interface JoinDeps {
   readonly network: Pick<Network, "request">;
@@ -44,18 +41,20 @@ interface RemoteCluster {
   readonly members: readonly MemberRecord[];
 }
 
-/** Rejects with an Error that says why this member cannot join. */
-export async function joinCluster(deps: JoinDeps): Promise<JoinedCluster> {
+/** @throws Error that says why this member cannot join */
+export function* joinCluster(deps: JoinDeps): Task<JoinedCluster> {
   const { name, log, options } = deps;
-  const cluster = await fetchCluster(deps, MEMBERS_TIMEOUT_MS, (address, error) =>
-    log.warn("failed to get cluster response", { address, error }),
+  const cluster = yield* attempt(
+    fetchCluster(deps, MEMBERS_TIMEOUT_MS, (address, error) =>
+      log.warn("failed to get cluster response", { address, error }),
+    ),
   );
   if (cluster instanceof Error) {
     throw new Error(`cannot fetch cluster info from peer urls: ${cluster.message}`);
   }
-  const ids = await matchMembers(deps, cluster.members);
+  const ids = yield* matchMembers(deps, cluster.members);
   const memberId = ids.get(name)!;
-  if (!(await isCompatible(deps, cluster, memberId))) {
+  if (!(yield* isCompatible(deps, cluster, memberId))) {
     throw new Error("incompatible with current running cluster");
   }
   checkLearnerLimit(cluster.members, options.maxLearners);
@@ -74,11 +73,9 @@ export async function joinCluster(deps: JoinDeps): Promise<JoinedCluster> {
   return { memberId, clusterId: cluster.clusterId, members: cluster.members };
 }
 
-/** Rejects with an Error if the other members know that this member has run before. */
-export async function checkNotBootstrapped(
-  deps: Pick<JoinDeps, "network" | "name" | "members">,
-): Promise<void> {
-  const cluster = await fetchCluster(deps, BOOTSTRAP_TIMEOUT_MS, () => {});
+/** @throws Error if the other members know that this member has run before */
+export function* checkNotBootstrapped(deps: Pick<JoinDeps, "network" | "name" | "members">): Task {
+  const cluster = yield* attempt(fetchCluster(deps, BOOTSTRAP_TIMEOUT_MS, () => {}));
   const local = deps.members.find(({ name }) => name === deps.name);
   if (cluster instanceof Error || local === undefined) return;
   const known = cluster.members.find(({ id }) => id === local.id);
@@ -96,30 +93,30 @@ export function checkLearnerLimit(members: readonly MemberRecord[], maxLearners:
   throw new Error("membership: too many learner members in cluster");
 }
 
-/** Fetches the cluster ID and the member list from the first other member that responds. */
-function fetchCluster(
+/**
+ * Fetches the cluster ID and the member list from the first other member that responds.
+ * @throws Error with etcd's message
+ */
+function* fetchCluster(
   { network, name, members }: Pick<JoinDeps, "network" | "name" | "members">,
   timeoutMs: number,
   onFailure: (address: string, error: Error) => void,
-): Promise<RemoteCluster | Error> {
+): Task<RemoteCluster> {
   const others = members.filter((member) => member.name !== name);
-  return new Promise((resolve) => {
-    requestPeer<RemoteCluster>(
-      {
-        network,
-        urls: others.flatMap(({ peerUrls }) => peerUrls).sort(),
-        request: { method: "GET", path: "/members", timeoutMs },
-        read: readCluster,
-        onFailure: (url, error) => onFailure(`${url}/members`, error),
-      },
-      (result) => {
-        const message = "could not retrieve cluster information from the given URLs";
-        if (result instanceof Error) resolve(new Error(message));
-        else if (result.members.length > 0) resolve(result);
-        else resolve(new Error("failed to get raft cluster member(s) from the given URLs"));
-      },
-    );
-  });
+  const result = yield* attempt(
+    queryPeer({
+      network,
+      urls: others.flatMap(({ peerUrls }) => peerUrls).sort(),
+      request: { method: "GET", path: "/members", timeoutMs },
+      read: readCluster,
+      onFailure: (url, error) => onFailure(`${url}/members`, error),
+    }),
+  );
+  if (result instanceof Error) {
+    throw new Error("could not retrieve cluster information from the given URLs");
+  }
+  if (result.members.length > 0) return result;
+  throw new Error("failed to get raft cluster member(s) from the given URLs");
 }
 
 /** @throws Error if the response is not usable */
@@ -136,10 +133,10 @@ function readCluster({ headers, body }: PeerResponse): RemoteCluster {
  * Matches the cluster's members with the configured ones by their peer URLs. Returns the member ID
  * for each configured name.
  */
-async function matchMembers(
+function* matchMembers(
   { members, compareUrls }: JoinDeps,
   existing: readonly MemberRecord[],
-): Promise<Map<string, bigint>> {
+): Task<Map<string, bigint>> {
   const memberDescriptions = existing.map(
     ({ id, peerUrls }) => `${idText(id)}=${peerUrls.join(",")}`,
   );
@@ -157,7 +154,9 @@ async function matchMembers(
     let found = members.find((member) => keyOf(member.peerUrls) === keyOf(peerUrls));
     // If no configured member has identical URLs, compare the resolved addresses.
     for (const member of found === undefined ? unpaired : []) {
-      const comparison = await compareUrls(peerUrls, member.peerUrls);
+      const comparison = yield* waitFor<boolean | string>((resume) => {
+        compareUrls(peerUrls, member.peerUrls).then(resume, resume);
+      });
       if (comparison === true) {
         found = member;
         break;
@@ -180,19 +179,22 @@ async function matchMembers(
  * Reports whether this member supports the cluster version that the other members report. At least
  * one of them must report a version, and all reported versions must be supported.
  */
-async function isCompatible(
+function* isCompatible(
   { network, log, options }: JoinDeps,
   { members }: RemoteCluster,
   memberId: bigint,
-): Promise<boolean> {
+): Task<boolean> {
   const timeoutMs = requestTimeoutMs(options);
   // This member has not joined yet, so it knows no cluster version.
   const clusterVersion = undefined;
   const query = { network, log, members, memberId, clusterVersion, timeoutMs };
-  const versions = await new Promise<readonly MemberVersions[]>((resolve) =>
-    fetchVersions(query, resolve),
+  const versions = yield* fetchVersions(query);
+  const isDowngrading = yield* fetchDowngradeEnabled(
+    { network, log },
+    members,
+    memberId,
+    timeoutMs,
   );
-  const isDowngrading = await fetchDowngradeEnabled({ network, log }, members, memberId, timeoutMs);
   const local = clusterVersionOf(ETCD_VERSION)!;
   // A member that joins during a downgrade runs the target version, so it requires a cluster
   // version that is exactly one minor version higher.
@@ -226,20 +228,20 @@ async function isCompatible(
 }
 
 /** Reports whether a downgrade is in progress according to the first member that responds. */
-async function fetchDowngradeEnabled(
+function* fetchDowngradeEnabled(
   { network, log }: Pick<JoinDeps, "network" | "log">,
   members: readonly MemberRecord[],
   memberId: bigint,
   timeoutMs: number,
-): Promise<boolean> {
+): Task<boolean> {
   const request = { method: "GET", path: "/downgrade/enabled", timeoutMs } as const;
   for (const { id, peerUrls: urls } of members) {
     if (id === memberId) continue;
     const remote = { "remote-member-id": idText(id) };
     const onFailure = (url: string, error: Error): void =>
       log.warn("failed to reach the peer URL", { address: url + request.path, ...remote, error });
-    const response = await new Promise<{ isEnabled: boolean } | Error>((resolve) =>
-      requestPeer({ network, urls, request, read: readBoolean, onFailure }, resolve),
+    const response = yield* attempt(
+      queryPeer({ network, urls, request, read: readBoolean, onFailure }),
     );
     if (!(response instanceof Error)) return response.isEnabled;
     log.warn("failed to get downgrade enabled status", { ...remote, error: response });

@@ -10,13 +10,14 @@
 
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
-import type { Clock, Network, PeerResponse } from "../../io/io.ts";
+import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
-import { decodePeerMembers } from "../peer-http.ts";
+import { decodePeerMembers, queryPeer } from "../peer-http.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { MembersDone, Membership } from "./membership.ts";
 import type { ReconfigCheck } from "./reconfig-check.ts";
@@ -29,22 +30,11 @@ const RETRY_MS = 100;
 /** etcd's error message for a member that is not a learner. */
 export const NOT_LEARNER_MESSAGE = "membership: can only promote a learner member";
 
-/** A promotion that was forwarded to the leader. */
-interface ForwardedPromotion {
-  readonly id: bigint;
-  readonly token: string | undefined;
-  readonly deadlineMs: number;
-  readonly done: MembersDone;
-  /** True if the member was a learner when the client asked for its promotion. */
-  readonly wasLearner: boolean;
-  /**
-   * True once an attempt got no usable response. The leader may still have promoted the learner.
-   */
-  isInDoubt: boolean;
-}
+type PromotionResult = readonly MemberRecord[] | RpcError;
 
 interface LearnerPromotionDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly memberId: bigint;
   readonly members: Members;
@@ -60,7 +50,6 @@ export class LearnerPromotion {
   readonly successes: Counter = new Counter();
   readonly failures: Family<Counter> = new Family(["Reason"], () => new Counter());
   readonly #deps: LearnerPromotionDeps;
-  #isStopped = false;
 
   constructor(deps: LearnerPromotionDeps) {
     this.#deps = deps;
@@ -68,31 +57,60 @@ export class LearnerPromotion {
 
   /** Promotes a learner. `token` is the caller's auth token, which the leader checks again. */
   promote(id: bigint, done: MembersDone, token?: string): void {
-    const { clock, members, options } = this.#deps;
+    this.#deps.tasks.serve("learner promotion", this.#promote(id, token), done, Errors.Stopped);
+  }
+
+  /** Retries until there is a final result or the request times out. */
+  *#promote(id: bigint, token: string | undefined): Task<PromotionResult> {
+    const { clock, raft, members, memberId, options } = this.#deps;
     const wasLearner = members.find(id)?.isLearner === true;
     const deadlineMs = clock.monotonicMs() + requestTimeoutMs(options);
-    this.#promoteLocally(id, (result) => {
-      if (!(result instanceof RpcError)) this.successes.add();
-      else if (result === Errors.NotLeader) {
-        this.#forward({ id, token, deadlineMs, done, wasLearner, isInDoubt: false });
-        return;
-      } else this.failures.with(result.message).add();
-      done(result);
-    });
+    const local = yield* this.#promoteLocally(id);
+    if (local !== Errors.NotLeader) {
+      if (local instanceof RpcError) this.failures.with(local.message).add();
+      else this.successes.add();
+      return local;
+    }
+    // True once an attempt got no usable response. The leader may still have promoted the learner.
+    let isInDoubt = false;
+    const onFailure = (url: string, error: Error): void => {
+      isInDoubt = true;
+      const fields = { "remote-peer-url": url, "member-id": idText(id), error };
+      this.#deps.log.debug("failed to forward the promotion of a learner", fields);
+    };
+    for (;;) {
+      const leftMs = deadlineMs - clock.monotonicMs();
+      const leader = members.find(raft.lead);
+      if (leftMs <= 0) return leader === undefined ? Errors.NoLeader : Errors.Timeout;
+      if (leader === undefined) {
+        yield* sleep(clock, Math.min(options.electionMs, leftMs));
+        continue;
+      }
+      const request = promotionRequest(id, token, leftMs);
+      const { network } = this.#deps;
+      const query = { network, urls: leader.peerUrls, request, read: readResult, onFailure };
+      const result = yield* leader.id === memberId
+        ? this.#promoteLocally(id)
+        : attempt(queryPeer(query));
+      if (wasLearner && isInDoubt && result === Errors.MemberNotLearner) {
+        // An earlier attempt succeeded. Respond once this member has applied the promotion too.
+        if (members.find(id)?.isLearner === false) return members.all();
+      } else if (!(result instanceof Error) && result !== Errors.NotLeader) {
+        // RpcError does not extend Error, so this includes a final rejection.
+        return result;
+      }
+      yield* sleep(clock, RETRY_MS);
+    }
   }
 
-  stop(): void {
-    this.#isStopped = true;
-  }
-
-  #promoteLocally(id: bigint, done: MembersDone): void {
+  *#promoteLocally(id: bigint): Task<PromotionResult> {
     const { appliedWait, reconfigCheck, membership } = this.#deps;
-    appliedWait.wait((isApplied) => {
-      const rejection = isApplied ? this.#checkReady(id) : Errors.TimeoutWaitAppliedIndex;
-      const error = rejection ?? reconfigCheck?.checkPromotion(id) ?? null;
-      if (error !== null) done(error);
-      else membership.promote(id, done);
-    });
+    const isApplied = yield* waitFor<boolean>((resume) => appliedWait.wait(resume));
+    if (!isApplied) return Errors.TimeoutWaitAppliedIndex;
+    const rejection = this.#checkReady(id) ?? reconfigCheck?.checkPromotion(id);
+    return (
+      rejection ?? (yield* waitFor<PromotionResult>((resume) => membership.promote(id, resume)))
+    );
   }
 
   #checkReady(id: bigint): RpcError | null {
@@ -110,85 +128,24 @@ export class LearnerPromotion {
     });
     return Errors.LearnerNotReady;
   }
+}
 
-  /**
-   * Sends the request to the leader, and retries until there is a final response or the request
-   * times out.
-   */
-  #forward(forwarded: ForwardedPromotion): void {
-    const { clock, raft, members, memberId, options } = this.#deps;
-    const leftMs = forwarded.deadlineMs - clock.monotonicMs();
-    const leader = members.find(raft.lead);
-    if (this.#isStopped || leftMs <= 0) {
-      const timeoutError = leader === undefined ? Errors.NoLeader : Errors.Timeout;
-      forwarded.done(this.#isStopped ? Errors.Stopped : timeoutError);
-    } else if (leader === undefined) {
-      clock.after(Math.min(options.electionMs, leftMs), () => this.#forward(forwarded));
-    } else if (leader.id === memberId) {
-      this.#promoteLocally(forwarded.id, (result) => {
-        if (result === Errors.NotLeader) this.#retryLater(forwarded);
-        else this.#complete(forwarded, result);
-      });
-    } else {
-      this.#send([...leader.peerUrls], leftMs, forwarded);
-    }
-  }
-
-  #retryLater(forwarded: ForwardedPromotion): void {
-    this.#deps.clock.after(RETRY_MS, () => this.#forward(forwarded));
-  }
-
-  #send(urls: string[], timeoutMs: number, forwarded: ForwardedPromotion): void {
-    const { network, log } = this.#deps;
-    const url = urls.shift();
-    if (url === undefined) {
-      this.#retryLater(forwarded);
-      return;
-    }
-    const path = `/members/promote/${forwarded.id}`;
-    const headers = forwarded.token === undefined ? {} : { authorization: forwarded.token };
-    network.request(url, { method: "POST", path, headers, timeoutMs }, (response) => {
-      const result = response instanceof Error ? response : resultOf(response);
-      // RpcError does not extend Error, so a final rejection takes the else branch.
-      if (result instanceof Error) {
-        log.debug("failed to forward the promotion of a learner", {
-          "remote-peer-url": url,
-          "member-id": idText(forwarded.id),
-          error: result,
-        });
-        forwarded.isInDoubt = true;
-        this.#send(urls, timeoutMs, forwarded);
-      } else this.#complete(forwarded, result);
-    });
-  }
-
-  #complete(forwarded: ForwardedPromotion, result: readonly MemberRecord[] | RpcError): void {
-    const { id, done } = forwarded;
-    const { members } = this.#deps;
-    const wasPromotedEarlier =
-      forwarded.wasLearner && forwarded.isInDoubt && result === Errors.MemberNotLearner;
-    if (!wasPromotedEarlier) done(result);
-    else if (members.find(id)?.isLearner === false) done(members.all());
-    // An earlier attempt succeeded, but this member has not applied the promotion yet.
-    else this.#retryLater(forwarded);
-  }
+function promotionRequest(id: bigint, token: string | undefined, timeoutMs: number): PeerRequest {
+  const headers = token === undefined ? {} : { authorization: token };
+  return { method: "POST", path: `/members/promote/${id}`, headers, timeoutMs };
 }
 
 /**
- * Returns the members, an RpcError if the response is final, or an Error if the request should be
- * retried.
+ * Returns the members, or an RpcError if the leader's rejection is final.
+ * @throws Error if the request should be retried
  */
-function resultOf({ status, body }: PeerResponse): MemberRecord[] | RpcError | Error {
+function readResult({ status, body }: PeerResponse): PromotionResult {
   const text = Buffer.from(body).toString("utf8");
   if (status === 404) return Errors.MemberNotFound;
   if (status === 412) {
     if (text.includes(Errors.LearnerNotReady.message)) return Errors.LearnerNotReady;
     if (text.includes(NOT_LEARNER_MESSAGE)) return Errors.MemberNotLearner;
   }
-  if (status !== 200) return new Error(`member promote: unknown error(${text.trim()})`);
-  try {
-    return decodePeerMembers(body);
-  } catch (error) {
-    return error as Error;
-  }
+  if (status !== 200) throw new Error(`member promote: unknown error(${text.trim()})`);
+  return decodePeerMembers(body);
 }

@@ -1,5 +1,5 @@
 // Publishes a member's name and client URLs through Raft at startup. The member is not ready until
-// the entry is applied. The publisher also owns the version monitor (version-monitor.ts).
+// the entry is applied.
 //
 // Raft forwards a proposal to the leader only once, so it is lost if the connection breaks. A
 // member can also miss its own entry, if it receives a snapshot instead of the entries up to that
@@ -7,29 +7,24 @@
 // previous attempt to time out.
 
 import type { Fields, Logger } from "../../base/log.ts";
-import type { Clock, Network, Timer } from "../../io/io.ts";
+import type { Clock } from "../../io/io.ts";
+import { attempt, Condition, race, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { encodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import type { RpcError } from "../../wire/status.ts";
-import type { InternalWriter } from "../admission/internal-write.ts";
+import { type InternalWriter, proposeInternal } from "../admission/internal-write.ts";
 import type { MemberOptions } from "../options.ts";
-import { NO_NETWORK } from "../peer-http.ts";
-import type { Waiter } from "../replication/proposals.ts";
-import { VersionMonitor } from "./version-monitor.ts";
 
 interface PublisherDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly options: MemberOptions;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly state: State;
   readonly admission: InternalWriter;
-  /** Omitted if the member has no peer transport. */
-  readonly network?: Pick<Network, "request">;
-  readonly isLeader: () => boolean;
   /** Called when the name and client URLs are published and the member may serve requests. */
   readonly onPublished: () => void;
 }
@@ -45,23 +40,27 @@ const RETRY_MS = 100;
  */
 const FIRST_RESEND_ELECTION_TIMEOUTS = 1 / 2;
 
+interface Proposal {
+  error: Error | undefined;
+}
+
 export class Publisher {
   readonly #deps: PublisherDeps;
-  #phase: "waiting" | "publishing" | "published" = "waiting";
-  readonly #monitor: VersionMonitor;
-  #retryTimer: Timer | undefined;
-  /** Number of proposals so far. Only a failure of the latest one is reported. */
-  #attempt = 0;
-  #isStopped = false;
+  /** Notified when a proposal ends or a snapshot is installed. */
+  readonly #changed = new Condition();
+  #hasBegun = false;
+  #isPublished = false;
+  #needsResend = false;
 
   constructor(deps: PublisherDeps) {
     this.#deps = deps;
-    this.#monitor = new VersionMonitor({ network: NO_NETWORK, ...deps });
   }
 
   /** Called when a leader is known. */
   onLeaderKnown(): void {
-    if (this.#phase === "waiting") this.#publish();
+    if (this.#hasBegun) return;
+    this.#hasBegun = true;
+    this.#deps.tasks.spawn("publish", this.#publish());
   }
 
   /**
@@ -69,60 +68,49 @@ export class Publisher {
    * and client URLs.
    */
   onSnapshotInstalled(): void {
-    if (this.#phase !== "publishing") return;
-    if (this.#isPublishedInState()) this.#markPublished();
-    else this.#publish();
+    if (!this.#hasBegun) return;
+    if (this.#isPublishedInState()) this.#isPublished = true;
+    else this.#needsResend = true;
+    this.#changed.notify();
   }
 
-  /**
-   * Called when the first entry of a leader's term has been applied, or when the cluster version
-   * may have to change.
-   */
-  checkVersion(): void {
-    this.#monitor.check();
+  *#publish(): Task {
+    const { clock, tasks, clusterId, log, options, onPublished } = this.#deps;
+    const firstResendMs = options.electionMs * FIRST_RESEND_ELECTION_TIMEOUTS;
+    let resendMs = firstResendMs;
+    for (let count = 1; !this.#isPublished; count++) {
+      // Each proposal has its own task, because it may still succeed after the next one was sent.
+      const proposal: Proposal = { error: undefined };
+      this.#needsResend = false;
+      tasks.spawn("publish proposal", this.#propose(proposal));
+      const isSettled = (): boolean => this.#isPublished || this.#needsResend;
+      const hasEnded = (): boolean => isSettled() || proposal.error !== undefined;
+      yield* race([this.#changed.until(hasEnded), sleep(clock, resendMs)]);
+      resendMs = hasEnded() ? firstResendMs : 2 * resendMs;
+      if (isSettled() || proposal.error === undefined) continue;
+      const fields = { ...this.#logFields(), error: proposal.error.message };
+      log.warn("failed to publish local member to cluster through raft", fields);
+      // Back off, because proposals fail immediately during a leadership transfer and while this
+      // member installs a snapshot.
+      const backoffMs = Math.min(count * RETRY_MS, options.electionMs);
+      yield* race([this.#changed.until(isSettled), sleep(clock, backoffMs)]);
+    }
+    const fields = { ...this.#logFields(), "cluster-id": idText(clusterId) };
+    log.info("published local member to cluster through raft", fields);
+    onPublished();
   }
 
-  /** Called when the cluster version may have changed. */
-  syncStorageVersion(): void {
-    this.#monitor.syncStorageVersion();
-  }
-
-  stop(): void {
-    this.#isStopped = true;
-    this.#retryTimer?.cancel();
-    this.#monitor.stop();
-  }
-
-  #publish(resendMs = this.#deps.options.electionMs * FIRST_RESEND_ELECTION_TIMEOUTS): void {
-    const { options, memberId, admission, log } = this.#deps;
-    this.#phase = "publishing";
-    const attempt = ++this.#attempt;
-    // Resend if there is no result within `resendMs`. The next attempt waits twice as long.
-    this.#publishLater(resendMs, 2 * resendMs);
+  *#propose(proposal: Proposal): Task {
+    const { options, memberId, admission } = this.#deps;
     const body = encodeClusterMemberAttrSetRequest({
       memberID: memberId,
       memberAttributes: { name: options.name, clientUrls: options.clientUrls },
     });
-    const failed = ({ message }: RpcError): void => {
-      if (this.#isStopped || this.#phase === "published" || attempt !== this.#attempt) return;
-      const fields = { ...this.#logFields(), error: message };
-      log.warn("failed to publish local member to cluster through raft", fields);
-      // Back off, because proposals fail immediately during a leadership transfer and while this
-      // member installs a snapshot.
-      this.#publishLater(Math.min(attempt * RETRY_MS, options.electionMs));
-    };
-    const waiter: Waiter = { settle: () => this.#markPublished(), fail: failed };
-    admission.writeInternal(RequestField.ClusterMemberAttrSet, body, waiter);
-  }
-
-  #markPublished(): void {
-    if (this.#phase === "published") return;
-    this.#phase = "published";
-    this.#retryTimer?.cancel();
-    const { clusterId, log } = this.#deps;
-    const fields = { ...this.#logFields(), "cluster-id": idText(clusterId) };
-    log.info("published local member to cluster through raft", fields);
-    this.#deps.onPublished();
+    const field = RequestField.ClusterMemberAttrSet;
+    const result = yield* attempt(proposeInternal(admission, field, body));
+    if (result instanceof Error) proposal.error = result;
+    else this.#isPublished = true;
+    this.#changed.notify();
   }
 
   #logFields(): Fields {
@@ -139,10 +127,5 @@ export class Publisher {
     const { options, memberId, state } = this.#deps;
     const local = state.members.find(memberId);
     return local?.name === options.name && local.clientUrls.join() === options.clientUrls.join();
-  }
-
-  #publishLater(delayMs: number, resendMs?: number): void {
-    this.#retryTimer?.cancel();
-    this.#retryTimer = this.#deps.clock.after(delayMs, () => this.#publish(resendMs));
   }
 }

@@ -4,6 +4,7 @@ import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
+import { TaskScope } from "../../io/task.ts";
 import {
   encodeClusterVersionSetRequest,
   encodeDowngradeInfoSetRequest,
@@ -38,6 +39,7 @@ class Fixture {
     }
     this.monitor = new VersionMonitor({
       clock,
+      tasks: new TaskScope(),
       log: silentLogger,
       memberId: LOCAL,
       state: applied.state,
@@ -48,6 +50,7 @@ class Fixture {
       network: { request: (url, _request, done) => done(this.#respond(url)) },
       isLeader: () => this.isLeader,
     });
+    this.monitor.start();
   }
 
   get clusterVersion(): string | undefined {

@@ -10,7 +10,8 @@
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
+import type { Clock, Network, PeerResponse } from "../../io/io.ts";
+import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import {
@@ -18,16 +19,16 @@ import {
   encodeDowngradeInfoSetRequest,
 } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import type { InternalWriter } from "../admission/internal-write.ts";
+import { type InternalWriter, proposeInternal } from "../admission/internal-write.ts";
 import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
-import { requestAll, requestPeer } from "../peer-http.ts";
-import type { Waiter } from "../replication/proposals.ts";
+import { queryPeer } from "../peer-http.ts";
 
 /** Time between two checks (etcd: monitorVersionInterval). */
 const INTERVAL_MS = 4000;
 
 interface VersionMonitorDeps {
   readonly clock: Clock;
+  readonly tasks: TaskScope;
   readonly log: Logger;
   readonly options: { readonly electionMs: number; readonly downgradeCheckMs: number };
   readonly memberId: bigint;
@@ -41,17 +42,15 @@ export class VersionMonitor {
   readonly #deps: VersionMonitorDeps;
   /** True while members are being queried or a proposal is pending. */
   #isBusy = false;
-  #isCheckingDowngrade = false;
-  #timers: Timer[] = [];
-  #isStopped = false;
 
   constructor(deps: VersionMonitorDeps) {
     this.#deps = deps;
-    this.#repeat(/* timerIndex */ 0, INTERVAL_MS, () => this.check());
-    const { downgradeCheckMs } = deps.options;
-    if (downgradeCheckMs > 0) {
-      this.#repeat(/* timerIndex */ 1, downgradeCheckMs, () => this.#checkDowngrade());
-    }
+  }
+
+  start(): void {
+    const { tasks, options } = this.#deps;
+    tasks.spawn("version monitor", this.#checkPeriodically());
+    if (options.downgradeCheckMs > 0) tasks.spawn("downgrade monitor", this.#watchDowngrades());
   }
 
   /**
@@ -61,12 +60,7 @@ export class VersionMonitor {
   check(): void {
     this.syncStorageVersion();
     if (!this.#deps.isLeader() || this.#isBusy) return;
-    this.#isBusy = true;
-    this.#queryVersions((versions) => {
-      this.#isBusy = false;
-      const newVersion = this.#chooseVersion(this.#lowestVersion(versions));
-      if (newVersion !== undefined && this.#deps.isLeader()) this.#setVersion(newVersion);
-    });
+    this.#deps.tasks.spawn("version update", this.#updateClusterVersion());
   }
 
   /** Called when the cluster version may have changed: updates the storage version. */
@@ -90,34 +84,37 @@ export class VersionMonitor {
     });
   }
 
-  stop(): void {
-    this.#isStopped = true;
-    for (const timer of this.#timers) timer.cancel();
+  *#checkPeriodically(): Task {
+    for (;;) {
+      yield* sleep(this.#deps.clock, INTERVAL_MS);
+      this.check();
+    }
   }
 
-  #repeat(timerIndex: number, intervalMs: number, task: () => void): void {
-    this.#timers[timerIndex] = this.#deps.clock.after(intervalMs, () => {
-      task();
-      this.#repeat(timerIndex, intervalMs, task);
-    });
+  *#updateClusterVersion(): Task {
+    this.#isBusy = true;
+    try {
+      const newVersion = this.#chooseVersion(this.#lowestVersion(yield* this.#queryVersions()));
+      if (newVersion !== undefined && this.#deps.isLeader()) yield* this.#setVersion(newVersion);
+    } finally {
+      this.#isBusy = false;
+    }
   }
 
-  #queryVersions(done: (versions: readonly MemberVersions[]) => void): void {
+  #queryVersions(): Task<MemberVersions[]> {
     const { network, log, memberId, state, options } = this.#deps;
     const { members } = state;
     const timeoutMs = requestTimeoutMs(options);
     const { clusterVersion } = members;
     const query = { network, log, memberId, clusterVersion, timeoutMs, members: members.all() };
-    fetchVersions(query, (versions) => {
-      if (!this.#isStopped) done(versions);
-    });
+    return fetchVersions(query);
   }
 
   /** Returns the lowest version that any member runs, or undefined if one of them is unknown. */
-  #lowestVersion(all: readonly MemberVersions[]): string | undefined {
+  #lowestVersion(reports: readonly MemberVersions[]): string | undefined {
     const { log } = this.#deps;
     let lowest: string | undefined;
-    for (const { id, versions } of all) {
+    for (const { id, versions } of reports) {
       if (versions === undefined) return undefined;
       const version = clusterVersionOf(versions.etcdserver);
       const fields = {
@@ -160,8 +157,8 @@ export class VersionMonitor {
     return target;
   }
 
-  #setVersion(newVersion: string): void {
-    const { state, log } = this.#deps;
+  *#setVersion(newVersion: string): Task {
+    const { state, log, admission } = this.#deps;
     const { clusterVersion } = state.members;
     const version = majorMinor(newVersion);
     if (clusterVersion === undefined) {
@@ -172,36 +169,32 @@ export class VersionMonitor {
         to: version,
       });
     }
-    this.#isBusy = true;
     const body = encodeClusterVersionSetRequest({ ver: newVersion });
-    this.#propose(RequestField.ClusterVersionSet, body, (error) => {
-      this.#isBusy = false;
-      if (error !== undefined) log.warn("failed to update cluster version", { error });
-      else log.info("cluster version is updated", { "cluster-version": version });
-      this.syncStorageVersion();
-    });
+    const result = yield* attempt(proposeInternal(admission, RequestField.ClusterVersionSet, body));
+    if (result instanceof Error) log.warn("failed to update cluster version", { error: result });
+    else log.info("cluster version is updated", { "cluster-version": version });
+    this.syncStorageVersion();
   }
 
-  /** Ends the downgrade when all members run its target version. */
-  #checkDowngrade(): void {
-    const { isLeader, state, log } = this.#deps;
-    const { downgrade } = state.members;
-    if (!isLeader() || !downgrade.enabled || this.#isCheckingDowngrade) return;
-    this.#isCheckingDowngrade = true;
-    this.#queryVersions((versions) => {
-      this.#isCheckingDowngrade = false;
-      if (!this.#allRunVersion(versions, downgrade.targetVersion)) return;
-      const fields = { "cluster-version": downgrade.targetVersion };
-      log.info("the cluster has been downgraded", fields);
+  /** Ends a downgrade when all members run its target version. */
+  *#watchDowngrades(): Task {
+    const { clock, isLeader, state, log, options, admission } = this.#deps;
+    for (;;) {
+      yield* sleep(clock, options.downgradeCheckMs);
+      const { enabled, targetVersion } = state.members.downgrade;
+      if (!isLeader() || !enabled) continue;
+      if (!this.#allRunVersion(yield* this.#queryVersions(), targetVersion)) continue;
+      log.info("the cluster has been downgraded", { "cluster-version": targetVersion });
       const body = encodeDowngradeInfoSetRequest({ enabled: false, ver: "" });
-      this.#propose(RequestField.DowngradeInfoSet, body, (error) => {
-        if (error !== undefined) log.warn("failed to cancel downgrade", { error });
-      });
-    });
+      const result = yield* attempt(
+        proposeInternal(admission, RequestField.DowngradeInfoSet, body),
+      );
+      if (result instanceof Error) log.warn("failed to cancel downgrade", { error: result });
+    }
   }
 
-  #allRunVersion(all: readonly MemberVersions[], target: string): boolean {
-    for (const { id, versions } of all) {
+  #allRunVersion(reports: readonly MemberVersions[], target: string): boolean {
+    for (const { id, versions } of reports) {
       const version = clusterVersionOf(versions?.etcdserver ?? "");
       if (version === undefined) return false;
       if (compareMajorMinor(version, target) === 0) continue;
@@ -213,14 +206,6 @@ export class VersionMonitor {
       return false;
     }
     return true;
-  }
-
-  #propose(field: number, body: Uint8Array, done: (error: string | undefined) => void): void {
-    const waiter: Waiter = {
-      settle: ({ error }) => done(error?.message),
-      fail: ({ message }) => done(message),
-    };
-    this.#deps.admission.writeInternal(field, body, waiter);
   }
 }
 
@@ -261,29 +246,28 @@ export interface MemberVersions {
   readonly versions: Versions | undefined;
 }
 
-export function fetchVersions(
-  query: VersionQuery,
-  done: (versions: readonly MemberVersions[]) => void,
-): void {
-  const { network, log, members, memberId, timeoutMs } = query;
-  const fetchOne = (member: MemberRecord, onVersions: (result: MemberVersions) => void): void => {
-    const { id, peerUrls: urls } = member;
-    if (id === memberId) {
-      const etcdcluster = query.clusterVersion ?? "not_decided";
-      onVersions({ id, versions: { etcdserver: ETCD_VERSION, etcdcluster } });
-      return;
-    }
-    const remote = { "remote-member-id": idText(id) };
-    const request = { method: "GET", path: "/version", timeoutMs } as const;
-    const onFailure = (url: string, error: Error): void =>
-      log.warn("failed to reach the peer URL", { address: `${url}/version`, ...remote, error });
-    requestPeer({ network, urls, request, read: readVersions, onFailure }, (result) => {
-      const isMissing = result instanceof Error;
-      if (isMissing) log.warn("failed to get version", { ...remote, error: result });
-      onVersions({ id, versions: isMissing ? undefined : result });
-    });
-  };
-  requestAll(members, fetchOne, done);
+export function fetchVersions(query: VersionQuery): Task<MemberVersions[]> {
+  return all(query.members.map((member) => fetchMemberVersions(query, member)));
+}
+
+function* fetchMemberVersions(
+  { network, log, memberId, clusterVersion, timeoutMs }: VersionQuery,
+  { id, peerUrls: urls }: MemberRecord,
+): Task<MemberVersions> {
+  if (id === memberId) {
+    const etcdcluster = clusterVersion ?? "not_decided";
+    return { id, versions: { etcdserver: ETCD_VERSION, etcdcluster } };
+  }
+  const remote = { "remote-member-id": idText(id) };
+  const request = { method: "GET", path: "/version", timeoutMs } as const;
+  const onFailure = (url: string, error: Error): void =>
+    log.warn("failed to reach the peer URL", { address: `${url}/version`, ...remote, error });
+  const result = yield* attempt(
+    queryPeer({ network, urls, request, read: readVersions, onFailure }),
+  );
+  if (!(result instanceof Error)) return { id, versions: result };
+  log.warn("failed to get version", { ...remote, error: result });
+  return { id, versions: undefined };
 }
 
 /** @throws SyntaxError if the response is not usable */

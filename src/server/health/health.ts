@@ -17,7 +17,7 @@ import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { Clock, Network } from "../../io/io.ts";
-import { all, runJob, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import { all, runJob, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -38,7 +38,7 @@ import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import type { EvictedData } from "../auto-join/evicted-data.ts";
 import { type PeerContact, type PeerStatus, STATUS_TIMEOUT_MS } from "../cluster/peer-status.ts";
-import { fetchVersions, type MemberVersions } from "../cluster/version-monitor.ts";
+import { fetchVersions } from "../cluster/version-monitor.ts";
 import type { ComparisonResult, ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { Provenance } from "../integrity/provenance.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
@@ -172,10 +172,7 @@ export class Health {
     });
     const { clusterVersion } = state.members;
     const query = { ...this.#deps, members, clusterVersion, timeoutMs: STATUS_TIMEOUT_MS };
-    const fetched = yield* waitFor<readonly MemberVersions[]>((resume) =>
-      fetchVersions(query, resume),
-    );
-    for (const { id, versions } of fetched) {
+    for (const { id, versions } of yield* fetchVersions(query)) {
       if (versions !== undefined) this.#goEtcdVersions.set(id, versions.etcdserver);
     }
     return responses;
