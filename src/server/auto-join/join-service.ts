@@ -14,6 +14,7 @@
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
 import { attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import { quorumOf } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
 import {
   compareMajorMinor,
@@ -24,6 +25,7 @@ import {
 } from "../../state/members.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { MembersDone, Membership } from "../cluster/membership.ts";
+import type { PeerStatus } from "../cluster/peer-status.ts";
 import { type MemberOptions, MIN_CLUSTER_VERSION } from "../options.ts";
 import { awaitReadBarrier, type ReadWaiter } from "../replication/reads.ts";
 import { isAutoJoinId } from "./identity-file.ts";
@@ -32,7 +34,6 @@ import {
   JoinChannel,
   JoinRejection,
   type JoinRequest,
-  type JoinResult,
   JoinStatus,
   type PeerState,
 } from "./protocol.ts";
@@ -64,6 +65,7 @@ interface JoinServiceDeps {
   readonly network: Pick<Network, "request" | "activeSinceMs">;
   readonly raft: Pick<Raft, "lead">;
   readonly members: Members;
+  readonly peerStatus: Pick<PeerStatus, "checkCopies">;
   readonly membership: Pick<Membership, "addMember" | "evict" | "promote">;
   /** Returns true if a linearizable read can be served now. Otherwise calls `waiter` later. */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
@@ -93,8 +95,10 @@ export class JoinService {
     this.#channel.receive(request, respond, (join, done) => {
       if (join.action === "probe" || join.action === "announce") done(this.#state());
       else if (join.action === "prepare") done(new Error("it is a member of a cluster"));
-      else if (tasks.isCanceled) done(new Error("it is quarantined or stopping"));
-      else tasks.spawn("auto-join request", this.#serve(join, done));
+      else {
+        const ifCanceled = new Error("it is quarantined or stopping");
+        tasks.serve("auto-join request", attempt(this.#serve(join)), done, ifCanceled);
+      }
     });
   }
 
@@ -106,21 +110,31 @@ export class JoinService {
     return isAutoJoinId(id) && isDisconnected && clock.monotonicMs() - sinceMs >= DEAD_LEARNER_MS;
   }
 
+  /**
+   * Checks that the cluster can do without a member's data, which may be intact on a volume that is
+   * not mounted. A quorum does not prove that, because corrupted and diverged members vote too.
+   *
+   * @throws Error unless a majority of the other voters has usable data
+   */
+  *requireUsableMajority(excludedId: bigint): Task {
+    const { members, peerStatus } = this.#deps;
+    const copyOf = yield* peerStatus.checkCopies();
+    const others = members.confState().voters.filter((id) => id !== excludedId);
+    const usable = others.filter((id) => copyOf(id) === "usable");
+    if (usable.length >= quorumOf(others.length)) return;
+    const copies = others.map((id) => `${idText(id)}: ${copyOf(id)}`);
+    throw new Error(`too few members have usable data (${copies.join("; ")})`);
+  }
+
   #state(): PeerState {
     const { clusterId, members } = this.#deps;
     return { isEmpty: false, clusterId, members: members.all() };
   }
 
-  *#serve(
-    { action, members: [joiner], query }: Required<JoinRequest>,
-    done: (result: JoinResult) => void,
-  ): Task {
-    const work =
-      action === "admit"
-        ? this.#admitOneAtATime(joiner!, query["version"] ?? "")
-        : this.#checkStanding(query);
-    const error = yield* attempt(work);
-    done(error instanceof Error ? error : this.#state());
+  *#serve({ action, members: [joiner], query }: Required<JoinRequest>): Task<PeerState> {
+    if (action === "admit") yield* this.#admitOneAtATime(joiner!, query["version"] ?? "");
+    else yield* this.#checkStanding(query);
+    return this.#state();
   }
 
   /** @throws JoinRejection if the member has been removed */
@@ -131,6 +145,8 @@ export class JoinService {
     const id = BigInt(`0x${member}`);
     // Only an operator's removal is final, so any other response needs a quorum.
     if (!members.isRemoved(id) || members.isEvicted(id)) yield* this.#catchUp();
+    if (members.isEvicted(id)) yield* this.requireUsableMajority(id);
+    // Check again, because an operator may have removed the successor in the meantime.
     if (members.isEvicted(id)) throw new JoinRejection(JoinStatus.Evicted, "it was evicted");
     if (members.isRemoved(id)) throw new JoinRejection(JoinStatus.Removed, "it was removed");
   }
@@ -199,6 +215,7 @@ export class JoinService {
     const predecessor = members.all().find((member) => haveSameUrls(member, joiner));
     const obstacle = this.#checkJoiner(joiner, version, predecessor);
     if (obstacle !== undefined) throw obstacle;
+    if (predecessor?.isLearner === false) yield* this.requireUsableMajority(predecessor.id);
     yield* this.#verifyUrls(joiner);
     // Do not evict the predecessor before its replacement can be added.
     if (!predecessor?.isLearner) yield* this.#makeRoomForLearner();

@@ -397,6 +397,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       network: unguardedNetwork,
       raft,
       members,
+      peerStatus,
       membership,
       readyOrWait,
     });

@@ -465,6 +465,25 @@ test("an evicted member keeps its data in place while there is no quorum or no d
   assertHeals(cluster);
 });
 
+test("no data is given up while too few of the other members have usable data", (context) => {
+  const [cluster, m1, m2, m3] = bootstrapped(3);
+  const { health } = m2.member!;
+  const report = { ...health.localReport(), quarantined: true };
+  const ids = idsOf(m1);
+  let quarantine = context.mock.method(health, "localReport", () => report);
+  toggleMounts(cluster, m3);
+  assertWaits(cluster, m3, /too few members have usable data/);
+  assert.deepEqual(idsOf(m1), ids);
+  quarantine.mock.restore();
+  assertHeals(cluster);
+  quarantine = context.mock.method(health, "localReport", () => report);
+  toggleMounts(cluster, m3);
+  cluster.world.runFor(10_000);
+  assert.equal(cluster.rejoinCount, 0);
+  quarantine.mock.restore();
+  assertHeals(cluster);
+});
+
 test("a member with data that was set aside never bootstraps a cluster", () => {
   const cluster = new JoinCluster(1, 1);
   const [m1] = cluster.hosts as Hosts;
