@@ -967,5 +967,9 @@ test("--auto-join requires authenticated peers and an explicit initial cluster",
     assert.match(await errorOf(validArgs("--auto-join", ...flags)), /requires authenticated peers/);
   }
   const secured = await load(validArgs("--auto-join", https, ...pair, ca));
-  assert.deepEqual(secured.loaded?.autoJoin, { secret: undefined });
+  assert.deepEqual(secured.loaded?.autoJoin, {
+    secret: undefined,
+    peerUrls: ["http://127.0.0.1:21311"],
+    mayBootstrap: true,
+  });
 });
