@@ -10,7 +10,7 @@ type Sea = typeof import("node:sea");
  * Reports whether this is a Node.js single executable application. Other runtimes may lack
  * node:sea.
  */
-export function isSingleExecutable(): boolean {
+function isSingleExecutable(): boolean {
   return (process.getBuiltinModule("node:sea") as Sea | undefined)?.isSea() === true;
 }
 

@@ -160,5 +160,5 @@ function checkExecutable(executable: string, bundleDir: string): void {
   }
   // Node.js would fail to find this module if it read the variable.
   const env = { NODE_OPTIONS: "--require=./must-not-be-loaded.js" };
-  execFileSync(executable, ["etcdctl", "version"], { env });
+  execFileSync(executable, ["--version"], { env });
 }

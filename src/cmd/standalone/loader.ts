@@ -32,9 +32,7 @@ function requireEmbedded(id: string): unknown {
   return module.exports;
 }
 
-const { argv, argv0, execPath } = process;
-const { program, args } = selectProgram({ argv0, execPath, args: argv.slice(2) });
-process.argv = [...argv.slice(0, 2), ...args];
+const program = selectProgram(process.argv0, process.execPath);
 const options = { filename: `${program}.cjs`, cachedData: asset(`${program}.cache`) };
 const script = new Script(asset(`${program}.js`).toString("latin1"), options);
 // The script evaluates to `function (require) { … }`, a wrapper around the bundle.
