@@ -148,7 +148,7 @@ export class Leadership {
   *#transferToAny(voters: readonly bigint[]): Task<RpcError | null> {
     const { network, raft, memberId, peerStatus } = this.#deps;
     const copyOf = yield* peerStatus.checkCopies();
-    const usable = voters.filter((id) => copyOf(id) === "usable");
+    const usable = voters.filter((id) => canStandIn(copyOf(id), copyOf(memberId)));
     // A quarantined member would ignore the transfer. Any other one could win the election anyway.
     const eligible = voters.filter((id) => copyOf(id) !== "quarantined");
     const hasOtherLeader = (): boolean => raft.lead !== memberId && raft.lead !== 0n;

@@ -48,10 +48,11 @@ export interface PeerContact {
 
 /**
  * The state of a member's copy of the data. It is "disputed" if it may have diverged
- * (integrity/provenance.ts), and "unknown" if the member is disconnected or did not respond. A
- * member that runs etcd reports neither problem, so its copy is "usable" whenever it responds.
+ * (integrity/provenance.ts), "outdated" if this member is withholding a snapshot that it needs, and
+ * "unknown" if the member is disconnected or did not respond. A member that runs etcd reports no
+ * problems, so its copy is otherwise "usable".
  */
-export type CopyState = "usable" | "disputed" | "quarantined" | "unknown";
+export type CopyState = "usable" | "disputed" | "outdated" | "quarantined" | "unknown";
 
 /** Returns the state of a member's copy. */
 export type CopyStates = (id: bigint) => CopyState;
@@ -88,12 +89,13 @@ export class PeerStatus {
     const { network, memberId, localReport } = this.#deps;
     const connected = this.#peers().filter(({ id }) => network.activeSinceMs(id) !== undefined);
     const responses = yield* this.#poll(connected);
-    const local = copyStateOf(localReport());
+    const local = localReport();
     return (id) => {
-      if (id === memberId) return local;
+      if (id === memberId) return copyStateOf(local);
       const response = responses.get(id);
       if (response === undefined || response instanceof Error) return "unknown";
-      return response.report === undefined ? "usable" : copyStateOf(response.report);
+      const state = response.report === undefined ? "usable" : copyStateOf(response.report);
+      return state === "usable" && local.withheldFrom.includes(id) ? "outdated" : state;
     };
   }
 

@@ -120,7 +120,7 @@ export class ReconfigCheck {
   *checkPromotionCopies(id: bigint): Task<RpcError | null> {
     const copyOf = yield* this.#deps.peerStatus.checkCopies();
     // As in etcd, a member that is down does not prevent a promotion.
-    const isUnusable = (of: bigint): boolean => ["quarantined", "disputed"].includes(copyOf(of));
+    const isUnusable = (of: bigint): boolean => !["usable", "unknown"].includes(copyOf(of));
     // A quarantined learner stores every entry, so it looks caught up to the leader.
     if (isUnusable(id)) return this.#rejectForCopies("promote", copyOf, Errors.LearnerNotReady);
     const others = this.#voters().filter((voter) => voter.id !== id);

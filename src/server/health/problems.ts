@@ -97,16 +97,21 @@ export function evaluateCluster(
   observation: ClusterObservation,
 ): Pick<HealthReport, "status" | "summary" | "faultTolerance" | "members" | "problems"> {
   const { reporterId, leaderId } = observation;
+  const awaitingSnapshot = new Set(
+    observation.members.flatMap(
+      ({ reachable, report }) => (reachable && report?.withheldFrom) || [],
+    ),
+  );
   const members = observation.members.map((observed) => ({
     ...observed,
-    status: statusOf(observed, leaderId),
+    status: statusOf(observed, leaderId, awaitingSnapshot.has(observed.id)),
   }));
   const voters = members.filter(({ role }) => role !== "learner");
   const quorum = quorumOf(voters.length);
   const hasQuorum = leaderId !== 0n && voters.filter(isConnected).length >= quorum;
   const dependable = voters.filter(
     ({ reachable, status }) =>
-      reachable && !["no leader", "quarantined", "diverged"].includes(status),
+      reachable && !["no leader", "quarantined", "diverged", "needs snapshot"].includes(status),
   );
   const faultTolerance = hasQuorum ? Math.max(0, dependable.length - quorum) : -1;
   const cluster: Cluster = {
@@ -124,13 +129,14 @@ export function evaluateCluster(
   return { ...summarize({ members, faultTolerance, problems }), members, faultTolerance };
 }
 
-function statusOf(member: MemberHealth, leaderId: bigint): string {
+function statusOf(member: MemberHealth, leaderId: bigint, awaitsSnapshot: boolean): string {
   if (!member.reachable) {
     if (hasTlsError(member)) return "TLS error";
     return member.name === "" && member.lastContactMs < 0 ? "not started" : "unreachable";
   }
   if (member.report?.quarantined) return "quarantined";
   if (member.diverged) return "diverged";
+  if (awaitsSnapshot) return "needs snapshot";
   if ((member.report?.leaderId ?? leaderId) === 0n) return "no leader";
   if (member.raftLag > THRESHOLDS.raftLagWarningEntries) return "lagging";
   // Go etcd sends no report, so all that is known is that it responds.

@@ -69,8 +69,8 @@ test("a diverged leader withholds snapshots and reports it, until an operator de
   cluster.world.runFor(SETTLE_MS);
   assert.ok(!hasCaughtUp(cluster, 3));
   assert.equal(valuesOf(cluster, 1, 2, 3), "211");
-  const { status, problems, faultTolerance } = cluster.report(2);
-  assert.deepEqual([status, faultTolerance], ["CRITICAL", 0]);
+  const { status, members, problems, faultTolerance } = cluster.report(2);
+  assert.deepEqual([status, members[2]!.status, faultTolerance], ["CRITICAL", "needs snapshot", 0]);
   assert.ok(problems[0]!.details.includes("m1 is withholding a snapshot from m3."));
 
   discard(cluster, 1);
@@ -78,6 +78,23 @@ test("a diverged leader withholds snapshots and reports it, until an operator de
   assert.ok(hasCaughtUp(cluster, 3));
   assert.equal(valuesOf(cluster, 1, 2, 3), "111");
   assert.equal(cluster.report(2).status, "HEALTHY");
+});
+
+test("a stopping leader does not wait for the member from which it withholds a snapshot", () => {
+  const cluster = withLagging(3, [3]);
+  diverge(cluster.member(1));
+  cluster.start(3);
+  cluster.world.runFor(15_000);
+  // Make m3 the member that has been connected longest.
+  cluster.stop(2);
+  cluster.start(2);
+  cluster.world.runFor(5000);
+  moveLeader(cluster, cluster.member(1));
+  cluster.world.runFor(2000);
+  const startMs = cluster.world.nowMs;
+  cluster.stop(1);
+  assert.ok(cluster.world.nowMs - startMs < 1000);
+  assert.equal(cluster.leader, cluster.member(2));
 });
 
 test("a dispute outlasts a power failure and the absence of the other member", () => {
@@ -131,6 +148,19 @@ test("an etcd member that received a snapshot is not a witness either", () => {
   cluster.world.runFor(SETTLE_MS);
   assert.equal(valuesOf(cluster, 1, 2, 3), "212");
   assert.ok(!cluster.member(2).status.isQuarantined);
+});
+
+test("a transfer in progress is aborted when the sender's data becomes disputed", (t) => {
+  const cluster = withLagging(3, [3]);
+  const network = cluster.world.network.networkOf(1n)!;
+  const { mock } = t.mock.method(network, "sendSnapshot", () => {});
+  cluster.start(3);
+  assert.ok(cluster.until(() => mock.callCount() > 0));
+  const [, source] = mock.calls[0]!.arguments;
+  assert.ok(source!.read(0, new Uint8Array(100)) > 0);
+  diverge(cluster.member(1));
+  cluster.report(1);
+  assert.equal(source!.read(0, new Uint8Array(100)), 0);
 });
 
 test("a copy of a copy, and a repaired member, are not witnesses", () => {
