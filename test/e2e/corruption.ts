@@ -6,6 +6,10 @@
 //
 // Half of the faults are injected while the member runs, and half while it is down. A fault in a
 // free page or in the unused tail of a page changes no data, and counts as harmless.
+//
+// The load begins after a quarter of the faults, because it scatters the pages. Verifying a file
+// whose pages are still in order reads ahead past its end, which leaves a prefetch in flight when
+// the repaired member restarts.
 
 import assert from "node:assert/strict";
 import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeSync } from "node:fs";
@@ -145,8 +149,9 @@ try {
   await cluster.untilHealthy(TIMEOUT_MS);
   for (let n = 0; n < KEYS; n++) await writer.kv.put({ key: keyOf(n), value: valueFor(n) });
   await assertEqualHashes();
-  const load = Promise.all([write(), read()]);
+  let load: Promise<unknown> | undefined;
   for (let fault = 1; fault <= faultCount; fault++) {
+    if (fault > faultCount / 4) load ??= Promise.all([write(), read()]);
     await injectFault();
     if (process.stderr.isTTY) process.stderr.write(`\r${fault} of ${faultCount} faults`);
   }
@@ -155,6 +160,7 @@ try {
   for (const label of Object.keys(counts).sort()) console.log(`${counts[label]}\t${label}`);
   console.log(`longest put: ${Math.round(longestPutMs)} ms`);
   assert.equal(counts["reads WRONG"], undefined);
+  assert.doesNotMatch(logOf(victim), /before shutdown/, "a restart left a task or a file behind");
   assert.deepEqual((await writer.maintenance.alarm({})).alarms, []);
   for (const member of cluster.members.slice(1)) assert.ok(!logOf(member).includes(DETECTED));
   rmSync(directory, { recursive: true });

@@ -49,10 +49,15 @@ function assertShrunk(run: (script: string) => string): void {
   assert.ok(Status.dbSize < 4 << 20, `the database still has ${Status.dbSize} bytes`);
 }
 
+/**
+ * A compaction of a production database outlasts the script. One of this small database would
+ * finish while etcdctl starts, and the tests would pass even if `defrag` did not wait for it.
+ */
+const SLOW_COMPACTION = ["--compaction-batch-limit=1", "--compaction-sleep-interval=500ms"];
 const RECOVER_AND_PUT = `${recover}bin/etcdctl put /demo/other again`;
 
 test("without auto-maintenance, writes fail until etcd's recovery procedure has run", async (t) => {
-  const run = await startMember(t, "--auto-maintenance=off");
+  const run = await startMember(t, "--auto-maintenance=off", ...SLOW_COMPACTION);
   assert.match(run(write!), /^(OK\n){10,25}[^O].*database space exceeded/s);
   assert.doesNotMatch(recover!, /--physical|sleep/);
   assert.match(run(RECOVER_AND_PUT), /alarm:NOSPACE\s+OK\n$/);
@@ -60,7 +65,8 @@ test("without auto-maintenance, writes fail until etcd's recovery procedure has 
 });
 
 test("with auto-maintenance, the same procedure recovers from too much live data", async (t) => {
-  const run = await startMember(t);
+  const run = await startMember(t, ...SLOW_COMPACTION);
+  // $BASHPID differs in each iteration, so every write creates a key.
   assert.match(run(write!.replace("/demo/key", "/demo/key$BASHPID")), /database space exceeded/);
   assert.match(run(`bin/etcdctl del --prefix /demo/\n${RECOVER_AND_PUT}`), /OK\n$/);
   assertShrunk(run);
