@@ -300,7 +300,8 @@ export class Loop {
     const { hardState, entries } = ready;
     assert(hardState !== undefined, "a snapshot came without a new commit index");
     const { index } = snapshot.metadata!;
-    this.#hooks.recordSnapshot(snapshot, hardState, (error) => {
+    // The commit index may include the entries, and must not reach the WAL before they do.
+    this.#hooks.recordSnapshot(snapshot, { ...hardState, commit: index }, (error) => {
       if (error !== null) {
         this.#hooks.fatal(error);
         return;
@@ -313,7 +314,7 @@ export class Loop {
         );
       }
       if (entries.length > 0)
-        this.#wal.append(entries, undefined, /* mustSync */ true, this.#onWritten);
+        this.#wal.append(entries, hardState, /* mustSync */ true, this.#onWritten);
       else this.#onWritten(null);
     });
   }
