@@ -70,6 +70,7 @@ function serviceMethods(member: Member): [string, Method][] {
     admission,
     auth,
     nextLeaseId,
+    tasks: member.tasks,
     listen: (from, to, listener) => member.watch.listen(from, to, listener),
     deleteAsRoot: (request, waiter) =>
       admission.writeInternal(RequestField.DeleteRange, request, waiter, auth.systemUser),

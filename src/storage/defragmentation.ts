@@ -226,6 +226,7 @@ export class Defragmentation {
   /** Interrupts any defragmentation in progress and rejects future requests. */
   close(): void {
     this.#isClosed = true;
+    this.#pauseTimer?.cancel();
     this.#pollTimer?.cancel();
     this.#pauseTimer?.cancel();
     this.#deps.options.clock.setImmediate(() => {

@@ -9,7 +9,7 @@
 // As in etcd, the lock and election services report errors with the gRPC code Unknown.
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
-import type { Timer } from "../../io/io.ts";
+import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { WriteAdmission } from "../../server/admission/admission.ts";
 import { withUnknownCode } from "../../server/admission/method-policy.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
@@ -51,6 +51,7 @@ import { unaryRpc } from "../common/send.ts";
 
 /** What the Lock and Election services need from the member. */
 export interface LockBackend extends ServiceContext {
+  readonly tasks: TaskScope;
   readonly reads: ReadBarrier;
   readonly admission: WriteAdmission;
   readonly auth: Authentication;
@@ -89,7 +90,7 @@ export class LockQueue {
   readonly member: LockBackend;
   readonly reauthorizer: Reauthorizer;
   readonly #waiting = new Set<Contender>();
-  #timer: Timer | undefined;
+  #isChecking = false;
 
   constructor(member: LockBackend, reauthorizer: Reauthorizer) {
     this.member = member;
@@ -170,16 +171,20 @@ export class LockQueue {
   }
 
   #scheduleDisconnectCheck(): void {
-    if (this.#timer !== undefined) return;
+    if (this.#isChecking) return;
+    this.#isChecking = true;
+    this.member.tasks.spawn("lock disconnect check", this.#checkDisconnects());
+  }
+
+  *#checkDisconnects(): Task {
     const { clock } = this.member;
-    this.#timer = clock.after(DISCONNECT_CHECK_MS, () => {
+    const label = { operation: "waiting for a lock", peer: null };
+    do {
+      yield* sleep(clock, DISCONNECT_CHECK_MS);
       const remaining = this.#waiting.values();
-      const purpose = { operation: "waiting for a lock", peer: null };
-      clock.jobs.clients.run({ step: () => this.#checkBatch(remaining) }, purpose, () => {
-        this.#timer = undefined;
-        if (this.#waiting.size > 0) this.#scheduleDisconnectCheck();
-      });
-    });
+      yield* runJob(clock.jobs.clients, { step: () => this.#checkBatch(remaining) }, label);
+    } while (this.#waiting.size > 0);
+    this.#isChecking = false;
   }
 
   /** Checks one batch of waiting calls for cancellation. Returns true when none remain. */
