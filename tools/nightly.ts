@@ -69,7 +69,7 @@ const JOBS: readonly Job[] = [
   },
   { name: "embedded-node-full", command: `${FULL} ${WITH_EMBEDDED_NODE} npm test` },
   { name: "fuzz", command: "npm run fuzz -- --seconds 60" },
-  { name: "simulator", command: "npm run sim -- --seeds 300 --quiet" },
+  { name: "simulator", command: "npm run sim -- --minutes 15 --quiet" },
   { name: "simulator-mutants", command: "npm run sim -- --mutants" },
   {
     name: "simulator-auto-join",

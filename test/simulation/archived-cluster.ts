@@ -201,7 +201,7 @@ export function keysOf({ mvcc }: State): Map<string, string> {
   return new Map(kvs.map((kv) => [text(kv.key), describe(kv)]));
 }
 
-function describe({ value, createRevision, modRevision, version, lease }: KeyValue): string {
+export function describe({ value, createRevision, modRevision, version, lease }: KeyValue): string {
   return `${text(value)} ${createRevision} ${modRevision} ${version} ${lease}`;
 }
 

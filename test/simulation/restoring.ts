@@ -79,7 +79,7 @@ export function summarizeBackup(disk: Disk, path: string): ContentSummary {
 export function restoreMember(
   world: SimWorld,
   machine: SimMachine,
-  { bytes }: Backup,
+  { bytes }: Pick<Backup, "bytes">,
   options: MemberOptions,
   { fileName = "snapshot.db", bumpRevision = 0 }: RestoreOverrides = {},
 ): void {

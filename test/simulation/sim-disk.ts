@@ -88,6 +88,8 @@ export class SimDisk implements Disk {
   inFlightCount = 0;
   /** Incremented on every crash or kill, which invalidates open files and pending operations. */
   epoch = 0;
+  /** The files that the current process has open. */
+  readonly openFiles: Set<File> = new Set();
 
   constructor(options: SimDiskOptions) {
     this.clock = options.clock;
@@ -119,17 +121,49 @@ export class SimDisk implements Disk {
   /** Simulates power loss: drops open files, locks and pending operations, and may lose data. */
   crash(): void {
     this.#root = this.#root.afterCrash(this.random, this.fates);
-    this.epoch++;
-    this.inFlightCount = 0;
-    this.clearFaults();
+    this.#forgetProcess();
   }
 
   /** Simulates process death: releases open files and locks, but keeps unsynced data. */
   kill(): void {
     this.#root.onProcessDeath(this.random);
+    this.#forgetProcess();
+  }
+
+  #forgetProcess(): void {
     this.epoch++;
     this.inFlightCount = 0;
+    this.openFiles.clear();
     this.clearFaults();
+  }
+
+  /** Returns a disk image, as a snapshot of a block device would. This disk is not affected. */
+  image(): SimDirectoryNode {
+    return this.#root.afterCrash(this.random, this.fates);
+  }
+
+  /** Replaces all content with an image, by default an empty one. No process may be running. */
+  mount(image: SimDirectoryNode = new SimDirectoryNode()): void {
+    this.#root = image;
+  }
+
+  /**
+   * Returns the content of every file under `directory`, by relative path. Unlike the methods of
+   * `Disk`, it does not count as a call, so it cannot trigger an injected error.
+   */
+  contentsOf(directory: string): Map<string, Uint8Array> {
+    const files = new Map<string, Uint8Array>();
+    const visit = (node: SimNode | undefined, names: readonly string[]): void => {
+      if (node?.kind === "directory") {
+        for (const [name, child] of node.entries) visit(child, [...names, name]);
+      } else if (node !== undefined) {
+        const bytes = new Uint8Array(node.visible.sizeBytes);
+        node.visible.read(bytes, 0);
+        files.set(names.join("/"), bytes);
+      }
+    };
+    visit(this.#find(directory), []);
+    return files;
   }
 
   /** Returns a copy in a state that a crash could produce now. This disk is not affected. */
@@ -319,6 +353,7 @@ class SimFile implements File {
     this.#node = node;
     this.#options = options;
     this.#epoch = disk.epoch;
+    disk.openFiles.add(this);
   }
 
   sizeBytes(): number {
@@ -449,6 +484,7 @@ class SimFile implements File {
     if (this.#epoch !== this.#disk.epoch) return;
     assert(this.#inFlight === 0, "file closed while writes or syncs are in flight");
     this.#open = false;
+    this.#disk.openFiles.delete(this);
     this.#node.locks.delete(this);
   }
 

@@ -97,10 +97,15 @@ export class SimMachine {
   }
 
   start(): Io & { readonly network: RequestNetwork } {
-    this.#startCount++;
     this.clock = new SimClock(this.#world.schedule);
     this.clock.skewMs = this.wallSkewMs;
     this.disk.clock = this.clock;
+    return this.restartInProcess();
+  }
+
+  /** Gives the running process a new network interface. Its timers, files and locks remain. */
+  restartInProcess(): Io & { readonly network: RequestNetwork } {
+    this.#startCount++;
     return {
       clock: this.clock,
       disk: this.disk,

@@ -62,6 +62,8 @@ export function corruptDatabase(
   const start = page * PAGE_BYTES;
   if (isLive && (page < 2 || bytes.readBigUInt64LE(start) !== BigInt(page))) return;
   cluster.count("corruptions");
+  // The peers may notice a corrupted value before the first scrub after a startup does.
+  if (!isLive) cluster.errorLines.allow(/^members have diverged$/);
   if (!isLive && random.oneIn(3)) {
     cluster.trace.add(`zero database page ${page} on m${node.number}`);
     zeroPage(disk, page);
@@ -72,6 +74,19 @@ export function corruptDatabase(
   const bit = 8 * start + random.below(8 * (isLive ? 8 : Math.max(1, usedBytes)));
   cluster.trace.add(`flip database bit ${bit} on m${node.number}`);
   disk.flipBit(DATABASE, bit);
+}
+
+/** Flips a bit in each copy of `value` in the database file. Returns false if there is none. */
+export function flipValue(cluster: SimCluster, node: SimNode, value: Uint8Array): boolean {
+  const { disk } = node.machine;
+  const [file = new Uint8Array(0)] = disk.contentsOf(DATABASE).values();
+  const bytes = Buffer.from(file.buffer);
+  const first = bytes.indexOf(value);
+  if (first < 0) return false;
+  cluster.corrupted = node;
+  cluster.trace.add(`flip a bit in the value at byte ${first} on m${node.number}`);
+  for (let at = first; at >= 0; at = bytes.indexOf(value, at + 1)) disk.flipBit(DATABASE, 8 * at);
+  return true;
 }
 
 function filesOf(disk: Disk): string[] {

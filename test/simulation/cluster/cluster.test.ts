@@ -10,10 +10,12 @@ const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);
 /** Long enough for several elections; use `npm run sim` for longer runs. */
 const DURATION_MS = 5000;
 
-test("random clusters pass all checks", () => {
+test("random clusters pass all checks", async () => {
   const total = new Map<string, number>();
   for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
-    const { failure, counts, table } = simulate(seed, { overrides: { durationMs: DURATION_MS } });
+    const { failure, counts, table } = await simulate(seed, {
+      overrides: { durationMs: DURATION_MS },
+    });
     if (failure !== undefined) {
       const replay = `npm run sim -- ${seed} --duration ${DURATION_MS}`;
       throw new Error(`${replay}\n${table}\n${failure.error}`, { cause: failure.error });
@@ -21,23 +23,29 @@ test("random clusters pass all checks", () => {
     for (const [what, count] of counts) total.set(what, (total.get(what) ?? 0) + count);
   }
   // Guard against a vacuous pass: the runs must have exercised the main operations.
-  for (const what of ["responses", "put", "range", "watch", "txn", "fault"]) {
+  for (const what of [
+    "responses",
+    "operation put",
+    "operation range",
+    "operation watch",
+    "fault",
+  ]) {
     const isReached = [...total.keys()].some((name) => name.startsWith(what));
     assert.ok(isReached, `${what}: ${JSON.stringify([...total])}`);
   }
 });
 
-test("running the same seed twice produces the same events", () => {
+test("running the same seed twice produces the same events", async () => {
   const overrides = { durationMs: DURATION_MS, members: 3 };
-  const first = simulate(FIRST_SEED, { overrides });
-  const second = simulate(FIRST_SEED, { overrides });
+  const first = await simulate(FIRST_SEED, { overrides });
+  const second = await simulate(FIRST_SEED, { overrides });
   assert.equal(second.hash, first.hash);
   assert.deepEqual(second.counts, first.counts);
   assert.equal(second.table, first.table);
 });
 
-test("untilEvent stops a run after that number of events", () => {
-  const run = simulate(FIRST_SEED, { overrides: { members: 3 }, untilEvent: 500 });
+test("untilEvent stops a run after that number of events", async () => {
+  const run = await simulate(FIRST_SEED, { overrides: { members: 3 }, untilEvent: 500 });
   assert.equal(run.failure, undefined);
   assert.equal(run.events, 500);
 });

@@ -1,21 +1,37 @@
 // A simulated cluster. Owns the nodes, executes scheduled events one at a time, and reports every
 // message, applied entry and log line to the invariant checkers.
 
+import { EventEmitter } from "node:events";
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
+import type { Io } from "../../../src/io/io.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
 import { EntryType } from "../../../src/raft/ready.ts";
+import type { BackupStore } from "../../../src/server/backup/backup-store.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../../../src/server/options.ts";
+import { WAL_RESERVE_BYTES } from "../../../src/storage/disk-space.ts";
 import { memberOptions } from "../member-options.ts";
 import { urlOf } from "../sim-network.ts";
 import { SimWorld } from "../world.ts";
-import { ErrorLogChecker } from "./error-log-checker.ts";
+import { BackupTarget } from "./backup-target.ts";
+import { recoveryPathOf } from "./coverage.ts";
+import { Divergence, KEEPS_CORRECT_COPIES } from "./divergence.ts";
+import { BACKUP_FAILED, ErrorLogChecker } from "./error-log-checker.ts";
 import { Oracle } from "./oracle.ts";
 import { RaftSafety } from "./raft-safety.ts";
 import { type NodeObserver, ProcessExit, SimNode } from "./sim-node.ts";
 import { setWalSegmentBytes } from "./small-segments.ts";
 import type { Plan } from "./swarm.ts";
 import { Trace } from "./trace.ts";
-import { require } from "./violation.ts";
+import { require, Violation } from "./violation.ts";
+
+interface ClusterEvents {
+  /** A member has opened its data directory, and has done nothing else yet. */
+  opened: [node: SimNode];
+  /** A member starts to serve requests. */
+  ready: [node: SimNode];
+  /** A member has stopped gracefully, and its clients must close their streams. */
+  stopped: [node: SimNode];
+}
 
 export class SimCluster implements NodeObserver {
   readonly plan: Plan;
@@ -24,28 +40,41 @@ export class SimCluster implements NodeObserver {
   readonly oracle: Oracle;
   readonly safety: RaftSafety = new RaftSafety();
   readonly trace: Trace;
-  readonly errorLines: ErrorLogChecker = new ErrorLogChecker();
-  /** Called when a member starts to serve requests. */
-  onReady: ((node: SimNode) => void) | undefined;
+  readonly errorLines: ErrorLogChecker;
+  readonly events: EventEmitter<ClusterEvents> = new EventEmitter();
+  readonly divergence: Divergence;
+  readonly backupTarget: BackupTarget;
   /** Called when a process has opened its data directory, before it does anything else. */
   onStarted: ((node: SimNode) => void) | undefined;
   /** Nodes with injected disk faults. Only their processes are allowed to exit. */
   readonly faultyDisks: Set<SimNode> = new Set();
   /** The node whose database the nemesis has corrupted. No other node may be quarantined. */
   corrupted: SimNode | undefined;
-  readonly counts: Map<string, number> = new Map();
+  /** The only node whose data the nemesis damages or takes away. See `chooseVictim`. */
+  victim: SimNode | undefined;
+  readonly counts: Map<string, number>;
+  /** The asynchronous code that must run before the next event. See `whileFrozen`. */
+  readonly #frozenWork: (() => Promise<void>)[] = [];
   /** The key-value checksum after each log index, as reported by the first member to apply it. */
   readonly #checksums = new Map<number, number>();
   /** An error that fails the current event, even if production code catches it. */
   #thrown: Error | undefined;
 
-  constructor(plan: Plan, isFullTrace = false) {
+  /** A cluster that replaces a `previous` one takes over its hosts and its backup target. */
+  constructor(plan: Plan, isFullTrace = false, previous?: SimCluster) {
     this.plan = plan;
-    this.world = new SimWorld(plan.seed);
-    this.trace = new Trace(this.world.schedule, isFullTrace);
+    this.world = previous?.world ?? new SimWorld(plan.seed);
+    this.trace = previous?.trace ?? new Trace(this.world.schedule, isFullTrace);
+    this.counts = previous?.counts ?? new Map();
+    this.errorLines = previous?.errorLines ?? new ErrorLogChecker();
+    this.backupTarget = previous?.backupTarget ?? new BackupTarget(plan);
+    this.divergence = new Divergence(this);
     const { network } = this.world;
     network.faults = { ...plan.network };
-    network.onSent = (message) => this.safety.sent(message);
+    network.onSent = (message) => {
+      this.safety.sent(message);
+      this.divergence.onSent(message);
+    };
     if (isFullTrace) {
       network.onDelivered = (to, { type, from, term, index, commit, entries, reject }) => {
         const label = `${type} ${term}/${index}+${entries.length} commit ${commit} ${reject}`;
@@ -56,25 +85,34 @@ export class SimCluster implements NodeObserver {
     this.oracle = new Oracle(() => this.world.nowMs, minLeaseTtlSeconds(shared));
     this.oracle.hasQuota = plan.options.autoMaintenance === "on";
     for (let number = 1; number <= plan.memberCount; number++) {
-      this.addNode(this.#optionsFor(number));
+      this.addNode(this.optionsFor(number));
     }
   }
 
   addNode(options: MemberOptions): SimNode {
-    const number = this.nodes.length + 1;
+    const node = this.newNode(this.nodes.length + 1, options);
+    this.nodes.push(node);
+    return node;
+  }
+
+  /** Returns a node that is not in `nodes`, so that clients and faults ignore it. */
+  newNode(number: number, options: MemberOptions): SimNode {
     const machine = this.world.machine(BigInt(number));
     machine.disk.fates = this.plan.fates;
     machine.disk.hasColdCache = this.plan.hasColdCache;
     machine.disk.writeMs = this.plan.writeMs;
     machine.disk.syncMs = this.plan.syncMs;
     setWalSegmentBytes(machine.disk, this.plan.walSegmentBytes);
-    const node = new SimNode(number, machine, options, this);
-    this.nodes.push(node);
-    return node;
+    return new SimNode(number, machine, options, this);
   }
 
-  count(label: string): void {
-    this.counts.set(label, (this.counts.get(label) ?? 0) + 1);
+  count(label: string, amount = 1): void {
+    this.counts.set(label, (this.counts.get(label) ?? 0) + amount);
+  }
+
+  /** Fails the run after the current event. Production code could catch an error thrown here. */
+  fail(violation: Violation): void {
+    this.#thrown ??= violation;
   }
 
   get upNodes(): SimNode[] {
@@ -89,6 +127,7 @@ export class SimCluster implements NodeObserver {
 
   /** Starts a member. Returns false when its disk is unusable. */
   start(node: SimNode): boolean {
+    if (node.isRunning) return true;
     this.trace.add(`start m${node.number}`);
     try {
       node.start();
@@ -137,15 +176,60 @@ export class SimCluster implements NodeObserver {
   }
 
   /**
-   * Whether a majority remains intact if `node` fails too. A corrupted node counts as failed,
+   * Queues asynchronous code, such as a client library or a restore. `runAsync` awaits it between
+   * two events, so the run stays deterministic however long the code takes in real time.
+   */
+  whileFrozen(work: () => Promise<void>): void {
+    this.#frozenWork.push(work);
+  }
+
+  /** Like `runFor`, but also runs the code that is passed to `whileFrozen`. */
+  async runAsync(durationMs: number): Promise<void> {
+    const endMs = this.world.nowMs + durationMs;
+    while (this.runUntil(() => this.#frozenWork.length > 0, endMs - this.world.nowMs)) {
+      await this.#frozenWork.shift()!();
+    }
+  }
+
+  /**
+   * Leaves so little free space on the node's disk that only the WAL and the database may use it.
+   */
+  fillDisk({ machine: { disk } }: SimNode): void {
+    disk.availableBytes = WAL_RESERVE_BYTES / 2;
+    this.errorLines.allow(BACKUP_FAILED);
+    this.errorLines.allow(/^(cannot defragment|failed to save incoming database snapshot)$/);
+  }
+
+  /**
+   * Returns the node whose data may be damaged, or undefined if a majority would not remain intact.
+   * All such faults of a run hit one node, because it is hard to tell when it is intact again.
+   */
+  chooseVictim(preferred: SimNode): SimNode | undefined {
+    const node = this.victim ?? preferred;
+    // With membership changes, the nodes that stay down are not members, so they are no failures.
+    const isTolerated = this.plan.operations.includes("members") || this.toleratesFailureOf(node);
+    if (this.plan.memberCount < 3 || node.staysDown || !isTolerated) return undefined;
+    this.victim = node;
+    return node;
+  }
+
+  /**
+   * Whether a majority remains intact if `node` fails too. The victim counts as failed,
    * because a quarantined member cannot lead, even if no other member has the newest entries.
    */
   toleratesFailureOf(node: SimNode): boolean {
-    const failed = this.nodes.filter((other) => other.staysDown || other === this.corrupted);
+    // A host that has never started may need all others in order to join.
+    const hasNewHost = this.nodes.some(({ memberId }) => memberId === undefined);
+    if (hasNewHost && this.plan.features.has("autoJoin")) return false;
+    const failed = this.nodes.filter((other) => other.staysDown || other === this.victim);
     return 2 * new Set([...failed, node]).size < this.nodes.length;
   }
 
   // --- NodeObserver
+
+  backupStoreFor(io: Io): BackupStore {
+    return this.backupTarget.storeFor(io, (violation) => this.fail(violation));
+  }
 
   applying(node: SimNode, entry: Entry): void {
     this.oracle.apply(`m${node.number}`, entry);
@@ -158,6 +242,10 @@ export class SimCluster implements NodeObserver {
     require(member.status.revision === expected, "replicas are identical at each index", () => {
       return `m${node.number} has revision ${member.status.revision} at ${entry.index}, not ${expected}`;
     });
+    if (this.divergence.observe(node)) return;
+    // A startup from an index checkpoint reads the newer records unverified, so a corrupted one
+    // changes the checksum until the first scrub finds it.
+    if (node === this.corrupted && member.scrubber.lastCompletedMs === 0) return;
     const value = member.mvcc.checksums.sum;
     const first = this.#checksums.get(entry.index) ?? value;
     this.#checksums.set(entry.index, first);
@@ -169,10 +257,15 @@ export class SimCluster implements NodeObserver {
   opened(node: SimNode): void {
     this.safety.started(node.member!.id);
     this.onStarted?.(node);
+    this.events.emit("opened", node);
   }
 
   removed(node: SimNode): void {
     this.trace.add(`m${node.number} is removed`);
+    if (node === this.victim && !this.plan.operations.includes("members")) {
+      const detail = `m${node.number} has stopped permanently, but no operator has removed it`;
+      this.fail(new Violation("every host joins without an operator", detail));
+    }
     const { generation } = node;
     node.staysDown = true;
     this.world.schedule.after(0, () => {
@@ -181,22 +274,33 @@ export class SimCluster implements NodeObserver {
   }
 
   restarting(node: SimNode): void {
-    this.count(node.member!.repair === undefined ? "quarantines" : "repairs");
-    node.stop(() => {
-      if (!node.staysDown) this.start(node);
-    });
+    this.count("recovery in-process restart");
+    node.stop(
+      () => {
+        if (!node.staysDown) this.start(node);
+      },
+      { keepsProcess: true },
+    );
   }
 
   ready(node: SimNode): void {
     this.trace.add(`m${node.number} is ready`);
-    this.onReady?.(node);
+    this.events.emit("ready", node);
   }
 
   logged(node: SimNode, level: string, message: string, fields: object | undefined): void {
     if (this.trace.isFull || level !== "info") {
       this.trace.add(`m${node.number} ${level}: ${message} ${fieldsText(fields)}`);
     }
-    if (node === this.corrupted && message.startsWith("database is corrupted")) return;
+    const path = recoveryPathOf(message);
+    if (path !== undefined) this.count(path);
+    if (path === "recovery divergence detected") this.divergence.onReported(node);
+    if (path === "recovery quarantine") {
+      if (node === this.corrupted || this.divergence.hasAffected(node)) return;
+      const detail = `m${node.number} is intact, but was quarantined: ${fieldsText(fields)}`;
+      this.fail(new Violation(KEEPS_CORRECT_COPIES, detail));
+    }
+    if (node === this.corrupted && BACKUP_FAILED.test(message)) return;
     // Defer the throw to the end of the event, because production code might catch it here.
     this.#thrown ??= this.errorLines.check(
       level,
@@ -207,12 +311,21 @@ export class SimCluster implements NodeObserver {
     );
   }
 
+  stopped(node: SimNode): void {
+    this.events.emit("stopped", node);
+    const leaks = node.findLeaks();
+    this.count("check leaks");
+    if (leaks.length === 0) return;
+    const detail = `m${node.number}: ${leaks.join("; ")}`;
+    this.fail(new Violation("a stopped member holds no resources", detail));
+  }
+
   exited(end: ProcessExit): void {
     this.#thrown ??= end;
   }
 
   #handleExit({ node, generation, cause }: ProcessExit): void {
-    if (node.generation !== generation || !node.isUp) return;
+    if (node.generation !== generation || !node.isRunning) return;
     this.trace.add(`m${node.number} exited: ${cause}`);
     node.lastError = cause as Error;
     // A member that is shutting down reports corruption by exiting, not by entering quarantine.
@@ -226,11 +339,14 @@ export class SimCluster implements NodeObserver {
     node.kill();
   }
 
-  #optionsFor(number: number): MemberOptions {
+  optionsFor(number: number): MemberOptions {
     const numbers = Array.from({ length: this.plan.memberCount }, (_, id) => id + 1);
+    const peerUrls = [urlOf(BigInt(number))];
+    const autoJoin = { secret: "the shared secret", peerUrls, mayBootstrap: true };
     return memberOptions({
       ...this.plan.options,
       name: `m${number}`,
+      autoJoin: this.plan.features.has("autoJoin") ? autoJoin : undefined,
       clientUrls: [`http://m${number}:2379`],
       initialCluster: new Map(numbers.map((id) => [`m${id}`, [urlOf(BigInt(id))]])),
     });

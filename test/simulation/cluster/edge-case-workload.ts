@@ -39,6 +39,7 @@ import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rp
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { Result, SimClient } from "./sim-client.ts";
+import { reliesOnMembership } from "./swarm.ts";
 
 type Done = (result: Result) => void;
 
@@ -73,8 +74,9 @@ export class EdgeCaseWorkload {
   }
 
   act(client: SimClient, done: Done): void {
-    const acts = [this.#alarm, this.#lease, this.#quota, this.#version, this.#members, this.#raw];
-    client.random.pick([...acts, this.#auth]).call(this, client, done);
+    const acts = [this.#alarm, this.#lease, this.#quota, this.#version, this.#auth];
+    if (!reliesOnMembership(this.#cluster.plan.faults)) acts.push(this.#members, this.#raw);
+    client.random.pick(acts).call(this, client, done);
   }
 
   /** There is no root user, so these requests cannot enable authentication. */

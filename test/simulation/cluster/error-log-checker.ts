@@ -16,13 +16,22 @@ const ALLOWED: readonly RegExp[] = [
   /^Failed to monitor cluster version$/,
 ];
 
+export const BACKUP_FAILED: RegExp = /^(continuous )?backup failed$/;
+
 /** Allowed only on nodes with injected disk faults. */
-const ALLOWED_WITH_DISK_FAULTS: readonly RegExp[] = [/^cannot defragment$/];
+const ALLOWED_WITH_DISK_FAULTS: readonly RegExp[] = [/^cannot defragment$/, BACKUP_FAILED];
 
 /** On a healthy disk, this warning means that the received snapshot differs from what was sent. */
 const DISK_FAULT_WARNING = "failed to save incoming database snapshot";
 
 export class ErrorLogChecker {
+  readonly #justified = new Set<RegExp>();
+
+  /** Allows a message for the rest of the run, because an injected fault justifies it. */
+  allow(pattern: RegExp): void {
+    this.#justified.add(pattern);
+  }
+
   check(
     level: string,
     node: SimNode,
@@ -32,11 +41,12 @@ export class ErrorLogChecker {
   ): Violation | undefined {
     if (level !== "error" && (message !== DISK_FAULT_WARNING || hasFaultyDisk)) return undefined;
     const allowed = hasFaultyDisk ? [...ALLOWED, ...ALLOWED_WITH_DISK_FAULTS] : ALLOWED;
-    if (allowed.some((pattern) => pattern.test(message))) return undefined;
+    if ([...allowed, ...this.#justified].some((pattern) => pattern.test(message))) return undefined;
     const text = JSON.stringify(fields, (_key, value) => {
       if (typeof value === "bigint") return value.toString(16);
       return value instanceof Error ? value.message : value;
     });
+    if (message === DISK_FAULT_WARNING && text.includes("the member is stopping")) return undefined;
     return new Violation("no unexpected error in the log", `m${node.number}: ${message} ${text}`);
   }
 }

@@ -13,7 +13,9 @@ import { hashOf } from "../../model/hash-of.ts";
 import { alarmTexts } from "./alarm-model.ts";
 import { authSnapshot } from "./auth-model.ts";
 import type { SimCluster } from "./cluster.ts";
+import { removeThrottles } from "./control-keys.ts";
 import { blocksWrites, disarm } from "./edge-case-workload.ts";
+import { awaitJoined } from "./join-faults.ts";
 import { startAddedMembers } from "./membership-workload.ts";
 import { SLOWEST_WRITE_MS } from "./nemesis.ts";
 import { SimClient } from "./sim-client.ts";
@@ -30,13 +32,14 @@ const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 /**
  * Clears all faults and restarts the members. If `mayLoseMinority` is true, a minority may stay
- * down.
+ * down. Returns false if the cluster is rightly waiting for an operator (see divergence.ts).
  */
-export function recover(cluster: SimCluster, mayLoseMinority = true): void {
+export function recover(cluster: SimCluster, mayLoseMinority = true): boolean {
   const { world, plan } = cluster;
   const { network } = world;
   network.heal();
   network.faults = { ...network.faults, lossOneIn: Infinity, snapshotCutOneIn: Infinity };
+  cluster.backupTarget.bucket.status = "up";
   const areStopped = (): boolean => !cluster.nodes.some(({ isStopping }) => isStopping);
   require(cluster.runUntil(areStopped, RECOVERY_LIMIT_MS), "a member stops in time", () => {
     return `m${cluster.nodes.find(({ isStopping }) => isStopping)?.number} is still running`;
@@ -45,6 +48,7 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): void {
   for (const { machine } of cluster.nodes) {
     machine.disk.clearFaults();
     machine.disk.syncMs = plan.syncMs;
+    machine.disk.availableBytes = Infinity;
     machine.clock.loopIterationMs = 0;
   }
   // A write that is still in flight may fail and make its member exit.
@@ -55,12 +59,16 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): void {
   cluster.runFor(RETRY_MS);
   startAddedMembers(cluster);
   cluster.trace.add(`recovery of ${cluster.upNodes.map(({ number }) => `m${number}`)}`);
+  if (!cluster.divergence.awaitOutcome(RECOVERY_LIMIT_MS)) return false;
+  awaitJoined(cluster, RECOVERY_LIMIT_MS);
   awaitRemoved(cluster);
   awaitRepair(cluster);
   const hasQuota = plan.options.autoMaintenance === "on";
   if (hasQuota) for (const node of cluster.nodes) liftQuota(node);
   if (hasQuota || plan.operations.includes("edgeCases")) restartAll(cluster);
+  removeThrottles(cluster, RECOVERY_LIMIT_MS);
   checkLiveness(cluster);
+  return true;
 }
 
 /** Waits until the corrupted member has completed a scrub, after being repaired if necessary. */
@@ -111,7 +119,7 @@ function failMinority(cluster: SimCluster): void {
   if (!random.oneIn(3)) return;
   for (const node of cluster.nodes) {
     if (node.staysDown || !cluster.toleratesFailureOf(node) || !random.oneIn(2)) continue;
-    if (node.isUp) node.crash();
+    if (node.isRunning) node.crash();
     node.staysDown = true;
   }
 }
@@ -205,7 +213,8 @@ export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
 
 /** The files that a member may retain indefinitely, relative to its data directory. */
 const EXPECTED_FILES: readonly RegExp[] = [
-  /^member\/quorate-(restored|incarnation|provenance)$/,
+  /^member\/quorate-(restored|incarnation|timeline|last-backup|owner|joined|provenance)$/,
+  /^member\.evicted-\d+\//,
   /^member\/snap\/db(\.corrupted)?$/,
   /^member\/snap\/[0-9a-f]{16}-[0-9a-f]{16}\.snap(\.broken)?$/,
   /^member\/wal\/[0-9a-f]{16}-[0-9a-f]{16}\.wal(\.broken)?$/,

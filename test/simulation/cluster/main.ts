@@ -1,22 +1,26 @@
 // Entry point of `npm run sim`. Runs seeds, and prints the trace and replay command of a failure.
 //
-//   npm run sim                        20 random seeds
+//   npm run sim                        seeds 1 to 40, so that the result depends only on the code
+//   npm run sim -- --minutes 10        fresh seeds on every core, with a coverage report
+//   npm run sim -- --seeds 1000 [--from 1] [--jobs 2] [--quiet] [--coverage] [--faults wipe]
 //   npm run sim -- 42 [--log full] [--until EVENT] [--without crash,txn] [--shrink]
-//   npm run sim -- --seeds 1000 --from 1 [--quiet]
 //   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]
 //
 // A long run prints its progress every hundred seeds, and continues after a failure.
 
+import { availableParallelism } from "node:os";
 import { parseArgs } from "node:util";
+import { automationMutants } from "../mutants/automation-mutants.ts";
 import { findDetectingSeed } from "../mutants/detect.ts";
 import { mutants } from "../mutants/mutants.ts";
-import { planText } from "./report.ts";
+import { runText } from "./report.ts";
 import { RunStats } from "./run-stats.ts";
+import { runSeedsInWorkers } from "./seed-workers.ts";
 import { shrink } from "./shrink.ts";
-import { type Run, type RunOptions, simulate } from "./simulation.ts";
-import type { PlanOverrides } from "./swarm.ts";
+import { type RunOptions, simulate } from "./simulation.ts";
+import type { FaultKind, PlanOverrides } from "./swarm.ts";
 
-const DEFAULT_SEEDS = 20;
+const DEFAULT_SEEDS = 40;
 /** The number of seeds between progress reports. */
 const SEEDS_PER_LINE = 100;
 
@@ -24,9 +28,13 @@ const { values, positionals } = parseArgs({
   allowPositionals: true,
   options: {
     seeds: { type: "string" },
+    minutes: { type: "string" },
+    jobs: { type: "string" },
+    coverage: { type: "boolean" },
     from: { type: "string" },
     until: { type: "string" },
     log: { type: "string" },
+    faults: { type: "string" },
     without: { type: "string" },
     members: { type: "string" },
     duration: { type: "string" },
@@ -39,81 +47,88 @@ const { values, positionals } = parseArgs({
 
 const print = (text: string): void => void process.stdout.write(`${text}\n`);
 
-const firstLine = ({ message }: Error): string => message.split("\n")[0]!.slice(0, 150);
+const firstLine = ({ message }: { readonly message: string }): string =>
+  message.split("\n")[0]!.slice(0, 200);
 
 function parseOverrides(): PlanOverrides {
-  const { without, members, duration } = values;
+  const { faults, without, members, duration } = values;
   return {
     ...(without === undefined ? {} : { without: without.split(",") }),
+    ...(faults === undefined ? {} : { faults: faults.split(",") as FaultKind[] }),
     ...(members === undefined ? {} : { members: Number(members) }),
     ...(duration === undefined ? {} : { durationMs: Number(duration) }),
   };
 }
 
-function show(run: Run, isFull: boolean): void {
-  const { plan, failure, table, trace, events, virtualMs, hash } = run;
-  for (const line of trace) print(line);
-  print(`\nseed=${plan.seed} event=${events} at=${(virtualMs / 1000).toFixed(3)}s hash=${hash}`);
-  print(planText(plan));
-  print(`\n${table}\n`);
-  if (failure === undefined) return;
-  print(isFull ? (failure.error.stack ?? "") : failure.error.message);
-  print(`\nreplay: npm run sim -- ${plan.seed} --log full   (or --shrink, --until ${events})`);
-}
-
-function runSeed(seed: number): void {
+async function runSeed(seed: number): Promise<void> {
   const isFull = values.log === "full";
   const overrides = parseOverrides();
   const options: RunOptions = { overrides, isFullTrace: isFull };
   const until = values.until;
-  const run = simulate(seed, until === undefined ? options : { ...options, untilEvent: +until });
-  show(run, isFull || run.failure !== undefined);
+  const run = await simulate(
+    seed,
+    until === undefined ? options : { ...options, untilEvent: +until },
+  );
+  print(runText(run));
   if (run.failure === undefined) {
     const counts = [...run.counts].map(([what, count]) => `${what} ${count}`).join(", ");
     print(`${until === undefined ? "passed" : "stopped"}: ${counts}`);
     return;
   }
   process.exitCode = 1;
-  if (values.shrink === true) print(shrink(seed, overrides, run, print));
+  if (values.shrink === true) print(await shrink(seed, overrides, run, print));
 }
 
-function runSeeds(from: number, count: number): void {
-  const overrides = parseOverrides();
+async function runSeeds(): Promise<void> {
+  const { minutes } = values;
+  const hasBudget = minutes !== undefined;
+  const from = Number(
+    values.from ?? (hasBudget ? (await import("../../support/seed.ts")).SEED : 1),
+  );
+  const count = Number(values.seeds ?? (hasBudget ? Infinity : DEFAULT_SEEDS));
+  const jobs = Number(values.jobs ?? (hasBudget ? availableParallelism() : 1));
+  const endMs = performance.now() + 60_000 * Number(minutes ?? Infinity);
   const stats = new RunStats();
-  for (let seed = from; seed < from + count; seed++) {
-    const run = simulate(seed, { overrides });
-    const isNew = stats.add(run);
-    if (run.failure !== undefined) {
-      if (values.quiet === true) print(`seed ${seed}: ${firstLine(run.failure.error)}`);
-      else if (isNew) show(run, true);
-    }
-    const done = seed - from + 1;
-    if (done % SEEDS_PER_LINE === 0 && done < count) print(`up to seed ${seed}: ${stats.text()}`);
-  }
+  let next = from;
+  await runSeedsInWorkers({
+    jobs,
+    overrides: parseOverrides(),
+    nextSeed: () => (next < from + count && performance.now() < endMs ? next++ : undefined),
+    onResult: (run) => {
+      const isNew = stats.add(run);
+      if (run.failure !== undefined) {
+        const isBrief = values.quiet === true || !isNew;
+        print(isBrief ? `seed ${run.seed}: ${firstLine(run.failure)}` : run.failure.report);
+      }
+      if (stats.runs % SEEDS_PER_LINE === 0) print(stats.text());
+    },
+  });
+  if (hasBudget || values.coverage === true) print(`\n${stats.coverageText()}\n`);
   for (const [rule, seeds] of stats.failures) {
     print(`${seeds.length} × ${rule}: ${seeds.slice(0, 10).join(" ")}`);
   }
-  print(`${count} seeds from ${from}: ${stats.text()}`);
+  print(`seeds ${from} to ${next - 1}: ${stats.text()}`);
   if (stats.failures.size > 0) process.exitCode = 1;
 }
 
 /** Prints the first seed that detects each mutant. */
-function runMutants(from: number, seeds: number): void {
-  for (const mutant of mutants.filter(({ name }) => name.includes(values.only ?? ""))) {
-    const found = findDetectingSeed(mutant, from, seeds);
+async function runMutants(from: number, seeds: number): Promise<void> {
+  for (const mutant of [...mutants, ...automationMutants].filter(({ name }) =>
+    name.includes(values.only ?? ""),
+  )) {
+    const found = await findDetectingSeed(mutant, from, seeds);
     const title = `${mutant.name} ${mutant.issue ?? ""}`.padEnd(58);
     if (found === undefined) process.exitCode = 1;
     const result =
       found === undefined
         ? `NOT detected in ${seeds} seeds`
-        : `seed ${found.seed}: ${firstLine(found.run.failure!.error)}`;
+        : `seed ${found.seed} (try ${found.tries}): ${firstLine(found.run.failure!.error)}`;
     print(`${title} ${result}`);
   }
 }
 
-if (values.mutants === true) runMutants(Number(values.from ?? 1), Number(values.seeds ?? 1000));
-else if (positionals.length > 0) for (const seed of positionals) runSeed(Number(seed));
-else {
-  const from = Number(values.from ?? (await import("../../support/seed.ts")).SEED);
-  runSeeds(from, Number(values.seeds ?? DEFAULT_SEEDS));
-}
+if (values.mutants === true) {
+  await runMutants(Number(values.from ?? 1), Number(values.seeds ?? 1000));
+} else if (positionals.length > 0) {
+  for (const seed of positionals) await runSeed(Number(seed));
+} else await runSeeds();

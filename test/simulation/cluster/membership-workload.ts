@@ -15,7 +15,6 @@ import {
   AlarmAction,
   encodeAlarmRequest,
 } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
-import { memberOptions } from "../member-options.ts";
 import { urlOf } from "../sim-network.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { Result, SimClient } from "./sim-client.ts";
@@ -53,7 +52,7 @@ export class MembershipWorkload {
   #add(client: SimClient, done: (result: Result) => void): void {
     const cluster = this.#cluster;
     const number = cluster.nodes.length + 1;
-    const node = cluster.addNode(memberOptions({ ...cluster.plan.options, name: `m${number}` }));
+    const node = cluster.addNode({ ...cluster.optionsFor(number), autoJoin: undefined });
     node.staysDown = true;
     const url = urlOf(node.machine.id);
     // Adding a voter that never starts can cause quorum loss. Adding a learner cannot.

@@ -5,6 +5,10 @@ import type { Operation } from "../sim-disk.ts";
 import type { SimRandom } from "../sim-random.ts";
 import { corruptDatabase, flipSomeBit } from "./bit-rot.ts";
 import type { SimCluster } from "./cluster.ts";
+import { interruptTasks } from "./interruptions.ts";
+import { JoinFaults } from "./join-faults.ts";
+import { removeDuringRepair } from "./member-removal.ts";
+import { revertCorruptedHistory } from "./revert-workload.ts";
 import type { SimNode } from "./sim-node.ts";
 import type { FaultKind } from "./swarm.ts";
 
@@ -31,41 +35,80 @@ const RETRY_START_MS = 500;
 /** Lag starts after startup, because a member must catch up once before it takes snapshots. */
 const LAG_FROM_MS = 1500;
 
+/** These faults apply to the whole run and are not injected as events. */
+const CONTINUOUS_FAULTS: readonly FaultKind[] = [
+  "loss",
+  "duplicate",
+  "reorder",
+  "snapshotCut",
+  "laggard",
+  "interrupt",
+  "lateStart",
+];
+
 export class Nemesis {
   readonly #cluster: SimCluster;
-  readonly #random: SimRandom;
+  readonly random: SimRandom;
   readonly #kinds: FaultKind[];
   #isStopped = false;
   #hasRotted = false;
+  readonly #joinFaults: JoinFaults;
+  /** See `eventually`. */
+  readonly #pending = new Set<() => void>();
   /** The member whose disk stays slow for the whole run. */
   #laggard: SimNode | undefined;
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
-    this.#random = cluster.world.random.fork("nemesis");
-    // These faults apply to the whole run and are not injected as events. Bit rot is excluded from
-    // runs with membership changes, where a permanent failure could legitimately cause quorum loss.
-    const excluded: FaultKind[] = ["loss", "duplicate", "reorder", "snapshotCut", "laggard"];
-    if (cluster.plan.operations.includes("members")) excluded.push("bitRot");
-    this.#kinds = [...cluster.plan.faults].filter((kind) => !excluded.includes(kind));
+    this.random = cluster.world.random.fork("nemesis");
+    this.#kinds = [...cluster.plan.faults].filter((kind) => !CONTINUOUS_FAULTS.includes(kind));
+    this.#joinFaults = new JoinFaults(cluster, this);
+    if (cluster.plan.faults.has("interrupt")) interruptTasks(cluster, this);
+  }
+
+  /** Starts the members, and then the faults. */
+  start(): void {
+    const cluster = this.#cluster;
+    const { faults } = cluster.plan;
+    const late = faults.has("lateStart") ? this.random.pick(cluster.nodes) : undefined;
+    for (const node of cluster.nodes) if (node !== late) cluster.start(node);
+    if (late !== undefined) this.#startLate(late);
+    for (const kind of CONTINUOUS_FAULTS) {
+      if (kind !== "interrupt" && faults.has(kind)) cluster.count(`fault ${kind}`);
+    }
     if (this.#kinds.length > 0) this.#scheduleNext();
-    if (cluster.plan.faults.has("laggard")) this.#startLaggard();
+    if (faults.has("laggard")) this.#startLaggard();
+  }
+
+  get hasEnded(): boolean {
+    return this.#isStopped;
   }
 
   /** Stops injecting faults. Faults that are already active are not cleared. */
   end(): void {
     this.#isStopped = true;
+    for (const task of this.#pending) task();
+  }
+
+  /** Runs `task` after a delay, or when the faults end if that is sooner. */
+  eventually(ms: number, task: () => void): void {
+    this.#pending.add(task);
+    this.later(ms, () => {
+      this.#pending.delete(task);
+      task();
+    });
   }
 
   #scheduleNext(): void {
-    const ms = this.#random.between(0, 2 * this.#cluster.plan.faultEveryMs);
-    this.#later(ms, () => {
-      this.#inject(this.#random.pick(this.#kinds));
+    const ms = this.random.between(0, 2 * this.#cluster.plan.faultEveryMs);
+    this.later(ms, () => {
+      this.#inject(this.random.pick(this.#kinds));
       this.#scheduleNext();
     });
   }
 
-  #later(ms: number, task: () => void): void {
+  /** Runs `task` after a delay, unless the faults have ended by then. */
+  later(ms: number, task: () => void): void {
     this.#cluster.world.schedule.after(ms, () => {
       if (!this.#isStopped) task();
     });
@@ -73,28 +116,34 @@ export class Nemesis {
 
   #inject(kind: FaultKind): void {
     const cluster = this.#cluster;
-    const random = this.#random;
+    const random = this.random;
     const up = cluster.upNodes;
     if (up.length === 0) return;
     // Bias toward the leader, whose failures exercise the most code.
     const leader = cluster.leader;
     const node = leader !== undefined && random.oneIn(2) ? leader : random.pick(up);
-    cluster.count(`fault ${kind}`);
     cluster.trace.add(`fault ${kind} m${node.number}`);
+    if (this.#perform(kind, node)) cluster.count(`fault ${kind}`);
+  }
+
+  /** Returns false if the fault is not possible in the cluster's current state. */
+  #perform(kind: FaultKind, node: SimNode): boolean {
+    const cluster = this.#cluster;
+    const random = this.random;
     switch (kind) {
       case "crash":
         node.crash();
-        this.#restartLater(node);
+        this.restartLater(node);
         break;
       case "crashAll":
         if (random.oneIn(4)) this.#crashAll();
         break;
       case "kill":
         node.kill();
-        this.#restartLater(node);
+        this.restartLater(node);
         break;
       case "stop":
-        node.stop(() => this.#restartLater(node));
+        node.stop(() => this.restartLater(node));
         break;
       case "pause":
         node.machine.pause(random.between(...random.pick(OUTAGE_MS)));
@@ -110,7 +159,7 @@ export class Nemesis {
         this.#slowDown(node);
         break;
       case "slowDisks":
-        for (const target of up) this.#slowDown(target);
+        for (const target of cluster.upNodes) this.#slowDown(target);
         break;
       case "slowMember":
         this.#starveCpu(node);
@@ -120,25 +169,53 @@ export class Nemesis {
         this.#breakDisk(node, kind);
         break;
       case "bitRot":
-        this.#injectBitRot(node);
-        break;
+        return this.#injectBitRot(node);
       case "corruption":
-        this.#corrupt(cluster.corrupted ?? node);
+        return this.#corrupt(node);
+      case "historyRot":
+        return revertCorruptedHistory(cluster, node, this);
+      case "divergence":
+        return cluster.divergence.inject(node, this);
+      case "removalDuringRepair":
+        return removeDuringRepair(cluster, node, this);
+      case "targetFull":
+        cluster.backupTarget.fill(cluster, node, this);
         break;
+      case "targetEmptied":
+        cluster.backupTarget.empty(cluster, node);
+        break;
+      case "wipe":
+      case "lateMount":
+      case "clone":
+      case "deadLearner":
+        return this.#joinFaults[kind](node);
       default:
         this.#cut(kind, node);
     }
+    return true;
+  }
+
+  /**
+   * Starts a member for the first time when the others are already running. Often, another member
+   * fails just before, so that these two meet only when the faults have ended.
+   */
+  #startLate(late: SimNode): void {
+    this.later(this.random.between(1000, 4000), () => {
+      const { upNodes } = this.#cluster;
+      if (upNodes.length > 0 && this.random.oneIn(2)) this.random.pick(upNodes).kill();
+      this.#restart(late);
+    });
   }
 
   #crashAll(): void {
     for (const node of this.#cluster.upNodes) {
       node.crash();
-      this.#restartLater(node);
+      this.restartLater(node);
     }
   }
 
-  #restartLater(node: SimNode): void {
-    this.#later(this.#random.between(...this.#random.pick(DOWN_MS)), () => this.#restart(node));
+  restartLater(node: SimNode): void {
+    this.later(this.random.between(...this.random.pick(DOWN_MS)), () => this.#restart(node));
   }
 
   #restart(node: SimNode): void {
@@ -147,7 +224,7 @@ export class Nemesis {
     if (cluster.start(node)) return;
     // Startup hit an injected disk error. Clear the remaining faults and retry.
     node.machine.disk.clearFaults();
-    this.#later(RETRY_START_MS, () => this.#restart(node));
+    this.later(RETRY_START_MS, () => this.#restart(node));
   }
 
   /**
@@ -158,10 +235,10 @@ export class Nemesis {
   #pauseIsolated({ machine }: SimNode): void {
     const { plan, trace, world } = this.#cluster;
     const electionMs = plan.options.electionMs!;
-    const pauseMs = this.#random.between(2 * electionMs, 4 * electionMs);
+    const pauseMs = this.random.between(2 * electionMs, 4 * electionMs);
     machine.pause(pauseMs);
     world.network.isolate(machine.id);
-    this.#later(pauseMs + electionMs, () => {
+    this.later(pauseMs + electionMs, () => {
       trace.add("heal");
       world.network.heal();
     });
@@ -169,8 +246,8 @@ export class Nemesis {
 
   #slowDown(node: SimNode): void {
     const { disk } = node.machine;
-    disk.syncMs = [20, this.#random.pick(SLOW_SYNC_MS)];
-    this.#later(this.#random.between(100, 5000), () => {
+    disk.syncMs = [20, this.random.pick(SLOW_SYNC_MS)];
+    this.later(this.random.between(100, 5000), () => {
       const { syncMs, laggardSyncMs } = this.#cluster.plan;
       disk.syncMs = node === this.#laggard ? laggardSyncMs : syncMs;
     });
@@ -179,8 +256,8 @@ export class Nemesis {
   /** Simulates CPU starvation by making each event-loop iteration slow. */
   #starveCpu({ machine }: SimNode): void {
     const { clock } = machine;
-    clock.loopIterationMs = this.#random.pick(SLOW_ITERATION_MS);
-    this.#later(this.#random.between(500, 8000), () => {
+    clock.loopIterationMs = this.random.pick(SLOW_ITERATION_MS);
+    this.later(this.random.between(500, 8000), () => {
       clock.loopIterationMs = 0;
     });
   }
@@ -191,9 +268,9 @@ export class Nemesis {
    */
   #startLaggard(): void {
     const { nodes, plan, world } = this.#cluster;
-    const node = this.#random.pick(nodes);
+    const node = this.random.pick(nodes);
     world.network.faults = { ...plan.network, lossOneIn: Infinity };
-    this.#later(LAG_FROM_MS, () => {
+    this.later(LAG_FROM_MS, () => {
       this.#laggard = node;
       world.network.faults = { ...plan.network };
       node.machine.disk.syncMs = plan.laggardSyncMs;
@@ -201,7 +278,7 @@ export class Nemesis {
   }
 
   #breakDisk(node: SimNode, kind: "diskFull" | "diskError"): void {
-    const random = this.#random;
+    const random = this.random;
     const full: Operation[] = ["write", "write", "makeDirectory"];
     const failing: Operation[] = [
       ...(["write", "sync", "sync", "rename", "syncDirectory", "open"] as const),
@@ -218,43 +295,41 @@ export class Nemesis {
     const { generation } = node;
     // Act as the operator: restart the member after the disk error has made it exit.
     const poll = (): void => {
-      if (node.generation === generation && node.isUp) this.#later(200, poll);
+      if (node.generation === generation && node.isUp) this.later(200, poll);
       else if (!node.isUp) this.#restart(node);
     };
-    this.#later(200, poll);
+    this.later(200, poll);
   }
 
   /** Runs at most once, and only if a majority remains, because the member may not recover. */
-  #injectBitRot(node: SimNode): void {
+  #injectBitRot(node: SimNode): boolean {
     const cluster = this.#cluster;
-    if (this.#hasRotted || !cluster.toleratesFailureOf(node)) return;
+    if (this.#hasRotted || !cluster.toleratesFailureOf(node)) return false;
     this.#hasRotted = true;
     node.crash();
-    const canRestart = flipSomeBit(node, this.#random, cluster);
-    if (canRestart) this.#restartLater(node);
+    const canRestart = flipSomeBit(node, this.random, cluster);
+    if (canRestart) this.restartLater(node);
     else node.staysDown = true;
+    return true;
   }
 
-  /** Corrupts the database. Always targets the same member, so that intact replicas remain. */
-  #corrupt(node: SimNode): void {
+  #corrupt(preferred: SimNode): boolean {
     const cluster = this.#cluster;
-    const { member } = node;
-    if (cluster.plan.memberCount < 3 || !node.isReady || member!.status.isQuarantined) return;
-    // In runs with membership changes, bit rot is disabled, and the nodes that stay down are not
-    // members. They do not count as failures, so the check is skipped.
-    if (!cluster.plan.operations.includes("members") && !cluster.toleratesFailureOf(node)) return;
+    const node = cluster.chooseVictim(preferred);
+    if (node === undefined || !node.isReady || node.member!.status.isQuarantined) return false;
     cluster.corrupted = node;
-    const isLive = this.#random.oneIn(2);
+    const isLive = this.random.oneIn(2);
     if (!isLive) {
       node.kill();
-      this.#restartLater(node);
+      this.restartLater(node);
     }
-    corruptDatabase(node, this.#random, cluster, isLive);
+    corruptDatabase(node, this.random, cluster, isLive);
+    return true;
   }
 
   #cut(kind: FaultKind, node: SimNode): void {
     const { network } = this.#cluster.world;
-    const random = this.#random;
+    const random = this.random;
     const self = node.machine.id;
     const others = this.#cluster.nodes.map(({ machine }) => machine.id).filter((id) => id !== self);
     if (others.length === 0) return;
@@ -283,7 +358,7 @@ export class Nemesis {
         }
         return;
     }
-    this.#later(random.between(...random.pick(OUTAGE_MS)), () => {
+    this.later(random.between(...random.pick(OUTAGE_MS)), () => {
       this.#cluster.trace.add("heal");
       network.heal();
     });

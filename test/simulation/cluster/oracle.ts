@@ -78,6 +78,8 @@ export class Oracle {
   readonly changes: Change[] = [];
   /** The entry with index n is at position n − 1. */
   readonly #committed: Committed[] = [];
+  /** The content of the backup that the members were restored from. */
+  readonly #initialPuts: PutRequest[] = [];
   readonly #expected = new Map<string, Expected>();
   readonly #latest = new Map<string, KeyValue>();
   readonly #proposal = new Proposal();
@@ -150,11 +152,7 @@ export class Oracle {
    * backup's contents, and the members' logs begin after `index`.
    */
   initFromBackup(index: number, puts: readonly PutRequest[]): void {
-    for (const put of puts) {
-      const records = this.model.records.length;
-      this.model.put(put);
-      this.#recordChanges(records);
-    }
+    this.#applyInitialPuts(puts);
     const { revision } = this.model;
     const added = {
       term: 1,
@@ -164,6 +162,25 @@ export class Oracle {
       atMs: 0,
     };
     for (let at = 1; at <= index; at++) this.#committed.push(added);
+  }
+
+  /** Like `initFromBackup`, for a backup of the cluster of `previous` at `backupIndex`. */
+  initFromHistory(index: number, previous: Oracle, backupIndex: number): void {
+    this.#applyInitialPuts(previous.#initialPuts);
+    for (const [at, { type, data }] of previous.#committed.slice(0, backupIndex).entries()) {
+      if (type === EntryType.Normal && data.length > 0) this.#applyToModel(at + 1, data);
+    }
+    this.#expected.clear();
+    this.initFromBackup(index, []);
+  }
+
+  #applyInitialPuts(puts: readonly PutRequest[]): void {
+    for (const put of puts) {
+      const records = this.model.records.length;
+      this.model.put(put);
+      this.#recordChanges(records);
+      this.#initialPuts.push(put);
+    }
   }
 
   /** Returns the result of a range at `revision`, even if that revision has been compacted. */

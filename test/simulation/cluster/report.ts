@@ -2,6 +2,7 @@
 
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
+import type { Run } from "./simulation.ts";
 import type { Plan } from "./swarm.ts";
 import type { Workload } from "./workload.ts";
 
@@ -54,12 +55,27 @@ function walOf({ machine }: SimNode): string {
   return `${Number.parseInt(sequence!, 16)}@${Number.parseInt(index!, 16)} of ${segments.length}`;
 }
 
-export function planText(plan: Plan): string {
+/** Returns the end of a run's trace, its plan and final state, and its failure, if any. */
+export function runText({ plan, failure, table, trace, events, virtualMs, hash }: Run): string {
+  const at = (virtualMs / 1000).toFixed(3);
+  const lines = [...trace, `\nseed=${plan.seed} event=${events} at=${at}s hash=${hash}`];
+  lines.push(planText(plan), `\n${table}\n`);
+  if (failure !== undefined) {
+    lines.push(failure.error.stack ?? failure.error.message);
+    lines.push(
+      `\nreplay: npm run sim -- ${plan.seed} --log full   (or --shrink, --until ${events})`,
+    );
+  }
+  return lines.join("\n");
+}
+
+function planText(plan: Plan): string {
   const { memberCount, durationMs, clientCount, keyCount, thinkMs, faults, operations } = plan;
   const shape = { memberCount, durationMs, clientCount, keyCount, thinkMs };
   const { options, network, walSegmentBytes, fates, syncMs } = plan;
   return [
     `shape=${JSON.stringify(shape)}`,
+    `features=${[...plan.features].join(",") || "none"}`,
     `faults=${[...faults].join(",") || "none"} every ${plan.faultEveryMs} ms`,
     `operations=${operations.join(",")}`,
     `options=${JSON.stringify(options)}`,

@@ -1,39 +1,57 @@
 // Aggregates statistics over many runs. Speed is reported as virtual time per CPU time, so that it
 // does not depend on other load on the host.
 
-import type { Run } from "./simulation.ts";
+import { coverageText } from "./coverage.ts";
+
+/** The part of a run's result that a worker process sends to its parent. */
+export interface RunSummary {
+  readonly seed: number;
+  readonly events: number;
+  readonly virtualMs: number;
+  readonly cpuMs: number;
+  readonly counts: readonly (readonly [string, number])[];
+  /** `report` has the end of the trace and the command that replays the run. */
+  readonly failure?: { readonly rule: string; readonly message: string; readonly report: string };
+}
 
 export class RunStats {
   /** The failing seeds, grouped by violated rule. */
   readonly failures: Map<string, number[]> = new Map();
-  #runs = 0;
+  runs = 0;
   #events = 0;
   #virtualMs = 0;
-  readonly #before = process.cpuUsage();
+  #cpuMs = 0;
+  readonly #counts = new Map<string, number>();
 
   /** Adds a run. Returns true if it is the first run to violate its rule. */
-  add({ plan, events, virtualMs, failure }: Run): boolean {
-    this.#runs++;
+  add({ seed, events, virtualMs, cpuMs, counts, failure }: RunSummary): boolean {
+    this.runs++;
     this.#events += events;
     this.#virtualMs += virtualMs;
+    this.#cpuMs += cpuMs;
+    for (const [label, count] of counts) {
+      this.#counts.set(label, (this.#counts.get(label) ?? 0) + count);
+    }
     if (failure === undefined) return false;
     const seeds = this.failures.get(failure.rule);
-    if (seeds !== undefined) seeds.push(plan.seed);
-    else this.failures.set(failure.rule, [plan.seed]);
+    if (seeds !== undefined) seeds.push(seed);
+    else this.failures.set(failure.rule, [seed]);
     return seeds === undefined;
   }
 
+  coverageText(): string {
+    return coverageText(this.#counts);
+  }
+
   text(): string {
-    const { user, system } = process.cpuUsage(this.#before);
-    const cpuMs = (user + system) / 1000;
     const failed = [...this.failures.values()].reduce((sum, seeds) => sum + seeds.length, 0);
-    const rate = (this.#virtualMs / cpuMs).toFixed(0);
-    const perSeed = (cpuMs / 1000 / this.#runs).toFixed(2);
-    const perEvent = ((cpuMs * 1000) / this.#events).toFixed(0);
-    const minutes = (this.#virtualMs / 60_000).toFixed(0);
+    const rate = (this.#virtualMs / this.#cpuMs).toFixed(0);
+    const perSeed = (this.#cpuMs / 1000 / this.runs).toFixed(2);
+    const perEvent = ((this.#cpuMs * 1000) / this.#events).toFixed(0);
+    const hours = (this.#virtualMs / 3_600_000).toFixed(2);
     return (
-      `${failed} of ${this.#runs} failed; ${minutes} virtual minutes, ` +
-      `${rate} per CPU minute (${perSeed} s per seed, ${perEvent} µs per event)`
+      `${failed} of ${this.runs} seeds failed; ${hours} simulated hours, ` +
+      `${rate} minutes per CPU minute (${perSeed} s per seed, ${perEvent} µs per event)`
     );
   }
 }

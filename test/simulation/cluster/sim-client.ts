@@ -24,12 +24,21 @@ export class SimClient {
   node: SimNode;
   /** The common name in the client's certificate. Empty if it has no certificate. */
   username = "root";
+  /** False for a client whose owner checks the responses itself. */
+  checksResponses = true;
+  lastSent: SentRequest | undefined;
 
   constructor(number: number, cluster: SimCluster, random: SimRandom) {
     this.number = number;
     this.cluster = cluster;
     this.random = random;
     this.node = random.pick(cluster.nodes);
+  }
+
+  /** Returns a client of the same member whose responses are not checked against the oracle. */
+  unchecked(username = "root"): SimClient {
+    const client = new SimClient(this.number, this.cluster, this.random);
+    return Object.assign(client, { node: this.node, username, checksResponses: false });
   }
 
   /** Chooses a random member, possibly the same one. */
@@ -53,6 +62,7 @@ export class SimClient {
       compactRevisionBefore: oracle.model.compactRevision,
       requestId: undefined,
     };
+    this.lastSent = sent;
     let isDone = false;
     const end = (result: Result, text: string): void => {
       if (isDone) return;
@@ -78,7 +88,7 @@ export class SimClient {
     let isSynchronous = true;
     let syncResponse: Uint8Array | RpcError | undefined;
     const onResponse = (response: Uint8Array | RpcError): void => {
-      checkResponse(cluster.oracle, member, sent, response);
+      if (this.checksResponses) checkResponse(cluster.oracle, member, sent, response);
       const isResponse = response instanceof Uint8Array;
       cluster.count(isResponse ? "responses" : "errors");
       const text = isResponse ? "ok" : response.message;

@@ -4,14 +4,18 @@
 
 import { Api } from "../../../src/api/api.ts";
 import type { Logger } from "../../../src/base/log.ts";
+import type { Clock, Io } from "../../../src/io/io.ts";
+import { type Task, TaskScope } from "../../../src/io/task.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
-import { createMember } from "../../../src/server/bootstrap/create-member.ts";
+import type { BackupStore } from "../../../src/server/backup/backup-store.ts";
+import { type OpenMemberDeps, openMember } from "../../../src/server/bootstrap/open-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { type AuthOptions, DEFAULT_AUTH, type MemberOptions } from "../../../src/server/options.ts";
 import type { MethodTable } from "../../../src/wire/rpc.ts";
 import { SimHasher } from "../sim-hasher.ts";
 import { urlOf } from "../sim-network.ts";
 import type { SimMachine } from "../world.ts";
+import { findLeaks, TrackingClock } from "./leaks.ts";
 
 /** Thrown where the real process would exit, so that no later code runs. */
 export class ProcessExit extends Error {
@@ -29,6 +33,7 @@ export class ProcessExit extends Error {
 const AUTH: AuthOptions = { ...DEFAULT_AUTH, clientCertAuth: true };
 
 export interface NodeObserver {
+  backupStoreFor(io: Io): BackupStore;
   /** Called before and after a member applies an entry. */
   applying(node: SimNode, entry: Entry): void;
   applied(node: SimNode, entry: Entry): void;
@@ -37,11 +42,13 @@ export interface NodeObserver {
   ready(node: SimNode): void;
   /** Called when the member learns that it was removed; its process exits. */
   removed(node: SimNode): void;
-  /** Called when the member enters or leaves quarantine, which requires a restart. */
+  /** Called when the member needs a restart, for example to enter or leave quarantine. */
   restarting(node: SimNode): void;
   logged(node: SimNode, level: string, message: string, fields: object | undefined): void;
   /** Called on a fatal error. The error is also thrown, but production code may catch it. */
   exited(end: ProcessExit): void;
+  /** Called after a graceful stop, while the process still exists. */
+  stopped(node: SimNode): void;
 }
 
 export class SimNode {
@@ -62,6 +69,14 @@ export class SimNode {
   staysDown = false;
   /** The fatal error of the most recent process that exited on its own. */
   lastError: Error | undefined;
+  /** Why the process has not joined a cluster yet. */
+  waitReason: string | undefined;
+  /** The member ID of the data on the volume that was last mounted late. */
+  remountedId: bigint | undefined;
+  /** The clock of the current member. */
+  #clock: TrackingClock | undefined;
+  /** True between the two members of an in-process restart. */
+  #isProcessKept = false;
 
   constructor(number: number, machine: SimMachine, options: MemberOptions, observer: NodeObserver) {
     this.number = number;
@@ -79,25 +94,45 @@ export class SimNode {
     return this.member !== undefined;
   }
 
-  /** Starts a member process. Throws the startup error if the data directory is unusable. */
+  /** True if the process is running, even if it is still waiting to join and has no member. */
+  get isRunning(): boolean {
+    return this.#clock !== undefined;
+  }
+
+  /**
+   * Starts a member as the daemon does. Throws the startup error if the data directory is unusable.
+   * With --auto-join, the member may be created later, and an error then makes the process exit.
+   */
   start(): void {
     this.generation++;
-    this.isReady = false;
-    const io = this.machine.start();
+    const io = this.#isProcessKept ? this.machine.restartInProcess() : this.machine.start();
+    this.#isProcessKept = false;
+    this.#clock = new TrackingClock(io.clock);
+    let isSynchronous = true;
+    const fail = (error: Error): never => {
+      if (!isSynchronous) this.#exit(error);
+      this.kill();
+      throw error;
+    };
+    new TaskScope().spawn("startup", this.#open(io, this.#clock, fail));
+    isSynchronous = false;
+  }
+
+  *#open(io: OpenMemberDeps["io"], clock: Clock, fail: (error: Error) => never): Task {
     try {
-      const member: Member = createMember({
-        io,
+      const member = yield* openMember({
+        io: { ...io, clock },
         log: this.#logger(),
         options: { ...this.options, auth: AUTH },
         hasher: new SimHasher(io.clock),
-        onFatal: (error) => {
-          const end = new ProcessExit(this, error);
-          this.observer.exited(end);
-          throw end;
-        },
+        backupStore: this.observer.backupStoreFor(io),
+        onFatal: (error) => this.#exit(error),
         flushResponses: () => {},
         onRemoved: () => this.observer.removed(this),
         onRestart: () => this.observer.restarting(this),
+        onWaiting: (reason) => {
+          this.waitReason = reason;
+        },
         onReady: () => {
           this.isReady = true;
           this.observer.ready(this);
@@ -110,9 +145,14 @@ export class SimNode {
       this.observer.opened(this);
       member.start();
     } catch (error) {
-      this.kill();
-      throw error;
+      fail(error as Error);
     }
+  }
+
+  #exit(error: Error): never {
+    const end = new ProcessExit(this, error);
+    this.observer.exited(end);
+    throw end;
   }
 
   /** Simulates a power failure. */
@@ -126,16 +166,27 @@ export class SimNode {
     this.machine.kill();
   }
 
-  /** Shuts the member down gracefully, as on SIGTERM. */
-  stop(done: () => void): void {
+  /**
+   * Shuts the member down gracefully, as on SIGTERM.
+   * With `keepsProcess`, the next `start` runs in the same process, as it does after a repair.
+   */
+  stop(done: () => void, { keepsProcess = false }: { keepsProcess?: boolean } = {}): void {
     const { member, generation } = this;
     if (member === undefined || this.isStopping) return;
     this.isStopping = true;
     member.stop(() => {
       if (this.generation !== generation || this.member === undefined) return;
-      this.kill();
+      this.observer.stopped(this);
+      if (keepsProcess) this.#clearProcess();
+      else this.kill();
+      this.#isProcessKept = keepsProcess;
       done();
     });
+  }
+
+  /** Describes the resources that the stopped member has not released. */
+  findLeaks(): string[] {
+    return findLeaks(this.member!, this.machine.disk, this.#clock!);
   }
 
   #clearProcess(): void {
@@ -143,6 +194,8 @@ export class SimNode {
     this.methods = undefined;
     this.isReady = false;
     this.isStopping = false;
+    this.#clock = undefined;
+    this.#isProcessKept = false;
   }
 
   #observe(member: Member): void {

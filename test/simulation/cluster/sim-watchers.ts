@@ -34,6 +34,11 @@ export class SimWatchers {
   constructor(cluster: SimCluster, random: SimRandom) {
     this.#cluster = cluster;
     this.#random = random;
+    cluster.events.on("stopped", (stopped) => {
+      for (const stream of this.#streams) {
+        if (stream.node === stopped && isAlive(stream)) stream.client.close();
+      }
+    });
   }
 
   countAt(node: SimNode): number {
@@ -147,7 +152,7 @@ export class SimWatchers {
       ["k0", ""],
       ["k1", ""],
       ["k", "l"],
-      ["\0", "\0"],
+      [this.#cluster.plan.firstKey, "\0"],
       ["k1", "k5"],
     ] as const);
     const startRevision = random.pick([

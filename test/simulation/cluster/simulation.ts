@@ -6,9 +6,11 @@
 import { decodePutRequest, encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { backupOf, restoreMember } from "../restoring.ts";
 import { SimCluster } from "./cluster.ts";
+import { restoreFromBackups } from "./disaster-recovery.ts";
 import { recover, runFinalChecks } from "./final-checks.ts";
 import { Nemesis } from "./nemesis.ts";
 import { tableOf } from "./report.ts";
+import { checkBackupsAtEnd, checkBackupsPeriodically } from "./restorable.ts";
 import { drawPlan, type Plan, type PlanOverrides } from "./swarm.ts";
 import { Violation } from "./violation.ts";
 import { Workload } from "./workload.ts";
@@ -37,24 +39,35 @@ export interface RunOptions {
 /** Thrown to stop a run at `untilEvent`. */
 class EventLimitReached extends Error {}
 
-export function simulate(seed: number, options: RunOptions = {}): Run {
+export async function simulate(seed: number, options: RunOptions = {}): Promise<Run> {
   const plan = drawPlan(seed, options.overrides);
-  const cluster = new SimCluster(plan, options.isFullTrace);
+  let cluster = new SimCluster(plan, options.isFullTrace);
   const { schedule } = cluster.world;
   let workload: Workload | undefined;
   let failure: Run["failure"];
-  try {
+  /** Returns false if the cluster ends up waiting for an operator. */
+  const runCluster = async (): Promise<boolean> => {
     stopAtEvent(cluster, options.untilEvent);
-    options.prepare?.(cluster);
-    if (plan.restoredRevisions > 0) restore(cluster);
     workload = new Workload(cluster);
-    for (const node of cluster.nodes) cluster.start(node);
     const nemesis = new Nemesis(cluster);
-    cluster.runFor(plan.durationMs);
+    nemesis.start();
+    checkBackupsPeriodically(cluster, nemesis);
+    await cluster.runAsync(cluster.plan.durationMs);
     nemesis.end();
     workload.end();
-    recover(cluster);
+    if (!recover(cluster)) return false;
     runFinalChecks(cluster, workload);
+    await checkBackupsAtEnd(cluster);
+    return true;
+  };
+  try {
+    options.prepare?.(cluster);
+    if (plan.restoredRevisions > 0) restore(cluster);
+    if ((await runCluster()) && plan.features.has("restore")) {
+      const restored = await restoreFromBackups(cluster);
+      cluster = restored ?? cluster;
+      if (restored !== undefined) await runCluster();
+    }
   } catch (error) {
     if (!(error instanceof EventLimitReached)) failure = failureOf(error as Error);
   }

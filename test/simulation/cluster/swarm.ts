@@ -1,11 +1,20 @@
-// Derives a run's plan from its seed: the cluster size, member options, and the kinds of faults and
-// operations. Each run enables only a random subset (swarm testing), which explores those features
-// more deeply than enabling everything. Limits are small, so that rare paths run often.
+// Derives a run's plan from its seed: the cluster size, member options, features, and the kinds of
+// faults and operations. Each run enables only a random subset (swarm testing), which explores
+// their combinations more deeply than enabling everything. Limits are small, so that rare paths run
+// often.
 
-import type { MemberOptions } from "../../../src/server/options.ts";
+import type { BackupOptions, MemberOptions } from "../../../src/server/options.ts";
 import { type NetworkFaults, NO_FAULTS, RTT_20_MS } from "../sim-network.ts";
 import { SimRandom } from "../sim-random.ts";
 import type { Fate } from "../sim-tree.ts";
+
+/**
+ * Optional parts of the product, and "restore", which continues the run with a cluster that is
+ * restored from the first one's backups. Repair is always on. Auth, throttles and revert are among
+ * the operations.
+ */
+export const FEATURES = ["autoJoin", "autoMaintenance", "backups", "archive", "restore"] as const;
+export type Feature = (typeof FEATURES)[number];
 
 export const FAULTS = [
   "crash",
@@ -32,8 +41,42 @@ export const FAULTS = [
   "laggard",
   "corruption",
   "pauseIsolated",
+  "interrupt",
+  "lateStart",
+  "divergence",
+  "historyRot",
+  "removalDuringRepair",
+  "wipe",
+  "lateMount",
+  "clone",
+  "deadLearner",
+  "targetFull",
+  "targetEmptied",
 ] as const;
 export type FaultKind = (typeof FAULTS)[number];
+
+/** The faults that make sense only with a feature. */
+const FAULT_NEEDS: Readonly<Partial<Record<FaultKind, Feature>>> = {
+  wipe: "autoJoin",
+  lateMount: "autoJoin",
+  clone: "autoJoin",
+  deadLearner: "autoJoin",
+  targetFull: "backups",
+  targetEmptied: "backups",
+};
+
+/**
+ * The faults that take a copy of the data away, possibly forever. They are excluded from runs with
+ * the "members" operation, whose concurrent changes could then legitimately cause quorum loss.
+ */
+const NEED_FIXED_MEMBERSHIP: readonly FaultKind[] = [
+  "bitRot",
+  "divergence",
+  "removalDuringRepair",
+  "wipe",
+  "lateMount",
+  "deadLearner",
+];
 
 export const OPERATIONS = [
   "put",
@@ -55,6 +98,9 @@ export const OPERATIONS = [
   "edgeCases",
   "auth",
   "quotas",
+  "throttles",
+  "revert",
+  "reclaim",
 ] as const;
 export type OperationKind = (typeof OPERATIONS)[number];
 
@@ -85,6 +131,9 @@ const WEIGHTS: Readonly<Record<OperationKind, number>> = {
   edgeCases: 4,
   auth: 3,
   quotas: 2,
+  throttles: 3,
+  revert: 2,
+  reclaim: 1,
 };
 
 /**
@@ -92,6 +141,18 @@ const WEIGHTS: Readonly<Record<OperationKind, number>> = {
  * 15 seconds. Beyond that, more seeds find more bugs per CPU second than longer runs do.
  */
 const DURATIONS_MS: readonly number[] = [4000, 8000, 20_000];
+/**
+ * Backup schedules and grace periods take minutes, so some runs are long. They have a light load
+ * and the default timers, which makes a virtual second about ten times cheaper.
+ */
+const LONG_RUN_ONE_IN = 6;
+const LONG_DURATIONS_MS: readonly number[] = [120_000, 300_000, 600_000];
+
+/** About how long empty members with --auto-join wait before they form a cluster. */
+const AUTO_JOIN_BOOTSTRAP_MS = 6000;
+
+/** The backup directory of runs that keep their backups on each member's data disk. */
+export const LOCAL_BACKUP_DIRECTORY = "/backups";
 
 export interface Plan {
   readonly seed: number;
@@ -102,6 +163,12 @@ export interface Plan {
   readonly keyCount: number;
   /** A client's maximum think time between a response and its next request. */
   readonly thinkMs: number;
+  /**
+   * The lowest key that the clients' ranges and watches cover. If it is not "\0", the keys below it
+   * are reserved for faults that make a member return wrong values without noticing.
+   */
+  readonly firstKey: string;
+  readonly features: ReadonlySet<Feature>;
   readonly faults: ReadonlySet<FaultKind>;
   /** The mean time between two faults. */
   readonly faultEveryMs: number;
@@ -139,40 +206,53 @@ export interface PlanOverrides {
 export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
   const root = new SimRandom(seed).fork("swarm");
   const without = new Set(overrides.without ?? []);
-  const faults = new Set(overrides.faults ?? drawFaults(root.fork("faults"), without));
-  const operations = drawOperations(root.fork("operations"), without);
+  const features = drawFeatures(root.fork("features"), without);
+  const { faults, operations } = drawFaultsAndOperations(root, features, overrides);
+  const isLong = root.fork("long").oneIn(LONG_RUN_ONE_IN) && !without.has("long");
   const random = root.fork("shape");
   const memberCount = random.pick([1, 3, 3, 3, 3, 5]);
-  const durationMs = random.pick(DURATIONS_MS);
-  const clientCount = 1 + random.below(6);
+  const durationMs = random.pick(isLong ? LONG_DURATIONS_MS : DURATIONS_MS);
+  const clientCount = 1 + random.below(isLong ? 2 : 6);
   const keyCount = random.pick([1, 3, 8, 20]);
-  const thinkMs = random.pick([1, 20, 100, 500]);
-  const quotaBytes = root.fork("quota").pick([0, 0, 0, ...QUOTAS_BYTES]);
-  const faultEveryMs = overrides.faultEveryMs ?? random.pick([500, 1500, 4000]);
+  const thinkMs = random.pick(isLong ? [2000, 5000] : [1, 20, 100, 500]);
+  const quotaBytes = features.has("autoMaintenance") ? root.fork("quota").pick(QUOTAS_BYTES) : 0;
+  const faultEveryMs = random.pick(isLong ? [5000, 20_000] : [500, 1500, 4000]);
+  const restoredRevisions = root.fork("restored").pick([0, 0, 0, 1, 30]);
+  const bootstrapMs =
+    features.has("autoJoin") && restoredRevisions === 0 ? AUTO_JOIN_BOOTSTRAP_MS : 0;
   return {
     seed,
     memberCount: overrides.members ?? memberCount,
-    durationMs: overrides.durationMs ?? durationMs,
+    durationMs: overrides.durationMs ?? bootstrapMs + durationMs,
     clientCount,
     keyCount,
     thinkMs,
+    firstKey: faults.has("divergence") || faults.has("historyRot") ? "\x01" : "\0",
+    features,
     faults,
-    faultEveryMs,
+    faultEveryMs: overrides.faultEveryMs ?? faultEveryMs,
     operations,
     hasLargeValues: quotaBytes > 0,
     weightedOperations: operations.flatMap((kind) =>
       Array<OperationKind>(WEIGHTS[kind]).fill(kind),
     ),
-    restoredRevisions: root.fork("restored").pick([0, 0, 0, 1, 30]),
+    restoredRevisions,
     options: {
-      ...drawOptions(root.fork("options"), faults),
+      ...drawOptions(root.fork("options"), faults, isLong),
       // Without the membership workload, the edge-case workload adds learners that never start. The
       // strict check would then reject the changes under test.
-      strictReconfigCheck: operations.includes("members") || !operations.includes("edgeCases"),
+      strictReconfigCheck:
+        !operations.includes("edgeCases") ||
+        operations.includes("members") ||
+        reliesOnMembership(faults),
       keysPerStep: root.fork("slices").pick([1, 2, 512]),
       ...(quotaBytes > 0 ? { autoMaintenance: "on", quotaBackendBytes: quotaBytes } : {}),
-      consistencyCheckMs: root.fork("agreement").pick([50, 1000, 10_000]),
-      scrubIntervalMs: root.fork("scrub").pick([100, 2000, 3_600_000]),
+      consistencyCheckMs: root.fork("agreement").pick(isLong ? [10_000] : [50, 1000, 10_000]),
+      scrubIntervalMs: root.fork("scrub").pick([isLong ? 30_000 : 100, 2000, 3_600_000]),
+      backup: features.has("backups")
+        ? drawBackup(root.fork("backup"), features, isLong)
+        : undefined,
+      archiveQueueBytes: root.fork("archive queue").pick([undefined, 2000]),
       ...overrides.options,
     },
     walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),
@@ -197,6 +277,52 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
   };
 }
 
+/** Reports whether learners that never start, or changed names and URLs, would defeat a check. */
+export function reliesOnMembership(faults: ReadonlySet<FaultKind>): boolean {
+  const kinds: FaultKind[] = ["wipe", "lateMount", "deadLearner", "removalDuringRepair"];
+  return kinds.some((kind) => faults.has(kind));
+}
+
+function drawFeatures(random: SimRandom, without: ReadonlySet<string>): Set<Feature> {
+  const drawn = new Set(FEATURES.filter((feature) => random.oneIn(2) && !without.has(feature)));
+  if (!drawn.has("backups")) {
+    drawn.delete("archive");
+    drawn.delete("restore");
+  }
+  return drawn;
+}
+
+function drawBackup(
+  random: SimRandom,
+  features: ReadonlySet<Feature>,
+  isLong: boolean,
+): BackupOptions {
+  return {
+    directory: random.pick([LOCAL_BACKUP_DIRECTORY, "s3://bucket"]),
+    intervalMs: random.pick([isLong ? 60_000 : 5000, 3_600_000]),
+    keepCount: random.pick([0, 1, 3]),
+    isContinuous: features.has("archive"),
+  };
+}
+
+function drawFaultsAndOperations(
+  root: SimRandom,
+  features: ReadonlySet<Feature>,
+  overrides: PlanOverrides,
+): Pick<Plan, "faults" | "operations"> {
+  const without = new Set(overrides.without ?? []);
+  // Half of the runs have a fixed membership. See `NEED_FIXED_MEMBERSHIP`.
+  if (root.fork("membership").oneIn(2)) without.add("members");
+  const operations = drawOperations(root.fork("operations"), without);
+  const isPossible = (kind: FaultKind): boolean => {
+    const needed = FAULT_NEEDS[kind];
+    if (needed !== undefined && !features.has(needed)) return false;
+    return !(NEED_FIXED_MEMBERSHIP.includes(kind) && operations.includes("members"));
+  };
+  const drawn = overrides.faults ?? drawFaults(root.fork("faults"), without);
+  return { faults: new Set([...drawn].filter(isPossible)), operations };
+}
+
 function drawFaults(random: SimRandom, without: ReadonlySet<string>): Set<FaultKind> {
   const oneIn = random.pick([2, 3, 5]);
   const none = random.oneIn(20);
@@ -211,8 +337,12 @@ function drawOperations(random: SimRandom, without: ReadonlySet<string>): Operat
   return [...all].filter((kind) => !without.has(kind));
 }
 
-function drawOptions(random: SimRandom, faults: ReadonlySet<FaultKind>): Partial<MemberOptions> {
-  const tickMs = random.pick([10, 100, 100]);
+function drawOptions(
+  random: SimRandom,
+  faults: ReadonlySet<FaultKind>,
+  isLong: boolean,
+): Partial<MemberOptions> {
+  const tickMs = random.pick([isLong ? 100 : 10, 100, 100]);
   // With a lagging member, retain few entries, so that it repeatedly needs snapshots.
   const isLogShort = faults.has("laggard");
   return {
@@ -231,7 +361,7 @@ function drawOptions(random: SimRandom, faults: ReadonlySet<FaultKind>): Partial
     backendBatchLimit: random.pick([1, 10, 1000]),
     compactionBatchLimit: random.pick([1, 5, 1000]),
     compactionSleepMs: random.pick([1, 10]),
-    watchProgressNotifyMs: random.pick([150, 1000, 600_000]),
+    watchProgressNotifyMs: random.pick([isLong ? 10_000 : 150, 1000, 600_000]),
     leaseCheckpoint: random.oneIn(3),
   };
 }

@@ -33,8 +33,11 @@ import type { SimRandom } from "../sim-random.ts";
 import { FakeStream } from "../watch/fake-call.ts";
 import { AuthWorkload } from "./auth-workload.ts";
 import type { SimCluster } from "./cluster.ts";
+import { ControlKeyWorkload } from "./control-keys.ts";
 import { EdgeCaseWorkload } from "./edge-case-workload.ts";
 import { MembershipWorkload } from "./membership-workload.ts";
+import { reclaim } from "./reclaim.ts";
+import { RevertWorkload } from "./revert-workload.ts";
 import { SimCall } from "./sim-call.ts";
 import { type Result, SimClient } from "./sim-client.ts";
 import { SimWatchers } from "./sim-watchers.ts";
@@ -60,6 +63,8 @@ export class Workload {
   readonly watchers: SimWatchers;
   readonly #members: MembershipWorkload;
   readonly #edgeCases: EdgeCaseWorkload;
+  readonly #controlKeys: ControlKeyWorkload;
+  readonly #revert = new RevertWorkload();
   readonly #locks: LockWorkload;
   readonly #auth = new AuthWorkload();
   readonly #clients: SimClient[] = [];
@@ -74,6 +79,7 @@ export class Workload {
     const { plan, world } = cluster;
     this.#members = new MembershipWorkload(cluster);
     this.#edgeCases = new EdgeCaseWorkload(cluster);
+    this.#controlKeys = new ControlKeyWorkload(cluster);
     this.watchers = new SimWatchers(cluster, world.random.fork("watchers"));
     for (let number = 1; number <= plan.clientCount; number++) {
       const client = new SimClient(number, cluster, world.random.fork(`client ${number}`));
@@ -100,7 +106,7 @@ export class Workload {
     this.#requestCount++;
     if (random.oneIn(30)) client.switchMember();
     const kind = random.pick(this.cluster.plan.weightedOperations);
-    this.cluster.count(kind);
+    this.cluster.count(`operation ${kind}`);
     this.#perform(client, kind, (result) => {
       const hasFailed = !(result instanceof Uint8Array);
       if (hasFailed && random.oneIn(2)) client.switchMember();
@@ -153,6 +159,16 @@ export class Workload {
         break;
       case "quotas":
         this.#setQuota(client, done);
+        break;
+      case "throttles":
+        this.#controlKeys.act(client, done);
+        break;
+      case "revert":
+        this.#revert.act(client);
+        done(NOTHING);
+        break;
+      case "reclaim":
+        reclaim(client, done);
         break;
       case "watch":
         this.watchers.act();
@@ -255,7 +271,7 @@ export class Workload {
     const key = this.#key(random);
     if (random.oneIn(2)) return [key, ""];
     return random.pick([
-      ["\0", "\0"],
+      [this.cluster.plan.firstKey, "\0"],
       [key, "\0"],
       ["k", "l"],
       [key, `${key}\xff`],
@@ -340,6 +356,8 @@ class LeaseTracker {
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
+    // A lease from a backup may continue with the remaining TTL that was last checkpointed.
+    for (const id of cluster.oracle.model.leases.keys()) this.expectRevoke(id);
     cluster.oracle.onRevoke = (id) => this.#revoked(id);
     cluster.oracle.onGrant = (id) => {
       this.#aliveAtMs.set(id, cluster.world.nowMs);

@@ -10,10 +10,10 @@ interface Detection {
   readonly run: Run;
 }
 
-function runWith(mutant: Mutant, seed: number): Run {
+async function runWith(mutant: Mutant, seed: number): Promise<Run> {
   let restore: (() => void) | undefined;
   try {
-    return simulate(seed, {
+    return await simulate(seed, {
       ...(mutant.overrides === undefined ? {} : { overrides: mutant.overrides }),
       prepare: (cluster) => {
         restore = mutant.inject(cluster);
@@ -24,15 +24,17 @@ function runWith(mutant: Mutant, seed: number): Run {
   }
 }
 
-export function findDetectingSeed(
+export async function findDetectingSeed(
   mutant: Mutant,
   from: number,
   seeds: number,
-): Detection | undefined {
+): Promise<Detection | undefined> {
   for (let tries = 1; tries <= seeds; tries++) {
     const seed = from + tries - 1;
-    const run = runWith(mutant, seed);
-    if (run.failure !== undefined) return { seed, tries, run };
+    const run = await runWith(mutant, seed);
+    const isDetected =
+      run.failure !== undefined && (mutant.violates?.test(run.failure.error.message) ?? true);
+    if (isDetected) return { seed, tries, run };
   }
   return undefined;
 }

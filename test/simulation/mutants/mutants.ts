@@ -23,7 +23,7 @@ import { SnapshotRecords, Wal } from "../../../src/storage/wal/wal.ts";
 import type { SimCluster } from "../cluster/cluster.ts";
 import type { PlanOverrides } from "../cluster/swarm.ts";
 import { SimNetwork } from "../sim-network.ts";
-import { replace } from "./replace.ts";
+import { combine, replace, replaceGetter } from "./replace.ts";
 import { ackBeforeWritten, openWithoutVote, openWithTornEntry } from "./wal-mutants.ts";
 
 export interface Mutant {
@@ -32,24 +32,10 @@ export interface Mutant {
   readonly issue?: string;
   /** Plan overrides. A replication bug, for example, needs more than one member. */
   readonly overrides?: PlanOverrides;
+  /** If set, only a failure with a matching message counts as a detection. */
+  readonly violates?: RegExp;
   /** Injects the bug, and returns a function that removes it. */
   readonly inject: (cluster: SimCluster) => () => void;
-}
-
-type Method = (...given: never[]) => unknown;
-
-/** Replaces a getter. */
-function replaceGetter(owner: object, name: string, make: (original: () => unknown) => Method) {
-  const original = Object.getOwnPropertyDescriptor(owner, name)!;
-  const get = make(original.get!) as () => unknown;
-  Object.defineProperty(owner, name, { ...original, get });
-  return () => void Object.defineProperty(owner, name, original);
-}
-
-function combine(...restores: (() => void)[]): () => void {
-  return () => {
-    for (const restore of restores) restore();
-  };
 }
 
 const store = WatchableStore.prototype;
@@ -238,6 +224,19 @@ export const mutants: readonly Mutant[] = [
     name: "records a local snapshot after a newer one from the leader",
     overrides: { members: 3 },
     inject: () => replace(SnapshotRecords.prototype, "isOutdated", () => () => false),
+  },
+  {
+    name: "records a snapshot with the commit index of later entries",
+    overrides: { members: 3 },
+    inject: (cluster) => {
+      cluster.events.on("opened", ({ member }) => {
+        const { loopHooks, status } = member!;
+        const record = loopHooks.recordSnapshot.bind(loopHooks);
+        loopHooks.recordSnapshot = (snapshot, hardState, done) =>
+          record(snapshot, { ...hardState, commit: status.raftStatus().commit }, done);
+      });
+      return () => {};
+    },
   },
   {
     name: "loses a received snapshot if killed during installation",

@@ -10,3 +10,23 @@ export function replace<Owner extends object, Name extends keyof Owner>(
     owner[name] = original;
   };
 }
+
+type Method = (...given: never[]) => unknown;
+
+/** Replaces a getter. */
+export function replaceGetter(
+  owner: object,
+  name: string,
+  make: (original: () => unknown) => Method,
+): () => void {
+  const original = Object.getOwnPropertyDescriptor(owner, name)!;
+  const get = make(original.get!) as () => unknown;
+  Object.defineProperty(owner, name, { ...original, get });
+  return () => void Object.defineProperty(owner, name, original);
+}
+
+export function combine(...restores: (() => void)[]): () => void {
+  return () => {
+    for (const restore of restores) restore();
+  };
+}

@@ -61,6 +61,8 @@ function planOf(members: number, options: Record<string, unknown>): Plan {
     ...plan,
     memberCount: members,
     clientCount: 0,
+    firstKey: "\0",
+    features: new Set(),
     faults: new Set(),
     operations: [],
     weightedOperations: [],

@@ -1,0 +1,73 @@
+// Reports how often the runs reached each fault, recovery path and check. A path that is never
+// reached is a gap in the simulator, so the report flags it.
+//
+// Runs count events under labels of the form "<group> <name>" (`SimCluster.count`).
+
+import { FAULTS, OPERATIONS } from "./swarm.ts";
+
+/** Recovery paths, by the start of the log message that a member prints when it takes them. */
+const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
+  "database is corrupted": "quarantine",
+  "replaced the corrupted database": "repair",
+  "members have diverged": "divergence detected",
+  "applied snapshot": "snapshot installed",
+  "fetching the rest of the database snapshot": "snapshot transfer resumed",
+  "auto-maintenance": "auto-maintenance",
+  "database scrub found no corruption": "scrub",
+  "finished defragment": "requested defragmentation",
+  "removing a member that has lost its data": "member replaced",
+  "removing a learner that has failed": "dead learner removed",
+  "set aside the data of an evicted member": "rejoin after an eviction",
+  "saved a backup": "full backup",
+  "backup failed": "full backup failed",
+  "continuous backup failed": "archive failed",
+  "continuous backup has recovered": "archive resumed",
+  "continuous backup has fallen too far behind": "archive overflow",
+};
+
+/** The labels that a long run must reach. Tasks add their own when they are first spawned. */
+const EXPECTED: Readonly<Record<string, readonly string[]>> = {
+  fault: FAULTS,
+  operation: OPERATIONS,
+  recovery: [
+    ...Object.values(RECOVERY_MESSAGES),
+    "in-process restart",
+    "divergence repaired",
+    "divergence left to the operator",
+    "restore from a backup",
+  ],
+  check: [
+    "control keys",
+    "undoing a setting",
+    "reclaimed space",
+    "removal during repair",
+    "reverted values",
+    "restorable full backup",
+    "restorable archive",
+    "leaks",
+  ],
+  interrupted: [],
+};
+
+/** Returns the label of the recovery path that a log message indicates, if any. */
+export function recoveryPathOf(message: string): string | undefined {
+  const start = Object.keys(RECOVERY_MESSAGES).find((start) => message.startsWith(start));
+  return start === undefined ? undefined : `recovery ${RECOVERY_MESSAGES[start]}`;
+}
+
+export function coverageText(counts: ReadonlyMap<string, number>): string {
+  const unreached: string[] = [];
+  const sections = Object.entries(EXPECTED).map(([group, expected]) => {
+    const seen = [...counts.keys()].filter((label) => label.startsWith(`${group} `)).sort();
+    const labels = new Set([...expected.map((name) => `${group} ${name}`), ...seen]);
+    const lines = [...labels].map((label) => {
+      const count = counts.get(label) ?? 0;
+      if (count === 0) unreached.push(label);
+      return `${`${count}`.padStart(9)}  ${label}`;
+    });
+    return lines.join("\n");
+  });
+  const summary =
+    unreached.length === 0 ? "all paths were reached" : `NEVER REACHED: ${unreached.join(", ")}`;
+  return [...sections, summary].join("\n\n");
+}

@@ -1,0 +1,60 @@
+// Property: a member that has stopped gracefully holds no file, lock, snapshot, pinned revision,
+// task or timer. A leak matters because the process can live on, after a repair or in an
+// application that embeds the member.
+
+import type { Clock, Timer } from "../../../src/io/io.ts";
+import { createJobQueues, type JobQueues } from "../../../src/io/job-queue.ts";
+import type { Member } from "../../../src/server/member/member.ts";
+import type { SimDisk } from "../sim-disk.ts";
+
+/** A member's view of its process's clock, which tells its timers from the simulated devices'. */
+export class TrackingClock implements Clock {
+  readonly jobs: JobQueues = createJobQueues(this);
+  readonly pending: Set<{ readonly delayMs: number; readonly task: () => void }> = new Set();
+  readonly #clock: Clock;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  monotonicMs(): number {
+    return this.#clock.monotonicMs();
+  }
+
+  wallMs(): number {
+    return this.#clock.wallMs();
+  }
+
+  setImmediate(task: () => void): void {
+    this.#clock.setImmediate(task);
+  }
+
+  after(delayMs: number, task: () => void): Timer {
+    const entry = { delayMs, task };
+    this.pending.add(entry);
+    const timer = this.#clock.after(delayMs, () => {
+      this.pending.delete(entry);
+      task();
+    });
+    return {
+      cancel: () => {
+        this.pending.delete(entry);
+        timer.cancel();
+      },
+    };
+  }
+}
+
+/** Describes each resource that a stopped member still holds. Locks belong to open files. */
+export function findLeaks(member: Member, disk: SimDisk, clock: TrackingClock): string[] {
+  const { tasks, mvcc, backend } = member;
+  const sourceOf = (task: () => void): string => `${task}`.replace(/\s+/g, " ").slice(0, 80);
+  return [
+    ...[...disk.openFiles].map(({ path }) => `open file ${path}`),
+    ...tasks.runningNames.map((name) => `task "${name}"`),
+    ...(mvcc.pins.count > 0 ? [`${mvcc.pins.count} pinned revisions`] : []),
+    // Like etcd, the backend counts one transaction that is always open.
+    ...(backend.readTxCount > 1 ? [`${backend.readTxCount - 1} database snapshots`] : []),
+    ...[...clock.pending].map(({ delayMs, task }) => `timer ${sourceOf(task)} of ${delayMs} ms`),
+  ];
+}

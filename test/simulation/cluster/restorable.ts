@@ -1,0 +1,125 @@
+// Property: whatever a member's status calls restorable restores to the reference model's state.
+//
+// The check runs the restore code of `etcdutl` on a copy of the member's own files, because members
+// need not share a target. It skips a member that has diverged and does not know it yet, and the
+// time in which a member cannot know that its target was emptied.
+
+import { MemoryDisk } from "../../../src/io/memory-disk.ts";
+import { SystemClock } from "../../../src/io/system-clock.ts";
+import { readCatalog, type Timeline } from "../../../src/server/backup/archive-catalog.ts";
+import { recover } from "../../../src/server/backup/recovery.ts";
+import type { Replayer } from "../../../src/server/backup/replayer.ts";
+import type { State } from "../../../src/state/state.ts";
+import {
+  decodeRangeRequest,
+  encodeRangeRequest,
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { describe, keysOf, SimBucket } from "../archived-cluster.ts";
+import { SimRandom } from "../sim-random.ts";
+import type { SimCluster } from "./cluster.ts";
+import type { Nemesis } from "./nemesis.ts";
+import type { SimNode } from "./sim-node.ts";
+import { require, Violation } from "./violation.ts";
+
+const RULE = "what the status calls restorable can be restored";
+/** A restore costs as much CPU time as several simulated seconds. */
+const CHECKS_PER_RUN = 3;
+/** How long a member may take to notice that its files are gone. */
+const NOTICE_EMPTIED_MS = 15_000;
+/** Long enough for a member to notice that it needs a full backup, take it, and add a segment. */
+const SETTLE_MS = 20_000;
+const ALL_KEYS = decodeRangeRequest(
+  encodeRangeRequest({ key: Uint8Array.of(0), rangeEnd: Uint8Array.of(0) }),
+);
+
+export function checkBackupsPeriodically(cluster: SimCluster, nemesis: Nemesis): void {
+  if (!cluster.plan.features.has("backups")) return;
+  const { random } = nemesis;
+  for (let count = 0; count < CHECKS_PER_RUN; count++) {
+    nemesis.later(random.between(0, cluster.plan.durationMs), () => {
+      cluster.whileFrozen(() => checkMember(cluster, random.pick(cluster.nodes)));
+    });
+  }
+}
+
+/** Checks the victim, whose backups are the most likely to be wrong, or else the leader. */
+export async function checkBackupsAtEnd(cluster: SimCluster): Promise<void> {
+  if (!cluster.plan.features.has("backups")) return;
+  if (cluster.victim !== undefined) cluster.runFor(SETTLE_MS);
+  await checkMember(cluster, cluster.victim ?? cluster.leader ?? cluster.nodes[0]!);
+}
+
+async function checkMember(cluster: SimCluster, node: SimNode): Promise<void> {
+  const { backupTarget, divergence, world } = cluster;
+  if (!node.isReady || node.member!.status.isQuarantined || divergence.observe(node)) return;
+  if (world.nowMs - backupTarget.emptiedAtMs < NOTICE_EMPTIED_MS) return;
+  const { archive, ageMs, failing, revision } = node.member!.health.backup()!;
+  const files = ownFilesOf(cluster, node);
+  const timelines = await readCatalog(files);
+  const restoreAndCompare = async (
+    what: string,
+    timeline: Timeline | undefined,
+    revision: number,
+  ) => {
+    cluster.count(`check restorable ${what}`);
+    const claim = `m${node.number} reports revision ${revision} for its ${what}`;
+    require(timeline !== undefined, RULE, () => `${claim}, but has no such files`);
+    const replayer = await restore(files, timeline, revision).catch((error: Error) => {
+      throw new Violation(RULE, `${claim}: ${error.message}`);
+    });
+    const difference = differenceOf(cluster, replayer.state);
+    await replayer.close();
+    require(difference === undefined, RULE, () => `${claim}, but ${difference}`);
+  };
+  if (ageMs >= 0 && !failing) {
+    const [newest] = timelines.flatMap((timeline) => {
+      const backup = timeline.backups.find(
+        ({ name }) => name === node.member!.backups!.latest!.name,
+      );
+      return backup === undefined ? [] : { ...timeline, backups: [backup], segments: [] };
+    });
+    await restoreAndCompare("full backup", newest, revision);
+  }
+  if (archive !== undefined && archive.ageMs >= 0 && !archive.failing) {
+    const timeline = timelines.find(({ id }) => id === archive.timeline);
+    // Retention may have just replaced the reported revision with a newer full backup.
+    const oldest = timeline?.backups[0]?.revision ?? 0;
+    await restoreAndCompare("archive", timeline, Math.max(archive.revision, oldest));
+  }
+}
+
+/** Returns the files that the node's latest member has written. */
+export function ownFilesOf(cluster: SimCluster, node: SimNode): SimBucket {
+  const own = new SimBucket();
+  for (const [path, bytes] of cluster.backupTarget.filesOf(node)) {
+    if (path.includes(`-${node.memberId?.toString(16)}`)) own.files.set(path, bytes);
+  }
+  return own;
+}
+
+/** Rebuilds the state at `revision`. The caller must close the result. */
+export function restore(
+  source: SimBucket,
+  timeline: Timeline,
+  revision: number,
+  disk: MemoryDisk = new MemoryDisk(),
+): Promise<Replayer> {
+  const scratchDir = "/scratch";
+  disk.makeDirectory(scratchDir);
+  const deps = { source, disk, scratchDir, clock: new SystemClock(), random: new SimRandom(1) };
+  return recover({ ...deps, onBadFile() {} }, timeline, { revision });
+}
+
+/** Describes the first key that differs from the model at the same revision. */
+export function differenceOf({ oracle }: SimCluster, state: State): string | undefined {
+  const revision = state.mvcc.currentRevision;
+  if (revision > oracle.revision) return `the cluster is only at revision ${oracle.revision}`;
+  const found = keysOf(state);
+  const { kvs } = oracle.range(ALL_KEYS, revision);
+  const expected = new Map(kvs.map((kv) => [Buffer.from(kv.key).toString(), describe(kv)]));
+  const key = [...found.keys(), ...expected.keys()].find(
+    (key) => found.get(key) !== expected.get(key),
+  );
+  if (key === undefined) return undefined;
+  return `${JSON.stringify(key)} is ${found.get(key)?.slice(0, 30)} instead of ${expected.get(key)?.slice(0, 30)}`;
+}

@@ -1,0 +1,126 @@
+// Mutants that bring back bugs in which an automatic action made an incident worse. They use no
+// plan overrides, so the number of seeds that they survive measures the swarm itself. Each names
+// the violation that must detect it. The regression tests are next to the fixes.
+
+import { Revert } from "../../../src/client/revert.ts";
+import type { Task } from "../../../src/io/task.ts";
+import { ControlKeys } from "../../../src/server/admission/control-keys.ts";
+import { JoinService } from "../../../src/server/auto-join/join-service.ts";
+import { Ownership } from "../../../src/server/auto-join/ownership.ts";
+import { DiskReserve } from "../../../src/server/backup/disk-reserve.ts";
+import { IncarnationGuard } from "../../../src/server/cluster/incarnation.ts";
+import { ReconfigCheck } from "../../../src/server/cluster/reconfig-check.ts";
+import { ConsistencyCheck } from "../../../src/server/integrity/consistency-check.ts";
+import { Provenance } from "../../../src/server/integrity/provenance.ts";
+import { Compactor } from "../../../src/server/maintenance/compactor.ts";
+import { Members } from "../../../src/state/members.ts";
+import { Store } from "../../../src/storage/store.ts";
+import { SimDisk } from "../sim-disk.ts";
+import type { Mutant } from "./mutants.ts";
+import { combine, replace, replaceGetter } from "./replace.ts";
+
+/** Returns a task that ends immediately. */
+function* returning<T>(value: T): Task<T> {
+  yield* [];
+  return value;
+}
+
+const forgetCopies = (): (() => void) =>
+  replace(Provenance.prototype, "recordCopy", () => () => {});
+
+export const automationMutants: readonly Mutant[] = [
+  {
+    name: "defragments before the compaction has finished",
+    violates: /^a defragmentation after a compaction frees the space/,
+    inject: () => replace(Compactor.prototype, "expedite", () => () => returning(undefined)),
+  },
+  {
+    name: "sends a snapshot although it may have diverged",
+    violates: /sends a snapshot after it has reported its divergence/,
+    inject: () =>
+      combine(
+        replaceGetter(ConsistencyCheck.prototype, "mayHaveDiverged", () => () => false),
+        replace(
+          ConsistencyCheck.prototype,
+          "checkSnapshotSource",
+          () => () => returning(undefined),
+        ),
+      ),
+  },
+  {
+    name: "lets a copy and its source outvote the correct member",
+    violates: /is intact, but was quarantined/,
+    inject: () =>
+      combine(
+        forgetCopies(),
+        replace(
+          ConsistencyCheck.prototype,
+          "checkSnapshotSource",
+          () => () => returning(undefined),
+        ),
+      ),
+  },
+  {
+    name: "reverts to unverified values",
+    violates: /^a revert writes the original values/,
+    inject: () => replace(Revert.prototype, "verifyTarget", () => async () => {}),
+  },
+  {
+    name: "counts a quarantined member as a copy in a removal",
+    violates: /^a removal leaves a majority of usable copies/,
+    inject: () =>
+      replace(ReconfigCheck.prototype, "checkRemovalCopies", () => () => returning(null)),
+  },
+  {
+    name: "starts on a cloned disk",
+    violates: /^a data directory belongs to one host/,
+    inject: () => replace(Ownership.prototype, "claim", () => () => {}),
+  },
+  {
+    name: "stays down after a late mount",
+    violates: /has stopped permanently, but no operator has removed it/,
+    inject: () => replace(Members.prototype, "isEvicted", () => () => false),
+  },
+  {
+    name: "lets a dead learner block later joins",
+    violates: /^every host joins without an operator.*max-learners/,
+    inject: () => replace(JoinService.prototype, "isDeadLearner", () => () => false),
+  },
+  {
+    name: "rejects a restored peer that started while it was down",
+    violates: /^the cluster recovers with a majority: there is no leader/,
+    inject: () => replace(IncarnationGuard.prototype, "sharesToken", () => () => false),
+  },
+  {
+    name: "archives to a nearly full data disk",
+    violates: /^backups leave space for the WAL/,
+    inject: () => replace(DiskReserve.prototype, "isAtRisk", () => () => false),
+  },
+  {
+    name: "keeps a received snapshot locked after a repair",
+    violates: /^a stopped member holds no resources.*open file .*\.snap\.db/,
+    inject: () =>
+      replace(Store.prototype, "close", () => {
+        return function (this: Store) {
+          this.closeWhenUnused();
+          return returning(undefined);
+        };
+      }),
+  },
+  {
+    name: "lets any user change control keys",
+    violates: /^only root changes control keys/,
+    inject: () => replace(ControlKeys.prototype, "check", () => () => null),
+  },
+  {
+    name: "continues the archive's chain after a repair",
+    violates: /^what the status calls restorable can be restored/,
+    // A repair deletes the record of the last backup only if it seems to exist.
+    inject: () =>
+      replace(SimDisk.prototype, "exists", (exists) => {
+        return function (this: SimDisk, path) {
+          return !path.endsWith("/quorate-last-backup") && exists.call(this, path);
+        };
+      }),
+  },
+];
