@@ -136,6 +136,8 @@ export class JoinCluster {
   rejoinCount = 0;
   /** The IDs whose data has been unmounted. Auto-join may evict only these, and learners. */
   readonly #unmountedIds = new Set<bigint>();
+  /** The IDs that have sent a Raft message while they knew themselves to be voters. */
+  readonly #voterIds = new Set<bigint>();
   readonly #idsByLog = new Map<string, bigint>();
   /** The log with which each member ID has sent a Raft message. */
   readonly #logIdentities = new Map<bigint, string>();
@@ -181,8 +183,8 @@ export class JoinCluster {
       },
       onRestart: () => {
         this.rejoinCount++;
-        const { id, members } = host.member!;
-        if (!this.#unmountedIds.has(id) && members.find(id)?.isLearner === false) {
+        const { id } = host.member!;
+        if (!this.#unmountedIds.has(id) && this.#voterIds.has(id)) {
           this.violations.set(Rule.NoRemoval, host.options.name);
         }
         host.member!.stop(() => {
@@ -277,6 +279,7 @@ export class JoinCluster {
   #checkSent(message: Message): void {
     const host = this.hosts.find(({ member }) => member?.id === message.from);
     if (host === undefined) return;
+    if (host.seesAsVoter(host)) this.#voterIds.add(message.from);
     const log = logName(host);
     if ((this.#logIdentities.get(message.from) ?? log) !== log)
       this.violations.set(Rule.OneLogPerId, log);
