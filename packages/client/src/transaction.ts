@@ -217,7 +217,7 @@ export async function transaction<Value, Input, Result>(
       return result;
     };
     try {
-      return (await transact({ engine }, apply, stmOptions)).result;
+      return await transact({ engine }, apply, stmOptions);
     } finally {
       leaveQueue();
     }

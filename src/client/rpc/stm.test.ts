@@ -20,7 +20,7 @@ async function increment(stm: Stm): Promise<void> {
 test("writes commit atomically and are visible to the transaction's later reads", async () => {
   const cluster = new FakeCluster();
   cluster.put("old", "x");
-  const { header, result } = await transact(cluster.client(), async (stm) => {
+  const result = await transact(cluster.client(), async (stm) => {
     stm.put("a", "1");
     stm.put("b", "2");
     stm.delete("old");
@@ -32,9 +32,8 @@ test("writes commit atomically and are visible to the transaction's later reads"
     return getNumber(stm, "b");
   });
   assert.equal(result, 2);
-  assert.equal(header.revision, cluster.revision);
   const revisions = ["a", "b"].map((key) => cluster.keys.get(key)?.modRevision);
-  assert.deepEqual(revisions, [header.revision, header.revision]);
+  assert.deepEqual(revisions, [cluster.revision, cluster.revision]);
   assert.equal(cluster.keys.has("old"), false);
 });
 
@@ -45,29 +44,18 @@ test("concurrent transactions lose no update", async () => {
   assert.equal(cluster.value("n"), "8");
 });
 
-test("a conflict costs two calls, because the failed commit returns the new values", async () => {
+test("a conflict reports the key that changed, and the retry sees its new value", async () => {
   const cluster = new FakeCluster();
-  let runs = 0;
-  await transact(cluster.client(), async (stm) => {
+  const conflicts: string[] = [];
+  const apply = async (stm: Stm): Promise<void> => {
+    await stm.get("other");
     const seen = await getNumber(stm, "n");
-    if (runs++ === 0) cluster.put("n", "5");
-    stm.put("n", String(seen + 1));
-  });
-  assert.deepEqual([runs, cluster.value("n")], [2, "6"]);
-  assert.deepEqual(cluster.calls, ["Txn", "Txn", "Txn"]);
-});
-
-test("prefetching reads all keys with one call", async () => {
-  const cluster = new FakeCluster();
-  cluster.put("a", "1");
-  const prefetch = ["a", "b"];
-  const { result } = await transact(
-    cluster.client(),
-    async (stm) => [await getNumber(stm, "a"), await getNumber(stm, "b"), await stm.revision("a")],
-    { prefetch },
-  );
-  assert.deepEqual(result, [1, 0, 2]);
-  assert.deepEqual(cluster.calls, ["Txn", "Txn"]);
+    if (conflicts.length === 0) cluster.put("n", "5");
+    stm.put("sum", String(seen + 1));
+  };
+  const onConflict = async (key: Uint8Array): Promise<void> => void conflicts.push(text(key));
+  await transact(cluster.client(), apply, { onConflict });
+  assert.deepEqual([conflicts, cluster.value("sum")], [["n"], "6"]);
 });
 
 /** Reads two keys while other transactions change both and keep their sum at 10. */
@@ -171,7 +159,7 @@ test("a commit with unknown outcome is not retried if it could be applied twice"
 test("a transaction whose read revision was compacted starts again", async () => {
   const cluster = new FakeCluster();
   let runs = 0;
-  const { result } = await transact(cluster.client(), async (stm) => {
+  const result = await transact(cluster.client(), async (stm) => {
     const a = await getNumber(stm, "a");
     if (runs++ === 0) {
       cluster.put("a", "1");
@@ -188,7 +176,7 @@ test("concurrent reads in one transaction see the same revision", async () => {
     const value = `${cluster.revision}`;
     for (const key of ["a", "b"]) cluster.put(key, value);
   };
-  const { result } = await transact(cluster.client(), (stm) =>
+  const result = await transact(cluster.client(), (stm) =>
     Promise.all([getNumber(stm, "a"), getNumber(stm, "b")]),
   );
   assert.equal(result[0], result[1]);

@@ -9,8 +9,7 @@
 //
 //   run the function ─► txn: are the keys that it read unchanged?
 //          ▲             ├─ yes ─► apply the writes
-//          │             └─ no ──► read the keys again ─┐
-//          └──────────── with the new values ───────────┘
+//          └─────────────┴─ no
 //
 //   isolation              reads                                   compared at commit
 //   serializable snapshot  all at the first read's revision        read keys, written keys
@@ -18,9 +17,9 @@
 //   repeatable reads       each key once, at its latest revision   read keys
 //   read committed         each key once, at its latest revision   nothing
 
+import { latin1 } from "../../base/latin1.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
-import { newResponseHeader, type ResponseHeader } from "../../wire/generated/messages/rpc.ts";
 import {
   type CompareInit,
   CompareResult,
@@ -45,13 +44,7 @@ export type Isolation =
 interface TransactOptions extends CallOptions {
   /** Default: the strictest, "serializable snapshot". */
   readonly isolation?: Isolation | undefined;
-  /** Keys that the function will read: fetched with one call before it runs. */
-  readonly prefetch?: readonly (string | Uint8Array)[] | undefined;
-  /**
-   * Called with a conflicting key before each retry. The retry then reads all keys from the server
-   * again. If the callback throws, the transaction is aborted. If there is no callback, the retry
-   * starts immediately and uses the values that the failed commit returned.
-   */
+  /** Called with a conflicting key before each retry. Throw to abort the transaction. */
   readonly onConflict?: ((key: Uint8Array) => Promise<void>) | undefined;
   /** Returns additional conditions for the commit, such as holding a lock. */
   readonly guards?: (() => readonly CompareInit[]) | undefined;
@@ -63,24 +56,16 @@ export interface Stm {
   get(key: string | Uint8Array): Promise<Uint8Array | undefined>;
   /** Returns the values of several keys with one call. @throws RpcError */
   getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]>;
-  /** Returns the revision of the key's last change; 0 if it does not exist. @throws RpcError */
-  revision(key: string | Uint8Array): Promise<number>;
   /** Returns the revision of the value that `get` returned, or undefined for a pending write. */
   revisionRead(key: Uint8Array): number | undefined;
   put(key: string | Uint8Array, value: string | Uint8Array, lease?: bigint): void;
   delete(key: string | Uint8Array): void;
 }
 
-interface TransactResult<Result> {
-  /** The response header of the commit. */
-  readonly header: ResponseHeader;
-  /** The result of the function's last run. */
-  readonly result: Result;
-}
-
 /**
  * Runs the function until its writes commit without a conflict. The function may run several times,
- * so it should have no side effects apart from `stm`. If it throws, nothing is written.
+ * so it should have no side effects apart from `stm`. If it throws, nothing is written. Returns the
+ * result of its last run.
  *
  * @throws RpcError, or the callback's error. After `Unavailable` and similar errors the writes
  * may have been applied; the transaction is not retried, because the outcome is unknown.
@@ -89,26 +74,18 @@ export async function transact<Result>(
   client: HasEngine,
   apply: (stm: Stm) => Promise<Result> | Result,
   options: TransactOptions = {},
-): Promise<TransactResult<Result>> {
-  let rereadValues: ReadSet = new Map();
+): Promise<Result> {
   for (;;) {
-    const attempt = new Attempt(client.engine, options, rereadValues);
+    const attempt = new Attempt(client.engine, options);
     try {
-      if (options.prefetch !== undefined) await attempt.getMany(options.prefetch);
       const result = await apply(attempt);
       const response = await attempt.commit();
-      if (response.succeeded) return { header: response.header ?? newResponseHeader(), result };
-      rereadValues = attempt.rereadValues(response);
-      if (options.onConflict !== undefined) {
-        const key = attempt.conflictingKey(rereadValues);
-        rereadValues = new Map();
-        await options.onConflict(key);
-      }
+      if (response.succeeded) return result;
+      await options.onConflict?.(attempt.conflictingKey(response));
     } catch (error) {
       // Retry only if the revision that the reads are pinned to was compacted. The next attempt
       // starts at the current revision.
       if (!isError(error, Errors.Compacted) || !attempt.isPinned) throw error;
-      rereadValues = new Map();
     }
   }
 }
@@ -116,8 +93,6 @@ export async function transact<Result>(
 interface ReadResult {
   readonly key: Uint8Array;
   readonly kv: KeyValue | undefined;
-  /** The revision of the store at the time of the read. */
-  readonly revision: number;
 }
 
 interface Write {
@@ -134,20 +109,11 @@ function toBytes(value: string | Uint8Array): Uint8Array {
   return typeof value === "string" ? bytes(value) : value;
 }
 
-function keyString(key: Uint8Array): string {
-  return Buffer.from(key).toString("latin1");
-}
-
 class Attempt implements Stm {
   readonly #engine: CallEngine;
   readonly #kv: Kv;
   readonly #options: TransactOptions;
   readonly #isolation: Isolation;
-  /**
-   * Values read after the last conflict, all at one revision. They join this attempt's read set
-   * only when the function reads them.
-   */
-  readonly #rereadValues: ReadSet;
   readonly #reads: ReadSet = new Map();
   readonly #writes = new Map<string, Write>();
   /** The revision of the first read, or 0 if nothing has been read yet. */
@@ -158,12 +124,11 @@ class Attempt implements Stm {
    */
   #firstRead: Promise<void> | undefined;
 
-  constructor(engine: CallEngine, options: TransactOptions, rereadValues: ReadSet) {
+  constructor(engine: CallEngine, options: TransactOptions) {
     this.#engine = engine;
     this.#kv = new Kv(engine);
     this.#options = options;
     this.#isolation = options.isolation ?? "serializable snapshot";
-    this.#rereadValues = rereadValues;
   }
 
   /** Reports whether reads use the revision of the first read. */
@@ -181,39 +146,33 @@ class Attempt implements Stm {
 
   async getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]> {
     const requested = keys.map(toBytes);
-    await this.#fetch(requested.filter((key) => !this.#writes.has(keyString(key))));
+    await this.#fetch(requested.filter((key) => !this.#writes.has(latin1(key))));
     return requested.map((key) => {
-      const write = this.#writes.get(keyString(key));
-      return write === undefined ? this.#reads.get(keyString(key))?.kv?.value : write.value;
+      const write = this.#writes.get(latin1(key));
+      return write === undefined ? this.#reads.get(latin1(key))?.kv?.value : write.value;
     });
   }
 
-  async revision(key: string | Uint8Array): Promise<number> {
-    const requested = toBytes(key);
-    await this.#fetch([requested]);
-    return this.#reads.get(keyString(requested))?.kv?.modRevision ?? 0;
-  }
-
   revisionRead(key: Uint8Array): number | undefined {
-    const name = keyString(key);
+    const name = latin1(key);
     return this.#writes.has(name) ? undefined : this.#reads.get(name)?.kv?.modRevision;
   }
 
   put(key: string | Uint8Array, value: string | Uint8Array, lease = 0n): void {
     const requestPut = { key: toBytes(key), value: toBytes(value), lease };
     const write = { key: requestPut.key, value: requestPut.value, op: { requestPut } };
-    this.#writes.set(keyString(write.key), write);
+    this.#writes.set(latin1(write.key), write);
   }
 
   delete(key: string | Uint8Array): void {
     const keyBytes = toBytes(key);
     const op: RequestOpInit = { requestDeleteRange: { key: keyBytes } };
-    this.#writes.set(keyString(keyBytes), { key: keyBytes, value: undefined, op });
+    this.#writes.set(latin1(keyBytes), { key: keyBytes, value: undefined, op });
   }
 
   commit(): Promise<TxnResponse> {
     const conflictChecks = this.#conflictChecks();
-    // On a conflict, the failure branch reads the keys again, which saves a round trip.
+    // On a conflict, the failure branch reads the keys again, for `conflictingKey`.
     const failure =
       this.#isSerializable && conflictChecks.length > 0 && this.#reads.size <= MAX_TXN_OPS
         ? [...this.#reads.values()].map(({ key }) => ({ requestRange: { key } }))
@@ -223,25 +182,12 @@ class Attempt implements Stm {
     return commitOnce(this.#engine, { compare, success, failure }, this.#options);
   }
 
-  /**
-   * Returns a key that another client modified, by comparing the read set with the reread values.
-   */
-  conflictingKey(reread: ReadSet): Uint8Array {
-    for (const [name, { key, kv }] of this.#reads) {
-      if (reread.get(name)?.kv?.modRevision !== kv?.modRevision) return key;
+  /** Returns a key that another client modified, given the response to a failed commit. */
+  conflictingKey({ responses }: TxnResponse): Uint8Array {
+    for (const [index, { key, kv }] of [...this.#reads.values()].entries()) {
+      if (responses[index]?.responseRange?.kvs[0]?.modRevision !== kv?.modRevision) return key;
     }
     return [...this.#writes.values()][0]?.key ?? new Uint8Array();
-  }
-
-  /** Returns the values that a commit's failure branch has read, for the next attempt. */
-  rereadValues({ header, responses }: TxnResponse): ReadSet {
-    const revision = header?.revision ?? 0;
-    const reread: ReadSet = new Map();
-    [...this.#reads].forEach(([name, { key }], index) => {
-      const range = responses[index]?.responseRange;
-      if (range !== undefined) reread.set(name, { key, kv: range.kvs[0], revision });
-    });
-    return reread;
   }
 
   async #fetch(keys: readonly Uint8Array[]): Promise<void> {
@@ -254,12 +200,7 @@ class Attempt implements Stm {
   }
 
   async #read(keys: readonly Uint8Array[]): Promise<void> {
-    for (const key of keys) {
-      const name = keyString(key);
-      const known = this.#rereadValues.get(name);
-      if (known !== undefined) this.#addToReadSet(name, known);
-    }
-    const missing = keys.filter((key) => !this.#reads.has(keyString(key)));
+    const missing = keys.filter((key) => !this.#reads.has(latin1(key)));
     for (let from = 0; from < missing.length; from += MAX_TXN_OPS) {
       const batch = missing.slice(from, from + MAX_TXN_OPS);
       const { header, responses } = await this.#kv.txn(
@@ -267,17 +208,14 @@ class Attempt implements Stm {
         this.#options,
       );
       batch.forEach((key, index) => {
-        const kv = responses[index]?.responseRange?.kvs[0];
-        this.#addToReadSet(keyString(key), { key, kv, revision: header?.revision ?? 0 });
+        const name = latin1(key);
+        // The callback may already have used an earlier value, so the commit must compare with that.
+        if (this.#reads.has(name)) return;
+        this.#reads.set(name, { key, kv: responses[index]?.responseRange?.kvs[0] });
       });
+      // Serializable isolation pins later reads to this revision. The other levels ignore it.
+      if (this.#firstRevision === 0) this.#firstRevision = header?.revision ?? 0;
     }
-  }
-
-  #addToReadSet(name: string, result: ReadResult): void {
-    // The callback may already have used an earlier value, so the commit must compare against that.
-    if (!this.#reads.has(name)) this.#reads.set(name, result);
-    // Serializable isolation pins later reads to this revision. The other levels ignore it.
-    if (this.#firstRevision === 0) this.#firstRevision = result.revision;
   }
 
   /**
