@@ -43,7 +43,6 @@ export interface Command<Context> {
   /** The text that command listings show instead of `short`. */
   readonly listingText?: string;
   readonly long?: string;
-  readonly example?: string;
   readonly aliases?: readonly string[];
   /** The ID of the `CommandGroup` under which the help lists this command. */
   readonly group?: string;

@@ -263,7 +263,7 @@ export function usageText<Context>(
     text += `  ${name}${words}${command.omitFlagsInUsage === true ? "" : " [flags]"}\n`;
   }
   if (command.commands !== undefined) text += `  ${name} [command]\n`;
-  const example = prepared.body.example ?? command.example;
+  const { example } = prepared.body;
   if (example !== undefined) text += `\nExamples:\n${example}\n`;
   text += commandLists(path);
   const isVisible = (flag: Flag<unknown>): boolean => !flag.hidden;

@@ -177,23 +177,18 @@ export class FlagSet {
   string(name: string, value: string, usage: string, options?: FlagOptions): Flag<string> {
     return this.#define(strings, name, value, usage, options);
   }
-  strings(
-    name: string,
-    value: readonly string[],
-    usage: string,
-    options?: FlagOptions,
-  ): Flag<readonly string[]> {
-    return this.#define(lists, name, value, usage, options);
+  strings(name: string, value: readonly string[], usage: string): Flag<readonly string[]> {
+    return this.#define(lists, name, value, usage);
   }
-  integer(name: string, value: bigint, usage: string, options?: FlagOptions): Flag<bigint> {
-    return this.#define(integers, name, value, usage, options);
+  integer(name: string, value: bigint, usage: string): Flag<bigint> {
+    return this.#define(integers, name, value, usage);
   }
-  unsigned(name: string, value: bigint, usage: string, options?: FlagOptions): Flag<bigint> {
-    return this.#define(unsigned, name, value, usage, options);
+  unsigned(name: string, value: bigint, usage: string): Flag<bigint> {
+    return this.#define(unsigned, name, value, usage);
   }
   /** Defines a duration flag. The value is in nanoseconds, like Go's durations. */
-  durationNs(name: string, value: number, usage: string, options?: FlagOptions): Flag<number> {
-    return this.#define(durations, name, value, usage, options);
+  durationNs(name: string, value: number, usage: string): Flag<number> {
+    return this.#define(durations, name, value, usage);
   }
 
   /**

@@ -115,7 +115,6 @@ function recorder(lines: Line[]): ProcessLogger {
     info: add("info"),
     warn: add("warn"),
     error: add("error"),
-    panic: add("panic"),
     fatal(message, fields) {
       add("fatal")(message, fields);
       throw new StartupAborted(1);

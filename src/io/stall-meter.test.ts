@@ -29,10 +29,9 @@ test("a long step is reported with its longest part", () => {
   harness.step(["put", 2, ONE], ["range", 60, OTHER], ["put", 3, ONE]);
   const stall = { tookMs: 65, operation: "range", operationMs: 60, remoteAddress: "10.0.0.2:2" };
   assert.deepEqual(harness.stalls, [stall]);
-  assert.deepEqual(harness.meter.takeLongest(), stall);
-  assert.equal(harness.meter.takeLongest().tookMs, 0, "takeLongest resets the value");
-  harness.step(["compaction", 7]);
-  assert.deepEqual(harness.meter.takeLongest().remoteAddress, "", "background work has no client");
+  harness.nowMs += 1000;
+  harness.step(["compaction", 70]);
+  assert.equal(harness.stalls[1]?.remoteAddress, "", "background work has no client");
 });
 
 test("a nested call is part of the outer step, and an exception ends a step", () => {

@@ -41,8 +41,6 @@ export interface Stall {
   readonly remoteAddress: string;
 }
 
-const NO_STALL: Stall = { tookMs: 0, operation: "", operationMs: 0, remoteAddress: "" };
-
 export class StallMeter {
   readonly stepSeconds: Histogram = new Histogram([
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5,
@@ -57,7 +55,6 @@ export class StallMeter {
   #longestPartMs = 0;
   #longestOperation = "";
   #longestPeer: Requester | null = null;
-  #longestStep = NO_STALL;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
   #windowStartMs = 0;
   #windowMaxMs = 0;
@@ -97,13 +94,6 @@ export class StallMeter {
     this.#peer = peer;
   }
 
-  /** Returns the longest step since the last call. For tests and benchmarks. */
-  takeLongest(): Stall {
-    const longest = this.#longestStep;
-    this.#longestStep = NO_STALL;
-    return longest;
-  }
-
   /** Returns the duration of the longest step in the last one to two minutes. */
   get longestSeconds(): number {
     this.#rotateWindow(this.#nowMs());
@@ -125,21 +115,15 @@ export class StallMeter {
     if (tookMs < MIN_TRACKED_STEP_MS) return;
     this.#rotateWindow(nowMs);
     if (tookMs > this.#windowMaxMs) this.#windowMaxMs = tookMs;
-    if (tookMs > this.#longestStep.tookMs) this.#longestStep = this.#toStall(tookMs);
     if (tookMs < MIN_REPORTED_STEP_MS || nowMs - this.#reportedAtMs < MIN_REPORT_INTERVAL_MS)
       return;
     this.#reportedAtMs = nowMs;
-    this.onStall?.(this.#toStall(tookMs));
-  }
-
-  #toStall(tookMs: number): Stall {
-    const remoteAddress = this.#longestPeer?.remoteAddress ?? "";
-    return {
+    this.onStall?.({
       tookMs,
       operation: this.#longestOperation,
       operationMs: this.#longestPartMs,
-      remoteAddress,
-    };
+      remoteAddress: this.#longestPeer?.remoteAddress ?? "",
+    });
   }
 
   #rotateWindow(nowMs: number): void {

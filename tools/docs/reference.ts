@@ -65,7 +65,7 @@ async function commandBlocks<Context>(path: CommandPath<Context>): Promise<strin
   const { body, ownFlags: own } = await prepare(path);
   const children = visibleCommands(path).filter((child) => child.name !== "help");
   const usage = children.length > 0 ? "<command>" : (command.arguments ?? "");
-  const details = [body.long ?? command.long, body.example ?? command.example];
+  const details = [body.long ?? command.long, body.example];
   // etcdctl hides its global flags from the help output, but they belong on this page.
   const flags =
     path.length === 1

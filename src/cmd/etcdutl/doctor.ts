@@ -497,9 +497,6 @@ const MISMATCH_ADVICE = "restore the matching WAL or database file";
 interface WalSummary {
   readonly firstIndex: number;
   readonly lastIndex: number;
-  readonly commit: number;
-  readonly term: number;
-  readonly isTorn: boolean;
   readonly entries: readonly WalEntry[];
 }
 
@@ -542,7 +539,7 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
     }
     report.ok(`WAL: entries ${from.index + 1} to ${lastIndex}, term ${term}, commit ${commit}`);
     const entries = [...contents.smallAppliedEntries, ...contents.entries];
-    return { firstIndex: from.index + 1, lastIndex, commit, term, isTorn: tail.torn, entries };
+    return { firstIndex: from.index + 1, lastIndex, entries };
   } catch (error) {
     if (!(error instanceof WalError)) throw error;
     report.corrupted(error.path, error.problem);

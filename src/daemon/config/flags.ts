@@ -995,14 +995,6 @@ export class FlagValues {
     return this.#values.has(name);
   }
 
-  isDefault(definition: ServerFlag): boolean {
-    return this.format(definition) === definition.kind.format(definition.defaultValue);
-  }
-
-  format(definition: ServerFlag): string {
-    return definition.kind.format(this.get(definition.name));
-  }
-
   /**
    * Returns an object with the same shape as `table`, in which each flag is replaced by its value.
    */

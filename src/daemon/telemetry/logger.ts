@@ -20,7 +20,6 @@ export interface LoggerOptions {
 }
 
 export interface ProcessLogger extends Logger {
-  panic(message: string, fields?: Fields): void;
   /** Writes the line, flushes, and exits with code 1. */
   fatal(message: string, fields?: Fields): never;
   named(name: string): ProcessLogger;
@@ -186,10 +185,6 @@ export class LeveledLogger implements ProcessLogger {
     this.#write("error", message, fields);
   }
 
-  panic(message: string, fields?: Fields): void {
-    this.#write("panic", message, fields);
-  }
-
   fatal(message: string, fields: Fields = {}): never {
     this.#write("fatal", message, fields);
     this.flush();
@@ -204,7 +199,7 @@ export class LeveledLogger implements ProcessLogger {
     this.#output.flush();
   }
 
-  #write(level: Level, message: string, fields: Fields = {}): void {
+  #write(level: Exclude<Level, "panic">, message: string, fields: Fields = {}): void {
     if (ranks[level] < (this.#output.minRank ?? ranks.debug)) return;
     this.#output.write({ level, logger: this.#name, message, fields }, this[level]);
   }

@@ -421,7 +421,6 @@ test("a connection above the limit is closed, unless it comes from another netwo
   const refused = new RawClient(address).handshake();
   await refused.closed();
   assert.equal(refused.frames.length, 0);
-  assert.equal(target.server.refusedConnections.value, 1);
   const port = Number(address.split(":")[1]);
   const other = connect({ port, host: "127.0.0.1", localAddress: "127.0.0.2" });
   await clients.at(-1)!.closed();

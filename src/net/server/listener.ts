@@ -184,7 +184,6 @@ function removeStaleSocket(path: string): void {
 // with the same address share one listener, which detects TLS from a connection's first byte.
 
 interface ListenUrl {
-  readonly text: string;
   readonly isSecure: boolean;
   /** Path of the socket file, or null for TCP. */
   readonly path: string | null;
@@ -201,7 +200,7 @@ export function parseListenUrl(text: string): ListenUrl {
   const [, scheme = "", authority = "", path = ""] = match;
   const isSecure = scheme === "https" || scheme === "unixs";
   if (scheme.startsWith("unix")) {
-    return { text, isSecure, path: authority + path, host: "", port: 0 };
+    return { isSecure, path: authority + path, host: "", port: 0 };
   }
   const hostPort = /^(\[[^\]]*\]|[^:]*):(\d{1,5})$/.exec(authority);
   if (hostPort === null) {
@@ -209,7 +208,7 @@ export function parseListenUrl(text: string): ListenUrl {
   }
   if (path !== "" && path !== "/") throw new Error(`URL must not contain a path: ${text}`);
   const host = hostPort[1]!.replace(/^\[|\]$/g, "");
-  return { text, isSecure, path: null, host, port: Number(hostPort[2]) };
+  return { isSecure, path: null, host, port: Number(hostPort[2]) };
 }
 
 /** One address to bind, and the protocols spoken there. */

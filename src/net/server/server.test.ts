@@ -333,7 +333,8 @@ test("the preface may arrive byte by byte", async (t) => {
 });
 
 test("TLS works with and without ALPN, and plaintext is rejected with Go's error", async (t) => {
-  const target = serve(t, { tls: writeCert(first) });
+  let rejectedCount = 0;
+  const target = serve(t, { tls: writeCert(first), onRejected: () => rejectedCount++ });
   const address = await target.listen("https://127.0.0.1:0");
   const reply = await requestHttp2(`https://${address}`, "/health", first.cert);
   assert.equal(reply.body, '{"health":"true"}');
@@ -349,7 +350,7 @@ test("TLS works with and without ALPN, and plaintext is rejected with Go's error
   assert.equal(fields.error, "tls: first record does not look like a TLS handshake");
   await assert.rejects(requestHttp2(`https://${address}`, "/health"), /self.signed/);
   // Node's client disconnects without an alert, which is only logged at debug level.
-  await target.until(() => target.server.failedHandshakes.value === 2);
+  await target.until(() => rejectedCount === 2);
   assert.equal(target.warnings.length, 1);
   await target.until(() => target.server.connectionCount === 0);
 });

@@ -82,8 +82,6 @@ const CLOSE_POLL_MS = 20;
 
 export class ClientServer {
   readonly acceptedConnections: Counter = new Counter();
-  readonly refusedConnections: Counter = new Counter();
-  readonly failedHandshakes: Counter = new Counter();
   /** GOAWAYs with an error that we sent, by HTTP/2 error code. */
   readonly goAwayCounts: Float64Array = new Float64Array(Object.keys(ErrorCode).length);
   readonly #options: ClientServerOptions;
@@ -159,10 +157,7 @@ export class ClientServer {
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
             onSecure: (socket) => this.#onSecure(socket),
             onClientCertificate: options.onClientCertificate,
-            onRejected: (rejected) => {
-              this.failedHandshakes.add();
-              options.onRejected?.(rejected);
-            },
+            onRejected: (rejected) => options.onRejected?.(rejected),
           });
   }
 
@@ -254,7 +249,6 @@ export class ClientServer {
     const network = clientNetworkOf(socket.remoteAddress);
     this.#sockets.add(network, socket);
     if (this.#sockets.size > this.#limits.maxConnections) {
-      this.refusedConnections.add();
       // Drop the newest connection of the network that has the most connections. In a tie, this
       // socket's network loses.
       const newest = this.#sockets.evictNewest(network)!;

@@ -101,7 +101,7 @@ export class IndexCheckpointWriter {
   readonly #compactCount: number;
   readonly #compaction: CompactionStatus;
   readonly #deletedTotal: number;
-  readonly #slots: Uint32Array;
+  readonly #slots = new Uint32Array(STEP_KEYS);
   /**
    * Buffers the rows of the current section, and the history nodes that do not fill a section yet.
    */
@@ -130,9 +130,8 @@ export class IndexCheckpointWriter {
     mvcc: Mvcc,
     leases: LeaseLookup,
     compaction: CompactionStatus,
-    { stepKeys = STEP_KEYS, isComplete = true }: { stepKeys?: number; isComplete?: boolean } = {},
+    { isComplete = true }: { isComplete?: boolean } = {},
   ) {
-    this.#slots = new Uint32Array(stepKeys);
     assert(!mvcc.isTxnPaused, "index checkpoint started during a paused transaction");
     this.#mvcc = mvcc;
     this.#leases = leases;

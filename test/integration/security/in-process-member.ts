@@ -95,7 +95,6 @@ function recorder(lines: LogLine[]): ProcessLogger {
     info: add("info"),
     warn: add("warn"),
     error: add("error"),
-    panic: add("panic"),
     fatal(message, fields) {
       add("fatal")(message, fields);
       throw new StartupAborted(1);
