@@ -9,7 +9,7 @@
 // To keep startup fast, the tree holds only the metadata needed for command listings. A command's
 // flags and implementation (its `CommandBody`) are imported when it runs.
 
-import { type Flag, FlagSet } from "./flag-set.ts";
+import { byName, type Flag, FlagSet } from "./flag-set.ts";
 
 export interface CommandGroup {
   readonly id: string;
@@ -208,7 +208,7 @@ export const helpCommand: Command<unknown> = {
 
 /** Returns the visible subcommands sorted by name, including `help` at the root. */
 export function visibleCommands<Context>(path: CommandPath<Context>): Command<Context>[] {
-  const visible = (leafCommand(path).commands ?? []).filter((command) => command.hidden !== true);
-  const all: Command<Context>[] = path.length === 1 ? [...visible, helpCommand] : [...visible];
-  return all.sort((a, b) => (a.name < b.name ? -1 : 1));
+  return subcommands(path)
+    .filter((command) => command.hidden !== true)
+    .sort(byName);
 }

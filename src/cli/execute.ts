@@ -15,7 +15,7 @@ import {
   prepare,
   visibleCommands,
 } from "./command.ts";
-import { type Flag, FlagError, type FlagSet } from "./flag-set.ts";
+import { byName, type Flag, FlagError, type FlagSet } from "./flag-set.ts";
 import { quote } from "./go-text.ts";
 
 interface Streams {
@@ -185,7 +185,7 @@ export async function complete<Context>(
   const flags = allFlags.sorted();
   if (awaitsValue(rest.at(-1), flags)) return FILES_DIRECTIVE;
   if (typed.startsWith("-")) return flagLines(flags, typed) + NO_FILES_DIRECTIVE;
-  const last = path[path.length - 1]!;
+  const last = leafCommand(path);
   if (last.commands !== undefined) return commandLines(path, typed) + NO_FILES_DIRECTIVE;
   if (body.completions === undefined) return FILES_DIRECTIVE;
   return `${body.completions.filter((value) => value.startsWith(typed)).join("\n")}\n${NO_FILES_DIRECTIVE}`;
@@ -230,7 +230,7 @@ function commandTable<Context>(commands: readonly Command<Context>[], width: num
 
 function commandLists<Context>(path: CommandPath<Context>): string {
   const commands = visibleCommands(path);
-  if (commands.length === 0 || path[path.length - 1]!.commands === undefined) return "";
+  if (commands.length === 0 || leafCommand(path).commands === undefined) return "";
   const width = maxOf(
     commands.map((entry) => entry.name.length),
     MIN_NAME_WIDTH,
@@ -255,7 +255,7 @@ export function usageText<Context>(
   path: CommandPath<Context>,
   prepared: PreparedCommand<Context>,
 ): string {
-  const command = path[path.length - 1]!;
+  const command = leafCommand(path);
   const name = path.map((entry) => entry.name).join(" ");
   let text = "Usage:\n";
   if (command.load !== undefined) {
@@ -282,12 +282,8 @@ export function usageText<Context>(
   return text;
 }
 
-function byName(a: Flag<unknown>, b: Flag<unknown>): number {
-  return a.name < b.name ? -1 : 1;
-}
-
 function helpText<Context>(path: CommandPath<Context>, prepared: PreparedCommand<Context>): string {
-  const command = path[path.length - 1]!;
+  const command = leafCommand(path);
   const long = prepared.body.long ?? command.long ?? command.short;
   const footer = path[0].footer;
   const usage = usageText(path, prepared);

@@ -213,8 +213,7 @@ export class FlagSet {
 
   /** Returns all flags, sorted by name. */
   sorted(): Flag<unknown>[] {
-    const flags = [...this.#flags.values()];
-    return flags.sort((a, b) => (a.name < b.name ? -1 : a.name > b.name ? 1 : 0));
+    return [...this.#flags.values()].sort(byName);
   }
 
   /** @throws FlagError */
@@ -289,4 +288,9 @@ function assign(flag: Flag<unknown>, text: string): void {
       `invalid argument ${quote(text)} for ${quote(name)} flag: ${error.message}`,
     );
   }
+}
+
+/** Orders flags or commands, whose names are unique. */
+export function byName(a: { readonly name: string }, b: { readonly name: string }): number {
+  return a.name < b.name ? -1 : 1;
 }

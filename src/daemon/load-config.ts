@@ -45,7 +45,7 @@ import {
   withRetries,
 } from "./config/initial-cluster.ts";
 import { removedFlagAdvice } from "./config/removed-flags.ts";
-import { parseClusterUrls, parseUrls } from "./config/urls.ts";
+import { parseClusterUrls, parseUrls, urlTexts } from "./config/urls.ts";
 import { inspectDataDirectory, isMemberInitialized } from "./data-directory.ts";
 import { createLogger, type LoggerOptions, type ProcessLogger } from "./telemetry/logger.ts";
 import { parseRotation } from "./telemetry/rotating-file.ts";
@@ -333,7 +333,7 @@ const MIN_SECRET_LENGTH = 16;
 function readAutoJoin(config: EtcdConfig): AutoJoinOptions | undefined {
   const { autoJoin, autoJoinSecretFile } = config;
   if (!autoJoin) return undefined;
-  const peerUrls = config.advertisePeerUrls.map((url) => url.text);
+  const peerUrls = urlTexts(config.advertisePeerUrls);
   const mayBootstrap = config.initialClusterState === "new";
   if (autoJoinSecretFile === "") return { secret: undefined, peerUrls, mayBootstrap };
   try {
@@ -587,10 +587,8 @@ export function memberOptions(
   return {
     ...config,
     walDir: config.walDir === "" ? undefined : config.walDir,
-    clientUrls: config.advertiseClientUrls.map((url) => url.text),
-    initialCluster: new Map(
-      [...initialCluster].map(([name, urls]) => [name, urls.map((url) => url.text)]),
-    ),
+    clientUrls: urlTexts(config.advertiseClientUrls),
+    initialCluster: new Map([...initialCluster].map(([name, urls]) => [name, urlTexts(urls)])),
     joined,
     autoJoin,
     autoCompaction: autoCompaction(config.autoCompactionMode, config.autoCompactionRetention),

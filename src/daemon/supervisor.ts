@@ -1,7 +1,7 @@
 // Detects the process supervisor, so that `etcdctl status` suggests commands that work on this
 // host.
 
-import { readFileSync } from "node:fs";
+import { readOrEmpty } from "../io/read-or-empty.ts";
 
 interface ProcessContext {
   readonly environment: Readonly<Record<string, string | undefined>>;
@@ -12,12 +12,7 @@ interface ProcessContext {
 }
 
 function currentProcess(): ProcessContext {
-  let cgroups = "";
-  try {
-    cgroups = readFileSync("/proc/self/cgroup", "utf8");
-  } catch {
-    // Not Linux, so not systemd either.
-  }
+  const cgroups = readOrEmpty("/proc/self/cgroup");
   return { environment: process.env, pid: process.pid, parentPid: process.ppid, cgroups };
 }
 

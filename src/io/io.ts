@@ -30,6 +30,14 @@ export interface Timer {
   unref?(): void;
 }
 
+/**
+ * Resolves after `delayMs`. For `async` code, such as the client and the command lines. A member's
+ * background work uses `sleep` from task.ts instead, which can be canceled.
+ */
+export function delay(clock: Pick<Clock, "after">, delayMs: number): Promise<void> {
+  return new Promise((resolve) => void clock.after(delayMs, resolve));
+}
+
 export interface Random {
   /** Returns a uniform integer in [0, bound), bound ≤ 2^48. */
   below(bound: number): number;

@@ -4,9 +4,9 @@
 // (memory.soft_limit_in_bytes, memory.high), and it misses limits on ancestor cgroups, such as a
 // systemd slice. Source: the kernel's admin guide, cgroup-v1/memory.rst and cgroup-v2.rst.
 
-import { readFileSync } from "node:fs";
 import { totalmem } from "node:os";
 import { dirname, join, relative } from "node:path/posix";
+import { readOrEmpty } from "./read-or-empty.ts";
 
 /** Returns the content of a file, or "" if it cannot be read. */
 type ReadText = (path: string) => string;
@@ -62,13 +62,4 @@ export function lowestLimitBytes(files: readonly string[], read: ReadText): numb
 /** Decodes the octal escapes in a path from /proc/self/mountinfo. */
 function unescapeMountPath(path: string): string {
   return path.replace(/\\([0-7]{3})/g, (_, code) => String.fromCharCode(Number.parseInt(code, 8)));
-}
-
-/** Reads a file under /proc or /sys. Returns "" if this system does not have it. */
-export function readOrEmpty(path: string): string {
-  try {
-    return readFileSync(path, "utf8");
-  } catch {
-    return "";
-  }
 }

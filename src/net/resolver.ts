@@ -1,8 +1,8 @@
 // Name resolution with the behavior of Go's resolver, where Node's defaults differ from it.
 
 import type { SrvRecord } from "node:dns";
-import { readFileSync } from "node:fs";
 import { isIP, isIPv6 } from "node:net";
+import { readOrEmpty } from "../io/read-or-empty.ts";
 
 // Loaded on first use, because most processes only see IP addresses.
 const nodeDns = () => process.getBuiltinModule("node:dns");
@@ -61,7 +61,7 @@ export function joinHostPort(host: string, port: number | string): string {
  */
 export async function lookupSrv(
   name: string,
-  resolvConf: string = readResolvConf(),
+  resolvConf: string = readOrEmpty("/etc/resolv.conf"),
 ): Promise<SrvRecord[]> {
   const dns = nodeDns();
   let reason = "no such host";
@@ -93,13 +93,4 @@ function searchCandidates(name: string, resolvConf: string): string[] {
     .filter((domain) => domain !== "" && domain !== ".")
     .map((domain) => `${name}.${domain}`);
   return name.split(".").length > ndots ? [name, ...qualified] : [...qualified, name];
-}
-
-function readResolvConf(): string {
-  try {
-    return readFileSync("/etc/resolv.conf", "utf8");
-  } catch {
-    // Windows and minimal containers have no such file, and so no search list.
-    return "";
-  }
 }

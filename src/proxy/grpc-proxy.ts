@@ -21,6 +21,7 @@ import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
 import { dial, usesTls } from "../client/rpc/dial.ts";
 import { failureLogger } from "../client/rpc/failure-logger.ts";
 import { Cluster } from "../client/rpc/generated/cluster.ts";
+import { Kv } from "../client/rpc/kv.ts";
 import { grpcServerMetrics } from "../daemon/telemetry/metrics.ts";
 import { processMetrics } from "../daemon/telemetry/process-info.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -33,7 +34,6 @@ import type { TlsOptions } from "../net/tls/options.ts";
 import { Errors } from "../wire/errors.ts";
 import { decodeRangeResponse } from "../wire/generated/codecs/rpc-kv.ts";
 import { MemberListResponse_DESCRIPTOR } from "../wire/generated/descriptors/rpc-cluster.ts";
-import { RangeRequest_DESCRIPTOR } from "../wire/generated/descriptors/rpc-kv.ts";
 import { METHODS, Paths, type ServiceMethod } from "../wire/generated/services.ts";
 import { toJson } from "../wire/json/to-json.ts";
 import { RangeView, viewRange } from "../wire/kv-requests.ts";
@@ -483,15 +483,11 @@ export class GrpcProxy {
 
   /** Reports healthy if a read succeeds, or fails only for lack of credentials or permissions. */
   async #health() {
-    const method = {
-      path: Paths.KV.Range,
-      effect: "read",
-      encode: identity,
-      decode: copy,
-    } as const;
-    const request = encodeMessage(RangeRequest_DESCRIPTOR, { key: Buffer.from("a") });
     try {
-      await this.#upstream.unary(method, request, { timeoutMs: HEALTH_TIMEOUT_MS });
+      await new Kv(this.#upstream).range(
+        { key: Buffer.from("a") },
+        { timeoutMs: HEALTH_TIMEOUT_MS },
+      );
       return json('{"health":"true","reason":""}');
     } catch (error) {
       const isDenied =

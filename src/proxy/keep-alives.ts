@@ -4,6 +4,7 @@
 
 import type { CallEngine, CallOptions, MessageStream } from "../client/rpc/call-engine.ts";
 import { Lease } from "../client/rpc/lease.ts";
+import { delay } from "../io/io.ts";
 import { Errors } from "../wire/errors.ts";
 import type {
   LeaseKeepAliveRequestInit,
@@ -136,7 +137,7 @@ class UpstreamKeepAlive {
       } finally {
         this.#stream = undefined;
       }
-      await new Promise<void>((resolve) => void this.#engine.clock.after(REOPEN_MS, resolve));
+      await delay(this.#engine.clock, REOPEN_MS);
     }
     this.#isRunning = false;
   }

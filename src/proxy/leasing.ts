@@ -19,6 +19,7 @@ import { prefixEnd } from "../client/rpc/key-range.ts";
 import { Kv } from "../client/rpc/kv.ts";
 import { Session } from "../client/rpc/session.ts";
 import { Watcher } from "../client/rpc/watcher.ts";
+import { delay } from "../io/io.ts";
 import type { KeyValue } from "../wire/generated/codecs/kv.ts";
 import {
   decodeDeleteRangeRequest,
@@ -110,7 +111,7 @@ export class Leasing {
       void this.close();
       this.#session = undefined;
       this.#cache.clear();
-      await this.#pause(RETRY_MS);
+      await delay(this.#upstream.clock, RETRY_MS);
     }
   }
 
@@ -258,7 +259,7 @@ export class Leasing {
         // Some of these revisions belong to other proxies, so the retry must not accept them.
         createRevisions.fill(0);
         for (const item of others) await this.#revoke(item, options);
-        await Promise.race([changed, this.#pause(RECHECK_MS)]);
+        await Promise.race([changed, delay(this.#upstream.clock, RECHECK_MS)]);
       }
     } finally {
       this.#inflightWrites.delete(written);
@@ -333,7 +334,7 @@ export class Leasing {
         return;
       } catch (error) {
         this.#log.warn("failed to release a leasing key", { key: utf8(key), error });
-        await this.#pause(RETRY_MS);
+        await delay(this.#upstream.clock, RETRY_MS);
       }
     }
   }
@@ -342,10 +343,6 @@ export class Leasing {
     this.#changed = new Promise((resolve) => {
       this.#resolveChanged = resolve;
     });
-  }
-
-  #pause(ms: number): Promise<void> {
-    return new Promise((resolve) => void this.#upstream.clock.after(ms, resolve));
   }
 
   /** Returns the leasing key for a key given as a Latin-1 string. */

@@ -1,7 +1,7 @@
 // Implements --namespace: confines clients to a key prefix by adding it to requests and stripping
 // it from responses.
 
-import { prefixEnd } from "../client/rpc/key-range.ts";
+import { isUnbounded, prefixEnd } from "../client/rpc/key-range.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
 import type { MessageDescriptor } from "../wire/protobuf/descriptor.ts";
 import { decodeMessage, encodeMessage } from "../wire/protobuf/message-codec.ts";
@@ -103,8 +103,7 @@ function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void 
     keyed.key = Buffer.concat([prefix, keyed.key]);
     const end = keyed.rangeEnd;
     if (end === undefined || end.length === 0) return;
-    const isUnbounded = end.length === 1 && end[0] === 0;
-    keyed.rangeEnd = isUnbounded ? prefixEnd(prefix) : Buffer.concat([prefix, end]);
+    keyed.rangeEnd = isUnbounded(end) ? prefixEnd(prefix) : Buffer.concat([prefix, end]);
   });
 }
 

@@ -8,6 +8,7 @@ import type { CallEngine } from "../client/rpc/call-engine.ts";
 import { prefixEnd } from "../client/rpc/key-range.ts";
 import { Kv } from "../client/rpc/kv.ts";
 import { Session } from "../client/rpc/session.ts";
+import { delay } from "../io/io.ts";
 
 /** Backoff before re-registering after the lease is lost. */
 const RETRY_MS = 1000;
@@ -49,7 +50,7 @@ export class Registration {
         // If only the put failed, the session would otherwise renew its lease forever.
         await this.close();
       }
-      await new Promise<void>((resolve) => void this.#upstream.clock.after(RETRY_MS, resolve));
+      await delay(this.#upstream.clock, RETRY_MS);
     }
   }
 

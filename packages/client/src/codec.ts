@@ -1,5 +1,6 @@
 // Converts values to bytes and back. Each store has one codec.
 
+import { bytes as utf8Bytes } from "../../../src/client/rpc/bytes.ts";
 import { decodeUtf8 } from "../../../src/wire/protobuf/reader.ts";
 import { describeType } from "./options.ts";
 
@@ -10,8 +11,6 @@ export interface Codec<Value, Input = Value> {
   /** Throws if the bytes are not a valid value. The store wraps the error and adds the key. */
   decode(bytes: Uint8Array): Value;
 }
-
-const encoder = new TextEncoder();
 
 /** Decodes UTF-8. @throws Error if the bytes are not valid UTF-8 */
 export function decodeText(bytes: Uint8Array): string {
@@ -108,7 +107,7 @@ function validate<Value>(schema: Schema<Value, unknown>, value: unknown): Value 
 
 /** Encodes a string as UTF-8 and returns bytes unchanged. @throws TypeError for other types */
 export function toBytes(value: string | Uint8Array, what: string): Uint8Array {
-  if (typeof value === "string") return encoder.encode(value);
+  if (typeof value === "string") return utf8Bytes(value);
   if (value instanceof Uint8Array) return value;
   throw new TypeError(`${what} must be a string or a Uint8Array, not ${describeType(value)}`);
 }

@@ -2,7 +2,7 @@
 // revision, so the result is a consistent snapshot. The next page is prefetched while the caller
 // processes the current page.
 
-import { keyAfter } from "../../../src/client/rpc/key-range.ts";
+import { isUnbounded, keyAfter } from "../../../src/client/rpc/key-range.ts";
 import { SortOrder } from "../../../src/wire/generated/enums/rpc-kv.ts";
 import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../../src/wire/generated/messages/rpc-kv.ts";
@@ -141,11 +141,6 @@ function rangeAfter(
   }
   const next = keyAfter(last);
   return { key: Buffer.compare(next, key) < 0 ? key : next, rangeEnd };
-}
-
-/** Reports whether the range has no upper bound. See `prefixEnd`. */
-function isUnbounded(rangeEnd: Uint8Array): boolean {
-  return rangeEnd.length === 1 && rangeEnd[0] === 0;
 }
 
 function nextPageLimit(kvs: readonly KeyValue[]): number {

@@ -33,12 +33,6 @@ import { type LeaseOptions, releaseSession, wholeSeconds } from "./ttl.ts";
  */
 type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
 
-/**
- * Long enough for a lease to outlast a Raft leader change, but short enough for another client to
- * take over promptly if the owner dies.
- */
-const DEFAULT_TTL_SECONDS = 15;
-
 /** Backoff after an attempt fails because of an outage. */
 const RETRY_MS = 500;
 
@@ -400,7 +394,7 @@ async function withNewCandidate(
   call: CallOptions,
   acquire: (candidate: Candidate) => Promise<boolean>,
 ): Promise<Acquisition | undefined> {
-  const ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
+  const ttlSeconds = wholeSeconds(options.ttlSeconds);
   const session = await Session.open(scope.options, { ttlSeconds, call });
   const candidate = new Candidate(session, scope.options.prefix + name);
   let isAcquired = false;

@@ -29,8 +29,6 @@ export interface RegisterOptions extends RequestOptions {
   readonly ttlSeconds?: number | undefined;
 }
 
-const DEFAULT_TTL_SECONDS = 15;
-
 /** Maximum backoff between attempts to re-register. */
 const RETRY_MS = 1_000;
 /**
@@ -70,7 +68,7 @@ export class Registration<Input = string> {
     this.#scope = scope;
     this.#key = key;
     this.#value = scope.encodeValue(key, value);
-    this.#ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
+    this.#ttlSeconds = wholeSeconds(options.ttlSeconds);
   }
 
   static async open<Input>(

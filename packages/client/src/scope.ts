@@ -7,7 +7,7 @@ import { withTimeout } from "../../../src/client/rpc/balancer.ts";
 import type { CallEngine, CallOptions } from "../../../src/client/rpc/call-engine.ts";
 import { prefixEnd, SMALLEST_KEY } from "../../../src/client/rpc/key-range.ts";
 import { Kv } from "../../../src/client/rpc/kv.ts";
-import type { Clock } from "../../../src/io/io.ts";
+import { type Clock, delay } from "../../../src/io/io.ts";
 import { CONTEXT_DEADLINE_EXCEEDED } from "../../../src/net/grpc/client-errors.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
@@ -232,7 +232,7 @@ export class Scope<Value, Input> {
   /** Sleeps for up to `maxMs`. The jitter keeps conflicting clients from retrying in lockstep. */
   sleepWithJitter(maxMs: number): Promise<void> {
     const { clock, random } = this.options.engine;
-    return new Promise((resolve) => void clock.after(random.below(maxMs) + 1, resolve));
+    return delay(clock, random.below(maxMs) + 1);
   }
 
   /**

@@ -26,11 +26,14 @@ export interface LeaseOptions {
   readonly timeoutMs?: number | undefined;
 }
 
-/** Default time to live of a `SharedLease`. */
+/**
+ * Long enough for a lease to outlast a Raft leader change, but short enough for another client to
+ * take over promptly if the owner dies.
+ */
 const DEFAULT_TTL_SECONDS = 15;
 
 /** Rounds a TTL up to whole seconds, as leases require. @throws RangeError unless it is positive */
-export function wholeSeconds(ttlSeconds: number): number {
+export function wholeSeconds(ttlSeconds: number = DEFAULT_TTL_SECONDS): number {
   if (ttlSeconds > 0) return Math.ceil(ttlSeconds);
   throw new RangeError(`ttlSeconds must be greater than 0, not ${ttlSeconds}`);
 }
@@ -186,7 +189,7 @@ export class SharedLease {
     options: LeaseOptions = {},
   ): Promise<SharedLease> {
     const { engine, prefix } = scope.options;
-    const ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
+    const ttlSeconds = wholeSeconds(options.ttlSeconds);
     // Errors will say "lease in <prefix>".
     const session = await scope.call("lease in", prefix, "write", options, (call) =>
       Session.open({ engine }, { ttlSeconds, call: { ...call, idempotent: true } }),

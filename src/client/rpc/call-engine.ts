@@ -11,7 +11,7 @@
 // Invariant: a non-idempotent write is retried only if no server processed the earlier attempt. A
 // write that got no response may have been applied, so the application must decide what to do.
 
-import type { Clock } from "../../io/io.ts";
+import { type Clock, delay } from "../../io/io.ts";
 import type { Jitter } from "../../io/jitter.ts";
 import type { Connection, SocketAddresses } from "../../net/grpc/client.ts";
 import type {
@@ -490,7 +490,7 @@ export class CallEngine {
     // A random factor from 0.9 to 1.1.
     const jitter = 0.9 + this.random.below(2001) / 10_000;
     const waitMs = Math.min(BACKOFF_MS * jitter, this.#remainingMs(deadlineMs));
-    await new Promise<void>((resolve) => this.clock.after(waitMs, resolve));
+    await delay(this.clock, waitMs);
   }
 }
 

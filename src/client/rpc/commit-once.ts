@@ -15,7 +15,7 @@
 //        ├─ if 64 conditions then 64 operations else read a future revision
 //        └─ …
 
-import type { Clock, Timer } from "../../io/io.ts";
+import { type Clock, delay, type Timer } from "../../io/io.ts";
 import { CONTEXT_DEADLINE_EXCEEDED, Unreachable } from "../../net/grpc/client-errors.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
@@ -149,7 +149,7 @@ async function sendHedged(
     if (failureResponse !== undefined && ambiguousError === undefined) return failureResponse;
     if (failureResponse !== undefined || deadlineMs - clock.monotonicMs() <= MAX_BACKOFF_MS)
       throw ambiguousError;
-    await waitForAny([], clock, random.below(MAX_BACKOFF_MS) + 1);
+    await delay(clock, random.below(MAX_BACKOFF_MS) + 1);
   }
 }
 

@@ -8,6 +8,11 @@ import { concatBytes } from "../../wire/protobuf/writer.ts";
  */
 export const NO_UPPER_BOUND: Uint8Array = Uint8Array.of(0);
 
+/** Reports whether `rangeEnd` is `NO_UPPER_BOUND`. */
+export function isUnbounded(rangeEnd: Uint8Array): boolean {
+  return rangeEnd.length === 1 && rangeEnd[0] === 0;
+}
+
 /** The first key in byte order, "\0". A key cannot be empty. */
 export const SMALLEST_KEY: Uint8Array = Uint8Array.of(0);
 

@@ -9,6 +9,7 @@
 //     └──────────────── after backoff ◄──────────────────┘        canceled: terminal
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
+import { delay } from "../../io/io.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { Event } from "../../wire/generated/codecs/kv.ts";
 import { newWatchResponse, type WatchResponse } from "../../wire/generated/codecs/rpc-watch.ts";
@@ -120,9 +121,7 @@ export class Watcher {
         if (this.#isClosed || this.#engine.closing.aborted) break;
         const isRetryable = isTransient(error, this.#options) || this.#discardTokenForRetry(error);
         if (!isRetryable && !this.#engine.isRetryableRejection(error)) return this.#fail(error);
-        await new Promise<void>(
-          (resolve) => void this.#engine.clock.after(REOPEN_BACKOFF_MS, resolve),
-        );
+        await delay(this.#engine.clock, REOPEN_BACKOFF_MS);
       }
     }
     this.#stream?.cancel();

@@ -7,7 +7,7 @@ import { goJson } from "../../base/go-strings.ts";
 import { maxOf } from "../../base/lists.ts";
 import { printable } from "../../base/printable.ts";
 import { quote } from "../../cli/go-text.ts";
-import { prefixEnd } from "../../client/rpc/key-range.ts";
+import { isUnbounded, prefixEnd } from "../../client/rpc/key-range.ts";
 import {
   type Permission,
   PermissionType,
@@ -266,10 +266,6 @@ export function confirmationView<M extends { header: ResponseHeader | undefined 
 export interface PermissionRange {
   readonly key: Uint8Array;
   readonly rangeEnd: Uint8Array;
-}
-
-function isUnbounded(rangeEnd: Uint8Array): boolean {
-  return rangeEnd.length === 1 && rangeEnd[0] === 0;
 }
 
 /** Formats a range as `key`, `[key, end)` or `[key, <open ended>`. */

@@ -4,7 +4,7 @@ import { statSync } from "node:fs";
 import type { Logger } from "../../base/log.ts";
 import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import { encodeConsole, lineLogger } from "../../cli/zap.ts";
-import type { Clock, Disk } from "../../io/io.ts";
+import { type Clock, type Disk, delay } from "../../io/io.ts";
 import { Backend } from "../../storage/backend.ts";
 import { openDatabase } from "../../storage/backup/backup.ts";
 import { DatabaseCorruptedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
@@ -123,7 +123,7 @@ export class UtlSession {
         const what = `cannot lock ${path}: another process has it open`;
         throw new Exit(PANIC_EXIT_CODE, `failed to open database: timeout: ${what}`);
       }
-      await new Promise<void>((resolve) => void clock.after(LOCK_RETRY_MS, resolve));
+      await delay(clock, LOCK_RETRY_MS);
     }
   }
 

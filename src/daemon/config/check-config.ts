@@ -14,7 +14,7 @@ import { parseS3Location } from "../backup/location.ts";
 import { gateEnabled } from "./feature-gates.ts";
 import type { EtcdConfig, FlagValues, TlsConfig } from "./flags.ts";
 import { hasSecureClientUrl } from "./port-tls.ts";
-import { isSecure, isSocketFile } from "./urls.ts";
+import { isSecure, isSocketFile, urlTexts } from "./urls.ts";
 
 const MILLION = 1e6;
 /** Upper limit of the election timeout. A longer election would look like an outage. */
@@ -97,12 +97,12 @@ function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {
   if (metricsError !== undefined) return metricsError;
   const peerError = checkHasHost(config.advertisePeerUrls);
   if (peerError !== undefined) {
-    const given = quote(config.advertisePeerUrls.map((url) => url.text).join(","));
+    const given = quote(urlTexts(config.advertisePeerUrls).join(","));
     return `--initial-advertise-peer-urls ${given} must be "host:port" (${peerError})`;
   }
   const clientError = checkHasHost(config.advertiseClientUrls);
   if (clientError !== undefined) {
-    const given = quote(config.advertiseClientUrls.map((url) => url.text).join(","));
+    const given = quote(urlTexts(config.advertiseClientUrls).join(","));
     const forms = `"host:port", "unix:/path/to/socket" or "unixs:/path/to/socket"`;
     return `--advertise-client-urls ${given} must be in the format ${forms} (${clientError})`;
   }

@@ -4,6 +4,7 @@
 
 import { formatDuration } from "../../base/duration-text.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
+import { envNameOf } from "../../cli/environment.ts";
 import {
   ParseError,
   parseBool,
@@ -13,7 +14,7 @@ import {
   quote,
 } from "../../cli/go-text.ts";
 import { formatGates, type GateSettings, parseGates } from "./feature-gates.ts";
-import { parseUniqueUrls } from "./urls.ts";
+import { parseUniqueUrls, urlTexts } from "./urls.ts";
 
 interface FlagType<Value> {
   /** Go's type name, for errors in the configuration file. */
@@ -70,7 +71,7 @@ export function onlyInFiles<Option>(setting: ServerFlag<Option>): ServerFlag<Opt
 
 /** Returns a flag's environment variable, such as ETCD_MAX_WALS for max-wals. */
 export function environmentName(flagName: string): string {
-  return `ETCD_${flagName.toUpperCase().replaceAll("-", "_")}`;
+  return envNameOf("ETCD", flagName);
 }
 
 function flagType<Value>(
@@ -137,13 +138,13 @@ function parseUint32(value: string): number {
 export const urls: FlagType<readonly EtcdUrl[]> = flagType<readonly EtcdUrl[]>(
   "string",
   (list, previous) => (list === "" ? previous : parseUniqueUrls(list)),
-  (value) => value.map((url) => url.text).join(","),
+  (value) => urlTexts(value).join(","),
 );
 
 /** A list of CORS origins: URLs, or "*". */
 export const origins: FlagType<readonly string[]> = flagType<readonly string[]>(
   "string",
-  (list) => (list === "*" ? ["*"] : parseUniqueUrls(list).map((url) => url.text)),
+  (list) => (list === "*" ? ["*"] : urlTexts(parseUniqueUrls(list))),
   (value) => value.join(","),
 );
 

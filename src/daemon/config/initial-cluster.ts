@@ -5,10 +5,10 @@ import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import { quote } from "../../cli/go-text.ts";
-import type { Clock } from "../../io/io.ts";
+import { type Clock, delay } from "../../io/io.ts";
 import { joinHostPort } from "../../net/resolver.ts";
 import type { EtcdConfig } from "./flags.ts";
-import { formatClusterUrls, isSocketFile, parseUrls } from "./urls.ts";
+import { formatClusterUrls, isSocketFile, parseUrls, urlTexts } from "./urls.ts";
 
 export type ClusterUrls = ReadonlyMap<string, readonly EtcdUrl[]>;
 
@@ -38,7 +38,7 @@ export function withRetries(
         if (clock.monotonicMs() >= deadlineMs) throw error;
         const fields = { host, "retry-interval": formatDurationMs(RESOLVE_RETRY_MS), error };
         log.warn("failed to resolve URL Host", fields);
-        await new Promise<void>((resume) => clock.after(RESOLVE_RETRY_MS, resume));
+        await delay(clock, RESOLVE_RETRY_MS);
       }
     }
   };
@@ -71,7 +71,7 @@ export function checkExistingCluster(
 }
 
 function checkDuplicateUrls(cluster: ClusterUrls): string | undefined {
-  const texts = [...cluster.values()].flatMap((urls) => urls.map((url) => url.text));
+  const texts = [...cluster.values()].flatMap((urls) => urlTexts(urls));
   if (new Set(texts).size === texts.length) return undefined;
   return `initial cluster ${formatClusterUrls(cluster)} has duplicate url`;
 }
@@ -96,8 +96,8 @@ async function checkAdvertisedUrls(
   listedUrls: readonly EtcdUrl[],
   resolve: Resolve,
 ): Promise<string | undefined> {
-  const advertised = config.advertisePeerUrls.map((url) => url.text);
-  const listed = listedUrls.map((url) => url.text);
+  const advertised = urlTexts(config.advertisePeerUrls);
+  const listed = urlTexts(listedUrls);
   const difference = await diffUrls(config.advertisePeerUrls, listedUrls, resolve);
   if (difference === undefined) return undefined;
   const unadvertised = listed.filter((url) => !advertised.includes(url));

@@ -11,7 +11,7 @@ import { selfCertFiles } from "../../net/tls/auto-tls.ts";
 import type { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import { gateEnabled } from "./feature-gates.ts";
 import type { EtcdConfig, TlsConfig } from "./flags.ts";
-import { isSecure } from "./urls.ts";
+import { isSecure, urlTexts } from "./urls.ts";
 
 interface PortTlsDeps {
   readonly clock: Clock;
@@ -131,7 +131,7 @@ export function localAddress(
   log: Logger,
 ): string | undefined {
   if (!gateEnabled(featureGates, "SetMemberLocalAddr")) return undefined;
-  const fields = { "advertise-peer-urls": advertisePeerUrls.map((url) => url.text) };
+  const fields = { "advertise-peer-urls": urlTexts(advertisePeerUrls) };
   log.info("searching for a suitable member local address in AdvertisePeerURLs", fields);
   const suitable = advertisePeerUrls.find(
     ({ hostname }) => isIP(hostname) !== 0 && !UNROUTABLE_ADDRESS.test(hostname),

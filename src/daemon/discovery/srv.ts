@@ -8,6 +8,7 @@ import type { EtcdUrl } from "../../base/urls.ts";
 import { quote } from "../../cli/go-text.ts";
 import { joinHostPort, lookupHost, lookupSrv } from "../../net/resolver.ts";
 import type { EtcdConfig } from "../config/flags.ts";
+import { urlTexts } from "../config/urls.ts";
 
 interface SrvRecord {
   readonly name: string;
@@ -50,7 +51,7 @@ export async function clusterFromDns(
       "service-name": service + suffix,
       "server-name": config.name,
       "discovery-srv": config.discoverySrv,
-      "advertise-peer-urls": config.advertisePeerUrls.map((url) => url.text),
+      "advertise-peer-urls": urlTexts(config.advertisePeerUrls),
       "found-cluster": result instanceof Error ? [] : result,
       ...(result instanceof Error ? { error: result.message } : {}),
     });

@@ -13,7 +13,7 @@ import { bytes, text } from "../../client/rpc/bytes.ts";
 import { Client } from "../../client/rpc/client.ts";
 import { errorText } from "../../client/rpc/error-text.ts";
 import { prefixEnd } from "../../client/rpc/key-range.ts";
-import type { Clock } from "../../io/io.ts";
+import { type Clock, delay } from "../../io/io.ts";
 import { readTlsFile } from "../../net/tls/read-tls-file.ts";
 import { idText } from "../../state/members.ts";
 import { EventType, type KeyValue } from "../../wire/generated/messages/kv.ts";
@@ -181,7 +181,7 @@ class Discovery {
           backoff: `${backoffSeconds}s`,
           error: errorText(error),
         });
-        await new Promise<void>((resolve) => void clock.after(backoffSeconds * 1000, resolve));
+        await delay(clock, backoffSeconds * 1000);
       }
     }
   }

@@ -11,7 +11,8 @@ import type { Metric, Sample } from "../../api/http/exposition.ts";
 import { counters, gauges } from "../../api/http/exposition.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { trimMemory } from "../../io/libc.ts";
-import { memoryLimitBytes, readOrEmpty } from "../../io/memory-limit.ts";
+import { memoryLimitBytes } from "../../io/memory-limit.ts";
+import { readOrEmpty } from "../../io/read-or-empty.ts";
 import type { ProcessMemory } from "../../server/admission/memory-admission.ts";
 import type { ProcessStats } from "../../server/health/resources.ts";
 

@@ -11,6 +11,7 @@ import { architectureName, goVersionText } from "../../cli/product-version.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import type { Stall } from "../../io/stall-meter.ts";
 import { SUPPORTS_REUSE_PORT } from "../../net/server/listener.ts";
+import { DEFAULT_QUOTA_BYTES } from "../../state/accounting/quota.ts";
 import { parseRetention } from "../config/auto-compaction.ts";
 import { formatGates, gateEnabled } from "../config/feature-gates.ts";
 import { type EtcdConfig, findFlag } from "../config/flags.ts";
@@ -18,7 +19,6 @@ import type { ClusterUrls } from "../config/initial-cluster.ts";
 import { localAddress } from "../config/port-tls.ts";
 import { formatClusterUrls, urlTexts } from "../config/urls.ts";
 
-const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
 /** etcd warns above 8 GiB. Quorate has been tested with 30 GB of data, and this leaves headroom. */
 const RECOMMENDED_MAX_QUOTA_BYTES = 100 * 1024 ** 3;
 /** etcd warns above this limit, because requests of that size are not tested. */

@@ -5,7 +5,7 @@
 import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 
-const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
+export const DEFAULT_QUOTA_BYTES: number = 2 * 1024 ** 3;
 
 /** etcd's leaseOverhead. */
 export const LEASE_COST_BYTES = 64;

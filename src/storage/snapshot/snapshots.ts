@@ -248,7 +248,7 @@ export function decodeSnapFile(path: string, bytes: Uint8Array): LoadedSnapshot 
     throw new SnapError(path, offset, "the checksum of the data does not match");
   }
   // Compare with a re-encoding, to detect bit flips that the decoder would ignore.
-  if (!bytesEqual(encodeEnvelope({ crc, data }), bytes)) {
+  if (Buffer.compare(encodeEnvelope({ crc, data }), bytes) !== 0) {
     throw new SnapError(path, 0, "its envelope is not canonically encoded");
   }
   const snapshot = decode(path, "its content", () => decodeSnapshot(data));
@@ -256,10 +256,6 @@ export function decodeSnapFile(path: string, bytes: Uint8Array): LoadedSnapshot 
   if (metadata?.confState === undefined) throw new SnapError(path, 0, "it has no metadata");
   const { index, term, confState } = metadata;
   return { path, index, term, confState, data: snapshot.data };
-}
-
-function bytesEqual(left: Uint8Array, right: Uint8Array): boolean {
-  return Buffer.compare(left, right) === 0;
 }
 
 function decode<T>(path: string, what: string, attempt: () => T): T {

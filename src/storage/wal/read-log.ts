@@ -581,7 +581,7 @@ class ReplayCollector {
   #addMetadata(reader: SegmentReader): void {
     const metadata = reader.bytes.slice(reader.dataStart, reader.dataEnd);
     const previousMetadata = this.#metadata;
-    if (previousMetadata !== undefined && !equal(previousMetadata, metadata)) {
+    if (previousMetadata !== undefined && Buffer.compare(previousMetadata, metadata) !== 0) {
       throw reader.corruptionError("metadata differs from the previous segment's");
     }
     this.#metadata = metadata;
@@ -623,10 +623,6 @@ function decodeState(reader: SegmentReader): HardState {
     throw reader.corruptionError("hard state is out of range");
   }
   return state;
-}
-
-function equal(left: Uint8Array, right: Uint8Array): boolean {
-  return left.length === right.length && left.every((byte, at) => byte === right[at]);
 }
 
 // Reads the records of one segment, and classifies how it ends:

@@ -114,10 +114,6 @@ interface EndpointHealth {
   readonly error: string;
 }
 
-function errorMessage(thrown: unknown): string {
-  return thrown instanceof Exit ? (thrown.text ?? "") : errorText(thrown);
-}
-
 /** An endpoint is healthy if a linearizable read succeeds and no alarm is raised. */
 async function checkHealth(session: CtlSession, endpoint: string): Promise<EndpointHealth> {
   const startMs = session.deps.nowMs();
@@ -142,7 +138,7 @@ async function checkHealth(session: CtlSession, endpoint: string): Promise<Endpo
     const names = alarms.map(({ alarm }) => `${AlarmType_DESCRIPTOR.nameOf.get(alarm)} `);
     return { endpoint, took: latency, error: `Active Alarm(s): ${names.join("")}` };
   } catch (error) {
-    return { endpoint, took: took(), error: errorMessage(error) };
+    return { endpoint, took: took(), error: errorText(error) };
   }
 }
 

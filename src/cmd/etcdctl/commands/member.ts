@@ -5,6 +5,7 @@ import { parseUint64, quote } from "../../../cli/go-text.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Cluster } from "../../../client/rpc/generated/cluster.ts";
 import { Errors } from "../../../wire/errors.ts";
+import type { ResponseHeader } from "../../../wire/generated/messages/rpc.ts";
 import {
   type Member,
   type MemberAddResponse,
@@ -81,18 +82,22 @@ function membersView<M>(message: M, descriptor: MessageDescriptor<M>, text: stri
   };
 }
 
+/** Returns a line such as "Member 8e9e05c52164694d removed from cluster cdf818194e3a8c32". */
+function changeText(id: bigint, change: string, header: ResponseHeader | undefined): string {
+  const [member, cluster] = [id, header?.clusterId ?? 0n].map((n) => n.toString(16).padStart(16));
+  return `Member ${member} ${change} cluster ${cluster}\n`;
+}
+
 /** Describes the change and prints the environment variables for starting the new member. */
 function addedText(response: MemberAddResponse, name: string): string {
   const { member, members, header } = response;
   const id = member?.id ?? 0n;
   const kind = member?.isLearner === true ? "added as learner to" : "added to";
-  const cluster = (header?.clusterId ?? 0n).toString(16);
   const initial = members.flatMap((peer) =>
     // The response has no name for the new member yet.
     peer.peerURLs.map((url) => `${peer.id === id ? name : peer.name}=${url}`),
   );
-  return `Member ${id.toString(16).padStart(16)} ${kind} cluster ${cluster.padStart(16)}
-
+  return `${changeText(id, kind, header)}
 ETCD_NAME=${quote(name)}
 ETCD_INITIAL_CLUSTER=${quote(initial.join(","))}
 ETCD_INITIAL_ADVERTISE_PEER_URLS=${quote((member?.peerURLs ?? []).join(","))}
@@ -242,8 +247,7 @@ export const memberPromote: CommandBody<CtlSession> = {
     const id = memberIdArgument(args);
     const cluster = new Cluster(await session.client());
     const response = await cluster.memberPromote({ id }, session.callOptions);
-    const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
-    const text = `Member ${id.toString(16).padStart(16)} promoted in cluster ${clusterId}\n`;
+    const text = changeText(id, "promoted in", response.header);
     session.show(membersView(response, MemberPromoteResponse_DESCRIPTOR, text));
   },
 };
@@ -253,8 +257,7 @@ export const memberRemove: CommandBody<CtlSession> = {
     const id = memberIdArgument(args);
     const cluster = new Cluster(await session.client());
     const response = await cluster.memberRemove({ id }, session.callOptions);
-    const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
-    const text = `Member ${id.toString(16).padStart(16)} removed from cluster ${clusterId}\n`;
+    const text = changeText(id, "removed from", response.header);
     session.show(membersView(response, MemberRemoveResponse_DESCRIPTOR, text));
   },
 };
@@ -268,8 +271,7 @@ export const memberUpdate: CommandBody<CtlSession> = {
       const peerURLs = parsePeerUrls(urls.value);
       const cluster = new Cluster(await session.client());
       const response = await cluster.memberUpdate({ id, peerURLs }, session.callOptions);
-      const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
-      const text = `Member ${id.toString(16).padStart(16)} updated in cluster ${clusterId}\n`;
+      const text = changeText(id, "updated in", response.header);
       session.show(membersView(response, MemberUpdateResponse_DESCRIPTOR, text));
     };
   },

@@ -20,6 +20,7 @@ import { humanSize } from "../../../base/human-size.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Maintenance } from "../../../client/rpc/generated/maintenance.ts";
+import { removeQuietly } from "../../../io/io.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
 import { checkDiskSpace } from "../../../storage/disk-space.ts";
 import type { SnapshotResponse } from "../../../wire/generated/messages/rpc-maintenance.ts";
@@ -145,7 +146,7 @@ async function openTarget(session: CtlSession, path: string): Promise<Target> {
   let tempPath = `${path}.part`;
   const stats = statSync(tempPath, { throwIfNoEntry: false });
   if (stats !== undefined && Date.now() - stats.mtimeMs > STALE_PART_FILE_MS)
-    removeQuietly(tempPath);
+    removeQuietly({ remove: unlinkSync }, tempPath);
   let descriptor: number;
   try {
     descriptor = await open(tempPath, "wx");
@@ -172,14 +173,6 @@ function open(path: string, flags: "w" | "wx"): Promise<number> {
 function isPipeOrDevice(path: string): boolean {
   const stats = statSync(path, { throwIfNoEntry: false });
   return stats !== undefined && !stats.isFile() && !stats.isDirectory();
-}
-
-function removeQuietly(path: string): void {
-  try {
-    unlinkSync(path);
-  } catch {
-    // The file may have been renamed already.
-  }
 }
 
 /**
@@ -230,7 +223,7 @@ export async function save(
     throw interruptedError(receiveErrorText(error));
   } finally {
     closeSync(descriptor);
-    if (tempPath !== undefined) removeQuietly(tempPath);
+    if (tempPath !== undefined) removeQuietly({ remove: unlinkSync }, tempPath);
   }
 }
 

@@ -59,12 +59,12 @@ export class CtlSession {
     deps: CtlDeps,
     globals: CtlGlobals,
     flags: FlagSet,
-    options: { extraVariables?: readonly string[] } = {},
+    extraVariables: readonly string[],
   ) {
     this.deps = deps;
     this.globals = globals;
     this.flags = flags;
-    this.extraVariables = options.extraVariables ?? [];
+    this.extraVariables = extraVariables;
   }
 
   get console(): Console {

@@ -5,6 +5,7 @@
 import { shortDurationText } from "../../../../base/duration-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
+import { latin1 } from "../../../../base/latin1.ts";
 import { maxOf } from "../../../../base/lists.ts";
 import { printable } from "../../../../base/printable.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
@@ -74,7 +75,7 @@ function exclusiveUsage(rows: readonly PrefixUsage[]): Map<string, PrefixUsage> 
   const path: PrefixUsage[] = [];
   for (const row of rows) {
     const copy = { ...row };
-    exclusive.set(Buffer.from(row.prefix).toString("latin1"), copy);
+    exclusive.set(latin1(row.prefix), copy);
     path[row.depth] = copy;
     const parent = path[row.depth - 1];
     if (row.depth === 0 || parent === undefined) continue;
