@@ -2,7 +2,6 @@
 // All read batches use the revision of the first batch, so they form one snapshot. Write batches
 // run concurrently unless they share a key.
 
-import { latin1 } from "../../../src/base/latin1.ts";
 import { offAbort, onAbort } from "../../../src/base/on-abort.ts";
 import { MAX_TXN_OPS } from "../../../src/client/rpc/kv.ts";
 import type { RequestOpInit } from "../../../src/wire/generated/messages/rpc-txn.ts";
@@ -117,7 +116,7 @@ async function* groupIntoBatches<Value, Input>(
   for await (const [key, input] of iteratePairs(pairs)) {
     signal?.throwIfAborted();
     const request = { key: scope.encodeKey(key), value: scope.encodeValue(key, input) };
-    const keyText = latin1(request.key);
+    const keyText = Buffer.from(request.key).toString("latin1");
     const bytes = request.key.length + request.value.length;
     if (batch?.canAdd(keyText, bytes) === false) {
       yield batch;

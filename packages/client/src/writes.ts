@@ -5,7 +5,6 @@
 // `Scope` (scope.ts) holds what all of a store's operations share: the connection, the key prefix
 // and the encoding of keys and values.
 
-import { latin1 } from "../../../src/base/latin1.ts";
 import { offAbort, onAbort } from "../../../src/base/on-abort.ts";
 import type { CallEngine, CallOptions } from "../../../src/client/rpc/call-engine.ts";
 import { commitOnce } from "../../../src/client/rpc/commit-once.ts";
@@ -336,7 +335,7 @@ export async function enterKeyQueue(
   const { clock } = engine;
   const clientQueues = queues.get(engine) ?? new Map<string, KeyQueue>();
   queues.set(engine, clientQueues);
-  const name = latin1(key);
+  const name = Buffer.from(key).toString("latin1");
   const queue = clientQueues.get(name) ?? { last: undefined, lastAdvanceMs: 0 };
   clientQueues.set(name, queue);
   const predecessor = queue.last;

@@ -17,7 +17,6 @@
 //   repeatable reads       each key once, at its latest revision   read keys
 //   read committed         each key once, at its latest revision   nothing
 
-import { latin1 } from "../../base/latin1.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import {
@@ -109,6 +108,10 @@ function toBytes(value: string | Uint8Array): Uint8Array {
   return typeof value === "string" ? bytes(value) : value;
 }
 
+function keyString(key: Uint8Array): string {
+  return Buffer.from(key).toString("latin1");
+}
+
 class Attempt implements Stm {
   readonly #engine: CallEngine;
   readonly #kv: Kv;
@@ -146,28 +149,28 @@ class Attempt implements Stm {
 
   async getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]> {
     const requested = keys.map(toBytes);
-    await this.#fetch(requested.filter((key) => !this.#writes.has(latin1(key))));
+    await this.#fetch(requested.filter((key) => !this.#writes.has(keyString(key))));
     return requested.map((key) => {
-      const write = this.#writes.get(latin1(key));
-      return write === undefined ? this.#reads.get(latin1(key))?.kv?.value : write.value;
+      const write = this.#writes.get(keyString(key));
+      return write === undefined ? this.#reads.get(keyString(key))?.kv?.value : write.value;
     });
   }
 
   revisionRead(key: Uint8Array): number | undefined {
-    const name = latin1(key);
+    const name = keyString(key);
     return this.#writes.has(name) ? undefined : this.#reads.get(name)?.kv?.modRevision;
   }
 
   put(key: string | Uint8Array, value: string | Uint8Array, lease = 0n): void {
     const requestPut = { key: toBytes(key), value: toBytes(value), lease };
     const write = { key: requestPut.key, value: requestPut.value, op: { requestPut } };
-    this.#writes.set(latin1(write.key), write);
+    this.#writes.set(keyString(write.key), write);
   }
 
   delete(key: string | Uint8Array): void {
     const keyBytes = toBytes(key);
     const op: RequestOpInit = { requestDeleteRange: { key: keyBytes } };
-    this.#writes.set(latin1(keyBytes), { key: keyBytes, value: undefined, op });
+    this.#writes.set(keyString(keyBytes), { key: keyBytes, value: undefined, op });
   }
 
   commit(): Promise<TxnResponse> {
@@ -200,7 +203,7 @@ class Attempt implements Stm {
   }
 
   async #read(keys: readonly Uint8Array[]): Promise<void> {
-    const missing = keys.filter((key) => !this.#reads.has(latin1(key)));
+    const missing = keys.filter((key) => !this.#reads.has(keyString(key)));
     for (let from = 0; from < missing.length; from += MAX_TXN_OPS) {
       const batch = missing.slice(from, from + MAX_TXN_OPS);
       const { header, responses } = await this.#kv.txn(
@@ -208,7 +211,7 @@ class Attempt implements Stm {
         this.#options,
       );
       batch.forEach((key, index) => {
-        const name = latin1(key);
+        const name = keyString(key);
         // The callback may already have used an earlier value, so the commit must compare with that.
         if (this.#reads.has(name)) return;
         this.#reads.set(name, { key, kv: responses[index]?.responseRange?.kvs[0] });
