@@ -16,10 +16,9 @@ import {
 } from "../../src/state/mvcc/content-summary.ts";
 import { copyBackup, openDatabase } from "../../src/storage/backup/backup.ts";
 import { restoreDataDir } from "../../src/storage/backup/restore.ts";
+import { runTask } from "../support/run-task.ts";
 import { SmallCluster } from "./small-cluster.ts";
 import type { SimMachine, SimWorld } from "./world.ts";
-
-const LIMIT_MS = 60_000;
 
 interface Backup {
   /** The database file. */
@@ -89,27 +88,20 @@ export function restoreMember(
   file.writeBlocking(bytes, 0);
   file.close();
   const members = initialMembers(options).sort((a, b) => (a.id < b.id ? -1 : 1));
-  let outcome: Error | null | undefined;
-  restoreDataDir(
-    {
-      disk,
-      clock,
-      log: silentLogger,
-      path,
-      dataDir: options.dataDir,
-      walDir: undefined,
-      skipHashCheck: true,
-      memberId: members.find(({ name }) => name === options.name)!.id,
-      clusterId: clusterIdOf(members.map(({ id }) => id)),
-      members: members.map((member) => ({ ...member, json: encodeMember(member) })),
-      bumpRevision,
-    },
-    (error) => {
-      outcome = error;
-    },
-  );
-  assert.ok(world.runUntil(() => outcome !== undefined, LIMIT_MS));
-  assert.equal(outcome, null);
+  const task = restoreDataDir({
+    disk,
+    clock,
+    log: silentLogger,
+    path,
+    dataDir: options.dataDir,
+    walDir: undefined,
+    skipHashCheck: true,
+    memberId: members.find(({ name }) => name === options.name)!.id,
+    clusterId: clusterIdOf(members.map(({ id }) => id)),
+    members: members.map((member) => ({ ...member, json: encodeMember(member) })),
+    bumpRevision,
+  });
+  runTask(task, world);
   machine.kill();
 }
 

@@ -10,11 +10,12 @@ import {
   withRetries,
 } from "../../daemon/config/initial-cluster.ts";
 import { parseClusterUrls, parseUrls, urlTexts } from "../../daemon/config/urls.ts";
+import { toPromise } from "../../io/task.ts";
 import { lookupHost } from "../../net/resolver.ts";
 import { clusterIdOf, memberIdOf } from "../../server/cluster/identity.ts";
 import { encodeMember } from "../../state/members.ts";
 import { type BackupStatus, backupStatus } from "../../storage/backup/backup.ts";
-import { type RestoredMember, restoreDataDirAsync } from "../../storage/backup/restore.ts";
+import { type RestoredMember, restoreDataDir } from "../../storage/backup/restore.ts";
 import { badArguments, Exit, ExitCode, onlyArgument } from "../common/exit.ts";
 import { boxTable, field, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
@@ -97,8 +98,8 @@ export async function prepareRestore(
     .map(([member, urls]) => toMember(member, ids.get(member)!, urlTexts(urls)))
     .sort((left, right) => (left.id < right.id ? -1 : 1));
   const progress = new ProgressLine(session.deps.console, () => session.deps.clock.monotonicMs());
-  return (path) =>
-    restoreDataDirAsync({
+  return (path) => {
+    const task = restoreDataDir({
       onCopied(bytes, totalBytes) {
         progress.update(bytes, totalBytes, `${humanSize(bytes)} of ${humanSize(totalBytes)}`);
         if (bytes === totalBytes) progress.end();
@@ -115,6 +116,8 @@ export async function prepareRestore(
       members,
       bumpRevision,
     });
+    return toPromise(task);
+  };
 }
 
 /**

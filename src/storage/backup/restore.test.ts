@@ -5,6 +5,7 @@ import { PowerLoss, type SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import type { Io } from "../../io/io.ts";
+import { toPromise } from "../../io/task.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { decodeConfChange } from "../../wire/generated/messages/raft.ts";
 import { writeKeyValueOf } from "../../wire/key-value.ts";
@@ -13,7 +14,7 @@ import { Bucket, MetaKey, readRevision } from "../schema.ts";
 import { listSnapshots, readSnapshot } from "../snapshot/snapshots.ts";
 import { NO_SNAPSHOT, readLog, validSnapshots } from "../wal/read-log.ts";
 import { backupStatus, openDatabase } from "./backup.ts";
-import { type RestoredMember, type RestoreOptions, restoreDataDirAsync } from "./restore.ts";
+import { type RestoredMember, type RestoreOptions, restoreDataDir } from "./restore.ts";
 
 const text = (bytes: Uint8Array | undefined): string => new TextDecoder().decode(bytes);
 const bytesOf = (value: string): Uint8Array => new TextEncoder().encode(value);
@@ -88,7 +89,7 @@ class Fixture {
   async restore(changes: Partial<RestoreOptions> = {}): Promise<void> {
     let outcome: Error | true | undefined;
     const { clock, disk } = this.io;
-    restoreDataDirAsync({
+    const task = restoreDataDir({
       clock,
       disk,
       log: silentLogger,
@@ -101,7 +102,8 @@ class Fixture {
       bumpRevision: 0,
       members: [member(1n, "m1"), member(2n, "m2")],
       ...changes,
-    }).then(
+    });
+    toPromise(task).then(
       () => (outcome = true),
       (error: Error) => (outcome = error),
     );
@@ -145,7 +147,7 @@ describe("backupStatus", () => {
   });
 });
 
-describe("restoreDataDirAsync", () => {
+describe("restoreDataDir", () => {
   it("keeps the keys, replaces the members and starts a new WAL", async () => {
     const fixture = new Fixture();
     fixture.makeBackup("/b/backup");

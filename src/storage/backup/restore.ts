@@ -12,6 +12,7 @@ import { dirname } from "node:path/posix";
 import { latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Done } from "../../io/io.ts";
+import { finish, type Task } from "../../io/task.ts";
 import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { ConfChangeType, EntryType, encodeConfChange } from "../../wire/generated/messages/raft.ts";
 import { Backend } from "../backend.ts";
@@ -67,79 +68,38 @@ export interface RestoreOptions {
  * Restores a backup, and cleans up on failure.
  * @throws BackupError, DatabaseCorruptedError, or an I/O error
  */
-export function restoreDataDirAsync(options: RestoreOptions): Promise<void> {
-  return new Promise((resolve, reject) => {
-    restoreDataDir(options, (error) => (error === null ? resolve() : reject(error)));
-  });
-}
-
-/** The callback form of `restoreDataDirAsync`, for the simulator, which cannot use promises. */
-export function restoreDataDir(options: RestoreOptions, done: Done): void {
+export function* restoreDataDir(options: RestoreOptions): Task {
   const { disk, dataDir, path, log } = options;
   const paths = memberPaths(options);
   if (!isAbsentOrEmpty(disk, dataDir)) {
-    done(new BackupError(`data-dir "${dataDir}" not empty or could not be read`));
-    return;
+    throw new BackupError(`data-dir "${dataDir}" not empty or could not be read`);
   }
   const walExists = disk.exists(paths.wal);
-  if (!isAbsentOrEmpty(disk, paths.wal)) {
-    done(new BackupError(`wal-dir "${paths.wal}" exists`));
-    return;
-  }
+  if (!isAbsentOrEmpty(disk, paths.wal)) throw new BackupError(`wal-dir "${paths.wal}" exists`);
   const fields = { path, "wal-dir": paths.wal, "data-dir": dataDir, "snap-dir": paths.snap };
   log.info("restoring snapshot", fields);
-  const copy: Step = (next) => {
-    const source = disk.open(path, { mode: "read" });
-    try {
-      makeDirectoryDurably(disk, paths.snap);
-      copyBackup(disk, source, paths.database, options);
-      disk.syncDirectory(paths.snap);
-    } finally {
-      source.close();
-    }
-    next(null);
-  };
-  const edit: Step = (next) => editDatabase(options, paths.database, next);
-  const steps = [copy, edit, ...walWriteSteps(options, paths.wal, paths.snap)];
-  runInOrder(steps, (error) => {
-    if (error === null) {
-      log.info("restored snapshot", fields);
-      done(null);
-      return;
-    }
-    // The cleanup can throw too after a simulated power loss. Run it through `runInOrder`, which
-    // catches exceptions.
-    const removeAll: Step = (next) => {
-      const walPaths = walExists ? filesIn(disk, paths.wal) : [paths.wal];
-      for (const leftover of [paths.member, ...walPaths]) disk.remove(leftover);
-      next(null);
-    };
-    runInOrder([removeAll], (failure) => done(failure ?? error));
-  });
+  try {
+    copyDatabase(options, paths.database);
+    yield* finish((done) => editDatabase(options, paths.database, done));
+    yield* writeLog(options, paths.wal, paths.snap);
+  } catch (error) {
+    const walPaths = walExists ? filesIn(disk, paths.wal) : [paths.wal];
+    for (const leftover of [paths.member, ...walPaths]) disk.remove(leftover);
+    throw error;
+  }
+  log.info("restored snapshot", fields);
 }
 
-type Step = (next: Done) => void;
-
-/** Runs the steps until one fails or throws. */
-function runInOrder([first, ...rest]: readonly Step[], done: Done): void {
-  if (first === undefined) {
-    done(null);
-    return;
-  }
-  let failure: Error | null = null;
-  let isFinished = false;
-  const next: Done = (error) => {
-    if (isFinished) return;
-    isFinished = true;
-    if (error === null) runInOrder(rest, done);
-    else done(error);
-  };
+function copyDatabase(options: RestoreOptions, target: string): void {
+  const { disk, path } = options;
+  const source = disk.open(path, { mode: "read" });
   try {
-    first(next);
-  } catch (error) {
-    failure = error as Error;
+    makeDirectoryDurably(disk, dirname(target));
+    copyBackup(disk, source, target, options);
+    disk.syncDirectory(dirname(target));
+  } finally {
+    source.close();
   }
-  if (failure !== null) next(failure);
 }
 
 /** Reports whether `path` is absent or an empty directory, which may be the root of a volume. */
@@ -215,8 +175,8 @@ function bumpRevision(backend: Backend, log: Logger, amount: number): void {
   backend.delete(Bucket.meta, MetaKey.clientCompactRev);
 }
 
-/** Returns the steps that write the WAL and the `.snap` file. */
-function walWriteSteps(options: RestoreOptions, walDir: string, snapDir: string): Step[] {
+/** Writes the WAL and the `.snap` file. */
+function* writeLog(options: RestoreOptions, walDir: string, snapDir: string): Task {
   const { disk, clock, log, members } = options;
   const entries = members.map(({ id, json }, at): WalEntry => {
     const data = encodeConfChange({
@@ -236,19 +196,13 @@ function walWriteSteps(options: RestoreOptions, walDir: string, snapDir: string)
     removed: [],
     version: undefined,
   };
-  let wal: Wal;
-  return [
-    (next) => {
-      const metadata = encodeMetadata({ nodeID: options.memberId, clusterID: options.clusterId });
-      makeDirectoryDurably(disk, dirname(walDir));
-      wal = Wal.create({ disk, clock, log, directory: walDir }, metadata);
-      wal.append(entries, hardState, /* mustSync */ true, next);
-    },
-    (next) => writeSnapshot(disk, snapDir, snapshot, membership, next, RESTORED_PERMISSIONS),
-    (next) => wal.saveSnapshot(snapshot, next),
-    (next) => {
-      wal.close();
-      next(null);
-    },
-  ];
+  const metadata = encodeMetadata({ nodeID: options.memberId, clusterID: options.clusterId });
+  makeDirectoryDurably(disk, dirname(walDir));
+  const wal = Wal.create({ disk, clock, log, directory: walDir }, metadata);
+  yield* finish((done) => wal.append(entries, hardState, /* mustSync */ true, done));
+  yield* finish((done) =>
+    writeSnapshot(disk, snapDir, snapshot, membership, done, RESTORED_PERMISSIONS),
+  );
+  yield* finish((done) => wal.saveSnapshot(snapshot, done));
+  wal.close();
 }
