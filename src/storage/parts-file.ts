@@ -34,10 +34,6 @@ export class PartsWriter {
     this.#file = disk.open(path, { mode: "create" });
   }
 
-  get path(): string {
-    return this.#file.path;
-  }
-
   /** Appends a part. @throws an I/O error */
   *write(part: Uint8Array): Task {
     const bytes = this.#encodeAndAdvance(part);

@@ -136,9 +136,8 @@ export class PeerServer {
     if (!this.#isCompatible(exchange)) return;
     const [kind = "", from = "", ...rest] = path.slice(STREAM_PREFIX.length).split("/");
     if ((kind !== "msgapp" && kind !== "message") || rest.length > 0) {
-      const localFields = { "local-member-id": hexId(local.memberId) };
-      const handler = { "remote-peer-id-stream-handler": hexId(local.memberId) };
-      log.debug("ignored unexpected streaming request path", { ...localFields, ...handler, path });
+      const fields = { ...this.#streamLogFields(undefined), path };
+      log.debug("ignored unexpected streaming request path", fields);
       sendPlainError(exchange, 404, "invalid path");
       return;
     }

@@ -263,7 +263,7 @@ export class SnapshotDownload {
       },
       onClosed: () => {
         this.#timer?.cancel();
-        this.#abort(500, new Error("unexpected EOF"));
+        this.#abort(new Error("unexpected EOF"));
       },
     };
     this.#watchForStall();
@@ -276,7 +276,7 @@ export class SnapshotDownload {
     this.#timer = clock.after(timeouts.readMs, () => {
       if (this.#isDone || this.#hasWholeBody) return;
       if (!this.#isSinkBusy && this.#receivedBytes === before) {
-        this.#abort(500, new Error("i/o timeout"));
+        this.#abort(new Error("i/o timeout"));
       } else this.#watchForStall();
     });
   }
@@ -357,7 +357,7 @@ export class SnapshotDownload {
     this.#sink!.write(buffer, (error) => {
       this.#isSinkBusy = false;
       if (this.#isDone) return;
-      if (error !== null) this.#abort(500, error);
+      if (error !== null) this.#abort(error);
       else if (this.#hasWholeBody) this.#onEnd();
       else this.#exchange.resume();
     });
@@ -392,7 +392,7 @@ export class SnapshotDownload {
       else {
         // The sink has closed itself.
         this.#sink = null;
-        this.#fail(500, error);
+        this.#fail(error);
       }
     });
   }
@@ -414,13 +414,13 @@ export class SnapshotDownload {
   }
 
   /** Fails the download, unless the whole body has arrived and the sink is still saving it. */
-  #abort(status: number, error: Error): void {
+  #abort(error: Error): void {
     if (this.#isDone || (this.#hasWholeBody && this.#isSinkBusy)) return;
     if (this.#sink === null) this.#rejectEnvelope(error);
-    else this.#fail(status, error);
+    else this.#fail(error);
   }
 
-  #fail(status: number, error: Error): void {
+  #fail(error: Error): void {
     const { log, metrics } = this.#context;
     if (this.#isDone) return;
     this.#isDone = true;
@@ -431,7 +431,7 @@ export class SnapshotDownload {
       ...this.#logFields,
       error: error.message,
     });
-    this.#respondWithError(status, `failed to save KV snapshot (${error.message})`);
+    this.#respondWithError(500, `failed to save KV snapshot (${error.message})`);
   }
 
   #rejectEnvelope(error: Error): void {

@@ -209,7 +209,6 @@ export interface LogSnapshot {
 
 interface LoadedSnapshot extends LogSnapshot {
   readonly confState: ConfState;
-  readonly path: string;
   /** The v2 store, as JSON. */
   readonly data: Uint8Array;
 }
@@ -255,7 +254,7 @@ export function decodeSnapFile(path: string, bytes: Uint8Array): LoadedSnapshot 
   const metadata = snapshot.metadata;
   if (metadata?.confState === undefined) throw new SnapError(path, 0, "it has no metadata");
   const { index, term, confState } = metadata;
-  return { path, index, term, confState, data: snapshot.data };
+  return { index, term, confState, data: snapshot.data };
 }
 
 function decode<T>(path: string, what: string, attempt: () => T): T {
