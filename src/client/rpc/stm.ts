@@ -212,7 +212,8 @@ class Attempt implements Stm {
       );
       batch.forEach((key, index) => {
         const name = keyString(key);
-        // The callback may already have used an earlier value, so the commit must compare with that.
+        // The callback may already have used an earlier value, so the commit must compare with
+        // that.
         if (this.#reads.has(name)) return;
         this.#reads.set(name, { key, kv: responses[index]?.responseRange?.kvs[0] });
       });
