@@ -2,7 +2,7 @@
 
 import { printable } from "../base/printable.ts";
 import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
-import { type Task, waitFor } from "../io/task.ts";
+import { attempt, type Task, waitFor } from "../io/task.ts";
 import {
   decodeMemberValue,
   encodeMember,
@@ -22,66 +22,25 @@ interface PeerQuery<Result> {
 }
 
 /**
- * Tries a member's peer URLs in order. Calls `done` once, with the first usable result or with the
- * last error.
- */
-export function requestPeer<Result extends object>(
-  query: PeerQuery<Result>,
-  done: (result: Result | Error) => void,
-): void {
-  const { network, urls, request, read, onFailure } = query;
-  const next = (at: number, lastError: Error): void => {
-    const url = urls[at];
-    if (url === undefined) {
-      done(lastError);
-      return;
-    }
-    network.request(url, request, (response) => {
-      const result = response instanceof Error ? response : readSafely(read, response);
-      if (result instanceof Error) {
-        onFailure?.(url, result);
-        next(at + 1, result);
-      } else done(result);
-    });
-  };
-  next(0, new Error("the member has no address"));
-}
-
-/**
  * Tries a member's peer URLs in order, and returns the first usable result.
  * @throws the last error
  */
-export function queryPeer<Result extends object>(query: PeerQuery<Result>): Task<Result> {
-  return waitFor((resume) => requestPeer(query, resume));
-}
-
-function readSafely<Result>(
-  read: (response: PeerResponse) => Result,
-  response: PeerResponse,
-): Result | Error {
-  try {
-    return read(response);
-  } catch (error) {
-    return error as Error;
+export function* queryPeer<Result>(query: PeerQuery<Result>): Task<Result> {
+  let lastError = new Error("the member has no address");
+  for (const url of query.urls) {
+    const result = yield* attempt(queryUrl(query, url));
+    if (!(result instanceof Error)) return result;
+    query.onFailure?.(url, result);
+    lastError = result;
   }
+  throw lastError;
 }
 
-/** Runs `send` for all targets concurrently. `done` receives the results in the same order. */
-export function requestAll<Target, Result>(
-  targets: readonly Target[],
-  send: (target: Target, done: (result: Result) => void) => void,
-  done: (results: Result[]) => void,
-): void {
-  const results = new Array<Result>(targets.length);
-  let pendingCount = targets.length;
-  if (pendingCount === 0) done(results);
-  targets.forEach((target, at) => {
-    send(target, (result) => {
-      results[at] = result;
-      pendingCount--;
-      if (pendingCount === 0) done(results);
-    });
-  });
+function* queryUrl<Result>(
+  { network, request, read }: PeerQuery<Result>,
+  url: string,
+): Task<Result> {
+  return read(yield* waitFor<PeerResponse>((resume) => network.request(url, request, resume)));
 }
 
 // Identifies the sender of a response, because a failed member's address may have been reused by

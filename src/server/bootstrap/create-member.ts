@@ -2,7 +2,7 @@
 //
 // Components are created bottom-up and receive their collaborators as constructor arguments. Where
 // a component has to call one that is created later, it receives a closure, and must not call it
-// from its constructor.
+// from its constructor. This file only wires: what happens on an event is in member/reactions.ts.
 
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
@@ -55,6 +55,7 @@ import { Lifecycle, type MemberCallbacks, type Service } from "../member/lifecyc
 import { LoopCallbacks } from "../member/loop-callbacks.ts";
 import type { Member } from "../member/member.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
+import { Reactions } from "../member/reactions.ts";
 import { MemberStatus } from "../member/status.ts";
 import { GRPC_OVERHEAD_BYTES, type MemberOptions, requestTimeoutMs } from "../options.ts";
 import { NO_NETWORK } from "../peer-http.ts";
@@ -331,19 +332,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     state,
     watch,
     snapshots,
-    onReplaced: (index) => {
-      consistency.history.clear();
-      scrubber.start();
-      checkpointer.onSnapshotInstalled();
-      snapshots.onSnapshotInstalled(index);
-      peers.onSnapshotInstalled();
-      publisher.onSnapshotInstalled();
-      archiver?.onSnapshotInstalled();
-      backups?.onSnapshotInstalled();
-      compactor.wake();
-      // Treat the snapshot like a batch of applied entries (see `batchApplied` below).
-      callbacks.applied();
-    },
+    onReplaced: (index) => reactions.snapshotInstalled(index),
   });
   const receiver = new SnapshotReceiver({
     ...env,
@@ -547,6 +536,38 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
     onRemoved: evictionWatch ? () => evictionWatch.onRemoved() : stopPermanently,
   });
+  const reactions: Reactions = new Reactions({
+    ...env,
+    raft,
+    state,
+    quarantine,
+    events,
+    flushResponses: deps.flushResponses,
+    timeouts,
+    proposals,
+    reads,
+    appliedWait,
+    watchScheduler,
+    leaseClock,
+    memory,
+    spaceAlarm,
+    prefixQuotas,
+    throttles,
+    peers,
+    membership,
+    leadership,
+    publisher,
+    versionMonitor,
+    snapshots,
+    sender,
+    checkpointer,
+    compactor,
+    maintenance,
+    scrubber,
+    consistency,
+    backups,
+    archiver,
+  });
   const applier = new Applier({
     ...env,
     time,
@@ -557,22 +578,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     reads,
     snapshots,
     fatal,
-    listener: {
-      termStarted: () => versionMonitor.check(),
-      becameLeader: () => leaseClock.promote(),
-      clusterVersionSet: () => versionMonitor.syncStorageVersion(),
-      compactionScheduled: () => {
-        compactor.wake();
-        events.compacted(mvcc.compactRevision);
-      },
-      quotaExceeded: (waiter) => spaceAlarm.raise(waiter),
-      membershipChanged: (outcome) => {
-        sender.onConfigurationChanged(outcome.index);
-        peers.onConfChange(outcome);
-        membership.prepareResponse(outcome);
-        events.membershipChanged(outcome);
-      },
-    },
+    listener: reactions,
   });
   const callbacks: LoopCallbacks = new LoopCallbacks({
     ...env,
@@ -588,41 +594,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     provenance,
     restart,
     fatal,
-    listener: {
-      notLeader: () => leaseClock.demote(),
-      leaderChanged: (lead) => {
-        if (lead === memberId) timeouts.onElected();
-        events.leaderChanged(lead, raft.term);
-        peers.leaderChanged();
-        reads.leaderChanged();
-        proposals.onLeaderKnown();
-        if (!status.isQuarantined) publisher.onLeaderKnown();
-      },
-      entryApplied: () => {
-        consistency.onApplied();
-        archiver?.onApplied();
-      },
-      batchApplied: () => {
-        reads.notifyApplied();
-        appliedWait.notifyApplied();
-        try {
-          watchScheduler.deliver();
-        } catch (error) {
-          callbacks.quarantineOrRethrow(error);
-        }
-        prefixQuotas.refresh();
-        throttles.refresh();
-        maintenance.checkAfterApply();
-        spaceAlarm.disarmForRemovedMember();
-        deps.flushResponses();
-      },
-      advanced: () => {
-        // A snapshot record must not be ahead of the commit index in the WAL.
-        snapshots.recordIfDue(Math.min(backend.appliedIndex, loop.submittedCommit));
-        membership.sendResponses();
-        if (raft.lead === 0n && !status.isQuarantined) leadership.campaignIfAlone();
-      },
-    },
+    reactions,
   });
   const loop: Loop = new Loop({
     ...env,
@@ -660,15 +632,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     owner: deps,
     services,
     tickMs: options.tickMs,
-    onTick: () => {
-      raft.tick();
-      proposals.expire();
-      peers.tick();
-      reads.tick();
-      membership.tick();
-      memory.update();
-      loop.onTick();
-    },
+    reactions,
     // `remotes` are the members of a cluster that this member joins, and `founders` are the initial
     // members of a new cluster.
     initialPeers: [...booted.remotes, ...booted.founders],

@@ -75,7 +75,6 @@ export class Membership {
   readonly #pending = new Map<number, PendingChange>();
   /** Responses of applied changes, to be sent once Raft has been told that they are applied. */
   #responses: (() => void)[] = [];
-  #isStopped = false;
 
   constructor(deps: MembershipDeps) {
     this.#deps = deps;
@@ -205,7 +204,6 @@ export class Membership {
   }
 
   stop(): void {
-    this.#isStopped = true;
     this.sendResponses();
     for (const idLow of [...this.#pending.keys()]) this.#fail(idLow, Errors.Stopped);
   }
@@ -216,7 +214,7 @@ export class Membership {
     context: Uint8Array,
     done: MembersDone,
   ): void {
-    if (this.#isStopped) {
+    if (this.#deps.tasks.isCanceled) {
       done(Errors.Stopped);
       return;
     }

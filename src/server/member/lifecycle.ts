@@ -26,6 +26,7 @@ import type { Repair } from "../integrity/repair.ts";
 import type { Loop } from "../replication/loop.ts";
 import type { Peers } from "../replication/peers.ts";
 import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
+import type { Reactions } from "./reactions.ts";
 
 /** Delay between a member's removal and its shutdown, as in etcd. */
 const REMOVED_DELAY_MS = 1000;
@@ -70,7 +71,7 @@ interface LifecycleDeps {
   /** Started in this order and stopped in reverse. */
   readonly services: readonly Service[];
   readonly tickMs: number;
-  readonly onTick: () => void;
+  readonly reactions: Pick<Reactions, "tick">;
   /** Peers that may not be in the applied membership yet. */
   readonly initialPeers: readonly MemberRecord[];
   /** Returns the corruption that was detected while the data directory was opened, if any. */
@@ -127,9 +128,13 @@ export class Lifecycle {
   }
 
   #joinConsensus(): void {
-    const { clock, tickMs, onTick, peers, repair, loop, owner, services, leadership } = this.#deps;
+    const { clock, tickMs, reactions, peers, repair, loop, owner, services, leadership } =
+      this.#deps;
     peers.isParticipating = true;
-    this.#tick = every(clock, tickMs, onTick);
+    this.#tick = every(clock, tickMs, () => {
+      reactions.tick();
+      loop.onTick();
+    });
     const { evictionWatch } = this.#deps;
     if (evictionWatch) this.#consensusTasks.spawn("eviction watch", evictionWatch.run());
     if (this.#isQuarantined) {

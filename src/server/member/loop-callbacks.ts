@@ -20,18 +20,7 @@ import type { Peers } from "../replication/peers.ts";
 import type { Reads } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { SnapshotInstaller } from "../snapshots/install.ts";
-
-interface LoopListener {
-  /** Raft's role or leader has changed, and this member is not the leader. */
-  notLeader(): void;
-  /** A leader is known, and it differs from the last known leader. */
-  leaderChanged(lead: bigint): void;
-  entryApplied(): void;
-  /** A batch of entries was applied, or a snapshot was installed. Not called in quarantine. */
-  batchApplied(): void;
-  /** Raft has advanced past the applied entries, so the log may be truncated. */
-  advanced(): void;
-}
+import type { Reactions } from "./reactions.ts";
 
 interface LoopCallbacksDeps {
   readonly memberId: bigint;
@@ -47,7 +36,7 @@ interface LoopCallbacksDeps {
   readonly reads: Reads;
   readonly quarantine: Quarantine;
   readonly provenance: Pick<Provenance, "recordCopy">;
-  readonly listener: LoopListener;
+  readonly reactions: Reactions;
   readonly restart: () => void;
   readonly fatal: (error: Error) => void;
 }
@@ -69,16 +58,16 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   onRaftUpdate(ready: Pick<Ready, "softState" | "readStates">): void {
-    const { metrics, reads, listener } = this.#deps;
+    const { metrics, reads, reactions } = this.#deps;
     if (ready.softState !== undefined) {
       const { lead, role } = ready.softState;
       metrics.hasLeader.set(lead === 0n ? 0 : 1);
       metrics.isLeader.set(role === "leader" ? 1 : 0);
-      if (role !== "leader") listener.notLeader();
+      if (role !== "leader") reactions.notLeader();
       if (lead !== this.#lastLead) this.#logLeader(lead);
       if (lead !== 0n && lead !== this.#lastLead) {
         metrics.leaderChangesSeen.add();
-        listener.leaderChanged(lead);
+        reactions.leaderChanged(lead);
       }
       this.#lastLead = lead;
     }
@@ -100,21 +89,16 @@ export class LoopCallbacks implements LoopHooks {
     try {
       const isDone =
         entry === undefined ? this.#deps.applier.applyNextPart() : this.#deps.applier.apply(entry);
-      if (isDone) this.#deps.listener.entryApplied();
+      if (isDone) this.#deps.reactions.entryApplied();
       return isDone;
     } catch (error) {
+      if (!(error instanceof CorruptionError)) throw error;
       // Keep the loop running, because a leader still has to transfer leadership.
-      this.quarantineOrRethrow(error);
+      this.#deps.quarantine.enter(error);
       // Hide the half-applied entry from reads that are already in progress.
       this.#deps.state.mvcc.pause();
       return true;
     }
-  }
-
-  /** Quarantines the member if `error` is a CorruptionError, and rethrows it otherwise. */
-  quarantineOrRethrow(error: unknown): void {
-    if (!(error instanceof CorruptionError)) throw error;
-    this.#deps.quarantine.enter(error);
   }
 
   get lastAppliedAtMs(): number {
@@ -149,11 +133,11 @@ export class LoopCallbacks implements LoopHooks {
   }
 
   applied(): void {
-    if (this.#deps.quarantine.phase === undefined) this.#deps.listener.batchApplied();
+    this.#deps.reactions.batchApplied();
   }
 
-  advanced(): void {
-    if (this.#deps.quarantine.phase !== "stopping") this.#deps.listener.advanced();
+  advanced(submittedCommit: number): void {
+    if (this.#deps.quarantine.phase !== "stopping") this.#deps.reactions.advanced(submittedCommit);
   }
 
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void {

@@ -30,7 +30,7 @@ export interface CachedTime {
 }
 
 /** Side effects of applied entries outside the state machine. */
-interface ApplyListener {
+export interface ApplyListener {
   /** The first entry of a term was applied. May be called more than once per term. */
   termStarted(): void;
   /** This member is the leader and has applied all entries of earlier terms. */

@@ -60,8 +60,11 @@ export interface LoopHooks extends ApplyHooks {
    * False while the WAL and the database must be written in strict order, as during a downgrade.
    */
   readonly canApplyEarly: boolean;
-  /** Called when Raft has advanced past a Ready, so that the log can be truncated. */
-  advanced(): void;
+  /**
+   * Called when Raft has advanced past a Ready, so that the log can be truncated. `submittedCommit`
+   * is the commit index last passed to the WAL.
+   */
+  advanced(submittedCommit: number): void;
   fatal(error: Error): void;
 }
 
@@ -146,14 +149,6 @@ export class Loop {
     if (this.#currentReady !== undefined || this.#raft.hasReady()) this.wake();
   }
 
-  /**
-   * The commit index last passed to the WAL. A snapshot record in the WAL must not have a higher
-   * index.
-   */
-  get submittedCommit(): number {
-    return this.#submittedCommit;
-  }
-
   /** Stops the loop. Calls `done` when the current Ready cycle has ended. */
   stop(done: () => void): void {
     this.#isStopped = true;
@@ -177,7 +172,7 @@ export class Loop {
     const next = this.#pausedCycle;
     this.#pausedCycle = undefined;
     next?.();
-    if (this.#currentReady === undefined) this.#hooks.advanced();
+    if (this.#currentReady === undefined) this.#hooks.advanced(this.#submittedCommit);
   };
 
   /** True while committed entries or a snapshot have yet to be applied. */
@@ -364,7 +359,7 @@ export class Loop {
     );
     this.#raft.advance(ready);
     this.#currentReady = undefined;
-    this.#hooks.advanced();
+    this.#hooks.advanced(this.#submittedCommit);
   }
 
   /**
