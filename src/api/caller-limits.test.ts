@@ -40,6 +40,7 @@ class Harness {
     });
     // All other checks pass.
     const admission = new Admission({
+      options: { maxRequestBytes: 1024 },
       callerLimiter: this.limiter,
       writers: new Writers(),
       availability: { hasLeader: true },

@@ -28,6 +28,7 @@ type ResponseValue = string[] | string;
 export class MembershipFixture {
   readonly clock: ManualClock = new ManualClock();
   readonly applied: AppliedState = new AppliedState({ maxLearners: 1 });
+  readonly tasks: TaskScope = new TaskScope();
   readonly membership: Membership;
   readonly promotion: LearnerPromotion;
   readonly appliedWait: AppliedWait;
@@ -76,7 +77,7 @@ export class MembershipFixture {
     const options = { electionMs: 1000 };
     this.membership = new Membership({
       clock,
-      tasks: new TaskScope(),
+      tasks: this.tasks,
       log,
       members,
       check,
@@ -99,7 +100,7 @@ export class MembershipFixture {
     const raft = this.#raft();
     this.promotion = new LearnerPromotion({
       clock,
-      tasks: new TaskScope(),
+      tasks: this.tasks,
       log,
       members,
       reconfigCheck: check,

@@ -114,6 +114,7 @@ test("a stopping member fails all pending changes", () => {
   const cluster = threeMembers();
   const [before, after] = [recordResponse(), recordResponse()];
   cluster.membership.update(TWO, ["http://2:9"], before.done);
+  cluster.tasks.cancel();
   cluster.membership.stop();
   cluster.membership.update(TWO, ["http://2:9"], after.done);
   assert.deepEqual([before.value, after.value], [Errors.Stopped.message, Errors.Stopped.message]);
