@@ -88,6 +88,8 @@ interface PeerChecksums extends ChecksumResponse {
 interface Round extends Comparison {
   /** The peers that responded. */
   readonly peers: readonly PeerChecksums[];
+  /** This member's samples, from both before and after it waited for the peers. */
+  readonly local: readonly ChecksumSample[];
   /** The compared members' samples at `index`. */
   readonly samples: ReadonlyMap<bigint, ChecksumSample>;
 }
@@ -204,12 +206,11 @@ export class ConsistencyCheck {
    * confirm the data if it has no checksums, or if either member holds an unverified copy.
    */
   *compareWithEachPeer(minIndex: number): Task<Map<bigint, "same" | "different" | "unable">> {
-    const { peers } = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    const { peers, local } = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
     const { memberId, provenance } = this.#deps;
     const isLocalCopy = provenance.copies.includes(memberId);
     const results = new Map<bigint, "same" | "different" | "unable">();
     for (const { member, samples = [], copies } of peers) {
-      const local = this.#localSamples(samples.map(({ index }) => index));
       const [common] = samples
         .filter(({ index }) => index >= minIndex && local.some((own) => own.index === index))
         .sort((a, b) => b.index - a.index);
@@ -307,13 +308,14 @@ export class ConsistencyCheck {
     const peers = yield* this.#probe(timeoutMs);
     const samplesByMember = new Map(peers.map(({ member, samples = [] }) => [member.id, samples]));
     const indexes = [...samplesByMember.values()].flat().map(({ index }) => index);
-    samplesByMember.set(this.#deps.memberId, [...before, ...this.#localSamples(indexes)]);
+    const local = [...before, ...this.#localSamples(indexes)];
+    samplesByMember.set(this.#deps.memberId, local);
     const { index, samples } = selectComparable(samplesByMember);
     const digests = new Map<bigint, string>();
     for (const [id, { fingerprint, revision }] of samples) {
       digests.set(id, `${checksumText(fingerprint)} at revision ${revision}`);
     }
-    const round = { index, digests, peers, samples, ...this.#standingOf(peers) };
+    const round = { index, digests, peers, local, samples, ...this.#standingOf(peers) };
     this.#updateProvenance(round);
     return round;
   }
