@@ -21,7 +21,8 @@
 //   healthy, entries are not removed from the WAL until they are archived (`whenArchived`).
 // - A segment records the member's checksums, so a restore rejects it if the member had diverged.
 //   The member therefore compares itself with its peers in every interval. If it may have diverged,
-//   it discards the queue, withdraws its recovery point, and later starts a new chain.
+//   it withdraws its recovery point and holds the queue, because it may be the one that is right.
+//   Afterward it uploads those segments, but relies only on a new chain.
 // - A chain never spans two databases. After a restart, the old full backup remains the chain's
 //   base only if the peers confirm the member's data, which could have been modified offline.
 
@@ -52,13 +53,14 @@ import type { BackupFile } from "./backup-files.ts";
 import type { BackupSource, Comparison } from "./backup-source.ts";
 import {
   type BackupStore,
+  catchError,
   fileSuffix,
   isS3Location,
   listNames,
   removeFiles,
 } from "./backup-store.ts";
 import type { DiskReserve } from "./disk-reserve.ts";
-import { loadLastBackup } from "./last-backup.ts";
+import { forgetLastBackup, loadLastBackup } from "./last-backup.ts";
 import { ARCHIVE_DIRECTORY, type SegmentInfo, segmentName } from "./segment.ts";
 import {
   type Chain,
@@ -328,7 +330,8 @@ export class Archiver {
     if (this.#queue.length === 0) this.#recorder.seal();
     const comparison = yield* source.compareWithPeers(/* minIndex */ 0);
     // When a suspicion ends, the entries since the previous comparison are still suspect.
-    if (comparison.kind === "suspect" || this.#comparison?.kind === "suspect") this.#abandonChain();
+    const wasSuspect = this.#comparison?.kind === "suspect";
+    if (wasSuspect !== (comparison.kind === "suspect")) this.#abandonChain();
     if (comparison.kind === "confirmed" && comparison.peerCount > 0)
       this.#isConfirmedByPeers = true;
     this.#comparison = comparison;
@@ -361,13 +364,14 @@ export class Archiver {
     this.#changed.notify();
   }
 
-  /** Discards all entries that are not uploaded yet, and stops relying on the ones that are. */
+  /** Stops relying on the entries so far, even after a restart. They are still uploaded. */
   #abandonChain(): void {
-    this.#recorder.discard();
-    this.#queue = [];
-    this.queuedBytes = 0;
+    const { disk, dataDir, log } = this.#deps;
+    this.#recorder.endChain();
     this.#mayContinueChain = false;
-    this.#recoveryPoint = this.#lastUpload = this.#unchecked = undefined;
+    this.#recoveryPoint = this.#unchecked = undefined;
+    const error = catchError(() => forgetLastBackup(disk, dataDir));
+    if (error !== null) log.warn("failed to record the end of a chain", { error: error.message });
   }
 
   // Uploading
@@ -415,7 +419,8 @@ export class Archiver {
     if (info.toIndex > info.fromIndex) {
       this.#unchecked = { oldest: this.#unchecked?.oldest ?? info, newest: info };
     }
-    if (segment.windowEndMs !== undefined && this.#isDataTrusted && this.#hasFullBackup(info)) {
+    const isReliable = segment.chain === this.#recorder.chain && this.#isDataTrusted;
+    if (segment.windowEndMs !== undefined && isReliable && this.#hasFullBackup(info)) {
       this.#recoveryPoint = { revision: info.revision, endMs: segment.windowEndMs };
     }
     const isSuperseded =

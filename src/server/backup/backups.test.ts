@@ -201,6 +201,21 @@ test("backups under constant write load match the member exactly", () => {
   }
 });
 
+test("backups succeed under light, steady writes while a host does not respond", () => {
+  const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 5000 } });
+  const leader = cluster.leader!;
+  const [lost, follower] = cluster.running.filter((member) => member !== leader);
+  cluster.world.network.isolate(BigInt(cluster.numberOf(lost!)));
+  for (let count = 0; count < 100; count++) {
+    cluster.put(leader, "key", `${count}`);
+    cluster.world.runFor(900);
+  }
+  for (const { backups } of [leader, follower!]) {
+    assert.equal(backups!.results.with("failed").value, 0);
+    assert.ok(backups!.ageSeconds < 15, `${backups!.ageSeconds}`);
+  }
+});
+
 test("a new cluster is backed up again whenever its key count doubles, but only at first", () => {
   const cluster = SmallCluster.started(1, 1, { backup: { ...backup, keepCount: 7 } });
   const member = cluster.member(1);
@@ -431,6 +446,28 @@ test("no backup uses the space that the WAL and the database may need", () => {
   // On another disk, the backup needs only its own size.
   harness.disk.freeBytes = (path?: string) => (path === "/backups" ? 1 << 20 : 1 << 30);
   assert.equal(harness.attempt(backups), null);
+});
+
+test("a backup may go to a disk that has less free space than the member's", () => {
+  const harness = new Harness();
+  // This is more than the reserve, but not enough for the reserve and a backup.
+  const dataDir = { snapDirectory: "/data/member/snap", walDirectory: "/data/member/wal" };
+  const { disk, member } = harness;
+  const { backend, state } = member;
+  const reserve = new DiskReserve({ disk, dataDir, backend, maxWals: 5, quota: state.quota });
+  disk.freeBytes = (path?: string) => (path === "/backups" ? 1 << 20 : reserve.sizeBytes + 1);
+  assert.equal(harness.attempt(harness.start(), 0), null);
+});
+
+test("no blocking call asks the destination for its free space during the copy", (t) => {
+  const harness = new Harness();
+  const { disk } = harness;
+  // A network file system buffers writes after its server has gone, but this call would hang.
+  t.mock.method(disk, "freeBytes", (path?: string) => {
+    assert.ok(path !== "/backups" || harness.names().length === 0, "the event loop is blocked");
+    return Number.POSITIVE_INFINITY;
+  });
+  assert.equal(harness.attempt(harness.start(), 0), null);
 });
 
 test("a backup is abandoned if the disk fills up while it is being written", () => {

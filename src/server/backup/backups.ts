@@ -320,8 +320,7 @@ export class Backups {
     const path = `${this.#workDirectory}/${backupName(this.#prefix, file)}.part`;
     try {
       const { isConfirmed, peerCount } = yield* source.confirmWithPeers(appliedIndex);
-      const checkSpace = (bytes: number): void =>
-        reserve.check(this.#workDirectory, "the rest of a backup", bytes);
+      const checkSpace = reserve.check(this.#workDirectory, "a backup", snapshot.sizeBytes);
       const sizeBytes = yield* writeSnapshot(disk, snapshot, { path, checkSpace });
       // Let the database reuse the snapshot's pages during the remaining steps.
       snapshot.close();

@@ -48,28 +48,45 @@ export class DiskReserve {
 
   /** Reports whether writing `bytes` to the member's own disks would use the reserve. */
   isAtRisk(bytes: number): boolean {
-    return this.#lowFreeBytes(bytes).length > 0;
+    const { disk, dataDir } = this.#deps;
+    const neededBytes = bytes + this.sizeBytes;
+    return [dataDir.snapDirectory, dataDir.walDirectory].some(
+      (directory) => disk.freeBytes(directory) < neededBytes,
+    );
   }
 
   /**
-   * Checks that `bytes` fit in `directory`, which must exist, without using the reserve.
-   * @throws DiskSpaceError
+   * Checks that `bytes` fit in `directory`, which must exist, without using the reserve. Returns a
+   * function that repeats the check for the bytes that are left to write. That function does not
+   * access `directory`, because a network file system that has stopped responding would block it.
+   * @throws DiskSpaceError, as does the returned function
    */
-  check(directory: string, what: string, bytes: number): void {
-    const { disk } = this.#deps;
+  check(directory: string, what: string, bytes: number): (leftBytes: number) => void {
+    const { disk, dataDir } = this.#deps;
     const freeBytes = disk.freeBytes(directory);
-    // A directory with more free space than the member's disk must be on another one. Device
-    // numbers would not tell, because ZFS datasets and Btrfs subvolumes share their space.
-    const mayShareDisk = (memberFreeBytes: number): boolean =>
-      freeBytes <= memberFreeBytes + MEASUREMENT_TOLERANCE_BYTES;
-    if (this.#lowFreeBytes(bytes).some(mayShareDisk)) {
-      throw new DiskSpaceError(
-        `not enough disk space for ${what}: it needs ${humanSize(bytes)} plus ` +
-          `${humanSize(this.sizeBytes)} reserved for the WAL and the database, ` +
-          `but only ${humanSize(freeBytes)} is free in ${directory}`,
-      );
-    }
+    // Device numbers would not tell which disks are shared, because ZFS datasets and Btrfs
+    // subvolumes share their space. So compare the free space. With more than the member's disk,
+    // the directory must be on another one. With less, it is on another one or has a quota. It is
+    // then written to only while the member's disk has its reserve.
+    const candidates = [dataDir.snapDirectory, dataDir.walDirectory].flatMap((path) => {
+      const memberFreeBytes = disk.freeBytes(path);
+      if (freeBytes > memberFreeBytes + MEASUREMENT_TOLERANCE_BYTES) return [];
+      return { path, isShared: memberFreeBytes <= freeBytes + MEASUREMENT_TOLERANCE_BYTES };
+    });
+    const checkReserve = (subject: string, leftBytes: number): void => {
+      for (const { path, isShared } of candidates) {
+        const memberFreeBytes = disk.freeBytes(path);
+        if (memberFreeBytes >= this.sizeBytes + (isShared ? leftBytes : 0)) continue;
+        throw new DiskSpaceError(
+          `not enough disk space for ${subject}: it needs ${humanSize(leftBytes)} plus ` +
+            `${humanSize(this.sizeBytes)} reserved for the WAL and the database, ` +
+            `but only ${humanSize(memberFreeBytes)} is free in ${isShared ? directory : path}`,
+        );
+      }
+    };
+    checkReserve(what, bytes);
     checkDiskSpace(disk, directory, what, bytes, /* reservedBytes */ 0);
+    return (leftBytes) => checkReserve(`the rest of ${what}`, leftBytes);
   }
 
   #countWalSegments(): number {
@@ -80,14 +97,5 @@ export class DiskReserve {
       // Assume the largest reserve. The WAL reports its own errors.
       return 0;
     }
-  }
-
-  /** Returns the free space of each of the member's disks that cannot spare `bytes`. */
-  #lowFreeBytes(bytes: number): number[] {
-    const { disk, dataDir } = this.#deps;
-    const neededBytes = bytes + this.sizeBytes;
-    return [dataDir.snapDirectory, dataDir.walDirectory]
-      .map((directory) => disk.freeBytes(directory))
-      .filter((freeBytes) => freeBytes < neededBytes);
   }
 }

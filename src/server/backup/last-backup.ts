@@ -2,8 +2,8 @@
 //
 // The backup destination cannot tell, because a restored, forced or repaired member keeps its IDs,
 // and so finds backups under its own prefix that come from another database. A restore loses this
-// record, and a repair and --force-new-cluster delete it. Without the record, the member reports no
-// backup, takes a new one, and starts a new chain of segments.
+// record, and a repair, --force-new-cluster and an abandoned chain of segments delete it. Without
+// the record, the member reports no backup, takes a new one, and starts a new chain of segments.
 
 import { dirname } from "node:path/posix";
 import { type Disk, readSmallFile, writeSmallFile } from "../../io/io.ts";

@@ -398,6 +398,50 @@ test("a diverged member archives nothing, and starts a new chain after its repai
   assert.deepEqual(await verify(cluster), []);
 });
 
+test("a member that was right in a dispute archives the writes that were made during it", async () => {
+  const cluster = new ArchivedCluster(1, 3);
+  writeRound(cluster);
+  const correct = cluster.leader!;
+  const [diverged, absent] = cluster.running.filter((member) => member !== correct);
+  cluster.world.network.isolate(BigInt(cluster.numberOf(absent!)));
+  cluster.put(correct, "key", "before");
+  assert.ok(cluster.awaitResponses());
+  diverged!.mvcc.checksums.set(1, 12345);
+  assert.ok(cluster.until(() => correct.consistency.mayHaveDiverged));
+  cluster.world.runFor(1000);
+  const uploadedBytes = correct.archiver!.uploadedBytes.value;
+  for (let count = 0; count < 3; count++) {
+    cluster.put(correct, "key", "during");
+    cluster.world.runFor(5000);
+  }
+  assert.equal(correct.archiver!.uploadedBytes.value, uploadedBytes);
+  cluster.world.network.heal();
+  cluster.world.runFor(30_000);
+  writeRound(cluster, "after");
+  assert.equal(await restoreReportedPoint(cluster, cluster.numberOf(correct)), 15);
+  for (const revision of [7, 8, 9]) await cluster.restore({ revision });
+});
+
+test("a member that was wrong in a dispute reports only what can be restored afterward", async () => {
+  const cluster = new ArchivedCluster(1, 3);
+  writeRound(cluster);
+  cluster.world.runFor(15_000);
+  const [wrong, absent] = cluster.running.filter((member) => member !== cluster.leader);
+  const at = cluster.numberOf(wrong!);
+  cluster.kill(cluster.numberOf(absent!));
+  wrong!.mvcc.checksums.set(0, 12345);
+  cluster.put(cluster.leader!, "other", "value");
+  cluster.world.runFor(15_000);
+  // Overwriting the wrong value ends the dispute without a repair.
+  cluster.put(cluster.leader!, "key", "value");
+  const uploadedBytes = wrong!.archiver!.uploadedBytes.value;
+  assert.ok(cluster.until(() => wrong!.archiver!.uploadedBytes.value > uploadedBytes));
+  cluster.crash(at);
+  const { archiver } = cluster.start(at);
+  assert.ok(cluster.until(() => archiver!.health().ageMs >= 0));
+  assert.equal(await restoreReportedPoint(cluster, at), 8);
+});
+
 for (const size of [1, 3]) {
   test(`a restart needs a new full backup only without peers to confirm the data (${size})`, () => {
     const cluster = new ArchivedCluster(1, size);

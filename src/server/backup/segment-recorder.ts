@@ -153,17 +153,16 @@ export class SegmentRecorder {
   startNewChain(): void {
     const { backend, mvcc } = this.#deps;
     this.seal();
-    this.#index = backend.appliedIndex;
+    this.#index = this.#fromIndex = backend.appliedIndex;
     this.#term = backend.term;
     this.#revision = mvcc.currentRevision;
-    this.discard();
+    this.#window = undefined;
+    this.chain = { start: this.#index };
   }
 
-  /** Drops the entries that are not sealed yet, and starts a new chain after them. */
-  discard(): void {
-    this.#writer = new SegmentWriter();
-    this.#window = undefined;
-    this.#fromIndex = this.#index;
+  /** Starts a new chain after the last recorded entry. */
+  endChain(): void {
+    this.seal();
     this.chain = { start: this.#index };
   }
 
