@@ -324,6 +324,11 @@ export class Raft {
     return this.#core.isLearner;
   }
 
+  /** True from when a snapshot from the leader is accepted until the newest one is installed. */
+  get hasPendingSnapshot(): boolean {
+    return this.#core.log.pendingSnapshot !== undefined;
+  }
+
   /** True if this member is the leader and the only voter, so reads can use `commit` directly. */
   get isOnlyVoterAndLeader(): boolean {
     return isOnlyVoterAndLeader(this.#core);

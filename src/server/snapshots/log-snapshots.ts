@@ -249,7 +249,7 @@ export class LogSnapshots {
   }
 
   *#purgePeriodically(): Task {
-    const { clock, wal, backend, dataDir, options } = this.#deps;
+    const { clock, raft, wal, backend, dataDir, options } = this.#deps;
     for (;;) {
       yield* sleep(clock, PURGE_INTERVAL_MS);
       if (options.maxWals > 0) wal.purge(options.maxWals);
@@ -260,10 +260,10 @@ export class LogSnapshots {
       );
       if (options.maxSnapshots <= 0) continue;
       const job = dataDir.purgeSnapshots(options.maxSnapshots);
-      // End the job early (by returning true) if a snapshot from the leader is being installed. A
-      // newer database may have arrived, and the purge could then delete the older one that is
-      // being installed, which the WAL still needs.
-      const step = (): boolean => this.#isInstallingSnapshot || job.step();
+      // End the job early (by returning true) once Raft has accepted a snapshot from the leader.
+      // Newer databases may have arrived since, and the purge could then delete the older one,
+      // which must be installed first (etcd #18055).
+      const step = (): boolean => raft.hasPendingSnapshot || job.step();
       yield* runJob(clock.jobs.internal, { step }, { operation: "snapshot purge", peer: null });
     }
   }
