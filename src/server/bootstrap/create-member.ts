@@ -144,7 +144,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     wake,
     appliedIndex: () => backend.appliedIndex,
   });
-  const reads = new Reads({ ...env, raft, state, wake });
+  const reads = new Reads({ ...env, random, raft, state, wake });
   const appliedWait = new AppliedWait(
     clock,
     () => raft.commit,

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { RecordingLog } from "../../../test/support/net/peers.ts";
 import { silentLogger } from "../../base/log.ts";
@@ -16,6 +17,7 @@ test("reads in a later slice wait for a partially applied entry to finish", () =
   let context: Uint8Array = new Uint8Array(0);
   const reads = new Reads({
     clock,
+    random: new SimRandom(1),
     state,
     log: silentLogger,
     options: { electionMs: 1000 },
@@ -59,6 +61,7 @@ test("a slow ReadIndex is logged with etcd's text", () => {
   const log = new RecordingLog();
   const reads = new Reads({
     clock,
+    random: new SimRandom(1),
     log,
     state: { readableIndex: 5 },
     options: { electionMs: 1000 },
@@ -86,4 +89,35 @@ test("a slow ReadIndex is logged with etcd's text", () => {
       "timed out waiting for read index response (local node might have slow network)",
     ],
   );
+});
+
+test("ReadIndex IDs differ between retries, and between processes that start at the same time", () => {
+  const clock = new ManualClock();
+  const ids: string[] = [];
+  const members = [1, 2].map((seed) => {
+    return new Reads({
+      clock,
+      random: new SimRandom(seed),
+      log: silentLogger,
+      state: { readableIndex: 5 },
+      options: { electionMs: 1000 },
+      wake() {},
+      metrics: { readIndexesFailed: new Counter(), slowReadIndexes: new Counter() },
+      raft: {
+        isOnlyVoterAndLeader: false,
+        lead: 3n,
+        commit: 5,
+        term: 1,
+        termAt: () => 1,
+        readIndex: (context) => ids.push(context.join()),
+      },
+    });
+  });
+  for (const reads of members) {
+    reads.wait({ ready() {}, fail() {} });
+    reads.maybeStartRound();
+  }
+  clock.advance(500);
+  for (const reads of members) reads.tick();
+  assert.equal(new Set(ids).size, 4);
 });

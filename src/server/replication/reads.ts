@@ -12,7 +12,7 @@
 import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock } from "../../io/io.ts";
+import type { Clock, Random } from "../../io/io.ts";
 import { type Task, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { ReadState } from "../../raft/ready.ts";
@@ -89,6 +89,7 @@ export class Reads implements ReadBarrier {
 
   constructor(deps: {
     clock: Clock;
+    random: Random;
     log: Logger;
     raft: ReadIndexRaft;
     metrics: Pick<ServerMetrics, "readIndexesFailed" | "slowReadIndexes">;
@@ -105,9 +106,12 @@ export class Reads implements ReadBarrier {
     this.#wake = deps.wake;
     this.#timeoutMs = requestTimeoutMs(deps.options);
     this.#responses = new ResponseQueue(deps.clock);
-    // Derive the first ID from the time (256 IDs per millisecond), because responses to IDs from
-    // before a restart may still arrive.
-    this.#nextRequestId = BigInt(Math.floor(deps.clock.wallMs())) << 8n;
+    // An ID must not repeat, or a late response could confirm a newer read (etcd #20418). That
+    // includes the IDs from before a restart, and those of other members, because a leader that
+    // runs etcd 3.6 matches heartbeat responses by ID alone. A random start needs no clock for
+    // that. Dropping one bit leaves room to count within 64 bits.
+    const { buffer, byteOffset } = deps.random.fork("read index").bytes(8);
+    this.#nextRequestId = new DataView(buffer, byteOffset).getBigUint64(0) >> 1n;
   }
 
   /** True if a linearizable read may be served right now. */
