@@ -187,6 +187,29 @@ test("a defragmentation continues on the replacement database", () => {
   assert.equal(contentOf(fixture.open("/data/db")), "after");
 });
 
+test("a defragmentation ends no matter at which of its steps the database is replaced", () => {
+  for (let stepCount = 0; ; stepCount++) {
+    const fixture = new Fixture();
+    fixture.createDatabase("/data/new", "new", 50);
+    const backend = fixture.open("/data/db");
+    for (const [at, value] of ["x".repeat(200_000), "old"].entries()) {
+      put(backend, value, 10 + at);
+      fixture.wait((done) => backend.commit(done));
+    }
+    const results: (Error | null)[] = [];
+    backend.defragment((error) => results.push(error));
+    for (let step = 0; step < stepCount; step++) fixture.world.schedule.step();
+    if (results.length > 0) break;
+    fixture.wait((done) =>
+      backend.replaceWith(fixture.store("/data/new"), /* isUnused */ () => true, done),
+    );
+    fixture.world.runFor(1000);
+    assert.deepEqual(results, [null], `replaced after ${stepCount} steps`);
+    fixture.wait((done) => backend.close(done));
+    assert.equal(contentOf(fixture.open("/data/db")), "new");
+  }
+});
+
 test("a defragmentation waits while a replacement is blocked by readers", () => {
   const fixture = new Fixture();
   fixture.createDatabase("/data/new", "new", 50);

@@ -460,9 +460,7 @@ export class CommitQueue {
     const callbacks = this.#openBatchCallbacks;
     this.#openBatchCallbacks = [];
     runCallbacks(callbacks);
-    // A defragmentation may have been waiting for the old file's freelist scan.
-    this.defragmentation.onFreelistLoaded();
-    if (this.defragmentation.needsCommit) this.commit();
+    this.defragmentation.onStoreReplaced();
   }
 
   #fail(error: Error): void {

@@ -119,6 +119,14 @@ export class Defragmentation {
     this.#begin();
   }
 
+  /** Called when another database has replaced the file. Starts over with the new file. */
+  onStoreReplaced(): void {
+    this.#isTailUnreferenced = false;
+    // A request may have been waiting for the old file's freelist scan.
+    this.#begin();
+    if (this.needsCommit) this.#deps.commit();
+  }
+
   #begin(): void {
     if (this.#pendingRequests.length === 0) return;
     if (this.#isClosed) {
