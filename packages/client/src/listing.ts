@@ -20,7 +20,7 @@ export interface ListOptions extends RequestOptions, DecodeOptions {
   readonly after?: Key | undefined;
   /** The order of the keys. Default: "ascending". */
   readonly order?: "ascending" | "descending" | undefined;
-  /** Omits the values. */
+  /** Omits the values. Quorate and etcd 3.7 also omit the leases. */
   readonly keysOnly?: boolean | undefined;
 }
 

@@ -72,7 +72,7 @@ export function KeyView(props: { readonly name: string; readonly onWrite: () => 
     }
     return (
       <>
-        <Metadata kv={current} />
+        <Metadata kv={current} kvWithValue={kvWithValue} />
         <div class="toolbar">
           <Choice label="View" options={TABS} value={tab} onChange={setTab} />
           {canWrite.value && (
@@ -108,12 +108,16 @@ export function KeyView(props: { readonly name: string; readonly onWrite: () => 
   );
 }
 
-function Metadata({ kv }: { readonly kv: KeyValue }) {
+function Metadata(props: { readonly kv: KeyValue; readonly kvWithValue: KeyValue | undefined }) {
+  const { kv, kvWithValue } = props;
+  // `kv` comes from a keys-only read, which omits the lease (etcd #22209).
+  const isLoaded = kvWithValue?.key === kv.key && kvWithValue.mod_revision === kv.mod_revision;
+  const lease = kvWithValue?.lease === undefined ? "none" : hexId(kvWithValue.lease);
   const fields = {
     "Mod revision": kv.mod_revision,
     "Create revision": kv.create_revision,
     Version: kv.version,
-    Lease: kv.lease === undefined ? "none" : hexId(kv.lease),
+    Lease: isLoaded ? lease : "unknown",
   };
   return (
     <dl class="metadata">
