@@ -116,6 +116,7 @@ async function runMutants(from: number, seeds: number): Promise<void> {
   for (const mutant of [...mutants, ...automationMutants].filter(({ name }) =>
     name.includes(values.only ?? ""),
   )) {
+    if (mutant.isScenarioOnly === true) continue;
     const found = await findDetectingSeed(mutant, from, seeds);
     const title = `${mutant.name} ${mutant.issue ?? ""}`.padEnd(58);
     if (found === undefined) process.exitCode = 1;

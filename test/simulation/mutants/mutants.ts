@@ -23,6 +23,7 @@ import { SnapshotRecords, Wal } from "../../../src/storage/wal/wal.ts";
 import type { SimCluster } from "../cluster/cluster.ts";
 import type { PlanOverrides } from "../cluster/swarm.ts";
 import { SimNetwork } from "../sim-network.ts";
+import { etcdBugMutants } from "./etcd-bug-mutants.ts";
 import { combine, replace, replaceGetter } from "./replace.ts";
 import { ackBeforeWritten, openWithoutVote, openWithTornEntry } from "./wal-mutants.ts";
 
@@ -34,6 +35,8 @@ export interface Mutant {
   readonly overrides?: PlanOverrides;
   /** If set, only a failure with a matching message counts as a detection. */
   readonly violates?: RegExp;
+  /** True if random seeds are not expected to detect it, so `npm run sim -- --mutants` skips it. */
+  readonly isScenarioOnly?: boolean;
   /** Injects the bug, and returns a function that removes it. */
   readonly inject: (cluster: SimCluster) => () => void;
 }
@@ -54,6 +57,7 @@ const injectTombstoneLoss = (): (() => void) =>
   });
 
 export const mutants: readonly Mutant[] = [
+  ...etcdBugMutants,
   {
     name: "responds before a quorum has the entry",
     overrides: { members: 3 },

@@ -1,12 +1,19 @@
 // Parses a scenario line into a command, and builds the RPC request for it.
 
-import { encodeMemberAddRequest } from "../../../src/wire/generated/messages/rpc-cluster.ts";
+import type { MemberRecord } from "../../../src/state/members.ts";
+import {
+  encodeMemberAddRequest,
+  encodeMemberUpdateRequest,
+} from "../../../src/wire/generated/messages/rpc-cluster.ts";
 import {
   encodeDeleteRangeRequest,
   encodePutRequest,
   encodeRangeRequest,
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
-import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
+import {
+  encodeLeaseGrantRequest,
+  encodeLeaseRevokeRequest,
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 
 export interface Command {
@@ -17,7 +24,7 @@ export interface Command {
 }
 
 const OPTIONS =
-  /^(via|expect|keep|from|revision|snapshot\w+|backend\w+|compaction\w+|strict\w+|\w+Ms|\w+Wals|preVote|keysPerStep)=/;
+  /^(via|expect|keep|from|revision|lease|maxSnapshots|catchupBytes|snapshot\w+|backend\w+|compaction\w+|strict\w+|\w+Ms|\w+Wals|preVote|keysPerStep)=/;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 /**
@@ -50,11 +57,18 @@ function expandValue(value: string): string {
   return letter === undefined ? value : letter.repeat(Number(count));
 }
 
-export function requestOf({ command, args }: Command): { path: string; request: Uint8Array } {
+export function requestOf(
+  { command, args, options }: Command,
+  members: readonly MemberRecord[],
+): { path: string; request: Uint8Array } {
   const [key, value] = (args[0] ?? "").split("=") as [string, string | undefined];
   switch (command) {
     case "put": {
-      const request = encodePutRequest({ key: bytes(key), value: bytes(expandValue(value ?? "")) });
+      const request = encodePutRequest({
+        key: bytes(key),
+        value: bytes(expandValue(value ?? "")),
+        lease: BigInt(options["lease"] ?? 0),
+      });
       return { path: "/etcdserverpb.KV/Put", request };
     }
     case "del":
@@ -72,6 +86,16 @@ export function requestOf({ command, args }: Command): { path: string; request: 
         path: "/etcdserverpb.Lease/LeaseGrant",
         request: encodeLeaseGrantRequest({ id: BigInt(key), ttl: Number(args[1]) }),
       };
+    case "revoke":
+      return {
+        path: "/etcdserverpb.Lease/LeaseRevoke",
+        request: encodeLeaseRevokeRequest({ id: BigInt(key) }),
+      };
+    case "update": {
+      const { id } = members.find(({ peerUrls }) => peerUrls.includes(args[0]!))!;
+      const request = encodeMemberUpdateRequest({ id, peerURLs: [args[1]!] });
+      return { path: "/etcdserverpb.Cluster/MemberUpdate", request };
+    }
     case "learner":
       return {
         path: "/etcdserverpb.Cluster/MemberAdd",

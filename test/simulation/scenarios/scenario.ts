@@ -9,11 +9,15 @@
 //   async put a=x*3000 [via=2]      do not wait for the response. x*3000 repeats x 3000 times
 //   fill 50                         write 50 values of 2 kB to ten keys
 //   lease 1 5                       grant lease 1 with a TTL of 5 s
+//   attach 1 50                     attach 50 new keys to lease 1
+//   revoke 1, renew 1 [via=2]       revoke or renew lease 1. A TTL of 0 is the error "not found"
 //   learner URL                     add a learner that never starts
 //   remove 1 [expect=TEXT]          remove a member
+//   update URL NEW_URL              change a member's peer URL
 //   raw 4 0a09                      propose an unvalidated request: field number and hex bytes
 //   cut 1>2 2>1, isolate 1, heal    cut or restore network links
 //   delay MS                        set the latency of messages and snapshot chunks
+//   clog 1>2 MS                     add latency to one link, until `heal`; allows reordering
 //   crash 1 [keep=torn]             cut the power. `keep` is the fate of unsynced writes
 //   kill 1, stop 1, start 1         SIGKILL, SIGTERM, restart
 //   pause 1 MS                      suspend the process
@@ -22,11 +26,14 @@
 //   fail 1 write 2 EIO              fail the second write from now
 //   run MS                          advance virtual time
 //   elected                         wait for a leader
+//   await 1 applying snapshot       wait until member 1 next logs this message
 //   campaign 1                      start an election immediately, as on MsgTimeoutNow
 //   watch 1 a [from=5] [progress]   create a watcher, whose events are checked at the end
 //   defrag 1                        start a defragmentation
+//   shrink 1                        the same, but as if it had already caught up with the leader
 //   mutant NAME                     name the mutant that this scenario must detect (mutants/)
 //   expect 1|all get a=1|a=- [revision=5]    wait for this local state. "-" means absent
+//   expect 1|all learner URL        wait until the member list and Raft both have this learner
 //
 // Afterward, the network heals, all members restart, and the simulator's final checks run.
 
@@ -36,6 +43,10 @@ import {
   decodeRangeResponse,
   encodeRangeRequest,
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import {
+  decodeLeaseKeepAliveResponse,
+  encodeLeaseKeepAliveRequest,
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { SimCluster } from "../cluster/cluster.ts";
 import { recover, runFinalChecks } from "../cluster/final-checks.ts";
 import { SimCall } from "../cluster/sim-call.ts";
@@ -45,8 +56,10 @@ import type { SimNode } from "../cluster/sim-node.ts";
 import { drawPlan, type Plan } from "../cluster/swarm.ts";
 import { require } from "../cluster/violation.ts";
 import { Workload } from "../cluster/workload.ts";
+import { replace } from "../mutants/replace.ts";
 import type { Operation } from "../sim-disk.ts";
 import type { Fate } from "../sim-tree.ts";
+import { FakeStream } from "../watch/fake-call.ts";
 import { type Command, parseCommand, requestOf } from "./command.ts";
 
 const LIMIT_MS = 60_000;
@@ -119,7 +132,9 @@ export class Scenario {
       case "compact":
       case "get":
       case "lease":
+      case "revoke":
       case "learner":
+      case "update":
         this.#request(parsed);
         break;
       case "async":
@@ -135,6 +150,17 @@ export class Scenario {
         for (let index = 0; index < Number(parsed.args[0]); index++) {
           this.#request(parseCommand(`put f${index % 10}=x*2000`)!);
         }
+        break;
+      case "attach":
+        for (let index = 0; index < Number(parsed.args[1]); index++) {
+          this.#request(parseCommand(`put l${index}=x lease=${parsed.args[0]}`)!);
+        }
+        break;
+      case "renew":
+        this.#renew(parsed);
+        break;
+      case "await":
+        this.#awaitLog(this.#node(parsed.args[0]), parsed.args.slice(1).join(" "));
         break;
       case "lead":
         this.#lead(this.#node(parsed.args[0]!));
@@ -155,6 +181,7 @@ export class Scenario {
       case "isolate":
       case "heal":
       case "delay":
+      case "clog":
         this.#network(parsed);
         break;
       case "mutant":
@@ -192,7 +219,8 @@ export class Scenario {
     const reply: { result: Result; isDone: boolean } = { result: undefined, isDone: false };
     const client = new SimClient(0, this.cluster, this.cluster.world.random.fork("scenario"));
     client.node = this.#node(options["via"]);
-    const { path, request } = requestOf(parsed);
+    if (parsed.command === "revoke") this.#workload!.leases.expectRevoke(BigInt(parsed.args[0]!));
+    const { path, request } = requestOf(parsed, client.node.member?.members.all() ?? []);
     client.send(parsed.args.join(" "), path, request, (result) => {
       Object.assign(reply, { result, isDone: true });
     });
@@ -232,6 +260,31 @@ export class Scenario {
     require(isExpected, "scenario expectation", () => `the response is ${text}`);
   }
 
+  #renew({ args, options }: Command): void {
+    const method = this.#node(options["via"]).methods!.get("/etcdserverpb.Lease/LeaseKeepAlive");
+    let text = "";
+    const onResponse = (response: Uint8Array): void => {
+      text = decodeLeaseKeepAliveResponse(response).ttl > 0 ? "ok" : "not found";
+    };
+    const request = encodeLeaseKeepAliveRequest({ id: BigInt(args[0]!) });
+    if (method?.kind === "bidi-stream") {
+      method.open(new FakeStream(onResponse, {}, "root")).onMessage(request, 0, request.length);
+    }
+    this.#until(() => text !== "", "no response");
+    const isExpected = text === (options["expect"] ?? "ok");
+    require(isExpected, "scenario expectation", () => `the response is ${text}`);
+  }
+
+  #awaitLog(node: SimNode, expected: string): void {
+    let isLogged = false;
+    const restore = replace(this.cluster, "logged", (logged) => (from, level, message, fields) => {
+      isLogged ||= from === node && message === expected;
+      logged.call(this.cluster, from, level, message, fields);
+    });
+    this.#until(() => isLogged, "the message was not logged");
+    restore();
+  }
+
   #propose(field: number, request: Uint8Array): void {
     const waiter = { settle() {}, fail() {} };
     this.#node(undefined).member!.admission.writeInternal(field, request, waiter);
@@ -263,6 +316,10 @@ export class Scenario {
     else if (command === "delay") {
       const ms = Number(args[0]);
       network.faults = { ...network.faults, delayMs: [ms, ms] };
+    } else if (command === "clog") {
+      const [from, to] = args[0]!.split(">");
+      network.faults.reorders = true;
+      network.clog(BigInt(from!), BigInt(to!), Number(args[1]), /* durationMs */ Infinity);
     } else if (command === "isolate") network.isolate(BigInt(args[0]!));
     else {
       for (const pair of args) {
@@ -310,6 +367,9 @@ export class Scenario {
       case "defrag":
         node.member!.defragmenter.request(() => {});
         break;
+      case "shrink":
+        node.member!.backend.defragment(() => {});
+        break;
       default:
         throw new Error(`no such command: ${command}`);
     }
@@ -340,7 +400,11 @@ export class Scenario {
       let failure = "the member is not ready";
       this.#until(
         () => {
-          if (node.isReady) failure = this.#describeMismatch(node, args[2]!, options["revision"]);
+          if (!node.isReady) return false;
+          failure =
+            args[1] === "learner"
+              ? describeNonLearner(node, args[2]!)
+              : this.#describeMismatch(node, args[2]!, options["revision"]);
           return failure === "";
         },
         () => `m${node.number}: ${failure}`,
@@ -366,4 +430,13 @@ export class Scenario {
     if (method?.kind === "unary") method.handle(call, request, 0, request.length);
     return text === want ? "" : `${key} is ${text}`;
   }
+}
+
+/** Describes why `node` does not consider the member at `url` a learner. Empty if it does. */
+function describeNonLearner({ member }: SimNode, url: string): string {
+  const found = member!.members.all().find(({ peerUrls }) => peerUrls.includes(url));
+  if (found === undefined) return `no member has the URL ${url}`;
+  if (!found.isLearner) return "the member list has it as a voter";
+  const { learners } = member!.status.raftStatus().confState;
+  return learners.includes(found.id) ? "" : "Raft does not have it as a learner";
 }
