@@ -196,15 +196,28 @@ export class Nemesis {
   }
 
   /**
-   * Starts a member for the first time when the others are already running. Often, another member
-   * fails just before, so that these two meet only when the faults have ended.
+   * Starts a member for the first time when the others are already running. Often, a second member
+   * fails just before, so that these two meet only when the faults have ended. A third one, which
+   * has seen both, may then fail permanently.
    */
   #startLate(late: SimNode): void {
-    this.later(this.random.between(1000, 4000), () => {
-      const { upNodes } = this.#cluster;
-      if (upNodes.length > 0 && this.random.oneIn(2)) this.random.pick(upNodes).kill();
+    const cluster = this.#cluster;
+    const { random } = this;
+    this.later(random.between(1000, 2500), () => {
+      const [absent, witness] = cluster.upNodes;
+      if (witness !== undefined && random.oneIn(2)) {
+        absent!.kill();
+        if (random.oneIn(2)) this.later(1000, () => this.#failPermanently(witness));
+      }
       this.#restart(late);
     });
+  }
+
+  #failPermanently(node: SimNode): void {
+    const cluster = this.#cluster;
+    if (cluster.plan.operations.includes("members") || !cluster.toleratesFailureOf(node)) return;
+    node.crash();
+    node.staysDown = true;
   }
 
   #crashAll(): void {

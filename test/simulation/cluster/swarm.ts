@@ -343,8 +343,8 @@ function drawOptions(
   isLong: boolean,
 ): Partial<MemberOptions> {
   const tickMs = random.pick([isLong ? 100 : 10, 100, 100]);
-  // With a lagging member, retain few entries, so that it repeatedly needs snapshots.
-  const isLogShort = faults.has("laggard");
+  // Retain few entries if snapshots matter: for a lagging member, or to spread a divergence.
+  const isLogShort = faults.has("laggard") || faults.has("divergence");
   return {
     tickMs,
     electionMs: tickMs * random.pick([5, 10, 10, 20]),
