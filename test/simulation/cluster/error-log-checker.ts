@@ -47,6 +47,8 @@ export class ErrorLogChecker {
       return value instanceof Error ? value.message : value;
     });
     if (message === DISK_FAULT_WARNING && text.includes("the member is stopping")) return undefined;
+    // Any partition or failed member can cause this.
+    if (BACKUP_FAILED.test(message) && text.includes("could not be compared")) return undefined;
     return new Violation("no unexpected error in the log", `m${node.number}: ${message} ${text}`);
   }
 }

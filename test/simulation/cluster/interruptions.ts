@@ -10,7 +10,7 @@ import type { SimCluster } from "./cluster.ts";
 import type { Nemesis } from "./nemesis.ts";
 import type { SimNode } from "./sim-node.ts";
 
-const TARGETED_ONE_IN = 3;
+const TARGETED_ONE_IN = 2;
 /** Step number n of the tasks with one name triggers a stop with probability 1/(n + this). */
 const FIRST_STEP_ONE_IN = 3;
 /** The delays reach into the concurrent parts of a task, whose steps are not visible from here. */
@@ -21,12 +21,21 @@ export function interruptTasks(cluster: SimCluster, nemesis: Nemesis): void {
   const { random } = nemesis;
   const stepCounts = new Map<string, number>();
   let allowedAtMs = 0;
+  /** Tasks that first ran after startup. Their first stop ignores the pause between two stops. */
+  const rareNames = new Set<string>();
+  let readyAtMs = Infinity;
+  cluster.events.once("ready", () => {
+    readyAtMs = world.nowMs;
+  });
 
   const onStep = (node: SimNode, name: string): void => {
     const stepCount = stepCounts.get(name) ?? 0;
     stepCounts.set(name, stepCount + 1);
-    if (world.nowMs < allowedAtMs || !random.oneIn(stepCount + FIRST_STEP_ONE_IN)) return;
+    if (stepCount === 0 && world.nowMs > readyAtMs) rareNames.add(name);
+    const mustWait = world.nowMs < allowedAtMs && !rareNames.has(name);
+    if (mustWait || !random.oneIn(stepCount + FIRST_STEP_ONE_IN)) return;
     allowedAtMs = world.nowMs + plan.faultEveryMs;
+    rareNames.delete(name);
     const { member } = node;
     nemesis.later(random.between(0, random.pick(MAX_DELAYS_MS)), () => {
       if (node.member !== member || node.isStopping) return;

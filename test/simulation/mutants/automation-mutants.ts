@@ -97,15 +97,9 @@ export const automationMutants: readonly Mutant[] = [
     inject: () => replace(DiskReserve.prototype, "isAtRisk", () => () => false),
   },
   {
-    name: "keeps a received snapshot locked after a repair",
+    name: "leaves a received snapshot open",
     violates: /^a stopped member holds no resources.*open file .*\.snap\.db/,
-    inject: () =>
-      replace(Store.prototype, "close", () => {
-        return function (this: Store) {
-          this.closeWhenUnused();
-          return returning(undefined);
-        };
-      }),
+    inject: () => replace(Store.prototype, "close", () => () => returning(undefined)),
   },
   {
     name: "lets any user change control keys",
