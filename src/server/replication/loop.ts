@@ -30,7 +30,7 @@
 // it did not enforce the second invariant (etcd #14370).
 
 import { assert } from "../../base/assert.ts";
-import type { Clock, Done } from "../../io/io.ts";
+import type { Clock, Done, Timer } from "../../io/io.ts";
 import { payloadBytes } from "../../raft/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type Entry, EntryType, type HardState, type Ready } from "../../raft/ready.ts";
@@ -163,6 +163,7 @@ export class Loop {
     // A cycle that is waiting for the stopped apply queue will never resume, so it counts as idle.
     const isIdle = this.#currentReady === undefined || this.#pausedCycle !== undefined;
     if (!isIdle) return;
+    this.#commitDeferral.stop();
     const done = this.#onStopped;
     this.#onStopped = undefined;
     done?.();
@@ -440,7 +441,7 @@ class CommitDeferral {
   #lastEntriesSentMs = Number.NEGATIVE_INFINITY;
   /** True if the last two batches of entries were at most MAX_COMMIT_DELAY_MS apart. */
   #isUnderLoad = false;
-  #isArmed = false;
+  #timer: Timer | undefined;
   #deferredSinceMs: number | undefined;
 
   constructor(deps: { clock: Clock; raft: Raft; wake: () => void }) {
@@ -471,13 +472,16 @@ class CommitDeferral {
       return;
     }
     this.#deferredSinceMs ??= this.#clock.monotonicMs();
-    if (!this.#isArmed) this.#arm(MAX_COMMIT_DELAY_MS);
+    if (this.#timer === undefined) this.#arm(MAX_COMMIT_DELAY_MS);
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
   }
 
   #arm(delayMs: number): void {
-    this.#isArmed = true;
-    this.#clock.after(delayMs, () => {
-      this.#isArmed = false;
+    this.#timer = this.#clock.after(delayMs, () => {
+      this.#timer = undefined;
       if (this.#deferredSinceMs === undefined) return;
       const remainingMs = this.#deferredSinceMs + MAX_COMMIT_DELAY_MS - this.#clock.monotonicMs();
       if (remainingMs > 0) {
