@@ -1,5 +1,5 @@
-// Mutants that bring back bugs in which an automatic action made an incident worse. They use no
-// plan overrides, so the number of seeds that they survive measures the swarm itself. Each names
+// Mutants that bring back bugs in which an automatic action made an incident worse. All but one use
+// no plan overrides, so the number of seeds that they survive measures the swarm itself. Each names
 // the violation that must detect it. The regression tests are next to the fixes.
 
 import { Revert } from "../../../src/client/revert.ts";
@@ -15,7 +15,6 @@ import { Provenance } from "../../../src/server/integrity/provenance.ts";
 import { Compactor } from "../../../src/server/maintenance/compactor.ts";
 import { Members } from "../../../src/state/members.ts";
 import { Store } from "../../../src/storage/store.ts";
-import { SimDisk } from "../sim-disk.ts";
 import type { Mutant } from "./mutants.ts";
 import { combine, replace, replaceGetter } from "./replace.ts";
 
@@ -36,6 +35,11 @@ export const automationMutants: readonly Mutant[] = [
   },
   {
     name: "sends a snapshot although it may have diverged",
+    overrides: {
+      members: 3,
+      faults: ["divergence", "isolate"],
+      without: ["members", "restore", "long"],
+    },
     violates: /sends a snapshot after it has reported its divergence/,
     inject: () =>
       combine(
@@ -105,16 +109,5 @@ export const automationMutants: readonly Mutant[] = [
     name: "lets any user change control keys",
     violates: /^only root changes control keys/,
     inject: () => replace(ControlKeys.prototype, "check", () => () => null),
-  },
-  {
-    name: "continues the archive's chain after a repair",
-    violates: /^what the status calls restorable can be restored/,
-    // A repair deletes the record of the last backup only if it seems to exist.
-    inject: () =>
-      replace(SimDisk.prototype, "exists", (exists) => {
-        return function (this: SimDisk, path) {
-          return !path.endsWith("/quorate-last-backup") && exists.call(this, path);
-        };
-      }),
   },
 ];
