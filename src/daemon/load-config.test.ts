@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { type AddressInfo, isIP } from "node:net";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { createServer } from "node:tls";
 import { FLAG_CASES } from "../../test/compat/flags/table.ts";
 import { CertificateAuthority } from "../../test/support/net/authority.ts";
+import { temporaryDirectory } from "../../test/support/temporary-directory.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { type Fields, type Level, silentLogger } from "../base/log.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -41,8 +41,7 @@ interface Result {
   readonly stderr: string;
 }
 
-const root = mkdtempSync(join(tmpdir(), "quorate-config-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("config");
 let directories = 0;
 
 /** Returns a minimal valid command line plus the options under test. */

@@ -1,13 +1,12 @@
 import assert from "node:assert/strict";
-import { closeSync, mkdtempSync, openSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { closeSync, openSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
+import { temporaryDirectory } from "../../test/support/temporary-directory.ts";
 import { type LockMethod, lockFile, lockWithCommand, lockWithLibc } from "./file-lock.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-lock-"));
+const root = temporaryDirectory("lock");
 const path = join(root, "db");
-after(() => rmSync(root, { recursive: true, force: true }));
 
 /** Runs `body` as if no external commands were installed. */
 function withoutCommands<T>(body: () => T): T {

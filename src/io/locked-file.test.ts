@@ -1,13 +1,12 @@
 import assert from "node:assert/strict";
-import { appendFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { appendFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { ManualClock } from "../../test/support/manual-clock.ts";
+import { temporaryDirectory } from "../../test/support/temporary-directory.ts";
 import { LockedFile } from "./locked-file.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-locked-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("locked");
 
 /** Returns how much memory of this process is locked. */
 function lockedKb(): number {

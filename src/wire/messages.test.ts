@@ -2,12 +2,12 @@
 // written by Go's protobuf library.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import fc from "fast-check";
+import { temporaryDirectory } from "../../test/support/temporary-directory.ts";
 import { loadModel } from "../../tools/gen/model.ts";
 import { generate } from "../../tools/gen-messages.ts";
 import {
@@ -503,8 +503,7 @@ test("messages written by Go are decoded and encoded identically", () => {
 });
 
 test("the generator rejects field numbers reserved for etcd and unsupported types", (t) => {
-  const directory = mkdtempSync(join(tmpdir(), "quorate-proto-"));
-  t.after(() => rmSync(directory, { recursive: true }));
+  const directory = temporaryDirectory("proto", t);
   const load = (field: string) => {
     writeFileSync(join(directory, "a.proto"), `syntax = "proto3"; message A { ${field} }`);
     return loadModel(directory);

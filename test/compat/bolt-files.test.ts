@@ -2,10 +2,9 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { Job } from "../../src/base/job.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
@@ -22,10 +21,10 @@ import { openStore, type Store } from "../../src/storage/store.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { startTask } from "../support/run-task.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 
 const { bbolt, etcdutl } = stockBinaries("3.7") as { bbolt: string; etcdutl: string };
-const directory = mkdtempSync(join(tmpdir(), "quorate-bolt-"));
-after(() => rmSync(directory, { recursive: true }));
+const directory = temporaryDirectory("bolt");
 const disk = new NodeDisk();
 const clock = new NodeClock();
 let fileCount = 0;

@@ -4,19 +4,18 @@
 
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync } from "node:fs";
 import { createServer, type Server } from "node:net";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "../support/member-process.ts";
 import { freePort, freePorts } from "../support/ports.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 
 /** Docker's grace period. Every shutdown here should take far less. */
 const STOP_LIMIT_MS = 10_000;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-container-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("container");
 
 /** Runs the member as PID 1 of a new namespace. Does not need root. */
 function startAsPid1(flags: readonly string[]): ChildProcess {

@@ -3,21 +3,19 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import type { Client } from "../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { runMixedLoad } from "../support/mixed-load.ts";
 import { freePorts } from "../support/ports.ts";
 import { scaled } from "../support/scale.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const OPERATIONS = scaled(3000, 10_000);
-const root = mkdtempSync(join(tmpdir(), "quorate-swap-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("swap");
 
 /** Returns the current revision and hash, and the hashes of a few uncompacted older revisions. */
 async function hashes(client: Client): Promise<unknown[]> {

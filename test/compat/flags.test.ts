@@ -3,21 +3,18 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, before, test } from "node:test";
+import { before, test } from "node:test";
 import { stockBinaries } from "../../tools/stock.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { FLAG_CASES, type FlagCase } from "./flags/table.ts";
 import { type StartupOutcome, tryFlags } from "./flags/try-flags.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-flags-"));
+const root = temporaryDirectory("flags");
 let stock: string;
 before(() => {
   stock = stockBinaries("3.7")["etcd"]!;
 });
-after(() => rmSync(root, { recursive: true, force: true }));
 
 function show(outcome: StartupOutcome): string {
   return outcome.runs ? "runs" : `exit ${outcome.exit}: ${outcome.error}`;

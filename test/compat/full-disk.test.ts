@@ -5,18 +5,9 @@
 // The file size limit test needs no privileges.
 
 import assert from "node:assert/strict";
-import {
-  chmodSync,
-  mkdirSync,
-  mkdtempSync,
-  readFileSync,
-  rmSync,
-  statSync,
-  writeFileSync,
-} from "node:fs";
-import { tmpdir } from "node:os";
+import { chmodSync, mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
@@ -29,6 +20,7 @@ import {
   listWithChecksums,
   logLines,
 } from "../support/startup-failures.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { SmallDisk } from "./small-disk.ts";
 
 const MIB = 1024 * 1024;
@@ -37,8 +29,7 @@ const WRITERS = 20;
 const MAX_LOAD_BYTES = 400 * MIB;
 const VALUE = "v".repeat(8000);
 
-const root = mkdtempSync(join(tmpdir(), "quorate-full-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("full");
 
 async function mount(name: string, sizeBytes: number): Promise<SmallDisk> {
   try {

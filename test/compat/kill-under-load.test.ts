@@ -2,10 +2,8 @@
 // write must be present at its reported revision. QUORATE_KILL_ROUNDS sets the number of rounds.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
@@ -13,6 +11,7 @@ import { Lcg } from "../support/mixed-load.ts";
 import { freePorts } from "../support/ports.ts";
 import { scaled } from "../support/scale.ts";
 import { SEED } from "../support/seed.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const ROUNDS = Number(process.env["QUORATE_KILL_ROUNDS"] ?? scaled(8, 25));
@@ -22,8 +21,7 @@ const MAX_WRITES_BEFORE_KILL = 4000;
 const TIMEOUT_MS = 60_000 + ROUNDS * 20_000;
 const WRITERS = 40;
 const KEYS_PER_WRITER = 20;
-const root = mkdtempSync(join(tmpdir(), "quorate-kill-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("kill");
 
 /**
  * The values that a key may have: the last acknowledged one, or one whose response never arrived.

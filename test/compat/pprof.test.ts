@@ -2,15 +2,13 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-pprof-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("pprof");
 
 function top(url: string): Promise<string> {
   const path = `${process.env["PATH"]}:/usr/local/go/bin`;

@@ -3,18 +3,17 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, describe, it } from "node:test";
+import { describe, it } from "node:test";
 import { runEtcdutl } from "../../src/cmd/etcdutl/root.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
 import { MemoryConsole } from "../support/fake-etcdctl.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { StockEtcd, stockPrograms } from "./stock-etcd.ts";
 
 const programs = stockPrograms("3.7");
-const root = mkdtempSync(join(tmpdir(), "quorate-restore-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("restore");
 
 /** Runs our etcdutl in this process. */
 async function ours(...args: string[]): Promise<string> {

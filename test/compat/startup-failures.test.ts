@@ -9,14 +9,12 @@ import {
   readdirSync,
   readFileSync,
   renameSync,
-  rmSync,
   statSync,
   writeFileSync,
   writeSync,
 } from "node:fs";
-import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { after, before, test } from "node:test";
+import { before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { stockBinaries } from "../../tools/stock.ts";
@@ -29,13 +27,13 @@ import {
   runUntilExit,
   setStorageVersion,
 } from "../support/startup-failures.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const PAGE_BYTES = 4096;
-const root = mkdtempSync(join(tmpdir(), "quorate-bad-"));
+const root = temporaryDirectory("bad");
 const original = join(root, "original");
 let ports: Ports;
-after(() => rmSync(root, { recursive: true, force: true }));
 
 before(async () => {
   ports = await freePorts();

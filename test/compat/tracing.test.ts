@@ -1,15 +1,13 @@
 // Checks the golden traces of test/integration/process/tracing.test.ts against stock etcd.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, test } from "node:test";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
 import { makeTracedCalls, TestCollector, TRACES } from "../integration/process/collector.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { StockEtcd, stockPrograms } from "./stock-etcd.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-stock-traces-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("stock-traces");
 
 test("etcd's traces match the golden file", async () => {
   const collector = await TestCollector.start();

@@ -2,10 +2,8 @@
 
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import { existsSync, mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, describe, it } from "node:test";
+import { existsSync } from "node:fs";
+import { describe, it } from "node:test";
 import { silentLogger } from "../../src/base/log.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
@@ -25,11 +23,11 @@ import {
   decodeInternalRaftRequest,
   encodeInternalRaftRequest,
 } from "../../src/wire/generated/messages/raft-internal.ts";
+import { temporaryDirectory } from "../support/temporary-directory.ts";
 import { StockEtcd, stockPrograms } from "./stock-etcd.ts";
 
 const programs = { "3.7": stockPrograms("3.7"), "3.6": stockPrograms("3.6") };
-const root = mkdtempSync(join(tmpdir(), "quorate-wal-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("wal");
 const disk = new NodeDisk();
 const clock = new NodeClock();
 const encoder = new TextEncoder();

@@ -1,16 +1,15 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { generateIdentity, identityToRecipient } from "age-encryption";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { openDestination } from "./destination.ts";
 import { parseS3Location } from "./location.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-destination-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("destination");
 
 test("an S3 location has an optional prefix, endpoint and region", () => {
   const plain = { bucket: "b", prefix: "", endpoint: undefined, region: undefined };

@@ -1,15 +1,14 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync, renameSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { silentLogger } from "../../base/log.ts";
 import { AuditFile } from "./audit-file.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-audit-file-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("audit-file");
 
 async function untilWritten(file: AuditFile, count: number): Promise<void> {
   while (file.written.value < count) await nextTurn();

@@ -1,15 +1,14 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import { encodeConsole, encodeJson, timestamp } from "../../cli/zap.ts";
 import { createLogger, parseLevel } from "./logger.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-logger-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("logger");
 
 const line = {
   level: "info",

@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { renderMetrics } from "../../api/http/exposition.ts";
 import { silentLogger } from "../../base/log.ts";
 import { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
@@ -12,8 +10,7 @@ import { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import { tlsMetrics } from "./metrics.ts";
 
 test("each certificate's expiry time is exported as a metric", (t) => {
-  const root = mkdtempSync(join(tmpdir(), "quorate-rows-"));
-  t.after(() => rmSync(root, { recursive: true }));
+  const root = temporaryDirectory("rows", t);
   const clock = new SteppedClock(Date.now());
   const expiry = new ExpiryWatch(clock, silentLogger);
   t.after(() => expiry.close());

@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { atIntervals, until } from "../../../test/support/until.ts";
 import { LockedFile } from "../../io/locked-file.ts";
 import { DiskMonitor, fileBackedRssBytes } from "./process-info.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-process-info-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("process-info");
 
 test("each file system is listed once, and missing directories are omitted", async () => {
   const monitor = new DiskMonitor([tmpdir(), "", `${tmpdir()}/.`, "/does/not/exist"]);

@@ -1,14 +1,13 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { gunzipSync } from "node:zlib";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { createLogger } from "./logger.ts";
 import { parseRotation, RotatingFile, type RotationConfig } from "./rotating-file.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-rotation-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("rotation");
 
 const NOON = Date.UTC(2026, 0, 31, 12);
 const DAY_MS = 24 * 3600 * 1000;

@@ -1,18 +1,17 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import type { AddressInfo } from "node:net";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { createServer, type TLSSocket } from "node:tls";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { dialErrorText } from "./client.ts";
 import { cachedSecureContext, TlsDialer } from "./client-tls.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-client-tls-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("client-tls");
 
 const YEAR_MS = 365 * 24 * 3600 * 1000;
 

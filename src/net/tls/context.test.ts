@@ -1,13 +1,10 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { checkTlsFiles } from "./context.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-context-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("context");
 
 test("a mismatched certificate and key are rejected with Go's error", () => {
   const authority = new CertificateAuthority(root, "ca");

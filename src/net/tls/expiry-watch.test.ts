@@ -1,20 +1,19 @@
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { Socket } from "node:net";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { silentLogger } from "../../base/log.ts";
 import { ExpiryWatch } from "./expiry-watch.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-expiry-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("expiry");
 
 test("a warning is logged daily from 30 days before expiry until the file is replaced", () => {
   const clock = new SteppedClock(Date.now());

@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { generateKeyPairSync, X509Certificate } from "node:crypto";
 import dns from "node:dns/promises";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { syncBuiltinESMExports } from "node:module";
 import {
   type AddressInfo,
@@ -13,13 +13,13 @@ import {
   type Server,
   type Socket,
 } from "node:net";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { type ConnectionOptions, connect, type TLSSocket } from "node:tls";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority, type Identity } from "../../../test/support/net/authority.ts";
 import { findRoot } from "../../../test/support/repository.ts";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import { clientNameOf } from "../remote-address.ts";
@@ -29,8 +29,7 @@ import { HandshakeQueue } from "./handshake-queue.ts";
 import type { TlsOptions } from "./options.ts";
 import { generateCert } from "./self-cert.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-secured-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("secured");
 
 const authority = new CertificateAuthority(root);
 const server = authority.issue("server");

@@ -1,13 +1,12 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { WatchedFiles } from "./watched-files.ts";
 
 test("a symlink loop is reported once, and the previous value is kept", (t) => {
-  const root = mkdtempSync(join(tmpdir(), "quorate-watched-"));
-  t.after(() => rmSync(root, { recursive: true }));
+  const root = temporaryDirectory("watched", t);
   const file = join(root, "certificate");
   writeFileSync(file, "old");
   const errorCodes: (string | undefined)[] = [];

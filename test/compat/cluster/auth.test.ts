@@ -5,10 +5,8 @@
 // binaries.
 
 import { strict as assert } from "node:assert";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import fc from "fast-check";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
@@ -20,6 +18,7 @@ import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { scaled, variants } from "../../support/scale.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { authCalls, USERS } from "../differential/auth-requests.ts";
 import { wellFormed } from "../differential/requests.ts";
@@ -29,8 +28,7 @@ import { type Flavor, type MixedCluster, type MixedMember, withCluster } from ".
 const CALLS = scaled(300, 1500);
 const PASSWORD = "secret";
 const FLAGS = ["--bcrypt-cost", "4"];
-const root = mkdtempSync(join(tmpdir(), "quorate-accounts-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("accounts");
 
 const steps = fc.record({
   user: fc.constantFrom("root", "root", ...USERS),

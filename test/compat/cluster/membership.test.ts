@@ -4,15 +4,12 @@
 // @nightly because it is too slow for the time budget of `.ci/run`.
 
 import { strict as assert } from "node:assert";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { variants } from "../../support/scale.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { type Flavor, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-changes-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("changes");
 
 const OPERATIONS = 300;
 

@@ -3,10 +3,9 @@
 // read is stale.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { compareMembers } from "../../integration/cluster/compare-members.ts";
 import { ProcessCluster } from "../../integration/cluster/process-cluster.ts";
@@ -16,6 +15,7 @@ import { findViolation } from "../../model/linearizability/linearizable.ts";
 import { findRevisionViolation } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
@@ -26,8 +26,7 @@ const OPERATIONS_BETWEEN_REPLACEMENTS = 200;
 /** Small values, so that members truncate logs and send snapshots during the migration. */
 const FLAGS = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
 
-const root = mkdtempSync(join(tmpdir(), "quorate-migration-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("migration");
 
 /** A cluster cannot return to etcd 3.6, because the migration raises its cluster version. */
 for (const [version, rollsBack] of [

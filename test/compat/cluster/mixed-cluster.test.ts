@@ -2,11 +2,9 @@
 // snapshots in both directions and restarts. All members must end up with the same data.
 
 import { strict as assert } from "node:assert";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { scaled, variants } from "../../support/scale.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import {
   type Flavor,
   type MixedCluster,
@@ -16,8 +14,7 @@ import {
 } from "./mixed-cluster.ts";
 
 const OPERATIONS = scaled(400, 1000);
-const root = mkdtempSync(join(tmpdir(), "quorate-mixed-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("mixed");
 
 const compositions: readonly (readonly Flavor[])[] = [
   ["ours", "3.7", "3.6"],

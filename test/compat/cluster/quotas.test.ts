@@ -3,10 +3,7 @@
 // make the members diverge.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
@@ -14,12 +11,12 @@ import { stockBinaries } from "../../../tools/stock.ts";
 import { compareMembers } from "../../integration/cluster/compare-members.ts";
 import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 const QUOTA_EXCEEDED = /^etcdserver: quota of prefix "\/jobs\/" exceeded: /;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-quotas-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("quotas");
 
 const put = ({ kv }: Client, key: string): Promise<unknown> =>
   kv.put({ key: bytes(key), value: bytes("v") });

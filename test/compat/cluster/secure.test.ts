@@ -2,10 +2,7 @@
 // and all must reject the same clients.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { ClusterCertificates } from "../../integration/cluster/cluster-certificates.ts";
 import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
@@ -13,12 +10,12 @@ import { OUR_ETCD } from "../../support/member-process.ts";
 import { runMixedLoad } from "../../support/mixed-load.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { eventually } from "./mixed-cluster.ts";
 
 const OPERATIONS = 200;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-secure-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("secure");
 
 const ca = new CertificateAuthority(root);
 const clients: Readonly<Record<string, Identity | undefined>> = {

@@ -2,16 +2,16 @@
 // its deactivation from the log, and must accept writes like the others.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
@@ -20,8 +20,7 @@ const VALUE = new Uint8Array(512 * 1024);
 const MAX_PUTS = 100;
 const NO_SPACE = "etcdserver: mvcc: database space exceeded";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-space-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("space");
 
 const flagsOf = ({ config }: ClusterMember): string[] =>
   config.program === OUR_ETCD ? [QUOTA_FLAG, "--auto-maintenance=off"] : [QUOTA_FLAG];

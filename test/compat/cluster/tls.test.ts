@@ -1,17 +1,16 @@
 // Quorate and etcd members authenticate each other with mutual TLS.
 
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { generateCert } from "../../../src/net/tls/self-cert.ts";
 import { variants } from "../../support/scale.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-tls-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("tls");
 
 /** Creates one self-signed certificate that serves as the CA and as every member's identity. */
 function certificate(): { readonly certFile: string; readonly keyFile: string } {

@@ -6,10 +6,9 @@
 
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
-import { cpSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { cpSync, existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { after, before, test } from "node:test";
+import { before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { Admin } from "../../../src/client/rpc/generated/admin.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
@@ -19,6 +18,7 @@ import type { Ports } from "../../support/ports.ts";
 import { freePorts } from "../../support/ports.ts";
 import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 4));
@@ -37,7 +37,7 @@ const AUTO_MAINTENANCE = [
 ];
 const BIN = dirname(OUR_ETCD);
 
-const root = mkdtempSync(join(tmpdir(), "quorate-auto-maintenance-kill-"));
+const root = temporaryDirectory("auto-maintenance-kill");
 const filledDir = join(root, "full");
 const killedDir = join(root, "killed");
 const backups = join(root, "backups");
@@ -45,8 +45,6 @@ const random = new Lcg(SEED);
 /** Expected hashes by compact revision; -1 stands for a store that was not compacted. */
 const expectedHashes = new Map<number, number>();
 let ports: Ports;
-
-after(() => rmSync(root, { recursive: true, force: true }));
 
 const start = (dataDir: string, flags: readonly string[]): Promise<MemberProcess> =>
   MemberProcess.start(OUR_ETCD, dataDir, ports, flags);

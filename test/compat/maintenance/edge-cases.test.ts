@@ -3,36 +3,25 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import {
-  closeSync,
-  cpSync,
-  mkdtempSync,
-  openSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  writeSync,
-} from "node:fs";
-import { tmpdir } from "node:os";
+import { closeSync, cpSync, openSync, readdirSync, readFileSync, writeSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { after, before, test } from "node:test";
+import { before, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 const NO_SPACE = { message: "etcdserver: mvcc: database space exceeded" };
 const COMPACTED = { message: "etcdserver: mvcc: required revision has been compacted" };
 const FUTURE = { message: "etcdserver: mvcc: required revision is a future revision" };
 const PAGE_BYTES = 4096;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-maintenance-"));
+const root = temporaryDirectory("maintenance");
 const filledDir = join(root, "full");
 const binDir = dirname(OUR_ETCD);
 let ports: Ports;
 let revision = 0;
-
-after(() => rmSync(root, { recursive: true, force: true }));
 
 before(async () => {
   ports = await freePorts();

@@ -4,10 +4,9 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { cpSync, existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { after, before, test } from "node:test";
+import { before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
@@ -15,6 +14,7 @@ import { Lcg } from "../../support/mixed-load.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
 import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { until } from "../../support/until.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 6));
@@ -38,7 +38,7 @@ const DEFRAGMENTING = /"defragmenting"/;
 const FINISHED = /finished scheduled compaction/;
 const RESUMED = /resume scheduled compaction/;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-maintenance-"));
+const root = temporaryDirectory("maintenance");
 const filledDir = join(root, "full");
 const compactedDir = join(root, "compacted");
 const killedDir = join(root, "killed");
@@ -48,8 +48,6 @@ let expectedHash = 0;
 let fullBytes = 0;
 let compactionMs = 0;
 let defragmentationMs = 0;
-
-after(() => rmSync(root, { recursive: true, force: true }));
 
 async function start(dataDir: string): Promise<MemberProcess> {
   return MemberProcess.start(OUR_ETCD, dataDir, ports, FLAGS);

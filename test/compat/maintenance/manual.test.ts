@@ -3,19 +3,18 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdirSync, readFileSync, symlinkSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { stockPrograms } from "../stock-etcd.ts";
 
 const QUOTA = ["--quota-backend-bytes", String(16 * 1024 * 1024)];
-const root = mkdtempSync(join(tmpdir(), "quorate-manual-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("manual");
 
 const ours = dirname(OUR_ETCD);
 

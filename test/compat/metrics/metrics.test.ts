@@ -4,14 +4,14 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { exerciseMetrics, metricRows, scrape } from "./workload.ts";
 
@@ -34,8 +34,7 @@ const ALERT_METRICS: Readonly<Record<string, readonly string[]>> = {
 
 const noPromtool = spawnSync("promtool", ["--version"]).error && "promtool is not installed";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-metrics-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("metrics");
 
 function recorded(mode: string): string[] {
   const path = join(findRoot(), "test", "compat", "metrics", `${mode}.txt`);

@@ -14,11 +14,12 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, before, test } from "node:test";
+import { before, test } from "node:test";
 import WebSocket from "ws";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 interface Packed {
   readonly filename: string;
@@ -31,7 +32,7 @@ const MAX_PACKAGE_BYTES = 2_500_000;
 /** The client's package has two entry points, each as an ES module and as CommonJS. */
 const MAX_CLIENT_PACKAGE_BYTES = 270_000;
 const repository = findRoot();
-const project = mkdtempSync(join(tmpdir(), "quorate-package-"));
+const project = temporaryDirectory("package");
 const modules = join(project, "node_modules");
 let packed: Packed;
 
@@ -43,7 +44,6 @@ before(() => {
   mkdirSync(modules);
   cpSync(join(project, "package"), join(modules, "quorate"), { recursive: true });
 });
-after(() => rmSync(project, { recursive: true, force: true }));
 
 /** Runs a script in the project, outside of this test runner's context. */
 function run(file: string, text: string, ...flags: readonly string[]) {

@@ -2,15 +2,14 @@
 // as an operator. No request may fail.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, test } from "node:test";
+import { writeFileSync } from "node:fs";
+import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Client } from "../../../src/client/rpc/client.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { ClusterCertificates } from "./cluster-certificates.ts";
 import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
@@ -19,8 +18,7 @@ import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 const NEW_CONNECTIONS = 5;
 const WRITE_INTERVAL_MS = 20;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-certificates-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("certificates");
 
 /** Writes through every member, over one long-lived connection each and over new connections. */
 class Writers {

@@ -3,16 +3,14 @@
 // the same data.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { describe } from "../../model/linearizability/history.ts";
 import { findViolation } from "../../model/linearizability/linearizable.ts";
 import { findRevisionViolation } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import { SEED } from "../../support/seed.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { compareMembers } from "./compare-members.ts";
 import { FAULTS, restore } from "./faults.ts";
 import { ProcessCluster } from "./process-cluster.ts";
@@ -32,8 +30,7 @@ const FLAGS = [
   "--snapshot-catchup-entries=50",
 ];
 
-const root = mkdtempSync(join(tmpdir(), "quorate-faults-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("faults");
 
 test(`the history stays linearizable across ${ROUNDS} faults (seed ${SEED})`, async (context) => {
   const cluster = await ProcessCluster.create(root, PROGRAMS as string[]);

@@ -1,10 +1,9 @@
 // Tests --force-new-cluster, corruption checks and v3 discovery with real processes.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
@@ -12,6 +11,7 @@ import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { changeDatabase } from "../../support/startup-failures.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
@@ -19,8 +19,7 @@ const POLL_MS = 50;
 const MAX_ALARM_POLLS = 600;
 const BINARIES = [OUR_ETCD, OUR_ETCD, OUR_ETCD];
 
-const root = mkdtempSync(join(tmpdir(), "quorate-recovery-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("recovery");
 
 async function withCluster(
   name: string,

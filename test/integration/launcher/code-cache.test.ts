@@ -3,23 +3,14 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import {
-  cpSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  statSync,
-  symlinkSync,
-  writeFileSync,
-} from "node:fs";
-import { tmpdir } from "node:os";
+import { cpSync, readdirSync, readFileSync, statSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { ETCD_VERSION } from "../../../src/base/etcd-version.ts";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 interface Installation {
   readonly folder: string;
@@ -32,8 +23,7 @@ interface Installation {
 
 /** Copies bin/ and the given bundles to an empty directory. */
 function installBundles(t: TestContext, ...bundles: string[]): Installation {
-  const folder = mkdtempSync(join(tmpdir(), "quorate-code-"));
-  t.after(() => rmSync(folder, { recursive: true }));
+  const folder = temporaryDirectory("code", t);
   cpSync(join(findRoot(), "bin"), join(folder, "bin"), { recursive: true });
   const programs = join(folder, "dist", "programs");
   for (const name of bundles) {

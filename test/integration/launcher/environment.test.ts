@@ -2,18 +2,17 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { programPath } from "../../support/programs.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { writeWrapperScript } from "../process/wrapper-script.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-environment-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("environment");
 
 test("NODE_OPTIONS and similar variables neither open a debugger nor disable checks", async () => {
   const seen = join(root, "seen.json");

@@ -1,16 +1,15 @@
 // Tests how bin/ handles signals that arrive before Node.js runs the entry point.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { startLogged, writeWrapperScript } from "../process/wrapper-script.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-early-signals-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("early-signals");
 
 test("a SIGHUP that was ignored at startup stays ignored, as nohup expects", async () => {
   const { member, log } = await startLogged(

@@ -2,8 +2,6 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
@@ -11,13 +9,13 @@ import { Client } from "../../../src/client/rpc/client.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { programPath } from "../../support/programs.ts";
 import { findRoot } from "../../support/repository.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { unpackFolder } from "./packed-folder.ts";
 
 const LAST_REVISION = 17;
 
 test("a member starts on the data directory of a killed etcd 3.5", async (t) => {
-  const dataDir = mkdtempSync(join(tmpdir(), "quorate-old-"));
-  t.after(() => rmSync(dataDir, { recursive: true }));
+  const dataDir = temporaryDirectory("old", t);
   unpackFolder(join(findRoot(), "test/integration/old-data/etcd-3.5.json.gz"), join(dataDir, "m1"));
   const read = async (client: Client, key: string, revision = 0): Promise<string[]> => {
     const { kvs } = await client.kv.range({ key: bytes(key), revision });
@@ -49,8 +47,7 @@ test("a member starts on the data directory of a killed etcd 3.5", async (t) => 
 // /service/pg/config, /gone/a, /gone/b and /old. The log after it adds /service/pg/leader, and
 // deletes /gone (recursively) and /old.
 test("v2 keys prevent startup and fail doctor, unless the operator discards them", async (t) => {
-  const parent = mkdtempSync(join(tmpdir(), "quorate-old-"));
-  t.after(() => rmSync(parent, { recursive: true }));
+  const parent = temporaryDirectory("old", t);
   const dataDir = join(parent, "m1");
   unpackFolder(join(findRoot(), "test/integration/old-data/etcd-3.4-v2.json.gz"), dataDir);
   const problem = /2 v2 keys would be lost \("\/service\/pg\/config", "\/service\/pg\/leader"\)/;

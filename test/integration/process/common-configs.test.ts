@@ -4,18 +4,17 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { generateCert } from "../../../src/net/tls/self-cert.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { within } from "../../support/until.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
-const root = mkdtempSync(join(tmpdir(), "quorate-usual-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("usual");
 
 type Environment = Readonly<Record<string, string>>;
 

@@ -1,16 +1,15 @@
 // The console page is a separate file in the npm package, and is embedded in the release binaries.
 
 import assert from "node:assert/strict";
-import { cpSync, mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { cpSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-console-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("console");
 
 test("a member serves the console, and returns 304 for a current ETag", async () => {
   const member = await MemberProcess.start(OUR_ETCD, join(root, "data"), await freePorts());

@@ -1,10 +1,9 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, readdirSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { readdirSync } from "node:fs";
 import { type TestContext, test } from "node:test";
 import { findRoot } from "../../support/repository.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 /** Installs the signal handlers of etcdctl and etcdutl, and defines `open` for an empty archive. */
 const PROLOGUE = `
@@ -16,8 +15,7 @@ const PROLOGUE = `
   const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));`;
 
 function runScript(t: TestContext, script: string) {
-  const directory = mkdtempSync(join(tmpdir(), "quorate-interrupted-"));
-  t.after(() => rmSync(directory, { recursive: true }));
+  const directory = temporaryDirectory("interrupted", t);
   const args = ["--import=./tools/register.js", "--input-type=module", "-e", PROLOGUE + script];
   const options = { cwd: findRoot(), encoding: "utf8" } as const;
   const result = spawnSync(process.execPath, [...args, directory], options);

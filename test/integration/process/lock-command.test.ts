@@ -3,20 +3,19 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
 /** Short, but long enough for a renewal on a busy host. */
 const TTL_SECONDS = 4;
 
-const root = mkdtempSync(join(tmpdir(), "quorate-lock-program-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("lock-program");
 
 test("a command that runs longer than the TTL keeps its lock", async () => {
   const member = await MemberProcess.start(OUR_ETCD, join(root, "m"), await freePorts());

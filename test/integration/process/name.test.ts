@@ -1,15 +1,14 @@
 // The process name that operators' tools see: ps, pgrep, pidof, and monitors that read /proc.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { MemberProcess, memberFlags, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-name-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("name");
 
 test("the process is called etcd and shows its flags", async () => {
   const ports = await freePorts();

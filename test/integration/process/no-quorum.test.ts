@@ -2,22 +2,21 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync } from "node:fs";
 import { request } from "node:https";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { STATUS_PING_PAYLOAD } from "../../../src/wire/rpc.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { programPath } from "../../support/programs.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { ClusterCertificates } from "../cluster/cluster-certificates.ts";
 import { ProcessCluster } from "../cluster/process-cluster.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-no-majority-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("no-majority");
 
 /** The exit code of `etcdctl status` for a cluster in critical health. */
 const CRITICAL = 2;

@@ -2,19 +2,18 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { watchdogMs } from "../../../src/daemon/process.ts";
 import { JournalSink } from "../../../src/daemon/telemetry/logger.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { NotifySocket } from "./notify-socket.ts";
 import { writeWrapperScript } from "./wrapper-script.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-notify-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("notify");
 
 for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
   const kind = name.startsWith("@") ? "an abstract socket" : "a file system socket";

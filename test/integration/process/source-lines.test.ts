@@ -1,17 +1,16 @@
 // Logs and stack traces of the bundled binaries refer to the TypeScript sources.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { ROOT } from "../../../tools/paths.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 test("the caller field names the source line of the logging call", async (t) => {
-  const root = mkdtempSync(join(tmpdir(), "quorate-source-lines-"));
-  t.after(() => rmSync(root, { recursive: true }));
+  const root = temporaryDirectory("source-lines", t);
   const member = await MemberProcess.start(OUR_ETCD, join(root, "m"), await freePorts());
   await member.stop();
 

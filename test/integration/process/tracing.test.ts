@@ -2,19 +2,18 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync } from "node:fs";
 import { connect } from "node:http2";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { freePorts } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { InProcessMember } from "../security/in-process-member.ts";
 import { makeTracedCalls, TestCollector, TRACES } from "./collector.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-tracing-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("tracing");
 
 async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
   const collector = await TestCollector.start();

@@ -1,22 +1,21 @@
 // Checks that the audit log records who did what, and contains no secrets.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { request } from "node:https";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { freePorts } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { within } from "../../support/until.ts";
 import { InProcessMember } from "./in-process-member.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-audit-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("audit");
 
 const ca = new CertificateAuthority(root);
 const admin = ca.issue("root", { hosts: [] });

@@ -1,18 +1,16 @@
 // A certificate's common name authenticates gRPC calls, but not JSON gateway calls.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
 import { request } from "node:https";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { freePorts } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { InProcessMember } from "./in-process-member.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-names-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("names");
 
 const ca = new CertificateAuthority(root);
 

@@ -1,16 +1,15 @@
 // Only the member's own user may read the files that it writes, whatever the umask.
 
 import assert from "node:assert/strict";
-import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { chmodSync, mkdirSync, readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { freePorts } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { InProcessMember } from "./in-process-member.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-files-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("files");
 
 function modesOf(directory: string): Map<string, string> {
   const names = readdirSync(directory, { recursive: true }) as string[];

@@ -2,18 +2,15 @@
 // connections are closed, and only one expensive handshake runs at a time.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
 import { connect, type Socket } from "node:net";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, type TestContext, test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { type Handshake, HandshakeQueue } from "../../../src/net/tls/handshake-queue.ts";
 import { SteppedClock } from "../../support/manual-clock.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { TestServer } from "../../support/net/test-server.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-handshakes-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("handshakes");
 
 const FLOOD = 50;
 const HOUR_MS = 3_600_000;

@@ -2,18 +2,17 @@
 // applied the revocation list to only one port (GHSA-3wh4-j44w-pg92).
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { TlsAcceptor } from "../../../src/net/tls/acceptor.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
 import { freePort } from "../../support/ports.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { InProcessMember } from "./in-process-member.ts";
 
-const root = mkdtempSync(join(tmpdir(), "quorate-ports-"));
-after(() => rmSync(root, { recursive: true, force: true }));
+const root = temporaryDirectory("ports");
 
 const ca = new CertificateAuthority(root);
 const foreign = new CertificateAuthority(root, "foreign");

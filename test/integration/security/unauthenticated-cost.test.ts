@@ -3,9 +3,6 @@
 // because one thread serves all clients.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { after, test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
@@ -24,6 +21,7 @@ import { RecordingHandlers } from "../../support/net/peers.ts";
 import { frame, grpcHeaders, headerBlock, uint32 } from "../../support/net/raw-client.ts";
 import { TestServer } from "../../support/net/test-server.ts";
 import { heldBytes, workOf } from "../../support/net/work-meter.ts";
+import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 /** The limit on executed steps per input byte. A 10-byte frame may cost 150. */
 const MAX_STEPS_PER_BYTE = 15;
@@ -67,8 +65,7 @@ async function costsOf(client: FakeClientSocket, { begin = [], packets }: Attack
 const times = <Packet>(count: number, packet: (at: number) => Packet): Packet[] =>
   Array.from({ length: count }, (_, at) => packet(at));
 
-const root = mkdtempSync(join(tmpdir(), "quorate-unauthenticated-"));
-after(() => rmSync(root, { recursive: true }));
+const root = temporaryDirectory("unauthenticated");
 
 /** Echoes the body on /v3/echo, and never responds on /v3/silent. */
 const gateway: Gateway = {

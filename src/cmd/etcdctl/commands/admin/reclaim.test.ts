@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import {
@@ -9,6 +8,7 @@ import {
   type RunResult,
   run,
 } from "../../../../../test/support/fake-etcdctl.ts";
+import { temporaryDirectory } from "../../../../../test/support/temporary-directory.ts";
 import { encodeMemberListResponse } from "../../../../wire/generated/messages/rpc-cluster.ts";
 import {
   AlarmType,
@@ -114,8 +114,7 @@ test("reclaim waits for every voter to finish compacting before it defragments",
 });
 
 test("reclaim never overwrites a file", async (t) => {
-  const directory = mkdtempSync(join(tmpdir(), "reclaim-"));
-  t.after(() => rmSync(directory, { recursive: true }));
+  const directory = temporaryDirectory("reclaim", t);
   const path = join(directory, "before.db");
   writeFileSync(path, "first run");
   const ran = await run(["reclaim", "--yes", `--snapshot=${path}`], cluster());
