@@ -19,6 +19,11 @@ export class ManualClock implements Clock {
     this.#wallAheadMs = startWallMs - startMs;
   }
 
+  /** The number of timers that have neither run nor been canceled. */
+  get timerCount(): number {
+    return this.#timers.length;
+  }
+
   monotonicMs(): number {
     return this.#nowMs;
   }

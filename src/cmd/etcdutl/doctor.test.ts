@@ -6,10 +6,10 @@ import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
 import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { boot } from "../../server/bootstrap/boot.ts";
 import { summarize } from "../../state/mvcc/content-summary.ts";
 import { runEtcdutl } from "./root.ts";
@@ -22,7 +22,9 @@ interface RunResult {
 
 async function doctor(disk: SimDisk, ...words: string[]): Promise<RunResult> {
   const console = new MemoryConsole();
-  const code = await runEtcdutl(["doctor", ...words], { console, disk, clock: new NodeClock() });
+  const clock = new ManualClock();
+  const code = await runEtcdutl(["doctor", ...words], { console, disk, clock });
+  assert.equal(clock.timerCount, 0, "a timer would keep the process alive");
   return { code, out: console.output.toString(), err: console.errors };
 }
 
@@ -188,7 +190,7 @@ function startupError(disk: SimDisk): string | undefined {
   const onFatal = (error: Error): never => {
     throw error;
   };
-  const io = { clock: new NodeClock(), disk: overlayDisk, random: new SimRandom(1) };
+  const io = { clock: new ManualClock(), disk: overlayDisk, random: new SimRandom(1) };
   try {
     Job.runSync(boot({ io, log: silentLogger, options: memberOptions(), onFatal }));
     return undefined;

@@ -14,7 +14,7 @@ import { latin1 } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { CommandBody } from "../../cli/command.ts";
-import type { Disk } from "../../io/io.ts";
+import type { Clock, Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { recoveryAdvice } from "../../server/bootstrap/advice.ts";
@@ -162,6 +162,20 @@ async function checkDatabaseFile(
   }
 }
 
+/**
+ * Startup schedules work for the running member, such as the backend's next commit. A dry run never
+ * gets that far, and cannot close what a failed startup has opened, so it drops that work.
+ */
+function withoutTimers(clock: Clock): Clock {
+  return {
+    monotonicMs: () => clock.monotonicMs(),
+    wallMs: () => clock.wallMs(),
+    after: () => ({ cancel() {} }),
+    setImmediate() {},
+    jobs: clock.jobs,
+  };
+}
+
 /** Runs the member's startup code on the directory, keeping all writes in memory. */
 function dryRunStartup(
   { deps }: UtlSession,
@@ -172,7 +186,7 @@ function dryRunStartup(
   disk.overlay(deps.disk, dataDir);
   if (walDir !== undefined) disk.overlay(deps.disk, walDir);
   const bootDeps = {
-    io: { clock: deps.clock, disk, random: new NodeRandom() },
+    io: { clock: withoutTimers(deps.clock), disk, random: new NodeRandom() },
     log: silentLogger,
     options: { ...DRY_RUN_OPTIONS, dataDir, walDir },
     onFatal(error: Error): void {
