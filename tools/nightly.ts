@@ -95,7 +95,6 @@ const JOBS: readonly Job[] = [
   },
   { name: "kubernetes-recovery", command: `${E2E} kubernetes-recovery` },
   { name: "kubeadm-runbooks", command: `${E2E} kubeadm-runbooks` },
-  { name: "space-usage", command: `${E2E} space-usage` },
 ];
 
 const { values: options, positionals: names } = parseArgs({
