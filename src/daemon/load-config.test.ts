@@ -7,9 +7,10 @@ import { test } from "node:test";
 import { createServer } from "node:tls";
 import { FLAG_CASES } from "../../test/compat/flags/table.ts";
 import { CertificateAuthority } from "../../test/support/net/authority.ts";
+import { type LogLine, recordingLogger } from "../../test/support/recording-logger.ts";
 import { temporaryDirectory } from "../../test/support/temporary-directory.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
-import { type Fields, type Level, silentLogger } from "../base/log.ts";
+import { type Fields, silentLogger } from "../base/log.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { NodeDisk } from "../io/node-disk.ts";
 import { dial, peerAddress } from "../net/peer/dial.ts";
@@ -23,19 +24,13 @@ import {
   memberOptions,
   StartupAborted,
 } from "./load-config.ts";
-import { type LoggerOptions, type ProcessLogger, parseLevel } from "./telemetry/logger.ts";
+import { type LoggerOptions, parseLevel } from "./telemetry/logger.ts";
 import { logStart } from "./telemetry/start-log.ts";
-
-interface Line {
-  readonly level: Level;
-  readonly message: string;
-  readonly fields: Fields;
-}
 
 interface Result {
   readonly loaded: LoadedConfig | undefined;
   readonly code: number | undefined;
-  readonly lines: readonly Line[];
+  readonly lines: readonly LogLine[];
   readonly logs: readonly LoggerOptions[];
   readonly stdout: string;
   readonly stderr: string;
@@ -69,7 +64,7 @@ async function load(
   args: readonly string[],
   environment: Readonly<Record<string, string>> = {},
 ): Promise<Result> {
-  const lines: Line[] = [];
+  const lines: LogLine[] = [];
   const logs: LoggerOptions[] = [];
   const out = { stdout: "", stderr: "" };
   let loaded: LoadedConfig | undefined;
@@ -87,7 +82,7 @@ async function load(
       makeLogger: (options) => {
         parseLevel(options.level);
         logs.push(options);
-        return recorder(lines);
+        return recordingLogger(lines);
       },
       disk: new NodeDisk(),
       resolve: async (name) => {
@@ -103,33 +98,13 @@ async function load(
   return { loaded, code, lines, logs, ...out };
 }
 
-function recorder(lines: Line[]): ProcessLogger {
-  const add =
-    (level: Level) =>
-    (message: string, fields: Fields = {}) => {
-      lines.push({ level, message, fields });
-    };
-  return {
-    debug: add("debug"),
-    info: add("info"),
-    warn: add("warn"),
-    error: add("error"),
-    fatal(message, fields) {
-      add("fatal")(message, fields);
-      throw new StartupAborted(1);
-    },
-    named: () => recorder(lines),
-    flush() {},
-  };
-}
-
 /** Returns the error in the last log line, which is the reason that startup failed. */
 function reason(result: Result): unknown {
   const last = result.lines.at(-1);
   return last && failure(last);
 }
 
-function failure({ fields: { error } }: Line): unknown {
+function failure({ fields: { error } }: LogLine): unknown {
   return error;
 }
 
@@ -552,8 +527,8 @@ test("URLs with different spellings are compared by address", async () => {
 
 async function loggedStart(...flags: string[]): Promise<Fields> {
   const { loaded } = await load(validArgs(...flags));
-  const lines: Line[] = [];
-  logStart(loaded!, recorder(lines));
+  const lines: LogLine[] = [];
+  logStart(loaded!, recordingLogger(lines));
   return lines.find((line) => line.message === "starting an etcd server")!.fields;
 }
 

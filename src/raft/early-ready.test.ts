@@ -2,49 +2,15 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../base/log.ts";
-import {
-  ConfChangeType,
-  type Message,
-  MessageType,
-  newMessage,
-} from "../wire/generated/messages/raft.ts";
-import { Raft } from "./raft.ts";
+import { confStateOf, drain, message, raftOf } from "../../test/support/raft-node.ts";
+import { ConfChangeType, MessageType } from "../wire/generated/messages/raft.ts";
+import type { Raft } from "./raft.ts";
 import { EntryType, type Ready } from "./ready.ts";
 
 const VOTERS = [1n, 2n, 3n];
 
-function message(fields: Partial<Message>): Message {
-  return Object.assign(newMessage(), fields);
-}
-
 function newRaft(): Raft {
-  const confState = { voters: VOTERS, learners: [], votersOutgoing: [], learnersNext: [] };
-  return new Raft({
-    id: 1n,
-    electionTicks: 10,
-    heartbeatTicks: 1,
-    preVote: false,
-    checkQuorum: true,
-    maxSizePerMessageBytes: 1024 * 1024,
-    maxInflightCount: 512,
-    maxInflightBytes: 0,
-    maxUncommittedBytes: 0,
-    randomBelow: () => 0,
-    log: silentLogger,
-    restored: {
-      hardState: { term: 0, vote: 0n, commit: 0 },
-      confState: { ...confState, autoLeave: false },
-      snapshotIndex: 0,
-      snapshotTerm: 0,
-      entries: [],
-      applied: 0,
-    },
-  });
-}
-
-function drain(raft: Raft): void {
-  while (raft.hasReady()) raft.advance(raft.ready());
+  return raftOf({ confState: confStateOf(...VOTERS) }, { preVote: false });
 }
 
 /** Returns a leader in term 1 whose first entry is on all members. */

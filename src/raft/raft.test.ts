@@ -1,57 +1,21 @@
 import assert from "node:assert/strict";
 import test from "node:test";
+import { confStateOf, drain, message, raftOf } from "../../test/support/raft-node.ts";
 import { InvariantError } from "../base/assert.ts";
-import { silentLogger } from "../base/log.ts";
 import {
   ConfChangeType,
   decodeConfChange,
   encodeConfChange,
-  type Message,
   MessageType,
   newMessage,
 } from "../wire/generated/messages/raft.ts";
-import { Raft, type RaftOptions, type RestoredState } from "./raft.ts";
-import { type ConfState, type Entry, EntryType } from "./ready.ts";
+import type { Raft } from "./raft.ts";
+import { type Entry, EntryType } from "./ready.ts";
 
 const noData = new Uint8Array(0);
 
-function confStateOf(...voters: bigint[]): ConfState {
-  return { voters, learners: [], votersOutgoing: [], learnersNext: [], autoLeave: false };
-}
-
 function entriesOf(...terms: number[]): Entry[] {
   return terms.map((term, i) => ({ term, index: i + 1, type: EntryType.Normal, data: noData }));
-}
-
-const emptyState: RestoredState = {
-  hardState: { term: 0, vote: 0n, commit: 0 },
-  confState: confStateOf(1n),
-  snapshotIndex: 0,
-  snapshotTerm: 0,
-  entries: [],
-  applied: 0,
-};
-
-function raftOf(restored: Partial<RestoredState> = {}, options: Partial<RaftOptions> = {}): Raft {
-  return new Raft({
-    id: 1n,
-    electionTicks: 10,
-    heartbeatTicks: 1,
-    preVote: true,
-    checkQuorum: true,
-    maxSizePerMessageBytes: 1024 * 1024,
-    maxInflightCount: 512,
-    maxInflightBytes: 0,
-    maxUncommittedBytes: 0,
-    randomBelow: () => 0,
-    log: silentLogger,
-    restored: { ...emptyState, ...restored },
-    ...options,
-  });
-}
-
-function drain(raft: Raft): void {
-  while (raft.hasReady()) raft.advance(raft.ready());
 }
 
 function leaderOf(...voters: bigint[]): Raft {
@@ -64,10 +28,6 @@ function leaderOf(...voters: bigint[]): Raft {
   }
   assert.equal(raft.role, "leader");
   return raft;
-}
-
-function message(fields: Partial<Message>): Message {
-  return Object.assign(newMessage(), fields);
 }
 
 test("one Ready is outstanding at a time, and only that one can be advanced", () => {

@@ -23,6 +23,7 @@ import { decodeWatchResponse } from "../../src/wire/generated/messages/rpc-watch
 import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { SimRandom } from "./sim-random.ts";
 import { SmallCluster } from "./small-cluster.ts";
+import { FakeWatchSink } from "./watch-sink.ts";
 
 export const CONTINUOUS_BACKUP = {
   directory: "s3://bucket",
@@ -111,23 +112,14 @@ export class ArchivedCluster extends SmallCluster {
   override start(at: number, options: Partial<MemberOptions> = {}): Member {
     const member = super.start(at, options);
     const { history } = this;
-    const sink = {
-      buffer: new Uint8Array(0),
-      queuedBytes: 0,
-      reserve(sizeBytes: number): number {
-        this.buffer = new Uint8Array(sizeBytes);
-        return 0;
-      },
-      sendMessage(): void {
-        for (const { type, kv } of decodeWatchResponse(this.buffer).events) {
-          const unixMs = member.clock.wallMs();
-          const revision = history.get(kv!.modRevision) ?? { unixMs, changes: new Map() };
-          revision.changes.set(text(kv!.key), type === EventType.PUT ? describe(kv!) : undefined);
-          history.set(kv!.modRevision, revision);
-        }
-      },
-      whenDrained(): void {},
-    };
+    const sink = new FakeWatchSink((response) => {
+      for (const { type, kv } of decodeWatchResponse(response).events) {
+        const unixMs = member.clock.wallMs();
+        const revision = history.get(kv!.modRevision) ?? { unixMs, changes: new Map() };
+        revision.changes.set(text(kv!.key), type === EventType.PUT ? describe(kv!) : undefined);
+        history.set(kv!.modRevision, revision);
+      }
+    });
     const all = { from: "", to: undefined, flags: 0, startRevision: 0, id: 0 };
     member.watch.create(
       member.watch.openStream(sink, () => {}),

@@ -25,6 +25,7 @@ import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { memberOptions } from "./member-options.ts";
 import { urlOf } from "./sim-network.ts";
+import { FakeWatchSink } from "./watch-sink.ts";
 import { SimWorld } from "./world.ts";
 
 const TIMEOUT_MS = 60_000;
@@ -198,19 +199,9 @@ export class SmallCluster {
   /** Watches all keys. Returns a live array to which each event's revision is appended. */
   watchAll(member: Member): number[] {
     const revisions: number[] = [];
-    const sink = {
-      buffer: new Uint8Array(0),
-      queuedBytes: 0,
-      reserve(sizeBytes: number): number {
-        this.buffer = new Uint8Array(sizeBytes);
-        return 0;
-      },
-      sendMessage(): void {
-        const { events } = decodeWatchResponse(this.buffer);
-        for (const { kv } of events) revisions.push(kv!.modRevision);
-      },
-      whenDrained(): void {},
-    };
+    const sink = new FakeWatchSink((response) => {
+      for (const { kv } of decodeWatchResponse(response).events) revisions.push(kv!.modRevision);
+    });
     const stream = member.watch.openStream(sink, () => assert.fail("compacted"));
     const all = { from: "", to: undefined };
     member.watch.create(stream, { ...all, flags: 0, startRevision: 0, id: 0 });

@@ -46,7 +46,6 @@ afterEach(async () => {
   honest.destroy();
   await target.until(() => target.server.connectionCount === 0);
   assert.equal(target.server.budget.usedBytes, 0);
-  assert.equal(target.server.budget.usedBytes, 0);
 });
 
 /** Sends `part` up to `times` times or until disconnected. Returns the GOAWAY error code. */

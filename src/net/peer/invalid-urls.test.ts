@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import {
-  type Node,
+  closeNodes,
   type NodeOptions,
   RecordingLog,
   startNode,
@@ -28,16 +28,12 @@ const UNUSABLE: readonly (readonly string[])[] = [
   ["unix:", "unix:///does/not/exist"],
 ];
 
-const nodes: Node[] = [];
-after(() => {
-  for (const { transport } of nodes) transport.close();
-});
+after(closeNodes);
 
 test("a peer with unusable URLs is not reached, and other peers are not affected", async () => {
   const log = new RecordingLog();
   const a = await startNode(A, { log, timeouts: SHORT_TIMEOUTS });
   const b = await startNode(B, { timeouts: SHORT_TIMEOUTS });
-  nodes.push(a, b);
   b.transport.addPeer(A, [a.url]);
   const unusablePeers = UNUSABLE.map((urls, at) => ({ id: BigInt(100 + at), urls }));
   for (const { id, urls } of unusablePeers) a.transport.addPeer(id, urls);
@@ -93,7 +89,6 @@ test("a member whose own URLs are unusual still reaches the others", async () =>
   };
   const a = await startNode(A, { log, timeouts: SHORT_TIMEOUTS, configureHandlers });
   const b = await startNode(B, { timeouts: SHORT_TIMEOUTS });
-  nodes.push(a, b);
   a.transport.addPeer(B, [b.url]);
   const message = { ...newMessage(), type: MessageType.MsgVote, from: A, to: B, term: 1 };
   // The message goes by POST, because B does not dial A. Then A opens a stream from B.
@@ -106,7 +101,6 @@ test("a member whose own URLs are unusual still reaches the others", async () =>
 test("above the limit on remotes (peers outside the membership), the oldest is evicted", async () => {
   const a = await startNode(A);
   const b = await startNode(B);
-  nodes.push(a, b);
   const message = { ...newMessage(), type: MessageType.MsgVote, from: A, to: B };
   const isSent = (term: number): boolean => b.handlers.messages.some((one) => one.term === term);
   a.transport.addRemote(B, [b.url]);

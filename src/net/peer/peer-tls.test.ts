@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { revocationList } from "../../../test/support/net/authority.ts";
 import {
+  closeNodes,
   introduce,
   type Node,
   portOf,
@@ -30,9 +31,8 @@ const RESEND_MS = 20;
 
 const directory = mkdtempSync(join(tmpdir(), "peer-tls-"));
 let fileCount = 0;
-const nodes: Node[] = [];
 after(() => {
-  for (const { transport } of nodes) transport.close();
+  closeNodes();
   rmSync(directory, { recursive: true, force: true });
 });
 
@@ -89,9 +89,7 @@ function options(own: Identity, changes: Partial<PeerTlsOptions> = {}): PeerTlsO
 }
 
 async function start(id: bigint, tls: PeerTlsOptions, log = new RecordingLog()): Promise<Node> {
-  const node = await startNode(id, { tls, log });
-  nodes.push(node);
-  return node;
+  return startNode(id, { tls, log });
 }
 
 /** Starts two members that know each other. Returns them with B's log. */
@@ -348,7 +346,6 @@ test("members verify each other's certificates over unixs://", async () => {
   const tls = options(own, { trustedCaFile: bundle(own), clientCertAuth: true });
   const a = await startNode(A, { tls, url: `unixs://${join(directory, "a")}` });
   const b = await startNode(B, { tls, url: `unixs://${join(directory, "b")}` });
-  nodes.push(a, b);
   introduce(a, b);
   await assertConnected(a, b);
 });

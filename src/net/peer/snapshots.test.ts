@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import {
+  closeNodes,
   introduce,
   type Node,
-  type NodeOptions,
   peerHeaders,
   rawRequest,
   sendBytes,
@@ -24,17 +24,7 @@ import { writeLength } from "./stream-codecs.ts";
 const A = 0xan;
 const B = 0xbn;
 
-const nodes: Node[] = [];
-
-async function start(id: bigint, options: NodeOptions = {}): Promise<Node> {
-  const node = await startNode(id, options);
-  nodes.push(node);
-  return node;
-}
-
-after(() => {
-  for (const { transport } of nodes) transport.close();
-});
+after(closeNodes);
 
 function snapshot(from: bigint, to: bigint): Message {
   const metadata = {
@@ -107,7 +97,7 @@ const post = (to: Node, bytes: Uint8Array) =>
   rawRequest(to, "/raft/snapshot", { method: "POST", headers: peerHeaders(A), body: bytes });
 
 test("a database is streamed in chunks and arrives intact", async () => {
-  const [a, b] = [await start(A), await start(B)];
+  const [a, b] = [await startNode(A), await startNode(B)];
   introduce(a, b);
   const database = new Database(5_000_003);
   a.transport.sendSnapshot(snapshot(A, B), database, a.handlers.onSent);
@@ -124,7 +114,7 @@ test("a database is streamed in chunks and arrives intact", async () => {
 });
 
 test("an empty database arrives", async () => {
-  const [a, b] = [await start(A), await start(B)];
+  const [a, b] = [await startNode(A), await startNode(B)];
   introduce(a, b);
   a.transport.sendSnapshot(snapshot(A, B), new Database(0), a.handlers.onSent);
   await a.handlers.until(() => a.handlers.sent.length > 0);
@@ -133,7 +123,7 @@ test("an empty database arrives", async () => {
 });
 
 test("the receiver discards a partial snapshot if the sender's read fails", async () => {
-  const [a, b] = [await start(A), await start(B)];
+  const [a, b] = [await startNode(A), await startNode(B)];
   introduce(a, b);
   const database = new Database(2_000_000, 1_000_000);
   a.transport.sendSnapshot(snapshot(A, B), database, a.handlers.onSent);
@@ -150,7 +140,7 @@ for (const [name, change] of [
   ["at the end of the transfer", (node: Node) => (node.handlers.sink.endError = new Error("full"))],
 ] as const) {
   test(`a receiver whose disk fails ${name} responds with 500`, async () => {
-    const [a, b] = [await start(A), await start(B)];
+    const [a, b] = [await startNode(A), await startNode(B)];
     introduce(a, b);
     change(b);
     a.transport.sendSnapshot(snapshot(A, B), new Database(3_000_000), a.handlers.onSent);
@@ -163,7 +153,7 @@ for (const [name, change] of [
 }
 
 test("the receiver discards a partial snapshot if the sender disconnects", async () => {
-  const b = await start(B);
+  const b = await startNode(B);
   const bytes = body(snapshot(A, B), new Uint8Array(100_000));
   const head = Object.entries(peerHeaders(A)).map(([name, value]) => `${name}: ${value}\r\n`);
   const begin = `POST /raft/snapshot HTTP/1.1\r\nHost: x\r\n${head.join("")}`;
@@ -174,7 +164,7 @@ test("the receiver discards a partial snapshot if the sender disconnects", async
 });
 
 test("the receiver discards a partial snapshot if the sender stalls", async () => {
-  const b = await start(B, { timeouts: { readMs: 50 } });
+  const b = await startNode(B, { timeouts: { readMs: 50 } });
   const bytes = body(snapshot(A, B), new Uint8Array(1000));
   const head = Object.entries(peerHeaders(A)).map(([name, value]) => `${name}: ${value}\r\n`);
   const begin = `POST /raft/snapshot HTTP/1.1\r\nHost: x\r\n${head.join("")}`;
@@ -190,7 +180,7 @@ test("the receiver discards a partial snapshot if the sender stalls", async () =
 });
 
 test("a snapshot without a message, or with one of another type, gets 400", async () => {
-  const b = await start(B);
+  const b = await startNode(B);
   const other = { ...newMessage(), type: MessageType.MsgApp, from: A, to: B };
   const wrong = await post(b, body(other, new Uint8Array(0)));
   assert.deepEqual([wrong.status, wrong.body], [400, "wrong raft message type\n"]);
@@ -205,7 +195,7 @@ test("a snapshot without a message, or with one of another type, gets 400", asyn
 });
 
 test("a snapshot from a removed member or addressed to another member is rejected", async () => {
-  const b = await start(B, { configureHandlers: ({ removedIds }) => removedIds.add(0xcn) });
+  const b = await startNode(B, { configureHandlers: ({ removedIds }) => removedIds.add(0xcn) });
   const database = new Uint8Array(300_000);
   const removed = await post(b, body(snapshot(0xcn, B), database));
   assert.equal(removed.status, 403);
@@ -216,7 +206,7 @@ test("a snapshot from a removed member or addressed to another member is rejecte
 });
 
 test("a snapshot for an unknown member is reported as failed, and its source is closed", async () => {
-  const a = await start(A);
+  const a = await startNode(A);
   const database = new Database(10);
   a.transport.sendSnapshot(snapshot(A, B), database, a.handlers.onSent);
   assert.deepEqual(a.handlers.sent, [false]);
@@ -224,7 +214,7 @@ test("a snapshot for an unknown member is reported as failed, and its source is 
 });
 
 test("if the peer is removed, the transfer is aborted, reported and closed", async () => {
-  const [a, b] = [await start(A), await start(B)];
+  const [a, b] = [await startNode(A), await startNode(B)];
   introduce(a, b);
   const database = new Database(50_000_000);
   a.transport.sendSnapshot(snapshot(A, B), database, a.handlers.onSent);
@@ -235,7 +225,7 @@ test("if the peer is removed, the transfer is aborted, reported and closed", asy
 });
 
 test("sent and received snapshots are counted", async () => {
-  const [a, b] = [await start(A), await start(B)];
+  const [a, b] = [await startNode(A), await startNode(B)];
   introduce(a, b);
   a.transport.sendSnapshot(snapshot(A, B), new Database(1000), a.handlers.onSent);
   await a.handlers.until(() => a.handlers.sent.length > 0);

@@ -4,9 +4,9 @@ import assert from "node:assert/strict";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
 import { after, test } from "node:test";
 import {
+  closeNodes,
   introduce,
   type Node,
-  type NodeOptions,
   portOf,
   RecordingLog,
   startNode,
@@ -17,17 +17,10 @@ import { type Message, MessageType, newMessage } from "../../wire/generated/mess
 const A = 0xan;
 const B = 0xbn;
 
-const nodes: Node[] = [];
 const servers: Server[] = [];
 
-async function start(id: bigint, options: NodeOptions = {}): Promise<Node> {
-  const node = await startNode(id, options);
-  nodes.push(node);
-  return node;
-}
-
 after(() => {
-  for (const { transport } of nodes) transport.close();
+  closeNodes();
   for (const server of servers) server.close();
 });
 
@@ -87,7 +80,7 @@ test("the request for a stream has etcd's headers", async () => {
       both.hit();
     }),
   );
-  const a = await start(0xfedcba9876543210n);
+  const a = await startNode(0xfedcba9876543210n);
   a.transport.addPeer(B, [url]);
   await both.promise;
   const msgapp = heads.find((head) => head.startsWith("GET /raft/stream/msgapp/"));
@@ -104,16 +97,16 @@ test("the request for a stream has etcd's headers", async () => {
 });
 
 test("status 410 notifies this member once of its removal", async () => {
-  const b = await start(B, { configureHandlers: ({ removedIds }) => removedIds.add(A) });
-  const a = await start(A);
+  const b = await startNode(B, { configureHandlers: ({ removedIds }) => removedIds.add(A) });
+  const a = await startNode(A);
   a.transport.addPeer(B, [b.url]);
   await a.handlers.until(() => a.handlers.removedCount > 0);
   assert.equal(a.handlers.removedCount, 1);
 });
 
 test("status 403 for a POST notifies this member of its removal", async () => {
-  const b = await start(B, { configureHandlers: ({ removedIds }) => removedIds.add(A) });
-  const a = await start(A);
+  const b = await startNode(B, { configureHandlers: ({ removedIds }) => removedIds.add(A) });
+  const a = await startNode(A);
   a.transport.addRemote(B, [b.url]);
   a.transport.send([message(a, B)]);
   await a.handlers.until(() => a.handlers.removedCount === 1);
@@ -122,12 +115,14 @@ test("status 403 for a POST notifies this member of its removal", async () => {
 
 test("a stream from an incompatible cluster or version is not read, and the reason is logged", async () => {
   const log = new RecordingLog();
-  const a = await start(A, { log });
-  const b = await start(B, { clusterId: 1n });
+  const a = await startNode(A, { log });
+  const b = await startNode(B, { clusterId: 1n });
   introduce(a, b);
   await log.until("request sent was ignored by remote peer due to cluster ID mismatch");
   await log.until("request cluster ID mismatch");
-  const old = await start(0xcn, { configureHandlers: (handlers) => (handlers.version = "2.3.0") });
+  const old = await startNode(0xcn, {
+    configureHandlers: (handlers) => (handlers.version = "2.3.0"),
+  });
   introduce(a, old);
   await log.until("failed version compatibility check");
   a.transport.send([message(a, B), message(a, old.id)]);
@@ -136,8 +131,8 @@ test("a stream from an incompatible cluster or version is not read, and the reas
 });
 
 test("a sender that is not in the membership yet is answered by POST", async () => {
-  const b = await start(B);
-  const a = await start(A);
+  const b = await startNode(B);
+  const a = await startNode(A);
   // B does not know A and rejects the streams, but it has learned A's address.
   a.transport.addPeer(B, [b.url]);
   a.transport.send([message(a, B)]);
@@ -148,14 +143,13 @@ test("a sender that is not in the membership yet is answered by POST", async () 
 
 test("a peer that restarts is redialed", async () => {
   const log = new RecordingLog();
-  const a = await start(A, { log });
+  const a = await startNode(A, { log });
   const first = await startNode(B, {}, await freePort());
   introduce(a, first);
   await log.until("peer became active");
   first.transport.close();
   await log.until("lost TCP streaming connection with remote peer");
   const second = await startNode(B, {}, portOf(first));
-  nodes.push(second);
   introduce(a, second);
   second.transport.send([message(second, A)]);
   await a.handlers.until(() => a.handlers.messages.length > 0);
@@ -163,7 +157,7 @@ test("a peer that restarts is redialed", async () => {
 
 test("a peer whose process has exited is reported as refusing connections", async () => {
   const log = new RecordingLog();
-  const a = await start(A, { log });
+  const a = await startNode(A, { log });
   const b = await startNode(B);
   introduce(a, b);
   await log.until("peer became active");
@@ -179,15 +173,15 @@ test("a peer that still listens at one of its URLs is not reported as refusing c
     again.hit();
     socket.destroy();
   });
-  const a = await start(A, { timeouts: { redialMs: 1 } });
+  const a = await startNode(A, { timeouts: { redialMs: 1 } });
   a.transport.addPeer(B, ["http://127.0.0.1:1", url]);
   await again.promise;
   assert.deepEqual(a.handlers.refusedIds, []);
 });
 
 test("unreachable URLs are skipped", async () => {
-  const b = await start(B);
-  const a = await start(A);
+  const b = await startNode(B);
+  const a = await startNode(A);
   b.transport.addPeer(A, [a.url]);
   a.transport.addPeer(B, ["http://127.0.0.1:1", b.url]);
   // A message that arrives shows that the streams are established.
@@ -205,7 +199,7 @@ test("unreachable URLs are skipped", async () => {
 test("a peer that accepts a connection but sends nothing is redialed", async () => {
   const again = countdown(6);
   const url = await fakePeer((socket) => onHead(socket, again.hit));
-  const a = await start(A, { timeouts: { readMs: 30, redialMs: 1 } });
+  const a = await startNode(A, { timeouts: { readMs: 30, redialMs: 1 } });
   a.transport.addPeer(B, [url]);
   await again.promise;
   assert.equal(a.transport.activeSinceMs(B), undefined);
@@ -220,7 +214,7 @@ test("a stream that becomes silent is closed", async () => {
       socket.write(head);
     }),
   );
-  const a = await start(A, { log, timeouts: { readMs: 30, redialMs: 1 } });
+  const a = await startNode(A, { log, timeouts: { readMs: 30, redialMs: 1 } });
   a.transport.addPeer(B, [url]);
   await log.until("peer became active");
   await log.until("lost TCP streaming connection with remote peer");
@@ -241,7 +235,7 @@ for (const [name, body] of [
         socket.write(head + body, "latin1");
       }),
     );
-    const a = await start(A, { log });
+    const a = await startNode(A, { log });
     a.transport.addPeer(B, [url]);
     await log.until("lost TCP streaming connection with remote peer");
     assert.deepEqual(a.handlers.messages, []);
@@ -257,7 +251,7 @@ test("no streams are opened to a peer too old for them", async () => {
       socket.write("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
     }),
   );
-  const a = await start(A, { log, timeouts: { redialMs: 1 } });
+  const a = await startNode(A, { log, timeouts: { redialMs: 1 } });
   a.transport.addPeer(B, [url]);
   await requests.promise;
   assert.equal(log.has("established TCP streaming connection"), false);
@@ -265,7 +259,7 @@ test("no streams are opened to a peer too old for them", async () => {
 
 test("a peer that does not read is disconnected, and the lost messages are reported", async () => {
   const log = new RecordingLog();
-  const a = await start(A, { log, timeouts: { readMs: 60, writeMs: 60 } });
+  const a = await startNode(A, { log, timeouts: { readMs: 60, writeMs: 60 } });
   a.transport.addPeer(B, ["http://127.0.0.1:1"]);
   const socket = connect(portOf(a), "127.0.0.1");
   socket.on("error", () => {});
@@ -293,18 +287,18 @@ test("a peer that does not read is disconnected, and the lost messages are repor
 
 test("a new stream replaces the previous one", async () => {
   const log = new RecordingLog();
-  const a = await start(A, { log });
-  const b = await start(B);
+  const a = await startNode(A, { log });
+  const b = await startNode(B);
   introduce(a, b);
   await log.until("established TCP streaming connection");
-  const again = await start(B);
+  const again = await startNode(B);
   again.transport.addPeer(A, [a.url]);
   await log.until("closed TCP streaming connection with remote peer");
 });
 
 test("a removed peer's connections are closed, and it can be added again", async () => {
-  const a = await start(A);
-  const b = await start(B);
+  const a = await startNode(A);
+  const b = await startNode(B);
   introduce(a, b);
   a.transport.send([message(a, B, { commit: 1 })]);
   await b.handlers.until(() => b.handlers.messages.length > 0);

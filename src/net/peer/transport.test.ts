@@ -3,6 +3,7 @@ import { createServer } from "node:http";
 import { type AddressInfo, connect } from "node:net";
 import { after, test } from "node:test";
 import {
+  closeNodes,
   introduce,
   type Node,
   type NodeOptions,
@@ -15,19 +16,14 @@ import { type Message, MessageType, newMessage } from "../../wire/generated/mess
 const A = 0xaaaaaaaaaaaaaaaan;
 const B = 0xbn;
 
-const nodes: Node[] = [];
-
 async function pair(options: NodeOptions = {}): Promise<[Node, Node]> {
   const a = await startNode(A, options);
   const b = await startNode(B, options);
-  nodes.push(a, b);
   introduce(a, b);
   return [a, b];
 }
 
-after(() => {
-  for (const { transport } of nodes) transport.close();
-});
+after(closeNodes);
 
 function message(type: number, from: Node, to: Node, fields: Partial<Message> = {}): Message {
   const ids = { type: type as Message["type"], from: from.id, to: to.id };
@@ -99,7 +95,6 @@ test("only a 403 that mentions the removal shuts a member down", async () => {
   });
   await new Promise<void>((listening) => server.listen(0, "127.0.0.1", listening));
   const a = await startNode(A);
-  nodes.push(a);
   a.transport.addPeer(B, [`http://127.0.0.1:${(server.address() as AddressInfo).port}`]);
   const vote = { ...newMessage(), type: MessageType.MsgVote, from: A, to: B, term: 1 };
   a.transport.send([vote]);

@@ -11,7 +11,6 @@ import { dirname, join } from "node:path";
 import { before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { Admin } from "../../../src/client/rpc/generated/admin.ts";
-import { stockBinaries } from "../../../tools/stock.ts";
 import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import type { Ports } from "../../support/ports.ts";
@@ -20,6 +19,7 @@ import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
+import { checkFile, fill } from "./killed-member.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 4));
 const MAX_EXTRA_KILLS = 8;
@@ -56,17 +56,6 @@ const start = (dataDir: string, flags: readonly string[]): Promise<MemberProcess
 const needsAnotherRound = (kill: number, interrupted: number): boolean =>
   kill < KILLS || (interrupted === 0 && kill < KILLS + MAX_EXTRA_KILLS);
 
-async function fill({ client }: MemberProcess): Promise<void> {
-  for (let i = 1; i < REVISIONS; ) {
-    const puts: Promise<unknown>[] = [];
-    for (; i < REVISIONS && puts.length < 500; i++) {
-      const key = Buffer.from(`key ${(i * 7919) % KEYS}`);
-      puts.push(client.kv.put({ key, value: Buffer.alloc(600 + (i % 1500), i) }));
-    }
-    await Promise.all(puts);
-  }
-}
-
 /** Returns the hash of the same data after an uninterrupted compaction at this revision. */
 async function expectedHash(compactRevision: number): Promise<number> {
   const known = expectedHashes.get(compactRevision);
@@ -96,14 +85,7 @@ async function restartAndCheck(dataDir: string): Promise<number> {
   await member.client.kv.range({ key: Buffer.from("k"), countOnly: true });
   const { hash, compactRevision } = await maintenance.hashKV({ revision: REVISIONS });
   await member.stop();
-  const snap = join(dataDir, "member", "snap");
-  assert.deepEqual(
-    readdirSync(snap).filter((name) => !name.endsWith(".snap")),
-    ["db"],
-  );
-  const { bbolt } = stockBinaries("3.7");
-  const checked = spawnSync(bbolt!, ["check", join(snap, "db")], { encoding: "utf8" });
-  assert.equal(checked.stdout.trim(), "OK", checked.stdout + checked.stderr);
+  checkFile(dataDir);
   assert.equal(hash, await expectedHash(compactRevision), `compacted at ${compactRevision}`);
   return compactRevision;
 }
@@ -125,7 +107,7 @@ function freshCopy(): string {
 before(async () => {
   ports = await freePorts();
   const member = await start(filledDir, NO_AUTO_MAINTENANCE);
-  await fill(member);
+  await fill(member, { revisions: REVISIONS, keys: KEYS, spreadBytes: 1500 });
   await member.stop();
 });
 

@@ -3,12 +3,10 @@
 // match an uninterrupted run. QUORATE_MAINTENANCE_KILLS sets the number of rounds per test.
 
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
-import { cpSync, existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { cpSync, existsSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
@@ -16,6 +14,7 @@ import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { until } from "../../support/until.ts";
+import { checkFile, fill } from "./killed-member.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 6));
 const MAX_EXTRA_KILLS = 8;
@@ -53,17 +52,6 @@ async function start(dataDir: string): Promise<MemberProcess> {
   return MemberProcess.start(OUR_ETCD, dataDir, ports, FLAGS);
 }
 
-async function fill({ client }: MemberProcess): Promise<void> {
-  for (let i = 1; i < REVISIONS; ) {
-    const puts: Promise<unknown>[] = [];
-    for (; i < REVISIONS && puts.length < 500; i++) {
-      const key = Buffer.from(`key ${(i * 7919) % KEYS}`);
-      puts.push(client.kv.put({ key, value: Buffer.alloc(600 + (i % 900), i) }));
-    }
-    await Promise.all(puts);
-  }
-}
-
 async function hashOf({ client }: MemberProcess): Promise<number> {
   const { hash, compactRevision } = await client.maintenance.hashKV({ revision: REVISIONS });
   assert.equal(compactRevision, COMPACT_AT);
@@ -81,19 +69,10 @@ function logOf(dataDir: string): string {
   return existsSync(`${dataDir}.log`) ? readFileSync(`${dataDir}.log`, "utf8") : "";
 }
 
-function checkFile(dataDir: string): void {
-  const snap = join(dataDir, "member", "snap");
-  const names = readdirSync(snap).filter((name) => !name.endsWith(".snap"));
-  assert.deepEqual(names, ["db"]);
-  const { bbolt } = stockBinaries("3.7");
-  const checked = spawnSync(bbolt!, ["check", join(snap, "db")], { encoding: "utf8" });
-  assert.equal(checked.stdout.trim(), "OK", checked.stdout + checked.stderr);
-}
-
 before(async () => {
   ports = await freePorts();
   let member = await start(filledDir);
-  await fill(member);
+  await fill(member, { revisions: REVISIONS, keys: KEYS, spreadBytes: 900 });
   await member.stop();
   cpSync(filledDir, compactedDir, { recursive: true });
   member = await start(compactedDir);

@@ -3,15 +3,9 @@
 
 import { type LoadedConfig, loadConfig, StartupAborted } from "../../../src/daemon/load-config.ts";
 import { type RunningMember, start } from "../../../src/daemon/start.ts";
-import type { ProcessLogger } from "../../../src/daemon/telemetry/logger.ts";
 import type { Disk } from "../../../src/io/io.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
-
-export interface LogLine {
-  readonly level: string;
-  readonly message: string;
-  readonly fields: Readonly<Record<string, unknown>>;
-}
+import { type LogLine, recordingLogger } from "../../support/recording-logger.ts";
 
 export class InProcessMember {
   readonly lines: readonly LogLine[];
@@ -74,7 +68,7 @@ async function load(args: readonly string[], disk: Disk, lines: LogLine[]): Prom
       environment: {},
       stdout() {},
       stderr() {},
-      makeLogger: () => recorder(lines),
+      makeLogger: () => recordingLogger(lines),
       resolve: async (name) => [name],
     });
   } catch (error) {
@@ -82,24 +76,4 @@ async function load(args: readonly string[], disk: Disk, lines: LogLine[]): Prom
       throw new Error(`not started: ${JSON.stringify(lines.at(-1))}`);
     throw error;
   }
-}
-
-function recorder(lines: LogLine[]): ProcessLogger {
-  const add =
-    (level: string) =>
-    (message: string, fields = {}): void => {
-      lines.push({ level, message, fields });
-    };
-  return {
-    debug: add("debug"),
-    info: add("info"),
-    warn: add("warn"),
-    error: add("error"),
-    fatal(message, fields) {
-      add("fatal")(message, fields);
-      throw new StartupAborted(1);
-    },
-    named: () => recorder(lines),
-    flush() {},
-  };
 }

@@ -13,6 +13,7 @@ import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { FakeWatchSink } from "../../simulation/watch-sink.ts";
 import { countActions } from "./growth-workload.ts";
 
 const MIB = 1024 ** 2;
@@ -134,26 +135,9 @@ function stalledWatcher(member: Member) {
     responses: 0,
     isCanceled: false,
     /** The client reads again. */
-    resume(): void {
-      sink.queuedBytes = 0;
-      drained();
-    },
+    resume: (): void => sink.drain(),
   };
-  let drained = (): void => {};
-  const sink = {
-    buffer: new Uint8Array(0),
-    queuedBytes: 0,
-    reserve(sizeBytes: number): number {
-      this.buffer = new Uint8Array(sizeBytes);
-      return 0;
-    },
-    sendMessage(): void {
-      watcher.responses++;
-    },
-    whenDrained(_: number, task: () => void): void {
-      drained = task;
-    },
-  };
+  const sink = new FakeWatchSink(() => watcher.responses++);
   const stream = member.watch.openStream(sink, () => {
     watcher.isCanceled = true;
   });

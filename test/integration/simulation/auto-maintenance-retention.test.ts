@@ -13,6 +13,7 @@ import { encodeRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.
 import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { FakeWatchSink } from "../../simulation/watch-sink.ts";
 
 const QUOTA_BYTES = 4 << 20;
 const VALUE_BYTES = 4000;
@@ -49,16 +50,7 @@ function rangeErrorAt(member: Member, revision: number): string | undefined {
 /** Watches from the revision. The returned state shows whether the watcher was canceled. */
 function watchFrom(member: Member, startRevision: number) {
   const state = { isCanceled: false, close: (): void => member.watch.closeStream(stream) };
-  const sink = {
-    buffer: new Uint8Array(0),
-    queuedBytes: 0,
-    reserve(sizeBytes: number): number {
-      this.buffer = new Uint8Array(sizeBytes);
-      return 0;
-    },
-    sendMessage(): void {},
-    whenDrained(): void {},
-  };
+  const sink = new FakeWatchSink();
   const stream = member.watch.openStream(sink, () => {
     state.isCanceled = true;
   });

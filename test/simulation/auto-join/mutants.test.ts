@@ -9,7 +9,7 @@ import { EvictionWatch } from "../../../src/server/auto-join/eviction-watch.ts";
 import { IdentityFile } from "../../../src/server/auto-join/identity-file.ts";
 import { JoinChannel, type PeerState } from "../../../src/server/auto-join/protocol.ts";
 import { Membership } from "../../../src/server/cluster/membership.ts";
-import { replace } from "../mutants/replace.ts";
+import { combine, replace } from "../mutants/replace.ts";
 import { Rule } from "./join-cluster.ts";
 import { JoinSimulation } from "./simulation.ts";
 
@@ -20,12 +20,6 @@ interface Mutant {
   readonly violates: string;
   /** Injects the bug, and returns a function that removes it. */
   readonly inject: () => () => void;
-}
-
-function combine(...restores: (() => void)[]): () => void {
-  return () => {
-    for (const restore of restores) restore();
-  };
 }
 
 /** Makes every join request that fails look as if an empty member had accepted it. */

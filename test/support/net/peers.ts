@@ -37,6 +37,13 @@ export interface NodeOptions {
   readonly configureHandlers?: (handlers: RecordingHandlers) => void;
 }
 
+const startedTransports: PeerTransport[] = [];
+
+/** Closes every node that `startNode` has started. Call it after a file's last test. */
+export function closeNodes(): void {
+  for (const transport of startedTransports.splice(0)) transport.close();
+}
+
 /** Starts a transport. Pass `port` to reuse an earlier node's port; the default is a free one. */
 export async function startNode(id: bigint, options: NodeOptions = {}, port = 0): Promise<Node> {
   const scheme = options.tls === undefined ? "http" : "https";
@@ -55,6 +62,7 @@ export async function startNode(id: bigint, options: NodeOptions = {}, port = 0)
   handlers.urls = [url];
   options.configureHandlers?.(handlers);
   transport.listen(handlers);
+  startedTransports.push(transport);
   return { id, url, transport, handlers };
 }
 
