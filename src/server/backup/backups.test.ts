@@ -15,6 +15,8 @@ import { TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
 import { KeyIndex } from "../../state/mvcc/key-index.ts";
+import { encodeCompactionRequest } from "../../wire/generated/messages/rpc-txn.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Member } from "../member/member.ts";
 import { textResponse } from "../peer-http.ts";
@@ -508,6 +510,41 @@ test("a directory that hangs is reported and not touched, and backups resume whe
   harness.blockedCallers = undefined;
   for (const done of queue) done();
   assert.equal(harness.attempt(backups), null);
+});
+
+test("a write that hangs is reported, and does not prevent a defragmentation", () => {
+  const harness = new Harness();
+  const { cluster, disk, member } = harness;
+  cluster.put(member, "large", "v".repeat(1 << 20));
+  harness.write();
+  const open = disk.open.bind(disk);
+  let resume: (() => void) | undefined;
+  disk.open = (path, options) => {
+    const file = open(path, options);
+    if (!path.endsWith(".part")) return file;
+    const write = file.write.bind(file);
+    file.write = (...request) => {
+      file.write = write;
+      resume = () => write(...request);
+    };
+    return file;
+  };
+  const backups = harness.start();
+  assert.ok(cluster.until(() => resume !== undefined));
+  disk.open = open;
+  harness.runFor(2 * MINUTE_MS);
+  cluster.delete(member, "large", "largf");
+  assert.ok(cluster.awaitResponses());
+  const body = encodeCompactionRequest({ revision: member.mvcc.currentRevision });
+  member.admission.writeInternal(RequestField.Compaction, body, { settle() {}, fail() {} });
+  harness.runFor(1000);
+  member.defragmenter.request(() => {});
+  harness.runFor(MINUTE_MS);
+  assert.ok(member.backend.sizeBytes < 100 << 10, `${member.backend.sizeBytes} bytes are left`);
+  assert.match(backups.lastFailure ?? "", /^\/backups has not responded within/);
+  resume!();
+  assert.ok(cluster.until(() => backups.lastFailure === null));
+  assert.deepEqual(harness.names(), [backups.latest!.name]);
 });
 
 test("an inaccessible directory fails the backup, not the member", () => {

@@ -13,17 +13,18 @@
 //      ("staged", see backup-store.ts), and is uploaded instead.
 //
 // Old backups are deleted only after a success. A step that hangs, for example on NFS, is reported
-// as a failure after a timeout, but the attempt continues if the step completes later. Between
-// attempts, the member checks that its newest backup still exists.
+// as a failure after a timeout, but the attempt continues if the step completes later, except for
+// step 3. Between attempts, the member checks that its newest backup still exists.
 
 import { shortDurationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
 import { type Clock, type Disk, removeQuietly } from "../../io/io.ts";
-import { attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { ContentSummary } from "../../state/mvcc/content-summary.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { BackupOptions } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
@@ -320,8 +321,7 @@ export class Backups {
     const path = `${this.#workDirectory}/${backupName(this.#prefix, file)}.part`;
     try {
       const { isConfirmed, peerCount } = yield* source.confirmWithPeers(appliedIndex);
-      const checkSpace = reserve.check(this.#workDirectory, "a backup", snapshot.sizeBytes);
-      const sizeBytes = yield* writeSnapshot(disk, snapshot, { path, checkSpace });
+      const sizeBytes = yield* this.#write(snapshot, path);
       // Let the database reuse the snapshot's pages during the remaining steps.
       snapshot.close();
       const { revision } = content;
@@ -343,6 +343,33 @@ export class Backups {
       snapshot.close();
       removeQuietly(disk, path);
     }
+  }
+
+  /**
+   * Copies the snapshot to `path`, and returns the file's size. Closes the snapshot if a write
+   * hangs, because its pages can be neither reused nor reclaimed by a defragmentation.
+   * @throws Error, but only once that write has ended
+   */
+  #write(snapshot: BackendSnapshot, path: string): Task<number> {
+    const { clock, disk, reserve } = this.#deps;
+    const checkReserve = reserve.check(this.#workDirectory, "a backup", snapshot.sizeBytes);
+    let deadlineMs = clock.monotonicMs() + DIRECTORY_TIMEOUT_MS;
+    const beforeWrite = (leftBytes: number): void => {
+      deadlineMs = clock.monotonicMs() + DIRECTORY_TIMEOUT_MS;
+      checkReserve(leftBytes);
+    };
+    const giveUp = (): Error => {
+      const timeout = shortDurationText(DIRECTORY_TIMEOUT_MS);
+      const failure = `${this.#workDirectory} has not responded within ${timeout}`;
+      snapshot.close();
+      this.#recordFailure(failure);
+      return new Error(failure);
+    };
+    function* watchdog(): Task<never> {
+      while (clock.monotonicMs() < deadlineMs) yield* sleep(clock, POLL_MS);
+      throw giveUp();
+    }
+    return race([writeSnapshot(disk, snapshot, { path, beforeWrite }), watchdog()]);
   }
 
   /** Called when a snapshot from the leader has replaced the database and the key index. */

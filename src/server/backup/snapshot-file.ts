@@ -29,13 +29,13 @@ const JOB_LABEL = { operation: "backup verification", peer: null };
 
 /**
  * Writes and syncs a snapshot and its hash to a new file, and returns the file's size in bytes.
- * `checkSpace` is called with the number of bytes left before each write, and may throw.
+ * `beforeWrite` is called with the number of bytes left before each write, and may throw.
  * @throws an I/O error
  */
 export function* writeSnapshot(
   disk: Disk,
   snapshot: BackendSnapshot,
-  { path, checkSpace }: { readonly path: string; checkSpace?(leftBytes: number): void },
+  { path, beforeWrite }: { readonly path: string; beforeWrite?(leftBytes: number): void },
 ): Task<number> {
   const { sizeBytes } = snapshot;
   const buffer = new Uint8Array(Math.min(CHUNK_BYTES, sizeBytes));
@@ -47,7 +47,7 @@ export function* writeSnapshot(
       yield* finish<void>((resume) => snapshot.prefetch(at, chunk.length, resume));
       snapshot.read(at, chunk);
       hash.update(chunk);
-      checkSpace?.(sizeBytes - at);
+      beforeWrite?.(sizeBytes - at);
       yield* finish((done) => file.write(chunk, at, done));
       if ((at + chunk.length) % SYNC_EVERY_BYTES === 0) yield* finish((done) => file.sync(done));
     }
