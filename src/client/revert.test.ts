@@ -40,7 +40,7 @@ function revertOf(reads: KeyVersion[][]) {
       writes.map(({ key }) => written.push(key) > 0),
   };
   const options = { actions: REVERT_ACTIONS, detachExpiredLeases: false, maxListedKeys: 10 };
-  return { revert: new Revert(store, options), written };
+  return { revert: new Revert(store, { ...options, prefix: "" }), written };
 }
 
 for (const [name, corrupted] of Object.entries(CORRUPTED_READS)) {

@@ -15,10 +15,14 @@
 //   changed since then is reported as a conflict and keeps the client's value.
 // - A key that already has its old value is not written, so a revert that failed halfway can be
 //   repeated with the same target revision.
+// - Control keys are never written together with other keys. Only root may change them, so another
+//   user's revert would fail halfway. Root's revert would remove the throttle that has just stopped
+//   the faulty client.
 //
 // A revert is not atomic, because a transaction holds only about a hundred keys.
 
 import { assert } from "../base/assert.ts";
+import { CONTROL_PREFIX } from "../base/control-prefix.ts";
 import { formatDurationMs } from "../base/duration-text.ts";
 import { countOf, numberText } from "../base/english.ts";
 import { addChecksum, keyChecksum } from "../base/key-checksum.ts";
@@ -70,6 +74,8 @@ export const REVERT_ACTIONS = ["restore", "overwrite", "delete"] as const;
 export type RevertAction = (typeof REVERT_ACTIONS)[number];
 
 export interface RevertOptions {
+  /** The prefix of the store's keys. */
+  readonly prefix: string;
   /** The allowed actions. Keys that would need any other action are left unchanged. */
   readonly actions: readonly RevertAction[];
   /**
@@ -83,7 +89,13 @@ export interface RevertOptions {
 }
 
 /** What happens to a key. "excluded" means that its action is not in `RevertOptions.actions`. */
-export type RevertOutcome = RevertAction | "excluded" | "leaseExpired" | "conflict" | "tooLarge";
+export type RevertOutcome =
+  | RevertAction
+  | "excluded"
+  | "controlKey"
+  | "leaseExpired"
+  | "conflict"
+  | "tooLarge";
 
 /** For each outcome, the number of keys and the names of the first keys. */
 export type RevertReport = Record<RevertOutcome, { count: number; readonly keys: string[] }>;
@@ -94,6 +106,7 @@ const OUTCOME_TEXTS: Readonly<Record<RevertOutcome, readonly [verb: string, reas
   overwrite: ["Overwrite", "changed since then"],
   delete: ["DELETE", "created since then"],
   excluded: ["Keep", "because you did not select the action"],
+  controlKey: ["Keep", `for cluster settings (revert the prefix ${CONTROL_PREFIX} separately)`],
   leaseExpired: ["Skip", "whose lease has expired or was revoked"],
   conflict: ["Skipped", "that another client changed after the plan was made"],
   tooLarge: ["Skipped", "too large for a transaction"],
@@ -230,6 +243,9 @@ export class Revert {
     const write = { key: (old ?? current)!.key, modRevision: current?.modRevision ?? 0, put: old };
     const action = old === undefined ? "delete" : current === undefined ? "restore" : "overwrite";
     if (!this.#options.actions.includes(action)) return { ...write, outcome: "excluded" };
+    if (write.key.startsWith(CONTROL_PREFIX) && !this.#options.prefix.startsWith(CONTROL_PREFIX)) {
+      return { ...write, outcome: "controlKey" };
+    }
     if (!isLeaseGone) return { ...write, outcome: action };
     // Never remove the lease from an existing key, because the key may be a lock that now has
     // another owner.

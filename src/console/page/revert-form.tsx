@@ -80,6 +80,7 @@ async function loadPreview(
 ): Promise<Preview> {
   const target = await findRevision(settings);
   const revert = new Revert(await openRevertStore(prefix, target.revision, signal), {
+    prefix,
     actions: settings.actions,
     detachExpiredLeases: false,
     maxListedKeys: MAX_LISTED_KEYS,

@@ -6,6 +6,7 @@
 // entry anyway. It therefore cannot cover writes that are sent to an etcd member. The second rule
 // makes up for that: deleting control keys is never throttled, so any setting can be undone.
 
+import { CONTROL_PREFIX } from "../../base/control-prefix.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { decodeRangeEnd } from "../../state/mvcc/mvcc.ts";
@@ -17,7 +18,6 @@ import { DeleteView, PutView, viewDelete, viewPut } from "../../wire/kv-requests
 import { Code, RpcError } from "../../wire/status.ts";
 import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
 
-export const CONTROL_PREFIX = "quorate.io/";
 /** The first key after all control keys. "0" is the character after "/". */
 const CONTROL_END = "quorate.io0";
 const CONTROL_PREFIX_BYTES = latin1Bytes(CONTROL_PREFIX);

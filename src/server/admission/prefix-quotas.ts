@@ -13,6 +13,7 @@
 // when they are compacted.
 
 import { assert } from "../../base/assert.ts";
+import { CONTROL_PREFIX } from "../../base/control-prefix.ts";
 import type { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
@@ -25,7 +26,6 @@ import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
 import type { Waiter } from "../replication/proposals.ts";
-import { CONTROL_PREFIX } from "./control-keys.ts";
 import { MAX_QUOTAS, type PrefixQuota, parseQuota, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 

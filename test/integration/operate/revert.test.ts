@@ -273,7 +273,7 @@ test("revert reads compacted history from the backups that the member reports", 
   assert.match(forced.out, /read from the backups.*1 deleted/s);
 });
 
-// Runs last, because it enables authentication.
+// The remaining tests need authentication, which this one enables.
 test("revert needs permission to read and write the prefix, and no more", async () => {
   const { auth } = client;
   const revision = await put("/g/a", "old", await grant());
@@ -294,4 +294,22 @@ test("revert needs permission to read and write the prefix, and no more", async 
   assert.match((await revert(`/ ${args} --user=writer`)).err, /permission denied/);
   assert.match((await revert(`/g/ ${args} --user=reader`)).err, /permission denied/);
   assert.match((await revert(`/g/ ${args} --user=writer`)).out, /Reverted 1 key/);
+});
+
+test("revert keeps control keys, unless the prefix selects nothing else", async () => {
+  const root = new Client({ endpoints: cluster.endpoints, username: "root", password: "secret" });
+  const perm = { key: bytes("\0"), rangeEnd: bytes("\0"), permType: PermissionType.READWRITE };
+  await root.auth.roleGrantPermission({ name: "writer", perm });
+  const { revision } = (await root.kv.range({ key: bytes("q") })).header!;
+  for (const key of ["q", `${QUOTA_KEY_PREFIX}/h/`, "qz"]) {
+    await root.kv.put({ key: bytes(key), value: bytes(":5") });
+  }
+  root.close();
+  const args = `--to-revision=${revision} --yes --password=secret`;
+  const { code, out, err } = await revert(`q ${args} --user=writer`);
+  assert.equal(code, 0, err);
+  assert.match(out, /Keep 1 key [^\n]*\n {2}"quorate\.io\/quotas\/\/h\/"\n.*Reverted 2 keys/s);
+  assert.match((await revert(`q ${args} --user=root`)).out, /nothing to revert/);
+  assert.match((await revert(`quorate.io/ ${args} --user=writer`)).err, /permission denied/);
+  assert.match((await revert(`quorate.io/ ${args} --user=root`)).out, /Reverted 1 key/);
 });

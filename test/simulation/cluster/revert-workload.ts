@@ -131,7 +131,7 @@ class SimRevert {
       write: (writes) => this.#write(writes),
     };
     try {
-      const revert = new Revert(store, OPTIONS);
+      const revert = new Revert(store, { ...OPTIONS, prefix: "" });
       await revert.plan();
       await revert.apply(() => {});
     } catch (error) {

@@ -40,7 +40,7 @@ import {
   withTarget,
 } from "./revert-target.ts";
 
-interface RevertRequest extends RevertOptions, TargetRequest {
+interface RevertRequest extends Omit<RevertOptions, "prefix">, TargetRequest {
   readonly prefix: Uint8Array;
   /** Empty to select all keys under the prefix. */
   readonly namespace: string;
@@ -72,7 +72,7 @@ async function runRevert(session: CtlSession, request: RevertRequest): Promise<v
         return responses.map(({ responseTxn }) => responseTxn!.succeeded);
       },
     };
-    const revert = new Revert(store, { ...request, isSelected });
+    const revert = new Revert(store, { ...request, prefix: latin1(prefix), isSelected });
     return planAndApply(session, revert, { request, target, baseRevision });
   });
 }
