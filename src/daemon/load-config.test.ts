@@ -946,3 +946,24 @@ test("--auto-join requires authenticated peers and an explicit initial cluster",
     mayBootstrap: true,
   });
 });
+
+test("--auto-join recognizes a listed host name that resolves to the advertised address", async () => {
+  const secretFile = join(root, "alias-secret");
+  writeFileSync(secretFile, "0123456789abcdef\n");
+  for (const [host, address, expected] of [
+    ["one.test", "192.0.2.1", ["http://one.test:2380"]],
+    ["one.test", "192.0.2.2", undefined],
+    ["gone.test", "192.0.2.1", undefined],
+  ] as const) {
+    const args = validArgs(
+      "--auto-join",
+      `--auto-join-secret-file=${secretFile}`,
+      `--initial-cluster=default=http://${host}:2380`,
+      `--initial-advertise-peer-urls=http://${address}:2380`,
+    );
+    const wal = join(args[1]!, "member", "wal");
+    mkdirSync(wal, { recursive: true });
+    writeFileSync(join(wal, "0000000000000000-0000000000000000.wal"), "");
+    assert.deepEqual((await load(args)).loaded!.autoJoin!.aliasUrls, expected);
+  }
+});

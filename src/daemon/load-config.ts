@@ -135,7 +135,25 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   const initialCluster = memberInitialized
     ? new Map()
     : await prepareCluster(config, deps.resolve, log);
-  return { config, log, tokens, autoJoin, memberInitialized, initialCluster };
+  const loaded = { config, log, tokens, autoJoin, memberInitialized, initialCluster };
+  const aliasUrls = autoJoin && (await findAliasUrls(config, deps.resolve));
+  return aliasUrls ? { ...loaded, autoJoin: { ...autoJoin, aliasUrls } } : loaded;
+}
+
+/**
+ * Returns `AutoJoinOptions.aliasUrls`. A failed lookup is not retried, because a member that has
+ * data must start without delay even if its --initial-cluster is out of date.
+ */
+async function findAliasUrls(config: EtcdConfig, resolve: Resolve): Promise<string[] | undefined> {
+  try {
+    const cluster = parseClusterUrls(config.initialCluster);
+    const listed = urlTexts(cluster.get(config.name) ?? []);
+    if (listed.join() === urlTexts(config.advertisePeerUrls).join()) return undefined;
+    return (await checkNewCluster(config, cluster, resolve)) === undefined ? listed : undefined;
+  } catch (error) {
+    if (error instanceof ParseError) return undefined;
+    throw error;
+  }
 }
 
 /** Parses the flags. Returns the first positional argument, if any. */

@@ -73,6 +73,11 @@ export interface AutoJoinOptions {
   readonly secret: string | undefined;
   /** This member's --initial-advertise-peer-urls. */
   readonly peerUrls: readonly string[];
+  /**
+   * This member's URLs in --initial-cluster, if they differ from `peerUrls` but resolve to the same
+   * addresses. For example, a pod may advertise its IP address and be listed by its host name.
+   */
+  readonly aliasUrls?: readonly string[] | undefined;
   /** False with --initial-cluster-state=existing. */
   readonly mayBootstrap: boolean;
 }

@@ -11,14 +11,20 @@
 // A peer reports an eviction only if it has this member's cluster ID and has just confirmed a
 // quorum. So data is set aside only while its own cluster is running and has every acknowledged
 // write.
+//
+// The volume may also be mounted while the member that has joined in its place is running. That
+// member then restarts, because it opens files by path and would overwrite the volume's data.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Network } from "../../io/io.ts";
 import { all, attempt, sleep, type Task } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type Members } from "../../state/members.ts";
+import { memberPaths } from "../../storage/data-dir.ts";
+import { hasWal } from "../../storage/wal/segment.ts";
 import type { MemberOptions } from "../options.ts";
 import { EvictedData } from "./evicted-data.ts";
+import { IdentityFile } from "./identity-file.ts";
 import { JoinChannel, JoinRejection, JoinStatus } from "./protocol.ts";
 
 const INTERVAL_MS = 1000;
@@ -46,12 +52,16 @@ interface EvictionWatchDeps {
 export class EvictionWatch {
   readonly #deps: EvictionWatchDeps;
   readonly #channel: JoinChannel;
+  /** Undefined if this member got its ID without --auto-join, for example from a restore. */
+  readonly #identityFile: IdentityFile | undefined;
   #isRemovalReported = false;
   #nextLogMs = 0;
 
   constructor(deps: EvictionWatchDeps) {
     this.#deps = deps;
     this.#channel = new JoinChannel(deps.network, deps.options.autoJoin?.secret);
+    const identityFile = new IdentityFile(deps.disk, deps.options);
+    this.#identityFile = identityFile.read()?.id === deps.memberId ? identityFile : undefined;
   }
 
   /** Called when this member has applied its own removal, or a peer has reported it. */
@@ -63,17 +73,33 @@ export class EvictionWatch {
 
   /** Must keep running in quarantine, because an evicted member cannot be repaired. */
   *run(): Task {
-    const { clock, raft, isJustRestored, restart, stopPermanently } = this.#deps;
+    const { clock, log, options, raft, isJustRestored, restart, stopPermanently } = this.#deps;
     for (;;) {
       yield* sleep(clock, INTERVAL_MS);
       // A restore can reuse the IDs of a cluster that is still running and has evicted them.
-      if (!this.#isRemovalReported && (raft.lead !== 0n || isJustRestored())) continue;
-      const standing = yield* this.#queryStanding();
+      const mayBeRemoved = this.#isRemovalReported || (raft.lead === 0n && !isJustRestored());
+      const standing = mayBeRemoved ? yield* this.#queryStanding() : "unknown";
+      if (this.#isDirectoryReplaced()) {
+        log.warn("the data directory was replaced; restarting", { "data-dir": options.dataDir });
+        return restart();
+      }
       if (standing === "removed") return stopPermanently();
       if (standing === "evicted" && this.#markData()) return restart();
       if (standing === "unknown" && this.#isRemovalReported) {
         this.#logWaiting("no member with a quorum has confirmed why this member was removed");
       }
+    }
+  }
+
+  /** An emptied directory does not count, because the open files may be the only copy left. */
+  #isDirectoryReplaced(): boolean {
+    const { disk, memberId, options } = this.#deps;
+    if (this.#identityFile === undefined) return false;
+    try {
+      return this.#identityFile.read()?.id !== memberId && hasWal(disk, memberPaths(options).wal);
+    } catch {
+      // For example, the process has run out of file descriptors.
+      return false;
     }
   }
 

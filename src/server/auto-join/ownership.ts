@@ -4,7 +4,8 @@
 // With --auto-join, member/quorate-owner records the name and the peer URLs that the directory was
 // last started with, as NAME=URL[,URL…]. A member may start if its flags match that file or its
 // record in the membership. The second case covers directories that were created without
-// --auto-join, and changes made with "etcdctl member update".
+// --auto-join, and changes made with "etcdctl member update". It also covers a member that has
+// moved to a new address, if the host name in its record has moved with it.
 
 import { type Disk, readSmallFile, replaceSmallFile } from "../../io/io.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
@@ -38,17 +39,19 @@ export class Ownership {
   /**
    * Records this member as the owner of a directory that has data, unless it has another owner.
    * `listed` is the record of the directory's member ID in the membership, if there is one yet.
+   * `aliasUrls` are other URLs that are known to lead to this member.
    *
    * @throws Error that explains how to change the owner
    */
-  claim(listed: MemberRecord | undefined): void {
+  claim(listed: MemberRecord | undefined, aliasUrls: readonly string[] | undefined): void {
     if (this.isRecorded) return;
     const { name, peerUrls } = this.#self;
     const self = ownerText(this.#self);
     // A member has no name until it has started for the first time.
     const listedOwner = listed && ownerText({ ...listed, name: listed.name || name });
     const owner = this.#read() ?? listedOwner;
-    if (owner === undefined || listedOwner === self) {
+    const alias = ownerText({ name, peerUrls: aliasUrls ?? peerUrls });
+    if (owner === undefined || listedOwner === self || listedOwner === alias) {
       this.record();
       return;
     }

@@ -283,8 +283,9 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
     ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
     : bootstrap(deps, walOptions, { backend, dataDir, founders });
   if (options.autoJoin !== undefined) {
-    const self = { name: options.name, peerUrls: options.autoJoin.peerUrls };
-    new Ownership(io.disk, options, self).claim(state.members.find(booted.memberId));
+    const { peerUrls, aliasUrls } = options.autoJoin;
+    const ownership = new Ownership(io.disk, options, { name: options.name, peerUrls });
+    ownership.claim(state.members.find(booted.memberId), aliasUrls);
   }
   // The identity file holds the member ID that --auto-join chose. Mark the ID as used now that a
   // WAL exists. Otherwise the file would make this member look new if the WAL were lost later.

@@ -381,6 +381,20 @@ test("a copy of another member's data directory does not start until it is claim
   assert.equal(cluster.checkWrites(), 1);
 });
 
+test("a member that is listed by its host name starts after its address has changed", () => {
+  const [cluster, m1] = bootstrapped(1);
+  for (const address of ["10.0.0.1", "10.0.0.2"]) {
+    m1.kill();
+    m1.configureAutoJoin({ peerUrls: [`http://${address}:2380`], aliasUrls: [urlOf(1n)] });
+    cluster.start(m1);
+    assertHeals(cluster);
+  }
+  // The host name does not resolve to the address of a clone.
+  m1.kill();
+  m1.configureAutoJoin({ peerUrls: ["http://10.0.0.3:2380"], aliasUrls: undefined });
+  assert.throws(() => cluster.start(m1), /belongs to the member m1=http:\/\/10\.0\.0\.2/);
+});
+
 test("copies of a directory that has an ID but no data bootstrap with different IDs", () => {
   const cluster = new JoinCluster(1, 3);
   const [m1, m2, m3] = cluster.hosts as Hosts;
@@ -418,6 +432,39 @@ for (const walDir of [undefined, "/data/wal"]) {
     assert.match(problem!.details[0]!, /member\.evicted-1, \/data\/member\.evicted-2/);
   });
 }
+
+test("a member that has joined on the bare mount point switches to its volume", () => {
+  const cluster = new JoinCluster(1, 3, 0, { snapshotCount: 10, snapshotCatchupEntries: 5 });
+  const [m1, , m3] = cluster.hosts as Hosts;
+  const { world } = cluster;
+  cluster.startAll();
+  assertHeals(cluster);
+  toggleMounts(cluster, m3);
+  assertHeals(cluster);
+  m3.toggleMount();
+  // A member that kept running would install the leader's snapshot over the volume's database.
+  world.network.isolate(3n);
+  for (let count = 0; count < 50; count++) {
+    cluster.write(m1.member!);
+    world.runFor(200);
+  }
+  world.network.heal();
+  world.runFor(5000);
+  m3.crash();
+  cluster.start(m3);
+  assert.ok(cluster.awaitHealed());
+  // The simulation attributes the last messages of the old process to the volume's log.
+  for (const rule of [Rule.OneLogPerId, Rule.NoRemoval]) cluster.violations.delete(rule);
+  assertHeals(cluster);
+  assert.deepEqual(evictedPaths(m3), ["/data/member.evicted-1"]);
+});
+
+test("a sole member does not restart on a data directory that was emptied", () => {
+  const [cluster, m1] = bootstrapped(1);
+  m1.toggleMount();
+  cluster.world.runFor(2000);
+  assert.equal(cluster.rejoinCount, 0);
+});
 
 test("a member rejoins even if its replacement was never added", () => {
   const [cluster, m1, m2, m3] = bootstrapped(3);
