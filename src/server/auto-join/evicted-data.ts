@@ -7,6 +7,7 @@
 // The running member only writes the target's name to member/quorate-evicted. The next startup does
 // the renaming, which it can therefore resume after a crash.
 
+import { maxOf } from "../../base/lists.ts";
 import { type Disk, readSmallFile, replaceSmallFile } from "../../io/io.ts";
 import { type DataDirOptions, makeDirectoryDurably, memberPaths } from "../../storage/data-dir.ts";
 import { checkUnlocked } from "../../storage/store.ts";
@@ -55,7 +56,7 @@ export class EvictedData {
       );
     }
     const numbers = this.list().map((path) => Number(path.split("-").at(-1)));
-    replaceSmallFile(this.#disk, this.#markerPath, `member.evicted-${Math.max(0, ...numbers) + 1}`);
+    replaceSmallFile(this.#disk, this.#markerPath, `member.evicted-${maxOf(numbers, 0) + 1}`);
   }
 
   /** Withdraws `mark`, because the operator has decided to use the data. */

@@ -12,6 +12,7 @@
 import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { pushAll } from "../../base/lists.ts";
 import { printable, shellWord } from "../../base/printable.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText } from "../../state/members.ts";
@@ -407,7 +408,7 @@ function divergenceProblems(cluster: Cluster): Problem[] {
     : diverged.length > 0 && diverged.length <= members.length / 2;
   const details = ["Possible causes are disk corruption, copied files or a partial restore."];
   if (corrupt.length > 0) details.push("The CORRUPT alarm is active, so writes are rejected.");
-  if (!isMinority) details.push(...disputeDetails(cluster));
+  if (!isMinority) pushAll(details, disputeDetails(cluster));
   return [
     newProblem("diverged", {
       severity: "CRITICAL",
