@@ -515,6 +515,27 @@ test("a corrupted or truncated database is rejected with the offset and a remedy
   assert.throws(() => Backend.open(h.options), DatabaseCorruptedError);
 });
 
+test("a database that fails to open is closed, whichever page is corrupted", () => {
+  let rejectedCount = 0;
+  for (let page = 2; page < 8; page++) {
+    const h = new Harness();
+    h.putRecord(1, 0, "x".repeat(10_000));
+    h.commit();
+    h.until((done) => h.backend.close(done));
+    const file = h.disk.open(PATH, { mode: "write" });
+    file.writeBlocking(new Uint8Array(4096), page * 4096);
+    file.close();
+    try {
+      Backend.open(h.options);
+    } catch {
+      rejectedCount++;
+      // A leaked file would still be locked.
+      assert.throws(() => Backend.open(h.options), /corrupted|header has page ID/);
+    }
+  }
+  assert.ok(rejectedCount > 0);
+});
+
 test("startup removes the temporary files of a defragmentation", () => {
   const h = new Harness();
   h.until((done) => h.backend.close(done));

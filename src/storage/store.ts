@@ -242,9 +242,10 @@ export function openStore(options: StoreOptions): Store {
  */
 export function* openStoreSteps(options: StoreOptions): Generator<undefined, Store> {
   const store = openWithoutFreelist(options);
-  if (prepareBackgroundScan(store, options)) return store;
   let isOpened = false;
   try {
+    isOpened = withCorruptionContext(store.file, () => prepareBackgroundScan(store, options));
+    if (isOpened) return store;
     let readCount = 0;
     for (;;) {
       const { done, value } = withCorruptionContext(store.file, () => store.freelistScan.next());
