@@ -169,6 +169,21 @@ test("withCleanup completes its cleanup after cancellation", () => {
   ]);
 });
 
+test("withCleanup runs its cleanup if the task has just canceled itself", () => {
+  const { clock, log, step, tasks } = setUp();
+  function* run(): Task {
+    tasks.cancel();
+    yield* step("caller", withCleanup(sleep(clock, 100), cleanup()));
+  }
+  function* cleanup(): Task {
+    yield* step("cleanup", sleep(clock, 5));
+  }
+  tasks.spawn("run", run());
+  assert.deepEqual(tasks.runningNames, ["run"]);
+  clock.advance(5);
+  assert.deepEqual(log, ["cleanup continued", "cleanup cleaned up", "caller cleaned up"]);
+});
+
 test("a condition resumes a task only when it is met", () => {
   const { log, step, tasks } = setUp();
   const changed = new Condition();

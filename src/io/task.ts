@@ -44,6 +44,8 @@ interface Wait {
   readonly start: Start<unknown>;
   /** If true, cancellation is deferred until the operation has ended. */
   readonly mustFinish: boolean;
+  /** If true, the operation starts even if the task has just canceled itself. */
+  readonly mustStart?: boolean;
 }
 
 // Waiting for callbacks
@@ -178,7 +180,7 @@ export function* race<T>(tasks: readonly Task<T>[]): Task<T> {
 
 /** Runs `body`, and then all of `cleanup`, even after an error or cancellation. */
 export function* withCleanup<T>(body: Task<T>, cleanup: Task): Task<T> {
-  const outcome = yield* finish<Outcome<T>>((resume) => {
+  const start: Start<Outcome<T>> = (resume) => {
     const fiber = new Fiber(body, (outcome) => {
       new Fiber(cleanup, (cleaned) => {
         if (cleaned.kind === "threw") resume(cleaned.error);
@@ -187,7 +189,8 @@ export function* withCleanup<T>(body: Task<T>, cleanup: Task): Task<T> {
     });
     fiber.start();
     return () => fiber.cancel();
-  });
+  };
+  const outcome = yield { start, mustFinish: true, mustStart: true };
   return (outcome as Returned<T>).value;
 }
 
@@ -361,7 +364,7 @@ class Fiber<T> {
       const next = result instanceof Error ? this.#task.throw(result) : this.#task.next(result);
       if (next.done === true) return { kind: "returned", value: next.value };
       // The task may have canceled itself, for example by restarting the member.
-      if (this.#isCanceled) return this.#unwind(undefined);
+      if (this.#isCanceled && next.value.mustStart !== true) return this.#unwind(undefined);
       const operation = this.#begin(next.value);
       if (this.#isCanceled && !operation.hasEnded) this.#interrupt(operation);
       if (!operation.hasEnded) {
