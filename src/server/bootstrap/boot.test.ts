@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { DATABASE } from "../../../test/simulation/corruption.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
+import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { Job } from "../../base/job.ts";
 import { type Fields, type Logger, silentLogger } from "../../base/log.ts";
@@ -163,4 +165,18 @@ test("bootstrap commits the schema before any entry is applied", () => {
   );
   world.runFor(50);
   assert.equal(backend.metrics.commitSeconds.count, 1);
+});
+
+test("a bug while loading an intact database is not reported as corruption", (t) => {
+  const cluster = SmallCluster.started(3, 3);
+  cluster.stop(1);
+  const bug = new TypeError("undefined is not a function");
+  t.mock.method(Backend.prototype, "setSizeInUseEstimate", () => {
+    throw bug;
+  });
+  assert.throws(
+    () => cluster.start(1),
+    (error) => error === bug,
+  );
+  assert.ok(!cluster.world.machine(1n).disk.exists(`${DATABASE}.corrupted`));
 });

@@ -218,9 +218,12 @@ export function* boot(deps: BootDeps): Generator<undefined, Booted> {
     const disk = new TrackedDisk(io.disk);
     return { ...(yield* bootSteps({ ...deps, io: { ...io, disk } })), disk };
   } catch (error) {
-    const failure = mayBeCorruption(error)
-      ? new DatabaseCorruptedError(memberPaths(options).database, (error as Error).message)
-      : error;
+    // A TypeError that `loadDatabase` has not traced to the file is most likely a bug. It must keep
+    // its stack trace, and must not come with the advice to discard the data.
+    const failure =
+      mayBeCorruption(error) && !(error instanceof TypeError)
+        ? new DatabaseCorruptedError(memberPaths(options).database, (error as Error).message)
+        : error;
     addRecoveryAdvice(failure, io.disk, options);
     throw failure;
   }
