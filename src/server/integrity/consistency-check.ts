@@ -230,9 +230,17 @@ export class ConsistencyCheck {
    * @throws Error if this member may have diverged, or cannot record the copy
    */
   *checkSnapshotSource(to: bigint): Task {
-    const { clock, state, provenance, intervalMs } = this.#deps;
+    const { clock, state, memberId, provenance, intervalMs } = this.#deps;
     if (intervalMs === 0) return;
-    const { peers } = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    const round = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    const recipient = round.peers.find(({ member }) => member.id === to);
+    // The recipient is too far behind to be compared, but it may have seen a mismatch earlier. The
+    // snapshot would overwrite its data, so its objection counts unless a majority overrules it.
+    if (recipient?.disputedBy.includes(memberId)) {
+      const indexes = recipient.samples?.map(({ index }) => index) ?? [];
+      provenance.noteDispute(to, Math.max(0, ...indexes));
+      this.#updateProvenance(round);
+    }
     if (this.mayHaveDiverged) {
       this.onSnapshotWithheld(to);
       // Raft asks again after the next heartbeat, so slow it down.
@@ -240,7 +248,6 @@ export class ConsistencyCheck {
       throw new Error("this member's data may have diverged");
     }
     // A member that runs Quorate records the copy itself when it installs the snapshot.
-    const recipient = peers.find(({ member }) => member.id === to);
     if (recipient?.samples === undefined && !provenance.copies.includes(to)) {
       provenance.recordCopy(to, state.appliedIndex);
     }

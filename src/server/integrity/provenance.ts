@@ -81,6 +81,14 @@ export class Provenance {
     this.#save();
   }
 
+  /**
+   * Records an objection that a peer has reported, about a log index of at most `index`. The next
+   * `update` saves it, unless that comparison already ends the dispute.
+   */
+  noteDispute(id: bigint, index: number): void {
+    if (!this.#disputes.has(id)) this.#disputes.set(id, index);
+  }
+
   /** Withdraws this member's objections, because a majority has outvoted it. */
   concede(): void {
     this.#disputes.clear();

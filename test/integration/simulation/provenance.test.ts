@@ -114,6 +114,30 @@ test("a dispute outlasts a power failure and the absence of the other member", (
   assert.equal(cluster.report(1).status, "CRITICAL");
 });
 
+test("the recipient's objection stops a snapshot from a leader that has seen no mismatch", () => {
+  const cluster = withLagging(3, []);
+  // Only m3 compares in time.
+  for (const at of [1, 2]) {
+    cluster.stop(at);
+    cluster.start(at, { consistencyCheckMs: 3_600_000 });
+    cluster.world.runFor(5000);
+  }
+  moveLeader(cluster, cluster.member(1));
+  cluster.stop(2);
+  diverge(cluster.member(1));
+  write(cluster, 20);
+  assert.ok(cluster.until(() => cluster.member(3).consistency.mayHaveDiverged));
+  cluster.stop(3);
+  cluster.start(2, { consistencyCheckMs: 0 });
+  cluster.world.runFor(5000);
+  write(cluster, 100);
+  cluster.stop(2);
+  cluster.start(3);
+  cluster.world.runFor(SETTLE_MS);
+  assert.equal(valuesOf(cluster, 1, 3), "21");
+  assert.deepEqual(cluster.member(1).consistency.withheldFrom, [cluster.member(3).id]);
+});
+
 test("a copy made before anyone noticed does not outvote the correct member", () => {
   const cluster = withLagging(3, [3]);
   copyUnnoticed(cluster, () => {
