@@ -88,7 +88,8 @@ export function adminMethods(member: AdminDeps): [string, Method][] {
     }),
     unaryRpc(Paths.Admin.Status, (call, _request, respond) => {
       member.health.report(callerAudience(member, call), (report) => {
-        respond({ ...report, header: member.headers.encode() });
+        if (report instanceof RpcError) call.fail(report);
+        else respond({ ...report, header: member.headers.encode() });
       });
     }),
   ];

@@ -314,6 +314,7 @@ test("a hanging destination degrades the status, bounds the queue, and delays no
   assert.ok(cluster.snapshotsOf(member).at(-1)! > 150, "the WAL is still truncated");
   const reports: string[] = [];
   member.health.report("user", (report) => {
+    assert.ok("status" in report);
     reports.push(report.problems.map(({ code }) => code).join());
     assert.equal(report.members[0]!.report!.backup!.archive!.location, "");
   });

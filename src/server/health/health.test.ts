@@ -8,6 +8,7 @@ import {
   MINUTE_MS,
   StatusCluster,
 } from "../../../test/simulation/status/status-cluster.ts";
+import { Errors } from "../../wire/errors.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
 import { evaluateCluster } from "./problems.ts";
 import { evaluateResource } from "./resources.ts";
@@ -224,4 +225,18 @@ test("concurrent requests share one report, and complete over several iterations
   assert.ok(cluster.world.runUntil(isDone, 5000));
   assert.ok(largestBatch < 20, `${largestBatch} responses in one iteration`);
   assert.ok(measurements < 20, `${measurements} measurements`);
+});
+
+test("requests for a report fail, instead of hanging, once the member's tasks are canceled", () => {
+  const cluster = new StatusCluster(3);
+  cluster.world.runFor(5000);
+  const { health, tasks } = cluster.member(1);
+  const results: unknown[] = [];
+  const request = (): void => health.report("admin", (result) => results.push(result));
+  request();
+  request();
+  tasks.cancel();
+  request();
+  request();
+  assert.deepEqual(results, Array(4).fill(Errors.Stopped));
 });

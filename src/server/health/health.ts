@@ -22,6 +22,7 @@ import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { checksumText } from "../../storage/checksum.ts";
+import { Errors } from "../../wire/errors.ts";
 import type {
   ArchiveHealth,
   BackupHealth,
@@ -33,6 +34,7 @@ import type {
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
+import type { RpcError } from "../../wire/status.ts";
 import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
@@ -116,11 +118,16 @@ interface Probes {
   readonly comparison: ComparisonResult;
 }
 
+interface Waiter {
+  readonly audience: Audience;
+  readonly done: (report: HealthReport | RpcError) => void;
+}
+
 export class Health {
   readonly #deps: HealthDeps;
   readonly #requestWindow = new RequestWindow();
-  /** Callers that are waiting for the current round of probes. */
-  readonly #waiting: ((probes: Probes) => void)[] = [];
+  /** Callers that are waiting for the current round of probes. Undefined between rounds. */
+  #waiting: Set<Waiter> | undefined;
   /** The versions of members that run Go etcd and therefore send no report. */
   readonly #goEtcdVersions = new Map<bigint, string>();
   #probes: Probes | undefined;
@@ -135,29 +142,45 @@ export class Health {
     this.#requestWindow.sample(this.#deps.clock.monotonicMs(), totals);
   }
 
-  /** Probes all members and calls `done` with the report, whose header is left unset. */
-  report(audience: Audience, done: (report: HealthReport) => void): void {
+  /**
+   * Probes all members and calls `done` with the report, whose header is left unset, or with
+   * `Errors.Stopped` if the member stops first.
+   */
+  report(audience: Audience, done: Waiter["done"]): void {
     const { clock, tasks } = this.#deps;
-    const respond = (probes: Probes): void => done(this.#cachedReport(audience, probes));
     const latest = this.#probes;
     if (latest !== undefined && clock.monotonicMs() - latest.startedMs < PROBE_CACHE_MS) {
-      respond(latest);
+      done(this.#cachedReport(audience, latest));
       return;
     }
-    this.#waiting.push(respond);
-    if (this.#waiting.length === 1) tasks.spawn("health report", this.#probeAndRespond());
+    if (this.#waiting !== undefined) {
+      this.#waiting.add({ audience, done });
+      return;
+    }
+    const waiting = new Set([{ audience, done }]);
+    this.#waiting = waiting;
+    const rejectRemaining = (): void => {
+      if (this.#waiting === waiting) this.#waiting = undefined;
+      for (const waiter of waiting) waiter.done(Errors.Stopped);
+    };
+    tasks.serve("health report", this.#probeAndRespond(waiting), rejectRemaining, undefined);
   }
 
-  *#probeAndRespond(): Task {
+  /** Removes each caller from `waiting` when it responds to it. */
+  *#probeAndRespond(waiting: Set<Waiter>): Task {
     const { clock, consistency } = this.#deps;
     const startedMs = clock.monotonicMs();
     const [responses, comparison] = yield* all([this.#pollPeers(), consistency.compare()]);
     const probes = { startedMs, responses, comparison };
     this.#probes = probes;
     this.#cache.clear();
+    this.#waiting = undefined;
     // Respond to one caller per step, so that many callers do not block the event loop.
     const job = Job.fromPhases(
-      this.#waiting.splice(0).map((respond) => () => void respond(probes)),
+      [...waiting].map((waiter) => () => {
+        waiting.delete(waiter);
+        waiter.done(this.#cachedReport(waiter.audience, probes));
+      }),
     );
     yield* runJob(clock.jobs.internal, job, { operation: "health reports", peer: null });
   }

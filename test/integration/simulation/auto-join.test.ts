@@ -425,6 +425,7 @@ for (const walDir of [undefined, "/data/wal"]) {
     }
     let report: HealthReport | undefined;
     m1.member!.health.report("admin", (result) => {
+      assert.ok("status" in result);
       report = result;
     });
     assert.ok(cluster.world.runUntil(() => report !== undefined, 5000));

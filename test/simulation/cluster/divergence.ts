@@ -142,7 +142,7 @@ export class Divergence {
     if (correct === undefined) return false;
     let status: string | undefined;
     correct.member!.health.report("admin", (report) => {
-      status = report.status;
+      status = "status" in report ? report.status : report.message;
     });
     cluster.runUntil(() => status !== undefined, limitMs);
     require(status === "CRITICAL", "an unresolved divergence is critical", () =>

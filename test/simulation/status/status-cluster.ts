@@ -75,6 +75,7 @@ export class StatusCluster extends SmallCluster {
   report(at: number, audience: Audience = "admin"): HealthReport {
     let report: HealthReport | undefined;
     this.member(at).health.report(audience, (result) => {
+      assert.ok("status" in result);
       report = result;
     });
     assert.ok(this.until(() => report !== undefined));
