@@ -9,6 +9,7 @@ import { readLog, validSnapshots } from "../../../src/storage/wal/read-log.ts";
 import { DATABASE, PAGE_BYTES, readFile, zeroPage } from "../corruption.ts";
 import type { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
+import { DATA_MISMATCH } from "./error-log-checker.ts";
 import type { SimNode } from "./sim-node.ts";
 import { Violation } from "./violation.ts";
 
@@ -62,8 +63,7 @@ export function corruptDatabase(
   const start = page * PAGE_BYTES;
   if (isLive && (page < 2 || bytes.readBigUInt64LE(start) !== BigInt(page))) return;
   cluster.count("corruptions");
-  // The peers may notice a corrupted value before the first scrub after a startup does.
-  if (!isLive) cluster.errorLines.allow(/^members have diverged$/);
+  if (!isLive) expectMismatch(cluster);
   if (!isLive && random.oneIn(3)) {
     cluster.trace.add(`zero database page ${page} on m${node.number}`);
     zeroPage(disk, page);
@@ -74,6 +74,15 @@ export function corruptDatabase(
   const bit = 8 * start + random.below(8 * (isLive ? 8 : Math.max(1, usedBytes)));
   cluster.trace.add(`flip database bit ${bit} on m${node.number}`);
   disk.flipBit(DATABASE, bit);
+}
+
+/**
+ * The peers may notice a corrupted value before the first scrub after a startup does. A peer that
+ * has no majority on its side then takes no backup.
+ */
+function expectMismatch({ errorLines }: SimCluster): void {
+  errorLines.allow(/^members have diverged$/);
+  errorLines.allowBackupFailure(DATA_MISMATCH);
 }
 
 /** Flips a bit in each copy of `value` in the database file. Returns false if there is none. */

@@ -197,7 +197,7 @@ export class SimCluster implements NodeObserver {
   fillDisk({ machine: { disk } }: SimNode): void {
     disk.availableBytes = WAL_RESERVE_BYTES / 2;
     this.errorLines.allow(BACKUP_FAILED);
-    this.errorLines.allow(/^(cannot defragment|failed to save incoming database snapshot)$/);
+    this.errorLines.allow(/^failed to save incoming database snapshot$/);
   }
 
   /**

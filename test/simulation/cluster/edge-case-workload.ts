@@ -38,6 +38,7 @@ import {
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import type { SimCluster } from "./cluster.ts";
+import { CORRUPT_ALARM } from "./error-log-checker.ts";
 import type { Result, SimClient } from "./sim-client.ts";
 import { reliesOnMembership } from "./swarm.ts";
 
@@ -45,6 +46,8 @@ type Done = (result: Result) => void;
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const NOTHING = new Uint8Array(0);
+/** A field that announces 9 bytes and has none. */
+const TRUNCATED = Uint8Array.of(10, 9);
 const DISARM_MS = 200;
 /** NOSPACE (1) and CORRUPT (2), which block writes, NONE (0), and two unknown alarm types. */
 const ALARMS = [1, 1, 2, 77, -1, 0] as readonly AlarmType[];
@@ -106,7 +109,11 @@ export class EdgeCaseWorkload {
 
   #propose([field, request]: readonly [number, Uint8Array]): void {
     const waiter = { settle() {}, fail() {} };
-    this.#cluster.leader?.member?.admission.writeInternal(field, request, waiter);
+    const member = this.#cluster.leader?.member;
+    if (member === undefined || member.tasks.isCanceled) return;
+    // Admission control relies on the API's validation, so a malformed request must skip it too.
+    if (request === TRUNCATED) member.proposals.propose(field, request, 0, request.length, waiter);
+    else member.admission.writeInternal(field, request, waiter);
   }
 
   #alarm(client: SimClient, done: Done): void {
@@ -114,6 +121,7 @@ export class EdgeCaseWorkload {
     const alarm = random.pick(ALARMS);
     const memberID = random.pick(IDS);
     const action = random.pick([AlarmAction.ACTIVATE, AlarmAction.ACTIVATE, AlarmAction.GET, 9]);
+    if (alarm === AlarmType.CORRUPT) this.#cluster.errorLines.allowBackupFailure(CORRUPT_ALARM);
     const request = encodeAlarmRequest({ action: action as AlarmAction, memberID, alarm });
     client.send(`alarm ${action} ${alarm}`, "/etcdserverpb.Maintenance/Alarm", request, done);
     this.#disarmSoon(client);
@@ -229,8 +237,7 @@ export class EdgeCaseWorkload {
       ],
       [RequestField.ClusterMemberAttrSet, encodeClusterMemberAttrSetRequest({ memberID })],
       [RequestField.LeaseCheckpoint, encodeLeaseCheckpointRequest({ checkpoints })],
-      // Truncated bytes.
-      [random.pick([RequestField.Put, RequestField.Txn, RequestField.Alarm]), Uint8Array.of(10, 9)],
+      [random.pick([RequestField.Put, RequestField.Txn, RequestField.Alarm]), TRUNCATED],
     ] as const);
     this.#propose(entry);
   }

@@ -17,19 +17,34 @@ const ALLOWED: readonly RegExp[] = [
 ];
 
 export const BACKUP_FAILED: RegExp = /^(continuous )?backup failed$/;
+/** The reasons for which a member distrusts its own data, and therefore takes no backup. */
+export const CORRUPT_ALARM: RegExp = /the CORRUPT alarm is active/;
+export const DATA_MISMATCH: RegExp = /does not match a majority of its peers/;
 
 /** Allowed only on nodes with injected disk faults. */
-const ALLOWED_WITH_DISK_FAULTS: readonly RegExp[] = [/^cannot defragment$/, BACKUP_FAILED];
+const ALLOWED_WITH_DISK_FAULTS: readonly RegExp[] = [BACKUP_FAILED];
+
+/** The reasons for a failed backup that any partition, or failed or lagging member, can cause. */
+const ALLOWED_BACKUP_FAILURES: readonly RegExp[] = [
+  /could not be compared/,
+  /a snapshot from the leader replaced the database/,
+];
 
 /** On a healthy disk, this warning means that the received snapshot differs from what was sent. */
 const DISK_FAULT_WARNING = "failed to save incoming database snapshot";
 
 export class ErrorLogChecker {
   readonly #justified = new Set<RegExp>();
+  readonly #backupFailures = new Set<RegExp>(ALLOWED_BACKUP_FAILURES);
 
   /** Allows a message for the rest of the run, because an injected fault justifies it. */
   allow(pattern: RegExp): void {
     this.#justified.add(pattern);
+  }
+
+  /** Like `allow`, for the failed backups whose reason matches. */
+  allowBackupFailure(reason: RegExp): void {
+    this.#backupFailures.add(reason);
   }
 
   check(
@@ -47,8 +62,11 @@ export class ErrorLogChecker {
       return value instanceof Error ? value.message : value;
     });
     if (message === DISK_FAULT_WARNING && text.includes("the member is stopping")) return undefined;
-    // Any partition or failed member can cause this.
-    if (BACKUP_FAILED.test(message) && text.includes("could not be compared")) return undefined;
+    if (BACKUP_FAILED.test(message)) {
+      if ([...this.#backupFailures].some((reason) => reason.test(text))) return undefined;
+      // A member can be without a leader for minutes, for example until the faults end.
+      if (text.includes("has not caught up") && !node.member!.status.hasLeader) return undefined;
+    }
     return new Violation("no unexpected error in the log", `m${node.number}: ${message} ${text}`);
   }
 }
