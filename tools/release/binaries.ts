@@ -1,7 +1,6 @@
 // Builds the release executable, a Node.js single executable application (SEA) that contains etcd,
-// etcdctl and etcdutl. With one runtime, a real restore runs on the same code as the test restore
-// that verified the backup. package-lock.json in this folder pins Node.js, which is cached outside
-// the checkout.
+// etcdctl and etcdutl. A restore therefore runs on the runtime that verified the backup.
+// package-lock.json in this folder pins Node.js, which is cached outside the checkout.
 //
 // There is no cross-compilation, because a code cache is valid only on the architecture that
 // produced it.
