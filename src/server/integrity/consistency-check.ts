@@ -19,6 +19,7 @@
 // start later can still be compared with it.
 
 import type { CorruptionError } from "../../base/corruption-error.ts";
+import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
 import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -238,7 +239,7 @@ export class ConsistencyCheck {
     // snapshot would overwrite its data, so its objection counts unless a majority overrules it.
     if (recipient?.disputedBy.includes(memberId)) {
       const indexes = recipient.samples?.map(({ index }) => index) ?? [];
-      provenance.noteDispute(to, Math.max(0, ...indexes));
+      provenance.noteDispute(to, maxOf(indexes, 0));
       this.#updateProvenance(round);
     }
     if (this.mayHaveDiverged) {

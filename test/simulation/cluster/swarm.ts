@@ -14,7 +14,7 @@ import type { Fate } from "../sim-tree.ts";
  * the operations.
  */
 export const FEATURES = ["autoJoin", "autoMaintenance", "backups", "archive", "restore"] as const;
-export type Feature = (typeof FEATURES)[number];
+type Feature = (typeof FEATURES)[number];
 
 export const FAULTS = [
   "crash",
