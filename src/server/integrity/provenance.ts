@@ -1,7 +1,7 @@
 // Remembers, across restarts, what must be known about a database before it is trusted.
 //
-// Copies. A database that arrived as a snapshot has every error of its source, even one that nobody
-// had noticed. Its agreement with the source proves nothing, so it is not a witness: it does not
+// Copies. A database that arrived as a snapshot has every error of its source, even one that is
+// undetected. Its agreement with the source proves nothing, so it is not a witness: it does not
 // count in a comparison (divergence.ts). It does not matter who the source was, so chains of copies
 // and removed sources need no tracking. A copy becomes a witness once a comparison has verified it,
 // because any later error would have to arise in it separately.
@@ -23,7 +23,7 @@
 
 import { dirname } from "node:path/posix";
 import type { Logger } from "../../base/log.ts";
-import { type Disk, readSmallFile, removeQuietly, writeSmallFile } from "../../io/io.ts";
+import { type Disk, readSmallFile, removeQuietly, replaceSmallFile } from "../../io/io.ts";
 import { idText, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { parseIdText } from "../peer-http.ts";
@@ -153,11 +153,7 @@ export class Provenance {
     const { disk } = this.#deps;
     const text = this.#encode();
     if (text === this.#savedText) return;
-    const temporary = `${this.#path}.tmp`;
-    disk.remove(temporary);
-    writeSmallFile(disk, temporary, text);
-    disk.rename(temporary, this.#path);
-    disk.syncDirectory(dirname(this.#path));
+    replaceSmallFile(disk, this.#path, text);
     this.#savedText = text;
   }
 
