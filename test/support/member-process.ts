@@ -131,7 +131,7 @@ export class MemberProcess {
     return this.exitStatus === undefined;
   }
 
-  /** The output of this process, without that of earlier ones in the same file. */
+  /** This process's output. Excludes what earlier processes wrote to the same file. */
   get log(): string {
     return readFileSync(this.#logPath).subarray(this.#logStartBytes).toString();
   }

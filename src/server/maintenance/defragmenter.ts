@@ -67,7 +67,7 @@ export class Defragmenter {
     }
   }
 
-  /** Reclaims the free space, including that of every compaction acknowledged before this call. */
+  /** Finishes the compactions acknowledged before this call, and reclaims the free space. */
   *run(requester: Requester): Task {
     yield* this.#catchUp();
     yield* this.#deps.scrubber.pauseDuring(this.#compactAndShrink(requester));

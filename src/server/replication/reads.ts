@@ -107,7 +107,7 @@ export class Reads implements ReadBarrier {
     this.#timeoutMs = requestTimeoutMs(deps.options);
     this.#responses = new ResponseQueue(deps.clock);
     // An ID must not repeat, or a late response could confirm a newer read (etcd #20418). That
-    // includes the IDs from before a restart, and those of other members, because a leader that
+    // includes the IDs from before a restart, and other members' IDs, because a leader that
     // runs etcd 3.6 matches heartbeat responses by ID alone. A random start needs no clock for
     // that. Dropping one bit leaves room to count within 64 bits.
     const { buffer, byteOffset } = deps.random.fork("read index").bytes(8);

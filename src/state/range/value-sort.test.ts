@@ -12,7 +12,7 @@ function sort(values: readonly Buffer[], wantedCount = values.length, isDescendi
   return { order: [...sorter.order.subarray(0, wantedCount)], attemptCount };
 }
 
-test("the order is that of a stable sort, whatever the values have in common", () => {
+test("the order matches a stable sort, whatever the values have in common", () => {
   const random = new SimRandom(1);
   const parts = ["\0", "\0\0\0\0\0\0", "a", "aaaaaa", "aaaaaaaaaaaaa", "\xff"];
   const part = (): string => parts[random.below(parts.length)]!;
