@@ -90,6 +90,8 @@ export class SimDisk implements Disk {
   epoch = 0;
   /** The files that the current process has open. */
   readonly openFiles: Set<File> = new Set();
+  /** The paths that the current process could not remove because of an injected fault. */
+  readonly failedRemovals: Set<string> = new Set();
 
   constructor(options: SimDiskOptions) {
     this.clock = options.clock;
@@ -134,6 +136,7 @@ export class SimDisk implements Disk {
     this.epoch++;
     this.inFlightCount = 0;
     this.openFiles.clear();
+    this.failedRemovals.clear();
     this.clearFaults();
   }
 
@@ -297,6 +300,7 @@ export class SimDisk implements Disk {
     }
     if (failed === undefined) return null;
     this.#faults = this.#faults.filter((fault) => fault.remaining > 0);
+    if (operation === "remove") this.failedRemovals.add(path);
     return diskError(failed.code, operation, path);
   }
 

@@ -237,7 +237,10 @@ function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string
     disk.isDirectory(path)
       ? disk.list(path).flatMap((name) => filesUnder(`${path}/${name}`))
       : [path];
-  const files = filesUnder("/data").map((path) => path.slice("/data/".length));
+  const files = filesUnder("/data")
+    // A file that the disk failed to remove may stay until the next startup.
+    .filter((path) => !disk.failedRemovals.has(path))
+    .map((path) => path.slice("/data/".length));
   const checkpointFile = `member/quorate-index-${member!.backend.checkpointId.toString(16).padStart(12, "0")}`;
   const nextSegment = files.find((file) => NEXT_SEGMENT.test(file));
   // As in etcd, a received snapshot that raft ignored is retained until the next snapshot.
