@@ -5,6 +5,7 @@
 // backups. Only an administrator may change them (control-keys.ts).
 
 import { assert } from "../../base/assert.ts";
+import { CorruptionError } from "../../base/corruption-error.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -41,7 +42,10 @@ export class SettingKeys {
     this.#maxCount = maxCount;
   }
 
-  /** Returns the first `maxCount` settings, or undefined if none changed since the last call. */
+  /**
+   * Returns the first `maxCount` settings, or undefined if none changed since the last call or one
+   * is corrupted.
+   */
   readIfChanged(): Setting[] | undefined {
     const mvcc = this.#mvcc;
     const changeCount = mvcc.spaceUsage.tree.sumUnder(this.#prefix, CHANGE_COLUMNS) ?? 0;
@@ -49,7 +53,18 @@ export class SettingKeys {
       return undefined;
     this.#changeCount = changeCount;
     this.#lastSpaceUsage = mvcc.spaceUsage;
+    try {
+      return this.#read();
+    } catch (error) {
+      // The store has reported the corruption, so the member enters quarantine. The first read is
+      // part of startup, where an exception would prevent that and cause a crash loop.
+      if (error instanceof CorruptionError) return undefined;
+      throw error;
+    }
+  }
 
+  #read(): Setting[] {
+    const mvcc = this.#mvcc;
     // A slot is a key's numeric ID in the key index.
     const slots = new Uint32Array(this.#maxCount);
     // "0" is the character after "/".

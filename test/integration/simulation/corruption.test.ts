@@ -7,6 +7,8 @@ import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import { silentLogger } from "../../../src/base/log.ts";
 import type { Done } from "../../../src/io/io.ts";
 import { type Task, waitFor } from "../../../src/io/task.ts";
+import { QUOTA_KEY_PREFIX } from "../../../src/server/admission/quota-keys.ts";
+import { THROTTLE_PREFIX } from "../../../src/server/admission/throttle-keys.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import type { BackendSnapshot } from "../../../src/storage/backend-snapshot.ts";
@@ -82,6 +84,19 @@ for (const [kind, corrupt] of Object.entries(CORRUPTIONS)) {
       assertRepaired(cluster, node);
     });
   }
+}
+
+for (const prefix of [THROTTLE_PREFIX, QUOTA_KEY_PREFIX]) {
+  test(`a corrupted setting under ${prefix}, which startup reads, is repaired`, () => {
+    const cluster = filledCluster(3);
+    cluster.put(cluster.leader!, `${prefix}example`, "<setting>");
+    assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
+    const node = followerOf(cluster);
+    cluster.stop(node);
+    flipBitIn(diskOf(cluster, node), "<setting>");
+    cluster.start(node);
+    assertRepaired(cluster, node);
+  });
 }
 
 test("a leader that finds corruption in a scrub transfers leadership, and no write fails", () => {
