@@ -15,8 +15,8 @@ export class ApplyOutcome {
   /** The request's field number in InternalRaftRequest (`RequestField`); 0 for an empty entry. */
   field = 0;
   /**
-   * The request ID in two parts: `idHigh` has 16 bits of the member ID, and `idLow48` has 48 bits
-   * of timestamp and counter.
+   * The request ID in two parts: `idHigh` has 16 bits of the member ID, and `idLow48` is a 48-bit
+   * counter.
    */
   idHigh = 0;
   idLow48 = 0;

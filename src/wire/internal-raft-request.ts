@@ -8,8 +8,8 @@
 // bytes a2 06 above. It holds the request ID, the username and the auth revision. The reader
 // accepts any order, and also the legacy request ID in field 1 that older members write.
 //
-// A request ID has two parts: `idHigh` is 16 bits of the member ID, and `idLow48` is 48 bits of
-// timestamp and counter. `idLow48` fits in a number and is unique per member, so the hot path needs
+// A request ID has two parts: `idHigh` is 16 bits of the member ID, and `idLow48` is a 48-bit
+// counter. `idLow48` fits in a number and is unique per member, so the hot path needs
 // no bigint.
 
 import { TWO_TO_32 } from "../base/uint64.ts";

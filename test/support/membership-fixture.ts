@@ -17,6 +17,7 @@ import { ConfChangeType } from "../../src/wire/generated/messages/raft.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { RpcError } from "../../src/wire/status.ts";
 import { AppliedState } from "../model/applied-state.ts";
+import { SimRandom } from "../simulation/sim-random.ts";
 import { ManualClock } from "./manual-clock.ts";
 
 export const LOCAL_ID = 0x11n;
@@ -77,6 +78,7 @@ export class MembershipFixture {
     const options = { electionMs: 1000 };
     this.membership = new Membership({
       clock,
+      random: new SimRandom(1),
       tasks: this.tasks,
       log,
       members,

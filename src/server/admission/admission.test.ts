@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import { TaskScope } from "../../io/task.ts";
@@ -42,6 +43,7 @@ class Fixture {
     const proposals = new Proposals({
       ...env,
       log: silentLogger,
+      random: new SimRandom(1),
       raft: this.raft,
       memberId: 1n,
       timeouts: { errorFor: () => Errors.Timeout },

@@ -139,6 +139,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const timeouts = new Timeouts({ ...env, network, raft, members });
   const proposals = new Proposals({
     ...env,
+    random,
     raft,
     timeouts,
     wake,
@@ -362,6 +363,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const timeoutError = (sinceMs: number) => timeouts.errorFor(sinceMs);
   const membership = new Membership({
     ...env,
+    random,
     raft,
     members,
     check: reconfigCheck,

@@ -12,7 +12,7 @@
 // the dropped change times out.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock } from "../../io/io.ts";
+import type { Clock, Random } from "../../io/io.ts";
 import type { Task, TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import {
@@ -37,6 +37,7 @@ export type MembersDone = (result: readonly MemberRecord[] | RpcError) => void;
 
 interface MembershipDeps {
   readonly clock: Clock;
+  readonly random: Random;
   readonly tasks: TaskScope;
   readonly log: Logger;
   readonly memberId: bigint;
@@ -78,7 +79,7 @@ export class Membership {
 
   constructor(deps: MembershipDeps) {
     this.#deps = deps;
-    this.#ids = new RequestIds(deps.memberId, deps.clock.wallMs());
+    this.#ids = RequestIds.fromRandom(deps.memberId, deps.random.fork("membership change IDs"));
     this.#timeoutMs = requestTimeoutMs(deps.options);
   }
 

@@ -4,12 +4,15 @@
 import type { Leases } from "../../state/lease/leases.ts";
 import { RequestIds } from "../replication/request-ids.ts";
 
+/** As in etcd, the counter starts from the clock, so that a restart does not reuse an ID. */
+const IDS_PER_MS = 256;
+
 export class LeaseIds {
   readonly #ids: RequestIds;
   readonly #leases: Pick<Leases, "exists">;
 
   constructor(memberId: bigint, wallMs: number, leases: Pick<Leases, "exists">) {
-    this.#ids = new RequestIds(memberId, wallMs);
+    this.#ids = new RequestIds(memberId, Math.floor(wallMs) * IDS_PER_MS);
     this.#leases = leases;
   }
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { describe, it, test } from "node:test";
 import fc from "fast-check";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -10,12 +11,13 @@ import { Proposals, WaiterRing } from "./proposals.ts";
 
 type Raft = ConstructorParameters<typeof Proposals>[0]["raft"];
 
-function proposalsTo(raft: Raft, clock: ManualClock): Proposals {
+function proposalsTo(raft: Raft, clock: ManualClock, memberId = 1n): Proposals {
   return new Proposals({
     clock,
+    random: new SimRandom(`${memberId}`),
     log: silentLogger,
     raft,
-    memberId: 1n,
+    memberId,
     metrics: new ServerMetrics(),
     options: { electionMs: 1000 },
     timeouts: { errorFor: () => Errors.Timeout },
@@ -23,6 +25,22 @@ function proposalsTo(raft: Raft, clock: ManualClock): Proposals {
     wake() {},
   });
 }
+
+test("members that start together use different request IDs, even if their IDs end alike", () => {
+  const clock = new ManualClock();
+  const entries: Uint8Array[] = [];
+  const propose = (data: Uint8Array) => {
+    entries.push(data);
+    return "ok" as const;
+  };
+  const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose };
+  for (const memberId of [0x1_abcdn, 0x2_abcdn]) {
+    const waiter = { settle() {}, fail() {} };
+    proposalsTo(raft, clock, memberId).propose(RequestField.Put, new Uint8Array(6), 0, 6, waiter);
+  }
+  assert.equal(entries.length, 2);
+  assert.notDeepEqual(entries[0], entries[1]);
+});
 
 test("a proposal lost in a leader change fails soon after the new leader's first commit", () => {
   const clock = new ManualClock();

@@ -13,7 +13,7 @@
 import { allocUninitialized } from "../../base/alloc.ts";
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock } from "../../io/io.ts";
+import type { Clock, Random } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
@@ -116,6 +116,7 @@ export class Proposals {
 
   constructor(deps: {
     clock: Clock;
+    random: Random;
     log: Logger;
     raft: ProposalRaft;
     memberId: bigint;
@@ -134,7 +135,7 @@ export class Proposals {
     this.#timeoutMs = requestTimeoutMs(deps.options);
     this.#electionMs = deps.options.electionMs;
     this.#timeouts = deps.timeouts;
-    this.#ids = new RequestIds(deps.memberId, deps.clock.wallMs());
+    this.#ids = RequestIds.fromRandom(deps.memberId, deps.random.fork("proposal IDs"));
     this.#failures = new ResponseQueue(deps.clock);
   }
 

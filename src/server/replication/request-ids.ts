@@ -1,10 +1,13 @@
-// Generates 64-bit proposal IDs, as in etcd (pkg/idutil). From high to low, an ID consists of 16
-// bits of the member ID, 40 bits of the startup time in milliseconds, and 8 bits of counter. This
-// keeps IDs unique across members and restarts. The lower 48 bits are stored as one increasing
-// number, so the counter carries into the timestamp bits. The upper 16 bits never change.
+// Generates 64-bit request IDs. As in etcd (pkg/idutil), an ID consists of 16 bits of the member
+// ID, followed by a 48-bit counter.
+//
+// A member recognizes its own proposal by the ID alone, so a collision would give a client the
+// result of another request. etcd starts the counter from the clock, which collides if two member
+// IDs share their 16 bits and the members start together, or if the clock is set back. Proposals
+// therefore count from a random number.
 
-const MILLISECOND_BITS = 40;
-const COUNTER_RANGE = 256;
+import type { Random } from "../../io/io.ts";
+
 const LOW_RANGE = 2 ** 48;
 
 export class RequestIds {
@@ -12,9 +15,15 @@ export class RequestIds {
   readonly high: number;
   #low: number;
 
-  constructor(memberId: bigint, wallMs: number) {
+  /** The counter starts after `low`. */
+  constructor(memberId: bigint, low: number) {
     this.high = Number(memberId & 0xffffn);
-    this.#low = (Math.floor(wallMs) % 2 ** MILLISECOND_BITS) * COUNTER_RANGE;
+    this.#low = low % LOW_RANGE;
+  }
+
+  /** Starts in the lower half of the counter's range, so that it never wraps around. */
+  static fromRandom(memberId: bigint, random: Random): RequestIds {
+    return new RequestIds(memberId, random.below(LOW_RANGE / 2));
   }
 
   /** The lower 48 bits of the most recent ID. */
