@@ -84,7 +84,7 @@ export class SimClient {
     const { cluster } = this;
     const { member } = node;
     const method = node.methods?.get(sent.path);
-    if (member === undefined || method?.kind !== "unary") return;
+    if (member === undefined || !node.isReady || method?.kind !== "unary") return;
     let isSynchronous = true;
     let syncResponse: Uint8Array | RpcError | undefined;
     const onResponse = (response: Uint8Array | RpcError): void => {
@@ -95,9 +95,11 @@ export class SimClient {
       cluster.world.schedule.after(this.random.between(...LATENCY_MS), () => end(response, text));
     };
     const call = new SimCall((response) => {
+      node.openCalls.delete(call);
       if (isSynchronous) syncResponse = response;
       else onResponse(response);
     }, this.username);
+    node.openCalls.add(call);
     const { request } = sent;
     trackRequestId(sent, () => method.handle(call, request, 0, request.length));
     isSynchronous = false;

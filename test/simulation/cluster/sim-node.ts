@@ -60,7 +60,10 @@ export class SimNode {
   memberId: bigint | undefined;
   member: Member | undefined;
   methods: MethodTable | undefined;
+  /** True while the member accepts client requests. */
   isReady = false;
+  /** The clients' calls that the member has not responded to. */
+  readonly openCalls: Set<{ isCanceled: boolean }> = new Set();
   /** True after SIGTERM, until the process exits. */
   isStopping = false;
   /** The number of times a process has been started on this node. */
@@ -174,6 +177,14 @@ export class SimNode {
     const { member, generation } = this;
     if (member === undefined || this.isStopping) return;
     this.isStopping = true;
+    // The daemon disconnects its clients before it stops the member. Here they stay for as long as
+    // the database is open, so that more requests race with the shutdown.
+    const { backend } = member;
+    const close = backend.close.bind(backend);
+    backend.close = (closed) => {
+      this.#disconnectClients();
+      close(closed);
+    };
     member.stop(() => {
       if (this.generation !== generation || this.member === undefined) return;
       this.observer.stopped(this);
@@ -189,10 +200,16 @@ export class SimNode {
     return findLeaks(this.member!, this.machine.disk, this.#clock!);
   }
 
+  #disconnectClients(): void {
+    this.isReady = false;
+    for (const call of this.openCalls) call.isCanceled = true;
+    this.openCalls.clear();
+  }
+
   #clearProcess(): void {
     this.member = undefined;
     this.methods = undefined;
-    this.isReady = false;
+    this.#disconnectClients();
     this.isStopping = false;
     this.#clock = undefined;
     this.#isProcessKept = false;
