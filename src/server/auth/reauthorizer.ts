@@ -12,6 +12,7 @@ import { Code, RpcError } from "../../wire/status.ts";
 interface ReauthorizerDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
+  readonly options: { readonly keysPerStep?: number | undefined };
   readonly state: Pick<State, "authStore" | "permissions">;
 }
 
@@ -69,11 +70,12 @@ export class Reauthorizer {
   }
 
   *#checkPending(): Task {
+    const rangesPerSlice = this.#deps.options.keysPerStep ?? RANGES_PER_SLICE;
     let count = 0;
     for (let call = this.#pending.pop(); call !== undefined; call = this.#pending.pop()) {
       count += call.ranges.size;
       if (this.#calls.has(call) && !this.#isAuthorized(call)) call.fail(permissionsChanged);
-      if (count < RANGES_PER_SLICE || this.#pending.length === 0) continue;
+      if (count < rangesPerSlice || this.#pending.length === 0) continue;
       count = 0;
       yield* nextIteration(this.#deps.clock);
     }

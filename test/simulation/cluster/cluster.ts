@@ -55,6 +55,8 @@ export class SimCluster implements NodeObserver {
   readonly counts: Map<string, number>;
   /** The asynchronous code that must run before the next event. See `whileFrozen`. */
   readonly #frozenWork: (() => Promise<void>)[] = [];
+  /** See `beforeNextEvent`. */
+  readonly #urgentWork: (() => void)[] = [];
   /** The key-value checksum after each log index, as reported by the first member to apply it. */
   readonly #checksums = new Map<number, number>();
   /** An error that fails the current event, even if production code catches it. */
@@ -147,6 +149,7 @@ export class SimCluster implements NodeObserver {
     let hasMore = true;
     try {
       hasMore = this.world.schedule.step();
+      while (this.#urgentWork.length > 0) this.#urgentWork.shift()!();
     } catch (error) {
       // Like the real process, ignore a corruption error that a quarantine has already contained.
       if (!(error instanceof CorruptionError && error.isContained)) this.#thrown ??= error as Error;
@@ -157,6 +160,11 @@ export class SimCluster implements NodeObserver {
     if (!(thrown instanceof ProcessExit)) throw thrown;
     this.#handleExit(thrown);
     return true;
+  }
+
+  /** Runs `work` after the current event, ahead of the other events that are already due. */
+  beforeNextEvent(work: () => void): void {
+    this.#urgentWork.push(work);
   }
 
   runUntil(condition: () => boolean, limitMs: number): boolean {

@@ -6,11 +6,12 @@
 // the task names, and the more steps a task has taken, the less likely its next one is chosen.
 
 import type { Task } from "../../../src/io/task.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { Nemesis } from "./nemesis.ts";
 import type { SimNode } from "./sim-node.ts";
 
-const TARGETED_ONE_IN = 2;
+const TARGETED_ONE_IN = 3;
 /** Step number n of the tasks with one name triggers a stop with probability 1/(n + this). */
 const FIRST_STEP_ONE_IN = 3;
 /** The delays reach into the concurrent parts of a task, whose steps are not visible from here. */
@@ -21,35 +22,40 @@ export function interruptTasks(cluster: SimCluster, nemesis: Nemesis): void {
   const { random } = nemesis;
   const stepCounts = new Map<string, number>();
   let allowedAtMs = 0;
-  /** Tasks that first ran after startup. Their first stop ignores the pause between two stops. */
-  const rareNames = new Set<string>();
-  let readyAtMs = Infinity;
-  cluster.events.once("ready", () => {
-    readyAtMs = world.nowMs;
-  });
+  /**
+   * Each name's first stop ignores the pause between two stops, or busy tasks would get them all.
+   */
+  const triggeredNames = new Set<string>();
+
+  const stop = (node: SimNode, member: Member, name: string): void => {
+    if (nemesis.hasEnded || node.member !== member || node.isStopping) return;
+    cluster.trace.add(`fault interrupt m${node.number} in "${name}"`);
+    cluster.count("fault interrupt");
+    // A short task ends while a leader hands over. Without the handover, the stop finds the task as
+    // it would if the task had begun at the end of a handover that failed.
+    if (random.oneIn(2)) member.leadership.transferForShutdown = function* () {};
+    // Count the task only if it is still running when it is canceled.
+    const { tasks } = member;
+    const cancel = tasks.cancel.bind(tasks);
+    tasks.cancel = () => {
+      if (tasks.runningNames.includes(name)) cluster.count(`interrupted ${name}`);
+      cancel();
+    };
+    node.stop(() => nemesis.restartLater(node));
+  };
 
   const onStep = (node: SimNode, name: string): void => {
+    if (nemesis.hasEnded || node.isStopping) return;
+    if (world.nowMs < allowedAtMs && triggeredNames.has(name)) return;
     const stepCount = stepCounts.get(name) ?? 0;
     stepCounts.set(name, stepCount + 1);
-    if (stepCount === 0 && world.nowMs > readyAtMs) rareNames.add(name);
-    const mustWait = world.nowMs < allowedAtMs && !rareNames.has(name);
-    if (mustWait || !random.oneIn(stepCount + FIRST_STEP_ONE_IN)) return;
+    if (!random.oneIn(stepCount + FIRST_STEP_ONE_IN)) return;
     allowedAtMs = world.nowMs + plan.faultEveryMs;
-    rareNames.delete(name);
-    const { member } = node;
-    nemesis.later(random.between(0, random.pick(MAX_DELAYS_MS)), () => {
-      if (node.member !== member || node.isStopping) return;
-      cluster.trace.add(`fault interrupt m${node.number} in "${name}"`);
-      cluster.count("fault interrupt");
-      // Count the task only if it is still running once a leader has handed over.
-      const { tasks } = member!;
-      const cancel = tasks.cancel.bind(tasks);
-      tasks.cancel = () => {
-        if (tasks.runningNames.includes(name)) cluster.count(`interrupted ${name}`);
-        cancel();
-      };
-      node.stop(() => nemesis.restartLater(node));
-    });
+    triggeredNames.add(name);
+    const member = node.member!;
+    const maxDelayMs = random.pick(MAX_DELAYS_MS);
+    if (maxDelayMs === 0) cluster.beforeNextEvent(() => stop(node, member, name));
+    else nemesis.later(random.between(0, maxDelayMs), () => stop(node, member, name));
   };
 
   cluster.events.on("opened", (node) => {

@@ -101,6 +101,7 @@ export const OPERATIONS = [
   "throttles",
   "revert",
   "reclaim",
+  "status",
 ] as const;
 export type OperationKind = (typeof OPERATIONS)[number];
 
@@ -134,6 +135,7 @@ const WEIGHTS: Readonly<Record<OperationKind, number>> = {
   throttles: 3,
   revert: 2,
   reclaim: 1,
+  status: 1,
 };
 
 /**

@@ -170,6 +170,11 @@ export class Workload {
       case "reclaim":
         reclaim(client, done);
         break;
+      case "status":
+        if (client.node.isReady && !client.node.machine.clock.isPaused)
+          client.node.member!.health.report("admin", () => {});
+        done(NOTHING);
+        break;
       case "watch":
         this.watchers.act();
         done(NOTHING);
