@@ -123,7 +123,7 @@ async function runMutants(from: number, seeds: number): Promise<void> {
     const result =
       found === undefined
         ? `NOT detected in ${seeds} seeds`
-        : `seed ${found.seed} (try ${found.tries}): ${firstLine(found.run.failure!.error)}`;
+        : `seed ${found.seed} (try ${found.tries}${found.isByAssertion ? ", assertion" : ""}): ${firstLine(found.run.failure!.error)}`;
     print(`${title} ${result}`);
   }
 }
