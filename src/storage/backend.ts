@@ -23,6 +23,7 @@ import { crc32c } from "../base/crc32c.ts";
 import { formatDurationMs } from "../base/duration-text.ts";
 import { Job } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
+import type { Pace } from "../io/pacer.ts";
 import { runJob, type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
@@ -463,10 +464,10 @@ export class Backend {
   /**
    * Shrinks the file online, without blocking reads or writes. `done` receives an error only if the
    * backend is closed first. If a defragmentation is already running, it is extended to cover newly
-   * freed pages.
+   * freed pages. Without `pace`, it runs at full speed.
    */
-  defragment(done: (error: Error | null) => void): void {
-    this.#queue.defragmentation.start(done);
+  defragment(done: (error: Error | null) => void, pace?: Pace): void {
+    this.#queue.defragmentation.start(done, pace);
   }
 
   get isDefragmenting(): boolean {

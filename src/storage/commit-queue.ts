@@ -403,7 +403,7 @@ export class CommitQueue {
     this.#committingCallbacks = [];
     runCallbacks(callbacks);
     if (this.#state === "closed") return;
-    this.defragmentation.onCommitted(batch);
+    this.defragmentation.onCommitted();
     this.#truncate();
   }
 
@@ -413,19 +413,19 @@ export class CommitQueue {
     this.#isTruncating = this.#store.truncateStep(this.defragmentation.mayShrink, () => {
       this.#isTruncating = false;
       if (this.#state === "failed") this.#closeIfIdle();
-      else if (!this.#runPending()) this.#truncate();
+      else this.#runPending();
+      // A pending commit may have been empty, in which case nothing else resumes the truncation.
+      if (this.#state === "open" && this.#replacement === undefined) this.#truncate();
     });
     if (this.#isTruncating) return;
     this.defragmentation.onTruncated();
     this.#runPending();
   };
 
-  /** Starts a pending replacement or commit. Returns false if there is none. */
-  #runPending(): boolean {
+  /** Starts a pending replacement or commit, if there is one. */
+  #runPending(): void {
     if (this.#replacement !== undefined) this.#replaceWhenUnused();
     else if (this.#isCutPending || (this.#isFull() && this.#state === "open")) this.#cut();
-    else return false;
-    return true;
   }
 
   readonly #replaceWhenUnused = (): void => {

@@ -20,8 +20,8 @@ import { formatDurationMs } from "../base/duration-text.ts";
 import { humanSize } from "../base/human-size.ts";
 import type { Fields, Logger } from "../base/log.ts";
 import type { Clock, Disk, Timer } from "../io/io.ts";
+import type { Pace } from "../io/pacer.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
-import type { Batch } from "./batch.ts";
 import { DatabaseCopier } from "./bolt/copy.ts";
 import { encodeMetaPage } from "./bolt/meta.ts";
 import type { Run } from "./bolt/output.ts";
@@ -32,19 +32,15 @@ import { checkDiskSpace, WAL_RESERVE_BYTES } from "./disk-space.ts";
 import { createStore, type Store } from "./store.ts";
 
 /**
- * B+ tree nodes (about one page each) relocated per commit. The limit is lower while clients are
- * writing, because WAL writes queue behind the writes of the relocated pages.
+ * B+ tree nodes (about one page each) relocated per commit. The limit is lower on a busy
+ * member, because WAL writes queue behind the writes of the relocated pages.
  */
 const BUSY_NODES_PER_COMMIT = 256;
 const IDLE_NODES_PER_COMMIT = 2048;
-/** The time without changes after which the member counts as idle. */
-const IDLE_AFTER_MS = 1000;
 /**
  * The free disk space below which defragmentation runs at full speed, because a full disk is fatal.
  */
 const LOW_DISK_BYTES = 4 * WAL_RESERVE_BYTES;
-/** Limits the pause between two commits that only move pages. */
-const MAX_PAUSE_MS = 50;
 /** How often to check whether another process still has the file open. */
 const POSTPONE_POLL_MS = 500;
 /**
@@ -76,7 +72,10 @@ export class Defragmentation {
   #activeRequests: ((error: Error | null) => void)[] = [];
   /** Callbacks for requests that are waiting for their initial commit. */
   #pendingRequests: ((error: Error | null) => void)[] = [];
-  #isUrgent = false;
+  /** Undefined at full speed. */
+  #pace: Pace | undefined;
+  /** About how much has been moved since the last pause. */
+  #movedBytes = 0;
   #shrinker: Shrinker | undefined;
   /** The store being shrunk. If the backend switches to another store, shrinking starts over. */
   #store: Store | undefined;
@@ -87,13 +86,6 @@ export class Defragmentation {
   #isTailUnreferenced = false;
   #startedMs = 0;
   #initialSizes = { sizeBytes: 0, freeBytes: 0 };
-  /**
-   * The time of the last client write. It is initialized to the start time, so that a
-   * defragmentation begins at the throttled rate.
-   */
-  #lastChangeMs = 0;
-  #lastAppliedIndex = 0;
-  #commitStartedMs = 0;
   #pauseTimer: Timer | undefined;
   /** Set while shrinking is postponed. */
   #pollTimer: Timer | undefined;
@@ -105,7 +97,8 @@ export class Defragmentation {
   }
 
   /** See `Backend.defragment`. */
-  start(done: (error: Error | null) => void): void {
+  start(done: (error: Error | null) => void, pace: Pace | undefined): void {
+    this.#pace = this.#isDiskNearlyFull ? undefined : pace;
     this.#pendingRequests.push(done);
     // Commit first, so that pending deletions free their pages.
     this.#deps.commit(() => this.#begin());
@@ -136,11 +129,10 @@ export class Defragmentation {
     const { options, metrics, store, commit } = this.#deps;
     if (!store().db.freelist.isComplete || !this.mayShrink()) return;
     if (this.#activeRequests.length === 0) {
-      this.#startedMs = this.#lastChangeMs = options.clock.monotonicMs();
+      this.#startedMs = options.clock.monotonicMs();
       const { sizeBytes, freeBytes } = store().db;
       this.#initialSizes = { sizeBytes, freeBytes };
       const { path, log } = options;
-      this.#isUrgent = this.#isDiskNearlyFull;
       log.info("defragmenting", { path, ...dbSizeLogFields(sizeBytes, sizeBytes - freeBytes) });
       metrics.defragInflight.set(1);
     }
@@ -200,26 +192,25 @@ export class Defragmentation {
       this.#store = store;
       this.#shrinker = new Shrinker(store.db);
     }
-    this.#commitStartedMs = this.#deps.options.clock.monotonicMs();
     const shrinker = this.#shrinker!;
     // Read `isDone` before the step. After the commit that moves the last page, the older meta page
     // still refers to the tail, so one more commit is needed.
     this.#isTailUnreferenced = shrinker.isDone;
-    if (!shrinker.isDone)
-      yield* shrinker.step(tx, this.#isThrottled ? BUSY_NODES_PER_COMMIT : IDLE_NODES_PER_COMMIT);
+    if (shrinker.isDone) return;
+    const isBusy = this.#pace?.isMemberIdle === false;
+    const { nodesTouched } = tx;
+    yield* shrinker.step(tx, isBusy ? BUSY_NODES_PER_COMMIT : IDLE_NODES_PER_COMMIT);
+    this.#movedBytes += (tx.nodesTouched - nodesTouched) * store.db.pageSize;
   }
 
   /** Called after each commit. Schedules the next commit if the defragmentation needs one. */
-  onCommitted(batch: Batch): void {
+  onCommitted(): void {
     const { clock } = this.#deps.options;
-    const nowMs = clock.monotonicMs();
-    if (batch.appliedIndex !== this.#lastAppliedIndex) this.#lastChangeMs = nowMs;
-    this.#lastAppliedIndex = batch.appliedIndex;
     // A commit for client writes may have run while the next defragmentation commit was already
     // scheduled.
     if (!this.needsCommit || !this.mayShrink() || this.#pauseTimer !== undefined) return;
-    // When throttled, pause for as long as the last commit took.
-    const pauseMs = this.#isThrottled ? Math.min(nowMs - this.#commitStartedMs, MAX_PAUSE_MS) : 0;
+    const pauseMs = this.#pace?.endBatch(this.#movedBytes) ?? 0;
+    this.#movedBytes = 0;
     this.#pauseTimer = clock.after(pauseMs, () => {
       this.#pauseTimer = undefined;
       if (this.needsCommit) this.#deps.commit();
@@ -236,16 +227,10 @@ export class Defragmentation {
     this.#isClosed = true;
     this.#pauseTimer?.cancel();
     this.#pollTimer?.cancel();
-    this.#pauseTimer?.cancel();
     this.#deps.options.clock.setImmediate(() => {
       if (this.#activeRequests.length + this.#pendingRequests.length > 0)
         this.#end(new InterruptedError());
     });
-  }
-
-  get #isThrottled(): boolean {
-    const idleMs = this.#deps.options.clock.monotonicMs() - this.#lastChangeMs;
-    return !this.#isUrgent && idleMs <= IDLE_AFTER_MS;
   }
 
   #end(error: Error | null): void {

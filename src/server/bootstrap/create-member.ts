@@ -7,6 +7,7 @@
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Io } from "../../io/io.ts";
+import { Pacer } from "../../io/pacer.ts";
 import { TaskScope } from "../../io/task.ts";
 import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
@@ -164,6 +165,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     fatal,
   });
   const status = new MemberStatus({ raft, state, backend, quarantine });
+  const pacer = new Pacer(clock, {
+    requestCount: () => backend.appliedIndex + mvcc.metrics.ranges.value,
+    writtenBytes: () => backend.writtenBytes,
+  });
 
   // --- Watches, authentication and admission control
 
@@ -416,9 +421,16 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     sleepMs: options.compactionSleepMs,
     hasWaitingWrites: () => !spaceQueue.isEmpty || memory.needsCompaction,
   });
-  const scrubber = new Scrubber({ ...env, backend, mvcc, intervalMs: options.scrubIntervalMs });
+  const scrubber = new Scrubber({
+    ...env,
+    pacer,
+    backend,
+    mvcc,
+    intervalMs: options.scrubIntervalMs,
+  });
   const defragmenter = new Defragmenter({
     ...env,
+    pacer,
     raft,
     reads,
     mvcc,

@@ -4,9 +4,8 @@
 //
 // A pass is one verification of the whole database (storage/verify.ts). It reads the database as of
 // one commit, and pins that state so that its pages are not reused. The backend reports any
-// corruption that the pass finds. The first pass begins at startup. A pass is rate-limited by
-// pauses between its steps. It does not run in the member's JobQueue, because the queue would let
-// it use half of the main thread's time.
+// corruption that the pass finds. The first pass begins at startup. The pacer (io/pacer.ts)
+// decides how fast it runs.
 //
 // A pinned state keeps the file from shrinking, so a defragmentation interrupts the pass, which
 // starts over afterward. Frequent defragmentations would then keep every pass from finishing. A
@@ -17,9 +16,9 @@ import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
+import type { Pacer } from "../../io/pacer.ts";
 import {
   Condition,
-  nextIteration,
   race,
   sleep,
   type Task,
@@ -29,13 +28,8 @@ import {
 } from "../../io/task.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { VERIFY_STEP_BYTES, type Verification } from "../../storage/verify.ts";
+import type { Verification } from "../../storage/verify.ts";
 
-/**
- * At this rate, a pass uses about a tenth of one core if values are 256 bytes, and verifies a 2 GiB
- * database in under a minute.
- */
-const MAX_BYTES_PER_SECOND = 64 << 20;
 /** The minimum pause between two passes, as a multiple of the last pass's duration. */
 const IDLE_FACTOR = 10;
 /** How long defragmentations may hold up a pass. */
@@ -45,6 +39,7 @@ interface ScrubberDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
+  readonly pacer: Pacer;
   readonly backend: Backend;
   readonly mvcc: Pick<Mvcc, "verifiesRangeReads">;
   /** Time between two passes; 0 disables scrubbing. */
@@ -151,7 +146,7 @@ export class Scrubber {
   }
 
   *#runSteps(job: Verification, totalBytes: number): Task {
-    const { clock } = this.#deps;
+    const pace = this.#deps.pacer.begin(/* isUrgent */ () => this.#waitingCount > 0);
     for (;;) {
       const before = job.verifiedBytes;
       const isDone = job.step();
@@ -160,11 +155,7 @@ export class Scrubber {
       if (isDone) return;
       this.#passProgress = Math.min(1, job.verifiedBytes / totalBytes);
       yield* waitFor((resume) => job.whenReady(resume));
-      // Do not pause after a step that ended early at a disk read, because waiting for the disk has
-      // already slowed the pass.
-      if (stepBytes < VERIFY_STEP_BYTES) yield* sleep(clock, 0);
-      else if (this.#waitingCount > 0) yield* nextIteration(clock);
-      else yield* sleep(clock, (1000 * stepBytes) / MAX_BYTES_PER_SECOND);
+      yield* pace.afterStep(stepBytes);
     }
   }
 }

@@ -10,6 +10,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import type { Pacer } from "../../io/pacer.ts";
 import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -32,6 +33,7 @@ interface DefragmenterDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
+  readonly pacer: Pacer;
   readonly raft: Pick<Raft, "commit">;
   readonly reads: Pick<ReadBarrier, "mayBeStale" | "readyOrWait">;
   readonly mvcc: Pick<Mvcc, "compactRevision" | "pins">;
@@ -92,10 +94,11 @@ export class Defragmenter {
   }
 
   *#compactAndShrink(requester: Requester): Task {
-    const { mvcc, compactor, backend } = this.#deps;
+    const { mvcc, compactor, backend, pacer } = this.#deps;
     const revision = mvcc.compactRevision;
     yield* race([compactor.expedite(revision), this.#timeOutReaders(revision, requester)]);
-    yield* waitFor<null>((resume) => backend.defragment(resume));
+    const pace = pacer.begin(/* isUrgent */ () => requester === "client");
+    yield* waitFor<null>((resume) => backend.defragment(resume, pace));
   }
 
   /** Returns if readers of the history before `revision` have blocked its compaction too long. */
