@@ -34,10 +34,21 @@ import {
   unmarshalError,
 } from "./text.ts";
 
-export interface Route {
+/**
+ * This must be a class. V8 shares hidden classes among all object literals that begin with the same
+ * properties, so any `{ index, term }` that held a double would deprecate the hidden class of every
+ * route. Routes are never written, so they would keep the deprecated one, and V8 would optimize and
+ * deoptimize the request path in an endless loop (docs/internals/networking.md).
+ */
+export class Route {
   /** The method's index in the arrays of GrpcMetrics. */
   readonly index: number;
   readonly method: Method;
+
+  constructor(index: number, method: Method) {
+    this.index = index;
+    this.method = method;
+  }
 }
 
 /** State shared by all calls of a server. */

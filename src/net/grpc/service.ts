@@ -11,7 +11,7 @@ import { type HeaderField, NOT_PARSED } from "../http2/headers.ts";
 import type { RequestHead } from "../http2/request-head.ts";
 import { discardSink, type Http2Stream, type StreamSink } from "../http2/stream.ts";
 import { MAX_USER_AGENT_BYTES } from "../limits.ts";
-import { GrpcCall, type GrpcCallContext, type Route } from "./call.ts";
+import { GrpcCall, type GrpcCallContext, Route } from "./call.ts";
 import type { GrpcMetrics } from "./metrics.ts";
 import {
   deadlineExceeded,
@@ -40,7 +40,7 @@ export class GrpcService {
     this.#routeByPath = metrics.indexByPath;
     for (const [path, method] of methods) {
       this.#services.add(path.slice(1, path.lastIndexOf("/")));
-      this.#routes.push({ index: this.#routes.length, method });
+      this.#routes.push(new Route(this.#routes.length, method));
     }
     this.#context = { metrics, maxMessageBytes };
   }
