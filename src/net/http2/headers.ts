@@ -17,8 +17,8 @@ export class HeaderField {
   /** The field's classification, or -1 until `kindOf` in header-kind.ts computes it. */
   kind: HeaderKind | -1 = -1;
   /**
-   * The gRPC layer caches its parsed form of the value here, such as a route index or a timeout. It
-   * is `NOT_PARSED` until then.
+   * The parsed form of the value, such as a route index, a timeout or a content length. It is
+   * `NOT_PARSED` until the code that reads this field has parsed it.
    */
   parsed: number = NOT_PARSED;
 

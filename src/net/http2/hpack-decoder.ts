@@ -23,6 +23,12 @@ const MAX_INTEGER_BYTES = 4;
 /** Up to this length, building a string in JavaScript is faster than calling into Node. */
 const SHORT_STRING_BYTES = 24;
 
+/** The longest value that is kept for reuse. Every gRPC path is shorter. */
+const MAX_REUSED_VALUE_BYTES = 64;
+/** The static table's indexes of the names `:path` and `content-length`. */
+const PATH_INDEX = 4;
+const CONTENT_LENGTH_INDEX = 28;
+
 const MIN_SCRATCH_BYTES = 4096;
 let scratch = Buffer.alloc(0);
 
@@ -35,6 +41,12 @@ export class HpackDecoder {
   #bytes: Uint8Array = scratch;
   #at = 0;
   #end = 0;
+  /**
+   * Clients and proxies that use nghttp2 never index these two fields, but usually repeat them.
+   * Reusing the previous field saves building, validating and parsing its value.
+   */
+  #lastPath: HeaderField | undefined;
+  #lastContentLength: HeaderField | undefined;
 
   constructor(maxListBytes: number) {
     this.#maxListBytes = maxListBytes;
@@ -85,7 +97,17 @@ export class HpackDecoder {
   #readLiteral(indexMask: number): HeaderField {
     const index = this.#readInteger(indexMask);
     const name = index === 0 ? this.#readString() : this.#entry(index).name;
-    return new HeaderField(name, this.#readString());
+    if (index !== PATH_INDEX && index !== CONTENT_LENGTH_INDEX) {
+      return new HeaderField(name, this.#readString());
+    }
+    const last = index === PATH_INDEX ? this.#lastPath : this.#lastContentLength;
+    const value = this.#readString(last?.value);
+    if (last !== undefined && value === last.value) return last;
+    const field = new HeaderField(name, value);
+    if (value.length > MAX_REUSED_VALUE_BYTES) return field;
+    if (index === PATH_INDEX) this.#lastPath = field;
+    else this.#lastContentLength = field;
+    return field;
   }
 
   #entry(index: number): HeaderField {
@@ -111,31 +133,39 @@ export class HpackDecoder {
     return this.#bytes[this.#at++]!;
   }
 
-  #readString(): string {
+  /** Returns `likely` itself if the string equals it. */
+  #readString(likely = ""): string {
     const isHuffman = this.#bytes[this.#at]! >= 0x80;
     const length = this.#readInteger(0x7f);
     const start = this.#at;
     const end = start + length;
     if (end > this.#end) throw compressionError("header block ends inside a string");
     this.#at = end;
-    if (!isHuffman) return latin1(this.#bytes, start, end);
+    if (!isHuffman) return latin1(this.#bytes, start, end, likely);
     // The shortest Huffman code has five bits, so decoding less than doubles the length.
     if (scratch.length < length * 2) {
       scratch = Buffer.allocUnsafeSlow(Math.max(MIN_SCRATCH_BYTES, length * 2));
     }
     const decodedBytes = huffmanDecode(this.#bytes, start, end, scratch);
     if (decodedBytes < 0) throw compressionError("invalid Huffman code");
-    return latin1(scratch, 0, decodedBytes);
+    return latin1(scratch, 0, decodedBytes, likely);
   }
 }
 
-function latin1(bytes: Uint8Array, start: number, end: number): string {
+function latin1(bytes: Uint8Array, start: number, end: number, likely: string): string {
+  if (spells(bytes, start, end, likely)) return likely;
   if (end - start > SHORT_STRING_BYTES) {
     return Buffer.from(bytes.buffer, bytes.byteOffset + start, end - start).toString("latin1");
   }
   let text = "";
   for (let at = start; at < end; at++) text += String.fromCharCode(bytes[at]!);
   return text;
+}
+
+function spells(bytes: Uint8Array, start: number, end: number, text: string): boolean {
+  if (end - start !== text.length) return false;
+  for (let at = start; at < end; at++) if (bytes[at] !== text.charCodeAt(at - start)) return false;
+  return true;
 }
 
 function compressionError(message: string): ConnectionError {

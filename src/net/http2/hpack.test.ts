@@ -77,6 +77,24 @@ test("never-indexed and unindexed literals do not enter the table", () => {
   assert.throws(() => decode(decoder, "be"), ConnectionError);
 });
 
+test("an unindexed path or content length is reused only if its value repeats", () => {
+  const decoder = new HpackDecoder(MAX_LIST_BYTES);
+  const fieldOf = (nameBytes: number[], value: string): HeaderField => {
+    const block = Buffer.from([...nameBytes, value.length, ...Buffer.from(value)]);
+    const fields: HeaderField[] = [];
+    decoder.decode(block, 0, block.length, { onField: (field) => fields.push(field) });
+    assert.equal(fields[0]!.value, value);
+    return fields[0]!;
+  };
+  const [path, contentLength] = [[0x04], [0x0f, 0x0d]];
+  const first = fieldOf(path, "12");
+  assert.equal(fieldOf(contentLength, "12").name, "content-length");
+  assert.equal(fieldOf(path, "12"), first);
+  for (const value of ["13", "1", "", "123"]) assert.notEqual(fieldOf(path, value), first);
+  const long = "x".repeat(100);
+  assert.notEqual(fieldOf(path, long), fieldOf(path, long));
+});
+
 test("an entry larger than the table empties it", () => {
   const decoder = new HpackDecoder(MAX_LIST_BYTES);
   decode(decoder, "4001 6101 62");

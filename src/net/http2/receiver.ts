@@ -40,6 +40,7 @@ import {
   SETTING_BYTES,
   Setting,
 } from "./frames.ts";
+import { type HeaderField, NOT_PARSED } from "./headers.ts";
 import { HpackDecoder } from "./hpack-decoder.ts";
 import type { OpenStreams } from "./open-streams.ts";
 import type { Outbox } from "./outbox.ts";
@@ -281,7 +282,7 @@ export class Http2Receiver {
     }
     let contentLength = -1;
     if (head.contentLength !== null) {
-      contentLength = parseDecimal(head.contentLength.value);
+      contentLength = cachedContentLength(head.contentLength);
       if (contentLength < 0 || (head.endsStream && contentLength > 0)) {
         this.#failStream(streamId, ErrorCode.ProtocolError);
         return;
@@ -431,9 +432,11 @@ function floodError(message: string): ConnectionError {
   return new ConnectionError(ErrorCode.EnhanceYourCalm, message);
 }
 
-/** Parses a decimal number. Returns -1 if `text` is not one. */
-function parseDecimal(text: string): number {
-  return /^[0-9]{1,15}$/.test(text) ? Number(text) : -1;
+/** Returns -1 if the value is not a decimal number. */
+function cachedContentLength(field: HeaderField): number {
+  const { value } = field;
+  if (field.parsed === NOT_PARSED) field.parsed = /^[0-9]{1,15}$/.test(value) ? Number(value) : -1;
+  return field.parsed;
 }
 
 // State shared by all HTTP/2 connections of a server.
