@@ -24,11 +24,11 @@ test("the heap may grow less while collections are rare, and more when they are 
     for (let n = 1; n <= periods; n++) growth.observe(n % collectsEvery === 0);
     return growth.percent(16 * mebibyte, Infinity);
   };
-  assert.equal(after(60, 20), 100);
-  assert.equal(after(60, 4), 100);
-  assert.equal(after(2, 1), 400);
-  assert.equal(after(60, 4), 400);
-  assert.equal(after(7, 7), 200);
+  assert.equal(after(300, 100), 100);
+  assert.equal(after(300, 20), 100);
+  assert.equal(after(16, 8), 400);
+  assert.equal(after(300, 20), 400);
+  assert.equal(after(35, 35), 200);
 });
 
 test("an idle collection is due after a burst of work, and only once per burst", () => {

@@ -27,11 +27,12 @@ const MAX_GROWTH_FLOOR_BYTES = 64 * 1024 * 1024;
 const MIN_GROWTH_FLOOR_BYTES = 16 * 1024 * 1024;
 /**
  * Two collections that are at most this number of periods (`PERIOD_MS`) apart count as frequent,
- * and double the growth floor.
+ * and double the growth floor. Even a small heap takes 50 ms of CPU time to collect, so this aims
+ * at 0.5% of a core.
  */
-const FREQUENT_COLLECTION_PERIODS = 2;
+const FREQUENT_COLLECTION_PERIODS = 10;
 /** The number of periods without a collection after which the growth floor is halved. */
-const RARE_COLLECTION_PERIODS = 6;
+const RARE_COLLECTION_PERIODS = 30;
 /** With less allowed growth than this, V8 would spend most of its time collecting. */
 const MIN_GROWTH_PERCENT = 20;
 /** How often to update the growth percentage. V8 reads it at the end of each collection. */
