@@ -39,12 +39,13 @@ import {
 import { measureMemory } from "./measure-memory.ts";
 import { measureScale } from "./measure-scale.ts";
 import { measureSecurity } from "./measure-security.ts";
+import { measureServerBound } from "./measure-server-bound.ts";
 import { measureStalls } from "./measure-stalls.ts";
 import { measureWatch } from "./measure-watch.ts";
 import { renderTable, updateReport } from "./report.ts";
 import type { StoredRow } from "./results.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { enableAuth, SCENARIOS, type Scenario, type Tools, USER } from "./scenarios.ts";
+import { buildTools, enableAuth, SCENARIOS, type Scenario, type Tools, USER } from "./scenarios.ts";
 import {
   type Binaries,
   type Certificate,
@@ -99,6 +100,7 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
         (bench) => measureKubernetesObjects(bench, topology, certificate),
       ],
     ),
+    ["server-bound", measureServerBound],
     ["failover", measureFailover],
     ["catch-up", measureCatchUp],
     ["latency", measureHighRtt],
@@ -170,12 +172,6 @@ function describeRun({ node }: Binaries): Pick<StoredRow, "date" | "commit" | "e
     commit: execFileSync("git", ["rev-parse", "--short", "HEAD"]).toString().trim(),
     environment: `etcd ${ETCD_VERSION}, Node.js ${version}, ${cpu}, ${memory}`,
   };
-}
-
-function buildTools(directory: string): Tools {
-  const load = join(directory, "load");
-  execFileSync("go", ["build", "-o", load, "."], { cwd: join(root, "bench", "load") });
-  return { benchmark: stockBinaries("benchmark")["benchmark"]!, load, clientFlags: [] };
 }
 
 function buildRelease(outdir: string): string {

@@ -1,5 +1,9 @@
 // The single-member throughput and latency scenarios, each with its target relative to etcd.
 
+import { execFileSync } from "node:child_process";
+import { join } from "node:path";
+import { ROOT } from "../tools/paths.ts";
+import { stockBinaries } from "../tools/stock.ts";
 import { capture, type Load } from "./loads.ts";
 
 /** A workload that runs against both servers. */
@@ -29,6 +33,13 @@ export interface Tools {
   readonly clientFlags: readonly string[];
 }
 
+/** Builds the load generators. Ours is written to `directory`. */
+export function buildTools(directory: string): Tools {
+  const load = join(directory, "load");
+  execFileSync("go", ["build", "-o", load, "."], { cwd: join(ROOT, "bench", "load") });
+  return { benchmark: stockBinaries("benchmark")["benchmark"]!, load, clientFlags: [] };
+}
+
 const KEYS = 100_000;
 /** The credentials for scenarios with `hasUser`. */
 export const USER = "root:secret";
@@ -46,7 +57,7 @@ export function put(
   return { binary: tools.benchmark, args: [...args, ...loadFlags, ...keys], requests: total };
 }
 
-function range(
+export function range(
   tools: Tools,
   endpoint: string,
   consistency: "l" | "s",
@@ -63,7 +74,7 @@ function range(
   };
 }
 
-function txn(tools: Tools, endpoint: string, total: number): Load {
+export function txn(tools: Tools, endpoint: string, total: number): Load {
   const loadFlags = ["--clients=100", "--conns=10", `--total=${total}`, "--keys=10000"];
   return {
     binary: tools.load,

@@ -68,6 +68,7 @@ const JOBS: readonly Job[] = [
     command: `${FULL} ${WITH_NEWEST_NODE} bash -c 'npm test && npm run test:integration'`,
   },
   { name: "embedded-node-full", command: `${FULL} ${WITH_EMBEDDED_NODE} npm test` },
+  { name: "cpu-regression", command: `${WITH_EMBEDDED_NODE} npm run bench:regression` },
   { name: "fuzz", command: "npm run fuzz -- --seconds 60" },
   { name: "simulator", command: "npm run sim -- --minutes 15 --quiet" },
   { name: "simulator-mutants", command: "npm run sim -- --mutants" },

@@ -32,6 +32,9 @@ jobs:
         job: ${{ fromJSON(needs.list.outputs.jobs) }}
     steps:
       - uses: actions/checkout@v4
+        with:
+          # cpu-regression builds its baseline from the history.
+          fetch-depth: 0
       - uses: ./.github/actions/setup
       - uses: mamba-org/setup-micromamba@v2
         with:
