@@ -30,6 +30,7 @@ const LAZY_MODULES: EntryPoints = {
 /** The worker threads of the server, which looks for them next to its own bundle. */
 const WORKERS: EntryPoints = {
   "backup-worker": "src/daemon/backup/worker.ts",
+  "bulk-worker": "src/daemon/bulk/worker.ts",
   passwords: "src/daemon/passwords/worker.ts",
 };
 

@@ -3,7 +3,7 @@
 // Unimplemented for methods that are not in the table.
 
 import type { Logger } from "../base/log.ts";
-import { hashKv } from "../server/integrity/corruption-check.ts";
+import { hashKv } from "../server/integrity/hash-kv.ts";
 import type { Member } from "../server/member/member.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import type { Method, MethodTable } from "../wire/rpc.ts";
@@ -115,7 +115,7 @@ function serviceMethods(member: Member): [string, Method][] {
       defragmenter: member.defragmenter,
       isLeader: () => status.raftStatus().lead === member.id,
       moveLeader: (to, done) => member.leadership.move(to, done),
-      hashKv: (revision, done, isCanceled) => hashKv(member, revision, done, isCanceled),
+      hashKv: (revision, pacing) => hashKv(member, revision, pacing),
     }),
     ...clusterMethods({
       headers,
@@ -138,7 +138,7 @@ function serviceMethods(member: Member): [string, Method][] {
       prefixQuotas: member.prefixQuotas,
       canAuthenticate: () => !status.isJoining && !status.isQuarantined,
     }),
-    rangeChecksumMethod({ ...context, reads, auth, backend }),
+    rangeChecksumMethod({ ...context, reads, auth, backend, tasks: member.tasks }),
     ...diagnosticsMethods(context, member.diagnostics),
     ...throttleMethods({
       ...context,

@@ -2,21 +2,20 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { startServedMember } from "../../test/simulation/watch/served-member.ts";
-import { KeyValueHashJob } from "../state/mvcc/hash.ts";
-import { HashJob } from "../storage/backend.ts";
-import { encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
+import { keyValueHashJob } from "../state/mvcc/hash.ts";
+import { databaseHashJob } from "../storage/database-hash.ts";
 import { Paths } from "../wire/generated/services.ts";
 
-const { KV, Maintenance } = Paths;
-const KEYS = 30_000;
+const { Maintenance } = Paths;
 
-test("a hash stops when its client disconnects, so that it does not block compaction", () => {
+test("a hash stops when its client disconnects, so that it does not block compaction", (t) => {
   const server = startServedMember();
   const { mvcc, backend } = server.member;
-  const calls = Array.from({ length: KEYS }, (_, at) =>
-    server.call(KV.Put, encodePutRequest({ key: Buffer.from(`k${at}`) })),
-  );
-  assert.ok(server.world.runUntil(() => calls.every(({ isDone }) => isDone), 60_000));
+  for (const job of [keyValueHashJob, databaseHashJob]) {
+    t.mock.method(job, "run", function* () {
+      for (;;) yield 1 << 30;
+    });
+  }
   const before = backend.readTxCount;
   const isHeld = (): boolean => mvcc.pins.count > 0 || backend.readTxCount > before;
   for (const path of [Maintenance.HashKV, Maintenance.Hash]) {
@@ -33,11 +32,10 @@ test("a read error while hashing the store fails only that call", (t) => {
   const server = startServedMember();
   const { mvcc, backend } = server.member;
   const before = backend.readTxCount;
-  for (const job of [KeyValueHashJob, HashJob]) {
-    let steps = 0;
-    t.mock.method(job.prototype, "step", () => {
-      if (++steps > 100) throw new Error("read db: input/output error");
-      return false;
+  for (const job of [keyValueHashJob, databaseHashJob]) {
+    t.mock.method(job, "run", function* () {
+      yield 1 << 30;
+      throw new Error("read db: input/output error");
     });
   }
   for (const path of [Maintenance.HashKV, Maintenance.Hash]) {

@@ -1,9 +1,7 @@
 // The etcdserverpb.Maintenance service: status, hashes, snapshots, defragmentation, alarms,
 // leadership transfer and downgrades.
 
-import { createHash } from "node:crypto";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
-import { PREFETCH_BYTES } from "../io/io.ts";
 import { attempt, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { WriteAdmission } from "../server/admission/admission.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
@@ -35,7 +33,7 @@ import { type Method, type StreamCall, type UnaryCall, unary } from "../wire/rpc
 import { Code, RpcError } from "../wire/status.ts";
 import { alarmName } from "./common/alarm-name.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { runJobForCall } from "./common/run-for-call.ts";
+import { type CallPacing, runBulkForCall } from "./common/run-for-call.ts";
 import {
   afterReadBarrier,
   type Encoder,
@@ -57,11 +55,7 @@ interface MaintenanceContext extends ServiceContext {
   readonly defragmenter: Pick<Defragmenter, "request">;
   isLeader(): boolean;
   moveLeader(to: bigint, done: (error: RpcError | null) => void): void;
-  hashKv(
-    revision: number,
-    done: (result: KeyValueHash | RpcError) => void,
-    isCanceled: () => boolean,
-  ): void;
+  hashKv(revision: number, pacing: CallPacing): Task<KeyValueHash | RpcError>;
 }
 
 /**
@@ -75,18 +69,17 @@ export function maintenanceMethods(member: MaintenanceContext): [string, Method]
   return [
     unaryRpc(Paths.Maintenance.Status, (_call, _request, respond) => respond(status(member))),
     unaryRpc(Paths.Maintenance.Hash, (call, _request, respond) => {
-      member.backend.startHash((job) => {
-        runJobForCall(member, call, Paths.Maintenance.Hash, job, () => {
-          respond({ header: member.headers.encode(), hash: job.value });
-        });
+      runBulkForCall(member, call, Paths.Maintenance.Hash, function* (pacing) {
+        const hash = yield* member.backend.hash(pacing);
+        respond({ header: member.headers.encode(), hash });
       });
     }),
     unaryRpc(Paths.Maintenance.HashKV, (call, { revision }, respond) => {
-      const done = (result: KeyValueHash | RpcError): void => {
+      runBulkForCall(member, call, Paths.Maintenance.HashKV, function* (pacing) {
+        const result = yield* member.hashKv(revision, pacing);
         if (result instanceof RpcError) call.fail(result);
         else respond({ ...result, header: member.headers.encode(), hashRevision: result.revision });
-      };
-      member.hashKv(revision, done, () => call.isCanceled);
+      });
     }),
     unaryRpc(Paths.Maintenance.Defragment, (call, _request, respond) => {
       member.log.info("starting defragment");
@@ -229,36 +222,23 @@ function* sendSnapshot(member: MaintenanceContext, call: StreamCall): Task {
 function* sendBlobs(member: MaintenanceContext, call: StreamCall, snapshot: BackendSnapshot): Task {
   const { clock, state } = member;
   const { sizeBytes } = snapshot;
-  const hash = createHash("sha256");
-  // Reused for every blob, because allocating each would cause constant garbage collection.
-  const buffer = new Uint8Array(BLOB_BYTES);
   const send = (blob: Uint8Array, remainingBytes: number): void =>
     sendStreamMessage(call, encoder, { remainingBytes, blob, version: state.storageVersion ?? "" });
-  let sentBytes = 0;
-  let prefetchedBytes = 0;
-  while (sentBytes < sizeBytes) {
-    if (call.queuedBytes > MAX_QUEUED_BYTES) {
-      yield* waitFor((resume) => call.whenDrained(MAX_QUEUED_BYTES / 2, resume));
+  const hash = yield* snapshot.readAll(function* (chunk, position) {
+    for (let at = 0; at < chunk.length; ) {
+      if (call.queuedBytes > MAX_QUEUED_BYTES) {
+        yield* waitFor((resume) => call.whenDrained(MAX_QUEUED_BYTES / 2, resume));
+      }
+      const untilMs = yield* waitFor<number>((resume) => clock.jobs.clients.enqueue(resume));
+      const end = Math.min(chunk.length, at + BLOBS_PER_SLICE * BLOB_BYTES);
+      do {
+        const blob = chunk.subarray(at, at + BLOB_BYTES);
+        at += blob.length;
+        send(blob, sizeBytes - position - at);
+      } while (at < end && call.queuedBytes <= MAX_QUEUED_BYTES && clock.monotonicMs() < untilMs);
     }
-    if (sentBytes >= prefetchedBytes) {
-      prefetchedBytes += PREFETCH_BYTES;
-      yield* waitFor((resume) => snapshot.prefetch(sentBytes, PREFETCH_BYTES, resume));
-    }
-    const untilMs = yield* waitFor<number>((resume) => clock.jobs.clients.enqueue(resume));
-    const endBytes = Math.min(sizeBytes, prefetchedBytes, sentBytes + BLOBS_PER_SLICE * BLOB_BYTES);
-    do {
-      const blob = buffer.subarray(0, sizeBytes - sentBytes);
-      snapshot.read(sentBytes, blob);
-      hash.update(blob);
-      sentBytes += blob.length;
-      send(blob, sizeBytes - sentBytes);
-    } while (
-      sentBytes < endBytes &&
-      call.queuedBytes <= MAX_QUEUED_BYTES &&
-      clock.monotonicMs() < untilMs
-    );
-  }
-  send(hash.digest(), 0);
+  });
+  send(hash, 0);
 }
 
 // Maintenance.Downgrade allows a rollback by one minor version. Enabling it lowers the cluster

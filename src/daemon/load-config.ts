@@ -76,12 +76,6 @@ export interface ConfigDeps {
   readonly disk: Disk;
 }
 
-/**
- * File descriptors that are held in reserve in case connections use up all others: enough for a WAL
- * segment, a snapshot and their directories.
- */
-const SPARE_DESCRIPTORS = 8;
-
 /** Returns the dependencies of the real process. `args` excludes the runtime and the script. */
 export function processConfigDeps(args: readonly string[]): ConfigDeps {
   return {
@@ -91,7 +85,7 @@ export function processConfigDeps(args: readonly string[]): ConfigDeps {
     stderr: (text) => process.stderr.write(text),
     makeLogger: createLogger,
     resolve: lookupHost,
-    disk: new NodeDisk({ spareCount: SPARE_DESCRIPTORS }),
+    disk: new NodeDisk(),
   };
 }
 

@@ -4,8 +4,10 @@
 import { createRequire } from "node:module";
 import type { Logger } from "../base/log.ts";
 import type { Disk } from "../io/io.ts";
+import { NodeDisk } from "../io/node-disk.ts";
 import { hasUnixDatagrams, sendUnixDatagram } from "../io/unix-datagram.ts";
 import type { bindAll } from "../net/server/listener.ts";
+import { BulkThreads } from "./bulk/threads.ts";
 import type { Environment } from "./config/environment.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";
 
@@ -36,11 +38,20 @@ export interface Host {
   restart?(): void;
 }
 
+/**
+ * File descriptors that are held in reserve in case connections use up all others: enough for a WAL
+ * segment, a snapshot and their directories.
+ */
+const SPARE_DESCRIPTORS = 8;
+
 /** Returns the host for a process that runs only this member. */
-export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger): Host {
+export function processHost(signals: StopSignals, log: ProcessLogger): Host {
   const notifier = SystemdNotifier.of(process.env, log);
+  const workers = new BulkThreads({
+    onFailure: (error) => log.warn("a worker thread failed; using the main thread", { error }),
+  });
   return {
-    disk,
+    disk: new NodeDisk({ spareCount: SPARE_DESCRIPTORS, workers }),
     onLoading: () => notifier.loading(),
     onAwaitingQuorum(stop) {
       signals.onStop(() => {

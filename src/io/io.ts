@@ -139,6 +139,21 @@ export interface File {
    * Only Linux reports this, and not on network file systems.
    */
   isOpenElsewhere(): boolean;
+  /**
+   * Reserves a worker thread that can read this file, for one bulk job (storage/bulk.ts). Without
+   * one, the job runs inline. The session must be closed before the file.
+   */
+  openWorkerSession?(): WorkerSession | undefined;
+  close(): void;
+}
+
+export interface WorkerSession {
+  /**
+   * Calls `done` exactly once, when the worker has stopped reading: with its reply, or with an
+   * Error if it could not start or has crashed.
+   */
+  request(request: unknown, done: (reply: unknown) => void): void;
+  /** No request may be in flight. */
   close(): void;
 }
 

@@ -13,7 +13,8 @@ import { dirname } from "node:path";
 import { assert } from "../base/assert.ts";
 import { FileError } from "../base/file-error.ts";
 import { type LockKind, lockFile } from "./file-lock.ts";
-import type { Disk, Done, File, OpenOptions } from "./io.ts";
+import { FileReader } from "./file-reader.ts";
+import type { Disk, Done, File, OpenOptions, WorkerSession } from "./io.ts";
 import { addressOf, type LibcFunction, lastErrno, libcFunction } from "./libc.ts";
 import { stallMeter } from "./stall-meter.ts";
 
@@ -29,7 +30,13 @@ const TRUNCATE_STEP_BYTES = 4 << 20;
 /** Error codes for file descriptor exhaustion, per process and system-wide. */
 const OUT_OF_DESCRIPTORS: ReadonlySet<unknown> = new Set(["EMFILE", "ENFILE"]);
 
+/** Implements `File.openWorkerSession`. */
+export interface FileWorkers {
+  openSession(path: string, descriptor: number, sizeBytes: number): WorkerSession | undefined;
+}
+
 interface NodeDiskOptions {
+  readonly workers?: FileWorkers;
   /** Skips all syncs, for data that need not survive a power failure. */
   readonly isTemporary?: boolean;
   /**
@@ -40,11 +47,13 @@ interface NodeDiskOptions {
 }
 
 export class NodeDisk implements Disk {
+  readonly #workers: FileWorkers | undefined;
   readonly #isTemporary: boolean;
   readonly #spareCount: number;
   readonly #spareDescriptors: number[] = [];
 
-  constructor({ isTemporary = false, spareCount = 0 }: NodeDiskOptions = {}) {
+  constructor({ isTemporary = false, spareCount = 0, workers }: NodeDiskOptions = {}) {
+    this.#workers = workers;
     this.#isTemporary = isTemporary;
     this.#spareCount = spareCount;
   }
@@ -86,7 +95,7 @@ export class NodeDisk implements Disk {
     const permissions = options.permissions ?? PERMISSIONS_FILE;
     const FileClass = this.#isTemporary ? TemporaryFile : NodeFile;
     const open = (): number => fs.openSync(path, flags, permissions);
-    return new FileClass(path, this.#withSpareDescriptor("open", path, open));
+    return new FileClass(path, this.#withSpareDescriptor("open", path, open), this.#workers);
   }
 
   exists(path: string): boolean {
@@ -312,37 +321,19 @@ function findPreadv2(): LibcFunction | null {
   return libcFunction("long preadv2(int, void *, int, int64_t, int)") ?? null;
 }
 
-class NodeFile implements File {
-  readonly path: string;
+class NodeFile extends FileReader implements File {
   readonly #descriptor: number;
+  readonly #workers: FileWorkers | undefined;
   #inFlight = 0;
   #isOpen = true;
   /** null if the kernel or file system does not support preadv2; undefined before first use. */
   #preadv2: LibcFunction | null | undefined;
   #coldUntilMs = 0;
 
-  constructor(path: string, descriptor: number) {
-    this.path = path;
+  constructor(path: string, descriptor: number, workers: FileWorkers | undefined) {
+    super(path, descriptor);
     this.#descriptor = descriptor;
-  }
-
-  sizeBytes(): number {
-    return withFileError("stat", this.path, () => fs.fstatSync(this.#descriptor).size);
-  }
-
-  read(target: Uint8Array, position: number): number {
-    let filled = 0;
-    try {
-      while (filled < target.length) {
-        const rest = target.length - filled;
-        const count = fs.readSync(this.#descriptor, target, filled, rest, position + filled);
-        if (count === 0) break;
-        filled += count;
-      }
-    } catch (error) {
-      throw new FileError("read", this.path, error);
-    }
-    return filled;
+    this.#workers = workers;
   }
 
   readCached(target: Uint8Array, position: number): boolean {
@@ -425,6 +416,20 @@ class NodeFile implements File {
 
   isOpenElsewhere(): boolean {
     return probeOtherOpens(this.#descriptor) === "open" && !isOnNetwork(this.path);
+  }
+
+  openWorkerSession(): WorkerSession | undefined {
+    assert(this.#isOpen, "read from a closed file", this.path);
+    const session = this.#workers?.openSession(this.path, this.#descriptor, this.sizeBytes());
+    if (session === undefined) return undefined;
+    this.#inFlight++;
+    return {
+      request: (request, done) => session.request(request, (reply) => stallMeter.run(done, reply)),
+      close: () => {
+        this.#inFlight--;
+        session.close();
+      },
+    };
   }
 
   tryLock(kind: LockKind): boolean {

@@ -4,11 +4,17 @@
 
 import { assert } from "../base/assert.ts";
 import type { Clock } from "../io/io.ts";
+import type { Task } from "../io/task.ts";
 import type { BackendMetrics } from "./backend-options.ts";
 import type { View } from "./bolt/db.ts";
 import { encodeMetaPage } from "./bolt/meta.ts";
+import { runBulkJob } from "./bulk.ts";
 import { fallbackMeta } from "./checksum.ts";
+import { type Chunk, readChunksJob } from "./read-chunks.ts";
 import { readStoreSummary, type Store } from "./store.ts";
+
+/** The size of the chunks of `readAll`. */
+const CHUNK_BYTES = 1 << 20;
 
 export class BackendSnapshot {
   /**
@@ -33,6 +39,8 @@ export class BackendSnapshot {
   readonly #metrics: BackendMetrics;
   readonly #startedMs: number;
   #isOpen = true;
+  /** True during `readAll`, when another thread may be reading the pages. */
+  #isReading = false;
 
   constructor(store: Store, clock: Clock, metrics: BackendMetrics) {
     this.#store = store;
@@ -53,6 +61,30 @@ export class BackendSnapshot {
     this.#metaPages.set(encodeMetaPage(fallbackMeta(view), 1), meta.pageSize);
     // Pin last, because the reads above throw if the database is corrupted.
     this.#view = store.pin();
+  }
+
+  /**
+   * Passes the whole snapshot to `consume` in order, and returns its SHA-256. Reading and hashing
+   * are a bulk job (bulk.ts). A chunk is valid until `consume` returns.
+   * @throws an I/O error, or an Error if the worker thread has crashed
+   */
+  *readAll(consume: (chunk: Uint8Array, position: number) => Task): Task<Uint8Array> {
+    assert(this.#isOpen && !this.#isReading, "read from a closed or busy snapshot");
+    const { sizeBytes } = this;
+    const store = this.#store;
+    const { file, prefetcher } = store;
+    const target = { file, prefetcher, queue: this.#clock.jobs.internal };
+    const buffer = new Uint8Array(new SharedArrayBuffer(Math.min(CHUNK_BYTES, sizeBytes)));
+    const args = { sizeBytes, header: this.#metaPages, buffer };
+    const onMessage = ({ position, lengthBytes }: Chunk): Task =>
+      consume(buffer.subarray(0, lengthBytes), position);
+    this.#isReading = true;
+    try {
+      return yield* runBulkJob(target, readChunksJob, args, { onMessage });
+    } finally {
+      this.#isReading = false;
+      if (!this.#isOpen) this.#release();
+    }
   }
 
   /** Fills `target` from `position` on and returns the number of bytes read. */
@@ -80,11 +112,15 @@ export class BackendSnapshot {
 
   /**
    * Releases the snapshot's pages so that the database can reuse them. Must be called even after a
-   * failure.
+   * failure. During `readAll`, the pages are released only when that task ends.
    */
   close(): void {
     if (!this.#isOpen) return;
     this.#isOpen = false;
+    if (!this.#isReading) this.#release();
+  }
+
+  #release(): void {
     this.#store.unpin(this.#view);
     this.#metrics.snapshotSeconds.observe((this.#clock.monotonicMs() - this.#startedMs) / 1000);
   }

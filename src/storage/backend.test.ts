@@ -2,13 +2,14 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimWorld } from "../../test/simulation/world.ts";
 import { startTask } from "../../test/support/run-task.ts";
-import { Job } from "../base/job.ts";
 import { silentLogger } from "../base/log.ts";
-import { Backend, type HashJob } from "./backend.ts";
+import { type Task, TaskScope, waitFor } from "../io/task.ts";
+import { Backend } from "./backend.ts";
 import type { BackendOptions } from "./backend-options.ts";
 import type { BackendSnapshot } from "./backend-snapshot.ts";
 import { Db } from "./bolt/db.ts";
 import { decodeMeta, type Meta } from "./bolt/meta.ts";
+import type { BulkOptions } from "./bulk.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, uint64Bytes } from "./schema.ts";
 import { DatabaseCorruptedError, DatabaseLockedError } from "./store.ts";
 
@@ -122,16 +123,20 @@ class Harness {
     return snapshot!;
   }
 
-  hash(): number {
-    let hash = 0;
+  hash(options?: BulkOptions): number {
+    let hash: number | undefined;
     this.until((done) =>
-      this.backend.startHash((job) => {
-        Job.runSync(job);
-        hash = job.value;
-        done();
-      }),
+      new TaskScope().serve(
+        "hash",
+        this.backend.hash(options),
+        (result) => {
+          hash = result;
+          done();
+        },
+        undefined,
+      ),
     );
-    return hash;
+    return hash!;
   }
 
   defragment(): void {
@@ -608,22 +613,17 @@ test("the hash covers the committed content, except keys that may differ between
 
 test("the hash covers the state at its start and ignores later changes", () => {
   const h = new Harness();
-  for (let i = 0; i < 300; i++) h.putRecord(2 + i, 0, `value ${i} `.repeat(20));
+  for (let i = 0; i < 300; i++) h.putRecord(2 + i, 0, `value ${i} `.repeat(600));
   h.commit();
   const hash = h.hash();
-  let job: HashJob | undefined;
-  h.until((done) =>
-    h.backend.startHash((begun) => {
-      job = begun;
-      done();
-    }),
-  );
-  for (let round = 0; !job!.step(10); round++) {
-    for (let i = 0; i < 300; i += 10) h.backend.deleteRecord(2 + i + (round % 10), 0, false);
-    h.putRecord(1000 + round, 0, "later ".repeat(500));
-    h.commit();
+  let round = 0;
+  function* pace(): Task {
+    for (let i = 0; i < 300 && round < 10; i += 10) h.backend.deleteRecord(2 + i + round, 0, false);
+    h.putRecord(1000 + round++, 0, "later ".repeat(500));
+    yield* waitFor((resume) => h.backend.commit(resume));
   }
-  assert.equal(job!.value, hash);
+  assert.equal(h.hash({ pace }), hash);
+  assert.ok(round > 1);
 });
 
 test("defragmentation reclaims free pages and preserves the contents", () => {

@@ -19,19 +19,18 @@
 
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
-import { crc32c } from "../base/crc32c.ts";
 import { formatDurationMs } from "../base/duration-text.ts";
 import { Job } from "../base/job.ts";
-import { latin1 } from "../base/latin1.ts";
 import type { Pace } from "../io/pacer.ts";
-import { runJob, type Task, waitFor } from "../io/task.ts";
+import { Condition, type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
-import type { View } from "./bolt/db.ts";
-import { hasInvalidMeta } from "./bolt/meta.ts";
-import { ReusedMemory, type ScanMemory, scanBucket } from "./bolt/scan.ts";
+import { hasInvalidMeta, type Meta } from "./bolt/meta.ts";
+import type { ScanMemory } from "./bolt/scan.ts";
+import { type BulkJob, type BulkOptions, runBulkJob } from "./bulk.ts";
 import { expectChecksum } from "./checksum.ts";
 import { CommitQueue } from "./commit-queue.ts";
+import { databaseHashJob } from "./database-hash.ts";
 import { defragmentOffline } from "./defragmentation.ts";
 import {
   type EntryVisitor,
@@ -43,11 +42,16 @@ import {
 } from "./overlay.ts";
 import { copyRecords, type RecordCopies } from "./record-copies.ts";
 import { newFoundRecord, type RecordUse } from "./revision-search.ts";
-import { Bucket, MetaKey } from "./schema.ts";
+import { Bucket } from "./schema.ts";
 import { openStoreSteps, removeUnfinishedCopies, type Store } from "./store.ts";
-import { type RecordObserver, Verification } from "./verify.ts";
+import { type Verified, verifyJob } from "./verify.ts";
 
 const PROGRESS_LOG_INTERVAL_MS = 1000;
+/**
+ * The maximum number of concurrent jobs in `runBulk`. Clients can start them, and each takes a few
+ * megabytes and a share of the worker's time.
+ */
+const MAX_BULK_JOBS = 4;
 
 /**
  * Returns a `StoreOptions.shouldWaitForScan` callback. It makes opening the database wait for the
@@ -75,6 +79,8 @@ export class Backend {
   readonly #options: BackendOptions;
   readonly #queue: CommitQueue;
   readonly #found = newFoundRecord();
+  #bulkJobCount = 0;
+  readonly #bulkJobEnded = new Condition();
   /** The total size of the record values written since the backend was opened. */
   writtenBytes = 0;
 
@@ -380,46 +386,68 @@ export class Backend {
     } catch (error) {
       throw this.#reportCorruption(error);
     }
-    const { job, finish } = this.verify();
-    let hasEnded = false;
-    let error: Error | null;
+    let isVerified = false;
     try {
-      yield* runJob(clock.jobs.internal, job, { operation: "snapshot verification", peer: null });
-      hasEnded = true;
+      yield* this.verify();
+      isVerified = true;
+      return snapshot;
     } finally {
-      error = finish();
-      if (!hasEnded || error !== null) snapshot.close();
+      if (!isVerified) snapshot.close();
     }
-    if (error !== null) throw error;
-    return snapshot;
   }
 
   /**
-   * Pins the last committed state and returns a job that verifies it. Call `finish` exactly once,
-   * when the job is done or to cancel it. It returns the job's error, if any. If the checksum of
+   * Pins the last committed state as soon as the task starts, and verifies it. If the checksum of
    * the records is unknown because another program, such as etcd, wrote the file last, a successful
    * verification also sets that checksum.
+   * @throws CorruptionError, an I/O error, or an Error if the worker thread has crashed
    */
-  verify(observe?: RecordObserver): {
-    readonly job: Verification;
-    readonly finish: () => Error | null;
-  } {
+  *verify(options?: BulkOptions): Task<Verified> {
     const { store, checksums } = this.#queue;
-    const view = store.pin();
     // `records` is the checksum of all records. Unless `isKnown`, it is off by an unknown constant.
     const { records, isKnown } = checksums;
-    const job = new Verification(store.prefetcher, view, observe);
-    const finish = (): Error | null => {
+    const job = store.runBulk(this.#options.clock.jobs.internal, verifyJob, {}, options);
+    const verified = yield* this.#reportingCorruption(store, job);
+    if (!isKnown) checksums.setSumIfUnknown(records, verified.sums.records);
+    return verified;
+  }
+
+  /**
+   * Pins the last committed state as soon as the task starts, and runs a bulk job (bulk.ts) on it
+   * once fewer than `MAX_BULK_JOBS` are running.
+   * @throws like `verify`
+   */
+  *runBulk<Args, Result, Message extends object = never, Reply = void>(
+    job: BulkJob<Args & { readonly meta: Meta }, Result, Message, Reply>,
+    args: Args,
+    options?: BulkOptions<Message, Reply>,
+  ): Task<Result> {
+    const { store } = this.#queue;
+    const { file, prefetcher } = store;
+    const target = { file, prefetcher, queue: this.#options.clock.jobs.clients };
+    const view = store.pin();
+    let isRunning = false;
+    try {
+      yield* this.#bulkJobEnded.until(() => this.#bulkJobCount < MAX_BULK_JOBS);
+      this.#bulkJobCount++;
+      isRunning = true;
+      const task = runBulkJob(target, job, { ...args, meta: view.meta }, options);
+      return yield* this.#reportingCorruption(store, task);
+    } finally {
       store.unpin(view);
-      const { result } = job;
+      if (isRunning) this.#bulkJobCount--;
+      this.#bulkJobEnded.notify();
+    }
+  }
+
+  *#reportingCorruption<Result>(store: Store, read: Task<Result>): Task<Result> {
+    try {
+      return yield* read;
+    } catch (error) {
       // Reporting corruption takes the member out of service, so do not report it if the database
-      // file has been replaced since the verification began.
-      if (result instanceof Error && store === this.#queue.store) this.#reportCorruption(result);
-      if (result instanceof Error) return result;
-      if (result !== undefined && !isKnown) checksums.setSumIfUnknown(records, result.records);
-      return null;
-    };
-    return { job, finish };
+      // file has been replaced since the read began.
+      throw store === this.#queue.store ? this.#reportCorruption(error) : error;
+    }
   }
 
   /**
@@ -456,9 +484,10 @@ export class Backend {
     return error;
   }
 
-  /** Commits, then calls `ready` with a job that hashes the committed state. */
-  startHash(ready: (job: HashJob) => void): void {
-    this.commit(() => ready(new HashJob(this.#queue.store)));
+  /** Commits, then computes Maintenance.Hash of the committed state. @throws like `verify` */
+  *hash(options?: BulkOptions): Task<number> {
+    yield* waitFor((resume) => this.commit(resume));
+    return yield* this.runBulk(databaseHashJob, {}, options);
   }
 
   /**
@@ -510,96 +539,5 @@ export class Backend {
   /** Commits and closes the database. The file stays open until all snapshots are closed. */
   close(done: () => void): void {
     this.#queue.close(done);
-  }
-}
-
-// Computes Maintenance.Hash: a CRC-32C over every bucket name, key and value in order, skipping
-// keys that may differ between members with the same state.
-
-/** The number of bucket entries to hash per step. A step takes about 0.5 ms. */
-const STEP_ENTRIES = 700;
-/** A large value counts as one extra entry (0.7 µs) per `ENTRY_BYTES`, to keep steps short. */
-const ENTRY_BYTES = 1024;
-
-const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
-  [
-    MetaKey.consistentIndex,
-    MetaKey.term,
-    MetaKey.storageVersion,
-    MetaKey.quorateIndex,
-    MetaKey.leaseEpoch,
-    MetaKey.commitHint,
-    MetaKey.checksums,
-  ].map((key) => latin1(key)),
-);
-
-export class HashJob implements Job {
-  readonly #store: Store;
-  readonly #view: View;
-  readonly #bucketNames: readonly string[];
-  readonly #memory = new ReusedMemory();
-  #bucketIndex = 0;
-  #resumeKey: Uint8Array | null = null;
-  #crc = 0;
-  #isOpen = true;
-
-  constructor(store: Store) {
-    this.#store = store;
-    this.#view = store.pin();
-    this.#bucketNames = this.#view.bucketNames();
-  }
-
-  /** Hashes about `maxEntries` entries. Returns true when the hash is complete. */
-  step(maxEntries: number = STEP_ENTRIES): boolean {
-    let remainingEntries = maxEntries;
-    this.#store.prefetcher.tryNonBlocking(() => {
-      while (remainingEntries > 0 && this.#bucketIndex < this.#bucketNames.length)
-        remainingEntries = this.#hashBucket(remainingEntries);
-    });
-    if (this.#bucketIndex < this.#bucketNames.length) return false;
-    this.close();
-    return true;
-  }
-
-  /** The hash; valid once `step` has returned true. */
-  get value(): number {
-    return this.#crc;
-  }
-
-  /** Unpins the database. Call it if the job is abandoned. */
-  close(): void {
-    if (this.#isOpen) this.#store.unpin(this.#view);
-    this.#isOpen = false;
-  }
-
-  /** Returns the remaining entry budget, which is positive only if the bucket is finished. */
-  #hashBucket(maxEntries: number): number {
-    const name = this.#bucketNames[this.#bucketIndex]!;
-    // Hash the bucket's name only at the start of the bucket, not when resuming.
-    const nameBytes = Buffer.from(this.#resumeKey === null ? name : "");
-    let crc = crc32c(nameBytes, 0, nameBytes.length, this.#crc);
-    const isMeta = name === Bucket.meta;
-    let remainingEntries = maxEntries;
-    const isComplete = scanBucket(
-      this.#view.bucket(name)!,
-      this.#resumeKey,
-      (bytes, keyStart, keySize, valueSize) => {
-        const keyEnd = keyStart + keySize;
-        // Save the position at every entry, because a cache miss on the next page aborts the step.
-        this.#resumeKey = bytes.slice(keyStart, keyEnd);
-        this.#crc = crc;
-        if (remainingEntries <= 0) return false;
-        remainingEntries -= 1 + Math.floor(valueSize / ENTRY_BYTES);
-        if (isMeta && SKIPPED_META_KEYS.has(latin1(bytes, keyStart, keyEnd))) return true;
-        crc = crc32c(bytes, keyStart, keyEnd + valueSize, crc);
-        return true;
-      },
-      this.#memory,
-    );
-    this.#crc = crc;
-    if (!isComplete) return 0;
-    this.#bucketIndex++;
-    this.#resumeKey = null;
-    return Math.max(remainingEntries, 1);
   }
 }

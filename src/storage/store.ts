@@ -7,12 +7,15 @@ import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import { UnusableDataError } from "../base/unusable-data-error.ts";
 import type { Clock, Disk, File } from "../io/io.ts";
+import type { JobQueue } from "../io/job-queue.ts";
 import { finish, type Task } from "../io/task.ts";
 import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
 import type { Span } from "./bolt/free-pages.ts";
+import type { Meta } from "./bolt/meta.ts";
 import { decodeMeta, FREELIST_ABSENT } from "./bolt/meta.ts";
 import { checkedNextDepth, DEFAULT_PAGE_SIZE } from "./bolt/page.ts";
+import { type BulkJob, type BulkOptions, runBulkJob } from "./bulk.ts";
 import { hasChecksums } from "./checksum.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
@@ -155,6 +158,26 @@ export class Store {
     // Ignore errors, because they only leave the file longer than necessary.
     this.file.truncateGradually(this.#fileSizeBytes, () => done());
     return true;
+  }
+
+  /**
+   * Pins the last committed state as soon as the task starts, and runs a bulk job on it. The job
+   * uses `queue` if it runs inline.
+   * @throws CorruptionError, an I/O error, or an Error if the worker thread has crashed
+   */
+  *runBulk<Args, Result, Message extends object = never, Reply = void>(
+    queue: JobQueue,
+    job: BulkJob<Args & { readonly meta: Meta }, Result, Message, Reply>,
+    args: Args,
+    options?: BulkOptions<Message, Reply>,
+  ): Task<Result> {
+    const target = { file: this.file, prefetcher: this.prefetcher, queue };
+    const view = this.pin();
+    try {
+      return yield* runBulkJob(target, job, { ...args, meta: view.meta }, options);
+    } finally {
+      this.unpin(view);
+    }
   }
 
   pin(): View {

@@ -7,6 +7,7 @@ import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import { silentLogger } from "../base/log.ts";
+import { attempt, TaskScope } from "../io/task.ts";
 import { Backend } from "./backend.ts";
 import { BackendMetrics } from "./backend-options.ts";
 import { Db, type View } from "./bolt/db.ts";
@@ -76,10 +77,12 @@ class Database {
   }
 
   verify(meanwhile: () => void = () => {}): Error | null {
-    const { job, finish } = this.backend.verify();
+    let result: unknown;
+    const verification = attempt(this.backend.verify());
+    new TaskScope().serve("verify", verification, (value) => (result = value), null);
     meanwhile();
-    Job.runSync(job);
-    return finish();
+    assert.ok(this.world.runUntil(() => result !== undefined, 60_000));
+    return result instanceof Error ? result : null;
   }
 
   get bytes(): Buffer {

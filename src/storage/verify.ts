@@ -3,30 +3,27 @@
 // snapshot transfer, backups and the offline tools all use this module.
 
 import { CorruptionError } from "../base/corruption-error.ts";
-import type { Job } from "../base/job.ts";
+import { keyChecksum } from "../base/key-checksum.ts";
 import { latin1 } from "../base/latin1.ts";
 import { decodeRole, decodeUser } from "../wire/generated/messages/auth.ts";
 import { decodeLease } from "../wire/generated/messages/lease.ts";
 import { KeyValueView, viewKeyValue } from "../wire/key-value.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
 import { type CheckOptions, checkStateSteps } from "./bolt/check.ts";
-import type { View } from "./bolt/db.ts";
+import { View } from "./bolt/db.ts";
+import type { Meta } from "./bolt/meta.ts";
 import type { PageSource } from "./bolt/page.ts";
+import { type BulkJob, type BulkSteps, whenCached } from "./bulk.ts";
 import {
   addEntry,
   type Checksums,
   expectChecksum,
   hasChecksums,
+  recordChecksum,
   storedChecksums,
 } from "./checksum.ts";
-import type { Prefetcher } from "./prefetcher.ts";
+import { type RecordList, RecordListBuilder } from "./record-list.ts";
 import { Bucket, hasRevisionShape, readRevision } from "./schema.ts";
-
-/**
- * The number of bytes of pages that one step verifies. That takes about 0.5 ms if the values are
- * 256 bytes each.
- */
-export const VERIFY_STEP_BYTES: number = 256 << 10;
 
 /** A scratch object that `viewKeyValue` decodes into. */
 const keyValue = new KeyValueView();
@@ -42,7 +39,7 @@ const DECODERS = new Map<string, (bytes: Uint8Array, start: number, end: number)
  * Receives each record of the `key` bucket. The bytes are valid only during the call, and are
  * known to be correct only once the verification has succeeded. A ProtoError means corruption.
  */
-export type RecordObserver = (
+type RecordObserver = (
   main: number,
   sub: number,
   bytes: Uint8Array,
@@ -65,7 +62,10 @@ export function* verifySteps(
 ): Generator<number, { problems: string[]; sums: Checksums }> {
   const sums = { records: 0, metadata: 0 };
   try {
-    const stored = storedChecksums(view);
+    let stored: Checksums | undefined;
+    yield* whenCached(source, () => {
+      stored = storedChecksums(view);
+    });
     const visit: CheckOptions["visit"] = (bucket, bytes, keyStart, keySize, valueSize) => {
       if (bucket === Bucket.key && !hasRevisionShape(bytes, keyStart, keySize)) {
         throw new CorruptionError("malformed revision");
@@ -102,48 +102,90 @@ function decode(bucket: string, bytes: Uint8Array, start: number, sizeBytes: num
   }
 }
 
-/**
- * Runs `verifySteps` on a running member. Never blocks on the disk, and stops at the first problem.
- */
-export class Verification implements Job {
-  /** Bytes of pages verified so far. */
-  verifiedBytes = 0;
-  /** Set when the job is done: the computed sums, a CorruptionError, or an I/O error. */
-  result: Checksums | Error | undefined;
+// Bulk jobs (bulk.ts) that verify a pinned state. They throw a CorruptionError at the first
+// problem.
+
+export interface Verified {
+  readonly sums: Checksums;
+  /** The size of the pages that the state uses. */
+  readonly bytes: number;
   /** False if another program wrote the file last, so that only its structure is verified. */
   readonly hasChecksums: boolean;
-  readonly #prefetcher: Prefetcher;
-  readonly #steps: ReturnType<typeof verifySteps>;
+}
 
-  /**
-   * The caller must keep `view` pinned, so that its pages are not reused, until the job is done or
-   * abandoned.
-   */
-  constructor(prefetcher: Prefetcher, view: View, observe?: RecordObserver) {
-    this.hasChecksums = hasChecksums(view);
-    this.#prefetcher = prefetcher;
-    this.#steps = verifySteps(prefetcher, view, { maxProblems: 1, observe });
-  }
+export const verifyJob: BulkJob<{ readonly meta: Meta }, Verified> = {
+  name: "verification",
+  run: (source, { meta }) => verifyState(source, meta),
+};
 
-  step(): boolean {
-    const untilBytes = this.verifiedBytes + VERIFY_STEP_BYTES;
-    try {
-      while (this.result === undefined && this.verifiedBytes < untilBytes) {
-        const { done, value } = this.#steps.next();
-        if (done === true) {
-          const [problem] = value.problems;
-          this.result = problem === undefined ? value.sums : new CorruptionError(problem);
-        } else if (value === 0)
-          break; // A page is not loaded yet.
-        else this.verifiedBytes += value;
-      }
-    } catch (error) {
-      this.result = error as Error;
-    }
-    return this.result !== undefined;
-  }
+/** Also lists every record with its `recordChecksum`, as if no record were a tombstone. */
+export const listRecordsJob: BulkJob<{ readonly meta: Meta }, Verified, RecordList> = {
+  name: "backup verification",
+  run(source, { meta }) {
+    const list = new RecordListBuilder();
+    return verifyAndList(source, meta, list, (main, sub, bytes, start, end) => {
+      viewKeyValue(bytes, start, end, keyValue);
+      const checksum = recordChecksum(main, sub, /* tombstone */ false, bytes, start, end);
+      list.add(main, sub, bytes.subarray(keyValue.keyStart, keyValue.keyEnd), checksum);
+    });
+  },
+};
 
-  whenReady(task: () => void): void {
-    this.#prefetcher.afterPrefetch(task);
+export interface RangeBounds {
+  readonly from: string;
+  /** Exclusive. Undefined for no upper bound. */
+  readonly to: string | undefined;
+  readonly revision: number;
+}
+
+/** Also lists the records of a range of keys up to a revision, each with its `keyChecksum`. */
+export const listRangeJob: BulkJob<RangeBounds & { readonly meta: Meta }, Verified, RecordList> = {
+  name: "RangeChecksum",
+  run(source, { meta, from, to, revision }) {
+    const list = new RecordListBuilder();
+    return verifyAndList(source, meta, list, (main, sub, bytes, start, end) => {
+      if (main > revision) return;
+      viewKeyValue(bytes, start, end, keyValue);
+      const name = latin1(bytes, keyValue.keyStart, keyValue.keyEnd);
+      if (name < from || (to !== undefined && name >= to)) return;
+      const key = bytes.subarray(keyValue.keyStart, keyValue.keyEnd);
+      const value = bytes.subarray(keyValue.valueStart, keyValue.valueEnd);
+      list.add(main, sub, key, keyChecksum(key, value, keyValue.lease));
+    });
+  },
+};
+
+function* verifyState(
+  source: PageSource,
+  meta: Meta,
+  observe?: RecordObserver,
+): Generator<number, Verified> {
+  const view = View.open(source, meta);
+  const steps = verifySteps(source, view, { maxProblems: 1, observe });
+  let bytes = 0;
+  let step = steps.next();
+  for (; step.done !== true; step = steps.next()) {
+    bytes += step.value;
+    yield step.value;
   }
+  const { problems, sums } = step.value;
+  if (problems.length > 0) throw new CorruptionError(problems[0]);
+  return { sums, bytes, hasChecksums: hasChecksums(view) };
+}
+
+/** Sends the records that `observe` adds to `list` to the main thread. */
+function* verifyAndList(
+  source: PageSource,
+  meta: Meta,
+  list: RecordListBuilder,
+  observe: RecordObserver,
+): BulkSteps<Verified, RecordList> {
+  const steps = verifyState(source, meta, observe);
+  let step = steps.next();
+  for (; step.done !== true; step = steps.next()) {
+    yield step.value;
+    if (list.isFull) yield list.take();
+  }
+  if (!list.isEmpty) yield list.take();
+  return step.value;
 }

@@ -5,10 +5,10 @@ import { spawnSync } from "node:child_process";
 import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { Job } from "../../src/base/job.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
+import { toPromise } from "../../src/io/task.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import { BackendMetrics } from "../../src/storage/backend-options.ts";
 import type { BackendSnapshot } from "../../src/storage/backend-snapshot.ts";
@@ -221,12 +221,7 @@ class Session {
   }
 
   hash(): Promise<number> {
-    return new Promise((resolve) => {
-      this.backend.startHash((job) => {
-        Job.runSync(job);
-        resolve(job.value);
-      });
-    });
+    return toPromise(this.backend.hash());
   }
 
   close(): Promise<void> {

@@ -3,7 +3,10 @@
 // applies the response memory limit.
 
 import type { Job } from "../../base/job.ts";
+import { attempt, Condition, race, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import { scaleToMemory } from "../../server/options.ts";
+import type { BulkOptions } from "../../storage/bulk.ts";
+import { Errors } from "../../wire/errors.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
@@ -84,6 +87,32 @@ export function runJobForCall(
   // Run the first step synchronously, because it may read the request from the transport's buffer,
   // which is valid only until the handler returns.
   member.clock.jobs.clients.run({ step, whenReady }, purpose, end, /* beginsNow */ true);
+}
+
+export type CallPacing = Pick<BulkOptions, "pace">;
+
+/**
+ * Runs a task that responds to the call, and fails the call if the task throws or the member stops.
+ * The task must pass `pacing` to its bulk job (storage/bulk.ts), which then ends between two
+ * batches if the client has canceled the call.
+ */
+export function runBulkForCall(
+  member: ServiceContext & { readonly tasks: TaskScope },
+  call: FailableCall,
+  method: string,
+  start: (pacing: CallPacing) => Task,
+): void {
+  const canceled = new Condition();
+  const pace = (): Task =>
+    waitFor((resume) => {
+      canceled.notify();
+      resume();
+    });
+  const work = race([start({ pace }), canceled.until(() => call.isCanceled)]);
+  const end = (error: unknown): void => {
+    if (error !== undefined) failWith(member, method, call, error);
+  };
+  member.tasks.serve(method, attempt(work), end, Errors.Stopped);
 }
 
 function isHolder(job: ClosableJob): job is MemoryHolder & ClosableJob {

@@ -58,7 +58,7 @@ async function run(signals: StopSignals): Promise<void> {
   startGcTuning();
   tuneJit();
   const host = {
-    ...processHost(configDeps.disk, signals, log),
+    ...processHost(signals, log),
     // The member restarts inside this process to recover from corruption or eviction. The restart
     // must not repeat --force-new-cluster, which would remove any members added since startup.
     restart: () =>

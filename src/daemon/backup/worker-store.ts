@@ -1,9 +1,9 @@
 // Runs all access to the backup destination on a worker thread (worker.ts), so that encryption,
 // request signing and a hung mount do not block the event loop.
 
-import { Worker } from "node:worker_threads";
 import type { Done } from "../../io/io.ts";
 import { workerSource } from "../../io/worker-source.ts";
+import { WorkerThread } from "../../io/worker-thread.ts";
 import type { BackupStore, ListOptions } from "../../server/backup/backup-store.ts";
 import type { DestinationOptions } from "./destination.ts";
 import type { StoreReply, StoreRequest } from "./worker.ts";
@@ -17,16 +17,12 @@ const MAX_CHUNKS_PER_MESSAGE = 20;
 type OnResult = (result: string[] | Error) => void;
 
 export class WorkerStore implements BackupStore {
-  /** The worker's code in a bundled build, or the URL of its file in the source tree. */
-  readonly #source = workerSource("backup-worker.cjs", new URL("./worker.ts", import.meta.url));
-  readonly #options: DestinationOptions;
-  readonly #pending = new Map<number, OnResult>();
-  #worker: Worker | undefined;
-  #nextId = 1;
+  readonly #worker: WorkerThread<StoreRequest, StoreReply>;
   #isClosed = false;
 
   constructor(options: DestinationOptions) {
-    this.#options = options;
+    const source = workerSource("backup-worker.cjs", new URL("./worker.ts", import.meta.url));
+    this.#worker = new WorkerThread("backup", source, { workerData: options });
   }
 
   list(directory: string, options: ListOptions, done: OnResult): void {
@@ -57,35 +53,14 @@ export class WorkerStore implements BackupStore {
   /** Abandons the requests in progress. Their callbacks are not called. */
   close(): void {
     this.#isClosed = true;
-    this.#pending.clear();
-    void this.#worker?.terminate();
+    this.#worker.stop();
   }
 
   #submit(request: StoreRequest, done: OnResult): void {
     if (this.#isClosed) return;
-    const id = this.#nextId++;
-    this.#pending.set(id, done);
-    (this.#worker ??= this.#start()).postMessage({ id, request });
-  }
-
-  #start(): Worker {
-    const isCode = typeof this.#source === "string";
-    const worker = new Worker(this.#source, { eval: isCode, workerData: this.#options });
-    worker.on("message", ({ id, result }: StoreReply) => {
-      const done = this.#pending.get(id);
-      this.#pending.delete(id);
-      done?.(typeof result === "string" ? new Error(result) : result);
+    this.#worker.request(request, (reply) => {
+      if (!this.#isClosed) done(typeof reply === "string" ? new Error(reply) : reply);
     });
-    // If the worker crashes, the next request starts a new one.
-    let failure = new Error("the backup worker exited");
-    worker.on("error", (error: Error) => (failure = error));
-    worker.on("exit", () => {
-      this.#worker = undefined;
-      const waiting = [...this.#pending.values()];
-      this.#pending.clear();
-      for (const done of waiting) done(failure);
-    });
-    return worker;
   }
 }
 

@@ -1,6 +1,7 @@
 // The worker thread that accesses the backup destination. Requests run concurrently.
 
-import { parentPort, workerData } from "node:worker_threads";
+import { workerData } from "node:worker_threads";
+import { serveRequests } from "../../io/worker-thread.ts";
 import type { ListOptions } from "../../server/backup/backup-store.ts";
 import { type DestinationOptions, openDestination } from "./destination.ts";
 import { readLocalFile } from "./directory-files.ts";
@@ -20,13 +21,10 @@ export type StoreRequest =
   | { readonly kind: "putFile"; readonly path: string; readonly localPath: string }
   | { readonly kind: "remove"; readonly paths: readonly string[] };
 
-export interface StoreReply {
-  readonly id: number;
-  /**
-   * An error message if the request failed. Otherwise the file names for "list", or an empty array.
-   */
-  readonly result: string[] | string;
-}
+/**
+ * An error message if the request failed. Otherwise the file names for "list", or an empty array.
+ */
+export type StoreReply = string[] | string;
 
 const destination = openDestination(workerData as DestinationOptions);
 // Prevent an unhandled rejection. If opening the destination fails, each request reports that
@@ -62,8 +60,7 @@ async function* iterate(chunks: readonly Uint8Array[]): AsyncGenerator<Uint8Arra
   yield* chunks;
 }
 
-parentPort!.on("message", async ({ id, request }: { id: number; request: StoreRequest }) => {
+serveRequests<StoreRequest, StoreReply>((request) =>
   // When connecting to several addresses fails, Node's error has a code but no message.
-  const result = await execute(request).catch((error) => `${error.message || error.code || error}`);
-  parentPort!.postMessage({ id, result } satisfies StoreReply);
-});
+  execute(request).catch((error) => `${error.message || error.code || error}`),
+);

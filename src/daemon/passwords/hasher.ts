@@ -1,8 +1,8 @@
 // Runs bcrypt on a worker thread, so that hashing does not block the event loop. The worker starts
 // on first use and runs at a lower priority than the main thread.
 
-import { Worker } from "node:worker_threads";
 import { workerSource } from "../../io/worker-source.ts";
+import { WorkerThread } from "../../io/worker-thread.ts";
 import type { PasswordHasher } from "../../server/auth/passwords.ts";
 import type { PasswordReply, PasswordRequest } from "./worker.ts";
 
@@ -13,13 +13,11 @@ import type { PasswordReply, PasswordRequest } from "./worker.ts";
  */
 const TIMEOUT_MS = 30_000;
 
-type Done = (reply: PasswordReply["reply"] | Error) => void;
-
 export class BcryptHasher implements PasswordHasher {
-  readonly #source = workerSource("passwords.cjs", new URL("./worker.ts", import.meta.url));
-  readonly #pending = new Map<number, Done>();
-  #worker: Worker | undefined;
-  #nextId = 1;
+  readonly #worker = new WorkerThread<PasswordRequest, PasswordReply>(
+    "password hashing",
+    workerSource("passwords.cjs", new URL("./worker.ts", import.meta.url)),
+  );
 
   hash(password: string, cost: number, done: (hash: string | Error) => void): void {
     this.#submit({ password, cost }, (reply) =>
@@ -33,43 +31,15 @@ export class BcryptHasher implements PasswordHasher {
     );
   }
 
-  #submit(task: PasswordRequest["task"], done: Done): void {
-    const worker = (this.#worker ??= this.#start());
-    const id = this.#nextId++;
+  #submit(request: PasswordRequest, done: (reply: PasswordReply | Error) => void): void {
+    let timeout: Error | undefined;
     const timer = setTimeout(() => {
-      this.#onWorkerFailure(worker, new Error("hashing the password took too long"));
-      worker.terminate();
+      timeout = new Error("hashing the password took too long");
+      this.#worker.stop();
     }, TIMEOUT_MS);
-    this.#pending.set(id, (reply) => {
+    this.#worker.request(request, (reply) => {
       clearTimeout(timer);
-      done(reply);
+      done(timeout ?? reply);
     });
-    worker.ref();
-    worker.postMessage({ id, task } satisfies PasswordRequest);
-  }
-
-  #start(): Worker {
-    const worker = new Worker(this.#source, { eval: typeof this.#source === "string" });
-    worker.on("message", ({ id, reply }: PasswordReply) => {
-      const done = this.#pending.get(id);
-      this.#pending.delete(id);
-      // An idle worker must not keep the process alive.
-      if (this.#pending.size === 0) worker.unref();
-      done?.(reply);
-    });
-    // The worker never exits on its own. If it crashes, the next request starts a new worker.
-    worker.on("error", (error: Error) => this.#onWorkerFailure(worker, error));
-    worker.on("exit", () =>
-      this.#onWorkerFailure(worker, new Error("the password hashing worker exited")),
-    );
-    return worker;
-  }
-
-  #onWorkerFailure(worker: Worker, error: Error): void {
-    if (this.#worker !== worker) return;
-    this.#worker = undefined;
-    const waiting = [...this.#pending.values()];
-    this.#pending.clear();
-    for (const done of waiting) done(error);
   }
 }

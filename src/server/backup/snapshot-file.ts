@@ -1,27 +1,28 @@
 // Writes and verifies the file of a full backup, in the format of `etcdctl snapshot save`: the
 // database followed by its SHA-256.
 //
-// Verification runs inside the member, in time slices. Restoring the file in a child process would
-// be a more literal test, but a second runtime and a second key index count against the member's
-// memory limit. Instead, the file is compared with the key index that the member already has, which
-// takes a few buffers and one bit per key.
+// Verification runs inside the member, as bulk jobs (storage/bulk.ts). Restoring the file in a
+// child process would be a more literal test, but a second runtime and a second key index count
+// against the member's memory limit. Instead, the file is compared with the key index that the
+// member already has, which takes a few buffers and one bit per key.
 
-import { createHash } from "node:crypto";
 import { Job } from "../../base/job.ts";
-import type { Clock, Disk, File } from "../../io/io.ts";
-import { finish, runJob, type Task, withCleanup } from "../../io/task.ts";
+import type { Clock, Disk, Done, File } from "../../io/io.ts";
+import { Condition, finish, runJob, type Task, waitFor, withCleanup } from "../../io/task.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
-import { recordChecksum } from "../../storage/checksum.ts";
+import { runBulkJob } from "../../storage/bulk.ts";
+import { Prefetcher } from "../../storage/prefetcher.ts";
+import { readChunksJob } from "../../storage/read-chunks.ts";
+import { forEachListedRecord, type RecordList } from "../../storage/record-list.ts";
 import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
 import { readStoreSummary, Store } from "../../storage/store.ts";
-import { type RecordObserver, Verification } from "../../storage/verify.ts";
-import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
+import { listRecordsJob } from "../../storage/verify.ts";
 
-/** Hashing a chunk takes about 2 ms. */
-const CHUNK_BYTES = 1 << 20;
+/** Covers both meta pages, whatever the page size. */
+const META_PREFETCH_BYTES = 1 << 20;
 /** Bounds the dirty pages, which count against a container's memory and delay the WAL's fsyncs. */
-const SYNC_EVERY_BYTES = 16 * CHUNK_BYTES;
+const SYNC_EVERY_BYTES = 16 << 20;
 const HASH_BYTES = 32;
 /** Checking this number of keys takes less than 0.5 ms. */
 const KEYS_PER_STEP = 4096;
@@ -38,21 +39,36 @@ export function* writeSnapshot(
   { path, beforeWrite }: { readonly path: string; beforeWrite?(leftBytes: number): void },
 ): Task<number> {
   const { sizeBytes } = snapshot;
-  const buffer = new Uint8Array(Math.min(CHUNK_BYTES, sizeBytes));
-  const hash = createHash("sha256");
   const file = disk.open(path, { mode: "create" });
-  try {
-    for (let at = 0; at < sizeBytes; at += CHUNK_BYTES) {
-      const chunk = buffer.subarray(0, sizeBytes - at);
-      yield* finish<void>((resume) => snapshot.prefetch(at, chunk.length, resume));
-      snapshot.read(at, chunk);
-      hash.update(chunk);
+  // The destination may hang. Cancellation therefore abandons a write, which ends the read of the
+  // snapshot and lets its pages be released. Only the closing of the file waits for the write.
+  let isWriting = false;
+  const idle = new Condition();
+  const write = (start: (done: Done) => void): Task<null> =>
+    waitFor((resume) => {
+      let hasEnded = false;
+      start((error) => {
+        hasEnded = true;
+        isWriting = false;
+        resume(error);
+        idle.notify();
+      });
+      isWriting = !hasEnded;
+    });
+  function* copy(): Task {
+    const hash = yield* snapshot.readAll(function* (chunk, at) {
       beforeWrite?.(sizeBytes - at);
-      yield* finish((done) => file.write(chunk, at, done));
-      if ((at + chunk.length) % SYNC_EVERY_BYTES === 0) yield* finish((done) => file.sync(done));
-    }
-    yield* finish((done) => file.write(Uint8Array.from(hash.digest()), sizeBytes, done));
-    yield* finish((done) => file.sync(done));
+      yield* write((done) => file.write(chunk, at, done));
+      if ((at + chunk.length) % SYNC_EVERY_BYTES === 0) yield* write((done) => file.sync(done));
+    });
+    yield* write((done) => file.write(hash, sizeBytes, done));
+    yield* write((done) => file.sync(done));
+  }
+  try {
+    yield* withCleanup(
+      copy(),
+      idle.until(() => !isWriting),
+    );
   } finally {
     // This can throw too: a network file system may report that it is full only now.
     file.close();
@@ -85,9 +101,9 @@ export function* verifySnapshot(deps: VerifyDeps, path: string, expected: Expect
   const file = deps.disk.open(path, { mode: "read" });
   let store: Store | undefined;
   try {
-    yield* verifyHash(file);
+    yield* verifyHash(deps.clock, file);
     // Opening reads the meta pages synchronously.
-    yield* finish<void>((resume) => file.prefetch(0, CHUNK_BYTES, resume));
+    yield* finish<void>((resume) => file.prefetch(0, META_PREFETCH_BYTES, resume));
     store = new Store(file, /* loadsFreelist */ false);
   } finally {
     if (store === undefined) file.close();
@@ -96,25 +112,20 @@ export function* verifySnapshot(deps: VerifyDeps, path: string, expected: Expect
   yield* withCleanup(verifyContent(deps, store, expected), close);
 }
 
-function* verifyHash(file: File): Task {
+function* verifyHash({ jobs }: Clock, file: File): Task {
   const sizeBytes = Math.max(0, file.sizeBytes() - HASH_BYTES);
-  const buffer = new Uint8Array(Math.min(CHUNK_BYTES, sizeBytes));
-  const hash = createHash("sha256");
-  for (let at = 0; at < sizeBytes; at += CHUNK_BYTES) {
-    const chunk = buffer.subarray(0, sizeBytes - at);
-    yield* finish<void>((resume) => file.prefetch(at, chunk.length + HASH_BYTES, resume));
-    hash.update(chunk.subarray(0, file.read(chunk, at)));
-  }
-  const stored = new Uint8Array(HASH_BYTES);
+  const prefetcher = new Prefetcher(file, file.prefetch.bind(file));
+  const target = { file, prefetcher, queue: jobs.internal };
+  const hash = yield* runBulkJob(target, readChunksJob, { sizeBytes });
+  const stored = Buffer.alloc(HASH_BYTES);
+  yield* finish<void>((resume) => file.prefetch(sizeBytes, HASH_BYTES, resume));
   file.read(stored, sizeBytes);
-  if (!hash.digest().equals(stored)) throw new Error("the file does not match its SHA-256");
+  if (!stored.equals(hash)) throw new Error("the file does not match its SHA-256");
 }
 
 function* verifyContent({ clock, mvcc }: VerifyDeps, store: Store, expected: Expected): Task {
   const keys = new LiveKeyCheck(mvcc, expected.revision);
-  const verification = new Verification(store.prefetcher, store.db.view, keys.visit);
-  yield* runJob(clock.jobs.internal, verification, JOB_LABEL);
-  if (verification.result instanceof Error) throw verification.result;
+  yield* store.runBulk(clock.jobs.internal, listRecordsJob, {}, { reply: keys.visit });
   const { appliedIndex, lastRevision } = readStoreSummary(store);
   // A compaction may have removed the newest record, if that was a tombstone.
   const compacted = store.db.view.bucket(Bucket.meta)?.get(MetaKey.scheduledCompactRev);
@@ -138,7 +149,6 @@ class LiveKeyCheck {
   readonly #revision: number;
   /** One bit per slot (a key's ID in the index), set if the backup has the key's newest record. */
   readonly #isFound: Uint8Array;
-  readonly #record = new KeyValueView();
   readonly #slots = new Uint32Array(KEYS_PER_STEP);
   #nextKey = "";
 
@@ -148,14 +158,14 @@ class LiveKeyCheck {
     this.#isFound = new Uint8Array(Math.ceil(mvcc.spaceUsage.slotCount / 8));
   }
 
-  /** Must be called for every record of the backup. */
-  readonly visit: RecordObserver = (main, sub, bytes, start, end) => {
+  /** Must be called for all records of the backup. */
+  readonly visit = (list: RecordList): void => {
     const { index, checksums } = this.#mvcc;
-    viewKeyValue(bytes, start, end, this.#record);
-    const slot = index.find(bytes, this.#record.keyStart, this.#record.keyEnd);
-    if (slot < 0 || index.history.modRevision(slot) !== main) return;
-    const checksum = recordChecksum(main, sub, /* tombstone */ false, bytes, start, end);
-    if (checksum === checksums.at(slot)) this.#isFound[slot >>> 3]! |= 1 << (slot & 7);
+    forEachListedRecord(list, (main, _sub, keyStart, keyEnd, checksum) => {
+      const slot = index.find(list.keys, keyStart, keyEnd);
+      if (slot < 0 || index.history.modRevision(slot) !== main) return;
+      if (checksum === checksums.at(slot)) this.#isFound[slot >>> 3]! |= 1 << (slot & 7);
+    });
   };
 
   /** Returns true once all keys are checked. @throws Error if the backup lacks a record */

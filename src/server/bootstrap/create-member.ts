@@ -42,6 +42,7 @@ import { Health } from "../health/health.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import { CorruptionCheck } from "../integrity/corruption-check.ts";
+import { hashKv } from "../integrity/hash-kv.ts";
 import { Provenance } from "../integrity/provenance.ts";
 import { Quarantine } from "../integrity/quarantine.ts";
 import { Repair } from "../integrity/repair.ts";
@@ -271,8 +272,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // --- Comparisons with the peers
 
   const provenance = new Provenance({ ...env, disk, dataDir, members });
+  const hashAt = (revision: number) => hashKv({ ...env, state, backend }, revision);
   const corruption = new CorruptionCheck({
     ...env,
+    hashKv: hashAt,
     network,
     state,
     admission,
@@ -520,6 +523,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   const peerRequests = new PeerRequests({
     ...env,
+    hashKv: hashAt,
     status,
     state,
     members,

@@ -5,10 +5,9 @@ import { hashOf } from "../../../test/model/hash-of.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Logger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
-import { attempt, type Task, TaskScope } from "../../io/task.ts";
+import { attempt, type Task, TaskScope, waitFor } from "../../io/task.ts";
 import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import { decodeAlarmRequest } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { ServerMetrics } from "../server-metrics.ts";
 import { CorruptionCheck } from "./corruption-check.ts";
 import type { Digests } from "./divergence.ts";
 
@@ -59,7 +58,7 @@ class Fixture {
       memberId: LOCAL,
       clusterId: 0xccn,
       state: applied.state,
-      metrics: new ServerMetrics(),
+      hashKv: (revision) => waitFor((resume) => resume(this.localHash(revision))),
       network: {
         request: (url, request, done) => {
           if (request.path === "/downgrade/enabled") {

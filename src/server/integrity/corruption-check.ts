@@ -21,10 +21,10 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse } from "../../io/io.ts";
-import { all, attempt, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
-import { type KeyValueHash, KeyValueHashJob } from "../../state/mvcc/hash.ts";
+import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { State } from "../../state/state.ts";
 import { checksumText } from "../../storage/checksum.ts";
@@ -39,17 +39,15 @@ import { RpcError, RpcFailure } from "../../wire/status.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import { requestTimeoutMs } from "../options.ts";
 import { errorTextOf, queryPeer } from "../peer-http.ts";
-import { toInternalError } from "../replication/internal-error.ts";
 import { awaitReadBarrier, type ReadWaiter } from "../replication/reads.ts";
-import type { ServerMetrics } from "../server-metrics.ts";
 import type { Digests } from "./divergence.ts";
 
 interface CorruptionCheckDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
-  readonly metrics: ServerMetrics;
   readonly state: State;
+  readonly hashKv: (revision: number) => Task<KeyValueHash | RpcError>;
   readonly network: Pick<Network, "request">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
@@ -219,16 +217,10 @@ export class CorruptionCheck {
   }
 
   /** Computes HashKV at the current revision. @throws RpcFailure */
-  #hash(): Task<KeyValueHash> {
-    return waitFor((resume) => {
-      let isCanceled = false;
-      const done = (hash: KeyValueHash | RpcError): void =>
-        resume(hash instanceof RpcError ? new RpcFailure(hash) : hash);
-      hashKv(this.#deps, this.#deps.state.mvcc.currentRevision, done, () => isCanceled);
-      return () => {
-        isCanceled = true;
-      };
-    });
+  *#hash(): Task<KeyValueHash> {
+    const hash = yield* this.#deps.hashKv(this.#deps.state.mvcc.currentRevision);
+    if (hash instanceof RpcError) throw new RpcFailure(hash);
+    return hash;
   }
 
   /** Fetches the hashes of `members`, except for this one. */
@@ -564,49 +556,4 @@ function readHash(response: PeerResponse): HashResponse {
   // Otherwise a malformed response would count as a different hash.
   if (!Object.values(result).every(Number.isInteger)) throw new Error("invalid hash response");
   return result;
-}
-
-/** Keys or records per step: half a millisecond of work. */
-const HASH_STEP_SIZE = 500;
-
-interface HashDeps {
-  readonly clock: Clock;
-  readonly state: State;
-  readonly metrics: ServerMetrics;
-  readonly log: Logger;
-}
-
-/**
- * Computes HashKV at a revision in time slices, so that requests are served in between. `done` is
- * not called once `isCanceled` returns true. Compaction waits for all running hash jobs.
- */
-export function hashKv(
-  { clock, state, metrics, log }: HashDeps,
-  revision: number,
-  done: (result: KeyValueHash | RpcError) => void,
-  isCanceled: () => boolean = () => false,
-): void {
-  const job = state.startHashKv(revision);
-  if (!(job instanceof KeyValueHashJob)) {
-    done(job);
-    return;
-  }
-  const beganMs = clock.monotonicMs();
-  let failure: RpcError | undefined;
-  const step = (): boolean => {
-    try {
-      return isCanceled() || job.step(HASH_STEP_SIZE);
-    } catch (error) {
-      failure = toInternalError(log, error);
-      return true;
-    }
-  };
-  const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
-
-  clock.jobs.clients.run({ step, whenReady }, { operation: "HashKV", peer: null }, () => {
-    job.close();
-    if (isCanceled()) return;
-    metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
-    done(failure ?? job.result());
-  });
 }

@@ -18,17 +18,17 @@ import { Counter } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Pacer } from "../../io/pacer.ts";
 import {
+  attempt,
   Condition,
   race,
   sleep,
   type Task,
   type TaskHandle,
   type TaskScope,
-  waitFor,
 } from "../../io/task.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { Backend } from "../../storage/backend.ts";
-import type { Verification } from "../../storage/verify.ts";
+import type { Verified } from "../../storage/verify.ts";
 
 /** The minimum pause between two passes, as a multiple of the last pass's duration. */
 const IDLE_FACTOR = 10;
@@ -119,43 +119,42 @@ export class Scrubber {
 
   /** Returns the duration of the pass in milliseconds. */
   *#runPass(): Task<number> {
-    const { clock, log, backend, mvcc } = this.#deps;
+    const { clock, log, mvcc } = this.#deps;
     yield* sleep(clock, 0);
     const beganMs = clock.monotonicMs();
-    const { job, finish } = backend.verify();
-    let error: Error | null;
-    try {
-      yield* this.#runSteps(job, backend.sizeInUseBytes);
-    } finally {
-      this.#passProgress = undefined;
-      error = finish();
-    }
+    const result = yield* attempt(this.#verify());
     const tookMs = clock.monotonicMs() - beganMs;
-    if (error !== null) {
-      log.warn("database scrub failed", { error: error.message });
+    if (result instanceof Error) {
+      log.warn("database scrub failed", { error: result.message });
       return tookMs;
     }
     this.lastCompletedMs = clock.wallMs();
     // Every record has now been verified once, so range reads can skip their own costly check.
     mvcc.verifiesRangeReads = false;
     log.info("database scrub found no corruption", {
-      "verified-bytes": job.verifiedBytes,
+      "verified-bytes": result.bytes,
       took: formatDurationMs(tookMs),
     });
     return tookMs;
   }
 
-  *#runSteps(job: Verification, totalBytes: number): Task {
-    const pace = this.#deps.pacer.begin(/* isUrgent */ () => this.#waitingCount > 0);
-    for (;;) {
-      const before = job.verifiedBytes;
-      const isDone = job.step();
-      const stepBytes = job.verifiedBytes - before;
-      this.verifiedBytes.add(stepBytes);
-      if (isDone) return;
-      this.#passProgress = Math.min(1, job.verifiedBytes / totalBytes);
-      yield* waitFor((resume) => job.whenReady(resume));
-      yield* pace.afterStep(stepBytes);
+  *#verify(): Task<Verified> {
+    const { backend, pacer } = this.#deps;
+    const pacing = pacer.begin(/* isUrgent */ () => this.#waitingCount > 0);
+    const totalBytes = backend.sizeInUseBytes;
+    let doneBytes = 0;
+    const pace = (bytes: number): Task => {
+      doneBytes += bytes;
+      this.verifiedBytes.add(bytes);
+      this.#passProgress = Math.min(1, doneBytes / totalBytes);
+      return pacing.afterBatch(bytes);
+    };
+    try {
+      const verified = yield* backend.verify({ pace });
+      this.verifiedBytes.add(verified.bytes - doneBytes);
+      return verified;
+    } finally {
+      this.#passProgress = undefined;
     }
   }
 }

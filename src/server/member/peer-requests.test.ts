@@ -9,8 +9,9 @@ import {
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
-import { TaskScope } from "../../io/task.ts";
+import { TaskScope, waitFor } from "../../io/task.ts";
 import { NO_USER } from "../../state/auth/permissions.ts";
+import { checkHashRevision } from "../../state/mvcc/hash.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   decodeLeaseInternalResponse,
@@ -76,6 +77,11 @@ class Peer {
       status: { isQuarantined: false },
       maintenance: { handleRetentionRequest: () => assert.fail("unexpected request") },
       sender: undefined as never,
+      tasks: new TaskScope(),
+      hashKv: (revision) =>
+        waitFor((resume) =>
+          resume(checkHashRevision(state.mvcc, revision) ?? hashOf(state, revision)),
+        ),
       diagnostics: { handlePeerRequest: () => assert.fail("unexpected request") },
       metrics: new ServerMetrics(),
       auth: { checkAdminCall: () => this.denial },

@@ -20,7 +20,9 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Task, TaskScope } from "../../io/task.ts";
 import { idText, type Members } from "../../state/members.ts";
+import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
@@ -32,7 +34,6 @@ import { type PeerStatus, STATUS_PATH } from "../cluster/peer-status.ts";
 import { DIAGNOSTICS_PATH, type Diagnostics } from "../health/diagnostics.ts";
 import { CHECKSUMS_PATH } from "../integrity/checksum-protocol.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
-import { hashKv } from "../integrity/corruption-check.ts";
 import { handleRepairRequest, REPAIR_PATH } from "../integrity/repair.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
@@ -46,6 +47,8 @@ import type { ServerMetrics } from "../server-metrics.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
 
 interface PeerRequestsDeps {
+  readonly hashKv: (revision: number) => Task<KeyValueHash | RpcError>;
+  readonly tasks: TaskScope;
   readonly clock: Clock;
   readonly log: Logger;
   readonly clusterId: bigint;
@@ -223,7 +226,7 @@ export class PeerRequests {
   }
 
   #hashKv(request: PeerRequest, respond: Respond): void {
-    const { clusterId, log, state } = this.#deps;
+    const { clusterId, hashKv, log, state, tasks } = this.#deps;
     const requestClusterId = request.headers?.[CLUSTER_ID] ?? "";
     if (requestClusterId !== "" && requestClusterId !== idText(clusterId)) {
       respond(textResponse(412, "cluster ID mismatch"));
@@ -235,7 +238,7 @@ export class PeerRequests {
       respond(textResponse(400, "error unmarshalling request"));
       return;
     }
-    hashKv(this.#deps, revision, (result) => {
+    const onHash = (result: KeyValueHash | RpcError): void => {
       if (result instanceof RpcError) {
         const error = storeErrorText(result);
         log.warn("failed to get hashKV", { "requested-revision": revision, error });
@@ -252,7 +255,8 @@ export class PeerRequests {
         }),
       };
       respond(this.#withClusterId(jsonResponse(200, JSON.stringify(body))));
-    });
+    };
+    tasks.serve("HashKV", hashKv(revision), onHash, Errors.Stopped);
   }
 
   #lease(path: string, request: PeerRequest, respond: Respond): void {

@@ -20,7 +20,6 @@ import {
   Condition,
   finish,
   race,
-  runJob,
   sleep,
   type Task,
   type TaskScope,
@@ -29,7 +28,7 @@ import {
 import type { Raft } from "../../raft/raft.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { openWithoutFreelist, readStoreSummary, type Store } from "../../storage/store.ts";
-import { Verification } from "../../storage/verify.ts";
+import { verifyJob } from "../../storage/verify.ts";
 import type { Message, SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import {
@@ -323,10 +322,12 @@ class IncomingSnapshot {
   /** Verifies the whole database, because there is no rollback once Raft has the snapshot. */
   *#verify(store: Store): Task {
     const { jobs } = this.#deps.clock;
-    const job = new Verification(store.prefetcher, store.db.view);
-    yield* runJob(jobs.internal, job, { operation: "snapshot verification", peer: null });
-    // The file is a peer's input, so not even a failed assertion may stop the process.
-    if (job.result instanceof Error) throw new Error(job.result.message, { cause: job.result });
+    try {
+      yield* store.runBulk(jobs.internal, verifyJob, {});
+    } catch (cause) {
+      // The file is a peer's input, so not even a failed assertion may stop the process.
+      throw new Error((cause as Error).message, { cause });
+    }
     const { index } = this.#metadata;
     const { appliedIndex } = readStoreSummary(store);
     if (appliedIndex < index)

@@ -16,9 +16,20 @@
 // revision 0 stores a hash for revision 0. A later request for revision 0, which normally means the
 // current revision, returns that stored hash.
 
+import { assert } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
+import { View } from "../../storage/bolt/db.ts";
+import type { Meta } from "../../storage/bolt/meta.ts";
+import type { BulkJob, BulkSteps } from "../../storage/bulk.ts";
+import { scanRecords } from "../../storage/overlay.ts";
+import {
+  ByteBuffer,
+  forEachListedRecord,
+  type RecordList,
+  RecordListBuilder,
+} from "../../storage/record-list.ts";
 import { Bucket, TOMBSTONE_KEY_BYTES, writeRevision } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
@@ -26,7 +37,7 @@ import type { RpcError } from "../../wire/status.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { Mvcc } from "./mvcc.ts";
 import { ALL_REVISIONS } from "./pins.ts";
-import { RecordScan, type ScanVisitor } from "./record-store.ts";
+import { RecordScan, type ScannableRecords, type ScanVisitor } from "./record-store.ts";
 
 /** etcd's hashStorageMaxSize. */
 const MAX_STORED_HASHES = 10;
@@ -107,7 +118,93 @@ export class HashStorage {
   }
 }
 
-/** Hashes the store at a revision, incrementally. Blocks compaction until it is done or closed. */
+/** The arguments of `KeyValueHasher`. */
+export interface HashScope {
+  readonly compactRevision: number;
+  readonly revision: number;
+  readonly isKeepSetEmpty: boolean;
+}
+
+/** Records per step of `keyValueHashJob`: half a millisecond of work. */
+const STEP_RECORDS = 500;
+/** The size of the records that may wait for a reply from the main thread. */
+const MAX_WAITING_BYTES = 2 << 20;
+/** The approximate size of a record in a page, apart from its value. */
+const RECORD_OVERHEAD_BYTES = 32;
+
+/** Hashes a pinned state. `KeyValueHashJob` provides its scope and the replies to its messages. */
+export const keyValueHashJob: BulkJob<
+  HashScope & { readonly meta: Meta },
+  KeyValueHash,
+  RecordList,
+  Uint8Array
+> = {
+  name: "HashKV",
+  run(source, { meta, ...scope }) {
+    const view = View.open(source, meta);
+    const records: ScannableRecords = {
+      scanRecords: (...args) => scanRecords(view, /* batches */ [], ...args),
+      tryNonBlocking: (read) => view.cache.tryNonBlocking(read),
+    };
+    return hashRecords(records, scope, STEP_RECORDS);
+  },
+};
+
+/**
+ * Hashes the records without using the key index. Records whose fate depends on the keep set are
+ * copied aside and listed in a message. The reply has one byte for each, which is 1 if it is kept.
+ */
+function* hashRecords(
+  source: ScannableRecords,
+  { compactRevision, revision, isKeepSetEmpty }: HashScope,
+  stepRecords: number,
+): BulkSteps<KeyValueHash, RecordList, Uint8Array> {
+  const hasher = new KeyValueHasher(compactRevision, revision, isKeepSetEmpty);
+  const scan = new RecordScan(/* fromMain */ 1);
+  const list = new RecordListBuilder();
+  const waiting: { main: number; sub: number; tombstone: boolean; end: number }[] = [];
+  const values = new ByteBuffer();
+  let readBytes = 0;
+  let isCached = true;
+  const records: ScannableRecords = {
+    scanRecords: (...args) => source.scanRecords(...args),
+    tryNonBlocking: (read) => (isCached = source.tryNonBlocking(read)),
+  };
+  const visit: ScanVisitor = (main, sub, tombstone, bytes, start, end) => {
+    readBytes += RECORD_OVERHEAD_BYTES + end - start;
+    // The hash depends on the order, so no record may overtake those that are waiting.
+    if (list.isEmpty && !hasher.usesKeepSet(main)) {
+      hasher.add(main, sub, tombstone, bytes, start, end, /* isKept */ false);
+      return;
+    }
+    const keyEnd = findKey(bytes, start, end);
+    list.add(main, sub, bytes.subarray(foundKeyStart, keyEnd));
+    values.append(bytes.subarray(start, end));
+    waiting.push({ main, sub, tombstone, end: values.length });
+  };
+  for (let isComplete = false; !isComplete; readBytes = 0) {
+    isComplete = scan.step(records, revision, stepRecords, visit);
+    if (!isCached) yield 0;
+    if (readBytes > 0) yield readBytes;
+    if (list.isEmpty || !(isComplete || list.isFull || values.length >= MAX_WAITING_BYTES))
+      continue;
+    const kept = yield list.take();
+    assert(kept.length === waiting.length, "wrong number of replies", kept.length, waiting.length);
+    let start = 0;
+    for (const [at, { main, sub, tombstone, end }] of waiting.entries()) {
+      hasher.add(main, sub, tombstone, values.bytes, start, end, kept[at] === 1);
+      start = end;
+    }
+    waiting.length = values.length = 0;
+  }
+  return hasher.result();
+}
+
+/**
+ * The part of a hash that needs the key index. A member calls `findScope`, and then `findKept` for
+ * the messages of `keyValueHashJob`. `step` does all the work on the calling thread instead. The
+ * job blocks compaction until it is done or closed.
+ */
 export class KeyValueHashJob {
   readonly #mvcc: Mvcc;
   readonly #compactRevision: number;
@@ -115,10 +212,12 @@ export class KeyValueHashJob {
   readonly #keepSet: KeepSet;
   readonly #slots = new Uint32Array(1024);
   /** Undefined until we know whether the keep set is empty. */
-  #hasher: KeyValueHasher | undefined;
+  #scope: HashScope | undefined;
   #fromKey = "";
-  readonly #records = new RecordScan(/* fromMain */ 1);
-  #isOpen = true;
+  #steps: ReturnType<typeof hashRecords> | undefined;
+  #result: KeyValueHash | undefined;
+  /** Undefined once the job is closed. */
+  #pinnedRevision: number | undefined = ALL_REVISIONS;
 
   /** The caller must have checked the revision with `checkHashRevision`. */
   constructor(mvcc: Mvcc, revision: number) {
@@ -127,62 +226,80 @@ export class KeyValueHashJob {
     this.#revision = revision === 0 ? mvcc.currentRevision : revision;
     this.#keepSet = new KeepSet(mvcc.index, this.#revision, /* withTombstones */ false);
     // Without a compaction the keep set has no effect.
-    if (this.#compactRevision <= 0) this.#createHasher(/* isKeepSetEmpty */ true);
+    if (this.#compactRevision <= 0) this.#setScope(/* isKeepSetEmpty */ true);
     mvcc.pins.add(ALL_REVISIONS);
   }
 
   /** Processes about `budget` keys or records. Returns true when done. */
   step(budget: number): boolean {
-    if (!this.#isOpen) return true;
-    const isDone = this.#hasher === undefined ? this.#probeKeepSet(budget) : this.#scan(budget);
-    if (isDone) this.close();
-    return isDone;
+    if (this.#pinnedRevision === undefined) return true;
+    if (this.#scope === undefined) {
+      this.findScope(budget);
+      return false;
+    }
+    this.#steps ??= hashRecords(this.#mvcc.records, this.#scope, budget);
+    let next = this.#steps.next();
+    while (next.done !== true && typeof next.value !== "number") {
+      next = this.#steps.next(this.findKept(next.value));
+    }
+    if (next.done !== true) return false;
+    this.#result = next.value;
+    this.close();
+    return true;
   }
 
   result(): KeyValueHash {
-    return this.#hasher!.result();
-  }
-
-  close(): void {
-    if (this.#isOpen) this.#mvcc.pins.remove(ALL_REVISIONS);
-    this.#isOpen = false;
-  }
-
-  #createHasher(isKeepSetEmpty: boolean): void {
-    this.#hasher = new KeyValueHasher(this.#compactRevision, this.#revision, isKeepSetEmpty);
+    assert(this.#result !== undefined, "the hash is not complete", this.#revision);
+    return this.#result;
   }
 
   /**
-   * Searches the index for any kept revision, and creates the hasher once it knows whether the keep
-   * set is empty. Always returns false ("not done"), because the records must still be hashed.
+   * Searches about `budget` keys for any kept revision. Returns the scope once it knows whether the
+   * keep set is empty.
    */
-  #probeKeepSet(budget: number): false {
+  findScope(budget: number): HashScope | undefined {
     const index = this.#mvcc.index;
     const slots = this.#slots;
-    for (let remaining = budget; remaining > 0; remaining -= slots.length) {
+    for (let left = budget; left > 0 && this.#scope === undefined; left -= slots.length) {
       const count = index.collect(this.#fromKey, undefined, slots, slots.length);
-      for (let i = 0; i < count; i++) {
-        if (!this.#keepSet.findKeptRevision(slots[i]!)) continue;
-        this.#createHasher(/* isKeepSetEmpty */ false);
-        return false;
-      }
-      if (count < slots.length) {
-        this.#createHasher(/* isKeepSetEmpty */ true);
-        return false;
-      }
-      this.#fromKey = `${index.keyOf(slots[count - 1]!)}\0`;
+      const isAnyKept = slots
+        .subarray(0, count)
+        .some((slot) => this.#keepSet.findKeptRevision(slot));
+      if (isAnyKept || count < slots.length) this.#setScope(/* isKeepSetEmpty */ !isAnyKept);
+      else this.#fromKey = `${index.keyOf(slots[count - 1]!)}\0`;
     }
-    return false;
+    return this.#scope;
   }
 
-  #scan(budget: number): boolean {
-    const hasher = this.#hasher!;
-    const visit: ScanVisitor = (main, sub, tombstone, bytes, start, end) => {
-      const isKept =
-        hasher.usesKeepSet(main) && isRecordKept(this.#keepSet, main, sub, bytes, start, end);
-      hasher.add(main, sub, tombstone, bytes, start, end, isKept);
-    };
-    return this.#records.step(this.#mvcc.records, this.#revision, budget, visit);
+  /** Replies to a message of `hashRecords`. */
+  findKept(list: RecordList): Uint8Array {
+    assert(this.#pinnedRevision !== undefined, "a closed hash job uses the key index");
+    const kept: number[] = [];
+    forEachListedRecord(list, (main, sub, keyStart, keyEnd) => {
+      kept.push(Number(this.#keepSet.has(list.keys, keyStart, keyEnd, main, sub)));
+    });
+    return Uint8Array.from(kept);
+  }
+
+  /**
+   * Lets compactions up to the hashed revision proceed, which do not change the keep set. They do
+   * delete records that the hash covers, so the records must be read from a pinned state.
+   */
+  allowCompaction(): void {
+    assert(this.#pinnedRevision === ALL_REVISIONS, "compaction is already allowed");
+    this.#mvcc.pins.add(this.#revision);
+    this.close();
+    this.#pinnedRevision = this.#revision;
+  }
+
+  close(): void {
+    if (this.#pinnedRevision !== undefined) this.#mvcc.pins.remove(this.#pinnedRevision);
+    this.#pinnedRevision = undefined;
+  }
+
+  #setScope(isKeepSetEmpty: boolean): void {
+    const compactRevision = this.#compactRevision;
+    this.#scope = { compactRevision, revision: this.#revision, isKeepSetEmpty };
   }
 }
 

@@ -81,6 +81,8 @@ export interface RecordStore {
   readonly sizeBytes: number;
 }
 
+export type ScannableRecords = Pick<RecordStore, "scanRecords" | "tryNonBlocking">;
+
 /** Receives a record whose bytes are valid only during the call. */
 export type ScanVisitor = (...record: Parameters<RecordVisitor>) => void;
 
@@ -99,7 +101,12 @@ export class RecordScan {
    * record up to revision `lastRevision` remains. A step that uses its whole budget never returns
    * true.
    */
-  step(records: RecordStore, lastRevision: number, budget: number, visit: ScanVisitor): boolean {
+  step(
+    records: ScannableRecords,
+    lastRevision: number,
+    budget: number,
+    visit: ScanVisitor,
+  ): boolean {
     let remaining = budget;
     const next: RecordVisitor = (main, sub, tombstone, bytes, start, end) => {
       if (main > lastRevision) return false;

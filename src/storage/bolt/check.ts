@@ -222,6 +222,9 @@ class StateChecker {
     const header = readHeader(viewOf(this.#firstPage), 0);
     const problem = headerProblem(header, id);
     if (problem !== null) throw new BoltError(problem);
+    // Overflow pages bypass the read-ahead buffer, so reading ahead would read them twice. The
+    // kernel would then take them for hot pages, and evict the pages that clients need instead.
+    if (header.overflow > 0) this.#readAhead.endSequence();
     const lengthBytes = (1 + header.overflow) * pageSize;
     if (header.overflow > 0 && id * pageSize + lengthBytes > this.#source.sizeBytes()) {
       throw new BoltError(BEYOND_FILE);

@@ -41,6 +41,11 @@ export class View {
     this.meta = meta;
   }
 
+  /** Returns a view with its own page cache. The caller keeps the state pinned. */
+  static open(source: PageSource, meta: Meta): View {
+    return new View(new PageCache(source, meta.pageSize), meta);
+  }
+
   bucket(name: string): BucketView | undefined {
     let bucket = this.#buckets.get(name);
     if (bucket === undefined) {

@@ -78,7 +78,7 @@ test("the cache records command names, but no other arguments", (t) => {
 });
 
 test("the server reuses its code cache on the second startup", async (t) => {
-  const copy = installBundles(t, "etcd.cjs", "passwords.cjs");
+  const copy = installBundles(t, "etcd.cjs", "passwords.cjs", "bulk-worker.cjs");
   symlinkSync(join(findRoot(), "node_modules"), join(copy.folder, "node_modules"));
   const ports = await freePorts();
   const startAndStop = async (): Promise<number> => {

@@ -11,8 +11,8 @@ test("the bundled worker starts and responds", () => {
   const path = join(ROOT, "dist", "programs", "passwords.cjs");
   const program = `
     const worker = new (require("node:worker_threads").Worker)(process.argv[1]);
-    worker.on("message", ({ reply }) => { console.log(reply); worker.terminate(); });
-    worker.postMessage({ id: 1, task: { password: "secret", hash: process.argv[2] } });`;
+    worker.on("message", ({ body }) => { console.log(body); worker.terminate(); });
+    worker.postMessage({ id: 1, body: { password: "secret", hash: process.argv[2] } });`;
   const output = execFileSync(process.execPath, ["-e", program, path, GO_HASH], {
     encoding: "utf8",
   });

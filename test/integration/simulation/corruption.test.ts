@@ -14,7 +14,7 @@ import type { MemberOptions } from "../../../src/server/options.ts";
 import type { BackendSnapshot } from "../../../src/storage/backend-snapshot.ts";
 import { FREELIST_ABSENT, readNewestMeta } from "../../../src/storage/bolt/meta.ts";
 import { DataDir } from "../../../src/storage/data-dir.ts";
-import { Verification } from "../../../src/storage/verify.ts";
+import { verifyJob } from "../../../src/storage/verify.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { HttpRequest } from "../../../src/wire/rpc.ts";
 import { hashOf } from "../../model/hash-of.ts";
@@ -325,13 +325,16 @@ test("shutdown waits for a .snap write, and ignores its failure", (t) => {
 test("canceling a snapshot stops its verification", (t) => {
   const cluster = filledCluster(1);
   const { backend, tasks } = cluster.member(1);
-  const step = t.mock.method(Verification.prototype, "step", () => false);
+  let stepCount = 0;
+  t.mock.method(verifyJob, "run", function* () {
+    for (; ; stepCount++) yield 1 << 30;
+  });
   const task = tasks.spawn("snapshot", backend.openSnapshot());
-  assert.ok(cluster.until(() => step.mock.callCount() > 0));
-  const stepCount = step.mock.callCount();
+  assert.ok(cluster.until(() => stepCount > 0));
+  const countAtCancel = stepCount;
   task.cancel();
   cluster.world.runFor(1000);
-  assert.equal(step.mock.callCount(), stepCount);
+  assert.ok(stepCount <= countAtCancel + 1, "only the batch in flight may finish");
   assert.equal(backend.readTxCount, 1);
 });
 

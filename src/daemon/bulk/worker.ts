@@ -1,0 +1,48 @@
+// The worker thread that runs bulk jobs (storage/bulk.ts), one batch per request.
+
+import { FileReader } from "../../io/file-reader.ts";
+import { lowerThreadPriority, serveRequests } from "../../io/worker-thread.ts";
+import { keyValueHashJob } from "../../state/mvcc/hash.ts";
+import { type Batch, type BatchRequest, type BulkJob, BulkRun } from "../../storage/bulk.ts";
+import { databaseHashJob } from "../../storage/database-hash.ts";
+import { readChunksJob } from "../../storage/read-chunks.ts";
+import { listRangeJob, listRecordsJob, verifyJob } from "../../storage/verify.ts";
+
+export interface BulkRequest {
+  readonly sessionId: number;
+  readonly path: string;
+  /** The main thread's descriptor, which it keeps open until the reply. */
+  readonly descriptor: number;
+  /** Undefined ends the session. */
+  readonly batch: BatchRequest | undefined;
+}
+
+const JOBS: readonly BulkJob<unknown, unknown, object, unknown>[] = [
+  databaseHashJob,
+  keyValueHashJob,
+  listRangeJob,
+  listRecordsJob,
+  readChunksJob,
+  verifyJob,
+];
+
+const runs = new Map<number, BulkRun>();
+
+function runBatch({ sessionId, path, descriptor, batch }: BulkRequest): Batch | undefined {
+  if (batch === undefined) {
+    runs.delete(sessionId);
+    return undefined;
+  }
+  const { start } = batch;
+  if (start !== undefined) {
+    const job = JOBS.find(({ name }) => name === start.name)!;
+    runs.set(sessionId, new BulkRun(job.run(new FileReader(path, descriptor), start.args)));
+  }
+  const run = runs.get(sessionId)!;
+  run.beginBatch(batch);
+  while (!run.step());
+  return run.batch;
+}
+
+lowerThreadPriority();
+serveRequests(runBatch);

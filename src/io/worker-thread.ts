@@ -1,0 +1,106 @@
+// Requests and replies between the main thread and a worker thread. The worker starts with the
+// first request. If it crashes, its pending requests fail and the next request starts a new worker.
+
+import { readlinkSync } from "node:fs";
+import { setPriority } from "node:os";
+import { parentPort, Worker, type WorkerOptions } from "node:worker_threads";
+
+interface Envelope<Body> {
+  readonly id: number;
+  readonly body: Body;
+}
+
+interface RunningWorker<Reply> {
+  readonly worker: Worker;
+  readonly pending: Map<number, (reply: Reply | Error) => void>;
+}
+
+/** The main thread's end. Requests and replies are copied with the structured clone algorithm. */
+export class WorkerThread<Request, Reply> {
+  readonly #name: string;
+  readonly #source: string | URL;
+  readonly #options: WorkerOptions;
+  #running: RunningWorker<Reply> | undefined;
+  #nextId = 1;
+
+  /** `name` appears in errors. `source` is the result of `workerSource`. */
+  constructor(name: string, source: string | URL, options: WorkerOptions = {}) {
+    this.#name = name;
+    this.#source = source;
+    this.#options = { ...options, eval: typeof source === "string" };
+  }
+
+  /**
+   * Calls `done` exactly once, and never synchronously. An Error means that the worker could not
+   * start or has exited, so in either case it is no longer working on the request.
+   */
+  request(body: Request, done: (reply: Reply | Error) => void): void {
+    try {
+      this.#running ??= this.#start();
+    } catch (error) {
+      // For example, the process has reached its thread limit.
+      setImmediate(done, error as Error);
+      return;
+    }
+    const { worker, pending } = this.#running;
+    const id = this.#nextId++;
+    worker.postMessage({ id, body } satisfies Envelope<Request>);
+    pending.set(id, done);
+    worker.ref();
+  }
+
+  /** Terminates the worker, which frees its memory. Pending requests fail once it has exited. */
+  stop(): void {
+    void this.#running?.worker.terminate();
+    this.#running = undefined;
+  }
+
+  #start(): RunningWorker<Reply> {
+    const worker = new Worker(this.#source, this.#options);
+    const running: RunningWorker<Reply> = { worker, pending: new Map() };
+    const { pending } = running;
+    worker.on("message", ({ id, body }: Envelope<Reply>) => {
+      const done = pending.get(id);
+      pending.delete(id);
+      // An idle worker must not keep the process alive.
+      if (pending.size === 0) worker.unref();
+      done?.(body);
+    });
+    let failure = new Error(`the ${this.#name} worker exited`);
+    worker.on("error", (cause: Error) => {
+      failure = new Error(`the ${this.#name} worker failed: ${cause.message}`, { cause });
+    });
+    worker.on("exit", () => {
+      if (this.#running === running) this.#running = undefined;
+      const waiting = [...pending.values()];
+      pending.clear();
+      for (const done of waiting) done(failure);
+    });
+    return running;
+  }
+}
+
+/** The worker's end. If `handle` throws or rejects, the worker exits. */
+export function serveRequests<Request, Reply>(
+  handle: (request: Request) => Reply | Promise<Reply>,
+): void {
+  parentPort!.on("message", async ({ id, body }: Envelope<Request>) => {
+    parentPort!.postMessage({ id, body: await handle(body) } satisfies Envelope<Reply>);
+  });
+}
+
+/**
+ * The nice value of a CPU-bound worker, which slightly favors the main thread. A higher value
+ * starves the worker: with a nice value of 5, logins took over 5 s when 12 other threads were busy.
+ */
+const NICENESS = 2;
+
+/** Lowers this thread's priority. On Linux, priorities are per thread and set by thread ID. */
+export function lowerThreadPriority(): void {
+  try {
+    const thread = Number(readlinkSync("/proc/thread-self").split("/").pop());
+    setPriority(thread, NICENESS);
+  } catch {
+    // Other platforms have no per-thread priority, so the worker keeps the default.
+  }
+}

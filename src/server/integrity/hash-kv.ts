@@ -1,0 +1,79 @@
+// Computes HashKV (state/mvcc/hash.ts) on a running member, as a bulk job (storage/bulk.ts).
+
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import { attempt, runJob, type Task, waitFor } from "../../io/task.ts";
+import {
+  checkHashRevision,
+  type HashScope,
+  type KeyValueHash,
+  KeyValueHashJob,
+  keyValueHashJob,
+} from "../../state/mvcc/hash.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { BulkOptions } from "../../storage/bulk.ts";
+import type { RecordList } from "../../storage/record-list.ts";
+import { Errors } from "../../wire/errors.ts";
+import type { RpcError } from "../../wire/status.ts";
+import { toInternalError } from "../replication/internal-error.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+
+/** Keys per step: half a millisecond of work. */
+const STEP_KEYS = 500;
+
+interface HashDeps {
+  readonly clock: Clock;
+  readonly state: State;
+  readonly backend: Backend;
+  readonly metrics: ServerMetrics;
+  readonly log: Logger;
+}
+
+type Pacing = Pick<BulkOptions, "pace">;
+
+/**
+ * Computes HashKV at a revision, or at the current revision for 0. Compactions beyond that revision
+ * wait for it.
+ */
+export function* hashKv(
+  deps: HashDeps,
+  requested: number,
+  pacing: Pacing = {},
+): Task<KeyValueHash | RpcError> {
+  const { clock, state, backend, metrics, log } = deps;
+  const { mvcc, hashes } = state;
+  const beganMs = clock.monotonicMs();
+  const known = hashes.find(requested) ?? checkHashRevision(mvcc, requested);
+  if (known !== null) return known;
+  const revision = requested === 0 ? mvcc.currentRevision : requested;
+  // The job sees only committed records. Nothing may be pinned yet, because a snapshot installation
+  // holds back commits while it waits for the pins.
+  yield* waitFor((resume) => backend.commit(resume));
+  const error = checkHashRevision(mvcc, revision);
+  if (error === Errors.Compacted && requested === 0) return yield* hashKv(deps, 0, pacing);
+  if (error !== null) return hashes.find(revision) ?? error;
+  const job = new KeyValueHashJob(mvcc, revision);
+  try {
+    const hash = yield* attempt(hashCommitted(deps, job, pacing));
+    metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
+    return hash instanceof Error ? toInternalError(log, hash) : hash;
+  } finally {
+    job.close();
+  }
+}
+
+/** Runs `job` on the last committed state, which must contain the job's revision. */
+function* hashCommitted(
+  { clock, backend }: Pick<HashDeps, "clock" | "backend">,
+  job: KeyValueHashJob,
+  pacing: Pacing,
+): Task<KeyValueHash> {
+  let scope: HashScope | undefined;
+  const step = (): boolean => (scope = job.findScope(STEP_KEYS)) !== undefined;
+  if (!step()) yield* runJob(clock.jobs.clients, { step }, { operation: "HashKV", peer: null });
+  const reply = (list: RecordList): Uint8Array => job.findKept(list);
+  // `runBulk` pins the records before anything else can run.
+  job.allowCompaction();
+  return yield* backend.runBulk(keyValueHashJob, scope!, { ...pacing, reply });
+}

@@ -1,0 +1,71 @@
+// Computes Maintenance.Hash: a CRC-32C over every bucket name, key and value in order, skipping
+// keys that may differ between members with the same state.
+
+import { crc32c } from "../base/crc32c.ts";
+import { latin1 } from "../base/latin1.ts";
+import type { BucketView, VisitEntry } from "./bolt/bucket.ts";
+import { View } from "./bolt/db.ts";
+import type { Meta } from "./bolt/meta.ts";
+import { ELEMENT_BYTES, type PageSource } from "./bolt/page.ts";
+import { ReusedMemory, scanBucket } from "./bolt/scan.ts";
+import { BULK_STEP_BYTES, type BulkJob, type BulkSteps, whenCached } from "./bulk.ts";
+import { Bucket, MetaKey } from "./schema.ts";
+
+const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
+  [
+    MetaKey.consistentIndex,
+    MetaKey.term,
+    MetaKey.storageVersion,
+    MetaKey.quorateIndex,
+    MetaKey.leaseEpoch,
+    MetaKey.commitHint,
+    MetaKey.checksums,
+  ].map((key) => latin1(key)),
+);
+
+export const databaseHashJob: BulkJob<{ readonly meta: Meta }, number> = {
+  name: "Hash",
+  *run(source, { meta }) {
+    const view = View.open(source, meta);
+    let buckets: [string, BucketView][] = [];
+    yield* whenCached(source, () => {
+      buckets = view.bucketNames().map((name) => [name, view.bucket(name)!]);
+    });
+    let crc = 0;
+    for (const [name, bucket] of buckets) crc = yield* hashBucket(source, name, bucket, crc);
+    return crc;
+  },
+};
+
+function* hashBucket(
+  source: PageSource,
+  name: string,
+  bucket: BucketView,
+  previousCrc: number,
+): BulkSteps<number> {
+  const nameBytes = Buffer.from(name);
+  const memory = new ReusedMemory();
+  let crc = crc32c(nameBytes, 0, nameBytes.length, previousCrc);
+  /** The smallest key that has not been hashed. */
+  let nextKey: Uint8Array | null = null;
+  let stepBytes = 0;
+  const visit: VisitEntry = (bytes, keyStart, keySize, valueSize) => {
+    const keyEnd = keyStart + keySize;
+    if (name !== Bucket.meta || !SKIPPED_META_KEYS.has(latin1(bytes, keyStart, keyEnd))) {
+      crc = crc32c(bytes, keyStart, keyEnd + valueSize, crc);
+    }
+    // Save the position at every entry, because a cache miss on the next page aborts the scan. The
+    // key's successor is the key with a zero byte appended.
+    if (nextKey?.length !== keySize + 1) nextKey = new Uint8Array(keySize + 1);
+    nextKey.set(bytes.subarray(keyStart, keyEnd));
+    stepBytes += ELEMENT_BYTES + keySize + valueSize;
+    return stepBytes < BULK_STEP_BYTES;
+  };
+  for (let isComplete = false; !isComplete; stepBytes = 0) {
+    yield* whenCached(source, () => {
+      isComplete = scanBucket(bucket, nextKey?.slice() ?? null, visit, memory);
+    });
+    if (stepBytes > 0) yield stepBytes;
+  }
+  return crc;
+}
