@@ -4,12 +4,18 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { type ClusterMember, ProcessCluster } from "../test/integration/cluster/process-cluster.ts";
+import {
+  type ClusterMember,
+  type MemberConfig,
+  ProcessCluster,
+} from "../test/integration/cluster/process-cluster.ts";
+import { MemoryCgroup } from "./memory-cgroups.ts";
 import {
   type Binaries,
   binaryOf,
   type Certificate,
   cpuSeconds,
+  dropPageCache,
   type ServerKind,
   statusBytes,
 } from "./servers.ts";
@@ -30,11 +36,34 @@ interface ClusterOptions {
   readonly rttMs?: number;
 }
 
+interface RestartOptions {
+  /** Returns additional flags for a member. */
+  readonly flagsOf?: (member: MemberConfig) => string[];
+  /** Limits each member's memory, including its page cache, which starts empty. */
+  readonly memoryLimitBytes?: number;
+}
+
+/** An overloaded member responds slowly, and one that is joining may not respond at all. */
+const REQUEST_TIMEOUT_MS = 10_000;
+
+/** Returns the sum of a metric's series whose labels contain all `labelTexts`; 0 if it has none. */
+export function sumMetric(metrics: string, name: string, ...labelTexts: string[]): number {
+  let total = 0;
+  for (const [, labels = "", value] of metrics.matchAll(
+    new RegExp(`^${name}(\\{.*\\})? (\\S+)$`, "gm"),
+  )) {
+    if (labelTexts.every((text) => labels.includes(text))) total += Number(value);
+  }
+  return total;
+}
+
 export class BenchCluster {
   readonly kind: ServerKind;
   readonly members: readonly ClusterMember[];
   readonly #cluster: ProcessCluster;
   readonly #directory: string;
+  /** By member index. Empty if memory is not limited. */
+  readonly #cgroups: MemoryCgroup[] = [];
 
   static async start(
     kind: ServerKind,
@@ -73,6 +102,38 @@ export class BenchCluster {
     return this.#cluster.untilHealthy();
   }
 
+  /** Shuts down all members, starts them again, and waits until they are healthy. */
+  async restart({ flagsOf, memoryLimitBytes }: RestartOptions): Promise<void> {
+    await Promise.all(this.members.map((member) => member.stop("SIGTERM")));
+    for (const [index, { config }] of this.members.entries()) {
+      if (memoryLimitBytes !== undefined) {
+        this.#cgroups[index] = new MemoryCgroup(memoryLimitBytes);
+        // Pages that are already cached would not count toward the limit.
+        dropPageCache(config.dataDir);
+      }
+    }
+    for (const [index, { config }] of this.members.entries())
+      this.startMember(index, flagsOf?.(config));
+    await this.untilHealthy();
+  }
+
+  /** Starts a member that is not running, in its cgroup if it has one. */
+  startMember(index: number, flags: readonly string[] = []): void {
+    const member = this.members[index]!;
+    const { dataDir, program } = member.config;
+    const cgroup = this.#cgroups[index];
+    cgroup?.writeLauncher(`${dataDir}.sh`, program);
+    member.start(flags, cgroup === undefined ? program : `${dataDir}.sh`);
+  }
+
+  /** Returns a member's metrics in Prometheus' text format. See `sumMetric`. */
+  async metrics(index: number): Promise<string> {
+    const member = this.members[index]!;
+    if (member.endpoint.startsWith("https:")) return (await member.probe("/metrics")).body;
+    const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+    return (await fetch(`http://${member.endpoint}/metrics`, { signal })).text();
+  }
+
   /** Returns the cumulative user and system CPU time of all running members. */
   cpuSeconds(): number {
     return this.pids.reduce((seconds, pid) => seconds + cpuSeconds(pid), 0);
@@ -92,6 +153,7 @@ export class BenchCluster {
     const response = await fetch(`http://${this.endpoints[index]}/v3/maintenance/status`, {
       method: "POST",
       body: "{}",
+      signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
     });
     const status = (await response.json()) as Record<string, string> & {
       header: Record<string, string>;
@@ -115,5 +177,6 @@ export class BenchCluster {
   async stop(): Promise<void> {
     await this.#cluster.close();
     rmSync(this.#directory, { recursive: true, force: true });
+    for (const cgroup of this.#cgroups) cgroup.remove();
   }
 }

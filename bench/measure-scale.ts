@@ -17,7 +17,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../src/client/rpc/client.ts";
 import { capture } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Server, type ServerKind, spawnServer, startServer } from "./servers.ts";
+import {
+  dropPageCache,
+  type Server,
+  type ServerKind,
+  spawnServer,
+  startServer,
+} from "./servers.ts";
 
 const PARTS = ["--keys", "--shrink", "--objects"];
 const PORT = 26590;
@@ -351,15 +357,4 @@ function start(
 
 function load(bench: Bench, server: Server, args: readonly string[]): Promise<string> {
   return capture(bench.tools.load, [...args, `--endpoint=${server.endpoint}`], LOAD_TIMEOUT_MS);
-}
-
-/** Evicts the directory's files from the page cache, as a reboot would. */
-function dropPageCache(directory: string): void {
-  for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {
-    if (!entry.isFile()) continue;
-    const path = join(entry.parentPath, entry.name);
-    execFileSync("dd", [`of=${path}`, "oflag=nocache", "conv=notrunc,fdatasync", "count=0"], {
-      stdio: "ignore",
-    });
-  }
 }

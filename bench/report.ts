@@ -1,8 +1,9 @@
-// Generates the tables in RESULTS.md and the charts in charts/ from results.tsv.
+// Generates the tables in RESULTS.md and the charts in charts/ from results.tsv and sustained.tsv.
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { formatResults, mergeResults, parseResults, type StoredRow } from "./results.ts";
 import { formatValue, type Row, round } from "./rows.ts";
+import { renderSustainedChart } from "./sustained-chart.ts";
 
 /** Matches the text between the two markers of a generated section. */
 const section = (name: string): RegExp =>
@@ -10,6 +11,9 @@ const section = (name: string): RegExp =>
 
 /** The groups of `kubernetes-objects` have their own table. */
 const isObjectsRow = ({ group }: StoredRow): boolean => group.startsWith("objects-");
+
+/** So do the scenarios of `sustained`. */
+const isSustainedRow = ({ group }: StoredRow): boolean => group.startsWith("sustained ");
 
 /** Groups left out of the table: their baseline is not etcd, or they have a row for every RPC. */
 const DATA_ONLY_GROUPS = ["cli", "client", "stalls"];
@@ -51,7 +55,10 @@ const read = (name: string): string => readFileSync(pathOf(name), "utf8");
 
 /** Merges `fresh` into results.tsv and regenerates the table and the charts. */
 export function updateReport(fresh: readonly StoredRow[]): void {
-  const rows = mergeResults(parseResults(read("results.tsv")), fresh);
+  // The workload of a sustained scenario names its duration, so an earlier run's may differ.
+  const replaced = new Set(fresh.filter(isSustainedRow).map(({ group }) => group));
+  const kept = parseResults(read("results.tsv")).filter(({ group }) => !replaced.has(group));
+  const rows = mergeResults(kept, fresh);
   writeFileSync(pathOf("results.tsv"), formatResults(rows));
   for (const [name, text] of generateFiles()) writeFileSync(pathOf(name), text);
 }
@@ -62,6 +69,7 @@ export function generateFiles(): Map<string, string> {
   const objects = rows.filter(isObjectsRow);
   const page = read("RESULTS.md")
     .replace(section("objects"), () => renderObjectsTable(objects))
+    .replace(section("sustained"), () => renderTable(rows.filter(isSustainedRow)))
     .replace(section("results"), () => renderTable(selectRows(rows)));
   const files = new Map([["RESULTS.md", page]]);
   const rates = objects.filter(
@@ -74,6 +82,10 @@ export function generateFiles(): Map<string, string> {
     );
     files.set(`charts/${file}.svg`, renderChart({ title, conditions: "256-byte values." }, bars));
   }
+  const plotted = rows.findLast(({ group }) => group.startsWith("sustained unlimited"));
+  const chart =
+    plotted && renderSustainedChart(`${plotted.environment}. Measured ${plotted.date}.`);
+  if (chart !== undefined) files.set("charts/sustained.svg", chart);
   return files;
 }
 
@@ -83,7 +95,10 @@ export function generateFiles(): Map<string, string> {
 export function selectRows(rows: readonly StoredRow[]): StoredRow[] {
   const compared = rows.filter(
     (row) =>
-      !DATA_ONLY_GROUPS.includes(row.group) && !isObjectsRow(row) && !Number.isNaN(row.baseline),
+      !DATA_ONLY_GROUPS.includes(row.group) &&
+      !isObjectsRow(row) &&
+      !isSustainedRow(row) &&
+      !Number.isNaN(row.baseline),
   );
   return compared.filter(
     (row, index) =>

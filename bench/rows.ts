@@ -25,11 +25,12 @@ export interface Bench {
 }
 
 /** Set at most one field. */
-interface Target {
+export interface Target {
   /** Bounds for Quorate's result divided by the baseline. */
   readonly minRatio?: number | undefined;
   readonly maxRatio?: number | undefined;
-  /** An upper bound for Quorate's result itself, in the row's unit. */
+  /** Bounds for Quorate's result itself, in the row's unit. */
+  readonly min?: number;
   readonly max?: number;
 }
 
@@ -41,7 +42,7 @@ export function rowsFor(workload: string) {
     metric: string,
     unit: string,
     values: Values | ((kind: ServerKind) => number),
-    { minRatio, maxRatio, max }: Target = {},
+    { minRatio, maxRatio, min, max }: Target = {},
   ): Row => {
     const value = typeof values === "function" ? values : (kind: ServerKind) => values[kind];
     const [baseline, quorate] = [value("stock"), value("quorate")];
@@ -50,6 +51,7 @@ export function rowsFor(workload: string) {
     };
     if (minRatio !== undefined) return row(`≥ ${minRatio}×`, quorate / baseline >= minRatio);
     if (maxRatio !== undefined) return row(`≤ ${maxRatio}×`, quorate / baseline <= maxRatio);
+    if (min !== undefined) return row(`≥ ${formatValue(min, unit)}`, quorate >= min);
     if (max !== undefined) return row(`≤ ${formatValue(max, unit)}`, quorate <= max);
     return row("", true);
   };
@@ -67,5 +69,5 @@ export function round(value: number): number {
 
 export function formatValue(value: number, unit: string): string {
   if (Number.isNaN(value)) return "–";
-  return `${round(value).toLocaleString("en")}${unit === "×" ? "" : " "}${unit}`;
+  return `${round(value).toLocaleString("en")}${unit === "×" || unit === "" ? "" : " "}${unit}`;
 }

@@ -41,6 +41,7 @@ import { measureScale } from "./measure-scale.ts";
 import { measureSecurity } from "./measure-security.ts";
 import { measureServerBound } from "./measure-server-bound.ts";
 import { measureStalls } from "./measure-stalls.ts";
+import { measureSustained } from "./measure-sustained.ts";
 import { measureWatch } from "./measure-watch.ts";
 import { renderTable, updateReport } from "./report.ts";
 import type { StoredRow } from "./results.ts";
@@ -81,12 +82,16 @@ const SUITES: Record<string, readonly string[]> = {
 };
 
 /** Groups that run only when named, because they need extra tools, time or disk space. */
-const OPT_IN_GROUPS = ["kubernetes", "scale"];
+const OPT_IN_GROUPS = ["kubernetes", "scale", "sustained"];
 
 /** These groups use the source build, because they preload a module or compare with Node.js. */
 const SOURCE_GROUPS = ["cli", "client", "stalls"];
 
-type Benchmark = readonly [group: string, measure: (bench: Bench) => Promise<Row[]>];
+/** A long benchmark yields its rows in batches, each of which may name a group of its own. */
+type Benchmark = readonly [
+  group: string,
+  measure: (bench: Bench) => Promise<Row[]> | AsyncIterable<Row[]>,
+];
 
 function benchmarks(args: readonly string[], certificate: Certificate): Benchmark[] {
   return [
@@ -125,6 +130,7 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ["defragmentation", measureDefragmentation],
     ["kubernetes", (bench) => measureKubernetes(bench, args)],
     ["scale", (bench) => measureScale(bench, args)],
+    ["sustained", (bench) => measureSustained(bench, args, certificate)],
     ["freelist", measureFreelist],
   ];
 }
@@ -151,11 +157,13 @@ async function main(): Promise<void> {
       if (!isSource) binariesDir ??= buildRelease(join(directory, "release"));
       const binaries = binariesIn(isSource ? SOURCE_BINARIES : resolve(binariesDir!));
       const run = describeRun(binaries);
-      const measured = await measure({ binaries, tools, rounds, seconds });
-      const rows = measured.map((row) => ({ ...row, ...run, group }));
-      // Save after each benchmark, so that an interrupted run keeps its results.
-      updateReport(rows);
-      results.push(...rows);
+      const measured = measure({ binaries, tools, rounds, seconds });
+      for await (const batch of measured instanceof Promise ? [measured] : measured) {
+        const rows = batch.map((row) => ({ group, ...row, ...run }));
+        // Save after each batch, so that an interrupted run keeps its results.
+        updateReport(rows);
+        results.push(...rows);
+      }
     }
     process.stdout.write(`${results[0]?.environment}\n\n${renderTable(results)}`);
   } finally {

@@ -3,7 +3,7 @@
 
 import { execFileSync, fork } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { createConnection } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -213,4 +213,15 @@ export function makeCertificate(directory: string): Certificate {
     );
   }
   return { certFile, keyFile };
+}
+
+/** Evicts the directory's files from the page cache, as a reboot would. */
+export function dropPageCache(directory: string): void {
+  for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {
+    if (!entry.isFile()) continue;
+    const path = join(entry.parentPath, entry.name);
+    execFileSync("dd", [`of=${path}`, "oflag=nocache", "conv=notrunc,fdatasync", "count=0"], {
+      stdio: "ignore",
+    });
+  }
 }

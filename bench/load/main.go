@@ -14,6 +14,7 @@
 //	enable-auth, login, login-flood  authentication workloads (login.go)
 //	objects, churn                   a Kubernetes-like data set (scale.go)
 //	kube-update, kube-create, kube-list  the traffic of Kubernetes API servers (kubernetes.go)
+//	pods, list-pods, sustained       the same without pauses, with compactions and lists (sustained.go)
 package main
 
 import (
@@ -49,9 +50,9 @@ var (
 	streams  = flag.Int("streams", 1000, "idle: number of watch streams")
 	pause    = flag.Duration("pause", 100*time.Millisecond, "behind: delay after each response")
 	ttl      = flag.Int64("ttl", 20, "expire, renew: lease TTL in seconds")
-	rate     = flag.Int("rate", 1000, "connect, login-flood, churn, kube-*: operations per second")
+	rate     = flag.Int("rate", 1000, "connect, login-flood, churn, kube-*, sustained: operations per second")
 	compact  = flag.Duration("compact", 0, "churn: compaction interval; 0 disables compaction")
-	listing  = flag.Bool("lists", false, "churn: list all objects concurrently")
+	listing  = flag.Bool("lists", false, "churn, sustained: list all objects concurrently")
 	cacert   = flag.String("cacert", "", "CA certificate file; enables TLS")
 	cert     = flag.String("cert", "", "client certificate file")
 	key      = flag.String("key", "", "client key file")
@@ -97,6 +98,18 @@ func main() {
 		return
 	case "kube-update", "kube-create", "kube-list":
 		kubernetes(kind, connections)
+		return
+	case "pods":
+		writePods(connections)
+		return
+	case "list-pods":
+		timeList(connections[0])
+		return
+	case "sustained":
+		config.Endpoints = endpoints[:1]
+		leaseClient, err := clientv3.New(config)
+		fail(err)
+		sustain(connections, leaseClient)
 		return
 	case "enable-auth":
 		enableAuth(connections[0])
