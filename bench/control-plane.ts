@@ -1,14 +1,14 @@
 // Runs a Kubernetes control plane (API server, controller manager and scheduler) on an etcd
-// endpoint, with nodes simulated by kwok. The binaries come from conda-forge and the Go module
-// proxy.
+// endpoint, with nodes simulated by kwok. The binaries are built from the Go modules in
+// test/compat.
 
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { mkdirSync, openSync, writeFileSync } from "node:fs";
 import { Agent, request } from "node:https";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { findRoot } from "../test/support/repository.ts";
-import { condaBinaries } from "../tools/conda.ts";
+import { stockBinaries } from "../tools/stock.ts";
 
 const TOKEN = "bench";
 const START_TIMEOUT_MS = 120_000;
@@ -28,10 +28,12 @@ interface ControlPlaneOptions {
 
 /**
  * Returns the directory of the Kubernetes binaries: $KUBERNETES_BIN if set, otherwise a directory
- * that micromamba populates on first use.
+ * into which they are built on first use, which takes many minutes.
  */
 export function kubernetesBinaries(): string {
-  return process.env["KUBERNETES_BIN"] ?? condaBinaries("kubernetes-server");
+  return (
+    process.env["KUBERNETES_BIN"] ?? dirname(stockBinaries("control-plane")["kube-apiserver"]!)
+  );
 }
 
 /** Returns kwok's built-in "fast" stages, in which every state transition is immediate. */

@@ -28,6 +28,7 @@ type StockSet =
   | "h2spec"
   | "clients"
   | "benchmark"
+  | "control-plane"
   | "kwok"
   | "tests"
   | "proxied-tests";
@@ -39,6 +40,8 @@ interface SetDefinition {
   readonly packages: Readonly<Record<string, string>>;
   /** If present, the packages are built as test binaries with these build tags. */
   readonly testTags?: string;
+  /** String variables that the linker sets, by their full name. */
+  readonly variables?: Readonly<Record<string, string>>;
 }
 
 const SETS: Readonly<Record<StockSet, SetDefinition>> = {
@@ -59,6 +62,22 @@ const SETS: Readonly<Record<StockSet, SetDefinition>> = {
   benchmark: {
     folder: "stock/benchmark",
     packages: { benchmark: "go.etcd.io/etcd/v3/tools/benchmark" },
+  },
+  // Built from source, because conda-forge's Kubernetes packages are too old to use RangeStream.
+  "control-plane": {
+    folder: "control-plane",
+    packages: Object.fromEntries(
+      ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"].map((name) => [
+        name,
+        `k8s.io/kubernetes/cmd/${name}`,
+      ]),
+    ),
+    // Must match go.mod. The version selects the default feature gates.
+    variables: {
+      "k8s.io/component-base/version.gitVersion": "v1.37.3",
+      "k8s.io/component-base/version.gitMajor": "1",
+      "k8s.io/component-base/version.gitMinor": "37",
+    },
   },
   // Simulates the nodes of a Kubernetes cluster; see bench/measure-kubernetes.ts.
   kwok: { folder: "kwok", packages: { kwok: "sigs.k8s.io/kwok/cmd/kwok" } },
@@ -100,7 +119,7 @@ function stockPaths(set: StockSet): Record<string, string> {
  * @throws Error if a build is needed and Go is missing or fails
  */
 export function stockBinaries(set: StockSet): Record<string, string> {
-  const { folder, packages, testTags } = SETS[set];
+  const { folder, packages, testTags, variables = {} } = SETS[set];
   const paths = stockPaths(set);
   const missing = Object.keys(paths).filter((name) => !existsSync(paths[name]!));
   if (missing.length === 0) return paths;
@@ -112,7 +131,9 @@ export function stockBinaries(set: StockSet): Record<string, string> {
   // etcd's test module can be one patch release behind ETCD_VERSION. Its tests expect the server to
   // report the version that they were compiled with, so override that version.
   const version = `-X go.etcd.io/etcd/api/v3/version.Version=${ETCD_VERSION}`;
-  const ldflags = `-ldflags=-s -w${testTags === undefined ? "" : ` ${version}`}`;
+  const settings = Object.entries(variables).map(([name, value]) => `-X ${name}=${value}`);
+  if (testTags !== undefined) settings.push(version);
+  const ldflags = ["-ldflags=-s -w", ...settings].join(" ");
   // Like etcd's releases, omit cgo and debug symbols, which also saves time.
   const flags = ["-mod=readonly", "-buildvcs=false", "-gcflags=all=-dwarf=false", ldflags];
   try {

@@ -4,7 +4,7 @@
 //    namespace back with `etcdctl revert`, as the accidental-delete runbook describes.
 // 2. Destroys all three members, and restores them from S3 to within 10 seconds of the last write.
 //
-// There are no nodes, so pods stay pending. Requires micromamba and openssl.
+// There are no nodes, so pods stay pending. Requires Go, micromamba and openssl.
 //
 //   npm run test:e2e -- kubernetes-recovery
 
@@ -15,11 +15,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
+import { sumMetric } from "../../bench/cluster-servers.ts";
 import { ControlPlane, kubernetesBinaries } from "../../bench/control-plane.ts";
 import { Client } from "../../src/client/rpc/client.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { isError } from "../../src/wire/status.ts";
-import { condaBinaries } from "../../tools/conda.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../support/member-process.ts";
 import { consecutivePorts } from "../support/ports.ts";
@@ -49,7 +49,7 @@ kind: Widget
 metadata: { name: gear }`;
 
 const folder = mkdtempSync(join(tmpdir(), "quorate-recovery-"));
-const kubectlPath = join(condaBinaries("kubernetes-client"), "kubectl");
+const kubectlPath = join(kubernetesBinaries(), "kubectl");
 const s3 = await startS3Server(folder);
 const cluster = await ProcessCluster.create(folder, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
 const endpoints = cluster.endpoints.map((endpoint) => `http://${endpoint}`);
@@ -71,7 +71,17 @@ async function startApiServer(): Promise<ControlPlane> {
     directory: join(folder, "kubernetes"),
   });
   await plane.startApiServer(["--etcd-compaction-interval=3s"]);
+  await checkRangeStream();
   return plane;
+}
+
+/** The API server fills its caches with RangeStream, but silently falls back to paged lists. */
+async function checkRangeStream(): Promise<void> {
+  const pages = endpoints.map(async (url) => (await fetch(`${url}/metrics`)).text());
+  const metrics = (await Promise.all(pages)).join("\n");
+  const count = sumMetric(metrics, "grpc_server_handled_total", '"RangeStream"', '"OK"');
+  assert.ok(count > 0, "the API server has not listed anything with RangeStream");
+  console.log(`✔ the API server has listed with RangeStream ${count} times`);
 }
 
 /** Runs a command line without quoting, and returns its standard output. */

@@ -68,8 +68,8 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.KV = storagetesting.NewKVRecorder(c.KV)
-	c.Kubernetes = storagetesting.NewKubernetesRecorder(c.Kubernetes)
+	lists := storagetesting.NewKubernetesRecorder(c.Kubernetes)
+	c.KV, c.Kubernetes = storagetesting.NewKVRecorder(c.KV, lists), lists
 	return c
 }
 
