@@ -9,6 +9,7 @@
 // Each call of `tryNonBlocking` is an "attempt". Outside an attempt, a read of an uncached page
 // blocks until the disk responds. Startup and offline tools read that way.
 
+import { InvariantError } from "../base/assert.ts";
 import { Fifo } from "../base/fifo.ts";
 import type { File } from "../io/io.ts";
 import type { PageSource } from "./bolt/page.ts";
@@ -30,12 +31,23 @@ const MIN_FETCH_BYTES = 32 << 10;
  */
 const MAX_RECENT_FETCHES = 4096;
 
+/**
+ * The number of queued fetches that may be skipped in one go because their pages are cached by now.
+ * Recent kernels start to read a page when `readCached` misses it, so most queued fetches are
+ * unnecessary when their turn comes, and each group of them would cost an event-loop iteration.
+ */
+const MAX_SKIPPED_FETCHES = 64;
+/** Receives the pages that are read only to see whether they are cached. */
+const checkBuffer = new Uint8Array(2 * MIN_FETCH_BYTES);
+
 /** Thrown to abort an attempt. It is preallocated, because a stack trace costs more than a read. */
 const MISS = new Error("the page is not in memory");
 
 interface Fetch {
   readonly position: number;
   readonly lengthBytes: number;
+  /** The length of the read that missed, which may be less than `lengthBytes`. */
+  readonly neededBytes: number;
 }
 
 export class Prefetcher implements PageSource {
@@ -76,10 +88,15 @@ export class Prefetcher implements PageSource {
     const canAbort = this.#isInAttempt && this.#waiting.length < MAX_QUEUE_LENGTH;
     if (!canAbort || this.#isFetched(position, length)) return this.#file.read(target, position);
     if (this.#file.readCached(target, position)) return length;
-    this.#lastMiss = { position, lengthBytes: Math.max(length, MIN_FETCH_BYTES) };
+    const lengthBytes = Math.max(length, MIN_FETCH_BYTES);
+    this.#lastMiss = { position, lengthBytes, neededBytes: length };
     this.#waiting.push(this.#lastMiss);
     if (!this.#isFetching) this.#startFetches();
     throw MISS;
+  }
+
+  isMiss(error: unknown): boolean {
+    return error === MISS;
   }
 
   /**
@@ -119,11 +136,24 @@ export class Prefetcher implements PageSource {
     return (this.#fetched.get(position) ?? 0) >= lengthBytes;
   }
 
+  #isCached({ position, neededBytes }: Fetch): boolean {
+    if (neededBytes > checkBuffer.length) return false;
+    try {
+      return this.#file.readCached(checkBuffer.subarray(0, neededBytes), position);
+    } catch (error) {
+      // The reader that needs the page gets the I/O error when it retries after the fetch.
+      if (error instanceof InvariantError) throw error;
+      return false;
+    }
+  }
+
   /** Starts the next fetches, and runs the tasks that have no fetch ahead of them. */
   #startFetches(): void {
     const fetches = new Map<number, number>();
     const ready: (() => void)[] = [];
     const tasksAfterFetch: (() => void)[] = [];
+    // If no fetch was in progress, the only queued one has just missed.
+    let checksLeft = this.#isFetching ? MAX_SKIPPED_FETCHES : 0;
     while (
       this.#urgent.length + this.#waiting.length > 0 &&
       fetches.size < MAX_CONCURRENT_FETCHES
@@ -131,6 +161,7 @@ export class Prefetcher implements PageSource {
       const next = (this.#urgent.length > 0 ? this.#urgent : this.#waiting).shift();
       if (typeof next === "function") (fetches.size === 0 ? ready : tasksAfterFetch).push(next);
       else if (!this.#isFetched(next.position, next.lengthBytes)) {
+        if (checksLeft-- > 0 && this.#isCached(next)) continue;
         fetches.set(next.position, Math.max(next.lengthBytes, fetches.get(next.position) ?? 0));
       }
     }

@@ -65,6 +65,8 @@ export interface PageSource {
    * method aborts `read` and returns false (see `Prefetcher`).
    */
   tryNonBlocking?(read: () => void): boolean;
+  /** Reports whether `error` is the exception with which `tryNonBlocking` aborts a read. */
+  isMiss?(error: unknown): boolean;
 }
 
 /** A branch or leaf page. Its element bounds must have been validated (see `parsePage`). */

@@ -22,6 +22,9 @@ const MAX_EXTENT_BYTES = 256 << 10;
 /** The maximum distance, in pages, between two leaves that are read together. */
 const MAX_STRIDE_PAGES = 8;
 
+/** The number of leaves that are fetched together with one that is not in memory. */
+const FETCHED_SIBLINGS = 16;
+
 /** Provides the memory that a scan reads into. */
 export interface ScanMemory {
   /** Returns `length` bytes of memory. */
@@ -112,6 +115,28 @@ class ExtentReader {
   }
 
   child(parent: Page, index: number): Page {
+    try {
+      return this.#child(parent, index);
+    } catch (error) {
+      if (this.#cache.source.isMiss?.(error) === true) this.#fetchSiblings(parent, index);
+      throw error;
+    }
+  }
+
+  /**
+   * Starts to fetch the next children that are not in memory either. In a file whose free pages
+   * have been reused, they are scattered, so the kernel's read-ahead does not find them.
+   */
+  #fetchSiblings(parent: Page, index: number): void {
+    const { source } = this.#cache;
+    const target = this.#memory.allocate(this.#pageSize);
+    const end = Math.min(parent.count, index + 1 + FETCHED_SIBLINGS);
+    for (let at = index + 1; at < end; at++) {
+      this.#cache.tryNonBlocking(() => source.read(target, parent.child(at) * this.#pageSize));
+    }
+  }
+
+  #child(parent: Page, index: number): Page {
     const id = parent.child(index);
     if (id < this.#firstPageId || id >= this.#firstPageId + this.#pageCount) {
       const cached = this.#cache.pageIfCached(id);
