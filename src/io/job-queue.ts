@@ -23,8 +23,8 @@
 // Components that must use less than a slice, or pause between slices, to leave time for requests:
 //   Compactor, Defragmentation and Scrubber follow the pacer (pacer.ts). SegmentPreallocator and
 //   HandshakeQueue pause on timers, as does WatchScheduler for lagging watchers. ResponseScheduler
-//   stops after about 0.5 ms of work, so that a large range does not add 4 ms to every small
-//   request.
+//   stops after about 0.5 ms of work unless the member is saturated, so that a large range does
+//   not add 4 ms to every small request.
 //
 // Startup (daemon/start.ts) also bypasses the queues. Long steps in a queue would be reported as
 // event-loop stalls, which would be misleading when there are no clients to delay.

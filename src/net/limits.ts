@@ -108,7 +108,10 @@ export const QUEUED_OVERHEAD_BYTES = 256;
  * step. Reading one chunk takes about 0.25 ms.
  */
 export const LARGE_RESPONSE_CHUNK_BYTES: number = 256 * 1024;
-/** Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. */
+/**
+ * Streamed response bytes encoded per event-loop iteration, about 0.5 ms of work. A saturated
+ * member encodes more (see response-scheduler.ts).
+ */
 export const LARGE_RESPONSE_BATCH_BYTES: number = 512 * 1024;
 /**
  * A socket gets no more chunks while it has more unsent bytes than this. The amount is enough to

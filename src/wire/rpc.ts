@@ -121,6 +121,11 @@ export interface StreamCall extends Caller, ResponseBuffer {
    * `sendMessage`.
    */
   sendMessageChunks?(chunks: readonly Uint8Array[], sizeBytes: number): void;
+  /**
+   * Copies a large message straight from `parts` to the transport, which saves the copy into
+   * `buffer`. Returns false, having sent nothing, if the message would have to be queued.
+   */
+  trySendParts?(parts: readonly Uint8Array[], sizeBytes: number): boolean;
   /** Ends the stream with status OK. */
   end(): void;
   fail(error: RpcError): void;

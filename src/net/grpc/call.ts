@@ -194,6 +194,15 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#countMessage(sizeBytes);
   }
 
+  trySendParts(parts: readonly Uint8Array[], sizeBytes: number): boolean {
+    if (this.#isDone) return true;
+    const message = [messagePrefix(sizeBytes), ...parts];
+    const payloadBytes = MESSAGE_PREFIX_BYTES + sizeBytes;
+    if (!this.#stream.sender.trySendParts(this.#stream, message, payloadBytes)) return false;
+    this.#countMessage(sizeBytes);
+    return true;
+  }
+
   sendMessage(): void {
     if (this.#isDone) return;
     this.#stream.sender.commit(this.#stream, /* ending */ null);

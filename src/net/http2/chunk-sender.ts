@@ -27,6 +27,8 @@ export class ChunkSender implements ResponseFeeder {
   /** Streams that wait for the socket's backlog to shrink. */
   readonly #waitingForSocket: Http2Stream[] = [];
   #responseCount = 0;
+  /** The position of the latest chunk's end in the connection's output. */
+  #chunkEndBytes = 0;
   #isClosed = false;
 
   /** Calls `onComplete` when a whole response has been written and its stream can end. */
@@ -99,6 +101,7 @@ export class ChunkSender implements ResponseFeeder {
     else if (remainingBytes > 0) this.#queue.markReady(stream);
     else this.#onComplete(stream);
     frames.flush();
+    this.#chunkEndBytes = frames.output.writtenBytes;
     this.#queue.pump();
     return chunk.length;
   }
@@ -119,8 +122,13 @@ export class ChunkSender implements ResponseFeeder {
     this.#isClosed = true;
   }
 
+  /**
+   * True if the socket has too much unsent output up to the latest chunk. Later output does not
+   * count, because a busy watch on the same connection would then starve the streamed responses.
+   */
   get #isBacklogged(): boolean {
-    return this.#frames.output.pendingBytes > this.#scheduler.maxBacklogBytes;
+    const { acceptedBytes } = this.#frames.output;
+    return this.#chunkEndBytes - acceptedBytes > this.#scheduler.maxBacklogBytes;
   }
 
   /** Returns true if the stream must wait for the socket. `#onWritten` then queues it again. */

@@ -305,7 +305,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     const backlogBytes = this.#socket.writableLength;
     this.#account.charge(backlogBytes - this.#backlogBytes);
     this.#backlogBytes = backlogBytes;
-    const acceptedBytes = this.#output.writtenBytes - backlogBytes;
+    const { acceptedBytes } = this.#output;
     if (backlogBytes === 0 || acceptedBytes !== this.#acceptedBytes) {
       this.#acceptedBytes = acceptedBytes;
       this.#lastProgressMs = nowMs;

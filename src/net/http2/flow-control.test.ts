@@ -9,6 +9,7 @@ import {
 } from "../../../test/support/net/raw-client.ts";
 import { sendBytes, TestServer } from "../../../test/support/net/test-server.ts";
 import { readUint32 } from "../../base/big-endian.ts";
+import type { StreamCall } from "../../wire/rpc.ts";
 import { STREAM_MEMORY_BYTES } from "../limits.ts";
 import { ErrorCode, Flag, FrameType, Setting } from "./frames.ts";
 
@@ -282,4 +283,27 @@ test("a chunked response stops at the window, frees sent chunks, and can be canc
   assert.equal(fields.get("grpc-status"), "0");
   assert.equal(target.server.budget.usedBytes, 0);
   client.destroy();
+});
+
+test("a message in parts is sent in full frames, and only if the windows have room", async () => {
+  const parts = [3, 40_000, 0, 1, 350_000].map((length, at) => Buffer.alloc(length, `${at}xy`));
+  const whole = Buffer.concat(parts);
+  const results: boolean[] = [];
+  const handle = (call: StreamCall): { onCancel(): void } => {
+    // The window fits one message.
+    for (const _ of [1, 2]) results.push(call.trySendParts!(parts, whole.length));
+    call.end();
+    return { onCancel() {} };
+  };
+  const method = { kind: "server-stream" as const, handle };
+  const server = new TestServer({ methods: new Map([["/test.T/Parts", method]]) });
+  const client = new RawClient(await server.listen());
+  client.handshake([[Setting.InitialWindowSize, 500_000]]).send(client.windowUpdate(0, 1 << 20));
+  client.call(1, "/test.T/Parts", Buffer.alloc(1));
+  const { body } = await client.response(1);
+  assert.deepEqual(results, [true, false]);
+  assert.ok(Buffer.from(body).equals(message(whole)));
+  assert.equal(client.framesOf(FrameType.Data, 1).length, Math.ceil(body.length / 16_384));
+  client.destroy();
+  await server.close();
 });

@@ -3,6 +3,7 @@
 // input that produced it has been handled, together with the next response, or at the end of the
 // event-loop iteration.
 
+import { assert } from "../../base/assert.ts";
 import { writeUint32 } from "../../base/big-endian.ts";
 import { BULK_BUFFER_BYTES } from "../output-buffers.ts";
 import {
@@ -130,6 +131,46 @@ export class FrameWriter implements Flushable {
     }
     this.responseCount++;
     return sent;
+  }
+
+  /** Copies the concatenated `parts` into full DATA frames. The caller has checked the windows. */
+  writeParts(stream: Http2Stream, parts: readonly Uint8Array[], payloadBytes: number): void {
+    const { output } = this;
+    const headerBytes = FRAME_HEADER_BYTES * Math.ceil(payloadBytes / DEFAULT_MAX_FRAME_BYTES);
+    output.ensure(Math.min(payloadBytes + headerBytes, BULK_BUFFER_BYTES));
+    let unframedBytes = payloadBytes;
+    let frameBytesLeft = 0;
+    for (const part of parts) {
+      for (let at = 0; at < part.length; ) {
+        if (frameBytesLeft === 0) {
+          frameBytesLeft = Math.min(unframedBytes, DEFAULT_MAX_FRAME_BYTES);
+          assert(frameBytesLeft > 0, "parts are longer than their payload", payloadBytes);
+          unframedBytes -= frameBytesLeft;
+          output.ensure(FRAME_HEADER_BYTES + frameBytesLeft);
+          const { bytes, length } = output;
+          output.length = writeFrameHeader(
+            bytes,
+            length,
+            frameBytesLeft,
+            FrameType.Data,
+            0,
+            stream.id,
+          );
+          this.#debitWindows(stream, frameBytesLeft);
+        }
+        const count = Math.min(frameBytesLeft, part.length - at);
+        output.bytes.set(part.subarray(at, at + count), output.length);
+        output.length += count;
+        at += count;
+        frameBytesLeft -= count;
+      }
+    }
+    assert(
+      unframedBytes + frameBytesLeft === 0,
+      "parts are shorter than their payload",
+      payloadBytes,
+    );
+    this.responseCount++;
   }
 
   /** Writes the HEADERS of a gRPC response. */

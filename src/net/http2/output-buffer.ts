@@ -6,7 +6,7 @@
 // pool immediately if the kernel accepts the write synchronously (`writableLength` is 0), and
 // otherwise after the write completes.
 
-import { acquireOutputBuffer, releaseOutputBuffer } from "../output-buffers.ts";
+import { acquireOutputBuffer, BULK_BUFFER_BYTES, releaseOutputBuffer } from "../output-buffers.ts";
 
 /** The part of a socket that this file needs. */
 interface ByteSink {
@@ -22,6 +22,12 @@ interface ByteSink {
  * for one event-loop iteration.
  */
 export const MAX_SOCKET_BACKLOG_BYTES: number = 1024 * 1024;
+
+/**
+ * Output up to this size is moved to a larger buffer instead of being flushed to make room, because
+ * that costs less than a socket write. Responses to writes then share one with their watch events.
+ */
+const MAX_MOVED_BYTES = 16 * 1024;
 
 const EMPTY = Buffer.alloc(0);
 
@@ -48,6 +54,11 @@ export class OutputBuffer {
     return this.length + this.#sink.writableLength;
   }
 
+  /** Total bytes that the kernel has accepted. */
+  get acceptedBytes(): number {
+    return this.writtenBytes - this.#sink.writableLength;
+  }
+
   /** The space that is left in `bytes`. */
   get freeBytes(): number {
     return this.bytes.length - this.length;
@@ -56,6 +67,13 @@ export class OutputBuffer {
   /** Ensures space for `size` more bytes at `length`. May flush and replace `bytes`. */
   ensure(size: number): void {
     if (this.length + size <= this.bytes.length) return;
+    const { bytes, length } = this;
+    if (length > 0 && length <= MAX_MOVED_BYTES && length + size <= BULK_BUFFER_BYTES) {
+      this.bytes = acquireOutputBuffer(length + size);
+      this.bytes.set(bytes.subarray(0, length));
+      releaseOutputBuffer(bytes);
+      return;
+    }
     this.flush();
     if (this.bytes.length < size) {
       releaseOutputBuffer(this.bytes);

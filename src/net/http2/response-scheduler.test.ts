@@ -1,16 +1,23 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { RawClient } from "../../../test/support/net/raw-client.ts";
 import { TestServer } from "../../../test/support/net/test-server.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
 import {
+  LARGE_RESPONSE_BACKLOG_BYTES,
   LARGE_RESPONSE_CHUNK_BYTES,
   LARGE_RESPONSE_STALL_MS,
   TICK_MS,
   TICKS_PER_SWEEP,
 } from "../limits.ts";
 import { ErrorCode, FrameType, Setting } from "./frames.ts";
+import { Outbox } from "./outbox.ts";
+import { OutputBuffer } from "./output-buffer.ts";
+import { ResponseScheduler } from "./response-scheduler.ts";
+import { Http2Sender } from "./sender.ts";
+import { grpcOk, Http2Stream, type StreamConnection } from "./stream.ts";
 
 const PERIOD = 251;
 const TWO_PERIODS = Uint8Array.from({ length: 2 * PERIOD }, (_, at) => at % PERIOD);
@@ -183,4 +190,97 @@ test("a response above the maximum message size is rejected before any chunk is 
   assert.equal(CountingSource.open, 0);
   client.destroy();
   await server.close();
+});
+
+/** A clock whose event loop runs one iteration at a time. */
+class IterationClock extends ManualClock {
+  nowMs = 0;
+  readonly #immediates: (() => void)[] = [];
+
+  override monotonicMs(): number {
+    return this.nowMs;
+  }
+
+  override setImmediate(task: () => void): void {
+    this.#immediates.push(task);
+  }
+
+  runImmediates(): void {
+    for (const task of this.#immediates.splice(0)) task();
+  }
+}
+
+/** A connection whose socket accepts output only when the test says so. */
+class SlowConnection {
+  readonly clock = new IterationClock();
+  writableLength = 0;
+  readonly #callbacks: (() => void)[] = [];
+  readonly output = new OutputBuffer(this);
+  readonly #sender = new Http2Sender(
+    { onSent() {} },
+    this.output,
+    new Outbox(this.clock),
+    new ResponseScheduler(this.clock),
+  );
+  /** If false, the kernel accepts every write immediately. */
+  isSlow = true;
+
+  constructor() {
+    this.#sender.peerInitialWindowBytes = 1 << 30;
+    this.#sender.tryAddWindow(1 << 30);
+  }
+
+  write(bytes: Uint8Array, onWritten?: () => void): boolean {
+    if (this.isSlow) this.writableLength += bytes.length;
+    if (onWritten !== undefined) this.#callbacks.push(onWritten);
+    return !this.isSlow;
+  }
+
+  acceptAll(): void {
+    this.writableLength = 0;
+    for (const callback of this.#callbacks.splice(0)) callback();
+  }
+
+  open(id: number): Http2Stream {
+    const connection = { account: { charge() {} } } as unknown as StreamConnection;
+    return new Http2Stream(id, connection, this.#sender);
+  }
+
+  /** Starts a streamed response. Each chunk takes `chunkMs`. Returns a live count of the chunks. */
+  startResponse(chunkMs: number): { chunkCount: number } {
+    const progress = { chunkCount: 0 };
+    const chunk = new Uint8Array(LARGE_RESPONSE_CHUNK_BYTES);
+    const next = (): Uint8Array => {
+      progress.chunkCount++;
+      this.clock.nowMs += chunkMs;
+      return chunk;
+    };
+    this.#sender.sendFrom(this.open(1), new Uint8Array(5), 1 << 29, { next, close() {} }, grpcOk);
+    return progress;
+  }
+}
+
+test("a busy watch does not starve a large response on the same connection", () => {
+  const connection = new SlowConnection();
+  const watch = connection.open(3);
+  const progress = connection.startResponse(/* chunkMs */ 0);
+  for (let round = 1; round <= 5; round++) {
+    connection.acceptAll();
+    watch.sender.sendData(watch, new Uint8Array(2 * LARGE_RESPONSE_BACKLOG_BYTES));
+    connection.clock.runImmediates();
+    assert.ok(progress.chunkCount >= round, `${progress.chunkCount} chunks in ${round} rounds`);
+  }
+});
+
+test("large responses get more time per iteration if other work takes long", () => {
+  const connection = new SlowConnection();
+  connection.isSlow = false;
+  const progress = connection.startResponse(/* chunkMs */ 0.25);
+  const chunksAfter = (otherWorkMs: number): number => {
+    const before = progress.chunkCount;
+    connection.clock.nowMs += otherWorkMs;
+    connection.clock.runImmediates();
+    return progress.chunkCount - before;
+  };
+  assert.deepEqual([0, 0.1, 4, 100].map(chunksAfter), [2, 2, 8, 16]);
 });

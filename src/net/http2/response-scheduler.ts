@@ -28,6 +28,15 @@ import {
 import { ErrorCode } from "./frames.ts";
 import type { Http2Stream } from "./stream.ts";
 
+/**
+ * On a saturated member, an iteration takes many milliseconds, and one fixed batch per iteration
+ * would be too slow to finish a large list before its revision is compacted. A batch may therefore
+ * continue for this fraction of the time since the previous one, up to `SLICE_MS`.
+ */
+const SHARE_OF_OTHER_WORK = 0.5;
+/** Limits such a batch to about `SLICE_MS` of work, even if the clock does not advance. */
+const MAX_BATCH_BYTES = 8 * LARGE_RESPONSE_BATCH_BYTES;
+
 /** The part of a connection's sender that the scheduler drives. */
 export interface ResponseFeeder {
   /** Sends the next chunk of the stream's response. Returns its size, or -1 if none was sent. */
@@ -45,6 +54,7 @@ export class ResponseScheduler {
   readonly #lastChunkMs = new Map<Http2Stream, number>();
   readonly #queue = new Fifo<ReadyStream>();
   #isBatchScheduled = false;
+  #lastBatchEndMs = 0;
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -98,21 +108,25 @@ export class ResponseScheduler {
   readonly #runBatch = (): void => {
     this.#isBatchScheduled = false;
     stallMeter.label("streamed responses");
-    let remainingBytes = LARGE_RESPONSE_BATCH_BYTES;
+    let sentBytes = 0;
     // Limit time as well as bytes, because a chunk of many small KeyValues is much slower to
     // encode.
-    const untilMs = this.#clock.monotonicMs() + SLICE_MS;
-    while (remainingBytes > 0 && this.#queue.length > 0) {
+    let nowMs = this.#clock.monotonicMs();
+    const untilMs = nowMs + SLICE_MS;
+    const shareEndMs = nowMs + (nowMs - this.#lastBatchEndMs) * SHARE_OF_OTHER_WORK;
+    while (this.#queue.length > 0 && sentBytes < MAX_BATCH_BYTES) {
+      if (sentBytes >= LARGE_RESPONSE_BATCH_BYTES && nowMs >= shareEndMs) break;
       const chunkBytes = LARGE_RESPONSE_CHUNK_BYTES / (this.#hasFewResponses ? 1 : 4);
       const { feeder, stream } = this.#queue.shift();
       const bytes = feeder.sendChunk(stream, chunkBytes);
       if (bytes < 0) continue;
-      const nowMs = this.#clock.monotonicMs();
+      nowMs = this.#clock.monotonicMs();
       if (this.#lastChunkMs.has(stream)) this.#lastChunkMs.set(stream, nowMs);
       // Every chunk counts as at least a quarter-size chunk, which limits the chunks per batch.
-      remainingBytes -= Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
+      sentBytes += Math.max(bytes, LARGE_RESPONSE_CHUNK_BYTES / 4);
       if (nowMs >= untilMs) break;
     }
+    this.#lastBatchEndMs = nowMs;
     this.#scheduleBatch();
   };
 }

@@ -4,7 +4,8 @@
 //             it. It is encoded directly into the output buffer, between its headers and trailers:
 //             | HEADERS | DATA: gRPC prefix, message | HEADERS (trailers) |
 //   staged    The windows and the socket have room, but it needs several frames. It is encoded in
-//             a pooled buffer and copied into frames immediately, so it creates no garbage.
+//             a pooled buffer and copied into frames immediately, so it creates no garbage. A
+//             message that is already encoded skips that buffer (`trySendParts`).
 //   queued    There is no room, or the stream already has queued data. It gets its own buffer, and
 //             `SendQueue` sends it frame by frame as the windows allow.
 //   streamed  It is too large to encode in one step. `ChunkSender` sends it chunk by chunk.
@@ -148,6 +149,20 @@ export class Http2Sender {
    */
   sendHead(stream: Http2Stream, fields: HeaderFields): void {
     this.#frames.writeHead(stream, fields);
+  }
+
+  /**
+   * Like the staged path, for a payload that is already encoded. Returns false, having sent
+   * nothing, if there is no room for it.
+   */
+  trySendParts(stream: Http2Stream, parts: readonly Uint8Array[], payloadBytes: number): boolean {
+    const frames = this.#frames;
+    if (stream.hasQueuedData || !frames.fits(stream, payloadBytes)) return false;
+    if (frames.output.pendingBytes + payloadBytes > MAX_SOCKET_BACKLOG_BYTES) return false;
+    if (!stream.headersSent) frames.writeGrpcHead(stream);
+    frames.writeParts(stream, parts, payloadBytes);
+    frames.scheduleFlush();
+    return true;
   }
 
   /** Queues `bytes`, which must not change afterwards. */
