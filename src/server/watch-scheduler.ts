@@ -5,29 +5,37 @@
 //
 // Unsynced watchers catch up in time slices. On an idle member, the slices run back to back. While
 // entries are being applied, each slice is followed by a pause, so that a watcher that is 500,000
-// revisions behind has little effect on other clients. The pauses shrink if the watchers keep
-// falling further behind.
+// revisions behind has little effect on other clients. The pause is short while a watcher is
+// overdue, which means that it reads history less than twice as fast as history is written.
+//
+// One step per event-loop iteration is not enough on a saturated member, because an iteration can
+// apply megabytes. Delivery therefore gets a share that is proportional to the writes:
+//
+//   1. Applied records earn credit, which pays for extra steps. The cost per written byte is fixed,
+//      however many watchers there are.
+//   2. If delivery still falls behind, for example because previous values come from a slow disk,
+//      `holdsBulkWrites` makes this member's large writes wait, for at most half of the time.
+//
+// Neither applies to a watcher whose client does not read, because a blocked stream has no work.
 
 import { exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
-import type { JobLabel } from "../io/job-queue.ts";
+import { type JobLabel, SLICE_MS } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import { nextIteration, runJob, sleep, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
 
 /**
- * The longest catch-up pause, as a multiple of the duration of the preceding time slice. Catch-up
- * then gets 5% of the thread.
+ * The pause after a catch-up slice, as a multiple of the slice's duration. Catch-up then gets 5% of
+ * the thread, or 50% while a watcher is overdue.
  */
-const MAX_PAUSE_FACTOR = 19;
-/**
- * The shortest catch-up pause, as a multiple of the duration of the preceding time slice. Catch-up
- * then gets 50% of the thread.
- */
-const MIN_PAUSE_FACTOR = 1;
-/** How often to check whether the lag of the watchers is growing. */
-const LAG_CHECK_MS = 500;
+const PAUSE_FACTOR = 19;
+const OVERDUE_PAUSE_FACTOR = 1;
+/** Limits unused credit, so that old writes do not pay for a long burst of steps. */
+const MAX_CREDIT_STEPS = 32;
+/** The longest time for which bulk writes are held. They then run for at least as long. */
+const MAX_HOLD_MS = 50;
 /**
  * Progress notifications are jittered by up to this fraction of the interval, to spread them out.
  */
@@ -35,7 +43,7 @@ const PROGRESS_JITTER = 0.1;
 
 const LISTENER_JOB_LABEL: JobLabel = { operation: "lock and election notifications", peer: null };
 
-type WatchedBackend = Pick<Backend, "appliedIndex" | "afterPrefetch">;
+type WatchedBackend = Pick<Backend, "appliedIndex" | "writtenBytes" | "afterPrefetch">;
 
 class WatchMetrics {
   /** Time to send one watch response. */
@@ -67,9 +75,12 @@ export class WatchScheduler {
   #fanOutCount = 0;
   #isCatchingUp = false;
   #previousAppliedIndex = 0;
-  #catchUpPauseFactor = MAX_PAUSE_FACTOR;
-  #lagCheckedAtMs = 0;
-  #previousLag = 0;
+  /** The number of extra steps that applied records have paid for. */
+  #creditSteps = 0;
+  /** The backend's `writtenBytes` when credit was last added. */
+  #creditedBytes = 0;
+  /** When the latest hold of bulk writes began. */
+  #holdBeganMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: {
     clock: Clock;
@@ -92,12 +103,52 @@ export class WatchScheduler {
    * pending events. During a pause or an unfinished delivery, the flush is deferred.
    */
   deliver(): void {
+    const { writtenBytes } = this.#backend;
+    const earnedSteps =
+      (writtenBytes - this.#creditedBytes) / this.#store.limits.writtenBytesPerStep;
+    this.#creditedBytes = writtenBytes;
+    this.#creditSteps = Math.min(MAX_CREDIT_STEPS, this.#creditSteps + earnedSteps);
+    const beganMs = this.#clock.monotonicMs();
+    this.#flushOrDefer(beganMs);
+    this.#spendCredit(beganMs);
+  }
+
+  /**
+   * Reports whether bulk writes should wait so that delivery can catch up. A hold ends as soon as
+   * delivery is no longer behind, and the next one begins `2 * MAX_HOLD_MS` after it at the
+   * earliest.
+   */
+  holdsBulkWrites(): boolean {
+    if (!this.#store.isBehind) return false;
+    const nowMs = this.#clock.monotonicMs();
+    if (nowMs - this.#holdBeganMs >= 2 * MAX_HOLD_MS) this.#holdBeganMs = nowMs;
+    return this.#isInHold(nowMs);
+  }
+
+  #isInHold(nowMs: number): boolean {
+    return nowMs - this.#holdBeganMs < MAX_HOLD_MS;
+  }
+
+  /** Runs extra steps until the credit, or the time slice that began at `beganMs`, is used up. */
+  #spendCredit(beganMs: number): void {
+    const store = this.#store;
+    while (this.#creditSteps >= 1 && !this.#tasks.isCanceled) {
+      const canDeliver = store.isDelivering && !store.deliveryNeedsDisk;
+      if (!canDeliver && (!store.isCatchUpOverdue || store.catchUpNeedsDisk)) return;
+      const nowMs = this.#clock.monotonicMs();
+      if (nowMs - beganMs >= SLICE_MS) return;
+      this.#creditSteps--;
+      if (canDeliver) this.#stepDelivery(nowMs);
+      else this.#runStep("continueCatchUp", nowMs);
+    }
+  }
+
+  #flushOrDefer(beganMs: number): void {
     const store = this.#store;
     if (store.isDelivering) {
       store.deferFlush();
       return;
     }
-    const beganMs = this.#clock.monotonicMs();
     if (beganMs < this.#pausedUntilMs && store.canDeferFlush && !this.#tasks.isCanceled) {
       store.deferFlush();
       this.#pauseTimer ??= this.#clock.after(this.#pausedUntilMs - beganMs, this.#endPause);
@@ -177,10 +228,16 @@ export class WatchScheduler {
     const store = this.#store;
     if (this.#tasks.isCanceled || !store.isDelivering) return;
     stallMeter.label("events for watchers");
-    this.#fanOutCount += this.#runStep("continueDelivery", this.#clock.monotonicMs());
+    const beganMs = this.#clock.monotonicMs();
+    this.#stepDelivery(beganMs);
+    this.#spendCredit(beganMs);
     if (store.isDelivering) this.wake();
-    else this.#pauseAfterDelivery();
   };
+
+  #stepDelivery(beganMs: number): void {
+    this.#fanOutCount += this.#runStep("continueDelivery", beganMs);
+    if (!this.#store.isDelivering) this.#pauseAfterDelivery();
+  }
 
   /** Returns how long a stream waits until its next round of progress notifications. */
   nextProgressMs(): number {
@@ -200,6 +257,7 @@ export class WatchScheduler {
       stallMeter.label("history for watchers");
       const beganMs = this.#clock.monotonicMs();
       this.#runStep("continueCatchUp", beganMs);
+      this.#spendCredit(beganMs);
       if (store.hasCatchUpWork) yield* this.#pauseCatchUp(this.#clock.monotonicMs() - beganMs);
     }
     this.#isCatchingUp = false;
@@ -211,22 +269,12 @@ export class WatchScheduler {
     const applied = this.#backend.appliedIndex;
     const isBusy = applied !== this.#previousAppliedIndex;
     this.#previousAppliedIndex = applied;
-    if (isBusy) {
-      this.#adjustCatchUpPause();
-      yield* sleep(this.#clock, tookMs * this.#catchUpPauseFactor);
-    } else yield* nextIteration(this.#clock);
-  }
-
-  /** Halves the pauses while the lag grows, and doubles them when it shrinks. */
-  #adjustCatchUpPause(): void {
-    const nowMs = this.#clock.monotonicMs();
-    if (nowMs - this.#lagCheckedAtMs < LAG_CHECK_MS) return;
-    this.#lagCheckedAtMs = nowMs;
-    const lag = this.#store.lag().maxRevisions;
-    const factor =
-      lag > this.#previousLag ? this.#catchUpPauseFactor / 2 : this.#catchUpPauseFactor * 2;
-    this.#catchUpPauseFactor = Math.min(MAX_PAUSE_FACTOR, Math.max(MIN_PAUSE_FACTOR, factor));
-    this.#previousLag = lag;
+    const store = this.#store;
+    // The time for which writes are held is meant for the watchers.
+    const isHolding = store.isBehind && this.#isInHold(this.#clock.monotonicMs());
+    const factor = store.isCatchUpOverdue ? OVERDUE_PAUSE_FACTOR : PAUSE_FACTOR;
+    if (isBusy && !isHolding) yield* sleep(this.#clock, tookMs * factor);
+    else yield* nextIteration(this.#clock);
   }
 }
 

@@ -60,6 +60,10 @@ interface CatchUpHooks {
 export class CatchUp implements DeliveryGate {
   /** Unblocked streams that have unsynced watchers. */
   readonly readyStreams: Set<WatchStream> = new Set();
+  /** How far the watchers of the latest round were behind schedule, at most. */
+  overdueRevisions = 0;
+  /** True if the last step stopped at a page that is not in memory. */
+  needsDisk = false;
   readonly #mvcc: Mvcc;
   readonly #sender: EventSender;
   readonly #hooks: CatchUpHooks;
@@ -96,6 +100,7 @@ export class CatchUp implements DeliveryGate {
 
   /** Reads and sends one slice. The store must contain everything up to the current revision. */
   step(): void {
+    this.needsDisk = false;
     this.#isLargeStep =
       this.#largeRevisions.length > 0 && (!this.#isLargeStep || this.readyStreams.size === 0);
     if (this.#isLargeStep) this.#stepLarge();
@@ -114,6 +119,7 @@ export class CatchUp implements DeliveryGate {
       this.#abandonSlice(watchers, error);
       return;
     }
+    this.needsDisk ||= this.#fanOut.needsDisk;
     if (!this.#fanOut.isEmpty) return;
     this.#slice = null;
     for (const watcher of watchers) {
@@ -165,7 +171,7 @@ export class CatchUp implements DeliveryGate {
     if (large.isClosed) return;
     if (!large.isRead) {
       try {
-        large.read();
+        this.needsDisk = !large.read();
       } catch (error) {
         large.close();
         this.#hooks.failed(large.watchers, error);
@@ -201,6 +207,8 @@ export class CatchUp implements DeliveryGate {
   #beginRound(): void {
     this.#roundPosition = 0;
     this.#round = [];
+    this.overdueRevisions = 0;
+    const { currentRevision } = this.#mvcc;
     while (this.#round.length < ROUND_WATCHERS) {
       const { done, value: watcher } = this.#remainingWatchers.next();
       if (done === true) {
@@ -208,6 +216,8 @@ export class CatchUp implements DeliveryGate {
         break;
       }
       this.#round.push(watcher);
+      const overdue = watcher.overdueRevisions(currentRevision);
+      this.overdueRevisions = Math.max(this.overdueRevisions, overdue);
     }
     this.#round.sort((left, right) => left.nextRevision - right.nextRevision);
   }
@@ -293,6 +303,7 @@ export class CatchUp implements DeliveryGate {
     };
     const store = this.#mvcc.records;
     const wasCached = store.tryNonBlocking(() => store.scanRecords(from, /* sub */ 0, visit));
+    this.needsDisk = !wasCached;
     if (this.#isBeforeLargeRevision || !wasCached) {
       // The scan stopped at a large revision or a cache miss, so it may have read only part of the
       // last revision. Discard that revision's events.
@@ -361,13 +372,16 @@ class LargeRevision {
     return !this.#isOpen;
   }
 
-  /** Reads the next records, or closes this reader if none of its watchers is still unsynced. */
-  read(): void {
+  /**
+   * Reads the next records, or closes this reader if none of its watchers is still unsynced.
+   * Returns false if it stopped at a page that is not in memory.
+   */
+  read(): boolean {
     if (!this.watchers.some(({ state }) => state === "unsynced")) {
       this.close();
-      return;
+      return true;
     }
-    if (this.#fanOut.isEmpty) this.#readNextRecords();
+    const wasCached = !this.#fanOut.isEmpty || this.#readNextRecords();
     this.#fanOut.encode(this.#limits.fragmentBytes, (group, chunk, count) => {
       const events = this.#events.get(group);
       if (events === undefined) {
@@ -377,9 +391,10 @@ class LargeRevision {
       events.chunks.push(chunk);
       events.count += count;
     });
+    return wasCached && this.#fanOut.isEmpty;
   }
 
-  #readNextRecords(): void {
+  #readNextRecords(): boolean {
     const { sliceRecords, sliceBytes } = this.#limits;
     const { records } = this.#mvcc;
     let count = 0;
@@ -396,7 +411,9 @@ class LargeRevision {
       return true;
     };
     const read = (): void => records.scanRecords(this.revision, this.#fromSub, visit);
-    this.#hasReadAllRecords = records.tryNonBlocking(read) && !isFull;
+    const wasCached = records.tryNonBlocking(read);
+    this.#hasReadAllRecords = wasCached && !isFull;
+    return wasCached;
   }
 
   /**

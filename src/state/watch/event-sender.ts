@@ -35,6 +35,13 @@ const NEW_BUFFER_OFFSET = 64;
 /** A template saves a fixed amount of work per watcher, which only matters for small responses. */
 const MAX_TEMPLATE_BYTES = 4096;
 
+/**
+ * A response is passed to the transport in parts, which saves a copy, if it needs several HTTP/2
+ * frames and its events are large enough to be worth a view each.
+ */
+const MIN_PARTS_RESPONSE_BYTES = 16 * 1024;
+const MIN_PARTS_EVENT_BYTES = 1024;
+
 /** Encoded events that all watchers of a group share. */
 export interface EventChunks {
   readonly chunks: Uint8Array[];
@@ -109,6 +116,11 @@ export class EventSender {
       return this.#sendFragments(watcher, idSize);
     }
     this.responsesSent++;
+    const minBytes = MIN_PARTS_EVENT_BYTES * (this.#to - this.#from);
+    if (size >= MIN_PARTS_RESPONSE_BYTES && size >= minBytes) {
+      const isSent = sink.trySendParts?.(this.#partsFor(watcher.id, idSize), size);
+      if (isSent === true) return responseCost(/* at */ 0, size);
+    }
     const at = sink.reserve(size);
     if (this.#usesTemplate) {
       const template = (this.#templates[idSize] ??= this.#newTemplate(watcher.id, size));
@@ -146,6 +158,19 @@ export class EventSender {
       this.responsesSent++;
       from = to;
     }
+  }
+
+  /** Returns the prepared response as its head followed by views of the encoded events. */
+  #partsFor(id: number, idSize: number): Uint8Array[] {
+    const head = new Uint8Array(this.#headerSize + idSize);
+    this.#writeHead(head, 0, id, this.#revision, this.#preparedTerm, /* isFragment */ false);
+    const parts: Uint8Array[] = [head];
+    const { starts, ends } = this.#offsets!;
+    for (let i = this.#from; i < this.#to; i++) {
+      const eventIndex = this.#eventIndexes[i]!;
+      parts.push(this.#batch!.arena.subarray(starts[eventIndex], ends[eventIndex]));
+    }
+    return parts;
   }
 
   #newTemplate(id: number, size: number): Uint8Array {

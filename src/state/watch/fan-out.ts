@@ -15,6 +15,11 @@ import { EventBatch, type EventSender, type PreviousRecordCache } from "./event-
 import type { Watcher, WatchLimits } from "./watcher.ts";
 import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
 
+/** Limits on the events that are encoded ahead after a cache miss, which takes about 1 ms. */
+const MAX_EVENTS_AHEAD = 256;
+const MAX_BYTES_AHEAD = 1 << 20;
+const MAX_MISSES = 32;
+
 /** Applies backpressure. It is consulted before each response. */
 export interface DeliveryGate {
   /**
@@ -26,6 +31,8 @@ export interface DeliveryGate {
 
 export class FanOut {
   index: WatcherIndex = new WatcherIndex();
+  /** True if the last call of `deliver` stopped because a prev_kv must be read from disk. */
+  needsDisk = false;
   readonly #records: Mvcc["records"];
   readonly #batch: EventBatch;
   readonly #limits: WatchLimits;
@@ -104,6 +111,7 @@ export class FanOut {
    */
   deliver(sender: EventSender, gate: DeliveryGate, headerRevision: number, budget: number): number {
     const groups = this.#pendingGroups;
+    this.needsDisk = false;
     if (groups.length === 0) return budget;
     let remaining = budget;
     while (this.#at < groups.length) {
@@ -199,7 +207,11 @@ export class FanOut {
         this.#records.tryNonBlocking(() => {
           this.#to = this.#endOfResponse(group, from);
         });
-        if (this.#to === from) return 0;
+        this.needsDisk = this.#to === from;
+        if (this.needsDisk) {
+          this.#encodeAhead(group, from);
+          return 0;
+        }
         group.unservedCount = watchers.length;
       }
       const to = this.#to;
@@ -222,6 +234,23 @@ export class FanOut {
     this.#to = 0;
     group.clearPending();
     return remaining;
+  }
+
+  /**
+   * Encodes the group's next events as far as their previous records are cached, and starts to
+   * fetch the others concurrently. Previous records are scattered over the database, so fetching
+   * them one by one would cost each event a disk read and an event-loop iteration.
+   */
+  #encodeAhead({ pending, pendingCount, wantsPrevious }: WatcherGroup, from: number): void {
+    const end = Math.min(pendingCount, from + MAX_EVENTS_AHEAD);
+    let missCount = 0;
+    let bytes = 0;
+    for (let at = from; at < end && missCount < MAX_MISSES && bytes < MAX_BYTES_AHEAD; at++) {
+      const isCached = this.#records.tryNonBlocking(() => {
+        bytes += this.#batch.encode(pending[at]!, wantsPrevious);
+      });
+      if (!isCached) missCount++;
+    }
   }
 
   /** Encodes whole revisions starting at `from` until a response is full. Returns the end index. */

@@ -72,6 +72,16 @@ export class SyncedWatchers implements DeliveryGate {
     return this.#fanOut.count;
   }
 
+  /** The size of the records of the events that wait for the delivery in progress. */
+  get queuedBytes(): number {
+    return this.#queuedBytes;
+  }
+
+  /** True if the last step stopped at a page that is not in memory. */
+  get needsDisk(): boolean {
+    return this.#fanOut.needsDisk;
+  }
+
   /**
    * True if events are pending, but the caller may postpone `flush` to batch more events with them.
    */

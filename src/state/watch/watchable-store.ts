@@ -133,6 +133,31 @@ export class WatchableStore {
     return this.#catchUp.hasWork || this.#closedStreams.size > 0;
   }
 
+  /**
+   * True if `continueCatchUp` has work for a watcher that catches up too slowly. Watchers on
+   * blocked streams do not count, because they wait for their clients.
+   */
+  get isCatchUpOverdue(): boolean {
+    return this.#catchUp.hasWork && this.#catchUp.overdueRevisions > 0;
+  }
+
+  /** True if a large backlog of events waits for this member, rather than for a client. */
+  get isBehind(): boolean {
+    const { behindBytes, behindRevisions } = this.limits;
+    if (this.#synced.queuedBytes > behindBytes) return true;
+    return this.#catchUp.hasWork && this.#catchUp.overdueRevisions > behindRevisions;
+  }
+
+  /** True if the last step of the delivery stopped at a page that is not in memory. */
+  get deliveryNeedsDisk(): boolean {
+    return this.#synced.needsDisk;
+  }
+
+  /** True if the last step of the catch-up stopped at a page that is not in memory. */
+  get catchUpNeedsDisk(): boolean {
+    return this.#catchUp.needsDisk;
+  }
+
   /** `onCompacted` is called when a watcher was removed because its next revision was compacted. */
   openStream(sink: WatchSink, onCompacted: WatchStream["onCompacted"]): WatchStream {
     const stream = new WatchStream(sink, onCompacted);
@@ -369,6 +394,7 @@ export class WatchableStore {
     );
     watcher.state = "unsynced";
     watcher.nextRevision = nextRevision;
+    watcher.dueRevision = this.revision + (this.revision + 1 - nextRevision);
     stream.unsyncedCount++;
     if (this.#canSend(stream)) this.#scheduleCatchUp(stream);
   }

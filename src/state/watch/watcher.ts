@@ -56,6 +56,12 @@ export class Watcher {
   state: WatcherState = "inactive";
   /** The first revision that the watcher has not received; unused while it is synced. */
   nextRevision = 0;
+  /**
+   * While unsynced: the store revision by which the watcher should have caught up. A watcher that
+   * starts n revisions behind has the next n revisions to do so, which means that it must read
+   * history twice as fast as history is written.
+   */
+  dueRevision = 0;
   /** True when the watcher has received events since its last progress notification was due. */
   hasRecentEvents = false;
   /**
@@ -80,6 +86,12 @@ export class Watcher {
     this.startRevision = options.startRevision;
   }
 
+  /** Returns by how many revisions an unsynced watcher is behind schedule; see `dueRevision`. */
+  overdueRevisions(currentRevision: number): number {
+    const lag = currentRevision + 1 - this.nextRevision;
+    return lag - (this.dueRevision - currentRevision);
+  }
+
   get wantsFragments(): boolean {
     return (this.flags & WatchFlag.Fragments) !== 0;
   }
@@ -100,7 +112,13 @@ export class Watcher {
 /** The part of a call that watchers write to. */
 export type WatchSink = Pick<
   StreamCall,
-  "buffer" | "reserve" | "sendMessage" | "sendMessageChunks" | "queuedBytes" | "whenDrained"
+  | "buffer"
+  | "reserve"
+  | "sendMessage"
+  | "sendMessageChunks"
+  | "trySendParts"
+  | "queuedBytes"
+  | "whenDrained"
 >;
 
 export class WatchStream {
@@ -157,6 +175,8 @@ export interface WatchLimits {
    * socket writes (see `SOCKET_WRITE_COST`).
    */
   stepBudget: number;
+  /** Each time that records of this size have been written, delivery may take one extra step. */
+  writtenBytesPerStep: number;
   /**
    * Limits the new events that are queued while earlier events are still being delivered. Beyond
    * this limit, all watchers become unsynced. Delivering one change to 100,000 watchers can take
@@ -165,6 +185,13 @@ export interface WatchLimits {
   maxQueuedEvents: number;
   /** Limits the size of the records that the queued events keep in memory. */
   maxQueuedBytes: number;
+  /**
+   * Delivery is behind (see `WatchableStore.isBehind`) while the records of the queued events
+   * exceed this size, or while a watcher that could be served is overdue by more than
+   * `behindRevisions`.
+   */
+  behindBytes: number;
+  behindRevisions: number;
   /** No further revision is added to a response that has reached this size. */
   responseBytes: number;
   /** Limits the revisions per response, as etcd does, because clients may rely on it. */
@@ -200,8 +227,14 @@ export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
     totalBytes: 256 * MIB,
     minStreamBytes: 16 * KIB,
     stepBudget: 2500,
+    // A step sends about 1.25 MB, so this keeps up with four watchers that each get every record
+    // and its previous value.
+    writtenBytesPerStep: 128 * KIB,
     maxQueuedEvents: 50_000,
     maxQueuedBytes: 64 * MIB,
+    // Both are about 100 ms of writes at the highest rate with values of 10 KB.
+    behindBytes: 2 * MIB,
+    behindRevisions: 200,
     responseBytes: 256 * KIB,
     responseRevisions: 1000,
     sliceRecords: 1000,

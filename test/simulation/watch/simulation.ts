@@ -97,6 +97,7 @@ export class WatchSimulation {
       stepBudget: delivery.pick([1, 50, 200, 4000]),
       maxQueuedEvents: delivery.pick([1, 5, 50, 50_000]),
       maxQueuedBytes: delivery.pick([200, 64_000_000]),
+      writtenBytesPerStep: delivery.pick([10, 100, 100_000]),
       maxStreamBytes: random.pick([1, 100, 400, 2000, 100_000]),
       minStreamBytes: 1,
       fragmentBytes: random.pick([100, 300, 100_000]),
