@@ -26,7 +26,7 @@ import { PermissionChecker } from "./auth/permissions.ts";
 import { type Lease, Leases } from "./lease/leases.ts";
 import { type ConfState, encodeConfState, Members } from "./members.ts";
 import type { ChangesHook } from "./mvcc/changes.ts";
-import { Compaction, type CompactionProgress } from "./mvcc/compaction.ts";
+import { Compaction, type UnfinishedCompaction } from "./mvcc/compaction.ts";
 import { checkHashRevision, HashStorage, type KeyValueHash, KeyValueHashJob } from "./mvcc/hash.ts";
 import { IndexCheckpointWriter } from "./mvcc/index-checkpoint.ts";
 import { KeyIndex } from "./mvcc/key-index.ts";
@@ -144,7 +144,7 @@ export class State {
    */
   startIndexCheckpoint(): IndexCheckpointWriter | undefined {
     if (this.mvcc.isTxnPaused) return undefined;
-    return new IndexCheckpointWriter(this.mvcc, this.leases, this.compaction);
+    return new IndexCheckpointWriter(this.mvcc, this.leases, this.compaction.finishedRevision);
   }
 
   /**
@@ -186,9 +186,10 @@ export class State {
    * Resumes unfinished compactions, loads the members and alarms, and finishes loading the auth
    * state.
    */
-  finishRestore(unfinishedCompactions: readonly CompactionProgress[]): void {
+  finishRestore(unfinishedCompactions: readonly UnfinishedCompaction[]): void {
     for (const compaction of unfinishedCompactions) {
       this.compaction.resume(compaction);
+      if (compaction.isDeleted) continue;
       const fields = { "scheduled-compact-revision": compaction.revision };
       this.#options.log.info("resume scheduled compaction", fields);
     }
@@ -373,7 +374,7 @@ export class KeySpaceLoader {
     return this.#restore.recordsSum;
   }
 
-  get unfinishedCompactions(): readonly CompactionProgress[] {
+  get unfinishedCompactions(): readonly UnfinishedCompaction[] {
     return this.#restore.unfinishedCompactions;
   }
 

@@ -10,6 +10,7 @@ import type { BackendSnapshot } from "./backend-snapshot.ts";
 import { Db } from "./bolt/db.ts";
 import { decodeMeta, type Meta } from "./bolt/meta.ts";
 import type { BulkOptions } from "./bulk.ts";
+import { recordChecksum } from "./checksum.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, uint64Bytes } from "./schema.ts";
 import { DatabaseCorruptedError, DatabaseLockedError } from "./store.ts";
 
@@ -940,4 +941,54 @@ test("the reported size in use does not dip during a commit", () => {
       world.runFor(0.05);
     }
   }
+});
+
+/**
+ * Commits records of `sizeOf` bytes, reopens the database, and returns a function to delete one.
+ */
+function writeRecords(h: Harness, count: number, sizeOf: (main: number) => number) {
+  const valueAt = (main: number): string => `${main},`.padEnd(sizeOf(main), "v");
+  for (let main = 1; main <= count; main++) h.putRecord(main, 0, valueAt(main));
+  h.commit();
+  h.reopen();
+  return (main: number): void => {
+    const value = Buffer.from(valueAt(main));
+    const checksum = recordChecksum(main, 0, /* tombstone */ false, value, 0, value.length);
+    h.backend.deleteRecord(main, 0, /* tombstone */ false, checksum);
+  };
+}
+
+test("deleting all records of a leaf reads only its first page", () => {
+  const h = new Harness();
+  // Two of these values share a leaf.
+  const remove = writeRecords(h, 200, () => 50_000);
+  const reads = h.disk.calls.read;
+  for (let main = 1; main <= 180; main++) remove(main);
+  h.until((done) => h.backend.commit(done));
+  assert.ok(h.disk.calls.read - reads < 120, `${h.disk.calls.read - reads} reads for 90 leaves`);
+  assert.equal(h.records().length, 20);
+  assert.deepEqual(h.backend.checkIntegrity(), []);
+});
+
+test("deletions with a cold page cache never block, and fetch pages concurrently", () => {
+  const h = new Harness();
+  const remove = writeRecords(h, 900, (main) =>
+    main % 4 === 0 ? 300 : 5000 + ((main * 7919) % 10_000),
+  );
+  h.disk.hasColdCache = true;
+  h.disk.writeMs = [10, 11];
+  const isDeleted = (main: number): boolean => main < 890 && (main * main) % 11 < 5;
+  const all = Array.from({ length: 900 }, (_, n) => n + 1);
+  for (const main of all.filter(isDeleted)) remove(main);
+  const beganMs = h.options.clock.monotonicMs();
+  h.until((done) => h.backend.commit(done));
+  const tookMs = h.options.clock.monotonicMs() - beganMs;
+  // The meta bucket and the root bucket are read with blocking I/O, but are cached in practice.
+  assert.ok(h.disk.blockedReadCount <= 3, `${h.disk.blockedReadCount} blocking reads`);
+  assert.ok(tookMs < 2500, `${tookMs} ms`);
+  assert.deepEqual(
+    h.records().map((text) => Number.parseInt(text, 10)),
+    all.filter((main) => !isDeleted(main)),
+  );
+  assert.deepEqual(h.backend.checkIntegrity(), []);
 });

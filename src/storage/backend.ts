@@ -206,12 +206,15 @@ export class Backend {
     }
   }
 
-  /** Deletes an existing record, for compaction. */
-  deleteRecord(main: number, sub: number, tombstone: boolean): void {
+  /**
+   * Deletes a record, for compaction. Passing its `recordChecksum` promises that it exists, and
+   * saves reading its value. With 0, a record that does not exist is ignored.
+   */
+  deleteRecord(main: number, sub: number, tombstone: boolean, checksum = 0): void {
     const batch = this.#queue.writableBatch();
     const index = batch.records.find(main, sub);
     if (index >= 0) batch.records.deleteAt(index);
-    else batch.deletedRecords.add(main, sub, tombstone);
+    else batch.deletedRecords.add(main, sub, tombstone, checksum);
     batch.changeCount++;
   }
 

@@ -135,22 +135,29 @@ export function sortedChanges(changes: BucketChanges): Change[] {
   return [...changes.keys()].sort().map((key) => changes.get(key)!);
 }
 
+export interface RecordDeletion {
+  /** The encoded revision, which is the record's database key. */
+  readonly key: Uint8Array;
+  /** See `Backend.deleteRecord`. */
+  readonly checksum: number;
+}
+
 /**
  * A set of revisions, optimized for compaction, which usually deletes only one sub-revision of each
  * main revision.
  */
 class DeletedRecords {
-  /** The encoded revisions (the database keys of the records), in insertion order. */
-  readonly keys: Uint8Array[] = [];
+  /** In insertion order. */
+  readonly all: RecordDeletion[] = [];
   readonly #subRevisions = new Map<number, number | Set<number>>();
 
-  add(main: number, sub: number, tombstone: boolean): void {
+  add(main: number, sub: number, tombstone: boolean, checksum: number): void {
     const subRevisions = this.#subRevisions.get(main);
     if (subRevisions === undefined) this.#subRevisions.set(main, sub);
     else if (typeof subRevisions === "number")
       this.#subRevisions.set(main, new Set([subRevisions, sub]));
     else subRevisions.add(sub);
-    this.keys.push(revisionBytes(main, sub, tombstone));
+    this.all.push({ key: revisionBytes(main, sub, tombstone), checksum });
   }
 
   has(main: number, sub: number): boolean {
@@ -159,7 +166,7 @@ class DeletedRecords {
   }
 
   get isEmpty(): boolean {
-    return this.keys.length === 0;
+    return this.all.length === 0;
   }
 }
 

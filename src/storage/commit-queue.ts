@@ -19,6 +19,7 @@ import type { Tree } from "./bolt/tree.ts";
 import type { Commit, Tx } from "./bolt/tx.ts";
 import { addEntry, type Checksums, RunningChecksums } from "./checksum.ts";
 import { Defragmentation } from "./defragmentation.ts";
+import { deleteRecords } from "./record-deletion.ts";
 import { Bucket, MetaKey } from "./schema.ts";
 import { encodeCommitHint, readStoreSummary, type Store } from "./store.ts";
 
@@ -693,11 +694,10 @@ function* fillFromBatch(
   checksums: RunningChecksums,
 ): Generator<number, void> {
   const delta: Checksums = { records: 0, metadata: 0 };
-  // Removes a replaced or deleted entry from `delta`, and returns the cost of doing so.
-  const subtract = (bucket: string, old: Inode | undefined): number => {
-    if (old === undefined) return 0;
-    addEntry(delta, /* sign */ -1, bucket, old.bytes, old.at, old.keySize, old.valueSize);
-    return old.valueSize * COST_BYTE;
+  // Removes a replaced or deleted entry from `delta`.
+  const subtract = (bucket: string, old: Inode | undefined): void => {
+    if (old !== undefined)
+      addEntry(delta, /* sign */ -1, bucket, old.bytes, old.at, old.keySize, old.valueSize);
   };
   for (const name of missingBuckets)
     tx.bucket(name, name === Bucket.key ? APPEND_FILL_FACTOR : undefined);
@@ -715,12 +715,8 @@ function* fillFromBatch(
   }
   if (batch.records.count > 0 || !batch.deletedRecords.isEmpty) {
     const tree = tx.bucket(Bucket.key, APPEND_FILL_FACTOR);
-    for (const key of batch.deletedRecords.keys) {
-      let old: Inode | undefined;
-      // On a cache miss, yield (at no cost) until the page has been prefetched, and then retry.
-      while (!tx.tryNonBlocking(() => (old = tree.delete(key, 0, key.length)))) yield 0;
-      yield COST_CHANGE + subtract(Bucket.key, old);
-    }
+    for (const count of deleteRecords(tx, tree, batch.deletedRecords.all, delta))
+      yield count * COST_CHANGE;
     yield* appendRecords(tree, batch.records, delta);
   }
   checksums.writeTo(tx, delta);

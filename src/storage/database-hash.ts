@@ -9,7 +9,7 @@ import type { Meta } from "./bolt/meta.ts";
 import { ELEMENT_BYTES, type PageSource } from "./bolt/page.ts";
 import { ReusedMemory, scanBucket } from "./bolt/scan.ts";
 import { BULK_STEP_BYTES, type BulkJob, type BulkSteps, whenCached } from "./bulk.ts";
-import { Bucket, MetaKey } from "./schema.ts";
+import { Bucket, isTombstoneJournalKey, MetaKey } from "./schema.ts";
 
 const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
   [
@@ -22,6 +22,10 @@ const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
     MetaKey.checksums,
   ].map((key) => latin1(key)),
 );
+
+function isSkippedMetaKey(key: string): boolean {
+  return SKIPPED_META_KEYS.has(key) || isTombstoneJournalKey(key);
+}
 
 export const databaseHashJob: BulkJob<{ readonly meta: Meta }, number> = {
   name: "Hash",
@@ -51,7 +55,7 @@ function* hashBucket(
   let stepBytes = 0;
   const visit: VisitEntry = (bytes, keyStart, keySize, valueSize) => {
     const keyEnd = keyStart + keySize;
-    if (name !== Bucket.meta || !SKIPPED_META_KEYS.has(latin1(bytes, keyStart, keyEnd))) {
+    if (name !== Bucket.meta || !isSkippedMetaKey(latin1(bytes, keyStart, keyEnd))) {
       crc = crc32c(bytes, keyStart, keyEnd + valueSize, crc);
     }
     // Save the position at every entry, because a cache miss on the next page aborts the scan. The

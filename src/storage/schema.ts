@@ -19,6 +19,7 @@
 //                                                         such as the ID of the index checkpoint;
 //                                                         see `CommitHint` (store.ts)
 //                     quorateChecksums                    two u32 BE; see checksum.ts
+//                     quorateTombstones + revision        see tombstone-journal.ts
 //   lease             id u64 BE                           leasepb.Lease
 //   alarm             etcdserverpb.AlarmMember            empty
 //   auth              authEnabled, authRevision           0x00/0x01, u64 BE
@@ -52,6 +53,8 @@ export type BucketName = (typeof Bucket)[keyof typeof Bucket];
  */
 export const ALL_BUCKETS: readonly BucketName[] = Object.values(Bucket);
 
+const TOMBSTONE_JOURNAL_PREFIX = "quorateTombstones";
+
 export const MetaKey: {
   readonly [name in
     | "consistentIndex"
@@ -64,6 +67,7 @@ export const MetaKey: {
     | "quorateIndex"
     | "leaseEpoch"
     | "checksums"
+    | "tombstoneJournal"
     | "commitHint"]: Uint8Array;
 } = {
   consistentIndex: latin1Bytes("consistent_index"),
@@ -77,7 +81,13 @@ export const MetaKey: {
   leaseEpoch: latin1Bytes("quorateLeaseEpoch"),
   checksums: latin1Bytes("quorateChecksums"),
   commitHint: latin1Bytes("quorateSavedIndex"),
+  tombstoneJournal: latin1Bytes(TOMBSTONE_JOURNAL_PREFIX),
 };
+
+/** `key` is a key of the meta bucket, as a latin1 string. */
+export function isTombstoneJournalKey(key: string): boolean {
+  return key.startsWith(TOMBSTONE_JOURNAL_PREFIX);
+}
 
 export const AuthKey: { readonly [name in "enabled" | "revision"]: Uint8Array } = {
   enabled: latin1Bytes("authEnabled"),

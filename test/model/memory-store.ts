@@ -2,6 +2,7 @@
 
 import { assert } from "../../src/base/assert.ts";
 import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
+import { recordChecksum } from "../../src/storage/checksum.ts";
 import type { EntryVisitor, RecordVisitor } from "../../src/storage/overlay.ts";
 import type { RecordCopies } from "../../src/storage/record-copies.ts";
 import type { RecordUse } from "../../src/storage/revision-search.ts";
@@ -118,13 +119,23 @@ export class MemoryStore implements RecordStore {
     }
   }
 
-  deleteRecord(main: number, sub: number, tombstone: boolean): void {
+  deleteRecord(main: number, sub: number, tombstone: boolean, checksum: number): void {
     const at = this.#lowerBound(main, sub);
     const record = this.#records[at];
-    assert(
-      record?.main === main && record.sub === sub && record.tombstone === tombstone,
-      "deleted a record that does not exist",
+    if (record?.main !== main || record.sub !== sub) {
+      assert(checksum === 0, "deleted a record that does not exist", main);
+      return;
+    }
+    const actual = recordChecksum(
+      main,
+      sub,
+      record.tombstone,
+      record.bytes,
+      record.start,
+      record.end,
     );
+    const isSame = record.tombstone === tombstone && (checksum === 0 || checksum === actual);
+    assert(isSame, "deleted a record that differs from its description", main);
     this.#records.splice(at, 1);
   }
 

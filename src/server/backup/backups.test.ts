@@ -331,7 +331,7 @@ test("a backup is rejected if its database lacks a key that the member serves", 
 
 test("verification builds no key index, and needs no second copy of the database", (t) => {
   const harness = new Harness();
-  const restore = t.mock.method(KeyIndex.prototype, "restore");
+  const restore = t.mock.method(KeyIndex.prototype, "restoreKey");
   const open = t.mock.method(harness.disk, "open");
   assert.equal(harness.attempt(harness.start()), null);
   assert.equal(restore.mock.callCount(), 0);

@@ -364,6 +364,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     members,
     localReport: () => health.localReport(),
   });
+  // An etcd member computes a hash in every compaction, and its feature gates are unknown to us.
+  state.compaction.areHashesCompared = () =>
+    options.compactHashCheckMs > 0 || peerStatus.hasEtcdPeer;
   const leadership = new Leadership({ ...env, network, raft, members, peerStatus, wake });
   const reconfigCheck = options.strictReconfigCheck
     ? new ReconfigCheck({ ...env, network, members, peerStatus })
@@ -420,7 +423,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     ...env,
     state,
     backend,
-    checkpointer,
     sleepMs: options.compactionSleepMs,
     hasWaitingWrites: () => !spaceQueue.isEmpty || memory.needsCompaction,
   });

@@ -79,6 +79,11 @@ export class PeerStatus {
     return this.#lastContacts.get(id);
   }
 
+  /** True if the latest response of some peer shows that it runs etcd. */
+  get hasEtcdPeer(): boolean {
+    return [...this.#lastContacts.values()].some(({ report }) => report === undefined);
+  }
+
   /** Polls all peers now. Returns each one's response, or the reason why there is none. */
   poll(): Task<Map<bigint, PeerContact | Error>> {
     return this.#poll(this.#peers());

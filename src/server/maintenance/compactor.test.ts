@@ -6,7 +6,6 @@ import type { Clock } from "../../io/io.ts";
 import { createJobQueues } from "../../io/job-queue.ts";
 import { TaskScope } from "../../io/task.ts";
 import type { Backend } from "../../storage/backend.ts";
-import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { Compactor } from "./compactor.ts";
 
 /**
@@ -39,11 +38,7 @@ function longestPauseMs(quotaFractions: {
   const runNow = (task?: () => void): void => task?.();
   const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: quotaFractions.used * quotaBytes };
   const backend = { ...sizes, writtenBytes: 0, commit: runNow, afterPrefetch: runNow } as Backend;
-  const checkpointer = {
-    mayCompactIndex: () => true,
-    mayDelete: () => true,
-  } as unknown as IndexCheckpointer;
-  const deps = { clock, tasks: new TaskScope(), state, backend, checkpointer, log: silentLogger };
+  const deps = { clock, tasks: new TaskScope(), state, backend, log: silentLogger };
   new Compactor({ ...deps, sleepMs: 0, hasWaitingWrites: () => false }).start();
   tasks.shift()!();
   backend.writtenBytes = quotaFractions.written * quotaBytes;

@@ -28,7 +28,6 @@ import type { CompactionJob, CompactionStep } from "../../state/mvcc/compaction.
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { dbSizeLogFields } from "../../storage/defragmentation.ts";
-import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { LOW_WATERMARK } from "./policy.ts";
 
 /**
@@ -49,10 +48,7 @@ const URGENT_PAUSE_FACTOR = 1;
 const FALLING_BEHIND_RATIO = 1 / 32;
 /** Caps the pause, so that a slice that was slow on a busy host does not stall the compaction. */
 const MAX_PAUSE_MS = 50;
-/**
- * Retry delay while the revisions to delete are still needed by readers or by the index checkpoint
- * (the saved copy of the key index that speeds up startup).
- */
+/** Retry delay while the revisions to delete are still needed by readers. */
 const BLOCKED_RETRY_MS = 10;
 /**
  * Limits the bytes that one commit deletes, because a commit holds the affected pages in memory.
@@ -75,7 +71,6 @@ interface CompactorDeps {
   readonly log: Logger;
   readonly state: Pick<State, "compaction" | "quota">;
   readonly backend: Backend;
-  readonly checkpointer: Pick<IndexCheckpointer, "mayCompactIndex" | "mayDelete">;
   /** `--compaction-sleep-interval`. */
   readonly sleepMs: number;
   /** Reports whether writes are waiting for the space that compaction frees. */
@@ -115,7 +110,9 @@ export class Compactor {
     this.#expediteCount++;
     try {
       this.#changed.notify();
-      yield* this.#changed.until(() => (compaction.current?.revision ?? Infinity) > revision);
+      yield* this.#changed.until(
+        () => compaction.current === undefined || compaction.finishedRevision >= revision,
+      );
     } finally {
       this.#expediteCount--;
     }
@@ -144,7 +141,7 @@ export class Compactor {
     while (!job.isDone) {
       assert(compaction.current === job, "compactions run out of order", job.revision);
       const sliceBeganMs = clock.monotonicMs();
-      const result = this.#runSlice(job, sliceBeganMs + SLICE_MS);
+      const result = this.#runSlice(sliceBeganMs + SLICE_MS);
       const tookMs = clock.monotonicMs() - sliceBeganMs;
       const isBehind = this.#isFallingBehind(backend.writtenBytes - writtenBytes);
       if (result === "blocked") yield* sleep(clock, BLOCKED_RETRY_MS);
@@ -165,12 +162,9 @@ export class Compactor {
     }
   }
 
-  #runSlice(job: CompactionJob, untilMs: number): CompactionStep {
-    const { clock, state, checkpointer, hasWaitingWrites } = this.#deps;
+  #runSlice(untilMs: number): CompactionStep {
+    const { clock, state, hasWaitingWrites } = this.#deps;
     const isUrgent = this.#expediteCount > 0 || hasWaitingWrites();
-    // `fromKey` is defined until the job has finished its pass over the key index.
-    if (job.fromKey !== undefined && !checkpointer.mayCompactIndex(job, isUrgent)) return "blocked";
-    job.mayDelete = checkpointer.mayDelete(job, isUrgent);
     let result = state.compaction.step();
     // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
     // If the compaction is urgent, run further steps until the time slice is used up.
@@ -233,7 +227,7 @@ export class Compactor {
       "compact-revision": job.revision,
       took: formatDurationMs(tookMs),
       "number-of-keys-compacted": deletedCount,
-      hash: job.hasher?.result().hash,
+      hash: job.hash?.hash,
       ...dbSizeLogFields(backend.sizeBytes, backend.sizeInUseBytes),
     });
   }

@@ -238,6 +238,7 @@ export class PeerRequests {
       respond(textResponse(400, "error unmarshalling request"));
       return;
     }
+    if (revision > 0 && revision <= state.mvcc.compactRevision) state.compaction.onHashRequested();
     const onHash = (result: KeyValueHash | RpcError): void => {
       if (result instanceof RpcError) {
         const error = storeErrorText(result);

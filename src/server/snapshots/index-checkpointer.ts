@@ -11,9 +11,8 @@
 // program has written to the database since. On any error, startup falls back to reading the
 // records.
 //
-// Deleting compacted records invalidates a checkpoint that still refers to them, so a compaction
-// waits for a new checkpoint before it deletes any. An urgent compaction does not wait. "Urgent"
-// means that writes are waiting for the space that the compaction frees.
+// A checkpoint stays usable across compactions, at the price of a journal in the database
+// (state/mvcc/tombstone-journal.ts). This module keeps that journal small.
 
 import { dirname } from "node:path/posix";
 import { assert } from "../../base/assert.ts";
@@ -28,11 +27,6 @@ import {
   type TaskScope,
   waitFor,
 } from "../../io/task.ts";
-import {
-  type CompactionJob,
-  type CompactionProgress,
-  coversCompaction,
-} from "../../state/mvcc/compaction.ts";
 import type { IndexCheckpointWriter } from "../../state/mvcc/index-checkpoint.ts";
 import type { State, StateLoader } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -56,10 +50,16 @@ const INTERVAL_MS = 10_000;
  */
 const PAUSE_FACTOR = 50;
 /**
- * Replaces `PAUSE_FACTOR` when a compaction needs a new checkpoint. The pause is shorter, because
- * the compaction costs more than the checkpoint anyway.
+ * A checkpoint is also due when the tombstone journal exceeds this size per key, plus the size
+ * threshold divided by `JOURNAL_THRESHOLD_DIVISOR`. The journal counts toward the backend quota.
  */
-const COMPACTION_PAUSE_FACTOR = 4;
+const JOURNAL_BYTES_PER_KEY = 16;
+const JOURNAL_THRESHOLD_DIVISOR = 256;
+/**
+ * If the journal reaches this multiple of its limit, for example because the disk is too full for a
+ * new checkpoint, the old checkpoint is discarded.
+ */
+const JOURNAL_DISCARD_FACTOR = 4;
 /** Estimated checkpoint size per key of typical length. */
 const CHECKPOINT_BYTES_PER_KEY = 150;
 /**
@@ -94,12 +94,6 @@ export class IndexCheckpointer {
   /** The value of `backend.writtenBytes` when writing of the latest completed checkpoint began. */
   #writtenBytesAtCheckpoint: number;
   #isSaving = false;
-  /** How far compaction had progressed in the key index that the current checkpoint holds. */
-  #compactionProgress: CompactionProgress;
-  /** The revision of the last compaction that waited for a checkpoint. */
-  #triedRevision = 0;
-  /** The revision of the last compaction that called `mayCompactIndex`. */
-  #begunRevision = 0;
   /** Set at shutdown, when encoding a checkpoint no longer has to yield after every few keys. */
   #isShuttingDown = false;
   /** Notified when `#isSaving` becomes false. */
@@ -109,7 +103,6 @@ export class IndexCheckpointer {
     this.#deps = deps;
     this.#random = deps.random.fork("saved index");
     this.#writtenBytesAtCheckpoint = deps.backend.writtenBytes - deps.startupReadBytes;
-    this.#compactionProgress = deps.state.compaction.scanProgress;
   }
 
   start(): void {
@@ -119,9 +112,7 @@ export class IndexCheckpointer {
 
   /** Called when the leader's database, possibly with a checkpoint, has replaced this member's. */
   onSnapshotInstalled(): void {
-    const { backend, state } = this.#deps;
-    this.#writtenBytesAtCheckpoint = backend.writtenBytes;
-    this.#compactionProgress = state.compaction.scanProgress;
+    this.#writtenBytesAtCheckpoint = this.#deps.backend.writtenBytes;
     this.#buildHashTable();
   }
 
@@ -137,61 +128,36 @@ export class IndexCheckpointer {
   }
 
   *#savePeriodically(): Task {
+    const { clock } = this.#deps;
     for (;;) {
-      yield* sleep(this.#deps.clock, INTERVAL_MS);
-      if (this.#isSaving || !this.#hasPausedLongEnough(PAUSE_FACTOR)) continue;
-      if (this.#uncheckpointedBytes >= this.#thresholdBytes) yield* this.#save();
+      yield* sleep(clock, INTERVAL_MS);
+      const hasPaused = clock.monotonicMs() - this.#endedAtMs >= PAUSE_FACTOR * this.#tookMs;
+      const isDue = this.#uncheckpointedBytes >= this.#thresholdBytes || this.#journalFill > 1;
+      if (isDue && hasPaused && !this.#isSaving) yield* this.#save();
+      yield* this.#trimJournal();
     }
   }
 
-  #startSaving(): void {
-    this.#deps.tasks.spawn("index checkpoint", this.#save());
+  /** The size of the tombstone journal, as a fraction of its limit. */
+  get #journalFill(): number {
+    const { index, tombstoneJournal } = this.#deps.state.mvcc;
+    const limitBytes =
+      this.#thresholdBytes / JOURNAL_THRESHOLD_DIVISOR + JOURNAL_BYTES_PER_KEY * index.keyCount;
+    return tombstoneJournal.sizeBytes / limitBytes;
   }
 
-  #hasPausedLongEnough(pauseFactor: number): boolean {
-    const pausedMs = this.#deps.clock.monotonicMs() - this.#endedAtMs;
-    return pausedMs >= pauseFactor * this.#tookMs;
-  }
-
-  /**
-   * Reports whether a compaction may continue its pass over the key index. That pass would
-   * invalidate a checkpoint that is being written, so only an urgent compaction may continue during
-   * the write. If no checkpoint exists, this method starts one first, so that a restart during a
-   * long compaction need not read every record.
-   */
-  mayCompactIndex({ revision }: CompactionJob, isUrgent: boolean): boolean {
-    const { checkpointId, sizeInUseBytes } = this.#deps.backend;
-    const isUseful = checkpointId === 0 && sizeInUseBytes >= this.#thresholdBytes && !isUrgent;
-    if (isUseful && !this.#isSaving && this.#begunRevision !== revision) this.#startSaving();
-    this.#begunRevision = revision;
-    return isUrgent || !this.#isSaving;
-  }
-
-  /**
-   * Reports whether a compaction may delete records. If a checkpoint depends on them, this returns
-   * false and starts a new checkpoint, and the caller must retry. An urgent compaction discards the
-   * checkpoint instead of waiting.
-   */
-  mayDelete({ revision, isScanned }: CompactionJob, isUrgent: boolean): boolean {
-    const { backend } = this.#deps;
-    const progress = this.#compactionProgress;
-    if (this.#isSaving && !isUrgent) return false;
-    // A checkpoint that was written after the compaction scanned the records does not need them.
-    if (backend.checkpointId === 0 || coversCompaction(progress, revision)) return true;
-    // A new checkpoint would still need the records that the compaction has not scanned yet.
-    if (!isUrgent && !isScanned) return false;
-    const isWorthwhile = backend.sizeInUseBytes >= this.#thresholdBytes;
-    // The pause is waived if the current checkpoint was written during this same compaction.
-    const hasPaused =
-      progress.revision === revision || this.#hasPausedLongEnough(COMPACTION_PAUSE_FACTOR);
-    const mayTry = this.#triedRevision !== revision && hasPaused;
-    if (isWorthwhile && mayTry && !isUrgent) {
-      this.#triedRevision = revision;
-      this.#startSaving();
-      return false;
-    }
-    discardCheckpoint(this.#deps);
-    return true;
+  /** Deletes the journal entries that no checkpoint needs. */
+  *#trimJournal(): Task {
+    const { clock, state, backend } = this.#deps;
+    const step = (): boolean => {
+      const journal = state.mvcc.tombstoneJournal;
+      if (this.#isSaving) return true;
+      if (backend.checkpointId === 0) journal.checkpointRevision = Infinity;
+      return journal.trim(backend);
+    };
+    yield* runJob(clock.jobs.internal, { step }, { operation: "tombstone journal", peer: null });
+    if (!this.#isSaving && this.#journalFill > JOURNAL_DISCARD_FACTOR)
+      discardCheckpoint(this.#deps);
   }
 
   /** Writes the final checkpoint at shutdown, after the last write. */
@@ -244,8 +210,7 @@ export class IndexCheckpointer {
     try {
       const error = yield* attempt(this.#write(checkpoint, path));
       if (error instanceof Error) log.warn("failed to write the index checkpoint", { error });
-      else if (checkpoint.isValid)
-        this.#adoptCheckpoint(id, writtenBytes, checkpoint.compactionProgress);
+      else if (checkpoint.isValid) this.#adoptCheckpoint(id, writtenBytes, checkpoint.revision);
     } finally {
       this.#isSaving = false;
       if (backend.checkpointId !== id) removeQuietly(disk, path);
@@ -275,12 +240,12 @@ export class IndexCheckpointer {
     }
   }
 
-  #adoptCheckpoint(id: number, writtenBytes: number, progress: CompactionProgress): void {
-    const { backend, disk, dataDir } = this.#deps;
+  #adoptCheckpoint(id: number, writtenBytes: number, revision: number): void {
+    const { backend, disk, dataDir, state } = this.#deps;
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
     this.#writtenBytesAtCheckpoint = writtenBytes;
-    this.#compactionProgress = progress;
+    state.mvcc.tombstoneJournal.checkpointRevision = revision;
     if (previousId === 0) return;
     backend.commit(() => removeQuietly(disk, checkpointPath(dataDir, previousId)));
   }

@@ -6,6 +6,7 @@ import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeCompactionEntry } from "../../wire/generated/messages/quorate.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { StateOptions } from "../state.ts";
 import { KeyValueHashJob } from "./hash.ts";
 
 function metaRevision(s: AppliedState, key: Uint8Array): number | undefined {
@@ -13,7 +14,7 @@ function metaRevision(s: AppliedState, key: Uint8Array): number | undefined {
   return value === undefined ? undefined : readRevision(value).main;
 }
 
-test("a compaction passes over the index first, then over the records in batches", () => {
+test("a compaction collects from the index, deletes in batches, and trims the index last", () => {
   const s = new AppliedState({ compactionBatchLimit: 3 });
   for (let n = 0; n < 6; n++) s.put("a", `${n}`);
   const { compaction } = s.compact(7);
@@ -32,8 +33,17 @@ test("a compaction passes over the index first, then over the records in batches
     steps.push(step);
     counts.push(s.store.recordCount);
   }
-  assert.deepEqual(steps, ["index", "records", "records", "finished"]);
-  assert.deepEqual(counts, [6, 3, 1, 1]);
+  // The first three steps compute the hash, because the store is small.
+  assert.deepEqual(steps, [
+    "records",
+    "records",
+    "records",
+    "index",
+    "records",
+    "records",
+    "finished",
+  ]);
+  assert.deepEqual(counts, [6, 6, 6, 6, 3, 1, 1]);
   assert.equal(metaRevision(s, MetaKey.finishedCompactRev), 7);
   assert.equal(s.state.compaction.deletedTotal, 5);
   assert.equal(s.value("a"), "5");
@@ -192,7 +202,7 @@ test("an incremental hash blocks compaction and ignores later writes", () => {
   for (let n = 0; n < 5; n++) s.put("new", `${n}`);
   while (!job.step(3));
   assert.deepEqual(job.result(), expected);
-  assert.equal(s.state.compaction.step(), "index");
+  assert.notEqual(s.state.compaction.step(), "blocked");
 });
 
 test("a key with many newer revisions keeps one old revision", () => {
@@ -203,4 +213,108 @@ test("a key with many newer revisions keeps one old revision", () => {
   s.finishCompaction();
   assert.equal(s.store.recordCount, 600 - 98);
   assert.equal(s.value("hot", 100), "98");
+});
+
+/** Returns a store that is too large to compute compaction hashes without a reason. */
+function largeStore(options: Partial<StateOptions> = {}): AppliedState {
+  const s = new AppliedState({ compactionBatchLimit: 1000, ...options });
+  for (let n = 0; n < 2000; n++) s.put(`key ${n}`, "v".repeat(600));
+  return s;
+}
+
+test("a compaction reads no record, and visits only the keys that have obsolete revisions", (t) => {
+  const s = largeStore();
+  s.put("key 7");
+  s.delete("key 3");
+  s.put("key 7");
+  const revision = s.state.mvcc.currentRevision;
+  for (let n = 100; n < 200; n++) s.put(`key ${n}`, "v".repeat(600));
+  const scans = t.mock.method(s.store, "scanRecords");
+  const lookups = t.mock.method(s.store, "findRecord");
+  const visits = t.mock.method(s.state.mvcc.index, "compact");
+  const deletions = t.mock.method(s.store, "deleteRecord");
+  s.compact(revision);
+  s.finishCompaction();
+  assert.deepEqual(
+    [scans, lookups, visits].map(({ mock }) => mock.callCount()),
+    [0, 0, 2],
+  );
+  const deleted = deletions.mock.calls.map(({ arguments: [main] }) => main);
+  assert.deepEqual(deleted, [5, 9, revision - 2, revision - 1]);
+});
+
+test("a large store computes the compaction hash only if members compare it", () => {
+  const s = largeStore();
+  const { compaction, mvcc } = s.state;
+  const hashesCompaction = (): boolean => {
+    s.put("key 1");
+    const before = hashOf(s.state, mvcc.currentRevision);
+    s.compact(before.revision);
+    s.finishCompaction();
+    const after = hashOf(s.state, before.revision);
+    // etcd's checks compare two hashes whenever their compact revisions are equal.
+    if (after.compactRevision !== before.compactRevision) return false;
+    assert.deepEqual(after, before);
+    return true;
+  };
+  assert.equal(hashesCompaction(), false);
+  compaction.areHashesCompared = () => true;
+  assert.equal(hashesCompaction(), true);
+  compaction.areHashesCompared = () => false;
+  compaction.onHashRequested();
+  const results = Array.from({ length: 11 }, hashesCompaction);
+  assert.equal(results.indexOf(false), 10);
+});
+
+test("newer requests extend the waiting compaction, and the backlog counts down to 0", () => {
+  const s = largeStore({ compactionBatchLimit: 10 });
+  const { compaction, mvcc } = s.state;
+  const [first, second, third] = [0, 1, 2].map((round) => {
+    for (let n = 0; n < 100; n++) s.put(`key ${100 * round + n}`, "v".repeat(600));
+    return s.compact(mvcc.currentRevision).compaction!;
+  });
+  assert.equal(third, second);
+  assert.equal(compaction.backlogRecords, 300);
+  const { backlogBytes } = compaction;
+  while (!first!.isDone) compaction.step();
+  assert.deepEqual([compaction.finishedRevision, compaction.backlogRecords], [2101, 200]);
+  s.finishCompaction();
+  assert.deepEqual([compaction.backlogRecords, compaction.backlogBytes], [0, 0]);
+  assert.deepEqual([compaction.finishedRevision, compaction.deletedBytes], [2301, backlogBytes]);
+});
+
+test("a compaction with more records than one round holds can be interrupted at any step", () => {
+  const s = new AppliedState({ keysPerStep: 1 });
+  for (let n = 0; n < 60; n++) {
+    if (n % 7 === 6) s.delete(`${(n - 1) % 9}`);
+    else s.put(`${n % 9}`, `${n}`);
+  }
+  s.compact(55);
+  const expected = s.restarted();
+  expected.finishCompaction();
+  while (s.state.compaction.step() !== "idle") {
+    const restarted = s.restarted();
+    restarted.finishCompaction();
+    assert.equal(restarted.store.recordCount, expected.store.recordCount);
+    assert.deepEqual(hashOf(restarted.state), hashOf(expected.state));
+  }
+});
+
+test("a key that one transaction deleted and recreated survives a compaction to that revision", () => {
+  const s = new AppliedState();
+  s.put("a", "old");
+  const key = bytes("a");
+  s.txn({
+    success: [
+      { requestDeleteRange: { key, rangeEnd: bytes("\0") } },
+      { requestPut: { key, value: bytes("new") } },
+    ],
+  });
+  s.compact(3);
+  s.finishCompaction();
+  assert.deepEqual([s.value("a"), s.restarted().value("a")], ["new", "new"]);
+  s.put("b");
+  s.compact(4);
+  s.finishCompaction();
+  assert.equal(s.store.recordCount, 2);
 });

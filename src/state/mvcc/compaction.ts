@@ -1,22 +1,26 @@
 // Incremental MVCC compaction. It deletes superseded revisions in small steps, so that requests
-// keep being served in between. A job goes through these phases:
+// keep being served in between. Its cost depends only on what it deletes: the key index knows which
+// keys have obsolete revisions, and the size and checksum of each, so no record has to be read.
+// A job goes through these phases:
 //
 //   schedule  write meta/scheduledCompactRev; from now on, reads below that revision fail
-//   index     compact the key index, some keys per step; this determines the keep set (hash.ts)
-//   records   scan the records in order: hash each one, and queue it unless it is in the keep set
-//   delete    delete the queued records, during the scan or after the next index checkpoint
-//   finished  meta/finishedCompactRev is written together with the last deletions
+//   hash      only if the compaction hash is needed (see `#needsHash`): scan and hash all records
+//   collect   take the keys that are due from the index, and sort their obsolete revisions
+//   delete    delete those records in revision order, so that each leaf page is rewritten once
+//   trim      remove the deleted revisions from the index
+//   finished  write meta/finishedCompactRev
 //
-// The keep set contains each key's newest revision at or below the compact revision.
+// To bound its memory, a very large job repeats collect, delete and trim in several rounds.
 //
-// An index checkpoint is a copy of the key index on disk (index-checkpoint.ts). Loading it replays
-// the records written after it, so deleting those records would invalidate the checkpoint. The
-// server can therefore defer the deletions until it has written a new checkpoint. That way a usable
-// checkpoint exists at all times.
+// Two invariants make a crash at any point safe:
 //
-// Jobs run one at a time, in FIFO order. If a crash interrupts a job, scheduledCompactRev and
-// finishedCompactRev differ, so the job runs again, which is safe because it is idempotent. This
-// module has no clock: the server calls `step` and paces the record scan.
+// - A key's records are deleted oldest first, so a put never outlives its tombstone.
+// - The index is trimmed last, so it lists every record in the database. So does an index
+//   checkpoint (index-checkpoint.ts), together with the records after it, whenever it was written.
+//
+// If a crash interrupts a job, scheduledCompactRev and finishedCompactRev differ, so the job runs
+// again. Jobs run one at a time, and a new request extends the job that is waiting. This module has
+// no clock: the server calls `step` and paces the work.
 //
 // A script may compact to a revision and abort on an error. Such a script must not break just
 // because auto-maintenance has already compacted past that revision. A client's request therefore
@@ -27,77 +31,55 @@
 import { assert } from "../../base/assert.ts";
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
-import { writeNumber } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { type HashStorage, isRecordKept, KeepSet, KeyValueHasher, keyOfRecord } from "./hash.ts";
+import { Column } from "../accounting/prefix-tree.ts";
+import { type HashStorage, type KeyValueHash, KeyValueHashJob } from "./hash.ts";
 import type { Mvcc } from "./mvcc.ts";
-import { RecordScan, type ScanVisitor, workUnitsOf } from "./record-store.ts";
+import { workUnitsOf } from "./record-store.ts";
+import { RevisionHeap } from "./revision-heap.ts";
+import { tombstoneRecordBytes } from "./space-usage.ts";
+import type { Tombstone } from "./tombstone-journal.ts";
 
-/** Index keys per step: about 0.5 ms at ten revisions per key. */
-const INDEX_STEP_KEYS = 512;
-/** Records scanned per step: about 0.5 ms. */
-const MAX_RECORDS_PER_STEP = 200;
-/** The ratio of the records that one step may delete to the records that it may scan. */
-const DELETES_PER_SCANNED_RECORD = 4;
-/** Receives the slots (IDs in the key index) of the keys that one step compacts. */
-const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
-
+/** Records hashed per step: about 0.5 ms. */
+const HASH_STEP_RECORDS = 200;
+/** Following this many links in a key's history costs about as much as processing one key. */
+const NODES_PER_KEY = 16;
 /**
- * The in-memory progress of the compaction to `revision`. `main` and `sub` are the revision that
- * the record scan has reached. If `main` is 0, the compaction has not started. Otherwise the key
- * index is compacted, and the obsolete records before revision (`main`, `sub`) have been subtracted
- * from the space usage statistics.
+ * A round collects up to this factor times the square of `Mvcc.keysPerStep` records, and then the
+ * rest of its last key. By default that is 2 million records, which take 48 MB. Tests that use
+ * short steps thereby get short rounds too.
  */
-export interface CompactionProgress {
+const ROUND_FACTOR = 8;
+/** The limits up to which a compaction always computes its hash, because that is cheap. */
+const ALWAYS_HASHED_LIVE_BYTES = 1 << 20;
+const ALWAYS_HASHED_REVISIONS = 10_000;
+/** The number of compactions that compute a hash after a peer has requested one. */
+const HASHES_PER_REQUEST = 10;
+
+/** A compaction that the key index does not reflect yet after a restart. */
+export interface UnfinishedCompaction {
   readonly revision: number;
-  readonly main: number;
-  readonly sub: number;
-}
-
-/** Returns the progress of a compaction that has scanned all its records. */
-export function fullyScanned(revision: number): CompactionProgress {
-  return { revision, main: Math.max(1, revision + 1), sub: 0 };
-}
-
-/** Reports whether `progress` covers every record that a compaction to `revision` deletes. */
-export function coversCompaction(progress: CompactionProgress, revision: number): boolean {
-  return progress.revision >= revision && progress.main > revision;
+  /** True if all its records are deleted, and only an older index checkpoint still lists them. */
+  readonly isDeleted: boolean;
 }
 
 export class CompactionJob {
-  readonly revision: number;
+  /** Grows if a newer request arrives while the job is waiting for another. */
+  revision: number;
   /** The revision of the previous compaction, or -1. */
   readonly previousRevision: number;
-  readonly storesHash: boolean;
+  /** Whether the obsolete records that the index lists are still in the database. */
+  readonly records: "present" | "unknown" | "deleted";
+  phase: "hash" | "collect" | "delete" | "trim" = "collect";
+  /** The compaction hash, if it was needed, once it is computed. */
+  hash: KeyValueHash | undefined;
   isDone = false;
-  /** The next key of the index pass, or undefined once that pass is complete. */
-  fromKey: string | undefined = "";
-  /** The number of keys that keep a revision at or below the compact revision. */
-  keptCount = 0;
-  keepSet: KeepSet | undefined;
-  hasher: KeyValueHasher | undefined;
-  /** The pass over the records. */
-  readonly scan: RecordScan = new RecordScan(/* fromMain */ 0);
-  /** True once all records are scanned. The remaining work changes only the backend. */
-  isScanned = false;
-  readonly pendingDeletes: RevisionQueue = new RevisionQueue();
-  /** False while an index checkpoint still needs the obsolete records. */
-  mayDelete = true;
-  /** See `CompactionProgress`. Ahead of `scan` if the job resumed from an index checkpoint. */
-  scannedMain: number;
-  scannedSub: number;
   readonly #doneCallbacks: (() => void)[] = [];
 
-  constructor(
-    { revision, main, sub }: CompactionProgress,
-    previousRevision: number,
-    storesHash: boolean,
-  ) {
+  constructor(revision: number, previousRevision: number, records: CompactionJob["records"]) {
     this.revision = revision;
     this.previousRevision = previousRevision;
-    this.storesHash = storesHash;
-    this.scannedMain = main;
-    this.scannedSub = sub;
+    this.records = records;
   }
 
   /** Runs `task` when the job is done, or immediately if it already is. */
@@ -116,10 +98,10 @@ export class CompactionJob {
  * The result of `Compaction.step`:
  *
  * - idle: nothing is scheduled.
- * - blocked: a revision is pinned, a write transaction is partially applied (`Mvcc.isTxnPaused`),
- *   or `mayDelete` is false. Retry later.
- * - index: continue immediately.
- * - records: continue after sleeping for `batchFraction` of the interval between batches.
+ * - blocked: a revision is pinned, or a write transaction is partially applied
+ *   (`Mvcc.isTxnPaused`). Retry later.
+ * - index: the step worked on the key index.
+ * - records: the step hashed or deleted records; see `batchFraction`.
  * - finished: a job has completed.
  */
 export type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
@@ -130,16 +112,33 @@ export class Compaction {
   readonly #batchLimit: number;
   /** The number of records that the last step processed. */
   #stepRecordCount = 0;
-  readonly #maxStepRecords: number;
   readonly #jobs: CompactionJob[] = [];
+  #hashJob: KeyValueHashJob | undefined;
+  /** The keys of the current round. They are out of `KeyIndex.dueKeys` until they are trimmed. */
+  #keys = new RevisionHeap("keys");
+  /** The records of the current round that are not deleted yet. A tombstone has size 0. */
+  #obsolete = new RevisionHeap("records");
+  /** The key that is being collected, and the next node of its history, or 0. */
+  #collectSlot = 0;
+  #collectNode = 0;
+  #requestedHashCount = 0;
+  /** Reports whether this cluster is known to compare compaction hashes. The server sets it. */
+  areHashesCompared: () => boolean = () => false;
   /** Records deleted by all jobs, and their size. */
   deletedTotal = 0;
   deletedBytes = 0;
+  /**
+   * Estimates of the records that the scheduled jobs have yet to delete, and of their size. Both
+   * are 0 if nothing is scheduled.
+   */
+  backlogRecords = 0;
+  backlogBytes = 0;
+  /** The total size of `#obsolete`. */
+  #obsoleteBytes = 0;
 
   constructor(mvcc: Mvcc, hashes: HashStorage, batchLimit: number) {
     this.#mvcc = mvcc;
     this.#hashes = hashes;
-    this.#maxStepRecords = Math.min(MAX_RECORDS_PER_STEP, batchLimit);
     this.#batchLimit = batchLimit;
   }
 
@@ -161,6 +160,11 @@ export class Compaction {
     return this.#jobs.at(-1);
   }
 
+  /** The revision up to which both the database and the key index are compacted, or -1. */
+  get finishedRevision(): number {
+    return this.#jobs[0]?.previousRevision ?? this.#mvcc.compactRevision;
+  }
+
   /** Schedules a compaction. Revision 0 is allowed once, on a store that was never compacted. */
   schedule(revision: number, by: "client" | "auto-maintenance"): RpcError | null {
     const { compactRevision, currentRevision } = this.#mvcc;
@@ -168,11 +172,7 @@ export class Compaction {
     const requested = this.#clientRevision;
     const isNewClientRequest = by === "client" && revision > requested;
     if (revision <= compactRevision && !isNewClientRequest) return Errors.Compacted;
-    if (revision > compactRevision) {
-      this.#add(
-        new CompactionJob({ revision, main: 0, sub: 0 }, compactRevision, /* storesHash */ true),
-      );
-    }
+    if (revision > compactRevision) this.#addOrExtend(revision);
     this.#setClientRevision(isNewClientRequest ? revision : Math.max(0, requested));
     return null;
   }
@@ -181,48 +181,54 @@ export class Compaction {
    * Resumes an unfinished compaction after a restart. Unlike a scheduled compaction, it does not
    * save a hash for HashKV.
    */
-  resume(progress: CompactionProgress): void {
-    this.#add(new CompactionJob(progress, this.#mvcc.compactRevision, /* storesHash */ false));
+  resume({ revision, isDeleted }: UnfinishedCompaction): void {
+    const { compactRevision } = this.#mvcc;
+    this.#jobs.push(
+      new CompactionJob(revision, compactRevision, isDeleted ? "deleted" : "unknown"),
+    );
+    this.#advanceTo(revision);
   }
 
   /**
-   * How far compaction has been applied to the key index and the space usage statistics. A job that
-   * has not finished its pass over the index counts as not started, because repeating that pass is
-   * harmless.
+   * Called when a peer requests the hash of a compacted revision. A leader with CompactHashCheck
+   * does that after each compaction, even if this member has the feature gate disabled.
    */
-  get scanProgress(): CompactionProgress {
-    const job = this.#jobs[0];
-    if (job === undefined) return fullyScanned(this.#mvcc.compactRevision);
-    const { revision, scannedMain: main, scannedSub: sub } = job;
-    if (job.isScanned) return fullyScanned(revision);
-    return main > 0 ? { revision, main, sub } : fullyScanned(job.previousRevision);
+  onHashRequested(): void {
+    this.#requestedHashCount = HASHES_PER_REQUEST;
   }
 
   /** Drops all jobs because the store is being replaced. Their `whenDone` callbacks still run. */
   clear(): void {
+    this.#hashJob = undefined;
+    this.#keys = new RevisionHeap("keys");
+    this.#obsolete = new RevisionHeap("records");
+    this.#collectNode = this.#obsoleteBytes = this.backlogRecords = this.backlogBytes = 0;
     for (const job of this.#jobs.splice(0)) job.finish();
   }
 
+  /** Does about 0.5 ms of work. The backend's commit adds to the cost of the deletions. */
   step(): CompactionStep {
     const job = this.#jobs[0];
     this.#stepRecordCount = 0;
     if (job === undefined) return "idle";
     if (this.#mvcc.isTxnPaused || this.#mvcc.pins.hasBelow(job.revision)) return "blocked";
-    if (job.fromKey !== undefined) {
-      // After an index checkpoint is loaded, keys cannot be removed until all of them have been
-      // added to the index's hash table.
-      if (this.#mvcc.index.fillHashTableStep()) this.#compactIndex(job, job.fromKey);
-      return "index";
+    switch (job.phase) {
+      case "hash":
+        if (this.#hash(job)) job.phase = "collect";
+        return "records";
+      case "collect":
+        if (this.#collect(job)) job.phase = "delete";
+        return "index";
+      case "delete":
+        if (this.#delete(job)) job.phase = "trim";
+        return "records";
+      case "trim":
+        if (!this.#trim(job)) return "index";
+        job.phase = "collect";
+        if (this.#mvcc.index.dueKeys.firstMain <= job.revision) return "index";
+        this.#finish(job);
+        return "finished";
     }
-    if (!job.isScanned) job.isScanned = this.#scanRecords(job);
-    else if (!job.mayDelete) return "blocked";
-    if (job.mayDelete) this.#deleteRecords(job);
-    if (!job.isScanned || !job.pendingDeletes.isEmpty || !job.mayDelete) return "records";
-    this.#mvcc.records.put(Bucket.meta, MetaKey.finishedCompactRev, revisionBytes(job.revision, 0));
-    if (job.storesHash) this.#hashes.store(job.hasher!.result());
-    this.#jobs.shift();
-    job.finish();
-    return "finished";
   }
 
   /** The highest compact revision that a client has requested, or -1. */
@@ -239,9 +245,41 @@ export class Compaction {
     else if (records.get(Bucket.meta, key) !== undefined) records.delete(Bucket.meta, key);
   }
 
-  #add(job: CompactionJob): void {
-    const { revision } = job;
-    const { compactRevision, currentRevision } = this.#mvcc;
+  #addOrExtend(revision: number): void {
+    const needsHash = this.#needsHash(revision);
+    // The first job is never extended, because frequent requests would keep it from finishing.
+    const waiting = this.#jobs.length > 1 ? this.#jobs.at(-1) : undefined;
+    if (waiting?.records === "present" && waiting.phase !== "hash" && !needsHash) {
+      waiting.revision = revision;
+    } else {
+      const job = new CompactionJob(revision, this.#mvcc.compactRevision, "present");
+      if (needsHash) job.phase = "hash";
+      this.#jobs.push(job);
+    }
+    if (this.#requestedHashCount > 0) this.#requestedHashCount--;
+    this.#advanceTo(revision);
+  }
+
+  /**
+   * Decides whether a compaction computes etcd's compaction hash, which takes a scan of all
+   * records. Omitting it is safe, because etcd has none either after a restart: HashKV then reports
+   * a different compact revision, and every comparison skips such a result.
+   *
+   * A small store always computes it, because tests written for etcd expect HashKV at a revision to
+   * be the same before and after compacting to it. That rule uses only replicated state, so all
+   * members decide alike.
+   */
+  #needsHash(revision: number): boolean {
+    if (this.#requestedHashCount > 0 || this.areHashesCompared()) return true;
+    const { spaceUsage, compactRevision } = this.#mvcc;
+    return (
+      revision - compactRevision <= ALWAYS_HASHED_REVISIONS &&
+      spaceUsage.total(Column.LiveBytes) <= ALWAYS_HASHED_LIVE_BYTES
+    );
+  }
+
+  #advanceTo(revision: number): void {
+    const { compactRevision, currentRevision, records } = this.#mvcc;
     assert(revision > compactRevision, "compaction goes backward", revision, compactRevision);
     assert(
       revision <= currentRevision,
@@ -249,146 +287,126 @@ export class Compaction {
       revision,
       currentRevision,
     );
-    this.#mvcc.compactRevision = job.revision;
-    this.#mvcc.records.put(
-      Bucket.meta,
-      MetaKey.scheduledCompactRev,
-      revisionBytes(job.revision, 0),
-    );
-    this.#jobs.push(job);
+    this.#mvcc.compactRevision = revision;
+    records.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
+    this.#estimateBacklog();
   }
 
-  #compactIndex(job: CompactionJob, fromKey: string): void {
-    const index = this.#mvcc.index;
-    const count = index.collect(fromKey, /* to */ undefined, slotScratch, INDEX_STEP_KEYS);
-    job.fromKey = count < INDEX_STEP_KEYS ? undefined : `${index.keyOf(slotScratch[count - 1]!)}\0`;
-    job.keptCount += index.compact(slotScratch, count, job.revision);
-    if (job.fromKey !== undefined) return;
-    // A nonzero `scannedMain` records that the key index is compacted (see `CompactionProgress`).
-    job.scannedMain ||= 1;
-    job.keepSet = new KeepSet(index, job.revision, /* withTombstones */ true);
-    job.hasher = new KeyValueHasher(
-      job.previousRevision,
-      job.revision,
-      /* isKeepSetEmpty */ job.keptCount === 0,
-    );
+  /**
+   * Sets the backlog to the collected records, plus a share of the remaining history. The share
+   * assumes that history has accumulated evenly since the revision that is collected completely.
+   */
+  #estimateBacklog(): void {
+    const { spaceUsage, compactRevision, currentRevision, index } = this.#mvcc;
+    const from = index.dueKeys.firstMain - 1;
+    const share = from >= compactRevision ? 0 : (compactRevision - from) / (currentRevision - from);
+    const withShare = (collected: number, column: number): number =>
+      collected + Math.ceil(share * (spaceUsage.total(column) - collected));
+    this.backlogRecords = withShare(this.#obsolete.count, Column.HistoryRecords);
+    this.backlogBytes = withShare(this.#obsoleteBytes, Column.HistoryBytes);
   }
 
-  #subtractFromSpaceUsage(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {
-    const { index, spaceUsage } = this.#mvcc;
-    const key = keyOfRecord(bytes, start, end);
-    spaceUsage.countCompactedRecord(index.findLatin1(key), key, tombstone, end - start);
-  }
-
-  /** Scans as many records as one step allows. Returns true if the scan is complete. */
-  #scanRecords(job: CompactionJob): boolean {
-    const keepSet = job.keepSet!;
-    const hasher = job.hasher!;
-    const visit: ScanVisitor = (main, sub, tombstone, bytes, start, end) => {
-      const isKept = isRecordKept(keepSet, main, sub, bytes, start, end);
-      hasher.add(main, sub, tombstone, bytes, start, end, isKept);
-      this.#stepRecordCount++;
-      if (isKept) return;
-      job.pendingDeletes.push(main, sub, tombstone, end - start);
-      // After a resume, skip the records that were already subtracted from the space usage.
-      if (main < job.scannedMain || (main === job.scannedMain && sub < job.scannedSub)) return;
-      job.scannedMain = main;
-      job.scannedSub = sub + 1;
-      this.#subtractFromSpaceUsage(tombstone, bytes, start, end);
-    };
-    return job.scan.step(this.#mvcc.records, job.revision, this.#maxStepRecords, visit);
-  }
-
-  #deleteRecords({ revision, pendingDeletes }: CompactionJob): void {
-    const { records, pins } = this.#mvcc;
-    assert(!pins.hasBelow(revision), "compaction deletes records that a reader needs", revision);
-    const before = this.deletedTotal;
-    // A large record counts as several records against this budget (`workUnitsOf`).
-    let remaining = DELETES_PER_SCANNED_RECORD * this.#maxStepRecords;
-    for (
-      ;
-      remaining > 0 && pendingDeletes.next();
-      remaining -= workUnitsOf(pendingDeletes.sizeBytes)
-    ) {
-      const { main, sub, tombstone } = pendingDeletes;
-      assert(
-        main <= revision,
-        "compaction deletes a later record (record, compaction)",
-        main,
-        revision,
-      );
-      records.deleteRecord(main, sub, tombstone);
-      this.deletedTotal++;
-      this.deletedBytes += pendingDeletes.sizeBytes;
-    }
-    // If this step scanned no records, pace it by its deletions instead.
-    this.#stepRecordCount ||= (this.deletedTotal - before) / DELETES_PER_SCANNED_RECORD;
-  }
-}
-
-const CHUNK_BYTES = 1 << 16;
-/** Three 64-bit varints. */
-const MAX_ENTRY_BYTES = 30;
-
-/** A FIFO queue of ascending revisions and record sizes, delta-encoded in about 4 bytes each. */
-class RevisionQueue {
-  /** The entry that `next` dequeued last. */
-  main = 0;
-  sub = 0;
-  tombstone = false;
-  sizeBytes = 0;
-  /** Three varints per entry: 2 × (delta of `main`) + tombstone flag, `sub`, and the size. */
-  readonly #chunks: Uint8Array[] = [];
-  #writeOffset = CHUNK_BYTES;
-  #lastRevision = 0;
-  #readOffset = 0;
-  #count = 0;
-
-  get isEmpty(): boolean {
-    return this.#count === 0;
-  }
-
-  push(main: number, sub: number, tombstone: boolean, sizeBytes: number): void {
-    if (this.#writeOffset > CHUNK_BYTES - MAX_ENTRY_BYTES) {
-      this.#chunks.push(new Uint8Array(CHUNK_BYTES));
-      this.#writeOffset = 0;
-    }
-    const chunk = this.#chunks.at(-1)!;
-    this.#writeOffset = writeNumber(
-      chunk,
-      this.#writeOffset,
-      2 * (main - this.#lastRevision) + (tombstone ? 1 : 0),
-    );
-    this.#writeOffset = writeNumber(chunk, this.#writeOffset, sub);
-    this.#writeOffset = writeNumber(chunk, this.#writeOffset, sizeBytes);
-    this.#lastRevision = main;
-    this.#count++;
-  }
-
-  /** Dequeues the oldest entry into the public fields. Returns false if the queue is empty. */
-  next(): boolean {
-    if (this.#count === 0) return false;
-    const isLastChunk = this.#chunks.length === 1;
-    if (!isLastChunk && this.#readOffset > CHUNK_BYTES - MAX_ENTRY_BYTES) {
-      this.#chunks.shift();
-      this.#readOffset = 0;
-    }
-    const deltaAndFlag = this.#read();
-    this.main += Math.floor(deltaAndFlag / 2);
-    this.tombstone = deltaAndFlag % 2 === 1;
-    this.sub = this.#read();
-    this.sizeBytes = this.#read();
-    this.#count--;
+  #hash(job: CompactionJob): boolean {
+    const { revision, previousRevision } = job;
+    this.#hashJob ??= new KeyValueHashJob(this.#mvcc, revision, { previousRevision });
+    this.#stepRecordCount = Math.min(HASH_STEP_RECORDS, this.#batchLimit);
+    if (!this.#hashJob.step(this.#stepRecordCount)) return false;
+    job.hash = this.#hashJob.result();
+    this.#hashJob = undefined;
     return true;
   }
 
-  #read(): number {
-    const chunk = this.#chunks[0]!;
-    let value = 0;
-    for (let scale = 1; ; scale *= 128) {
-      const byte = chunk[this.#readOffset++]!;
-      value += (byte & 127) * scale;
-      if (byte < 128) return value;
+  /** Collects the obsolete records of some keys. Returns true when the round has all its keys. */
+  #collect({ revision }: CompactionJob): boolean {
+    const { index, keysPerStep } = this.#mvcc;
+    const { history, dueKeys } = index;
+    for (let remaining = keysPerStep; remaining > 0; remaining--) {
+      if (this.#collectNode !== 0) {
+        this.#collectNode = history.readNode(this.#collectNode);
+        this.#addObsolete(history.foundSizeBytes, history.foundChecksum);
+      } else if (
+        dueKeys.firstMain > revision ||
+        this.#obsolete.count >= ROUND_FACTOR * keysPerStep ** 2
+      ) {
+        this.#estimateBacklog();
+        return true;
+      } else {
+        dueKeys.pop();
+        const { slot } = dueKeys;
+        this.#keys.push(/* main */ 0, /* sub */ 0, slot);
+        this.#collectSlot = slot;
+        this.#collectNode = history.firstObsoleteNode(slot, revision);
+        remaining -= history.visitedNodeCount / NODES_PER_KEY;
+        if (history.findObsoleteTombstone(slot, revision)) this.#addObsolete(0, 0);
+      }
     }
+    return false;
+  }
+
+  /** Queues the revision that the key history has just found. */
+  #addObsolete(sizeBytes: number, checksum: number): void {
+    const { index } = this.#mvcc;
+    const { foundMainRevision, foundSubRevision } = index.history;
+    const slot = this.#collectSlot;
+    this.#obsolete.push(foundMainRevision, foundSubRevision, slot, sizeBytes, checksum);
+    this.#obsoleteBytes += sizeBytes || tombstoneRecordBytes(index.keyOf(slot));
+  }
+
+  /** Deletes some of the collected records. Returns true when none remain. */
+  #delete(job: CompactionJob): boolean {
+    const { records, index, spaceUsage, tombstoneJournal, keysPerStep } = this.#mvcc;
+    const obsolete = this.#obsolete;
+    const tombstones: Tombstone[] = [];
+    // A large record counts as several records against this budget (`workUnitsOf`).
+    let remaining = Math.min(keysPerStep, this.#batchLimit);
+    while (remaining > 0 && obsolete.count > 0) {
+      obsolete.pop();
+      const { main, sub, slot } = obsolete;
+      assert(main <= job.revision, "compaction deletes a later record", main, job.revision);
+      const key = obsolete.sizeBytes === 0 ? index.keyOf(slot) : undefined;
+      const isTombstone = key !== undefined;
+      const sizeBytes = isTombstone ? tombstoneRecordBytes(key) : obsolete.sizeBytes;
+      remaining -= workUnitsOf(sizeBytes);
+      spaceUsage.countCompactedRecord(slot, isTombstone, sizeBytes);
+      this.#obsoleteBytes -= sizeBytes;
+      this.backlogRecords--;
+      this.backlogBytes -= sizeBytes;
+      if (job.records === "deleted") continue;
+      records.deleteRecord(
+        main,
+        sub,
+        isTombstone,
+        job.records === "present" ? obsolete.checksum : 0,
+      );
+      if (isTombstone) tombstones.push({ main, sub, key });
+      this.#stepRecordCount++;
+      this.deletedTotal++;
+      this.deletedBytes += sizeBytes;
+    }
+    tombstoneJournal.add(records, tombstones);
+    return obsolete.count === 0;
+  }
+
+  /** Removes the deleted revisions of some keys from the index. Returns true when none remain. */
+  #trim({ revision }: CompactionJob): boolean {
+    const { index, keysPerStep } = this.#mvcc;
+    const keys = this.#keys;
+    // After an index checkpoint is loaded, keys cannot be removed until all of them have been added
+    // to the index's hash table.
+    if (!index.fillHashTableStep()) return false;
+    for (let remaining = keysPerStep; remaining > 0 && keys.count > 0; remaining--) {
+      keys.pop();
+      index.compact(keys.slot, revision);
+      remaining -= index.history.visitedNodeCount / NODES_PER_KEY;
+    }
+    return keys.count === 0;
+  }
+
+  #finish(job: CompactionJob): void {
+    this.#mvcc.records.put(Bucket.meta, MetaKey.finishedCompactRev, revisionBytes(job.revision, 0));
+    if (job.hash !== undefined) this.#hashes.store(job.hash);
+    this.#jobs.shift();
+    this.#estimateBacklog();
+    job.finish();
   }
 }

@@ -11,7 +11,7 @@
 // The keep set contains each key's newest revision at or below the requested revision (see
 // `KeepSet`).
 //
-// Each compaction also hashes the records as they were before that compaction. The last ten of
+// A compaction may also hash the records as they were before that compaction. The last ten of
 // these hashes are retained for members to compare. We also reproduce an etcd quirk: compacting at
 // revision 0 stores a hash for revision 0. A later request for revision 0, which normally means the
 // current revision, returns that stored hash.
@@ -216,18 +216,25 @@ export class KeyValueHashJob {
   #fromKey = "";
   #steps: ReturnType<typeof hashRecords> | undefined;
   #result: KeyValueHash | undefined;
+  /** False for a compaction's own hash, which must block neither it nor a snapshot install. */
+  readonly #isPinning: boolean;
   /** Undefined once the job is closed. */
   #pinnedRevision: number | undefined = ALL_REVISIONS;
 
-  /** The caller must have checked the revision with `checkHashRevision`. */
-  constructor(mvcc: Mvcc, revision: number) {
+  /**
+   * The caller must have checked the revision with `checkHashRevision`. With `compaction`, the job
+   * computes the hash of the compaction to `revision`, which must not have deleted anything yet.
+   */
+  constructor(mvcc: Mvcc, revision: number, compaction?: { readonly previousRevision: number }) {
+    const isCompaction = compaction !== undefined;
     this.#mvcc = mvcc;
-    this.#compactRevision = mvcc.compactRevision;
-    this.#revision = revision === 0 ? mvcc.currentRevision : revision;
-    this.#keepSet = new KeepSet(mvcc.index, this.#revision, /* withTombstones */ false);
+    this.#compactRevision = compaction?.previousRevision ?? mvcc.compactRevision;
+    this.#revision = revision === 0 && !isCompaction ? mvcc.currentRevision : revision;
+    this.#keepSet = new KeepSet(mvcc.index, this.#revision, /* withTombstones */ isCompaction);
     // Without a compaction the keep set has no effect.
     if (this.#compactRevision <= 0) this.#setScope(/* isKeepSetEmpty */ true);
-    mvcc.pins.add(ALL_REVISIONS);
+    this.#isPinning = !isCompaction;
+    if (this.#isPinning) mvcc.pins.add(ALL_REVISIONS);
   }
 
   /** Processes about `budget` keys or records. Returns true when done. */
@@ -293,7 +300,8 @@ export class KeyValueHashJob {
   }
 
   close(): void {
-    if (this.#pinnedRevision !== undefined) this.#mvcc.pins.remove(this.#pinnedRevision);
+    if (this.#pinnedRevision !== undefined && this.#isPinning)
+      this.#mvcc.pins.remove(this.#pinnedRevision);
     this.#pinnedRevision = undefined;
   }
 

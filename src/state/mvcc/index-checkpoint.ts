@@ -12,22 +12,20 @@
 // key is copied at r or later. The loader therefore replays all records after r, and skips any
 // record that the key's checkpointed history already includes.
 //
-// Compaction would delete records that this replay needs, so it defers its deletions until there is
-// a new checkpoint that reflects the compacted state (`CompactionJob.mayDelete`). A compaction
-// first removes old revisions from the index, and this must not happen while a checkpoint is being
-// written. It then scans the records in the database. That scan can take minutes on a large store
-// and may overlap with a checkpoint, in which case the checkpoint stores the scan's progress.
+// Checkpoints and compactions do not wait for each other. A checkpoint may therefore list records
+// that compaction has deleted, and the loader repeats that compaction on the index. Compaction may
+// also delete records that the replay would have read; see tombstone-journal.ts.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
-import { MAX_PREFIX_NODES } from "../accounting/prefix-tree.ts";
-import { type CompactionProgress, coversCompaction } from "./compaction.ts";
+import { Column, MAX_PREFIX_NODES } from "../accounting/prefix-tree.ts";
 import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
 import { KeyHistory, ROW_DOUBLES } from "./key-history.ts";
 import type { Mvcc } from "./mvcc.ts";
+import { CONTENT_COLUMNS, tombstoneRecordBytes } from "./space-usage.ts";
 
 /** The on-disk format version. Checkpoints with any other version are rejected. */
-const FORMAT = 6;
+const FORMAT = 7;
 /**
  * The index splits its arrays into fixed-size parts, and the loader uses each section as one such
  * part. This number must therefore equal the number of slots per part.
@@ -53,15 +51,10 @@ interface Head {
   readonly keyCount: number;
   /** The checkpoint includes at least all records up to this revision. */
   readonly revision: number;
-  /** The compaction progress that the checkpointed keys and space usage totals already reflect. */
-  readonly counted: CompactionProgress;
+  /** The keys reflect at least the compactions up to this revision, or -1. */
+  readonly compactedRevision: number;
   /** False if the checkpoint was taken during startup, before all records were read. */
   readonly isComplete: boolean;
-}
-
-interface CompactionStatus {
-  readonly scanProgress: CompactionProgress;
-  readonly deletedTotal: number;
 }
 
 export interface LeaseLookup {
@@ -73,12 +66,8 @@ interface Tail {
   readonly keyCount: number;
   readonly nodeCount: number;
   readonly tree: ReturnType<Mvcc["spaceUsage"]["tree"]["save"]>;
-  readonly totals: readonly number[];
-  /**
-   * Two numbers for each node of the prefix tree, which tracks space usage per key prefix: the
-   * total size of its live keys in the checkpoint, and their count.
-   */
-  readonly live: readonly number[];
+  /** The space usage of the checkpointed keys: `CONTENT_COLUMNS` numbers per node of `tree`. */
+  readonly content: readonly number[];
   /** The sum of the checksums of all live keys in the checkpoint (see live-checksums.ts). */
   readonly checksumSum: number;
 }
@@ -96,11 +85,9 @@ export class IndexCheckpointWriter {
   readonly #index: Mvcc["index"];
   readonly #leases: LeaseLookup;
   readonly #head: Head;
-  readonly #totals: Float64Array;
   readonly #pruneCount: number;
-  readonly #compactCount: number;
-  readonly #compaction: CompactionStatus;
-  readonly #deletedTotal: number;
+  /** `KeyIndex.compactCount` when the keys in `#slots` were listed. */
+  #compactCount = 0;
   readonly #slots = new Uint32Array(STEP_KEYS);
   /**
    * Buffers the rows of the current section, and the history nodes that do not fill a section yet.
@@ -113,23 +100,26 @@ export class IndexCheckpointWriter {
   #prefixNodes = new Uint16Array(SECTION_KEYS);
   #leased: [slot: number, lease: bigint][] = [];
   #checksumSum = 0;
-  readonly #live = new Float64Array(2 * MAX_PREFIX_NODES);
+  /** Summed from the copied keys, because the store's own counters change in the meantime. */
+  readonly #content = new Float64Array(CONTENT_COLUMNS * MAX_PREFIX_NODES);
   /** `#slots[#next … #end)` are the keys that `#collect` has listed but that are not copied yet. */
   #next = 0;
   #end = 0;
-  /** The key at which `#collect` continues, or undefined once all keys are listed. */
-  #resumeKey: string | undefined = "";
+  /** The lowest key that is not copied yet. */
+  #resumeKey = "";
   #keyCount = 0;
   /** The next node of a long history that is only partly copied, or 0. */
   #nextHistoryNode = 0;
+  /** True if compaction may have freed the nodes of a history that was partly copied. */
+  #hasLostNodes = false;
   #sections: Uint8Array[] = [];
   isDone = false;
 
-  /** Must be called between transactions. */
+  /** Must be called between transactions. See `Head` for `compactedRevision`. */
   constructor(
     mvcc: Mvcc,
     leases: LeaseLookup,
-    compaction: CompactionStatus,
+    compactedRevision: number,
     { isComplete = true }: { isComplete?: boolean } = {},
   ) {
     assert(!mvcc.isTxnPaused, "index checkpoint started during a paused transaction");
@@ -137,43 +127,44 @@ export class IndexCheckpointWriter {
     this.#leases = leases;
     const { currentRevision: revision, index, spaceUsage } = mvcc;
     this.#index = index;
-    this.#compactCount = index.compactCount;
-    this.#compaction = compaction;
-    this.#deletedTotal = compaction.deletedTotal;
-    const counted = compaction.scanProgress;
     const { keyCount } = index;
-    this.#head = { format: FORMAT, keyCount, revision, counted, isComplete };
-    this.#totals = spaceUsage.totalsByNode();
+    this.#head = { format: FORMAT, keyCount, revision, compactedRevision, isComplete };
+    const journal = mvcc.tombstoneJournal;
+    journal.checkpointRevision = Math.min(journal.checkpointRevision, revision);
     this.#pruneCount = spaceUsage.tree.pruneCount;
     this.#sections.push(jsonSection(Kind.Head, this.#head));
   }
 
-  get compactionProgress(): CompactionProgress {
-    return this.#head.counted;
+  /** The checkpoint includes all records up to this revision, and possibly later records. */
+  get revision(): number {
+    return this.#head.revision;
   }
 
   /** False once the index has changed in a way that invalidates the checkpoint. */
   get isValid(): boolean {
     const { index, spaceUsage } = this.#mvcc;
-    const { counted } = this.#head;
-    // If the compaction scan was unfinished when the checkpoint began, startup resumes it from
-    // `counted`. That is impossible if the compaction has deleted records since then.
-    const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
-    if (hasDeleted && !coversCompaction(counted, counted.revision)) return false;
-    const hasNoNewCompaction = index.compactCount === this.#compactCount;
     return (
-      index === this.#index && hasNoNewCompaction && spaceUsage.tree.pruneCount === this.#pruneCount
+      index === this.#index &&
+      !this.#hasLostNodes &&
+      spaceUsage.tree.pruneCount === this.#pruneCount
     );
   }
 
   /** Copies some keys and returns any completed sections. Sets `isDone` after the last section. */
   step(): Uint8Array[] {
-    if (this.#nextHistoryNode !== 0) {
-      const { history } = this.#mvcc.index;
-      this.#nextHistoryNode = history.copyNodes(this.#nextHistoryNode, this.#history, STEP_NODES);
-    } else if (this.#next < this.#end) this.#copyKeys();
-    else if (this.#resumeKey !== undefined) this.#collect();
-    else this.#finish();
+    const { index } = this.#mvcc;
+    const wasCompacted = index.compactCount !== this.#compactCount;
+    if (this.#nextHistoryNode === 0) {
+      // Compaction may have freed some of the listed slots.
+      if (this.#next === this.#end || wasCompacted) this.#collect();
+      if (this.#end > 0) this.#copyKeys();
+      else this.#finish();
+    } else if (wasCompacted) this.#hasLostNodes = true;
+    else {
+      const first = this.#nextHistoryNode;
+      this.#nextHistoryNode = index.history.copyNodes(first, this.#history, STEP_NODES);
+      this.#countCopiedHistory(this.#slots[this.#next - 1]!);
+    }
     const sections = this.#sections;
     this.#sections = [];
     return sections;
@@ -182,9 +173,22 @@ export class IndexCheckpointWriter {
   #collect(): void {
     const { index } = this.#mvcc;
     this.#next = 0;
-    this.#end = index.collect(this.#resumeKey!, undefined, this.#slots, this.#slots.length);
-    const isLast = this.#end < this.#slots.length;
-    this.#resumeKey = isLast ? undefined : `${index.keyOf(this.#slots[this.#end - 1]!)}\0`;
+    this.#end = index.collect(this.#resumeKey, undefined, this.#slots, this.#slots.length);
+    this.#compactCount = index.compactCount;
+  }
+
+  /** Adds the history that was just copied to the space usage of the key in `slot`. */
+  #countCopiedHistory(slot: number): void {
+    const { copied } = this.#history;
+    const { putBytes, puts, tombstones } = copied;
+    if (puts + tombstones === 0) return;
+    const { index, spaceUsage } = this.#mvcc;
+    const row = CONTENT_COLUMNS * spaceUsage.nodeOf(slot);
+    const tombstoneBytes = tombstones && tombstones * tombstoneRecordBytes(index.keyOf(slot));
+    this.#content[row + Column.HistoryBytes]! += putBytes + tombstoneBytes;
+    this.#content[row + Column.HistoryRecords]! += puts + tombstones;
+    this.#content[row + Column.Tombstones]! += tombstones;
+    copied.putBytes = copied.puts = copied.tombstones = 0;
   }
 
   /**
@@ -208,8 +212,10 @@ export class IndexCheckpointWriter {
         slotOffset + end,
         STEP_NODES,
       );
+      this.#countCopiedHistory(slots[end]!);
       end++;
     }
+    this.#resumeKey = `${index.keyOf(slots[end - 1]!)}\0`;
     for (let i = first; i < end; i++) index.copyKey(slots[i]!, this.#arena, slotOffset + i);
     const at = (slotOffset + first) % SECTION_KEYS;
     for (let i = first; i < end; i++) {
@@ -220,8 +226,8 @@ export class IndexCheckpointWriter {
       this.#sizes[at + i - first] = sizeBytes;
       this.#prefixNodes[at + i - first] = node;
       this.#checksumSum = (this.#checksumSum + checksum) | 0;
-      this.#live[2 * node]! += sizeBytes;
-      if (sizeBytes > 0) this.#live[2 * node + 1]!++;
+      this.#content[CONTENT_COLUMNS * node + Column.LiveBytes]! += sizeBytes;
+      if (sizeBytes > 0) this.#content[CONTENT_COLUMNS * node + Column.Keys]!++;
     }
     for (let i = first; i < end && this.#leases.isAnyAttached; i++) {
       const lease = this.#leases.leaseOf(slots[i]!);
@@ -263,8 +269,9 @@ export class IndexCheckpointWriter {
       keyCount: this.#keyCount,
       nodeCount: this.#history.nodeCount,
       tree: this.#mvcc.spaceUsage.tree.save(),
-      totals: [...this.#totals],
-      live: [...this.#live.subarray(0, 2 * this.#mvcc.spaceUsage.tree.nodeIdLimit)],
+      content: [
+        ...this.#content.subarray(0, CONTENT_COLUMNS * this.#mvcc.spaceUsage.tree.nodeIdLimit),
+      ],
       checksumSum: this.#checksumSum,
     };
     this.#sections.push(jsonSection(Kind.Tail, tail));
@@ -350,8 +357,8 @@ export class IndexCheckpointLoader {
     return this.#head!.revision;
   }
 
-  get compactionProgress(): CompactionProgress {
-    return this.#head!.counted;
+  get compactedRevision(): number {
+    return this.#head!.compactedRevision;
   }
 
   /**
@@ -372,12 +379,13 @@ export class IndexCheckpointLoader {
     else if (kind === Kind.Nodes) index.history.loadNodes(reader.readArray(Float64Array));
     else {
       const tail = JSON.parse(textOf(reader)) as Tail;
-      const { keyCount, nodeCount, tree, live, totals } = tail;
+      const { keyCount, nodeCount, tree, content } = tail;
       const isWhole = index.history.finishLoad(nodeCount) && index.keyCount === keyCount;
       if (!isWhole) throw new IndexCheckpointError("sections are missing");
-      spaceUsage.finishLoad(tree, live, totals);
+      spaceUsage.finishLoad(tree, content);
       this.#mvcc.checksums.finishLoad(tail.checksumSum);
       this.#mvcc.currentRevision = this.revision;
+      this.#mvcc.tombstoneJournal.checkpointRevision = this.revision;
       this.isDone = true;
     }
   }

@@ -9,10 +9,10 @@
 // `main` and `sub` are the two parts of a revision, `created` is the key's create revision, and
 // `list` points to the first node of the list.
 //
-//   row of a slot (32 bytes)                       node (16 bytes), newest first
-//   ┌──────┬─────────┬─────────┬─────┬──────┐      ┌──────┬─────┬──────┐   ┌──────┬─────┬──────┐
-//   │ main │ created │ version │ sub │ list ┼─────►│ main │ sub │ next ┼──►│ main │ sub │ next ┼─►
-//   └──────┴─────────┴─────────┴─────┴──────┘      └──────┴─────┴──────┘   └──────┴─────┴──────┘
+//   row of a slot (32 bytes)                       node (24 bytes), newest first
+//   ┌──────┬─────────┬─────────┬─────┬──────┐      ┌──────┬─────┬──────┬──────┬──────────┐
+//   │ main │ created │ version │ sub │ list ┼─────►│ main │ sub │ next │ size │ checksum │
+//   └──────┴─────────┴─────────┴─────┴──────┘      └──────┴─────┴──────┴──────┴──────────┘
 //   version > 0: the key is live, and this is its KeyValue.version plus 1 (the offset is needed
 //                because `etcdutl` can write a record with version 0)
 //   version < 0: the key is deleted, `main` is the revision of its tombstone, and -version is the
@@ -23,6 +23,9 @@
 // `sub`. The next two nodes hold that generation's `created` and `version` instead of revisions:
 //
 //   [tombstone] → [created] → [version] → older revisions → [tombstone] → …
+//
+// A node has the size and checksum of its record (both 0 for a tombstone), so that compaction can
+// delete the record without reading it.
 //
 // As in etcd, lookups walk from newest to oldest, because most reads are for recent revisions.
 // Results are returned in the `found*` fields to avoid allocating.
@@ -42,8 +45,14 @@ const VERSION = 2;
 const SUB = 6;
 const LIST = 7;
 
-// A node is the size of two doubles, and `main` is the first. Counted in 32-bit words, `sub` is at
-// offset 2 and `next` is at offset 3.
+/** Size of a node in doubles. `main` is the first, and the rest are 32-bit words. */
+const NODE_DOUBLES = 3;
+const NODE_WORDS = 2 * NODE_DOUBLES;
+/** Offsets within a node, in 32-bit words. */
+const NODE_SUB = 2;
+const NODE_NEXT = 3;
+const NODE_SIZE = 4;
+const NODE_CHECKSUM = 5;
 const NODE_BITS = 14;
 const SEGMENT_NODES = 1 << NODE_BITS;
 const NODE_MASK = SEGMENT_NODES - 1;
@@ -84,6 +93,11 @@ export class KeyHistory {
   foundSubRevision = 0;
   foundCreateRevision = 0;
   foundVersion = 0;
+  /** Set only by `readNode`. */
+  foundSizeBytes = 0;
+  foundChecksum = 0;
+  /** Totals over the records that were copied into this history. The caller may reset them. */
+  readonly copied = { putBytes: 0, puts: 0, tombstones: 0 };
   /** The number of list nodes that the last lookup visited. */
   visitedNodeCount = 0;
 
@@ -92,8 +106,11 @@ export class KeyHistory {
   #nodeCount = 1; // 0 is the end of a list
   /** The number of node segments that `takeNodes` has removed. */
   #takenSegmentCount = 0;
-  /** A stack of the heads of freed lists. Nodes are reused from the top list. */
-  readonly #freeLists: number[] = [];
+  /**
+   * The first node of the list that was freed last, or 0. Its `size` word points to the list that
+   * was freed before it, so the freed lists form a stack that needs no memory of its own.
+   */
+  #freeList = 0;
 
   /** The number of nodes ever created, in lists or free. */
   get nodeCount(): number {
@@ -102,7 +119,9 @@ export class KeyHistory {
 
   get memoryBytes(): number {
     return (
-      8 * (this.#rows.length * SEGMENT_ROWS * ROW_DOUBLES + this.#nodes.length * SEGMENT_NODES * 2)
+      8 *
+      (this.#rows.length * SEGMENT_ROWS * ROW_DOUBLES +
+        this.#nodes.length * SEGMENT_NODES * NODE_DOUBLES)
     );
   }
 
@@ -153,10 +172,10 @@ export class KeyHistory {
     let node = words[2 * row + LIST]!;
     while (node !== 0) {
       const segment = this.#nodes[node >>> NODE_BITS]!;
-      const at = (node & NODE_MASK) * 2;
+      const at = (node & NODE_MASK) * NODE_DOUBLES;
       const main = segment.doubles[at]!;
-      const sub = segment.words[2 * at + 2]!;
-      node = segment.words[2 * at + 3]!;
+      const sub = segment.words[2 * at + NODE_SUB]!;
+      node = segment.words[2 * at + NODE_NEXT]!;
       this.visitedNodeCount++;
       if (sub >= TOMBSTONE_FLAG) {
         if (main <= atMain) return false;
@@ -178,11 +197,14 @@ export class KeyHistory {
     return false;
   }
 
-  put(slot: number, main: number, sub: number): void {
+  /**
+   * `replacedBytes` and `replacedChecksum` describe the key's newest record, if the key is live.
+   */
+  put(slot: number, main: number, sub: number, replacedBytes = 0, replacedChecksum = 0): void {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
-    if (version !== 0) this.#demoteNewest(doubles, words, row, main, sub);
+    if (version !== 0) this.#demoteNewest(slot, main, sub, replacedBytes, replacedChecksum);
     doubles[row + MAIN] = main;
     words[2 * row + SUB] = sub;
     if (version > 0) {
@@ -193,13 +215,19 @@ export class KeyHistory {
     }
   }
 
-  /** Records a deletion. Returns false when the key does not exist. */
-  tombstone(slot: number, main: number, sub: number): boolean {
+  /** Records a deletion, with the arguments of `put`. Returns false when the key does not exist. */
+  tombstone(
+    slot: number,
+    main: number,
+    sub: number,
+    replacedBytes = 0,
+    replacedChecksum = 0,
+  ): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const version = doubles[row + VERSION]!;
     if (version <= 0) return false;
-    this.#demoteNewest(doubles, words, row, main, sub);
+    this.#demoteNewest(slot, main, sub, replacedBytes, replacedChecksum);
     doubles[row + MAIN] = main;
     words[2 * row + SUB] = sub;
     doubles[row + VERSION] = -(version + 1);
@@ -208,20 +236,75 @@ export class KeyHistory {
 
   /** Initializes a slot from the key's first record at startup. */
   restore(slot: number, main: number, sub: number, created: number, version: number): void {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
-    const row = (slot & ROW_MASK) * ROW_DOUBLES;
-    doubles[row + MAIN] = main;
-    doubles[row + CREATED] = created;
-    doubles[row + VERSION] = version + 1;
-    words[2 * row + SUB] = sub;
-    words[2 * row + LIST] = 0;
+    this.put(slot, main, sub);
+    this.restoreVersion(slot, created, version);
   }
 
+  /** Sets the create revision and version of a live key, from its newest record at startup. */
+  restoreVersion(slot: number, created: number, version: number): void {
+    const { doubles } = this.#rows[slot >>> ROW_BITS]!;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    doubles[row + CREATED] = created;
+    doubles[row + VERSION] = version + 1;
+  }
+
+  /** Records a tombstone at startup, for a key that is new or already deleted. */
   restoreTombstone(slot: number, main: number, sub: number): void {
     this.restore(slot, main, sub, /* created */ 0, /* version */ 1);
     const { doubles } = this.#rows[slot >>> ROW_BITS]!;
     // Deleted, with a last KeyValue.version of 0 (see the encoding at the top of this file).
     doubles[(slot & ROW_MASK) * ROW_DOUBLES + VERSION] = -2;
+  }
+
+  /** Reports whether the key has an older revision or a tombstone, which compaction will drop. */
+  isCompactable(slot: number): boolean {
+    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    return words[2 * row + LIST] !== 0 || doubles[row + VERSION]! < 0;
+  }
+
+  /** Returns the lowest compact revision that drops a revision of the key, or Infinity. */
+  dueRevision(slot: number): number {
+    let due = Infinity;
+    let newerMain = Infinity;
+    this.forEach(slot, (main, _sub, tombstone) => {
+      due = tombstone ? main + 1 : newerMain;
+      newerMain = main;
+    });
+    return due;
+  }
+
+  /** Finds the key's newest revision if it is a tombstone that a compaction at `atMain` drops. */
+  findObsoleteTombstone(slot: number, atMain: number): boolean {
+    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
+    this.foundMainRevision = doubles[row + MAIN]!;
+    this.foundSubRevision = words[2 * row + SUB]!;
+    return doubles[row + VERSION]! < 0 && this.foundMainRevision < atMain;
+  }
+
+  /**
+   * Returns the first list node that a compaction at `atMain` drops, or 0. It also drops all nodes
+   * after that one. They do not change until `compact` is called for the key.
+   */
+  firstObsoleteNode(slot: number, atMain: number): number {
+    const lastRetained = this.findKeptByCompaction(slot, atMain);
+    if (lastRetained !== 0) return this.#nextOf(lastRetained);
+    return this.#rows[slot >>> ROW_BITS]!.words[2 * (slot & ROW_MASK) * ROW_DOUBLES + LIST]!;
+  }
+
+  /**
+   * Leaves a node's revision, size and checksum in the `found*` fields. Returns the node of the
+   * next older revision, or 0.
+   */
+  readNode(node: number): number {
+    const sub = this.#wordOf(node, NODE_SUB);
+    const isTombstone = sub >= TOMBSTONE_FLAG;
+    this.foundMainRevision = this.#mainOf(node);
+    this.foundSubRevision = isTombstone ? sub - TOMBSTONE_FLAG : sub;
+    this.foundSizeBytes = this.#wordOf(node, NODE_SIZE);
+    this.foundChecksum = this.#wordOf(node, NODE_CHECKSUM) | 0;
+    return this.#nextOf(isTombstone ? this.#nextOf(this.#nextOf(node)) : node);
   }
 
   /** Drops all revisions of the slot. */
@@ -238,15 +321,11 @@ export class KeyHistory {
    * `findKeptByCompaction` does.
    */
   compact(slot: number, atMain: number): boolean {
-    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
+    const { words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_DOUBLES;
-    if (doubles[row + VERSION]! < 0 && doubles[row + MAIN]! < atMain) {
-      this.foundMainRevision = 0;
+    if (this.findObsoleteTombstone(slot, atMain)) {
+      this.foundMainRevision = this.visitedNodeCount = 0;
       return true;
-    }
-    if (words[2 * row + LIST] === 0) {
-      this.findKeptByCompaction(slot, atMain);
-      return false;
     }
     const lastRetained = this.findKeptByCompaction(slot, atMain);
     if (lastRetained === 0) {
@@ -254,7 +333,7 @@ export class KeyHistory {
       words[2 * row + LIST] = 0;
     } else {
       const segment = this.#nodes[lastRetained >>> NODE_BITS]!;
-      const next = 4 * (lastRetained & NODE_MASK) + 3;
+      const next = NODE_WORDS * (lastRetained & NODE_MASK) + NODE_NEXT;
       this.#releaseList(segment.words[next]!);
       segment.words[next] = 0;
     }
@@ -292,9 +371,9 @@ export class KeyHistory {
     let node = list;
     while (node !== 0) {
       const segment = this.#nodes[node >>> NODE_BITS]!;
-      const at = (node & NODE_MASK) * 2;
+      const at = (node & NODE_MASK) * NODE_DOUBLES;
       const main = segment.doubles[at]!;
-      const sub = segment.words[2 * at + 2]!;
+      const sub = segment.words[2 * at + NODE_SUB]!;
       this.visitedNodeCount++;
       if (sub >= TOMBSTONE_FLAG) {
         if (main < atMain) return lastRetained;
@@ -318,7 +397,7 @@ export class KeyHistory {
           if (main < atMain) return lastRetained;
         }
       }
-      node = segment.words[2 * at + 3]!;
+      node = segment.words[2 * at + NODE_NEXT]!;
     }
     return lastRetained;
   }
@@ -332,7 +411,7 @@ export class KeyHistory {
     visit(doubles[row + MAIN]!, words[2 * row + SUB]!, version < 0);
     let node = words[2 * row + LIST]!;
     while (node !== 0) {
-      const sub = this.#subOf(node);
+      const sub = this.#wordOf(node, NODE_SUB);
       const isTombstone = sub >= TOMBSTONE_FLAG;
       visit(this.#mainOf(node), isTombstone ? sub - TOMBSTONE_FLAG : sub, isTombstone);
       if (isTombstone) node = this.#nextOf(this.#nextOf(node));
@@ -351,6 +430,7 @@ export class KeyHistory {
     const copy = target.#rows[to >>> ROW_BITS]!;
     const at = (to & ROW_MASK) * ROW_DOUBLES;
     for (let i = 0; i < ROW_DOUBLES; i++) copy.doubles[at + i] = doubles[row + i]!;
+    if (doubles[row + VERSION]! < 0) target.copied.tombstones++;
     const list = copy.words[2 * at + LIST]!;
     if (list === 0) return 0;
     copy.words[2 * at + LIST] = target.#nodeCount;
@@ -366,7 +446,20 @@ export class KeyHistory {
     for (let remaining = maxNodes; node !== 0 && remaining > 0; remaining--) {
       const next = this.#nextOf(node);
       const copy = target.#nodeCount++;
-      target.#writeNode(copy, this.#mainOf(node), this.#subOf(node), next === 0 ? 0 : copy + 1);
+      const sub = this.#wordOf(node, NODE_SUB);
+      const sizeBytes = this.#wordOf(node, NODE_SIZE);
+      const checksum = this.#wordOf(node, NODE_CHECKSUM);
+      target.#writeNode(
+        copy,
+        this.#mainOf(node),
+        sub,
+        next === 0 ? 0 : copy + 1,
+        sizeBytes,
+        checksum,
+      );
+      if (sub >= TOMBSTONE_FLAG) target.copied.tombstones++;
+      if (sizeBytes > 0) target.copied.puts++;
+      target.copied.putBytes += sizeBytes;
       node = next;
     }
     return node;
@@ -389,7 +482,9 @@ export class KeyHistory {
         SEGMENT_NODES,
         this.#nodeCount - this.#takenSegmentCount * SEGMENT_NODES,
       );
-      taken.push(this.#nodes[this.#takenSegmentCount]!.doubles.subarray(0, 2 * usedNodes));
+      taken.push(
+        this.#nodes[this.#takenSegmentCount]!.doubles.subarray(0, NODE_DOUBLES * usedNodes),
+      );
       this.#nodes[this.#takenSegmentCount] = NO_SEGMENT;
     }
     return taken;
@@ -411,7 +506,7 @@ export class KeyHistory {
   }
 
   loadNodes(saved: Float64Array): void {
-    this.#nodes.push(segmentOf(saved, 2 * SEGMENT_NODES));
+    this.#nodes.push(segmentOf(saved, NODE_DOUBLES * SEGMENT_NODES));
   }
 
   /** Finishes loading a checkpoint. Returns false if nodes are missing. */
@@ -425,12 +520,14 @@ export class KeyHistory {
    * replaces it.
    */
   #demoteNewest(
-    doubles: Float64Array,
-    words: Uint32Array,
-    row: number,
+    slot: number,
     main: number,
     sub: number,
+    sizeBytes: number,
+    checksum: number,
   ): void {
+    const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
+    const row = (slot & ROW_MASK) * ROW_DOUBLES;
     const oldMain = doubles[row + MAIN]!;
     const oldSub = words[2 * row + SUB]!;
     assert(
@@ -446,48 +543,59 @@ export class KeyHistory {
       list = this.#newNode(doubles[row + CREATED]!, 0, list);
       list = this.#newNode(oldMain, oldSub + TOMBSTONE_FLAG, list);
     } else {
-      list = this.#newNode(oldMain, oldSub, list);
+      list = this.#newNode(oldMain, oldSub, list, sizeBytes, checksum);
     }
     words[2 * row + LIST] = list;
   }
 
-  #newNode(main: number, sub: number, next: number): number {
-    const free = this.#freeLists;
-    let node = free.at(-1) ?? 0;
+  #newNode(main: number, sub: number, next: number, sizeBytes = 0, checksum = 0): number {
+    let node = this.#freeList;
     if (node !== 0) {
-      const rest = this.#nextOf(node);
-      if (rest === 0) free.pop();
-      else free[free.length - 1] = rest;
+      this.#freeList = this.#wordOf(node, NODE_SIZE);
+      this.#releaseList(this.#nextOf(node));
     } else {
       node = this.#nodeCount++;
     }
-    this.#writeNode(node, main, sub, next);
+    this.#writeNode(node, main, sub, next, sizeBytes, checksum);
     return node;
   }
 
-  #writeNode(node: number, main: number, sub: number, next: number): void {
-    if (node >>> NODE_BITS === this.#nodes.length) this.#nodes.push(newSegment(2 * SEGMENT_NODES));
+  #writeNode(
+    node: number,
+    main: number,
+    sub: number,
+    next: number,
+    sizeBytes: number,
+    checksum: number,
+  ): void {
+    if (node >>> NODE_BITS === this.#nodes.length)
+      this.#nodes.push(newSegment(NODE_DOUBLES * SEGMENT_NODES));
     const { doubles, words } = this.#nodes[node >>> NODE_BITS]!;
-    const at = (node & NODE_MASK) * 2;
+    const at = (node & NODE_MASK) * NODE_DOUBLES;
     doubles[at] = main;
-    words[2 * at + 2] = sub;
-    words[2 * at + 3] = next;
+    words[2 * at + NODE_SUB] = sub;
+    words[2 * at + NODE_NEXT] = next;
+    words[2 * at + NODE_SIZE] = sizeBytes;
+    words[2 * at + NODE_CHECKSUM] = checksum;
   }
 
   /** Frees a whole list in O(1). */
   #releaseList(list: number): void {
-    if (list !== 0) this.#freeLists.push(list);
+    if (list === 0) return;
+    const { words } = this.#nodes[list >>> NODE_BITS]!;
+    words[(list & NODE_MASK) * NODE_WORDS + NODE_SIZE] = this.#freeList;
+    this.#freeList = list;
   }
 
   #mainOf(node: number): number {
-    return this.#nodes[node >>> NODE_BITS]!.doubles[(node & NODE_MASK) * 2]!;
-  }
-
-  #subOf(node: number): number {
-    return this.#nodes[node >>> NODE_BITS]!.words[(node & NODE_MASK) * 4 + 2]!;
+    return this.#nodes[node >>> NODE_BITS]!.doubles[(node & NODE_MASK) * NODE_DOUBLES]!;
   }
 
   #nextOf(node: number): number {
-    return this.#nodes[node >>> NODE_BITS]!.words[(node & NODE_MASK) * 4 + 3]!;
+    return this.#wordOf(node, NODE_NEXT);
+  }
+
+  #wordOf(node: number, offset: number): number {
+    return this.#nodes[node >>> NODE_BITS]!.words[(node & NODE_MASK) * NODE_WORDS + offset]!;
   }
 }

@@ -13,30 +13,29 @@ class CheckedIndex {
 
   put(key: string): void {
     const bytes = latin1Bytes(key);
-    this.index.put(bytes, 0, bytes.length, this.#main++, 0);
+    const { index } = this;
+    const slot = index.findLatin1(key);
+    if (slot >= 0)
+      index.put(slot, this.#main++, 0, /* replacedBytes */ 1, /* replacedChecksum */ 1);
+    else index.add(bytes, 0, bytes.length, index.hashOf(bytes, 0, bytes.length), this.#main++, 0);
     this.keys.set(key, true);
   }
 
   tombstone(key: string): void {
     const slot = this.index.findLatin1(key);
-    const isDeleted = slot >= 0 && this.index.tombstone(slot, this.#main++, 0);
+    const isDeleted = slot >= 0 && this.index.history.isLive(slot);
+    if (isDeleted) this.index.tombstone(slot, this.#main++, 0, 1, 1);
     assert.equal(isDeleted, this.keys.get(key) === true);
     if (isDeleted) this.keys.set(key, false);
   }
 
-  /** Compacts everything in slices: dead keys are removed, live ones keep a revision. */
-  compact(keysPerStep: number): void {
-    const slots = new Uint32Array(keysPerStep);
-    const live = [...this.keys.values()].filter((isLive) => isLive).length;
-    let kept = 0;
-    let from = "";
-    for (;;) {
-      const count = this.index.collect(from, undefined, slots, keysPerStep);
-      if (count > 0) from = `${this.index.keyOf(slots[count - 1]!)}\0`;
-      kept += this.index.compact(slots, count, this.#main);
-      if (count < keysPerStep) break;
+  /** Compacts everything: dead keys are removed, live ones keep a revision. */
+  compact(): void {
+    const { dueKeys } = this.index;
+    while (dueKeys.count > 0) {
+      dueKeys.pop();
+      this.index.compact(dueKeys.slot, this.#main);
     }
-    assert.equal(kept, live);
     for (const [key, isLive] of this.keys) if (!isLive) this.keys.delete(key);
   }
 
@@ -81,7 +80,7 @@ test("KeyIndex matches a sorted list of keys", () => {
       for (const { kind, name: key } of steps) {
         if (kind === "put") checked.put(key);
         else if (kind === "tombstone") checked.tombstone(key);
-        else checked.compact(3);
+        else checked.compact();
       }
       checked.check(ranges);
     }),
@@ -113,7 +112,7 @@ test("leaves and groups split and merge: keys in descending and mixed order", ()
   checked.check(RANGES);
   for (let n = 0; n < 20_000; n++) if (n % 50 !== 0) checked.tombstone(numbered(n));
   checked.check(RANGES);
-  checked.compact(1000);
+  checked.compact();
   checked.check(RANGES);
   for (let n = 0; n < 5000; n++) checked.put(numbered(n));
   for (let n = 100; n < 3000; n++) checked.tombstone(numbered(n));
@@ -131,7 +130,7 @@ test("an index emptied by compaction can be filled again", () => {
   const checked = new CheckedIndex();
   for (let n = 0; n < 1000; n++) checked.put(numbered(n));
   for (let n = 0; n < 1000; n++) checked.tombstone(numbered(n));
-  checked.compact(64);
+  checked.compact();
   checked.check(RANGES);
   assert.equal(checked.index.keyCount, 0);
   for (let n = 0; n < 1000; n++) checked.put(numbered(n));
@@ -148,7 +147,7 @@ function checkRestored(savesMemory: boolean): void {
   for (const [n, key] of names.entries()) {
     const bytes = latin1Bytes(key);
     const record = { main: n + 2, sub: 0, tombstone: n % 3 === 0, created: n + 2, version: 1 };
-    index.restore(bytes, 0, bytes.length, record);
+    index.restoreKey(bytes, 0, bytes.length, index.hashOf(bytes, 0, bytes.length), record);
   }
   Job.runSync(index.finishRestore());
   const slots = new Uint32Array(names.length + 1);

@@ -22,6 +22,7 @@ import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
 import { KeyHistory } from "./key-history.ts";
 import { KeyOrder, LEAF_SLOTS } from "./key-order.ts";
 import { sortSlots } from "./key-sort.ts";
+import { RevisionHeap } from "./revision-heap.ts";
 
 /**
  * The number of keys from a checkpoint that are added to the hash table per step (about 0.5 ms).
@@ -29,11 +30,24 @@ import { sortSlots } from "./key-sort.ts";
 const HASH_SLOTS_PER_STEP = 2048;
 const APPEND_SLOTS_PER_STEP: number = 8 * LEAF_SLOTS;
 
+export interface RestoredRecord {
+  main: number;
+  sub: number;
+  tombstone: boolean;
+  created: number;
+  version: number;
+}
+
 export class KeyIndex {
   readonly history: KeyHistory = new KeyHistory();
   /** The number of keys, including those that only have a tombstone. */
   keyCount = 0;
 
+  /**
+   * Each key that is `KeyHistory.isCompactable`, once, under a revision that is at most its
+   * `dueRevision`. A popped key must be passed to `compact`.
+   */
+  readonly dueKeys: RevisionHeap = new RevisionHeap("keys");
   /** Incremented by each call to `compact`. */
   compactCount = 0;
 
@@ -74,6 +88,7 @@ export class KeyIndex {
       this.history.memoryBytes +
       this.#arena.memoryBytes +
       this.#table.memoryBytes +
+      this.dueKeys.memoryBytes +
       this.#order.memoryBytes
     );
   }
@@ -88,9 +103,21 @@ export class KeyIndex {
     return this.#freeSlots.length / Math.max(1, this.#slotCount);
   }
 
+  /** Returns a key's hash, for a caller that passes it to `find` and then adds the key. */
+  hashOf(bytes: Uint8Array, start: number, end: number): number {
+    return this.#table.hash(bytes, start, end);
+  }
+
   /** Returns the slot of a live or deleted key, or -1 if the key is not in the index. */
-  find(bytes: Uint8Array, start: number, end: number): number {
-    return this.#find(this.#table.hash(bytes, start, end), bytes, start, end);
+  find(
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    hash: number = this.hashOf(bytes, start, end),
+  ): number {
+    const slot = this.#table.find(hash, bytes, start, end);
+    if (slot >= 0 || this.#hashedEnd === this.#loadedEnd) return slot;
+    return this.#order.find(latin1(bytes, start, end));
   }
 
   /** Like `find`, for a key given as a latin1 string. */
@@ -99,37 +126,51 @@ export class KeyIndex {
     return slot < 0 && this.#hashedEnd < this.#loadedEnd ? this.#order.find(key) : slot;
   }
 
-  #find(hash: number, bytes: Uint8Array, start: number, end: number): number {
-    const slot = this.#table.find(hash, bytes, start, end);
-    if (slot >= 0 || this.#hashedEnd === this.#loadedEnd) return slot;
-    return this.#order.find(latin1(bytes, start, end));
-  }
-
-  /** Records a put and returns the key's slot. */
-  put(bytes: Uint8Array, start: number, end: number, main: number, sub: number): number {
-    const hash = this.#table.hash(bytes, start, end);
-    const slot = this.#find(hash, bytes, start, end);
-    if (slot < 0) {
-      const added = this.#addSlot(bytes, start, end, hash);
-      this.history.put(added, main, sub);
-      this.#order.insert(added, latin1(bytes, start, end), /* isLive */ true);
-      return added;
-    }
-    this.putSlot(slot, main, sub);
+  /** Adds a key that is not in the index, and returns its slot. */
+  add(
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    hash: number,
+    main: number,
+    sub: number,
+  ): number {
+    const slot = this.#addSlot(bytes, start, end, hash);
+    this.history.put(slot, main, sub);
+    this.#order.insert(slot, latin1(bytes, start, end), /* isLive */ true);
     return slot;
   }
 
-  putSlot(slot: number, main: number, sub: number): void {
+  /** Records a put of a key that is in the index. See `KeyHistory.put` for the arguments. */
+  put(
+    slot: number,
+    main: number,
+    sub: number,
+    replacedBytes: number,
+    replacedChecksum: number,
+  ): void {
     const wasLive = this.history.isLive(slot);
-    this.history.put(slot, main, sub);
+    this.#beforeChange(slot, main);
+    this.history.put(slot, main, sub, replacedBytes, replacedChecksum);
     if (!wasLive) this.#order.adjustLiveCount(this.keyOf(slot), 1);
   }
 
-  /** Records a deletion. Returns false when the key does not exist. */
-  tombstone(slot: number, main: number, sub: number): boolean {
-    if (!this.history.tombstone(slot, main, sub)) return false;
+  /** Records the deletion of a live key. */
+  tombstone(
+    slot: number,
+    main: number,
+    sub: number,
+    replacedBytes: number,
+    replacedChecksum: number,
+  ): void {
+    this.#beforeChange(slot, main);
+    const wasLive = this.history.tombstone(slot, main, sub, replacedBytes, replacedChecksum);
+    assert(wasLive, "deletion of a key that does not exist", main);
     this.#order.adjustLiveCount(this.keyOf(slot), -1);
-    return true;
+  }
+
+  #beforeChange(slot: number, main: number): void {
+    if (!this.history.isCompactable(slot)) this.dueKeys.push(main, /* sub */ 0, slot);
   }
 
   /**
@@ -151,45 +192,54 @@ export class KeyIndex {
   }
 
   /**
-   * Compacts the histories of the first `count` entries of `slots`, and removes the keys that have
-   * no revision left. Returns the number of keys that keep a revision at or below `atMain`.
+   * Compacts the history of a key that was popped from `dueKeys`, and removes the key if it has no
+   * revision left.
    */
-  compact(slots: Uint32Array, count: number, atMain: number): number {
-    let kept = 0;
+  compact(slot: number, atMain: number): void {
+    const { history } = this;
     this.compactCount++;
-    for (let i = 0; i < count; i++) {
-      const slot = slots[i]!;
-      const isEmpty = this.history.compact(slot, atMain);
-      // `history.compact` leaves the kept revision in `foundMainRevision`, or 0 if there is none.
-      if (this.history.foundMainRevision !== 0) kept++;
-      if (isEmpty) this.#removeSlot(slot);
+    if (history.compact(slot, atMain)) this.#removeSlot(slot);
+    else if (history.isCompactable(slot)) {
+      // One transaction can delete and recreate a key. A compaction to that revision keeps both.
+      this.dueKeys.push(Math.max(history.dueRevision(slot), atMain + 1), /* sub */ 0, slot);
     }
-    return kept;
   }
 
-  /** Adds a record at startup and returns its slot. Records must arrive in revision order. */
-  restore(
+  /** Adds the first record of a key at startup, and returns the key's slot. */
+  restoreKey(
     bytes: Uint8Array,
     start: number,
     end: number,
-    record: { main: number; sub: number; tombstone: boolean; created: number; version: number },
+    hash: number,
+    record: RestoredRecord,
   ): number {
-    const hash = this.#table.hash(bytes, start, end);
-    let slot = this.#find(hash, bytes, start, end);
-    if (slot >= 0) {
-      // Like etcd, ignore a tombstone for a key that is already deleted.
-      if (this.#keepsOrder) {
-        if (record.tombstone) this.tombstone(slot, record.main, record.sub);
-        else this.putSlot(slot, record.main, record.sub);
-      } else if (record.tombstone) this.history.tombstone(slot, record.main, record.sub);
-      else this.history.put(slot, record.main, record.sub);
-      return slot;
-    }
-    slot = this.#addSlot(bytes, start, end, hash);
-    if (record.tombstone) this.history.restoreTombstone(slot, record.main, record.sub);
-    else this.history.restore(slot, record.main, record.sub, record.created, record.version);
-    if (this.#keepsOrder) this.#order.insert(slot, latin1(bytes, start, end), !record.tombstone);
+    const { main, sub, tombstone } = record;
+    const slot = this.#addSlot(bytes, start, end, hash);
+    if (tombstone) {
+      this.#beforeChange(slot, main);
+      this.history.restoreTombstone(slot, main, sub);
+    } else this.history.restore(slot, main, sub, record.created, record.version);
+    if (this.#keepsOrder) this.#order.insert(slot, latin1(bytes, start, end), !tombstone);
     return slot;
+  }
+
+  /** Adds a later record of a key at startup. See `KeyHistory.put` for the last two arguments. */
+  restoreChange(
+    slot: number,
+    { main, sub, tombstone }: RestoredRecord,
+    replacedBytes: number,
+    replacedChecksum: number,
+  ): void {
+    const { history } = this;
+    const wasLive = history.isLive(slot);
+    this.#beforeChange(slot, main);
+    if (!tombstone) history.put(slot, main, sub, replacedBytes, replacedChecksum);
+    else if (wasLive) history.tombstone(slot, main, sub, replacedBytes, replacedChecksum);
+    // A second tombstone changes no read, but compaction deletes only what the index lists.
+    else history.restoreTombstone(slot, main, sub);
+    if (this.#keepsOrder && wasLive === tombstone) {
+      this.#order.adjustLiveCount(this.keyOf(slot), tombstone ? -1 : 1);
+    }
   }
 
   /** Continues a restore after `finishRestore`. */
@@ -221,6 +271,10 @@ export class KeyIndex {
     this.#slotCount += count;
     this.keyCount += count;
     this.#loadedEnd = this.#slotCount;
+    // The exact revision needs the history nodes, which are not loaded yet.
+    for (let slot = first; slot < first + count; slot++) {
+      if (this.history.isCompactable(slot)) this.dueKeys.push(/* main */ 1, /* sub */ 0, slot);
+    }
     if (!this.#keepsOrder) {
       // Lookups have no B+ tree to fall back to, so complete the hash table now.
       while (!this.fillHashTableStep());

@@ -25,7 +25,7 @@ import { recordChecksum } from "../../storage/checksum.ts";
 import type { RecordUse } from "../../storage/revision-search.ts";
 import { Errors } from "../../wire/errors.ts";
 import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
-import { sizeUint32, writeUint32 } from "../../wire/protobuf/writer.ts";
+import { writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { type ChangesHook, TxnChanges } from "./changes.ts";
 import type { KeyIndex } from "./key-index.ts";
@@ -33,7 +33,8 @@ import type { KeyValueList } from "./key-value-list.ts";
 import { LiveChecksums } from "./live-checksums.ts";
 import { RevisionPins } from "./pins.ts";
 import type { RecordStore } from "./record-store.ts";
-import { SpaceUsage } from "./space-usage.ts";
+import { SpaceUsage, tombstoneValueBytes } from "./space-usage.ts";
+import { TombstoneJournal } from "./tombstone-journal.ts";
 
 /** The protobuf tag of `KeyValue.key`: field 1, length-delimited. */
 const KEY_TAG = (1 << 3) | 2;
@@ -64,6 +65,7 @@ export class Mvcc {
   /** Space usage by key prefix. */
   spaceUsage: SpaceUsage;
   checksums: LiveChecksums = new LiveChecksums();
+  tombstoneJournal: TombstoneJournal = new TombstoneJournal();
   /**
    * Whether multi-key reads verify each record's checksum. Verification makes listing small values
    * about 33% more expensive, so it is turned off once the scrubber (the background check of all
@@ -163,6 +165,7 @@ export class Mvcc {
     this.index = other.index;
     this.spaceUsage = other.spaceUsage;
     this.checksums = other.checksums;
+    this.tombstoneJournal = other.tombstoneJournal;
     this.currentRevision = other.currentRevision;
     this.compactRevision = other.compactRevision;
   }
@@ -199,15 +202,17 @@ export class Mvcc {
     const sub = changes.count;
     const index = this.index;
     const history = index.history;
-    let slot = index.find(keyBytes, keyStart, keyEnd);
+    const hash = index.hashOf(keyBytes, keyStart, keyEnd);
+    let slot = index.find(keyBytes, keyStart, keyEnd, hash);
     const existed = slot >= 0 && history.findNewest(slot);
     const createRevision = existed ? history.foundCreateRevision : main;
     const version = existed ? history.foundVersion + 1 : 1;
     const previousMain = existed ? history.foundMainRevision : 0;
     const previousSub = existed ? history.foundSubRevision : 0;
-    if (slot >= 0) index.putSlot(slot, main, sub);
+    if (slot >= 0)
+      index.put(slot, main, sub, this.spaceUsage.sizeOf(slot), this.checksums.at(slot));
     else {
-      slot = index.put(keyBytes, keyStart, keyEnd, main, sub);
+      slot = index.add(keyBytes, keyStart, keyEnd, hash, main, sub);
       this.spaceUsage.addKey(slot, index.keyOf(slot));
     }
 
@@ -246,10 +251,9 @@ export class Mvcc {
     const previousSub = history.foundSubRevision;
     const main = changes.revision;
     const sub = changes.count;
-    this.index.tombstone(slot, main, sub);
+    this.index.tombstone(slot, main, sub, this.spaceUsage.sizeOf(slot), this.checksums.at(slot));
     const key = this.index.keyOf(slot);
-    // A tombstone's record is a KeyValue with only the key field: tag, length and key.
-    const size = key.length === 0 ? 0 : 1 + sizeUint32(key.length) + key.length;
+    const size = tombstoneValueBytes(key);
     const start = this.records.reserveRecord(main, sub, /* tombstone */ true, size);
     const target = this.records.recordBuffer;
     if (size > 0) {

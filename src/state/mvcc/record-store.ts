@@ -61,7 +61,11 @@ export interface RecordStore {
    * visitor that does not retain the bytes should pass a `ReusedMemory`.
    */
   scanRecords(fromMain: number, fromSub: number, visit: RecordVisitor, memory?: ScanMemory): void;
-  deleteRecord(main: number, sub: number, tombstone: boolean): void;
+  /**
+   * Deletes a record. Passing its `recordChecksum` promises that it exists, and saves reading its
+   * value. With 0, a record that does not exist is ignored.
+   */
+  deleteRecord(main: number, sub: number, tombstone: boolean, checksum: number): void;
 
   get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined;
   put(bucket: BucketName, key: Uint8Array, value: Uint8Array): void;

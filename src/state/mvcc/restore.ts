@@ -14,15 +14,18 @@ import { ReusedMemory } from "../../storage/bolt/scan.ts";
 import { recordChecksum } from "../../storage/checksum.ts";
 import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
-import { type CompactionProgress, fullyScanned } from "./compaction.ts";
+import type { UnfinishedCompaction } from "./compaction.ts";
 import {
   IndexCheckpointError,
   IndexCheckpointLoader,
   IndexCheckpointWriter,
   type LeaseLookup,
 } from "./index-checkpoint.ts";
+import type { RestoredRecord } from "./key-index.ts";
 import type { LeaseAttachments, Mvcc } from "./mvcc.ts";
 import { workUnitsOf } from "./record-store.ts";
+import { tombstoneValueBytes } from "./space-usage.ts";
+import type { Tombstone } from "./tombstone-journal.ts";
 
 const ATTACHMENTS_PER_STEP = 512;
 /** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
@@ -41,13 +44,17 @@ export class Restore {
   readonly #loader: IndexCheckpointLoader | undefined;
   readonly #view = new KeyValueView();
   readonly #scanMemory = new ReusedMemory();
-  readonly #record = { main: 0, sub: 0, tombstone: false, created: 0, version: 0 };
+  readonly #record: RestoredRecord = { main: 0, sub: 0, tombstone: false, created: 0, version: 0 };
   /** Slot → lease, according to the newest record of each key. */
   readonly #leaseIds = new LeaseIds();
   readonly #directories = new DirectoryCache();
   /** The revision at which the next step continues the scan. */
   #fromMain = 1;
   #fromSub = 0;
+  /** The tombstones that the checkpoint lacks and that compaction has deleted since. */
+  #journal: Generator<Tombstone[], void> | undefined;
+  /** Up to this revision, records that the checkpoint lacks may have been deleted. */
+  #gapsUntilMain = 0;
   recordCount = 0;
   /** The size of the records read so far. */
   readBytes = 0;
@@ -57,7 +64,7 @@ export class Restore {
    */
   recordsSum = 0;
   /** Compactions that must be resumed. Valid once the restore has finished. */
-  readonly unfinishedCompactions: CompactionProgress[] = [];
+  readonly unfinishedCompactions: UnfinishedCompaction[] = [];
 
   constructor(mvcc: Mvcc, log: Logger, checkpoint?: CheckpointSource) {
     this.#mvcc = mvcc;
@@ -85,6 +92,11 @@ export class Restore {
    * Reads about `budget` records, and returns true when none remain. Call `acceptCheckpoint` first.
    */
   step(budget: number): boolean {
+    const tombstones = this.#journal?.next().value;
+    if (tombstones !== undefined) {
+      for (const tombstone of tombstones) this.#addDeletedTombstone(tombstone);
+      return false;
+    }
     let remaining = budget;
     let isDone = true;
     this.#mvcc.records.scanRecords(
@@ -120,12 +132,11 @@ export class Restore {
   *writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
     const mvcc = this.#mvcc;
     const { index } = mvcc;
-    const compaction = { scanProgress: this.#compactionProgress, deletedTotal: 0 };
     try {
       // A checkpoint needs sorted keys, so finish the index for now and reopen it afterward.
       const sort = index.finishRestore();
       while (!sort.step()) yield;
-      const writer = new IndexCheckpointWriter(mvcc, this.#leaseIds, compaction, {
+      const writer = new IndexCheckpointWriter(mvcc, this.#leaseIds, this.#compactedRevision, {
         isComplete: false,
       });
       while (!writer.isDone) {
@@ -137,13 +148,10 @@ export class Restore {
     }
   }
 
-  /**
-   * How far compaction has progressed in the loaded index. A checkpoint may reflect a compaction
-   * whose records have not been deleted from the database yet.
-   */
-  get #compactionProgress(): CompactionProgress {
+  /** The last compaction that the loaded index reflects. A checkpoint may lag the database. */
+  get #compactedRevision(): number {
     const [finished] = this.#compactRevisions;
-    return this.#loader?.compactionProgress ?? fullyScanned(finished!);
+    return this.#loader?.compactedRevision ?? finished!;
   }
 
   /** The database's finished and scheduled compact revisions, each -1 if absent. */
@@ -190,12 +198,11 @@ export class Restore {
     const loader = this.#loader;
     if (loader === undefined) return;
     this.#fromMain = loader.revision + 1;
-    const { index } = this.#mvcc;
-    const [finished, scheduled] = this.#compactRevisions;
-    if (
-      loader.compactionProgress.revision < finished! ||
-      loader.compactionProgress.revision > scheduled!
-    ) {
+    const { index, records, tombstoneJournal } = this.#mvcc;
+    const [finished, scheduled] = this.#compactRevisions as [number, number];
+    if (scheduled > loader.compactedRevision) this.#gapsUntilMain = scheduled;
+    this.#journal = tombstoneJournal.read(records);
+    if (loader.compactedRevision > finished) {
       throw new IndexCheckpointError(
         "the checkpoint's compact revision does not match the database",
       );
@@ -213,7 +220,7 @@ export class Restore {
       const { foundBytes, foundStart, foundEnd } = records;
       viewKeyValue(foundBytes, foundStart, foundEnd, this.#view);
       if (index.find(foundBytes, this.#view.keyStart, this.#view.keyEnd) === slot) return;
-    }
+    } else if (history.foundMainRevision <= this.#gapsUntilMain) return;
     throw new IndexCheckpointError(
       `the key at revision ${history.foundMainRevision} differs in the database`,
     );
@@ -222,13 +229,28 @@ export class Restore {
   #setRevisions(): void {
     const mvcc = this.#mvcc;
     const [finished, scheduled] = this.#compactRevisions as [number, number];
-    mvcc.compactRevision = finished;
+    mvcc.compactRevision = this.#compactedRevision;
     mvcc.currentRevision = Math.max(mvcc.currentRevision, finished, scheduled);
-    const progress = this.#compactionProgress;
-    if (progress.revision > finished) this.unfinishedCompactions.push(progress);
-    // A scan position of (0, 0) means that the scheduled compaction has not started.
-    if (scheduled > progress.revision)
-      this.unfinishedCompactions.push({ revision: scheduled, main: 0, sub: 0 });
+    if (finished > mvcc.compactRevision)
+      this.unfinishedCompactions.push({ revision: finished, isDeleted: true });
+    if (scheduled > finished)
+      this.unfinishedCompactions.push({ revision: scheduled, isDeleted: false });
+  }
+
+  /**
+   * Applies a tombstone from the journal. Doing so before the scan keeps each key's changes in
+   * order, because compaction had deleted all earlier records of the key.
+   */
+  #addDeletedTombstone({ main, sub, key }: Tombstone): void {
+    const { index, spaceUsage, checksums } = this.#mvcc;
+    const slot = index.findLatin1(key);
+    if (slot < 0 || !index.history.isLive(slot) || index.history.hasChangeSince(slot, main, sub))
+      return;
+    const record = { main, sub, tombstone: true, created: 0, version: 0 };
+    index.restoreChange(slot, record, spaceUsage.sizeOf(slot), checksums.at(slot));
+    spaceUsage.countRestoredRecord(slot, /* tombstone */ true, tombstoneValueBytes(key));
+    checksums.set(slot, 0);
+    this.#leaseIds.set(slot, 0n);
   }
 
   #add(
@@ -251,17 +273,17 @@ export class Restore {
     this.#mvcc.currentRevision = main;
     this.recordCount++;
     this.readBytes += end - start;
-    if (this.#loader !== undefined) {
-      // Clients kept writing while the checkpoint was taken, so the loaded index may already
-      // include this record. In that case, only the space usage totals are missing it.
-      const existingSlot = index.find(bytes, view.keyStart, view.keyEnd);
-      if (existingSlot >= 0 && index.history.hasChangeSince(existingSlot, main, sub)) {
-        spaceUsage.countReplayedRecord(existingSlot, tombstone, end - start);
-        return;
-      }
-    }
-    const slot = index.restore(bytes, view.keyStart, view.keyEnd, record);
-    if (slot >= spaceUsage.slotCount) {
+    const hash = index.hashOf(bytes, view.keyStart, view.keyEnd);
+    let slot = index.find(bytes, view.keyStart, view.keyEnd, hash);
+    if (slot >= 0) {
+      // Clients kept writing while the checkpoint was taken, so it may already include this record.
+      if (this.#loader !== undefined && index.history.hasChangeSince(slot, main, sub)) return;
+      index.restoreChange(slot, record, spaceUsage.sizeOf(slot), checksums.at(slot));
+      // The index derives these two by counting the key's records, which fails if some are missing.
+      if (main <= this.#gapsUntilMain && !tombstone)
+        index.history.restoreVersion(slot, view.createRevision, view.version);
+    } else {
+      slot = index.restoreKey(bytes, view.keyStart, view.keyEnd, hash, record);
       const sibling = this.#directories.findOrAdd(slot, bytes, view.keyStart, view.keyEnd);
       if (sibling === slot) spaceUsage.addKey(slot, index.keyOf(slot));
       else spaceUsage.addKeyToNode(slot, spaceUsage.nodeOf(sibling));

@@ -10,8 +10,7 @@
 // The counters are in a `PrefixTree`, which has one node per "directory" (a key prefix that ends
 // with a slash). A slot is a key's integer ID in the in-memory key index. For each slot, we cache
 // the size of the key's newest record and the node that counts the key, so a put costs only a few
-// additions. The tree is walked only for a new key, or when compacting a record whose key is no
-// longer in the index.
+// additions. The tree is walked only for a new key.
 //
 // A record's size is its size in the "key" bucket: a 17- or 18-byte revision plus the KeyValue.
 // Page overhead is not included. `valueBytes` always means the size of the encoded KeyValue.
@@ -20,6 +19,7 @@
 // startup does not have to read every record.
 
 import { REVISION_BYTES, TOMBSTONE_KEY_BYTES } from "../../storage/schema.ts";
+import { sizeUint32 } from "../../wire/protobuf/writer.ts";
 import {
   COLUMN_COUNT,
   Column,
@@ -34,8 +34,19 @@ const BLOCK_BITS = 13;
 const BLOCK_SLOTS = 1 << BLOCK_BITS;
 const BLOCK_MASK = BLOCK_SLOTS - 1;
 
-/** Values per node in `totalsByNode`: bytes, records, tombstones. */
-const TOTALS_PER_NODE = 3;
+/** The number of columns, counted from the first, that describe the current content. */
+export const CONTENT_COLUMNS: number = Column.Tombstones + 1;
+
+/**
+ * Returns the size of a tombstone's KeyValue, which has only the key field: tag, length and key.
+ */
+export function tombstoneValueBytes(key: string): number {
+  return key.length === 0 ? 0 : 1 + sizeUint32(key.length) + key.length;
+}
+
+export function tombstoneRecordBytes(key: string): number {
+  return TOMBSTONE_KEY_BYTES + tombstoneValueBytes(key);
+}
 
 interface Block {
   /** Size of the newest record; 0 when the key is deleted. */
@@ -154,29 +165,13 @@ export class SpaceUsage {
     }
   }
 
-  /** Subtracts a compacted record. `slot` is -1 if the key is no longer in the index. */
-  countCompactedRecord(slot: number, key: string, tombstone: boolean, valueBytes: number): void {
-    const node = slot >= 0 ? this.nodeOf(slot) : this.tree.find(key);
-    const row = node * COLUMN_COUNT;
+  /** Subtracts a compacted record. `sizeBytes` includes its revision. */
+  countCompactedRecord(slot: number, tombstone: boolean, sizeBytes: number): void {
+    const row = this.nodeOf(slot) * COLUMN_COUNT;
     const { counters } = this.tree;
-    counters[row + Column.HistoryBytes]! -=
-      (tombstone ? TOMBSTONE_KEY_BYTES : REVISION_BYTES) + valueBytes;
+    counters[row + Column.HistoryBytes]! -= sizeBytes;
     counters[row + Column.HistoryRecords]!--;
     if (tombstone) counters[row + Column.Tombstones]!--;
-  }
-
-  /** Returns each node's totals over all records, live and history, for an index checkpoint. */
-  totalsByNode(): Float64Array {
-    const { counters, nodeIdLimit } = this.tree;
-    const totals = new Float64Array(TOTALS_PER_NODE * nodeIdLimit);
-    for (let node = 0; node < nodeIdLimit; node++) {
-      const row = node * COLUMN_COUNT;
-      const at = node * TOTALS_PER_NODE;
-      totals[at] = counters[row + Column.LiveBytes]! + counters[row + Column.HistoryBytes]!;
-      totals[at + 1] = counters[row + Column.Keys]! + counters[row + Column.HistoryRecords]!;
-      totals[at + 2] = counters[row + Column.Tombstones]!;
-    }
-    return totals;
   }
 
   /** Appends a checkpointed block of sizes and nodes. Every block but the last must be full. */
@@ -188,40 +183,14 @@ export class SpaceUsage {
     });
   }
 
-  /**
-   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals`
-   * comes from `totalsByNode` and was captured when the checkpoint began. The keys were copied
-   * later, so they may include records that `totals` does not. The caller must pass each of those
-   * records to `countReplayedRecord`.
-   */
-  finishLoad(tree: SavedTree, live: readonly number[], totals: readonly number[]): void {
+  /** Finishes loading a checkpoint. `content` holds the first `CONTENT_COLUMNS` of each node. */
+  finishLoad(tree: SavedTree, content: readonly number[]): void {
     this.tree.load(tree);
-    const { counters } = this.tree;
     for (let node = 0; node < tree.names.length; node++) {
-      const row = node * COLUMN_COUNT;
-      const at = node * TOTALS_PER_NODE;
-      const [liveBytes, keys] = [live[2 * node]!, live[2 * node + 1]!];
-      counters[row + Column.LiveBytes] = liveBytes;
-      counters[row + Column.Keys] = keys;
-      // Nodes created during the checkpoint have no totals.
-      counters[row + Column.HistoryBytes] = (totals[at] ?? 0) - liveBytes;
-      counters[row + Column.HistoryRecords] = (totals[at + 1] ?? 0) - keys;
-      counters[row + Column.Tombstones] = totals[at + 2] ?? 0;
+      const at = node * CONTENT_COLUMNS;
+      this.tree.counters.set(content.slice(at, at + CONTENT_COLUMNS), node * COLUMN_COUNT);
     }
     for (const prefix of this.#trackedPrefixes) this.tree.pin(prefix);
-  }
-
-  /**
-   * Counts a record that the checkpointed keys include but the checkpointed totals do not. Only
-   * history grows, because `finishLoad` computed history as the totals minus the live data.
-   */
-  countReplayedRecord(slot: number, tombstone: boolean, valueBytes: number): void {
-    const row = this.nodeOf(slot) * COLUMN_COUNT;
-    const { counters } = this.tree;
-    counters[row + Column.HistoryBytes]! +=
-      (tombstone ? TOMBSTONE_KEY_BYTES : REVISION_BYTES) + valueBytes;
-    counters[row + Column.HistoryRecords]!++;
-    if (tombstone) counters[row + Column.Tombstones]!++;
   }
 
   /**

@@ -175,6 +175,8 @@ export class TxMemory implements ScanMemory {
   #bytes: Uint8Array = new Uint8Array(0);
   #view: DataView = viewOf(this.#bytes);
   #used = 0;
+  /** The last result of `readHead`, which `readPage` usually needs next. */
+  #head: Page | undefined;
 
   /** Returns an uninitialized block of at least `minLength` bytes. */
   block(minLength: number): Uint8Array {
@@ -189,26 +191,37 @@ export class TxMemory implements ScanMemory {
     return this.#bytes.subarray(at, at + length);
   }
 
-  /** @throws BoltError if `id` is not a valid branch or leaf page */
-  readPage(source: PageSource, pageSize: number, id: number): Page {
-    let at = this.#read(source, pageSize, id, 1);
+  /**
+   * Reads a page without its overflow pages. Only the header is validated, and most of the keys and
+   * values may be absent.
+   * @throws BoltError if `id` is not a branch or leaf page
+   */
+  readHead(source: PageSource, pageSize: number, id: number): Page {
+    if (this.#head?.id === id) return this.#head;
+    const at = this.#read(source, pageSize, id, 1);
     const header = readHeader(this.#view, at);
     const problem = headerProblem(header, id);
     if (problem !== null) throw pageError(id, pageSize, problem);
-    const pageCount = 1 + header.overflow;
-    if (pageCount > 1) {
-      if ((id + pageCount) * pageSize > source.sizeBytes()) {
-        throw pageError(
-          id,
-          pageSize,
-          `${header.overflow} overflow pages extend past the end of the file`,
-        );
-      }
-      at = this.#read(source, pageSize, id, pageCount);
+    const { overflow } = header;
+    if (overflow > 0 && (id + 1 + overflow) * pageSize > source.sizeBytes()) {
+      throw pageError(id, pageSize, `${overflow} overflow pages extend past the end of the file`);
     }
-    const elementProblem = elementsProblem(this.#view, at, pageCount * pageSize, header);
-    if (elementProblem !== null) throw pageError(id, pageSize, elementProblem);
-    return new Page(this.#bytes, this.#view, at, header);
+    this.#head = new Page(this.#bytes, this.#view, at, header);
+    return this.#head;
+  }
+
+  /** @throws BoltError if `id` is not a valid branch or leaf page */
+  readPage(source: PageSource, pageSize: number, id: number): Page {
+    let page = this.readHead(source, pageSize, id);
+    const header = readHeader(page.view, page.at);
+    const pageCount = 1 + page.overflow;
+    if (pageCount > 1) {
+      const at = this.#read(source, pageSize, id, pageCount);
+      page = new Page(this.#bytes, this.#view, at, header);
+    }
+    const problem = elementsProblem(page.view, page.at, pageCount * pageSize, header);
+    if (problem !== null) throw pageError(id, pageSize, problem);
+    return page;
   }
 
   /** Returns the blocks to the pool. Call it only after all writes have completed. */
@@ -220,9 +233,12 @@ export class TxMemory implements ScanMemory {
   #read(source: PageSource, pageSize: number, id: number, pageCount: number): number {
     const at = this.#reserve(pageCount * pageSize);
     const target = this.#bytes.subarray(at, at + pageCount * pageSize);
+    // A cache miss aborts the read, so the memory counts as used only afterward.
+    this.#used = at;
     if (source.read(target, id * pageSize) < target.length) {
       throw pageError(id, pageSize, "unexpected end of file");
     }
+    this.#used += target.length;
     return at;
   }
 

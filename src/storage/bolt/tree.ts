@@ -122,6 +122,40 @@ export class Tree {
     return inode;
   }
 
+  /**
+   * Deletes the leaf that starts with `key` without reading its overflow pages, if the caller wants
+   * to delete all its elements. Returns their number, or 0 if nothing was deleted.
+   *
+   * @param lastKeyOf receives a count. If the caller is about to delete that many existing keys in
+   *   ascending order from `key`, it returns the last of them.
+   */
+  deleteLeaf(key: Uint8Array, lastKeyOf: (count: number) => Uint8Array | undefined): number {
+    if (this.#isAtFinger(key, 0, key.length)) return 0;
+    const store = this.#store;
+    const path: Node[] = [];
+    let end: Inode | undefined;
+    for (let node = this.#loadRoot(); !node.isLeaf; checkedNextDepth(path.length)) {
+      const index = childIndex(node, key, 0, key.length);
+      const inode = node.inodes[index]!;
+      end = node.inodes[index + 1] ?? end;
+      path.push(node);
+      const head = inode.child === undefined ? store.readHead(inode.page) : undefined;
+      if (head?.isLeaf !== true) {
+        node = loadChild(store, node, index);
+        continue;
+      }
+      const last = head.overflow > 0 ? lastKeyOf(head.count) : undefined;
+      if (last === undefined || head.compareKey(0, key) !== 0) return 0;
+      // If all the keys are in this leaf's range, they are its elements.
+      if (end !== undefined && compareInode(end, last, 0, last.length) <= 0) return 0;
+      inode.child = { ...newLeaf(), page: head.id, pageCount: 1 + head.overflow, unbalanced: true };
+      for (const branch of path) branch.unbalanced = true;
+      store.nodesTouched++;
+      return head.count;
+    }
+    return 0;
+  }
+
   /** Like `put`, but the key must be greater than all existing keys. */
   append(bytes: Uint8Array, at: number, keySize: number, valueSize: number): void {
     const leaf = this.#lastLeaf ?? this.#findLastLeaf();
@@ -228,16 +262,15 @@ export class Tree {
     if (this.root !== undefined) freePage(this.#store, this.root);
   }
 
+  #isAtFinger(bytes: Uint8Array, at: number, keySize: number): boolean {
+    const first = this.#finger?.inodes[0];
+    if (first === undefined || compareInode(first, bytes, at, keySize) > 0) return false;
+    return this.#fingerEnd === undefined || compareInode(this.#fingerEnd, bytes, at, keySize) > 0;
+  }
+
   #leafFor(bytes: Uint8Array, at: number, keySize: number): Node {
     this.#lastLeaf = undefined;
-    const finger = this.#finger;
-    if (finger !== undefined) {
-      const first = finger.inodes[0];
-      const isAtOrAfterFirst = first !== undefined && compareInode(first, bytes, at, keySize) <= 0;
-      const end = this.#fingerEnd;
-      if (isAtOrAfterFirst && (end === undefined || compareInode(end, bytes, at, keySize) > 0))
-        return finger;
-    }
+    if (this.#isAtFinger(bytes, at, keySize)) return this.#finger!;
     // Clear the finger first, because the descent may be aborted by a page cache miss.
     this.#finger = undefined;
     let node = this.#loadRoot();
@@ -365,7 +398,7 @@ export class Tree {
       return false;
     }
     leaf.unbalanced = true;
-    this.#merger.mergeChildren(parent);
+    this.#merger.mergeChildren(parent, /* mayBlock */ true);
     parent.unbalanced = true;
     parent.inodes = this.#writer.spillChildren(parent);
     return true;
@@ -436,21 +469,30 @@ class Merger {
     this.#mergeBytes = mergeBytes;
   }
 
-  /** Merges the underfull children of `parent`, bottom-up. */
-  mergeChildren(parent: Node): void {
+  /**
+   * Merges the underfull children of `parent`, bottom-up. Unless `mayBlock`, a sibling that is not
+   * in the page cache is left alone, because part of a page is not worth blocking the event loop.
+   */
+  mergeChildren(parent: Node, mayBlock = false): void {
     parent.unbalanced = false;
     const { inodes } = parent;
     for (let i = 0; i < inodes.length; i++) {
       const child = inodes[i]!.child;
       if (child === undefined || !child.unbalanced) continue;
-      if (!child.isLeaf) this.mergeChildren(child);
+      if (!child.isLeaf) this.mergeChildren(child, mayBlock);
       child.unbalanced = false;
       if (child.inodes.length === 0) {
         freePage(this.#store, child);
         inodes.splice(i, 1);
         i--;
       } else if (this.#isUnderfull(child)) {
-        const merged = this.#mergeAt(parent, i);
+        let merged = -1;
+        const merge = (): void => {
+          merged = this.#mergeAt(parent, i);
+        };
+        // A branch with a single child must be merged.
+        if (mayBlock || (!child.isLeaf && child.inodes.length < 2)) merge();
+        else this.#store.tryNonBlocking(merge);
         if (merged >= 0) i = merged - 1;
       } else if (this.#shouldSharePages(inodes[i - 1]?.child, child)) {
         this.#join(parent, --i);
@@ -504,7 +546,7 @@ class Merger {
   #mergeCandidate(parent: Node, index: number): Node | undefined {
     const { child, page } = parent.inodes[index]!;
     if (child !== undefined) return child;
-    if (this.#store.wasWritten(page) || this.#store.readPage(page).overflow > 0) return undefined;
+    if (this.#store.wasWritten(page) || this.#store.readHead(page).overflow > 0) return undefined;
     return loadChild(this.#store, parent, index);
   }
 
@@ -601,6 +643,8 @@ export interface TreeStore {
   readonly pageSize: number;
   readonly output: PageOutput;
   readPage(id: number): Page;
+  /** Like `readPage`, but may omit the overflow pages. Only the header and first key are usable. */
+  readHead(id: number): Page;
   /** Runs `read`. Returns false if it was aborted because a page must be fetched from disk. */
   tryNonBlocking(read: () => void): boolean;
   free(page: number, count: number): void;

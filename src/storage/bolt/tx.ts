@@ -88,6 +88,12 @@ export class Tx implements TreeStore {
     return cache.pageIfCached(id) ?? this.memory.readPage(cache.source, this.pageSize, id);
   }
 
+  readHead(id: number): Page {
+    assert(!this.wasWritten(id), "transaction read a page that it has written", id);
+    const { cache } = this.#db;
+    return cache.pageIfCached(id) ?? this.memory.readHead(cache.source, this.pageSize, id);
+  }
+
   /** Runs `read` without blocking on the disk. Aborts it and returns false on a cache miss. */
   tryNonBlocking(read: () => void): boolean {
     return this.#db.cache.tryNonBlocking(read);

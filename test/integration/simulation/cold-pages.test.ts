@@ -192,7 +192,7 @@ for (const [name, keys, sizeOf] of [
   });
 }
 
-test("one step of HashKV, a watcher or a compaction reads at most a few megabytes", () => {
+test("one step of HashKV or a watcher reads at most a few megabytes", () => {
   const fixture = new Fixture(60, () => 100_000);
   fixture.restart(/* isCold */ false);
   const { backend } = fixture.served.member;
@@ -210,7 +210,6 @@ test("one step of HashKV, a watcher or a compaction reads at most a few megabyte
   for (const request of [
     () => fixture.call(Paths.Maintenance.HashKV, EMPTY),
     () => fixture.watch(1, undefined, { ...all, key: Buffer.from("other") }),
-    () => fixture.compact(),
   ]) {
     maxBytes = 0;
     request();

@@ -6,7 +6,6 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Job } from "../../../src/base/job.ts";
 import { COLUMN_COUNT, ROOT } from "../../../src/state/accounting/prefix-tree.ts";
-import { type CompactionProgress, coversCompaction } from "../../../src/state/mvcc/compaction.ts";
 import { KeyValueHashJob } from "../../../src/state/mvcc/hash.ts";
 import {
   IndexCheckpointError,
@@ -40,7 +39,7 @@ function assertEqual(loaded: AppliedState, rebuilt: AppliedState, message: strin
   }
 }
 
-function contentOf({ state }: AppliedState): Record<string, unknown> {
+function contentOf({ state, store }: AppliedState): Record<string, unknown> {
   const { mvcc, leases } = state;
   const { index, spaceUsage } = mvcc;
   const slots = new Uint32Array(index.keyCount + 1);
@@ -73,6 +72,7 @@ function contentOf({ state }: AppliedState): Record<string, unknown> {
   return {
     keys,
     rows,
+    records: store.recordCount,
     hash: hash.result(),
     checksum: mvcc.checksums.sum,
     live: [index.liveCount, index.countLive("/b", "/c"), index.countLive("/a", undefined)],
@@ -119,14 +119,17 @@ class Workload {
   readonly #keyCount: number;
   #writer: IndexCheckpointWriter | undefined;
   #sections: Uint8Array[] = [];
-  /** The last complete checkpoint and its compaction progress. */
-  saved:
-    | { readonly sections: readonly Uint8Array[]; readonly progress: CompactionProgress }
-    | undefined;
+  /** The last complete checkpoint. */
+  saved: { readonly sections: readonly Uint8Array[]; readonly revision: number } | undefined;
+  readonly #savesEvery: number;
 
   constructor(random: SimRandom) {
     this.#random = random;
-    this.applied = new AppliedState({ compactionBatchLimit: random.pick([3, 20, 1000]) });
+    this.applied = new AppliedState({
+      compactionBatchLimit: random.pick([3, 20, 1000]),
+      keysPerStep: random.pick([2, 512]),
+    });
+    this.#savesEvery = random.pick([1, 5, 20]);
     this.#keyCount = random.pick([3, 20, 100]);
   }
 
@@ -136,29 +139,29 @@ class Workload {
     const kind = random.below(80);
     if (kind < 30) {
       for (let n = 0; n < 10; n++) applyRandomWrite(this.applied, random, this.#keyCount);
-    } else if (kind === 30) {
+    } else if (kind < 33) {
       const { currentRevision, compactRevision } = state.mvcc;
       const revision = currentRevision - random.below(20);
       if (revision > compactRevision && revision > 0) this.applied.compact(revision);
     } else if (kind < 55) this.#compact();
-    else this.#save();
+    else if (random.oneIn(this.#savesEvery)) this.#save();
   }
 
   #compact(): void {
-    const { compaction } = this.applied.state;
-    const job = compaction.current;
-    if (job === undefined) return;
-    if (this.#random.oneIn(100)) this.saved = undefined;
-    job.mayDelete = this.saved === undefined || coversCompaction(this.saved.progress, job.revision);
-    compaction.step();
+    const { compaction, mvcc } = this.applied.state;
+    for (let n = this.#random.below(30); n >= 0; n--) compaction.step();
+    mvcc.tombstoneJournal.trim(mvcc.records);
   }
 
   #save(): void {
     this.#writer ??= this.applied.state.startIndexCheckpoint();
     if (this.#writer === undefined) return;
     this.#sections.push(...this.#writer.step());
-    const { isDone, isValid, compactionProgress: progress } = this.#writer;
-    if (isDone && isValid) this.saved = { sections: this.#sections, progress };
+    const { isDone, isValid, revision } = this.#writer;
+    if (isDone && isValid) {
+      this.saved = { sections: this.#sections, revision };
+      this.applied.state.mvcc.tombstoneJournal.checkpointRevision = revision;
+    }
     if (!isDone && isValid) return;
     this.#writer = undefined;
     this.#sections = [];
@@ -169,7 +172,7 @@ const SEEDS = Number(process.env["SIM_SEEDS"] ?? 150);
 
 test("loading a checkpoint yields the same state as scanning all records", () => {
   // Counts the seeds by compaction phase, to check that the workload reaches every phase.
-  const counts = { deleting: 0, scanned: 0, scanning: 0, scheduled: 0, idle: 0, noCheckpoint: 0 };
+  const counts = { hash: 0, collect: 0, delete: 0, trim: 0, idle: 0, journal: 0, noCheckpoint: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`checkpoint ${seed}`);
     const workload = new Workload(random);
@@ -179,11 +182,8 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
       counts.noCheckpoint++;
       continue;
     }
-    const job = applied.state.compaction.current;
-    if (job === undefined) counts.idle++;
-    else if (saved.progress.revision < job.revision)
-      counts[job.isScanned ? "scanned" : "scheduled"]++;
-    else counts[coversCompaction(saved.progress, job.revision) ? "deleting" : "scanning"]++;
+    counts[applied.state.compaction.current?.phase ?? "idle"]++;
+    if (applied.state.mvcc.tombstoneJournal.sizeBytes > 0) counts.journal++;
     const loaded = open(applied.store, saved.sections);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();
@@ -226,7 +226,7 @@ function interruptStartup(
 }
 
 test("startup can checkpoint its progress at any point, even with an unfinished compaction", () => {
-  const counts = { idle: 0, scheduled: 0, scanned: 0 };
+  const counts = { idle: 0, compacting: 0, journal: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`interrupted ${seed}`);
     const workload = new Workload(random);
@@ -238,9 +238,8 @@ test("startup can checkpoint its progress at any point, even with an unfinished 
       sections = interruptStartup(applied.store, sections, random.below(20));
     }
     if (sections === undefined || sections === saved?.sections) continue;
-    const job = applied.state.compaction.current;
-    if (job === undefined) counts.idle++;
-    else counts[saved?.progress.revision === job.revision ? "scanned" : "scheduled"]++;
+    counts[applied.state.compaction.current === undefined ? "idle" : "compacting"]++;
+    if (saved && applied.state.mvcc.tombstoneJournal.sizeBytes > 0) counts.journal++;
     const loaded = open(applied.store, sections);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();
@@ -249,7 +248,7 @@ test("startup can checkpoint its progress at any point, even with an unfinished 
   assert.ok(Math.min(...Object.values(counts)) > 0, JSON.stringify(counts));
 });
 
-test("a checkpoint that does not match the database's compact revision is rejected", () => {
+test("a checkpoint that is compacted further than the database is rejected", () => {
   const applied = new AppliedState();
   const save = (): Uint8Array[] => {
     const writer = applied.state.startIndexCheckpoint()!;
@@ -258,11 +257,9 @@ test("a checkpoint that does not match the database's compact revision is reject
     return sections;
   };
   for (let n = 0; n < 10; n++) applied.put("a", `${n}`);
-  const older = save();
   const store = applied.store.copy();
   applied.compact(5);
   applied.finishCompaction();
-  assert.throws(() => open(applied.store, older), IndexCheckpointError);
   assert.throws(() => open(store, save()), IndexCheckpointError);
 });
 
@@ -290,27 +287,35 @@ test("a multi-section checkpoint is correct despite concurrent writes", () => {
   }
 });
 
-test("a checkpoint can be taken in the middle of a compaction's index pass", () => {
-  for (let steps = 1; steps <= 3; steps++) {
-    const random = new SimRandom(`in the pass ${steps}`);
-    const applied = new AppliedState();
+test("a compaction can run at any point of a checkpoint", () => {
+  for (let delaySteps = 0; delaySteps < 12; delaySteps += 3) {
+    const random = new SimRandom(`concurrent ${delaySteps}`);
+    const applied = new AppliedState({ compactionBatchLimit: 1000 });
     for (let n = 0; n < 3000; n++) applied.put(`/b/${n}`, "first");
     for (let n = 0; n < 2000; n++) applyRandomWrite(applied, random, 3000);
-    const { compaction, mvcc } = applied.state;
-    applied.compact(mvcc.currentRevision - 500);
-    compaction.current!.mayDelete = false;
-    for (let n = 0; n < steps; n++) compaction.step();
-    assert.ok(compaction.current!.fromKey, "the index pass must be in progress");
     const writer = applied.state.startIndexCheckpoint()!;
     const sections: Uint8Array[] = [];
-    while (!writer.isDone) {
+    for (let step = 0; !writer.isDone; step++) {
       sections.push(...writer.step());
       for (let n = 0; n < 20; n++) applyRandomWrite(applied, random, 3000);
+      if (step < delaySteps) continue;
+      applied.compact(applied.state.mvcc.currentRevision);
+      applied.finishCompaction();
     }
     assert.ok(writer.isValid);
     const loaded = open(applied.store, sections);
-    const rebuilt = applied.restarted();
-    for (const state of [loaded, rebuilt]) state.finishCompaction();
-    assertEqual(loaded, rebuilt, `after ${steps} steps`);
+    loaded.finishCompaction();
+    assertEqual(loaded, applied.restarted(), `after ${delaySteps} steps`);
   }
+});
+
+test("a checkpoint is abandoned if compaction frees a history that it has copied in part", () => {
+  const applied = new AppliedState({ compactionBatchLimit: 1000 });
+  for (let n = 0; n < 5000; n++) applied.put("hot");
+  const writer = applied.state.startIndexCheckpoint()!;
+  writer.step();
+  applied.compact(applied.state.mvcc.currentRevision);
+  applied.finishCompaction();
+  writer.step();
+  assert.equal(writer.isValid, false);
 });

@@ -9,6 +9,7 @@ import type { Io } from "../../../src/io/io.ts";
 import { boot } from "../../../src/server/bootstrap/boot.ts";
 import { createMember } from "../../../src/server/bootstrap/create-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { TombstoneJournal } from "../../../src/state/mvcc/tombstone-journal.ts";
 import { Backend } from "../../../src/storage/backend.ts";
 import {
   encodeDeleteRangeRequest,
@@ -97,8 +98,14 @@ class Fixture {
     return this.machine.disk.list(FOLDER).filter((name) => name.startsWith("quorate-index-"));
   }
 
+  journalEntryCount(): number {
+    return [...new TombstoneJournal().read(this.member.backend)].length;
+  }
+
   content(): string {
     const { state } = this.member;
+    // After a restart, the index repeats the compactions that its checkpoint lacks.
+    assert.ok(this.world.runUntil(() => state.compaction.current === undefined, TIMEOUT_MS));
     const { revision } = this.member.status;
     const { hash, compactRevision } = hashOf(state, revision);
     const { checksums, index, spaceUsage } = state.mvcc;
@@ -111,6 +118,7 @@ class Fixture {
 function interruptCheckpoint(atShutdown: boolean, n: number, how: "crash" | "kill") {
   const fixture = new Fixture();
   fixture.write(60);
+  fixture.world.runFor(30_000);
   fixture.compact();
   fixture.write(40);
   const { disk } = fixture.machine;
@@ -171,7 +179,7 @@ test("a compaction that is interrupted at any disk call leaves a usable checkpoi
   compact(baseline);
   baseline.world.runFor(1000);
   const calls = baseline.machine.disk.calls.any - before;
-  assert.ok(calls > 20, `${calls} calls`);
+  assert.ok(calls > 10, `${calls} calls`);
   for (let n = 1; n <= Math.min(calls, 80); n++) {
     const fixture = createFixture();
     const { disk } = fixture.machine;
@@ -279,23 +287,30 @@ test("a disk that is too full for the checkpoint does not prevent shutdown or st
   }
 });
 
-test("a compaction waits until there is a checkpoint", () => {
+test("a checkpoint survives the compaction of later records, and the next one ends the journal", () => {
   const fixture = new Fixture();
-  fixture.write(200);
-  fixture.stop();
-  for (const name of fixture.checkpointFiles()) fixture.machine.disk.remove(`${FOLDER}/${name}`);
-  fixture.start();
-  assert.equal(fixture.indexLoadFields["checkpoint"], false);
+  fixture.write(100);
+  fixture.world.runFor(30_000);
+  const files = fixture.checkpointFiles();
+  const key = Buffer.from("key 5");
+  fixture.propose(RequestField.Put, encodePutRequest({ key: Buffer.from("key 6") }));
+  fixture.propose(RequestField.DeleteRange, encodeDeleteRangeRequest({ key }));
+  for (let n = 0; n < 9; n++)
+    fixture.propose(RequestField.Put, encodePutRequest({ key: Buffer.from("key 6") }));
   fixture.compact();
   const content = fixture.content();
   fixture.world.runFor(200);
   fixture.machine.kill();
   fixture.start();
+  assert.deepEqual(fixture.checkpointFiles(), files);
   assert.equal(fixture.indexLoadFields["checkpoint"], true);
   assert.equal(fixture.content(), content);
+  assert.equal(fixture.journalEntryCount(), 1);
+  fixture.world.runFor(30_000);
+  assert.equal(fixture.journalEntryCount(), 0);
 });
 
-test("a shutdown during a compaction's index pass writes a checkpoint", () => {
+test("a shutdown during a compaction writes a checkpoint", () => {
   const fixture = new Fixture();
   const write = (from: number): void => {
     const success = Array.from({ length: 100 }, (_, i) => {
@@ -313,10 +328,10 @@ test("a shutdown during a compaction's index pass writes a checkpoint", () => {
     settle() {},
     fail() {},
   });
-  assert.ok(fixture.world.runUntil(() => Boolean(compaction.current?.fromKey), TIMEOUT_MS));
+  assert.ok(fixture.world.runUntil(() => compaction.current?.phase === "delete", TIMEOUT_MS));
   const job = compaction.current!;
   fixture.stop();
-  assert.ok(job.fromKey, "the index pass finished too early");
+  assert.ok(!job.isDone, "the compaction finished too early");
   fixture.start();
   assert.deepEqual(fixture.indexLoadFields, { records: 0, checkpoint: true });
   assert.ok(fixture.world.runUntil(() => !fixture.member.state.compaction.current, TIMEOUT_MS));
@@ -339,7 +354,7 @@ test("a compaction on a full disk does not wait for a checkpoint", () => {
   fixture.world.runFor(1000);
   fixture.machine.kill();
   fixture.start();
-  assert.equal(fixture.indexLoadFields["checkpoint"], false);
+  assert.equal(fixture.indexLoadFields["checkpoint"], true);
   assert.equal(fixture.content(), content);
 });
 
@@ -431,19 +446,24 @@ test("a startup that is killed repeatedly still makes progress", () => {
   assert.equal(fixture.content(), content);
 });
 
-test("a compaction that proceeds without a checkpoint removes the stale file", () => {
+test("a checkpoint that cannot be replaced is discarded before its journal grows large", () => {
   const fixture = new Fixture();
   const { disk } = fixture.machine;
-  const { availableBytes } = disk;
-  for (let round = 0; round < 3; round++) {
-    fixture.write(30);
-    fixture.world.runFor(30_000);
-    assert.equal(fixture.checkpointFiles().length, 1);
-    disk.availableBytes = 0;
-    fixture.compact();
-    disk.availableBytes = availableBytes;
-    assert.deepEqual(fixture.checkpointFiles(), []);
-  }
+  fixture.write(30);
+  fixture.world.runFor(30_000);
+  const { open } = disk;
+  disk.open = (path, options) => {
+    if (path.includes("quorate-index-")) throw new Error("ENOSPC");
+    return open.call(disk, path, options);
+  };
+  const key = Buffer.alloc(2000, "k");
+  fixture.propose(RequestField.Put, encodePutRequest({ key }));
+  fixture.propose(RequestField.DeleteRange, encodeDeleteRangeRequest({ key }));
+  fixture.write(10);
+  fixture.compact();
+  assert.equal(fixture.journalEntryCount(), 1);
+  fixture.world.runFor(30_000);
+  assert.deepEqual([fixture.checkpointFiles(), fixture.journalEntryCount()], [[], 0]);
 });
 
 test("a corrupted checkpoint is removed at startup", () => {

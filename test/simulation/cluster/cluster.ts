@@ -264,6 +264,10 @@ export class SimCluster implements NodeObserver {
 
   opened(node: SimNode): void {
     this.safety.started(node.member!.id);
+    const { compaction, mvcc } = node.member!.state;
+    if (compaction.current?.records === "deleted")
+      this.count("recovery checkpoint older than a compaction");
+    if (mvcc.tombstoneJournal.sizeBytes > 0) this.count("recovery tombstone journal");
     this.onStarted?.(node);
     this.events.emit("opened", node);
   }

@@ -32,6 +32,8 @@ const EXPECTED: Readonly<Record<string, readonly string[]>> = {
   recovery: [
     ...Object.values(RECOVERY_MESSAGES),
     "in-process restart",
+    "checkpoint older than a compaction",
+    "tombstone journal",
     "divergence repaired",
     "divergence left to the operator",
     "restore from a backup",

@@ -4,6 +4,8 @@
 
 import { deepStrictEqual } from "node:assert";
 import { Job } from "../../../src/base/job.ts";
+import { Column } from "../../../src/state/accounting/prefix-tree.ts";
+import { isRecordKept, KeepSet } from "../../../src/state/mvcc/hash.ts";
 import { snapshotRecordsSteps, validSnapshots } from "../../../src/storage/wal/read-log.ts";
 import {
   encodePutRequest,
@@ -204,6 +206,7 @@ export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
   awaitFreeQuotas(cluster);
   compareStates(cluster);
   compareHashes(cluster);
+  compareRecords(cluster);
   for (const node of cluster.upNodes) {
     checkDatabase(cluster, node);
     checkLog(node);
@@ -336,6 +339,29 @@ function compareHashes(cluster: SimCluster): void {
     isEqual = areEqual();
   }
   require(isEqual, "hashes converge", () => hashes().join(" "));
+}
+
+/**
+ * Checks that compaction has left no record behind. It deletes only what the key index lists, and
+ * HashKV skips compacted records, so nothing else would notice.
+ */
+function compareRecords(cluster: SimCluster): void {
+  const isIdle = (node: SimNode): boolean => node.member!.state.compaction.current === undefined;
+  const haveFinished = cluster.runUntil(() => cluster.upNodes.every(isIdle), RECOVERY_LIMIT_MS);
+  require(haveFinished, "compactions finish", () => "a compaction is still running");
+  for (const { number, member } of cluster.upNodes) {
+    const { records, index, spaceUsage, compactRevision } = member!.mvcc;
+    const keepSet = new KeepSet(index, compactRevision, /* withTombstones */ true);
+    let count = 0;
+    records.scanRecords(0, 0, (main, sub, _tombstone, bytes, start, end) => {
+      const isKept = main >= compactRevision || isRecordKept(keepSet, main, sub, bytes, start, end);
+      require(isKept, "compaction leaves no garbage", () => `m${number} has ${main}.${sub}`);
+      count++;
+      return true;
+    });
+    const counted = spaceUsage.total(Column.Keys) + spaceUsage.total(Column.HistoryRecords);
+    equal(counted, count, `the number of records that m${number} accounts for`);
+  }
 }
 
 /** Runs the bolt consistency check right after a commit, when the freelist is exact. */

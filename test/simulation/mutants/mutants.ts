@@ -12,6 +12,7 @@ import { Members } from "../../../src/state/members.ts";
 import { Compaction } from "../../../src/state/mvcc/compaction.ts";
 import { KeyHistory } from "../../../src/state/mvcc/key-history.ts";
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
+import { TombstoneJournal } from "../../../src/state/mvcc/tombstone-journal.ts";
 import { ApplyOutcome } from "../../../src/state/outcome.ts";
 import { FanOut } from "../../../src/state/watch/fan-out.ts";
 import { WatchableStore } from "../../../src/state/watch/watchable-store.ts";
@@ -44,20 +45,22 @@ export interface Mutant {
 const store = WatchableStore.prototype;
 
 const injectTombstoneLoss = (): (() => void) =>
-  replace(KeyHistory.prototype, "findKeptByCompaction", (search) => {
+  replace(KeyHistory.prototype, "findObsoleteTombstone", (find) => {
     return function (this: KeyHistory, slot, atMain) {
-      const last = search.call(this, slot, atMain);
-      // A negative version marks a tombstone, and revision 0 means that nothing is kept.
-      if (this.foundMainRevision === atMain && this.foundVersion < 0) {
-        this.foundMainRevision = 0;
-        this.foundVersion = 1;
-      }
-      return last;
+      return find.call(this, slot, atMain + 1);
     };
   });
 
 export const mutants: readonly Mutant[] = [
   ...etcdBugMutants,
+  {
+    name: "compacts a tombstone that the index checkpoint lacks, without journaling it",
+    inject: () => replace(TombstoneJournal.prototype, "add", () => () => {}),
+  },
+  {
+    name: "forgets a key that has newer obsolete revisions after a compaction",
+    inject: () => replace(KeyHistory.prototype, "dueRevision", () => () => 2 ** 40),
+  },
   {
     name: "responds before a quorum has the entry",
     overrides: { members: 3 },
