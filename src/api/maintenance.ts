@@ -2,12 +2,13 @@
 // leadership transfer and downgrades.
 
 import { ETCD_VERSION } from "../base/etcd-version.ts";
-import { attempt, type Task, type TaskScope, waitFor } from "../io/task.ts";
+import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { WriteAdmission } from "../server/admission/admission.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { majorMinor } from "../server/cluster/version-monitor.ts";
 import type { Defragmenter } from "../server/maintenance/defragmenter.ts";
 import type { MemberStatus } from "../server/member/status.ts";
+import { debtAllowanceBytes } from "../server/options.ts";
 import { toInternalError } from "../server/replication/internal-error.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { KeyValueHash } from "../state/mvcc/hash.ts";
@@ -176,6 +177,15 @@ const MAX_QUEUED_BYTES = 512 * 1024;
  * because any blob may trigger a garbage collection.
  */
 const BLOBS_PER_SLICE = 16;
+/** See `limitPinnedBytes`. A snapshot transfer to a peer has the same timeout. */
+const STALL_TIMEOUT_MS = 60_000;
+const MAX_PINNED_MULTIPLE = 2;
+const PIN_CHECK_INTERVAL_MS = 1000;
+
+const snapshotTooSlow = new RpcError(
+  Code.Aborted,
+  "etcdserver: the snapshot was aborted, because it was read so slowly that the database could not reuse its free space; retry with a faster connection",
+);
 
 const encoder: Encoder<SnapshotResponseInit> = {
   size: sizeSnapshotResponse,
@@ -197,29 +207,68 @@ function* streamSnapshot(member: MaintenanceContext, call: StreamCall): Task {
   try {
     // An error such as an unreadable page fails only this call.
     const error = yield* attempt(sendSnapshot(member, call));
-    if (error instanceof Error) call.fail(toInternalError(member.log, error));
+    if (error instanceof RpcError) call.fail(error);
+    else if (error instanceof Error) call.fail(toInternalError(member.log, error));
     else call.end();
   } finally {
     if (member.tasks.isCanceled) call.fail(Errors.Stopped);
   }
 }
 
-function* sendSnapshot(member: MaintenanceContext, call: StreamCall): Task {
+function* sendSnapshot(member: MaintenanceContext, call: StreamCall): Task<RpcError | undefined> {
   const { clock, log, backend } = member;
   const beganMs = clock.monotonicMs();
   const snapshot = yield* backend.openSnapshot();
   const fields = { "total-bytes": snapshot.sizeBytes };
   try {
     log.info("sending database snapshot to client", fields);
-    yield* sendBlobs(member, call, snapshot);
+    const progress = { sentAtMs: clock.monotonicMs() };
+    const error = yield* race<unknown>([
+      sendBlobs(member, call, snapshot, progress),
+      limitPinnedBytes(member, snapshot, progress),
+    ]);
+    if (error instanceof RpcError) {
+      log.warn("aborted a database snapshot, because its client is too slow", fields);
+      return error;
+    }
   } finally {
     snapshot.close();
   }
   const took = `${((clock.monotonicMs() - beganMs) / 1000).toFixed(3)}s`;
   log.info("successfully sent database snapshot to client", { ...fields, took });
+  return undefined;
 }
 
-function* sendBlobs(member: MaintenanceContext, call: StreamCall, snapshot: BackendSnapshot): Task {
+/**
+ * Returns an error once the stream should give up its snapshot, whose pages cannot be reused. A
+ * snapshot holds back at most its own size, because pages that are written later are not pinned. A
+ * client that keeps reading may therefore take as long as it likes, unless several snapshots
+ * together hold back a multiple of the database, and this one is old enough to be among the causes.
+ */
+function* limitPinnedBytes(
+  { clock, backend, options, state }: MaintenanceContext,
+  snapshot: BackendSnapshot,
+  progress: { readonly sentAtMs: number },
+): Task<RpcError> {
+  const allowanceBytes = debtAllowanceBytes(options, state.quota.quotaBytes);
+  const { writtenBytes } = backend;
+  for (;;) {
+    yield* sleep(clock, PIN_CHECK_INTERVAL_MS);
+    const { pinnedBytes, sizeInUseBytes } = backend;
+    const isStalled = clock.monotonicMs() - progress.sentAtMs >= STALL_TIMEOUT_MS;
+    const isExcessive =
+      pinnedBytes > MAX_PINNED_MULTIPLE * Math.max(sizeInUseBytes, snapshot.sizeBytes) &&
+      backend.writtenBytes - writtenBytes > snapshot.sizeBytes;
+    if (pinnedBytes > allowanceBytes && (isStalled || isExcessive)) return snapshotTooSlow;
+  }
+}
+
+function* sendBlobs(
+  member: MaintenanceContext,
+  call: StreamCall,
+  snapshot: BackendSnapshot,
+  progress: { sentAtMs: number },
+): Task {
   const { clock, state } = member;
   const { sizeBytes } = snapshot;
   const send = (blob: Uint8Array, remainingBytes: number): void =>
@@ -230,6 +279,7 @@ function* sendBlobs(member: MaintenanceContext, call: StreamCall, snapshot: Back
         yield* waitFor((resume) => call.whenDrained(MAX_QUEUED_BYTES / 2, resume));
       }
       const untilMs = yield* waitFor<number>((resume) => clock.jobs.clients.enqueue(resume));
+      progress.sentAtMs = clock.monotonicMs();
       const end = Math.min(chunk.length, at + BLOBS_PER_SLICE * BLOB_BYTES);
       do {
         const blob = chunk.subarray(at, at + BLOB_BYTES);

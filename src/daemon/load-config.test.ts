@@ -115,7 +115,7 @@ test("without flags the configuration has etcd's defaults", async () => {
   assert.equal(config.dataDir, "default.etcd");
   assert.deepEqual([config.tickMs, config.electionMs], [100, 1000]);
   assert.deepEqual([config.backendBatchIntervalMs, config.backendBatchLimit], [100, 10_000]);
-  assert.deepEqual([config.compactionBatchLimit, config.compactionSleepMs], [1000, 10]);
+  assert.deepEqual([config.compactionBatchLimit, config.compactionSleepMs], [1000, 0]);
   assert.deepEqual([config.maxRequestBytes, config.maxTxnOps], [1_572_864, 128]);
   assert.equal(config.maxConcurrentStreams, 4_294_967_295);
   assert.equal(config.grpcKeepaliveIntervalMs, 7_200_000);

@@ -15,7 +15,7 @@
 //
 // The share is one of time, not of event-loop iterations. An iteration of a saturated member can
 // take tens of milliseconds, so one short step per iteration would starve the work when it is most
-// needed.
+// needed. If even half of the thread is not enough, server/admission/flow-control.ts slows writes.
 
 import { assert } from "../base/assert.ts";
 import type { Clock } from "./io.ts";

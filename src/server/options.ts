@@ -98,6 +98,8 @@ export interface TestOptions {
    * catch up. Default: derived from `memoryBytes`.
    */
   readonly catchupBytes?: number | undefined;
+  /** Overrides the result of `debtAllowanceBytes`. */
+  readonly debtAllowanceBytes?: number | undefined;
   /** Overrides `MAX_STARTUP_READ_BYTES`. */
   readonly maxStartupReadBytes?: number | undefined;
   /**
@@ -153,6 +155,7 @@ export interface MemberOptions extends TestOptions {
   readonly backendBatchLimit: number;
   readonly bootstrapDefragThresholdBytes: number;
   readonly compactionBatchLimit: number;
+  /** The minimum pause per batch of a compaction; 0 leaves the pauses to the pacer. */
   readonly compactionSleepMs: number;
   /** undefined: off. */
   readonly autoCompaction?: AutoCompaction | undefined;
@@ -206,6 +209,23 @@ export function scaleToMemory(
   limitBytes: number,
 ): number {
   return limitBytes * Math.min(1, memoryBytes / AMPLE_MEMORY_BYTES);
+}
+
+/** The allowance as a fraction of the quota, and its bounds. */
+const DEBT_ALLOWANCE_RATIO = 1 / 64;
+const MIN_DEBT_ALLOWANCE_BYTES = 32 << 20;
+const MAX_DEBT_ALLOWANCE_BYTES = 512 << 20;
+
+/**
+ * Returns by how much the database may grow because reclamation is behind or blocked, before the
+ * member slows down writes or ends the reads that are in the way.
+ */
+export function debtAllowanceBytes(
+  options: Pick<MemberOptions, "debtAllowanceBytes">,
+  quotaBytes: number,
+): number {
+  const shareBytes = Math.max(MIN_DEBT_ALLOWANCE_BYTES, DEBT_ALLOWANCE_RATIO * quotaBytes);
+  return options.debtAllowanceBytes ?? Math.min(MAX_DEBT_ALLOWANCE_BYTES, shareBytes);
 }
 
 /** How much larger a gRPC message may be than the request in it (etcd: grpcOverheadBytes). */

@@ -59,6 +59,18 @@ export function responderHeaders({ clusterId, memberId }: Responder): Record<str
   return { [CLUSTER_ID_HEADER]: idText(clusterId), [MEMBER_ID_HEADER]: idText(memberId) };
 }
 
+/**
+ * Returns the member that has put its `responderHeaders` on a request, if it is one of `members`.
+ */
+export function senderOf(
+  { headers = {} }: PeerRequest,
+  clusterId: bigint,
+  members: readonly MemberRecord[],
+): MemberRecord | undefined {
+  if (headers[CLUSTER_ID_HEADER] !== idText(clusterId)) return undefined;
+  return members.find(({ id }) => idText(id) === headers[MEMBER_ID_HEADER]);
+}
+
 /** @throws Error unless the response is a success of at most `maxBytes` from `expected` */
 export function checkResponder(
   { status, headers, body }: PeerResponse,

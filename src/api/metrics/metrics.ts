@@ -111,18 +111,35 @@ function storeMetrics(member: Member): Metric[] {
   ];
 }
 
-function compactionMetrics({ compactor: { metrics: m } }: Member): Metric[] {
+function compactionMetrics({ compactor, flowControl, writeQueue, backend }: Member): Metric[] {
+  const m = compactor.metrics;
   return [
     ...counters({
       etcd_debugging_mvcc_db_compaction_keys_total: [
         "Total key revisions deleted by compaction.",
         m.keys,
       ],
+      quorate_write_delay_seconds_total: [
+        "Total time that writes have waited for flow control or for space in the backend quota.",
+        writeQueue.waitedSeconds,
+      ],
     }),
     ...gauges({
       etcd_debugging_mvcc_db_compaction_last: [
         "Unix time at which the last compaction finished.",
         m.lastUnixSeconds,
+      ],
+      quorate_compaction_debt_bytes: [
+        "Bytes by which the running compaction has fallen behind the clients' writes.",
+        () => compactor.measureDebt(),
+      ],
+      quorate_write_slowdown_ratio: [
+        "Fraction of their write rate that this member's clients lose, because a member is falling behind.",
+        () => flowControl.slowdown,
+      ],
+      quorate_backend_pinned_bytes: [
+        "Size of the free pages that cannot be reused until a scrub, backup or snapshot has ended.",
+        () => backend.pinnedBytes,
       ],
     }),
     ...histograms({

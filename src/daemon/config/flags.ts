@@ -364,8 +364,7 @@ const FEATURE_FLAGS = {
     "compaction-sleep-interval",
     duration,
     0,
-    "Pause between compaction batches; 0 means 10ms.",
-    (ms) => ms || 10,
+    "Minimum pause between compaction batches; 0 means that compaction is paced by need.",
   ),
   watchProgressNotifyMs: flag(
     "watch-progress-notify-interval",

@@ -11,7 +11,7 @@ import type { RpcError } from "../../wire/status.ts";
 import { Proposals, type Waiter } from "../replication/proposals.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { Admission, MAX_UNCOMMITTED_BYTES } from "./admission.ts";
-import { SpaceQueue } from "./space-queue.ts";
+import { WriteQueue } from "./write-queue.ts";
 
 const { Put, DeleteRange, LeaseRevoke, Compaction } = RequestField;
 const TOO_MANY = Errors.RequestTooManyRequests;
@@ -35,6 +35,8 @@ class Fixture {
   };
   readonly proposals: Proposals;
   freeBytes = Number.POSITIVE_INFINITY;
+  readonly flowControl = { slowdown: 0, minBytesPerMs: 1 };
+  readonly writeQueue: WriteQueue;
   readonly #admission: Admission;
 
   constructor() {
@@ -50,16 +52,19 @@ class Fixture {
       appliedIndex: () => 0,
       wake() {},
     });
-    const spaceQueue = new SpaceQueue({
+    const writeQueue = new WriteQueue({
       ...env,
       proposals,
       status: { hasLeader: true },
       quotaAdmission: { canPropose: (bytes) => bytes < this.freeBytes },
+      flowControl: this.flowControl,
+      maxDelayedBytes: 100_000,
       spaceAlarm: { raise: (request) => request?.fail(Errors.NoSpace) },
     });
     const memory = { checkProposal: () => null };
     this.proposals = proposals;
-    this.#admission = new Admission({ ...env, proposals, spaceQueue, memory } as never);
+    this.writeQueue = writeQueue;
+    this.#admission = new Admission({ ...env, proposals, writeQueue, memory } as never);
   }
 
   /** Returns the error if the request is rejected immediately. Then reuses the request's memory. */
@@ -81,7 +86,10 @@ class Fixture {
   }
 
   pass(ms: number): void {
-    for (let passed = 0; passed < ms; passed += 5) this.clock.advance(5);
+    for (let passed = 0; passed < ms; passed += 5) {
+      this.clock.advance(5);
+      this.writeQueue.tick();
+    }
   }
 }
 
@@ -143,4 +151,37 @@ test("a write that waits for space fails after four seconds, or when the member 
   assert.deepEqual(fixture.errors, [Errors.NoSpace, Errors.Stopped]);
   assert.equal(fixture.write(DeleteRange), Errors.Stopped);
   assert.deepEqual(fixture.entries, []);
+});
+
+test("flow control reduces the write rate in proportion to the slowdown", () => {
+  const fixture = new Fixture();
+  /** Sends a write every 10 ms, with at most ten waiting. Returns how many were proposed. */
+  const writeFor = (ms: number): number => {
+    const before = fixture.entries.length;
+    for (let passed = 0; passed < ms; passed += 10) {
+      if (fixture.writeQueue.sizeBytes < 50_000) fixture.write(Put, "v".repeat(5000));
+      fixture.pass(10);
+    }
+    return fixture.entries.length - before;
+  };
+  assert.equal(writeFor(10_000), 1000);
+  for (const slowdown of [0.1, 0.5, 0.8, 0]) {
+    fixture.flowControl.slowdown = slowdown;
+    const count = writeFor(5000);
+    assert.ok(Math.abs(count - 500 * (1 - slowdown)) <= 15, `${count} writes at ${slowdown}`);
+  }
+  assert.deepEqual(fixture.errors, []);
+});
+
+test("flow control fails no write, and small writes overtake the delayed ones", () => {
+  const fixture = new Fixture();
+  fixture.flowControl.slowdown = 1;
+  fixture.pass(5);
+  for (let n = 0; n < 10; n++) fixture.write(Put, "<bulk>".padEnd(9000));
+  fixture.write(Put, "<small>");
+  assert.deepEqual(fixture.proposed, ["<bulk>", "<small>"]);
+  // More than the queue holds.
+  for (let n = 0; n < 6000; n++) fixture.write(Put, "<flood>");
+  fixture.pass(1010);
+  assert.deepEqual([fixture.entries.length, fixture.errors], [6011, []]);
 });

@@ -7,7 +7,7 @@
 //   2. write       every client write, once it is validated    called by handlers and lock-queue.ts
 //   3. #propose    every log entry, even an internal one       called by write and writeInternal
 //
-//   write ─────────┬─► backpressure, size, memory ─► wait for space ─► Proposals.propose ─► Raft
+//   write ─────────┬─► backpressure, size, memory ─► write queue ─► Proposals.propose ─► Raft
 //   writeInternal ─┘
 //
 // Membership changes are the only exception. They are Raft configuration changes, which
@@ -41,8 +41,8 @@ import type { MemoryAdmission } from "./memory-admission.ts";
 import { errorForMethod, type MethodPolicy } from "./method-policy.ts";
 import type { PrefixQuotas } from "./prefix-quotas.ts";
 import type { SpaceAlarm } from "./space-alarm.ts";
-import type { SpaceQueue } from "./space-queue.ts";
 import type { Throttles } from "./throttles.ts";
+import type { WriteQueue } from "./write-queue.ts";
 
 /** Maximum number of committed but unapplied entries (etcd: maxGapBetweenApplyAndCommitIndex). */
 const MAX_APPLY_BACKLOG = 5000;
@@ -58,9 +58,9 @@ const PRIORITY_REQUESTS: ReadonlySet<number> = new Set([
 ]);
 
 /**
- * Maximum total size of uncommitted entries, including those that wait for a leader or for space.
- * Without this limit, clients could exhaust memory during a disk stall or a few seconds without a
- * leader.
+ * Maximum total size of uncommitted entries, including those that wait for a leader or in the write
+ * queue. Without this limit, clients could exhaust memory during a disk stall or a few seconds
+ * without a leader.
  */
 export const MAX_UNCOMMITTED_BYTES: number = 512 * 1024 * 1024;
 
@@ -132,7 +132,7 @@ interface AdmissionDeps {
   readonly throttles: Throttles;
   readonly prefixQuotas: PrefixQuotas;
   readonly spaceAlarm: SpaceAlarm;
-  readonly spaceQueue: SpaceQueue;
+  readonly writeQueue: WriteQueue;
   readonly emptyLeases: EmptyLeaseLimit;
   readonly memory: MemoryAdmission;
 }
@@ -360,35 +360,35 @@ export class Admission implements InternalWriter {
     waiter: Waiter,
     authInfo: AuthInfo,
   ): void {
-    const { tasks, options, memory, spaceQueue, proposals } = this.#deps;
+    const { tasks, options, memory, writeQueue, proposals } = this.#deps;
     if (tasks.isCanceled) {
       waiter.fail(Errors.Stopped);
       return;
     }
     const entryBytes = proposals.entryBytesOf(field, end - start, authInfo);
-    const awaitsSpace = spaceQueue.mustWait(field, bytes, start, end, entryBytes);
+    const mustWait = writeQueue.mustWait(field, bytes, start, end, entryBytes);
     const rejection =
-      this.#checkBackpressure(field, entryBytes, awaitsSpace) ??
+      this.#checkBackpressure(field, entryBytes, mustWait) ??
       (entryBytes > options.maxRequestBytes ? Errors.RequestTooLarge : null) ??
       memory.checkProposal(field, bytes, start, end);
     if (rejection !== null) waiter.fail(rejection);
-    else if (!awaitsSpace) proposals.propose(field, bytes, start, end, waiter, authInfo);
+    else if (!mustWait) proposals.propose(field, bytes, start, end, waiter, authInfo);
     else {
       // `slice` would not copy a Buffer.
       const request = new Uint8Array(bytes.subarray(start, end));
-      spaceQueue.add({ field, request, entryBytes, authInfo, waiter });
+      writeQueue.add({ field, request, entryBytes, authInfo, waiter });
     }
   }
 
-  #checkBackpressure(field: number, entryBytes: number, awaitsSpace: boolean): RpcError | null {
-    const { proposals, spaceQueue, metrics } = this.#deps;
+  #checkBackpressure(field: number, entryBytes: number, mustWait: boolean): RpcError | null {
+    const { proposals, writeQueue, metrics } = this.#deps;
     const backlog = proposals.applyBacklog;
     const isBehind =
       backlog > MAX_APPLY_BACKLOG &&
       (!PRIORITY_REQUESTS.has(field) || backlog > MAX_PRIORITY_BACKLOG);
-    const queuedBytes = proposals.uncommittedBytes + spaceQueue.sizeBytes;
+    const queuedBytes = proposals.uncommittedBytes + writeQueue.sizeBytes;
     const isFull =
-      queuedBytes + entryBytes > this.#maxUncommittedBytes || (awaitsSpace && spaceQueue.isFull);
+      queuedBytes + entryBytes > this.#maxUncommittedBytes || (mustWait && writeQueue.isFull);
     if (!isBehind && !isFull) return null;
     metrics.proposalsFailed.add();
     return Errors.RequestTooManyRequests;

@@ -11,17 +11,18 @@ import { Pacer } from "../../io/pacer.ts";
 import { TaskScope } from "../../io/task.ts";
 import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
-import { Admission } from "../admission/admission.ts";
+import { Admission, maxUncommittedBytes } from "../admission/admission.ts";
 import { CallerLimiter } from "../admission/caller-limits.ts";
 import { ControlKeys } from "../admission/control-keys.ts";
 import { EmptyLeaseLimit } from "../admission/empty-lease-limit.ts";
+import { FlowControl } from "../admission/flow-control.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import { MemoryAdmission, type ProcessMemory } from "../admission/memory-admission.ts";
 import { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import { QuotaAdmission } from "../admission/quota-admission.ts";
 import { SpaceAlarm } from "../admission/space-alarm.ts";
-import { SpaceQueue } from "../admission/space-queue.ts";
 import { Throttles } from "../admission/throttles.ts";
+import { WriteQueue } from "../admission/write-queue.ts";
 import { Authentication } from "../auth/authentication.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
 import { Reauthorizer } from "../auth/reauthorizer.ts";
@@ -59,7 +60,7 @@ import type { Member } from "../member/member.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
 import { Reactions } from "../member/reactions.ts";
 import { MemberStatus } from "../member/status.ts";
-import { GRPC_OVERHEAD_BYTES, type MemberOptions, requestTimeoutMs } from "../options.ts";
+import { debtAllowanceBytes, GRPC_OVERHEAD_BYTES, type MemberOptions, requestTimeoutMs } from "../options.ts";
 import { NO_NETWORK } from "../peer-http.ts";
 import { AppliedWait } from "../replication/applied-wait.ts";
 import { Applier, type CachedTime } from "../replication/applier.ts";
@@ -221,7 +222,26 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const memory = new MemoryAdmission({ ...env, mvcc, memory: deps.memory });
   const spaceAlarm = new SpaceAlarm({ ...env, state, admission: internalWriter });
   const quotaAdmission = new QuotaAdmission({ options, state, backend });
-  const spaceQueue = new SpaceQueue({ ...env, status, proposals, quotaAdmission, spaceAlarm });
+  const allowanceBytes = debtAllowanceBytes(options, state.quota.quotaBytes);
+  const flowControl = new FlowControl({
+    ...env,
+    network,
+    members,
+    raft,
+    backend,
+    compactionDebtBytes: (): number => compactor.measureDebt(),
+    debtAllowanceBytes: allowanceBytes,
+  });
+  const writeQueue = new WriteQueue({
+    ...env,
+    status,
+    proposals,
+    quotaAdmission,
+    spaceAlarm,
+    flowControl,
+    // Delayed writes count as uncommitted, and must not cause others to be rejected.
+    maxDelayedBytes: maxUncommittedBytes(options) / 4,
+  });
   const prefixQuotas = new PrefixQuotas(mvcc, log, clock);
   prefixQuotas.refresh();
   const throttles = new Throttles({
@@ -244,7 +264,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     throttles,
     prefixQuotas,
     spaceAlarm,
-    spaceQueue,
+    writeQueue,
     controlKeys: new ControlKeys(state),
     emptyLeases: new EmptyLeaseLimit({ auth, memory, leases: state.leases }),
     memory,
@@ -419,12 +439,13 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   // --- Maintenance, backups and health
 
-  const compactor = new Compactor({
+  const compactor: Compactor = new Compactor({
     ...env,
+    pacer,
     state,
     backend,
-    sleepMs: options.compactionSleepMs,
-    hasWaitingWrites: () => !spaceQueue.isEmpty || memory.needsCompaction,
+    debtAllowanceBytes: allowanceBytes,
+    hasWaitingWrites: () => writeQueue.isWaitingForSpace || memory.needsCompaction,
   });
   const scrubber = new Scrubber({
     ...env,
@@ -499,6 +520,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     memory,
     throttles,
     prefixQuotas,
+    flowControl,
+    compactor,
     backups,
     archiver,
     quarantine,
@@ -537,6 +560,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     peerStatus,
     consistency,
     maintenance,
+    flowControl,
     sender,
     diagnostics,
     joinService,
@@ -570,6 +594,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     watchScheduler,
     leaseClock,
     memory,
+    flowControl,
+    writeQueue,
     spaceAlarm,
     prefixQuotas,
     throttles,
@@ -707,6 +733,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     auth,
     reauthorizer,
     admission,
+    flowControl,
+    writeQueue,
     callerLimiter,
     throttles,
     prefixQuotas,

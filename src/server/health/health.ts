@@ -35,6 +35,7 @@ import type {
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import type { RpcError } from "../../wire/status.ts";
+import type { FlowControl } from "../admission/flow-control.ts";
 import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
@@ -45,6 +46,7 @@ import type { ComparisonResult, ConsistencyCheck } from "../integrity/consistenc
 import type { Provenance } from "../integrity/provenance.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 import type { Repair } from "../integrity/repair.ts";
+import type { Compactor } from "../maintenance/compactor.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
 import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
@@ -89,6 +91,8 @@ interface HealthDeps {
   readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
   readonly throttles: Pick<Throttles, "active">;
   readonly prefixQuotas: Pick<PrefixQuotas, "states">;
+  readonly flowControl: Pick<FlowControl, "slowdown">;
+  readonly compactor: Pick<Compactor, "measureDebt">;
   readonly backups: BackupStatus | undefined;
   readonly archiver?: { health(): ArchiveHealth } | undefined;
   readonly quarantine: Pick<Quarantine, "phase">;
@@ -229,6 +233,8 @@ export class Health {
       disputedBy: consistency.disputedBy,
       withheldFrom: consistency.withheldFrom,
       unverifiedCopies: provenance.copies,
+      compactionDebt: this.#deps.compactor.measureDebt(),
+      writeSlowdownPercent: Math.round(100 * this.#deps.flowControl.slowdown),
     };
   }
 

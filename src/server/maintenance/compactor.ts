@@ -1,20 +1,23 @@
 // Runs scheduled compactions in the background. The work (state/mvcc/compaction.ts) is divided into
-// time slices with pauses in between, to limit the impact on request latency.
+// steps, and the pacer (io/pacer.ts) decides when the next one runs. Deletions reach the disk with
+// the backend's commits, which do not block the Raft log.
 //
-// `--compaction-sleep-interval` is the minimum pause per batch of records. A batch takes several
-// slices, and each slice is followed by its share of that pause. Pausing only after the whole batch
-// would noticeably delay requests, because about five slices would run in a row. Deletions reach
-// the disk with the backend's next regular commit. In contrast, etcd commits after each batch,
-// which blocks the Raft log for two disk syncs every few milliseconds.
+// The compaction debt measures how far a compaction has fallen behind. It grows with each byte that
+// clients write while a compaction runs, shrinks with each byte that it deletes, and never exceeds
+// what is left to delete. Garbage alone is not debt: a compaction of any size that deletes faster
+// than clients write has none. Flow control (admission/flow-control.ts) slows down writes when the
+// debt exceeds the allowance.
 //
-// A compaction that a defragmentation is waiting for runs without pauses (see `expedite`).
+// Slowing down writes would not help a compaction that waits for readers of the old revisions, so
+// that wait adds no debt. Instead, the reads are aborted once they hold back more than the
+// allowance.
 
 import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Gauge, Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
-import { MAX_STEPS_PER_SLICE, SLICE_MS } from "../../io/job-queue.ts";
+import type { Pace, Pacer } from "../../io/pacer.ts";
 import {
   Condition,
   nextIteration,
@@ -24,42 +27,39 @@ import {
   type TaskScope,
   waitFor,
 } from "../../io/task.ts";
-import type { CompactionJob, CompactionStep } from "../../state/mvcc/compaction.ts";
+import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { dbSizeLogFields } from "../../storage/defragmentation.ts";
-import { LOW_WATERMARK } from "./policy.ts";
+import { type MemberOptions, scaleToMemory } from "../options.ts";
+import { HISTORY_WINDOW_MS } from "./policy.ts";
 
 /**
- * The pause after a slice, as a multiple of the slice's duration. This limits a compaction to 11%
- * of the main thread, plus about as much for its commits. A million revisions take about 30 s.
+ * The debt that deleting one byte pays off. It is below 1, so that the database shrinks instead of
+ * merely keeping its size while flow control is active.
  */
-const PAUSE_FACTOR = 8;
-/**
- * Replaces `PAUSE_FACTOR` while writes or another compaction are waiting for the current
- * compaction, or when it cannot keep up with the write rate. The compaction then gets 50% of the
- * main thread.
- */
-const URGENT_PAUSE_FACTOR = 1;
-/**
- * A compaction is falling behind if at least half of the quota (`LOW_WATERMARK`) is in use and
- * clients have written this fraction of the quota since the compaction began.
- */
-const FALLING_BEHIND_RATIO = 1 / 32;
-/** Caps the pause, so that a slice that was slow on a busy host does not stall the compaction. */
-const MAX_PAUSE_MS = 50;
+const REPAYMENT_RATIO = 0.75;
 /** Retry delay while the revisions to delete are still needed by readers. */
 const BLOCKED_RETRY_MS = 10;
+/** How long a streamed response of compacted history may block a compaction in any case. */
+export const READER_GRACE_MS = 2000;
 /**
- * Limits the bytes that one commit deletes, because a commit holds the affected pages in memory.
+ * The bounds of the bytes that one commit deletes. A commit holds the affected pages in memory, and
+ * the WAL's writes queue behind it, so it should be small.
  */
-const MAX_COMMIT_BYTES = 4 << 20;
+const MIN_COMMIT_BYTES = 4 << 20;
+const MAX_COMMIT_BYTES = 64 << 20;
+/**
+ * Within those bounds, a commit deletes this multiple of what clients wrote during the previous
+ * one. With a fixed size, the duration of a commit would limit the rate of the compaction.
+ */
+const COMMIT_WRITE_MULTIPLE = 3;
 
 class CompactionMetrics {
   readonly keys: Counter = new Counter();
   readonly lastUnixSeconds: Gauge = new Gauge();
-  // As in etcd's metrics, a "pause" here is the time for which a slice blocks other work. It is not
-  // the sleep between slices.
+  // As in etcd's metrics, a "pause" here is the time for which a step blocks other work. It is not
+  // the sleep between steps.
   readonly indexPauseMs: Histogram = new Histogram(exponentialBounds(0.5, 2, 14));
   readonly pauseMs: Histogram = new Histogram(exponentialBounds(1, 2, 13));
   readonly totalMs: Histogram = new Histogram(exponentialBounds(100, 2, 14));
@@ -69,10 +69,11 @@ interface CompactorDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
-  readonly state: Pick<State, "compaction" | "quota">;
+  readonly options: Pick<MemberOptions, "compactionSleepMs" | "memoryBytes">;
+  readonly pacer: Pacer;
+  readonly state: Pick<State, "compaction" | "mvcc">;
   readonly backend: Backend;
-  /** `--compaction-sleep-interval`. */
-  readonly sleepMs: number;
+  readonly debtAllowanceBytes: number;
   /** Reports whether writes are waiting for the space that compaction frees. */
   readonly hasWaitingWrites: () => boolean;
 }
@@ -84,8 +85,15 @@ export class Compactor {
   readonly #changed = new Condition();
   /** The number of tasks that are waiting in `expedite`. */
   #expediteCount = 0;
-  /** `Compaction.deletedBytes` when the compactor last requested a commit. */
-  #committedBytes = 0;
+  /** The value of `Compaction.deletedBytes` at which the compactor requests the next commit. */
+  #commitAtBytes = 0;
+  /** `Backend.writtenBytes` when the last commit that the compactor requested had ended. */
+  #writtenAtCommitBytes = 0;
+  #debtBytes = 0;
+  /** The running totals as of which `#debtBytes` is up to date. */
+  readonly #measured = { writtenBytes: 0, deletedBytes: 0 };
+  /** True while clients' writes add to the debt. */
+  #accruesDebt = false;
 
   constructor(deps: CompactorDeps) {
     this.#deps = deps;
@@ -118,40 +126,76 @@ export class Compactor {
     }
   }
 
+  /** Returns the compaction debt in bytes. It is 0 while no compaction is scheduled. */
+  measureDebt(): number {
+    const { writtenBytes } = this.#deps.backend;
+    const { deletedBytes, backlogBytes, current, lastScheduled } = this.#deps.state.compaction;
+    // The backlog can omit the records of a compaction that is waiting for another.
+    const maxBytes = current === lastScheduled ? backlogBytes : Number.POSITIVE_INFINITY;
+    const measured = this.#measured;
+    const addedBytes = this.#accruesDebt ? writtenBytes - measured.writtenBytes : 0;
+    const repaidBytes = Math.ceil(REPAYMENT_RATIO * (deletedBytes - measured.deletedBytes));
+    measured.writtenBytes = writtenBytes;
+    measured.deletedBytes = deletedBytes;
+    this.#debtBytes = Math.max(
+      0,
+      Math.min(maxBytes, this.#debtBytes + addedBytes - repaidBytes),
+    );
+    return this.#debtBytes;
+  }
+
+  #setAccruesDebt(accruesDebt: boolean): void {
+    this.measureDebt();
+    this.#accruesDebt = accruesDebt;
+  }
+
+  readonly #isUrgent = (): boolean =>
+    this.#expediteCount > 0 ||
+    this.#debtBytes > this.#deps.debtAllowanceBytes ||
+    this.#deps.hasWaitingWrites();
+
   *#run(): Task {
-    const { clock, state, sleepMs } = this.#deps;
+    const { clock, backend, pacer, state } = this.#deps;
+    const { compaction } = state;
     for (;;) {
-      yield* this.#changed.until(() => state.compaction.current !== undefined);
+      yield* this.#changed.until(() => compaction.current !== undefined);
       // `wake` is called while an entry is being applied.
       yield* nextIteration(clock);
-      const job = state.compaction.current;
-      if (job !== undefined) yield* this.#compact(job);
-      this.#changed.notify();
-      yield* this.#pause(/* tookMs */ 0, sleepMs);
+      const pace = pacer.begin(this.#isUrgent);
+      this.#commitAtBytes = compaction.deletedBytes + MIN_COMMIT_BYTES;
+      this.#writtenAtCommitBytes = backend.writtenBytes;
+      while (compaction.current !== undefined) {
+        yield* this.#compact(compaction.current, pace);
+        this.#changed.notify();
+        yield* pace.afterStep(/* bytes */ 0);
+      }
+      this.#setAccruesDebt(false);
     }
   }
 
   /** Works on `job` until it has finished, or a snapshot has replaced the database. */
-  *#compact(job: CompactionJob): Task {
-    const { clock, state, backend, sleepMs } = this.#deps;
+  *#compact(job: CompactionJob, pace: Pace): Task {
+    const { clock, state, backend } = this.#deps;
     const { compaction } = state;
     const beganMs = clock.monotonicMs();
     const { deletedTotal } = compaction;
-    const { writtenBytes } = backend;
     while (!job.isDone) {
       assert(compaction.current === job, "compactions run out of order", job.revision);
-      const sliceBeganMs = clock.monotonicMs();
-      const result = this.#runSlice(sliceBeganMs + SLICE_MS);
-      const tookMs = clock.monotonicMs() - sliceBeganMs;
-      const isBehind = this.#isFallingBehind(backend.writtenBytes - writtenBytes);
-      if (result === "blocked") yield* sleep(clock, BLOCKED_RETRY_MS);
+      // The hash deletes nothing, so it counts as falling behind only if the next compaction is
+      // due.
+      this.#setAccruesDebt(job.phase !== "hash" || job !== compaction.lastScheduled);
+      const stepBeganMs = clock.monotonicMs();
+      const { deletedBytes } = compaction;
+      const result = compaction.step();
+      const tookMs = clock.monotonicMs() - stepBeganMs;
+      if (result === "blocked") yield* this.#awaitReaders(job);
       else if (result === "index") {
         this.metrics.indexPauseMs.observe(tookMs);
-        yield* this.#pause(tookMs, /* minMs */ 0, isBehind);
+        yield* pace.afterStep(/* bytes */ 0);
       } else if (result === "records") {
         this.metrics.pauseMs.observe(tookMs);
         yield* this.#awaitBackend();
-        yield* this.#pause(tookMs, sleepMs * compaction.batchFraction, isBehind);
+        yield* this.#pause(pace, compaction.deletedBytes - deletedBytes);
       } else {
         this.metrics.pauseMs.observe(tookMs);
         this.#report(job, clock.monotonicMs() - beganMs, compaction.deletedTotal - deletedTotal);
@@ -162,60 +206,67 @@ export class Compactor {
     }
   }
 
-  #runSlice(untilMs: number): CompactionStep {
-    const { clock, state, hasWaitingWrites } = this.#deps;
-    const isUrgent = this.#expediteCount > 0 || hasWaitingWrites();
-    let result = state.compaction.step();
-    // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
-    // If the compaction is urgent, run further steps until the time slice is used up.
-    for (let count = 1; count < MAX_STEPS_PER_SLICE && isUrgent && result === "records"; count++) {
-      if (clock.monotonicMs() >= untilMs) break;
-      result = state.compaction.step();
-    }
-    return result;
+  /**
+   * Waits until no reader needs the revisions that `job` deletes. Aborts the reads that a client
+   * can stall if they hold back too much space, or are still open when the next compaction would be
+   * due.
+   */
+  *#awaitReaders(job: CompactionJob): Task {
+    const { clock, log, backend, state, debtAllowanceBytes, hasWaitingWrites } = this.#deps;
+    const { pins } = state.mvcc;
+    const beganMs = clock.monotonicMs();
+    const { writtenBytes } = backend;
+    this.#setAccruesDebt(false);
+    // A partially applied transaction blocks the job too, so wait at least once.
+    do {
+      yield* sleep(clock, BLOCKED_RETRY_MS);
+      const waitedMs = clock.monotonicMs() - beganMs;
+      const heldBytes = Math.min(
+        state.compaction.backlogBytes,
+        backend.writtenBytes - writtenBytes,
+      );
+      const isNeeded =
+        heldBytes > debtAllowanceBytes || waitedMs >= HISTORY_WINDOW_MS || hasWaitingWrites();
+      if (job.isDone || waitedMs < READER_GRACE_MS || !isNeeded) continue;
+      const count = pins.abortReaders(job.revision);
+      if (count === 0) continue;
+      log.warn("aborted reads that were blocking a compaction", {
+        "compact-revision": job.revision,
+        count,
+        waited: formatDurationMs(waitedMs),
+      });
+    } while (!job.isDone && pins.hasBelow(job.revision));
   }
 
   /**
    * Commits if the backend is overloaded, or if too many deletions are uncommitted and no writes
-   * are waiting for space. Otherwise waits for the pages that the last slice did not find in
-   * memory.
+   * are waiting for space. Otherwise waits for the pages that the last step did not find in memory.
    */
   *#awaitBackend(): Task {
-    const { state, backend, hasWaitingWrites } = this.#deps;
+    const { state, backend, options, hasWaitingWrites } = this.#deps;
     const { deletedBytes } = state.compaction;
-    const canContinue =
-      deletedBytes - this.#committedBytes < MAX_COMMIT_BYTES || hasWaitingWrites();
+    const canContinue = deletedBytes < this.#commitAtBytes || hasWaitingWrites();
     if (canContinue && !backend.isOverloaded) {
       yield* waitFor((resume) => backend.afterPrefetch(resume));
       return;
     }
-    this.#committedBytes = deletedBytes;
     yield* waitFor((resume) => backend.commit(resume));
+    const neededBytes = COMMIT_WRITE_MULTIPLE * (backend.writtenBytes - this.#writtenAtCommitBytes);
+    const maxBytes = scaleToMemory(options, MAX_COMMIT_BYTES);
+    this.#commitAtBytes =
+      deletedBytes + Math.max(MIN_COMMIT_BYTES, Math.min(maxBytes, neededBytes));
+    this.#writtenAtCommitBytes = backend.writtenBytes;
   }
 
-  /** Pauses after a slice that took `tookMs`. `expedite` ends the pause. */
-  *#pause(tookMs: number, minMs: number, isFallingBehind = false): Task {
-    const { clock, state, hasWaitingWrites } = this.#deps;
-    const { current, lastScheduled } = state.compaction;
-    const isBlockingWrites = hasWaitingWrites();
-    // If `current` is not `lastScheduled`, another compaction is waiting for it.
-    const isUrgent = isBlockingWrites || isFallingBehind || current !== lastScheduled;
-    const shareMs = Math.min(
-      tookMs * (isUrgent ? URGENT_PAUSE_FACTOR : PAUSE_FACTOR),
-      MAX_PAUSE_MS,
-    );
-    const pauseMs = isBlockingWrites ? shareMs : Math.max(minMs, shareMs);
-    const isExpedited = (): boolean => this.#expediteCount > 0;
-    if (!isExpedited()) yield* race([sleep(clock, pauseMs), this.#changed.until(isExpedited)]);
-    if (isExpedited()) yield* nextIteration(clock);
-  }
-
-  /** `writtenBytes` is what clients have written since the compaction began. */
-  #isFallingBehind(writtenBytes: number): boolean {
-    const { state, backend } = this.#deps;
-    const { quotaBytes } = state.quota;
-    const isHalfFull = backend.sizeInUseBytes >= LOW_WATERMARK * quotaBytes;
-    return isHalfFull && writtenBytes >= FALLING_BEHIND_RATIO * quotaBytes;
+  /**
+   * Pauses after a step that deleted `bytes`. `--compaction-sleep-interval` is the minimum pause
+   * per batch of records, unless the compaction is urgent. Each step gets its share of it.
+   */
+  *#pause(pace: Pace, bytes: number): Task {
+    const { options, state } = this.#deps;
+    const minMs = options.compactionSleepMs * state.compaction.batchFraction;
+    if (minMs === 0 || this.#isUrgent()) yield* pace.afterStep(bytes);
+    else yield* race([pace.afterStep(bytes, minMs), this.#changed.until(this.#isUrgent)]);
   }
 
   #report(job: CompactionJob, tookMs: number, deletedCount: number): void {

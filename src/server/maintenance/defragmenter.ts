@@ -18,14 +18,12 @@ import type { Backend } from "../../storage/backend.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { awaitReadBarrier, type ReadBarrier } from "../replication/reads.ts";
-import type { Compactor } from "./compactor.ts";
+import { type Compactor, READER_GRACE_MS } from "./compactor.ts";
 
 /** How long to wait for the leader's commit index. etcdctl's default timeout is 5 s. */
 const LEADER_TIMEOUT_MS = 2000;
 /** How often to check whether the committed entries have been applied. */
 const APPLY_POLL_MS = 10;
-/** How long a streamed response of compacted history may delay a requested defragmentation. */
-const READER_GRACE_MS = 2000;
 /** How long the readers that are not aborted, such as HashKV, may delay a defragmentation. */
 const READER_TIMEOUT_MS = 30_000;
 
@@ -42,7 +40,7 @@ interface DefragmenterDeps {
   readonly scrubber: { pauseDuring(work: Task): Task };
 }
 
-/** Only a defragmentation that a client has requested may abort other clients' reads. */
+/** Only a defragmentation that a client has requested is a reason to abort other clients' reads. */
 type Requester = "client" | "auto-maintenance";
 
 export class Defragmenter {

@@ -141,16 +141,29 @@ const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>
     { action: "compact", isUrgent: true },
   ],
   [
-    "urgent compaction starts earlier in a large store, where it takes longer",
+    "urgent compaction starts earlier with much history, because it takes longer",
     {
       quotaBytes: 2000 * MB,
       fileBytes: 1500 * MB,
       inUseBytes: 1500 * MB,
       historyBytes: 1300 * MB,
       windowRevision: 0,
-      writtenBytesPerMs: MB / 50,
+      writtenBytesPerMs: MB / 10,
     },
     { action: "compact", isUrgent: true },
+  ],
+  [
+    "a long compaction is no reason to give up recent history while much of the quota is free",
+    {
+      quotaBytes: 40_000 * MB,
+      fileBytes: 30_000 * MB,
+      inUseBytes: 30_000 * MB,
+      historyBytes: 15_000 * MB,
+      windowRevision: 0,
+      writtenBytesPerMs: MB / 20,
+      compactionMs: 150_000,
+    },
+    { action: "none" },
   ],
   [
     "critical watermark: compacts everything older than the window",
@@ -204,6 +217,16 @@ const rows: readonly (readonly [string, Partial<PolicyInputs>, Partial<Decision>
     { revision: 20 },
   ],
   ["defragments a bloated file", bloated, { action: "defragment" }],
+  [
+    "does not defragment free pages that writes will refill before the next compaction",
+    { fileBytes: 45 * MB, inUseBytes: 25 * MB, lastMinuteBytes: 4 * MB },
+    { action: "none" },
+  ],
+  [
+    "defragments free pages that slow writes would not refill",
+    { fileBytes: 45 * MB, inUseBytes: 25 * MB, lastMinuteBytes: 0.5 * MB },
+    { action: "defragment" },
+  ],
   [
     "does not defragment a file without free pages",
     { ...bloated, inUseBytes: 40 * MB },

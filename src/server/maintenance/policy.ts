@@ -37,21 +37,23 @@ export const CRITICAL_WATERMARK = 0.95;
 const URGENT_RECLAIM_RATIO = 0.2;
 /**
  * Until a compaction has been measured, its duration is estimated as this base plus the costs per
- * record and per byte below. The base covers the 100 ms between decisions, asking the peers which
- * history their clients need, and the scan of the key index.
+ * record and per byte of history below. The base covers the 100 ms between decisions, and asking
+ * the peers which history their clients need.
  */
 const COMPACTION_BASE_MS = 500;
 const COMPACTION_MS_PER_RECORD = 0.01;
-/**
- * A compaction hashes all values at about 100 MB/s, because it is throttled to 11% of the main
- * thread's time (compactor.ts).
- */
-const COMPACTION_MS_PER_BYTE = 1e-5;
+/** About 500 MB/s. */
+const COMPACTION_MS_PER_BYTE = 2e-6;
 /**
  * The safety factor for the space that is reserved for writes during a compaction. The next
  * compaction may take longer than the last, and clients may write faster.
  */
 const RESERVE_FACTOR = 2;
+/**
+ * Space is reserved for at most this much of a compaction's duration. A long compaction frees space
+ * from its start, and faster than clients write (io/pacer.ts).
+ */
+const MAX_CATCH_UP_MS = 5000;
 /**
  * How much history to keep above the low watermark. Kubernetes informers reconnect within minutes.
  */
@@ -286,9 +288,10 @@ function decideForQuota(inputs: PolicyInputs): Decision {
 
 /** Returns the fraction of the quota that must still be free when an urgent compaction starts. */
 function reserveRatioOf(inputs: PolicyInputs): number {
-  const { compactionMs, recordCount, inUseBytes, writtenBytesPerMs } = inputs;
-  const scanMs = COMPACTION_MS_PER_RECORD * recordCount + COMPACTION_MS_PER_BYTE * inUseBytes;
-  const expectedMs = compactionMs || COMPACTION_BASE_MS + scanMs;
+  const { compactionMs, historyRecords, historyBytes, writtenBytesPerMs } = inputs;
+  const deleteMs =
+    COMPACTION_MS_PER_RECORD * historyRecords + COMPACTION_MS_PER_BYTE * historyBytes;
+  const expectedMs = Math.min(compactionMs || COMPACTION_BASE_MS + deleteMs, MAX_CATCH_UP_MS);
   const share = (RESERVE_FACTOR * writtenBytesPerMs * expectedMs) / quotaOf(inputs);
   return Math.min(1 - LOW_WATERMARK, Math.max(1 - CRITICAL_WATERMARK, share));
 }
@@ -314,10 +317,15 @@ function decideDefragmentation(inputs: PolicyInputs): Decision {
   if ((isGrowing || reserveRatioOf(inputs) > 1 - CRITICAL_WATERMARK) && fileBytes < quota)
     return NO_ACTION;
   const freeBytes = fileBytes - inUseBytes;
+  // Kubernetes compacts every five minutes, and its writes refill the freed pages until the next
+  // compaction. Moving data out of their way would cost I/O in every period and gain nothing.
+  const refillBytes = fileBytes < quota ? (inputs.lastMinuteBytes * HISTORY_WINDOW_MS) / 60_000 : 0;
+  const gainBytes = freeBytes - refillBytes;
   const isBloated =
-    fileBytes >= MAX_BLOAT_FACTOR * inUseBytes && freeBytes >= MIN_DEFRAGMENTATION_GAIN * quota;
+    fileBytes >= MAX_BLOAT_FACTOR * (inUseBytes + refillBytes) &&
+    gainBytes >= MIN_DEFRAGMENTATION_GAIN * quota;
   const isNearQuota =
-    fileBytes >= FILE_WATERMARK * quota && freeBytes >= MIN_NEAR_QUOTA_GAIN * quota;
+    fileBytes >= FILE_WATERMARK * quota && gainBytes >= MIN_NEAR_QUOTA_GAIN * quota;
   if (!isBloated && !isNearQuota) return NO_ACTION;
   const free = `${percent(freeBytes / fileBytes)} of the file is reclaimable`;
   const near = `and the file is at ${percent(fileBytes / quota)} of the quota`;

@@ -76,6 +76,7 @@ class Peer {
       readyOrWait,
       status: { isQuarantined: false },
       maintenance: { handleRetentionRequest: () => assert.fail("unexpected request") },
+      flowControl: { handleReport: () => assert.fail("unexpected request") },
       sender: undefined as never,
       tasks: new TaskScope(),
       hashKv: (revision) =>

@@ -12,6 +12,7 @@
 //   /quorate/diagnostics    health/diagnostics.ts
 //   /quorate/repair         integrity/repair.ts
 //   /quorate/leases         leases/renewal-batch.ts
+//   /quorate/pressure       admission/flow-control.ts
 //   /quorate/retention      maintenance/auto-maintenance.ts
 //   /quorate/join/          auto-join/protocol.ts
 //
@@ -26,6 +27,7 @@ import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
+import { type FlowControl, PRESSURE_PATH } from "../admission/flow-control.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { JoinService } from "../auto-join/join-service.ts";
 import { JOIN_PREFIX } from "../auto-join/protocol.ts";
@@ -67,6 +69,7 @@ interface PeerRequestsDeps {
   readonly memberId: bigint;
   readonly status: { readonly isQuarantined: boolean };
   readonly maintenance: Pick<MaintenanceScheduler, "handleRetentionRequest">;
+  readonly flowControl: Pick<FlowControl, "handleReport">;
   readonly sender: SnapshotSender;
   readonly diagnostics: Pick<Diagnostics, "handlePeerRequest">;
   /** Undefined without --auto-join. */
@@ -145,6 +148,11 @@ export class PeerRequests {
         break;
       case RETENTION_PATH:
         respond(this.#deps.maintenance.handleRetentionRequest());
+        break;
+      case PRESSURE_PATH:
+        this.#requireMethod("POST", request, respond, () =>
+          respond(this.#deps.flowControl.handleReport(request)),
+        );
         break;
       case RENEWAL_BATCH_PATH:
         this.#requireMethod("POST", request, respond, () =>

@@ -7,10 +7,12 @@
 import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { ConfChangeOutcome, State } from "../../state/state.ts";
+import type { FlowControl } from "../admission/flow-control.ts";
 import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { SpaceAlarm } from "../admission/space-alarm.ts";
 import type { Throttles } from "../admission/throttles.ts";
+import type { WriteQueue } from "../admission/write-queue.ts";
 import type { Archiver } from "../backup/archiver.ts";
 import type { Backups } from "../backup/backups.ts";
 import type { Leadership } from "../cluster/leadership.ts";
@@ -52,6 +54,8 @@ interface ReactionDeps {
   readonly leaseClock: LeaseClock;
 
   readonly memory: MemoryAdmission;
+  readonly flowControl: FlowControl;
+  readonly writeQueue: WriteQueue;
   readonly spaceAlarm: SpaceAlarm;
   readonly prefixQuotas: PrefixQuotas;
   readonly throttles: Throttles;
@@ -89,6 +93,9 @@ export class Reactions implements ApplyListener {
     reads.tick();
     membership.tick();
     memory.update();
+    if (this.#isQuarantined) return;
+    this.#deps.flowControl.tick();
+    this.#deps.writeQueue.tick();
   }
 
   // --- Leadership

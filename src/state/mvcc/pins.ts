@@ -29,10 +29,13 @@ export class RevisionPins {
 
   /**
    * Aborts the readers of revisions below `revision` that a slow client could stall. Only those
-   * readers register in `abortCallbacks`. All others finish on their own.
+   * readers register in `abortCallbacks`. All others finish on their own. Returns how many were
+   * aborted.
    */
-  abortReaders(revision: number = Number.POSITIVE_INFINITY): void {
-    for (const [abort, pinned] of [...this.abortCallbacks]) if (pinned < revision) abort();
+  abortReaders(revision: number = Number.POSITIVE_INFINITY): number {
+    const readers = [...this.abortCallbacks].filter(([, pinned]) => pinned < revision);
+    for (const [abort] of readers) abort();
+    return readers.length;
   }
 
   /** Reports whether a reader needs a revision below `revision`. */

@@ -14,6 +14,8 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "fetching the rest of the database snapshot": "snapshot transfer resumed",
   "auto-maintenance": "auto-maintenance",
   "database scrub found no corruption": "scrub",
+  "slowing down writes": "flow control",
+  "aborted reads that were blocking": "blocking read aborted",
   "finished defragment": "requested defragmentation",
   "removing a member that has lost its data": "member replaced",
   "removing a learner that has failed": "dead learner removed",

@@ -204,6 +204,7 @@ export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
   readAll(cluster);
   awaitCaughtUp(cluster, cluster.upNodes);
   awaitFreeQuotas(cluster);
+  awaitFullSpeed(cluster);
   compareStates(cluster);
   compareHashes(cluster);
   compareRecords(cluster);
@@ -212,6 +213,22 @@ export function runFinalChecks(cluster: SimCluster, workload: Workload): void {
     checkLog(node);
   }
   awaitExpectedFiles(cluster);
+}
+
+/** Checks that compactions finish, and that writes are no longer slowed down afterward. */
+function awaitFullSpeed(cluster: SimCluster): void {
+  const slowNodes = (): SimNode[] =>
+    cluster.upNodes.filter(({ member }) => {
+      const { state, flowControl, writeQueue } = member!;
+      const isCompacting = state.compaction.current !== undefined;
+      return isCompacting || flowControl.slowdown > 0 || writeQueue.sizeBytes > 0;
+    });
+  const isOver = cluster.runUntil(() => slowNodes().length === 0, RECOVERY_LIMIT_MS);
+  require(isOver, "compaction and flow control end", () =>
+    slowNodes()
+      .map(({ number, member }) => `m${number} is slowed down by ${member!.flowControl.slowdown}`)
+      .join(", "));
+  awaitCaughtUp(cluster, cluster.upNodes);
 }
 
 /** The files that a member may retain indefinitely, relative to its data directory. */

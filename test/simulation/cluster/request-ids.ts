@@ -2,7 +2,7 @@
 // does not expose the ID, so this module intercepts the ID generator. A write gets its ID when it
 // is proposed, so the two places where it can wait before that are intercepted too.
 
-import { SpaceQueue } from "../../../src/server/admission/space-queue.ts";
+import { WriteQueue } from "../../../src/server/admission/write-queue.ts";
 import { Proposals, type Waiter } from "../../../src/server/replication/proposals.ts";
 import { Reads } from "../../../src/server/replication/reads.ts";
 import { RequestIds } from "../../../src/server/replication/request-ids.ts";
@@ -42,8 +42,8 @@ Reads.prototype.wait = function (this: Reads, waiter): void {
   });
 };
 
-const { add } = SpaceQueue.prototype;
-SpaceQueue.prototype.add = function (this: SpaceQueue, write): void {
+const { add } = WriteQueue.prototype;
+WriteQueue.prototype.add = function (this: WriteQueue, write): void {
   waitingForSpace.set(write.waiter, current);
   add.call(this, write);
 };

@@ -254,6 +254,7 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
       backup: features.has("backups")
         ? drawBackup(root.fork("backup"), features, isLong)
         : undefined,
+      debtAllowanceBytes: root.fork("debt").pick([undefined, 200, 5000]),
       archiveQueueBytes: root.fork("archive queue").pick([undefined, 2000]),
       ...overrides.options,
     },
@@ -362,7 +363,7 @@ function drawOptions(
     backendSmallBatchIntervalMs: random.pick([undefined, 1000]),
     backendBatchLimit: random.pick([1, 10, 1000]),
     compactionBatchLimit: random.pick([1, 5, 1000]),
-    compactionSleepMs: random.pick([1, 10]),
+    compactionSleepMs: random.pick([0, 10]),
     watchProgressNotifyMs: random.pick([isLong ? 10_000 : 150, 1000, 600_000]),
     leaseCheckpoint: random.oneIn(3),
   };

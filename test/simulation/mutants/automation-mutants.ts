@@ -34,6 +34,19 @@ export const automationMutants: readonly Mutant[] = [
     inject: () => replace(Compactor.prototype, "expedite", () => () => returning(undefined)),
   },
   {
+    name: "keeps the compaction debt after the compaction has finished",
+    violates: /^compaction and flow control end/,
+    inject: () => {
+      const peaks = new WeakMap<Compactor, number>();
+      return replace(Compactor.prototype, "measureDebt", (measureDebt) => {
+        return function (this: Compactor) {
+          peaks.set(this, Math.max(peaks.get(this) ?? 0, measureDebt.call(this)));
+          return peaks.get(this)!;
+        };
+      });
+    },
+  },
+  {
     name: "sends a snapshot although it may have diverged",
     overrides: {
       members: 3,

@@ -123,6 +123,7 @@ function summaryLines(report: HealthReport): string {
   const endpoints = `${responded} of ${countOf(report.endpoints.length, "endpoint")} sent a report`;
   const lines = [
     ["Requests:", requestsText(report)],
+    ...flowControlLines(report).map((line, at) => [at === 0 ? "Writes:" : "", line] as const),
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
     ["View:", `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`],
   ] as const;
@@ -142,6 +143,18 @@ function requestsText({ members }: HealthReport): string {
     ...failureText(failedReads, reads, "read"),
   ];
   return parts.length === 0 ? "" : `${parts.join(" and ")} failed in the last minute`;
+}
+
+function flowControlLines({ members }: HealthReport): string[] {
+  return members.flatMap((member) => {
+    const { compactionDebt = 0, writeSlowdownPercent = 0 } =
+      (member.reachable && member.report) || {};
+    const parts = [
+      ...(compactionDebt > 0 ? [`${humanSize(compactionDebt)} of compaction debt`] : []),
+      ...(writeSlowdownPercent > 0 ? [`slowed down by ${writeSlowdownPercent}%`] : []),
+    ];
+    return parts.length === 0 ? [] : `${displayName(member)}: ${parts.join("; ")}`;
+  });
 }
 
 function backupLines({ members }: HealthReport): string[] {

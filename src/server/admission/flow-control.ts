@@ -1,0 +1,178 @@
+// Decides how much to slow down writes while a member is falling behind, so that the cluster does
+// not accept more than it can sustain. write-queue.ts enforces the result before a write is
+// proposed.
+//
+// Each member measures its own pressure, as the higher of two values:
+//
+//                     pressure 0              pressure 1
+//   compaction debt   up to the allowance     twice the allowance
+//   apply lag         up to 250 ms            1.5 s
+//
+// The write rate falls linearly with the pressure, so it settles at what the member can sustain.
+// Every member applies every write, wherever its client is connected. A member under pressure
+// therefore reports it to its peers, and nothing is sent otherwise:
+//
+//   POST /quorate/pressure   the pressure as decimal text, with the sender's IDs in headers
+//
+// A member's own pressure, and the pressure that a quorum cannot avoid, apply in full. A minority
+// must not be able to stall the cluster, so its effect is capped, and a member that keeps falling
+// behind nevertheless is ignored. So are learners, and members that run etcd.
+
+import type { Logger } from "../../base/log.ts";
+import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Members } from "../../state/members.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { queryPeer, responderHeaders, senderOf, textResponse } from "../peer-http.ts";
+
+export const PRESSURE_PATH = "/quorate/pressure";
+/** The apply lag at which pressure begins. A slow fsync or a large transaction stays below it. */
+const MAX_NORMAL_LAG_MS = 250;
+/** The apply lag at pressure 1. Requests that wait for apply time out after about 7 s. */
+const FULL_PRESSURE_LAG_MS = 1500;
+/** Bounds the memory for measuring the apply lag. */
+const MAX_LAG_SAMPLES = 100;
+/** A minority of the members can take away at most this fraction of the write rate. */
+const MAX_MINORITY_SLOWDOWN = 0.4;
+/** At this pressure, slowing down has evidently not helped a minority member. */
+const HOPELESS_PRESSURE = 4;
+const REPORT_INTERVAL_MS = 200;
+/** A report is valid for this long, because its sender may have failed. */
+const REPORT_TTL_MS = 1000;
+/** Writes are never limited to less than this, which is enough for 1,000 small writes a second. */
+const MIN_BYTES_PER_MS = 1024;
+/** The minimum time between two log messages, because the pressure can hover around 0. */
+const LOG_INTERVAL_MS = 60_000;
+
+interface FlowControlDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly log: Logger;
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  readonly network: Pick<Network, "request">;
+  readonly members: Pick<Members, "all" | "find">;
+  readonly raft: Pick<Raft, "commit">;
+  readonly backend: Pick<Backend, "appliedIndex">;
+  /** See `Compactor.measureDebt`. */
+  readonly compactionDebtBytes: () => number;
+  readonly debtAllowanceBytes: number;
+}
+
+export class FlowControl {
+  /** The fraction of their rate that this member's clients lose, from 0 to 1. */
+  slowdown = 0;
+  /** The lowest rate limit. It is scaled down only for the tiny allowances of simulations. */
+  readonly minBytesPerMs: number;
+  readonly #deps: FlowControlDeps;
+  #pressure = 0;
+  /** When each commit index that is not applied yet was first seen, oldest first. */
+  readonly #unapplied: { readonly atMs: number; index: number }[] = [];
+  readonly #reports = new Map<bigint, { readonly atMs: number; readonly pressure: number }>();
+  /** The peers that `#report` is running for. */
+  readonly #recipients = new Set<bigint>();
+  #loggedAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(deps: FlowControlDeps) {
+    this.#deps = deps;
+    this.minBytesPerMs = Math.min(MIN_BYTES_PER_MS, deps.debtAllowanceBytes / 1000);
+  }
+
+  /** Measures the pressure and updates `slowdown`. Called once per heartbeat interval. */
+  tick(): void {
+    const { clock, log, compactionDebtBytes, debtAllowanceBytes } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const debtBytes = compactionDebtBytes();
+    const lagMs = this.#measureApplyLag(nowMs);
+    this.#pressure = Math.max(
+      0,
+      debtBytes / debtAllowanceBytes - 1,
+      (lagMs - MAX_NORMAL_LAG_MS) / (FULL_PRESSURE_LAG_MS - MAX_NORMAL_LAG_MS),
+    );
+    this.slowdown = Math.min(1, Math.max(this.#pressure, this.#slowdownForPeers(nowMs)));
+    if (this.#pressure > 0) this.#startReporting();
+    if (this.#pressure < MAX_MINORITY_SLOWDOWN || nowMs - this.#loggedAtMs < LOG_INTERVAL_MS)
+      return;
+    this.#loggedAtMs = nowMs;
+    log.info("slowing down writes, because this member is falling behind", {
+      "compaction-debt-bytes": Math.round(debtBytes),
+      "apply-lag": `${Math.round(lagMs)}ms`,
+    });
+  }
+
+  /** Handles a peer's report of its pressure. */
+  handleReport(request: PeerRequest): PeerResponse {
+    const { clock, clusterId, members } = this.#deps;
+    const sender = senderOf(request, clusterId, members.all());
+    if (sender === undefined)
+      return textResponse(412, "the sender is not a member of this cluster");
+    const pressure = Number(Buffer.from(request.body?.subarray(0, 32) ?? []).toString());
+    if (!(pressure >= 0)) return textResponse(400, "invalid pressure");
+    this.#reports.set(sender.id, { atMs: clock.monotonicMs(), pressure });
+    return textResponse(200, "ok");
+  }
+
+  /** Returns for how long the oldest entry that is not applied has been committed. */
+  #measureApplyLag(nowMs: number): number {
+    const { raft, backend } = this.#deps;
+    const samples = this.#unapplied;
+    while (samples.length > 0 && samples[0]!.index <= backend.appliedIndex) samples.shift();
+    const newest = samples.at(-1);
+    if (raft.commit > (newest?.index ?? backend.appliedIndex)) {
+      if (samples.length < MAX_LAG_SAMPLES) samples.push({ atMs: nowMs, index: raft.commit });
+      else newest!.index = raft.commit;
+    }
+    return nowMs - (samples[0]?.atMs ?? nowMs);
+  }
+
+  #slowdownForPeers(nowMs: number): number {
+    const { members, memberId } = this.#deps;
+    for (const [id, { atMs }] of this.#reports) {
+      if (nowMs - atMs > REPORT_TTL_MS) this.#reports.delete(id);
+    }
+    if (this.#reports.size === 0) return 0;
+    const pressures = members
+      .all()
+      .filter(({ isLearner }) => !isLearner)
+      .map(({ id }) => (id === memberId ? this.#pressure : (this.#reports.get(id)?.pressure ?? 0)))
+      .sort((left, right) => left - right);
+    // The highest pressure within the least affected quorum.
+    const ofQuorum = pressures[Math.floor(pressures.length / 2)] ?? 0;
+    const ofMinority = pressures.findLast((pressure) => pressure < HOPELESS_PRESSURE) ?? 0;
+    return Math.max(ofQuorum, Math.min(ofMinority, MAX_MINORITY_SLOWDOWN));
+  }
+
+  #startReporting(): void {
+    const { members, memberId, tasks } = this.#deps;
+    for (const { id } of members.all()) {
+      if (id === memberId || this.#recipients.has(id)) continue;
+      tasks.spawn("pressure report", this.#report(id));
+    }
+  }
+
+  /** Each peer has its own task, so that an unreachable one does not delay the others' reports. */
+  *#report(id: bigint): Task {
+    const { clock, network, members } = this.#deps;
+    const headers = responderHeaders(this.#deps);
+    this.#recipients.add(id);
+    try {
+      for (let pressure = this.#pressure; pressure > 0; ) {
+        pressure = this.#pressure;
+        const body = Buffer.from(pressure.toFixed(3));
+        const request = {
+          method: "POST",
+          path: PRESSURE_PATH,
+          headers,
+          body,
+          timeoutMs: REPORT_TTL_MS,
+        };
+        const urls = members.find(id)?.peerUrls ?? [];
+        yield* attempt(queryPeer({ network, urls, request, read: () => {} }));
+        yield* sleep(clock, REPORT_INTERVAL_MS);
+      }
+    } finally {
+      this.#recipients.delete(id);
+    }
+  }
+}

@@ -1,0 +1,241 @@
+// Holds the writes that must not be proposed yet, for one of two reasons:
+//
+//   no space       The write does not fit into the backend quota until a compaction has freed space
+//                  (quota-admission.ts). After `MAX_SPACE_WAIT_MS`, it is rejected with NOSPACE.
+//   flow control   A member is falling behind (flow-control.ts), so a token bucket limits the write
+//                  rate. This never fails a write. It is proposed after `MAX_FLOW_WAIT_MS` at the
+//                  latest, or immediately if the queue is full.
+//
+// Small and bulk writes have separate lanes, each in arrival order and with its own token bucket,
+// so that the update of a node's lease does not wait behind large objects. Requests that add no
+// data, such as deletes and compactions, never wait.
+
+import { assert } from "../../base/assert.ts";
+import { Counter } from "../../base/metrics.ts";
+import type { Clock } from "../../io/io.ts";
+import { sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { requestCostBytes } from "../../state/apply.ts";
+import type { AuthInfo } from "../../state/auth/permissions.ts";
+import { Errors } from "../../wire/errors.ts";
+import type { Proposals, Waiter } from "../replication/proposals.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+import type { FlowControl } from "./flow-control.ts";
+import type { QuotaAdmission } from "./quota-admission.ts";
+import type { SpaceAlarm } from "./space-alarm.ts";
+
+const SMALL_WRITE_BYTES = 2048;
+/** Maximum length of the queue. Further writes that need space are rejected immediately. */
+const MAX_WAITING_WRITES = 5000;
+/** How often to check the waiting writes. A compaction frees some space with each commit. */
+const RETRY_MS = 5;
+/** How long a write may wait for space. etcdctl times out after five seconds. */
+const MAX_SPACE_WAIT_MS = 4000;
+/** How long flow control may delay a write. It leaves most of a client's timeout for the rest. */
+const MAX_FLOW_WAIT_MS = 1000;
+/** The capacity of a token bucket, as time at its rate. It covers a long event-loop iteration. */
+const BURST_MS = 50;
+/** The time constant of the moving average of a lane's rate. */
+const RATE_WINDOW_MS = 2000;
+
+interface WaitingWrite {
+  readonly field: number;
+  /** A private copy of the encoded request. */
+  readonly request: Uint8Array;
+  /** The size that its log entry will have. */
+  readonly entryBytes: number;
+  readonly authInfo: AuthInfo;
+  readonly waiter: Waiter;
+  readonly arrivedAtMs: number;
+}
+
+interface WriteQueueDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly metrics: Pick<ServerMetrics, "proposalsFailed">;
+  readonly status: { readonly hasLeader: boolean };
+  readonly proposals: Pick<Proposals, "propose" | "proposedBytes">;
+  readonly quotaAdmission: Pick<QuotaAdmission, "canPropose">;
+  readonly spaceAlarm: Pick<SpaceAlarm, "raise">;
+  readonly flowControl: Pick<FlowControl, "slowdown" | "minBytesPerMs">;
+  /** Flow control does not add writes to a queue of this size. */
+  readonly maxDelayedBytes: number;
+}
+
+/** The waiting writes of one size class, and their token bucket. */
+class Lane {
+  readonly writes: WaitingWrite[] = [];
+  /** The size of the writes that have arrived since the last `setLimit`. */
+  arrivedBytes = 0;
+  /** Infinity while flow control is inactive. */
+  limitBytesPerMs = Number.POSITIVE_INFINITY;
+  /** The average rate before flow control became active. */
+  #unlimitedBytesPerMs = 0;
+  /** When the bucket has tokens again. */
+  #readyAtMs = Number.NEGATIVE_INFINITY;
+
+  /**
+   * The limit is relative to the lane's own earlier rate, so it starts without a jump, and needs no
+   * knowledge of the hardware.
+   */
+  setLimit({ slowdown, minBytesPerMs }: WriteQueueDeps["flowControl"], elapsedMs: number): void {
+    if (slowdown === 0) {
+      const weight = Math.min(1, elapsedMs / RATE_WINDOW_MS);
+      const bytesPerMs = this.arrivedBytes / elapsedMs;
+      this.#unlimitedBytesPerMs += weight * (bytesPerMs - this.#unlimitedBytesPerMs);
+      this.limitBytesPerMs = Number.POSITIVE_INFINITY;
+      this.#readyAtMs = Number.NEGATIVE_INFINITY;
+    } else {
+      this.limitBytesPerMs = Math.max(minBytesPerMs, (1 - slowdown) * this.#unlimitedBytesPerMs);
+    }
+    this.arrivedBytes = 0;
+  }
+
+  /** Takes the tokens for a write, unless the bucket is empty. A write may overdraw it. */
+  tryTake(bytes: number, nowMs: number): boolean {
+    if (nowMs < this.#readyAtMs) return false;
+    const costMs = Math.min(bytes / this.limitBytesPerMs, MAX_FLOW_WAIT_MS);
+    this.#readyAtMs = Math.max(this.#readyAtMs, nowMs - BURST_MS) + costMs;
+    return true;
+  }
+}
+
+export class WriteQueue {
+  /** The total time that writes have waited. */
+  readonly waitedSeconds: Counter = new Counter();
+  readonly #deps: WriteQueueDeps;
+  /** `#drain` is running whenever a lane is not empty. */
+  readonly #small = new Lane();
+  readonly #bulk = new Lane();
+  #sizeBytes = 0;
+  #isDraining = false;
+  #lastTickMs: number;
+
+  constructor(deps: WriteQueueDeps) {
+    this.#deps = deps;
+    this.#lastTickMs = deps.clock.monotonicMs();
+  }
+
+  get isFull(): boolean {
+    return this.#length >= MAX_WAITING_WRITES;
+  }
+
+  /** The total size of the waiting writes' log entries. */
+  get sizeBytes(): number {
+    return this.#sizeBytes;
+  }
+
+  get isWaitingForSpace(): boolean {
+    return this.#needsSpace(this.#bulk) || this.#needsSpace(this.#small);
+  }
+
+  /** Updates the rate limits. Call it after `FlowControl.tick`. */
+  tick(): void {
+    const { clock, flowControl } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const elapsedMs = nowMs - this.#lastTickMs;
+    if (elapsedMs <= 0) return;
+    this.#lastTickMs = nowMs;
+    this.#small.setLimit(flowControl, elapsedMs);
+    this.#bulk.setLimit(flowControl, elapsedMs);
+  }
+
+  /** Reports whether the request has to go through `add`. Call it once for each request. */
+  mustWait(
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    entryBytes: number,
+  ): boolean {
+    const { clock, maxDelayedBytes } = this.#deps;
+    const lane = this.#laneOf(entryBytes);
+    lane.arrivedBytes += entryBytes;
+    const fits = this.#fits(entryBytes, /* waitedMs */ 0);
+    const isFirst = lane.writes.length === 0;
+    if (fits && isFirst && lane.limitBytesPerMs === Number.POSITIVE_INFINITY) return false;
+    if (requestCostBytes(field, bytes, start, end) === 0) return false;
+    if (!fits || this.#needsSpace(lane)) return true;
+    if (this.isFull || this.#sizeBytes + entryBytes > maxDelayedBytes) return false;
+    return !isFirst || !lane.tryTake(entryBytes, clock.monotonicMs());
+  }
+
+  add(write: Omit<WaitingWrite, "arrivedAtMs">): void {
+    const { clock, tasks } = this.#deps;
+    assert(!this.isFull, "a write was added to the full write queue", this.#length);
+    assert(!tasks.isCanceled, "a write was added to the write queue of a stopped member");
+    this.#laneOf(write.entryBytes).writes.push({ ...write, arrivedAtMs: clock.monotonicMs() });
+    this.#sizeBytes += write.entryBytes;
+    if (!this.#isDraining) tasks.spawn("waiting writes", this.#drain());
+  }
+
+  get #length(): number {
+    return this.#small.writes.length + this.#bulk.writes.length;
+  }
+
+  #laneOf(entryBytes: number): Lane {
+    return entryBytes <= SMALL_WRITE_BYTES ? this.#small : this.#bulk;
+  }
+
+  #fits(entryBytes: number, waitedMs: number): boolean {
+    const { quotaAdmission, proposals } = this.#deps;
+    return quotaAdmission.canPropose(proposals.proposedBytes + entryBytes, waitedMs);
+  }
+
+  #needsSpace({ writes: [first] }: Lane): boolean {
+    return first !== undefined && !this.#fits(first.entryBytes, /* waitedMs */ 0);
+  }
+
+  *#drain(): Task {
+    const lanes = [this.#small, this.#bulk];
+    this.#isDraining = true;
+    try {
+      while (this.#length > 0) {
+        yield* sleep(this.#deps.clock, RETRY_MS);
+        for (const lane of lanes) while (this.#releaseFirst(lane));
+      }
+    } finally {
+      this.#isDraining = false;
+      // Writes are left only if the task was canceled.
+      for (const lane of lanes) {
+        while (lane.writes.length > 0) this.#takeFirst(lane).waiter.fail(Errors.Stopped);
+      }
+    }
+  }
+
+  /**
+   * Proposes or rejects a lane's first write. Returns false if it keeps waiting or there is none.
+   */
+  #releaseFirst(lane: Lane): boolean {
+    const { clock, status, proposals, spaceAlarm, metrics } = this.#deps;
+    const first = lane.writes[0];
+    if (first === undefined) return false;
+    const nowMs = clock.monotonicMs();
+    const waitedMs = nowMs - first.arrivedAtMs;
+    // A write may exceed the quota after some time, but only if a leader can start a compaction.
+    const hasSpace = this.#fits(first.entryBytes, status.hasLeader ? waitedMs : 0);
+    const isDue = hasSpace
+      ? lane.tryTake(first.entryBytes, nowMs) || waitedMs >= MAX_FLOW_WAIT_MS
+      : waitedMs >= MAX_SPACE_WAIT_MS;
+    if (!isDue) return false;
+    this.waitedSeconds.add(waitedMs / 1000);
+    const { field, request, waiter, authInfo, arrivedAtMs } = this.#takeFirst(lane);
+    if (hasSpace) {
+      proposals.propose(field, request, 0, request.length, waiter, authInfo, arrivedAtMs);
+    } else {
+      metrics.proposalsFailed.add();
+      spaceAlarm.raise(waiter);
+    }
+    return true;
+  }
+
+  #takeFirst(lane: Lane): WaitingWrite {
+    const write = lane.writes.shift()!;
+    this.#sizeBytes -= write.entryBytes;
+    assert(
+      (this.#length === 0) === (this.#sizeBytes === 0),
+      "the size of the write queue does not match its writes",
+      this.#sizeBytes,
+    );
+    return write;
+  }
+}

@@ -1,0 +1,178 @@
+// Sustained writes with periodic compactions, on members that cannot keep up or whose reclamation
+// is blocked. The database must stay bounded, and no write may fail.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Api } from "../../src/api/api.ts";
+import { silentLogger } from "../../src/base/log.ts";
+import type { Member } from "../../src/server/member/member.ts";
+import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../src/wire/generated/services.ts";
+import { RequestField } from "../../src/wire/internal-raft-request.ts";
+import { Code } from "../../src/wire/status.ts";
+import { SEED } from "../support/seed.ts";
+import { SmallCluster } from "./small-cluster.ts";
+import { FakeStream } from "./watch/fake-call.ts";
+
+const VALUE = "x".repeat(3000);
+const CLIENTS = 5;
+/**
+ * Each client waits this long after a response, so together they write about 100 times a second.
+ */
+const THINK_MS = 48;
+const PERIOD_MS = 3000;
+const ALLOWANCE_BYTES = 100_000;
+
+/** Clients that write through the leader, which compacts once per period as Kubernetes does. */
+class Load {
+  readonly cluster: SmallCluster;
+  readonly leader: Member;
+  #writeCount = 0;
+  #previousRevision = 1;
+
+  constructor(size: number) {
+    const options = {
+      debtAllowanceBytes: ALLOWANCE_BYTES,
+      compactionBatchLimit: 1,
+      compactionSleepMs: 0,
+    };
+    this.cluster = SmallCluster.started(SEED, size, options);
+    this.leader = this.cluster.leader!;
+    for (let client = 0; client < CLIENTS; client++) this.#write(`key${client}`);
+  }
+
+  get followers(): Member[] {
+    return this.cluster.running.filter((member) => member !== this.leader);
+  }
+
+  #write(key: string): void {
+    this.cluster.put(this.leader, key, VALUE, () => {
+      this.#writeCount++;
+      this.cluster.world.schedule.after(THINK_MS, () => this.#write(key));
+    });
+  }
+
+  /** Compacts to the revision of the previous call. */
+  compact(): void {
+    const request = encodeCompactionRequest({ revision: this.#previousRevision });
+    const waiter = { settle() {}, fail() {} };
+    this.leader.admission.writeInternal(RequestField.Compaction, request, waiter);
+    this.#previousRevision = this.leader.mvcc.currentRevision;
+  }
+
+  /** Runs some periods, and returns the writes per second. */
+  run(periods: number): number {
+    const before = this.#writeCount;
+    for (let period = 0; period < periods; period++) {
+      this.compact();
+      this.cluster.world.runFor(PERIOD_MS);
+    }
+    assert.deepEqual(this.cluster.failures, []);
+    return (1000 * (this.#writeCount - before)) / (periods * PERIOD_MS);
+  }
+
+  /** Makes deleting so slow on `member` that it manages only this many records per second. */
+  limitDeletions(member: Member, perSecond: number): void {
+    const { world } = this.cluster;
+    world.machine(BigInt(this.cluster.numberOf(member))).clock.loopIterationMs = 2;
+    const { compaction } = member.state;
+    const step = compaction.step.bind(compaction);
+    let readyAtMs = 0;
+    compaction.step = () => {
+      if (world.nowMs < readyAtMs) return "index";
+      const { deletedTotal } = compaction;
+      const result = step();
+      readyAtMs = world.nowMs + (1000 * (compaction.deletedTotal - deletedTotal)) / perSecond;
+      return result;
+    };
+  }
+}
+
+test("writes are not slowed down while compaction keeps up", () => {
+  const load = new Load(1);
+  assert.ok(load.run(4) > 90);
+  assert.equal(load.leader.writeQueue.waitedSeconds.value, 0);
+});
+
+test("writes settle at the rate that compaction sustains, while small writes do not wait", () => {
+  const load = new Load(1);
+  const { cluster, leader } = load;
+  load.run(2);
+  load.limitDeletions(leader, 40);
+  load.run(2);
+  const rate = load.run(4);
+  assert.ok(rate > 25 && rate < 45, `${rate} writes per second`);
+  load.compact();
+  assert.ok(cluster.until(() => leader.writeQueue.sizeBytes > 0));
+  const { compactionDebt, writeSlowdownPercent } = leader.health.localReport();
+  assert.ok(compactionDebt > 0 && writeSlowdownPercent > 0);
+  let isWritten = false;
+  cluster.put(leader, "lease", "small", () => {
+    isWritten = true;
+  });
+  assert.ok(cluster.world.runUntil(() => isWritten, 20));
+});
+
+test("a follower in debt slows down the leader's clients, but cannot stall them", () => {
+  const load = new Load(3);
+  const [follower] = load.followers;
+  load.run(2);
+  load.limitDeletions(follower!, 1);
+  const helpingRate = load.run(1);
+  assert.ok(helpingRate > 55 && helpingRate < 90, `${helpingRate} writes per second`);
+  load.run(1);
+  assert.ok(load.run(1) > 85, "it is ignored, because slowing down has not helped");
+});
+
+test("the clients slow down as much as necessary if every quorum has a member in debt", () => {
+  const load = new Load(3);
+  load.run(2);
+  for (const follower of load.followers) load.limitDeletions(follower, 40);
+  load.run(2);
+  const rate = load.run(2);
+  assert.ok(rate > 20 && rate < 55, `${rate} writes per second`);
+});
+
+test("a follower whose apply lags slows down the leader's clients", () => {
+  const load = new Load(3);
+  const [follower] = load.followers;
+  load.run(1);
+  const { backend } = follower!;
+  Object.defineProperty(backend, "isOverloaded", { get: () => true });
+  backend.afterOverload = (task) => void follower!.clock.after(10, task);
+  const rate = load.run(1);
+  assert.ok(rate > 55 && rate < 85, `${rate} writes per second`);
+});
+
+test("a stalled reader blocks compaction only until it holds back the allowance", () => {
+  const load = new Load(1);
+  const { mvcc, backend } = load.leader;
+  const abort = (): void => {
+    mvcc.pins.remove(1);
+    mvcc.pins.abortCallbacks.delete(abort);
+  };
+  mvcc.pins.add(1);
+  mvcc.pins.abortCallbacks.set(abort, 1);
+  load.run(2);
+  assert.equal(mvcc.pins.count, 1, "there is nothing to delete yet");
+  assert.ok(load.run(2) > 90, "slowing down writes would not help");
+  assert.equal(mvcc.pins.count, 0);
+  assert.ok(backend.sizeInUseBytes < 3 * (PERIOD_MS / 10) * 4096);
+});
+
+test("a snapshot whose client has stopped reading is aborted once it holds back pages", () => {
+  const load = new Load(1);
+  const { leader } = load;
+  load.run(2);
+  const call = new FakeStream(() => {});
+  call.readsImmediately = false;
+  const method = new Api(leader, silentLogger).methods.get(Paths.Maintenance.Snapshot)!;
+  assert.ok(method.kind === "server-stream");
+  method.handle(call, new Uint8Array(0), 0, 0);
+  load.run(4);
+  const { pinnedBytes } = leader.backend;
+  assert.ok(pinnedBytes > ALLOWANCE_BYTES);
+  assert.ok(!call.isCanceled);
+  load.run(17);
+  assert.deepEqual([call.error?.code, leader.backend.pinnedBytes], [Code.Aborted, 0]);
+});
