@@ -504,8 +504,15 @@ const COST_BYTE = 0.0005;
  */
 const FLUSH_RECORDS = 64;
 const FLUSH_COST = 200;
-/** Two concurrent writes keep a disk busy, and leave thread pool capacity for the WAL. */
-const MAX_WRITES_IN_FLIGHT = 2;
+/** Two large writes keep a disk busy, and leave thread pool capacity for the WAL. */
+const MIN_WRITES_IN_FLIGHT = 2;
+/**
+ * Small writes are limited by their total size instead. After a compaction, the free pages are
+ * scattered, so a commit has thousands of them. Each completion is noticed only in the next
+ * event-loop iteration, so two at a time would write just a few MB/s on a saturated member.
+ */
+const MAX_BYTES_IN_FLIGHT = 2 << 20;
+const MAX_WRITES_IN_FLIGHT = 128;
 
 interface CommitJobOptions {
   readonly store: Store;
@@ -528,6 +535,7 @@ export class CommitJob {
   #runs: Run[] = [];
   #nextRun = 0;
   #writesInFlight = 0;
+  #bytesInFlight = 0;
   #leafSpillMs = 0;
   #commit: Commit | undefined;
   #isFinished = false;
@@ -612,9 +620,12 @@ export class CommitJob {
     const { file, db } = this.#options.store;
     while (this.#writesInFlight < MAX_WRITES_IN_FLIGHT && this.#nextRun < this.#runs.length) {
       const { page, bytes } = this.#runs[this.#nextRun]!;
+      const fits = this.#bytesInFlight + bytes.length <= MAX_BYTES_IN_FLIGHT;
+      if (!fits && this.#writesInFlight >= MIN_WRITES_IN_FLIGHT) break;
       this.#nextRun++;
       this.#writesInFlight++;
-      file.write(bytes, page * db.pageSize, this.#onWritten);
+      this.#bytesInFlight += bytes.length;
+      file.write(bytes, page * db.pageSize, (error) => this.#onWritten(bytes.length, error));
     }
     if (this.#nextRun === this.#runs.length) {
       this.#runs = [];
@@ -622,8 +633,9 @@ export class CommitJob {
     }
   }
 
-  readonly #onWritten = (error: Error | null): void => {
+  #onWritten(sizeBytes: number, error: Error | null): void {
     this.#writesInFlight--;
+    this.#bytesInFlight -= sizeBytes;
     if (this.#isFinished) {
       this.#reportFailureIfIdle();
     } else if (error !== null) {
@@ -632,7 +644,7 @@ export class CommitJob {
       this.#startWrites();
       this.#writeMetaIfReady();
     }
-  };
+  }
 
   #writeMetaIfReady(): void {
     if (this.#commit === undefined || this.#writesInFlight > 0) return;
