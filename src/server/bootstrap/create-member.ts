@@ -60,7 +60,12 @@ import type { Member } from "../member/member.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
 import { Reactions } from "../member/reactions.ts";
 import { MemberStatus } from "../member/status.ts";
-import { debtAllowanceBytes, GRPC_OVERHEAD_BYTES, type MemberOptions, requestTimeoutMs } from "../options.ts";
+import {
+  debtAllowanceBytes,
+  GRPC_OVERHEAD_BYTES,
+  type MemberOptions,
+  requestTimeoutMs,
+} from "../options.ts";
 import { NO_NETWORK } from "../peer-http.ts";
 import { AppliedWait } from "../replication/applied-wait.ts";
 import { Applier, type CachedTime } from "../replication/applier.ts";

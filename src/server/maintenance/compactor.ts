@@ -137,10 +137,7 @@ export class Compactor {
     const repaidBytes = Math.ceil(REPAYMENT_RATIO * (deletedBytes - measured.deletedBytes));
     measured.writtenBytes = writtenBytes;
     measured.deletedBytes = deletedBytes;
-    this.#debtBytes = Math.max(
-      0,
-      Math.min(maxBytes, this.#debtBytes + addedBytes - repaidBytes),
-    );
+    this.#debtBytes = Math.max(0, Math.min(maxBytes, this.#debtBytes + addedBytes - repaidBytes));
     return this.#debtBytes;
   }
 

@@ -1,4 +1,4 @@
-// Mutants that bring back bugs in which an automatic action made an incident worse. All but one use
+// Mutants that bring back bugs in which an automatic action made an incident worse. Most use
 // no plan overrides, so the number of seeds that they survive measures the swarm itself. Each names
 // the violation that must detect it. The regression tests are next to the fixes.
 
@@ -35,6 +35,9 @@ export const automationMutants: readonly Mutant[] = [
   },
   {
     name: "keeps the compaction debt after the compaction has finished",
+    overrides: {
+      options: { debtAllowanceBytes: 10, compactionBatchLimit: 1, compactionSleepMs: 10 },
+    },
     violates: /^compaction and flow control end/,
     inject: () => {
       const peaks = new WeakMap<Compactor, number>();
