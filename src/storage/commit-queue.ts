@@ -507,10 +507,12 @@ const FLUSH_COST = 200;
 /** Two large writes keep a disk busy, and leave thread pool capacity for the WAL. */
 const MIN_WRITES_IN_FLIGHT = 2;
 /**
- * Small writes are limited by their total size instead. After a compaction, the free pages are
- * scattered, so a commit has thousands of them. Each completion is noticed only in the next
- * event-loop iteration, so two at a time would write just a few MB/s on a saturated member.
+ * Once writes have been queued for this long, they are limited by their total size instead. After a
+ * compaction, the free pages are scattered, so a commit has thousands of small writes. Each
+ * completion is noticed only in the next event-loop iteration, so two at a time would write just a
+ * few MB/s on a saturated member.
  */
+const WRITE_BACKLOG_MS = 50;
 const MAX_BYTES_IN_FLIGHT = 2 << 20;
 const MAX_WRITES_IN_FLIGHT = 128;
 
@@ -536,6 +538,8 @@ export class CommitJob {
   #nextRun = 0;
   #writesInFlight = 0;
   #bytesInFlight = 0;
+  /** When `#runs` was last empty. */
+  #queuedSinceMs = 0;
   #leafSpillMs = 0;
   #commit: Commit | undefined;
   #isFinished = false;
@@ -604,6 +608,7 @@ export class CommitJob {
 
   #enqueue(runs: readonly Run[]): void {
     if (runs.length === 0) return;
+    if (this.#runs.length === 0) this.#queuedSinceMs = this.#nowMs();
     const { store } = this.#options;
     // Grow the file only to the last page of these runs, because `tx.output` may have reserved
     // pages that it will not use.
@@ -618,7 +623,9 @@ export class CommitJob {
 
   #startWrites(): void {
     const { file, db } = this.#options.store;
-    while (this.#writesInFlight < MAX_WRITES_IN_FLIGHT && this.#nextRun < this.#runs.length) {
+    const hasBacklog = this.#nowMs() - this.#queuedSinceMs >= WRITE_BACKLOG_MS;
+    const maxWrites = hasBacklog ? MAX_WRITES_IN_FLIGHT : MIN_WRITES_IN_FLIGHT;
+    while (this.#writesInFlight < maxWrites && this.#nextRun < this.#runs.length) {
       const { page, bytes } = this.#runs[this.#nextRun]!;
       const fits = this.#bytesInFlight + bytes.length <= MAX_BYTES_IN_FLIGHT;
       if (!fits && this.#writesInFlight >= MIN_WRITES_IN_FLIGHT) break;
