@@ -2,6 +2,7 @@
 // daemon/config/flags.ts.
 
 import type { MemberRecord } from "../state/members.ts";
+import type { WatchLimits } from "../state/watch/watcher.ts";
 
 export interface JwtOptions {
   /** The algorithm, such as "RS256". */
@@ -100,6 +101,10 @@ export interface TestOptions {
   readonly catchupBytes?: number | undefined;
   /** Overrides the result of `debtAllowanceBytes`. */
   readonly debtAllowanceBytes?: number | undefined;
+  /** Overrides the size of the bulk window. Writes that exceed it count as bulk writes. */
+  readonly bulkWindowBytes?: number | undefined;
+  /** Overrides some of `defaultWatchLimits`. */
+  readonly watchLimits?: Partial<WatchLimits> | undefined;
   /** Overrides `MAX_STARTUP_READ_BYTES`. */
   readonly maxStartupReadBytes?: number | undefined;
   /**

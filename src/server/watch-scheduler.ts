@@ -18,7 +18,7 @@
 //
 // Neither applies to a watcher whose client does not read, because a blocked stream has no work.
 
-import { exponentialBounds, Histogram } from "../base/metrics.ts";
+import { Counter, exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
 import { type JobLabel, SLICE_MS } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
@@ -46,6 +46,8 @@ const LISTENER_JOB_LABEL: JobLabel = { operation: "lock and election notificatio
 type WatchedBackend = Pick<Backend, "appliedIndex" | "writtenBytes" | "afterPrefetch">;
 
 class WatchMetrics {
+  /** How often bulk writes were held for watch delivery. */
+  readonly writeHolds: Counter = new Counter();
   /** Time to send one watch response. */
   readonly streamSeconds: Histogram = newHistogram();
   /** Time to send one watch response, divided by its number of events. */
@@ -121,7 +123,10 @@ export class WatchScheduler {
   holdsBulkWrites(): boolean {
     if (!this.#store.isBehind) return false;
     const nowMs = this.#clock.monotonicMs();
-    if (nowMs - this.#holdBeganMs >= 2 * MAX_HOLD_MS) this.#holdBeganMs = nowMs;
+    if (nowMs - this.#holdBeganMs >= 2 * MAX_HOLD_MS) {
+      this.#holdBeganMs = nowMs;
+      this.metrics.writeHolds.add();
+    }
     return this.#isInHold(nowMs);
   }
 

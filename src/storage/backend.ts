@@ -326,6 +326,11 @@ export class Backend {
     return this.#queue.isOverloaded;
   }
 
+  /** True if a commit is in progress, and a few more megabytes would overload the backend. */
+  get isNearlyOverloaded(): boolean {
+    return this.#queue.isNearlyOverloaded;
+  }
+
   /**
    * Calls `task` once the backend is no longer overloaded. While a raft entry is partially applied,
    * `task` is called immediately, because no commit can start until the entry is complete. Only one

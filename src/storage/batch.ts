@@ -28,6 +28,8 @@ export const OVERLOAD_BYTES: number = 64 << 20;
  * `batchLimit` option times this factor.
  */
 const OVERLOAD_BATCHES = 10;
+/** The rest of the overload size is left for the entries that are already on their way. */
+const NEARLY_OVERLOADED_RATIO = 0.75;
 /** The limits for a small batch, whose commit may be deferred. */
 const MAX_SMALL_BATCH_BYTES = 2 << 20;
 const MAX_SMALL_BATCH_CHANGES = 4096;
@@ -96,6 +98,11 @@ export class Batch {
     if (!this.isFull(batchLimit)) return false;
     const count = this.records.count + this.changeCount;
     return count > OVERLOAD_BATCHES * batchLimit || this.sizeBytes > maxBytes;
+  }
+
+  /** Reports whether this batch is close to the size at which `isOverloaded` becomes true. */
+  isNearlyOverloaded(maxBytes: number = OVERLOAD_BYTES): boolean {
+    return this.sizeBytes > NEARLY_OVERLOADED_RATIO * Math.max(maxBytes, MAX_BATCH_BYTES);
   }
 
   /** Buffers a put, or a deletion if `value` is undefined. */

@@ -162,6 +162,10 @@ export class CommitQueue {
     return this.#openBatch.isOverloaded(this.#options.batchLimit, this.#options.overloadBytes);
   }
 
+  get isNearlyOverloaded(): boolean {
+    return this.#isCommitting && this.#openBatch.isNearlyOverloaded(this.#options.overloadBytes);
+  }
+
   /** Calls `task` once the open batch is no longer too large. See `Backend.afterOverload`. */
   afterOverload(task: () => void): void {
     // No commit can start until a partially applied entry is complete, so waiting would deadlock.

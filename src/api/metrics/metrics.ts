@@ -120,7 +120,7 @@ function compactionMetrics({ compactor, flowControl, writeQueue, backend }: Memb
         m.keys,
       ],
       quorate_write_delay_seconds_total: [
-        "Total time that writes have waited for flow control or for space in the backend quota.",
+        "Total time that writes have waited for flow control, the bulk window or space in the backend quota.",
         writeQueue.waitedSeconds,
       ],
     }),
@@ -396,6 +396,10 @@ function watchMetrics({ watch, watchScheduler }: Member): Metric[] {
   return [
     ...counters({
       etcd_debugging_mvcc_events_total: ["Events sent to watchers.", () => watch.eventsSent],
+      quorate_watch_write_holds_total: [
+        "Times that large writes were delayed, for up to 50 ms, so that watchers could catch up.",
+        () => m.writeHolds.value,
+      ],
     }),
     ...gauges({
       etcd_debugging_mvcc_watch_stream_total: ["Open watch streams.", () => watch.streams.size],

@@ -58,6 +58,7 @@ class Fixture {
       status: { hasLeader: true },
       quotaAdmission: { canPropose: (bytes) => bytes < this.freeBytes },
       flowControl: this.flowControl,
+      bulkWindow: { isBulk: (bytes) => bytes > 2048, isOpen: () => true },
       maxDelayedBytes: 100_000,
       spaceAlarm: { raise: (request) => request?.fail(Errors.NoSpace) },
     });

@@ -1,10 +1,12 @@
-// Holds the writes that must not be proposed yet, for one of two reasons:
+// Holds the writes that must not be proposed yet, for one of three reasons:
 //
 //   no space       The write does not fit into the backend quota until a compaction has freed space
 //                  (quota-admission.ts). After `MAX_SPACE_WAIT_MS`, it is rejected with NOSPACE.
 //   flow control   A member is falling behind (flow-control.ts), so a token bucket limits the write
 //                  rate. This never fails a write. It is proposed after `MAX_FLOW_WAIT_MS` at the
 //                  latest, or immediately if the queue is full.
+//   bulk window    A large write would delay small ones or watch delivery (bulk-window.ts). The
+//                  same limits apply as for flow control.
 //
 // Small and bulk writes have separate lanes, each in arrival order and with its own token bucket,
 // so that the update of a node's lease does not wait behind large objects. Requests that add no
@@ -19,11 +21,11 @@ import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { BulkWindow } from "./bulk-window.ts";
 import type { FlowControl } from "./flow-control.ts";
 import type { QuotaAdmission } from "./quota-admission.ts";
 import type { SpaceAlarm } from "./space-alarm.ts";
 
-const SMALL_WRITE_BYTES = 2048;
 /** Maximum length of the queue. Further writes that need space are rejected immediately. */
 const MAX_WAITING_WRITES = 5000;
 /** How often to check the waiting writes. A compaction frees some space with each commit. */
@@ -56,6 +58,7 @@ interface WriteQueueDeps {
   readonly proposals: Pick<Proposals, "propose" | "proposedBytes">;
   readonly quotaAdmission: Pick<QuotaAdmission, "canPropose">;
   readonly spaceAlarm: Pick<SpaceAlarm, "raise">;
+  readonly bulkWindow: Pick<BulkWindow, "isBulk" | "isOpen">;
   readonly flowControl: Pick<FlowControl, "slowdown" | "minBytesPerMs">;
   /** Flow control does not add writes to a queue of this size. */
   readonly maxDelayedBytes: number;
@@ -152,11 +155,12 @@ export class WriteQueue {
     lane.arrivedBytes += entryBytes;
     const fits = this.#fits(entryBytes, /* waitedMs */ 0);
     const isFirst = lane.writes.length === 0;
-    if (fits && isFirst && lane.limitBytesPerMs === Number.POSITIVE_INFINITY) return false;
+    const isUnlimited = lane.limitBytesPerMs === Number.POSITIVE_INFINITY;
+    if (fits && isFirst && isUnlimited && this.#isOpen(lane)) return false;
     if (requestCostBytes(field, bytes, start, end) === 0) return false;
     if (!fits || this.#needsSpace(lane)) return true;
     if (this.isFull || this.#sizeBytes + entryBytes > maxDelayedBytes) return false;
-    return !isFirst || !lane.tryTake(entryBytes, clock.monotonicMs());
+    return !isFirst || !this.#isOpen(lane) || !lane.tryTake(entryBytes, clock.monotonicMs());
   }
 
   add(write: Omit<WaitingWrite, "arrivedAtMs">): void {
@@ -173,7 +177,11 @@ export class WriteQueue {
   }
 
   #laneOf(entryBytes: number): Lane {
-    return entryBytes <= SMALL_WRITE_BYTES ? this.#small : this.#bulk;
+    return this.#deps.bulkWindow.isBulk(entryBytes) ? this.#bulk : this.#small;
+  }
+
+  #isOpen(lane: Lane): boolean {
+    return lane === this.#small || this.#deps.bulkWindow.isOpen();
   }
 
   #fits(entryBytes: number, waitedMs: number): boolean {
@@ -214,7 +222,8 @@ export class WriteQueue {
     // A write may exceed the quota after some time, but only if a leader can start a compaction.
     const hasSpace = this.#fits(first.entryBytes, status.hasLeader ? waitedMs : 0);
     const isDue = hasSpace
-      ? lane.tryTake(first.entryBytes, nowMs) || waitedMs >= MAX_FLOW_WAIT_MS
+      ? (this.#isOpen(lane) && lane.tryTake(first.entryBytes, nowMs)) ||
+        waitedMs >= MAX_FLOW_WAIT_MS
       : waitedMs >= MAX_SPACE_WAIT_MS;
     if (!isDue) return false;
     this.waitedSeconds.add(waitedMs / 1000);

@@ -12,6 +12,7 @@ import { TaskScope } from "../../io/task.ts";
 import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import { Admission, maxUncommittedBytes } from "../admission/admission.ts";
+import { BulkWindow } from "../admission/bulk-window.ts";
 import { CallerLimiter } from "../admission/caller-limits.ts";
 import { ControlKeys } from "../admission/control-keys.ts";
 import { EmptyLeaseLimit } from "../admission/empty-lease-limit.ts";
@@ -188,6 +189,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     // The watcher's client is likely to resume at this revision, so delay its compaction.
     onUnsyncedRemoved: (nextRevision) => maintenance.recordRead(nextRevision),
   });
+  Object.assign(watch.limits, options.watchLimits);
   const watchScheduler: WatchScheduler = new WatchScheduler({
     clock,
     tasks,
@@ -239,6 +241,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const writeQueue = new WriteQueue({
     ...env,
+    bulkWindow: new BulkWindow({ options, proposals, backend, watchScheduler }),
     status,
     proposals,
     quotaAdmission,

@@ -264,6 +264,9 @@ export class SimCluster implements NodeObserver {
 
   opened(node: SimNode): void {
     this.safety.started(node.member!.id);
+    node.member!.watchScheduler.metrics.writeHolds.add = () => {
+      this.count("recovery writes held for watchers");
+    };
     const { compaction, mvcc } = node.member!.state;
     if (compaction.current?.records === "deleted")
       this.count("recovery checkpoint older than a compaction");

@@ -33,6 +33,7 @@ const EXPECTED: Readonly<Record<string, readonly string[]>> = {
   recovery: [
     ...Object.values(RECOVERY_MESSAGES),
     "in-process restart",
+    "writes held for watchers",
     "checkpoint older than a compaction",
     "tombstone journal",
     "divergence repaired",

@@ -255,6 +255,7 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
         ? drawBackup(root.fork("backup"), features, isLong)
         : undefined,
       debtAllowanceBytes: root.fork("debt").pick([undefined, 200, 5000]),
+      ...root.fork("fairness").pick(FAIRNESS_OPTIONS),
       archiveQueueBytes: root.fork("archive queue").pick([undefined, 2000]),
       ...overrides.options,
     },
@@ -339,6 +340,15 @@ function drawOperations(random: SimRandom, without: ReadonlySet<string>): Operat
   const all = new Set<OperationKind>(["put", "range", ...drawn]);
   return [...all].filter((kind) => !without.has(kind));
 }
+
+/** Scales the bulk window and watch delivery to small values. */
+const FAIRNESS_OPTIONS: readonly Partial<MemberOptions>[] = [
+  {},
+  { bulkWindowBytes: 100 },
+  { watchLimits: { stepBudget: 1, sliceRecords: 2, writtenBytesPerStep: 100 } },
+  // Delivery takes no simulated time, so it is made to count as always behind.
+  { bulkWindowBytes: 40, watchLimits: { behindBytes: -1 } },
+];
 
 function drawOptions(
   random: SimRandom,

@@ -3,7 +3,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { Done, File } from "../../../src/io/io.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
 import { WatchFlag } from "../../../src/state/watch/watcher.ts";
 import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { SmallCluster } from "../small-cluster.ts";
@@ -41,8 +43,8 @@ class Load {
   readonly #keyCount: number;
   #sentCount = 0;
 
-  constructor(memberCount: number, keyCount: number) {
-    this.cluster = SmallCluster.started(1, memberCount);
+  constructor(memberCount: number, keyCount: number, options: Partial<MemberOptions> = {}) {
+    this.cluster = SmallCluster.started(1, memberCount, options);
     this.leader = this.cluster.leader!;
     this.#keyCount = keyCount;
     for (let at = 1; at <= memberCount; at++) {
@@ -112,6 +114,44 @@ test("a watcher keeps up although previous values must be read from a slow disk"
   assert.ok(lag <= 100, `${lag} revisions behind`);
 });
 
+test("writes yield to a watcher that the disk cannot serve at their full rate", () => {
+  const load = new Load(1, 1500);
+  load.cluster.world.runFor(1000);
+  load.cluster.world.machine(1n).disk.hasColdCache = true;
+  load.writerCount = 20;
+  const lag = load.maxLag(1500, load.leader, [new Reader(load.leader)]);
+  assert.ok(lag <= 400, `${lag} revisions behind`);
+});
+
+test("a small write overtakes a flood of large ones on a follower", () => {
+  const cluster = SmallCluster.started(1, 2, { bulkWindowBytes: 100_000 });
+  const follower = cluster.running.find((member) => member !== cluster.leader)!;
+  let doneCount = 0;
+  for (let at = 0; at < 100; at++) cluster.put(follower, `large${at}`, VALUE, () => doneCount++);
+  let aheadCount = Number.NaN;
+  cluster.put(follower, "lease", "small", () => {
+    aheadCount = doneCount;
+  });
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual(cluster.failures, []);
+  assert.ok(aheadCount <= 10, `${aheadCount} large writes went first, but 10 fill the window`);
+});
+
+test("large writes wait during a slow commit, so that apply need not pause for small ones", (t) => {
+  const load = new Load(1, WRITERS, { memoryBytes: 512 << 20 });
+  const { backend } = load.leader;
+  const { world } = load.cluster;
+  // The WAL is written with O_DSYNC, so a slow `sync` affects only the database.
+  const probe = world.machine(1n).disk.open("/probe", { mode: "create" });
+  const prototype = Object.getPrototypeOf(probe) as File;
+  const { sync } = prototype;
+  t.mock.method(prototype, "sync", function (this: File, done: Done) {
+    world.schedule.after(300, () => sync.call(this, done));
+  });
+  const tookMs = load.write(2000, () => assert.ok(!backend.isOverloaded));
+  assert.ok(tookMs > 300, `no write waited for a commit in ${tookMs} ms`);
+});
+
 test("a watcher whose client reads slowly does not slow down writes", () => {
   const load = new Load(1, WRITERS);
   const aloneMs = load.write(600);
@@ -139,6 +179,7 @@ test("watchers that are too numerous to keep up leave writes half of the time", 
   }
   const watchedMs = load.write(1000);
   assert.ok(watch.isBehind);
+  assert.ok(load.leader.watchScheduler.metrics.writeHolds.value > 0);
   assert.ok(watchedMs <= 2 * aloneMs + 50, `${watchedMs} ms instead of ${aloneMs} ms`);
   // The work for them is bounded too: about ten times the bytes written, and a step per iteration.
   assert.ok(watch.eventsSent < 30 * 1000, `${watch.eventsSent} events`);
