@@ -273,6 +273,7 @@ function* sendBlobs(
   const { sizeBytes } = snapshot;
   const send = (blob: Uint8Array, remainingBytes: number): void =>
     sendStreamMessage(call, encoder, { remainingBytes, blob, version: state.storageVersion ?? "" });
+  const buffer = Buffer.alloc(BLOB_BYTES);
   const hash = yield* snapshot.readAll(function* (chunk, position) {
     for (let at = 0; at < chunk.length; ) {
       if (call.queuedBytes > MAX_QUEUED_BYTES) {
@@ -282,7 +283,10 @@ function* sendBlobs(
       progress.sentAtMs = clock.monotonicMs();
       const end = Math.min(chunk.length, at + BLOBS_PER_SLICE * BLOB_BYTES);
       do {
-        const blob = chunk.subarray(at, at + BLOB_BYTES);
+        // The chunk is in shared memory, which `fill` copies with memcpy and `set` does not.
+        const blob = buffer
+          .subarray(0, chunk.length - at)
+          .fill(chunk.subarray(at, at + BLOB_BYTES));
         at += blob.length;
         send(blob, sizeBytes - position - at);
       } while (at < end && call.queuedBytes <= MAX_QUEUED_BYTES && clock.monotonicMs() < untilMs);

@@ -245,9 +245,6 @@ export interface SnapshotSource {
   close(): void;
 }
 
-/** Read-ahead size for streaming a snapshot. Reading this much takes a few milliseconds. */
-export const PREFETCH_BYTES: number = 1 << 20;
-
 /** Receives a database. Exactly one of `end` and `abort` is called at the end. */
 export interface SnapshotSink {
   /**

@@ -15,6 +15,12 @@ import { readStoreSummary, type Store } from "./store.ts";
 
 /** The size of the chunks of `readAll`. */
 const CHUNK_BYTES = 1 << 20;
+/**
+ * Each chunk takes at least two event-loop iterations. On a saturated member, small chunks would
+ * keep a large snapshot pinned for minutes, while the file grows by all that clients write.
+ */
+const LARGE_CHUNK_BYTES = 8 << 20;
+const LARGE_SNAPSHOT_BYTES = 256 << 20;
 
 export class BackendSnapshot {
   /**
@@ -74,7 +80,8 @@ export class BackendSnapshot {
     const store = this.#store;
     const { file, prefetcher } = store;
     const target = { file, prefetcher, queue: this.#clock.jobs.internal };
-    const buffer = new Uint8Array(new SharedArrayBuffer(Math.min(CHUNK_BYTES, sizeBytes)));
+    const chunkBytes = sizeBytes < LARGE_SNAPSHOT_BYTES ? CHUNK_BYTES : LARGE_CHUNK_BYTES;
+    const buffer = new Uint8Array(new SharedArrayBuffer(Math.min(chunkBytes, sizeBytes)));
     const args = { sizeBytes, header: this.#metaPages, buffer };
     const onMessage = ({ position, lengthBytes }: Chunk): Task =>
       consume(buffer.subarray(0, lengthBytes), position);

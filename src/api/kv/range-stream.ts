@@ -2,12 +2,12 @@
 // KeyValues, and the last also carries the header, `more` and `count`. Merging them yields the
 // Range response. Backpressure from the client limits how far the member reads ahead.
 
-import { writeLatin1 } from "../../base/latin1.ts";
+import type { Timer } from "../../io/io.ts";
 import { toInternalError } from "../../server/replication/internal-error.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
-import { keyOfRecord } from "../../state/mvcc/hash.ts";
 import { RangeResult } from "../../state/range/range.ts";
 import { RangeCursor } from "../../state/range/range-cursor.ts";
+import { SizedRange } from "../../state/range/sized-range.ts";
 import { SortedCursor } from "../../state/range/sorted-cursor.ts";
 import { Errors } from "../../wire/errors.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
@@ -19,7 +19,12 @@ import {
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RangeView, viewRange } from "../../wire/kv-requests.ts";
-import type { KeyValueColumns } from "../../wire/kv-responses.ts";
+import {
+  type KeyValueColumns,
+  sizeRangeResponseTail,
+  writeRangeResponseTail,
+} from "../../wire/kv-responses.ts";
+import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { Method, StreamCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { type Encoder, sendStreamMessage } from "../common/send.ts";
@@ -27,16 +32,29 @@ import type { KvBackend } from "./backend.ts";
 import { checkRangeView } from "./validate.ts";
 
 /**
- * A chunk (one response message) is sent once it reaches this size. A single large KeyValue may
- * exceed it.
+ * The size of a chunk (one response message), which fits the pooled output buffers. A single large
+ * KeyValue may exceed it.
  */
-const CHUNK_BYTES = 512 * 1024;
-const MAX_QUEUED_BYTES = 1024 * 1024;
+const CHUNK_BYTES = 256 * 1024;
 /**
- * The number of keys in a slice. A slice is the part of the range that is read in one step, and
- * takes about 1 ms if its pages are not cached. Each KiB of value counts as one more key.
+ * The stream pauses as soon as the transport has to queue a chunk, because each queued chunk needs
+ * a buffer of its own.
  */
-const KEYS_PER_SLICE = 1000;
+const MAX_QUEUED_BYTES = CHUNK_BYTES / 4;
+/** The chunks to send per event-loop iteration: about 0.5 ms of work, or a whole time slice. */
+const MIN_CHUNKS_PER_SLICE = 2;
+const MAX_CHUNKS_PER_SLICE = 16;
+/**
+ * On a saturated member, an iteration takes many milliseconds. A stream may then send for this
+ * fraction of the time that it has waited, so that it ends before its revision is compacted.
+ */
+const SHARE_OF_WAIT = 0.5;
+/** How long the revision stays pinned while the client is not reading. */
+const PIN_GRACE_MS = 500;
+/** Keys to read per step, in about 1 ms. Each KiB of value counts as one more key. */
+const KEYS_PER_STEP = 1000;
+/** Keys to measure per step, in about 1 ms. */
+const MEASURED_KEYS_PER_STEP = 4000;
 
 const unsupportedSortError = new RpcError(
   Code.Unimplemented,
@@ -81,283 +99,255 @@ function checkSupported(view: RangeView): RpcError | null {
 }
 
 /**
- * Sends the range in slices of about `KEYS_PER_SLICE` keys. Each slice is read with a new cursor,
- * so that the member keeps only a key and a revision for a client that has stopped reading. The
- * revision is pinned against compaction only while the client keeps reading. If the revision is
- * compacted while the client is not reading, the stream fails, as in etcd.
+ * Sends a range in chunks. The member keeps only a position and a revision for a client that has
+ * stopped reading, plus 4 bytes per key if the range is sorted. The revision is pinned against
+ * compaction only while the client keeps reading. If the revision is compacted while the client is
+ * not reading, the stream fails, as in etcd.
  */
 class RangeStream {
   readonly #member: KvBackend;
   readonly #call: StreamCall;
-  /** The parsed request. */
+  readonly #request: Uint8Array;
+  /** The parsed request. Its revision is set when the stream starts. */
   readonly #view: RangeView;
-  readonly #result = new RangeResult();
-  /** The cursor for the current slice, or null between slices. */
-  #cursor: RangeCursor | null = null;
   /**
-   * True if the request has a sort target but no sort order. etcd then sorts each chunk separately,
-   * whereas we sort the whole range. The results match if the range fits into one chunk.
+   * - `SizedRange` for a list in key order, which copies records as a large Range does.
+   * - `SortedCursor` if the request has a sort target but no sort order. etcd then sorts each chunk
+   *   separately, whereas we sort the whole range. The results match if the range fits one chunk.
+   * - `RangeCursor` for a count or a single key, which is one message.
    */
-  readonly #needsSort: boolean;
-  /** Unlike `#cursor`, it is kept while the client is not reading, to avoid sorting again. */
-  #sorter: SortedCursor | null = null;
+  #reader: SizedRange | SortedCursor | RangeCursor | null = null;
+  /** The output of a cursor, and the number of its KeyValues that have been sent. */
+  readonly #result = new RangeResult();
+  #sentFromResult = 0;
   /** The part of the sorter's memory that has been charged to the client. */
   #chargedBytes = 0;
-  /**
-   * The key and range end of the part of the range that is not read yet. `#view` holds offsets into
-   * these bytes.
-   */
-  #remainingRange: Uint8Array;
-  #revision = 0;
   #headerRevision = 0;
   #isPinned = false;
-  /** True once the whole range has been read. Some of it may still have to be sent. */
-  #isComplete = false;
+  #isPinRevoked = false;
+  #unpinTimer: Timer | undefined;
+  /** True once a `SizedRange` has been measured, or a cursor has read the whole range. */
+  #isScanned = false;
   #isClosed = false;
-  /** The number of KeyValues sent from the current slice. */
-  #sentFromSlice = 0;
-  /** The number of KeyValues sent from all earlier slices. */
-  #sentFromEarlierSlices = 0;
-  /**
-   * The number of keys that count toward the response's `count` but are not sent, because they are
-   * past the limit or the request is count-only.
-   */
-  #unsentKeyCount = 0;
+  #lastSliceEndMs = 0;
+  #sentKeys = 0;
   #sentBytes = 0;
   readonly #bounds: KeyBounds;
 
   constructor(member: KvBackend, call: StreamCall, request: Uint8Array, view: RangeView) {
     this.#member = member;
     this.#call = call;
-    this.#remainingRange = request;
+    this.#request = request;
     this.#view = { ...view };
     this.#bounds = copyBounds(request, view);
-    this.#needsSort = view.sortTarget !== SortTarget.KEY && !view.countOnly;
   }
 
   readonly start = (): void => {
-    const { mvcc } = this.#member;
-    const range = this.#remainingRange;
+    const { mvcc, clock } = this.#member;
+    const request = this.#request;
     const rejection = this.#member.authorizeRead(
       this.#call,
       RequestField.Range,
-      range,
+      request,
       0,
-      range.length,
+      request.length,
     );
     if (rejection !== null) {
       this.#call.fail(rejection);
       return;
     }
-    const { revision } = this.#view;
-    if (this.#failIfUnreadable(revision)) return;
+    if (this.#isClosed || !this.#checkReadable()) return;
     this.#headerRevision = mvcc.readRevision;
-    this.#revision = revision > 0 ? revision : this.#headerRevision;
-    this.#pin();
-    this.#pump();
+    this.#lastSliceEndMs = clock.monotonicMs();
+    this.#pump(/* untilMs */ 0);
   };
 
   readonly cancel = (): void => {
     this.#isClosed = true;
-    this.#closeCursor();
+    this.#unpinTimer?.cancel();
+    if (this.#reader instanceof RangeCursor) this.#reader.close();
+    this.#reader = null;
     this.#unpin();
-    this.#sorter = null;
     this.#chargeSorter();
   };
 
-  readonly #pump = (): void => {
+  /** Sends chunks for one time slice, which ends at the monotonic time `untilMs` at the latest. */
+  readonly #pump = (untilMs: number): void => {
+    if (this.#isClosed) return;
+    const { clock, log, mvcc } = this.#member;
+    const beganMs = clock.monotonicMs();
+    const endMs = Math.min(untilMs, beganMs + (beganMs - this.#lastSliceEndMs) * SHARE_OF_WAIT);
     try {
-      this.#step();
+      for (let count = 1; this.#sendChunk() && count < MAX_CHUNKS_PER_SLICE; count++) {
+        if (this.#isClosed || this.#call.queuedBytes > MAX_QUEUED_BYTES) break;
+        if (count >= MIN_CHUNKS_PER_SLICE && clock.monotonicMs() >= endMs) break;
+      }
     } catch (error) {
       this.cancel();
-      this.#call.fail(toInternalError(this.#member.log, error));
+      this.#call.fail(toInternalError(log, error));
     }
+    if (this.#isClosed) return;
+    this.#lastSliceEndMs = clock.monotonicMs();
+    // If this slice needed uncached records, the next one first waits for them.
+    mvcc.records.afterPrefetch(this.#awaitClient);
   };
 
-  #step(): void {
+  readonly #awaitClient = (): void => {
     if (this.#isClosed) return;
-    if (this.#call.queuedBytes > MAX_QUEUED_BYTES) {
-      this.#closeCursor();
-      this.#unpin();
-      this.#call.whenDrained(MAX_QUEUED_BYTES / 2, this.#resume);
+    const { clock } = this.#member;
+    if (this.#call.queuedBytes <= MAX_QUEUED_BYTES) {
+      clock.jobs.clients.enqueue(this.#pump);
       return;
     }
-    const { kvs } = this.#result;
-    if (this.#sentFromSlice === kvs.count && !this.#isComplete) {
-      // Without a pin, the revision may have been compacted or a snapshot may have replaced the
-      // database.
-      if (!this.#isPinned && this.#failIfUnreadable(this.#revision)) return;
-      if (this.#needsSort) this.#readSortedSlice();
-      else this.#readSlice();
-    }
-    if (this.#sendChunk()) {
-      this.cancel();
-      this.#call.end();
-    } else this.#pumpLater();
-  }
-
-  /** Schedules the next step. If this step needed uncached records, it first waits for them. */
-  #pumpLater(): void {
-    const { clock, mvcc } = this.#member;
-    mvcc.records.afterPrefetch(() => clock.jobs.clients.enqueue(this.#pump));
-  }
-
-  /** Resumes after the send queue has drained. */
-  readonly #resume = (): void => {
-    if (this.#isClosed) return;
-    if (!this.#isComplete) {
-      if (this.#failIfUnreadable(this.#revision)) return;
-      this.#pin();
-    }
-    this.#pump();
+    this.#unpinTimer = clock.after(PIN_GRACE_MS, this.#unpin);
+    this.#call.whenDrained(MAX_QUEUED_BYTES / 2, () => {
+      this.#unpinTimer?.cancel();
+      clock.jobs.clients.enqueue(this.#pump);
+    });
   };
 
-  #failIfUnreadable(revision: number): boolean {
+  /**
+   * Fails the call and returns false if the revision was compacted while it was not pinned, or if a
+   * snapshot has replaced the sorted keys. Otherwise pins the revision again, if that is allowed.
+   */
+  #checkReadable(): boolean {
+    if (this.#isPinned) return true;
+    const { mvcc } = this.#member;
+    const view = this.#view;
+    const isStale = this.#reader instanceof SortedCursor && this.#reader.isStale;
     // Clients retry after a timeout.
-    const error = this.#sorter?.isStale
-      ? Errors.Timeout
-      : this.#member.mvcc.revisionError(revision);
-    if (error === null) return false;
-    this.cancel();
-    this.#call.fail(error);
+    const error = isStale ? Errors.Timeout : mvcc.revisionError(view.revision);
+    if (error !== null) {
+      this.cancel();
+      this.#call.fail(error);
+      return false;
+    }
+    if (this.#isPinRevoked) return true;
+    if (view.revision <= 0) view.revision = mvcc.readRevision;
+    this.#isPinned = true;
+    mvcc.pins.add(view.revision);
+    mvcc.pins.abortCallbacks.set(this.#revokePin, view.revision);
     return true;
   }
 
-  #pin(): void {
-    const { pins } = this.#member.mvcc;
-    this.#isPinned = true;
-    pins.add(this.#revision);
-    // Let the store release the pin before a snapshot replaces the database.
-    pins.abortCallbacks.set(this.#unpin, this.#revision);
-  }
+  /** Called when a compaction or a snapshot installation cannot wait for the stream. */
+  readonly #revokePin = (): void => {
+    this.#isPinRevoked = true;
+    this.#unpin();
+  };
 
   readonly #unpin = (): void => {
     if (!this.#isPinned) return;
     this.#isPinned = false;
     const { pins } = this.#member.mvcc;
-    pins.remove(this.#revision);
-    pins.abortCallbacks.delete(this.#unpin);
+    pins.remove(this.#view.revision);
+    pins.abortCallbacks.delete(this.#revokePin);
   };
 
-  /** Continues to sort the whole range, and then reads it in slices. */
-  #readSortedSlice(): void {
+  #openReader(): SizedRange | SortedCursor | RangeCursor {
     const { mvcc } = this.#member;
-    const view = { ...this.#view, revision: this.#revision };
-    this.#sentFromEarlierSlices += this.#sentFromSlice;
-    this.#sentFromSlice = 0;
-    this.#result.kvs.clear();
-    this.#sorter ??= new SortedCursor(
-      mvcc,
-      this.#remainingRange,
-      view,
-      this.#result,
-      mvcc.readRevision,
-    );
-    this.#isComplete = this.#sorter.stepUnpinned(KEYS_PER_SLICE);
-    this.#chargeSorter();
+    const view = this.#view;
+    if (view.sortTarget !== SortTarget.KEY && !view.countOnly) {
+      return new SortedCursor(mvcc, this.#request, view, this.#result, mvcc.readRevision);
+    }
+    if (!SizedRange.supports(view)) {
+      return new RangeCursor(mvcc, this.#request, view, this.#result, mvcc.readRevision);
+    }
+    const range = new SizedRange(mvcc, this.#request, view, /* onAbort */ () => {});
+    // The stream pins the revision itself, so that it can release the pin for a while.
+    range.close();
+    return range;
+  }
+
+  /** Takes one step. Returns true if the next one may follow in the same time slice. */
+  #sendChunk(): boolean {
+    const reader = (this.#reader ??= this.#openReader());
+    return reader instanceof SizedRange ? this.#sendCopied(reader) : this.#sendFromCursor(reader);
+  }
+
+  #sendCopied(range: SizedRange): boolean {
+    if (!this.#checkReadable()) return false;
+    this.#isScanned ||= range.measure(MEASURED_KEYS_PER_STEP);
+    if (!this.#isScanned) return false;
+    const kvs = range.areAllKeysSent ? new Uint8Array(0) : range.next(CHUNK_BYTES);
+    this.#sentBytes += kvs.length;
+    if (!range.areAllKeysSent) {
+      if (kvs.length > 0) sendKeyValues(this.#call, kvs);
+      return kvs.length > 0;
+    }
+    const { template, term } = this.#member.headers;
+    const { more, total } = range;
+    const headBytes = template.size(this.#headerRevision, term);
+    const last = Buffer.allocUnsafe(headBytes + kvs.length + sizeRangeResponseTail(more, total));
+    template.write(last, 0, this.#headerRevision, term);
+    last.set(kvs, headBytes);
+    writeRangeResponseTail(last, headBytes + kvs.length, more, total);
+    this.#sentKeys = range.keyCount;
+    this.#end({ rangeResponse: last });
+    return true;
+  }
+
+  #sendFromCursor(cursor: SortedCursor | RangeCursor): boolean {
+    const result = this.#result;
+    if (this.#sentFromResult === result.kvs.count && !this.#isScanned) {
+      if (!this.#checkReadable()) return false;
+      if (cursor instanceof SortedCursor) {
+        result.kvs.clear();
+        this.#sentFromResult = 0;
+        this.#isScanned = cursor.stepUnpinned(KEYS_PER_STEP);
+        this.#chargeSorter();
+      } else this.#isScanned = cursor.step(KEYS_PER_STEP);
+    }
+    const kvs: Uint8Array[] = [];
+    let sizeBytes = 0;
+    while (this.#sentFromResult < result.kvs.count && sizeBytes < CHUNK_BYTES) {
+      const kv = keyValueAt(result.kvs, this.#sentFromResult++);
+      sizeBytes += kv.length;
+      kvs.push(kv);
+    }
+    this.#sentKeys += kvs.length;
+    this.#sentBytes += sizeBytes;
+    const isResultSent = this.#sentFromResult === result.kvs.count;
+    if (this.#isScanned && isResultSent) {
+      const header = this.#member.headers.encode(this.#headerRevision);
+      this.#end({ rangeResponse: { header, kvs, more: result.more, count: result.total } });
+    } else if (kvs.length > 0) sendStreamMessage(this.#call, encoder, { rangeResponse: { kvs } });
+    // The cursor's next step belongs in another time slice.
+    return !isResultSent;
   }
 
   #chargeSorter(): void {
-    const addedBytes = (this.#sorter?.heldBytes ?? 0) - this.#chargedBytes;
-    this.#chargedBytes += addedBytes;
+    const heldBytes = this.#reader instanceof SortedCursor ? this.#reader.heldBytes : 0;
+    const addedBytes = heldBytes - this.#chargedBytes;
+    this.#chargedBytes = heldBytes;
     if (addedBytes !== 0) this.#call.charge?.(addedBytes);
   }
 
-  #readSlice(): void {
-    const { limit } = this.#view;
-    const result = this.#result;
-    this.#sentFromEarlierSlices += this.#sentFromSlice;
-    this.#sentFromSlice = 0;
-    this.#cursor ??= this.#openCursor();
-    this.#isComplete = this.#cursor.step(KEYS_PER_SLICE);
-    const isLimitReached = this.#isLimitReached;
-    const isCountOnly = this.#view.countOnly || isLimitReached;
-    if (this.#isComplete) {
-      this.#cursor = null;
-      // The cursor has set `result.total` for the last slice only. Extend it to the whole range.
-      const unsentKeyCount = this.#unsentKeyCount + result.total;
-      result.more ||= isLimitReached && unsentKeyCount > 0;
-      result.total = this.#sentFromEarlierSlices + unsentKeyCount;
-      return;
-    }
-    // With large values at an old revision, it may take several steps to produce the first result.
-    if (!isCountOnly && result.kvs.count === 0) return;
-    if (isCountOnly) this.#unsentKeyCount += result.total;
-    // If this slice has reached the limit, its cursor may have gone on to count further keys.
-    // Discard that count and resume after the last returned key, because the next cursor counts
-    // those keys again.
-    const sliceReachesLimit =
-      !isCountOnly && limit > 0 && result.kvs.count === limit - this.#sentFromEarlierSlices;
-    this.#setNextKey(sliceReachesLimit ? keyAfter(result.kvs) : this.#cursor.nextKey);
-    this.#closeCursor();
-  }
-
-  /** True if earlier slices have already reached the request's limit. */
-  get #isLimitReached(): boolean {
-    const { limit } = this.#view;
-    return limit > 0 && limit === this.#sentFromEarlierSlices;
-  }
-
-  #openCursor(): RangeCursor {
-    const { mvcc } = this.#member;
-    const { limit, countOnly } = this.#view;
-    // Once the limit is reached, only count the remaining keys.
-    const isCountOnly = countOnly || this.#isLimitReached;
-    const view = { ...this.#view, revision: this.#revision, countOnly: isCountOnly };
-    if (limit > 0) view.limit = limit - this.#sentFromEarlierSlices;
-    return new RangeCursor(mvcc, this.#remainingRange, view, this.#result, mvcc.readRevision);
-  }
-
-  #closeCursor(): void {
-    this.#cursor?.close();
-    this.#cursor = null;
-  }
-
-  #setNextKey(nextKey: string): void {
-    const view = this.#view;
-    const rangeEnd = this.#remainingRange.subarray(view.rangeEndStart, view.rangeEndEnd);
-    const range = new Uint8Array(nextKey.length + rangeEnd.length);
-    view.keyStart = 0;
-    view.keyEnd = view.rangeEndStart = writeLatin1(nextKey, range, 0);
-    view.rangeEndEnd = range.length;
-    range.set(rangeEnd, view.rangeEndStart);
-    this.#remainingRange = range;
-  }
-
-  /** Sends the slice's next chunk. Returns true if it was the last message of the stream. */
-  #sendChunk(): boolean {
-    const { kvs, more, total } = this.#result;
-    const chunk: Uint8Array[] = [];
-    let size = 0;
-    while (this.#sentFromSlice < kvs.count && size < CHUNK_BYTES) {
-      const kv = keyValueAt(kvs, this.#sentFromSlice++);
-      size += kv.length;
-      chunk.push(kv);
-    }
-    this.#sentBytes += size;
-    const isLast = this.#isComplete && this.#sentFromSlice === kvs.count;
-    if (isLast) {
-      this.#member.activity.finishRead(this.#call.clientInfo, {
-        method: Paths.KV.RangeStream,
-        bounds: this.#bounds,
-        keys: this.#sentFromEarlierSlices + this.#sentFromSlice,
-        bytes: this.#sentBytes,
-        // The duration of a stream depends on how fast the client reads it.
-        durationMs: 0,
-      });
-      const header = this.#member.headers.encode(this.#headerRevision);
-      const rangeResponse = { header, kvs: chunk, more, count: total };
-      sendStreamMessage(this.#call, encoder, { rangeResponse });
-    } else if (chunk.length > 0) {
-      sendStreamMessage(this.#call, encoder, { rangeResponse: { kvs: chunk } });
-    }
-    return isLast;
+  #end(lastMessage: RangeStreamResponseInit): void {
+    this.#member.activity.finishRead(this.#call.clientInfo, {
+      method: Paths.KV.RangeStream,
+      bounds: this.#bounds,
+      keys: this.#sentKeys,
+      bytes: this.#sentBytes,
+      // The duration of a stream depends on how fast the client reads it.
+      durationMs: 0,
+    });
+    sendStreamMessage(this.#call, encoder, lastMessage);
+    this.cancel();
+    this.#call.end();
   }
 }
 
-/** Returns the smallest key that sorts after the last key in `kvs`. */
-function keyAfter({ buffers, starts, ends, count }: KeyValueColumns): string {
-  return `${keyOfRecord(buffers[count - 1]!, starts[count - 1]!, ends[count - 1]!)}\0`;
+/** The tag of `RangeStreamResponse.range_response`. */
+const RANGE_RESPONSE_TAG = (1 << 3) | 2;
+
+/** Sends a message that has only the encoded `kvs` field of a RangeResponse. */
+function sendKeyValues(call: StreamCall, kvs: Uint8Array): void {
+  const prefix = new Uint8Array(1 + sizeDelimited(kvs.length) - kvs.length);
+  prefix[0] = RANGE_RESPONSE_TAG;
+  writeUint32(prefix, 1, kvs.length);
+  if (call.trySendParts?.([prefix, kvs], prefix.length + kvs.length)) return;
+  sendStreamMessage(call, encoder, { rangeResponse: kvs });
 }
 
 function keyValueAt(kvs: KeyValueColumns, at: number): Uint8Array {

@@ -109,7 +109,7 @@ test("a database is streamed in chunks and arrives intact", async () => {
   assert.deepEqual(sink.message?.snapshot?.metadata?.confState?.voters, [A, B]);
   assert.equal(Buffer.from(sink.message!.snapshot!.data).toString(), '{"version":2}');
   assert.equal(database.closedCount, 1);
-  assert.ok(database.largestRead.bytes <= 256 * 1024);
+  assert.ok(database.largestRead.bytes <= 1 << 20);
   assert.deepEqual(b.handlers.messages, []);
 });
 

@@ -7,7 +7,7 @@
 
 import type { ClientRequest } from "node:http";
 import { humanSize } from "../../base/human-size.ts";
-import { PREFETCH_BYTES, type SnapshotSink, type SnapshotSource, type Timer } from "../../io/io.ts";
+import type { SnapshotSink, SnapshotSource, Timer } from "../../io/io.ts";
 import { type Message, MessageType } from "../../wire/generated/messages/raft.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import { sendPlainError } from "../http1/exchange.ts";
@@ -22,8 +22,11 @@ import { messageTypeName, sizeRaftMessage, writeRaftMessage } from "./raft-messa
 import { MessageDecoder, writeLength } from "./stream-codecs.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
-/** Chunk size. Reading and writing one chunk takes a fraction of a millisecond. */
-const SEND_CHUNK_BYTES = 128 * 1024;
+/**
+ * Copying and encrypting a chunk takes about a millisecond. Each chunk also takes two event-loop
+ * iterations, so smaller chunks would slow the transfer to a few MB/s on a saturated leader.
+ */
+const SEND_CHUNK_BYTES = 1 << 20;
 /** Time between two log lines about a transfer. */
 const PROGRESS_LOG_MS = 5000;
 /**
@@ -59,8 +62,6 @@ export class SnapshotUpload {
   readonly #beganMs: number;
   #request: ClientRequest | null = null;
   #positionBytes = 0;
-  /** The file offset up to which the database has been prefetched. */
-  #prefetchedBytes = 0;
   /** Reused for every chunk. */
   readonly #chunk = Buffer.allocUnsafeSlow(SEND_CHUNK_BYTES);
   #lastLogMs: number;
@@ -138,12 +139,12 @@ export class SnapshotUpload {
       this.#request!.end();
       return;
     }
-    if (this.#positionBytes >= this.#prefetchedBytes) {
-      this.#prefetchedBytes = this.#positionBytes + PREFETCH_BYTES;
-      this.#database.prefetch(this.#positionBytes, PREFETCH_BYTES, () => this.#writeChunk());
-      return;
-    }
     const buffer = this.#chunk.subarray(0, remainingBytes);
+    this.#database.prefetch(this.#positionBytes, buffer.length, () => this.#readAndWrite(buffer));
+  }
+
+  #readAndWrite(buffer: Uint8Array): void {
+    if (this.#isDone) return;
     let count: number;
     try {
       count = this.#database.read(this.#positionBytes, buffer);
@@ -157,10 +158,7 @@ export class SnapshotUpload {
     }
     this.#positionBytes += count;
     this.#logProgress();
-    // Yield between chunks, so that other work can run.
-    const { clock } = this.#deps.context;
-    const next = (): void => clock.jobs.internal.enqueue(() => this.#writeChunk());
-    this.#request!.write(buffer.subarray(0, count), next);
+    this.#request!.write(buffer.subarray(0, count), () => this.#writeChunk());
   }
 
   #logProgress(): void {

@@ -59,6 +59,8 @@ export class Scrubber {
   /** The number of `pauseDuring` calls that are running their work, and that are waiting to. */
   #pauseCount = 0;
   #waitingCount = 0;
+  /** The number of passes that have pages pinned, including canceled ones. */
+  #pinCount = 0;
   /** When a pause first held up the pass that is due, if one has. */
   #delayedSinceMs: number | undefined;
 
@@ -89,6 +91,8 @@ export class Scrubber {
     this.#pauseCount++;
     try {
       this.#changed.notify();
+      // The canceled pass keeps its pin until its last batch has ended.
+      yield* this.#changed.until(() => this.#pinCount === 0);
       yield* work;
     } finally {
       this.#pauseCount--;
@@ -149,12 +153,15 @@ export class Scrubber {
       this.#passProgress = Math.min(1, doneBytes / totalBytes);
       return pacing.afterBatch(bytes);
     };
+    this.#pinCount++;
     try {
       const verified = yield* backend.verify({ pace });
       this.verifiedBytes.add(verified.bytes - doneBytes);
       return verified;
     } finally {
       this.#passProgress = undefined;
+      this.#pinCount--;
+      this.#changed.notify();
     }
   }
 }

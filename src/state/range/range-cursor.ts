@@ -330,8 +330,6 @@ class RecordLoader {
 export class RangeCursor extends KeyScan {
   readonly #loader: RecordLoader;
   readonly #keysOnlyEncoder: KeysOnlyEncoder | null;
-  /** The first key whose record is being loaded. */
-  #firstLoadingKey = "";
 
   constructor(
     mvcc: Mvcc,
@@ -352,7 +350,6 @@ export class RangeCursor extends KeyScan {
       if (!this.#loader.isEmpty) {
         remainingBudget = this.#load(remainingBudget);
       } else if (this.nextScanKey !== undefined) {
-        this.#firstLoadingKey = this.nextScanKey;
         remainingBudget -= this.scan(remainingBudget);
       } else {
         this.close();
@@ -365,11 +362,6 @@ export class RangeCursor extends KeyScan {
     }
     this.pinRevision();
     return false;
-  }
-
-  /** The first key that is not in the result yet. Valid after `step` has returned false. */
-  get nextKey(): string {
-    return this.#loader.isEmpty ? this.nextScanKey! : this.#firstLoadingKey;
   }
 
   protected override onKeySelected(slot: number, history: KeyHistory): void {

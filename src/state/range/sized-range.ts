@@ -246,7 +246,7 @@ export class SizedRange {
     return next.length;
   }
 
-  /** Releases the pinned revision. */
+  /** Releases the pinned revision. A caller that pins it itself may keep reading in key order. */
   close(): void {
     if (!this.#isOpen) return;
     this.#isOpen = false;

@@ -6,6 +6,7 @@
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
 import { crc32 } from "node:zlib";
+import { keyValueHashJob } from "../../../src/state/mvcc/hash.ts";
 import { Store } from "../../../src/storage/store.ts";
 import * as kv from "../../../src/wire/generated/messages/rpc-kv.ts";
 import * as txn from "../../../src/wire/generated/messages/rpc-txn.ts";
@@ -192,7 +193,7 @@ for (const [name, keys, sizeOf] of [
   });
 }
 
-test("one step of HashKV or a watcher reads at most a few megabytes", () => {
+test("one step of HashKV or a watcher reads at most a few megabytes", (t) => {
   const fixture = new Fixture(60, () => 100_000);
   fixture.restart(/* isCold */ false);
   const { backend } = fixture.served.member;
@@ -207,6 +208,16 @@ test("one step of HashKV or a watcher reads at most a few megabytes", () => {
     scan(main, sub, count, memory);
     maxBytes = Math.max(maxBytes, bytes);
   };
+  // HashKV reads a pinned state instead of the backend, and yields the size of each step.
+  const { run } = keyValueHashJob;
+  t.mock.method(keyValueHashJob, "run", function* (...args: Parameters<typeof run>) {
+    const steps = run(...args);
+    let step = steps.next();
+    for (; step.done !== true; step = steps.next(yield step.value)) {
+      if (typeof step.value === "number") maxBytes = Math.max(maxBytes, step.value);
+    }
+    return step.value;
+  } satisfies typeof run);
   for (const request of [
     () => fixture.call(Paths.Maintenance.HashKV, EMPTY),
     () => fixture.watch(1, undefined, { ...all, key: Buffer.from("other") }),

@@ -405,6 +405,30 @@ test("a stream whose client does not read delays neither compaction nor a snapsh
   assert.equal(compacted!.call.error, Errors.Compacted);
 });
 
+test("a stream whose client keeps reading survives a compaction, unless its pin is revoked", () => {
+  for (const isRevoked of [false, true]) {
+    const member = filledMember(500, [20_000]);
+    const { mvcc } = member.member;
+    const before = expected(member, all);
+    const stream = new StreamedRange(member, all, /* isFast */ false);
+    const readSome = (): void => {
+      stream.call.read(Number.POSITIVE_INFINITY);
+      member.world.runFor(100);
+    };
+    readSome();
+    member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest(all));
+    readSome();
+    member.call(Paths.KV.Compact, encodeCompactionRequest({ revision: mvcc.currentRevision }));
+    readSome();
+    assert.ok(!stream.call.hasEnded && mvcc.compactRevision === mvcc.currentRevision);
+    if (isRevoked) mvcc.pins.abortReaders();
+    for (let count = 0; count < 100; count++) readSome();
+    if (isRevoked) assert.equal(stream.call.error, Errors.Compacted);
+    else assert.deepEqual(stream.kvs, before.kvs);
+    assert.equal(mvcc.pins.count, 0);
+  }
+});
+
 const SORTED_REQUESTS: RangeRequestInit[] = [
   { ...all, sortOrder: SortOrder.DESCEND },
   { ...all, sortTarget: SortTarget.MOD },
