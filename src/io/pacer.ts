@@ -39,7 +39,7 @@ const MAX_SLICE_MS = 2 * SLICE_MS;
 const STEPS_PER_MS = MAX_STEPS_PER_SLICE / SLICE_MS;
 
 /** Running totals that describe what clients are doing. */
-export interface ClientLoad {
+interface ClientLoad {
   /** Changes with every read or write. */
   requestCount(): number;
   writtenBytes(): number;

@@ -104,7 +104,7 @@ export class CompactionJob {
  * - records: the step hashed or deleted records; see `batchFraction`.
  * - finished: a job has completed.
  */
-export type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
+type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
 
 export class Compaction {
   readonly #mvcc: Mvcc;
