@@ -54,7 +54,7 @@ export interface KeyValueHash {
 }
 
 /** Hashes records in ascending revision order, by the rules at the top of this file. */
-export class KeyValueHasher {
+class KeyValueHasher {
   readonly #compactRevision: number;
   readonly #revision: number;
   readonly #isKeepSetEmpty: boolean;
