@@ -97,13 +97,15 @@ export class KeyListeners {
     this.#queueHead = 0;
   }
 
-  /** Calls some of the notified listeners. They may subscribe and unsubscribe during the call. */
-  step(): void {
+  /**
+   * Calls up to `maxCalls` notified listeners. They may subscribe and unsubscribe during the call.
+   */
+  step(maxCalls: number = CALLS_PER_STEP): void {
     if (this.#isCalling) return;
     this.#isCalling = true;
     try {
-      for (let remaining = CALLS_PER_STEP; remaining > 0 && this.hasPending; remaining--)
-        this.#callNext();
+      const count = Math.min(maxCalls, CALLS_PER_STEP);
+      for (let done = 0; done < count && this.hasPending; done++) this.#callNext();
     } finally {
       this.#isCalling = false;
     }

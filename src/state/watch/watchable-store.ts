@@ -310,7 +310,7 @@ export class WatchableStore {
 
   /** Calls some of the listeners that have pending events. Returns true when none are left. */
   callListeners(): boolean {
-    this.#listeners.step();
+    this.#listeners.step(this.#mvcc.keysPerStep);
     this.hasPendingListeners = this.#listeners.hasPending;
     return !this.hasPendingListeners;
   }

@@ -12,8 +12,19 @@ import type { Nemesis } from "./nemesis.ts";
 import type { SimNode } from "./sim-node.ts";
 
 const TARGETED_ONE_IN = 3;
+/** Every run targets these tasks, because few runs start them. The coverage report reveals them. */
+const RARE_TASKS: readonly string[] = [
+  "auto-join request",
+  "disarm an alarm",
+  "leadership transfer",
+  "learner promotion",
+  "lease timer startup",
+  "lock and election notifications",
+  "raise NOSPACE",
+  "re-authorize calls",
+];
 /** Step number n of the tasks with one name triggers a stop with probability 1/(n + this). */
-const FIRST_STEP_ONE_IN = 3;
+const FIRST_STEP_ONE_IN = 2;
 /** The delays reach into the concurrent parts of a task, whose steps are not visible from here. */
 const MAX_DELAYS_MS: readonly number[] = [0, 0, 1, 20];
 
@@ -64,7 +75,8 @@ export function interruptTasks(cluster: SimCluster, nemesis: Nemesis): void {
     tasks.spawn = (name, task) => {
       // A count of 0 makes the report flag a task that no run has interrupted.
       cluster.count(`interrupted ${name}`, 0);
-      const isTargeted = world.random.fork(`task ${name}`).oneIn(TARGETED_ONE_IN);
+      const isTargeted =
+        RARE_TASKS.includes(name) || world.random.fork(`task ${name}`).oneIn(TARGETED_ONE_IN);
       if (isTargeted && !nemesis.hasEnded) observeSteps(task, () => onStep(node, name));
       return spawn(name, task);
     };

@@ -109,7 +109,7 @@ export type OperationKind = (typeof OPERATIONS)[number];
  * Backend quotas that values of a few kilobytes can fill, which triggers automatic compaction,
  * defragmentation, backpressure and NOSPACE.
  */
-const QUOTAS_BYTES: readonly number[] = [70_000, 150_000];
+const QUOTAS_BYTES: readonly number[] = [40_000, 70_000, 150_000];
 
 /** The relative frequency of each operation in runs that include it. */
 const WEIGHTS: Readonly<Record<OperationKind, number>> = {
