@@ -69,11 +69,15 @@ export class JoinFaults {
     const cluster = this.#cluster;
     const clone = cluster.newNode(CLONE_NUMBER, cluster.optionsFor(CLONE_NUMBER));
     clone.machine.disk.mount(source.machine.disk.image());
+    // An image of a corrupted database is corrupted too, and startup may notice that first.
+    const { corrupted } = cluster;
+    if (source === corrupted) cluster.corrupted = clone;
     try {
       clone.start();
     } catch (error) {
       if (!/belongs to the member/.test(`${error}`)) throw error;
     }
+    cluster.corrupted = corrupted;
     // If the image was of an evicted member, the clone is now asking to join as a new member.
     const { isUp } = clone;
     clone.kill();
