@@ -12,9 +12,8 @@ import type { Nemesis } from "./nemesis.ts";
 import type { SimNode } from "./sim-node.ts";
 
 const TARGETED_ONE_IN = 3;
-/** Every run targets these tasks, because few runs start them. The coverage report reveals them. */
+/** Few runs start these tasks, so every run targets them, and their first step triggers a stop. */
 const RARE_TASKS: readonly string[] = [
-  "auto-join request",
   "disarm an alarm",
   "leadership transfer",
   "learner promotion",
@@ -22,9 +21,11 @@ const RARE_TASKS: readonly string[] = [
   "lock and election notifications",
   "raise NOSPACE",
   "re-authorize calls",
+  "reconfig check",
+  "repair",
 ];
 /** Step number n of the tasks with one name triggers a stop with probability 1/(n + this). */
-const FIRST_STEP_ONE_IN = 2;
+const FIRST_STEP_ONE_IN = 3;
 /** The delays reach into the concurrent parts of a task, whose steps are not visible from here. */
 const MAX_DELAYS_MS: readonly number[] = [0, 0, 1, 20];
 
@@ -60,7 +61,8 @@ export function interruptTasks(cluster: SimCluster, nemesis: Nemesis): void {
     if (world.nowMs < allowedAtMs && triggeredNames.has(name)) return;
     const stepCount = stepCounts.get(name) ?? 0;
     stepCounts.set(name, stepCount + 1);
-    if (!random.oneIn(stepCount + FIRST_STEP_ONE_IN)) return;
+    const firstOneIn = RARE_TASKS.includes(name) ? 1 : FIRST_STEP_ONE_IN;
+    if (!random.oneIn(stepCount + firstOneIn)) return;
     allowedAtMs = world.nowMs + plan.faultEveryMs;
     triggeredNames.add(name);
     const member = node.member!;
