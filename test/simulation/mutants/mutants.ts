@@ -234,7 +234,13 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "records a snapshot with the commit index of later entries",
-    overrides: { members: 3 },
+    // One Ready must hold a snapshot and later entries, which takes a follower with a slow WAL.
+    overrides: {
+      members: 3,
+      without: ["members", "long"],
+      faults: ["isolate", "slowDisk", "laggard"],
+      faultEveryMs: 500,
+    },
     inject: (cluster) => {
       cluster.events.on("opened", ({ member }) => {
         const { loopHooks, status } = member!;
