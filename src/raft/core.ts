@@ -12,7 +12,8 @@ import type { Logger } from "../base/log.ts";
 import { type Message, type MessageType, newMessage } from "../wire/generated/messages/raft.ts";
 import type { Configuration } from "./confchange.ts";
 import type { RaftLog } from "./log.ts";
-import type { HardState, ReadState, Role, SoftState } from "./ready.ts";
+import type { Progress } from "./progress.ts";
+import type { Entry, HardState, ReadState, Role, SoftState } from "./ready.ts";
 import type { Tracker } from "./tracker.ts";
 
 export interface CoreOptions {
@@ -42,9 +43,29 @@ export interface CoreOptions {
    * name follows etcd's MaxUncommittedEntriesSize.
    */
   readonly maxUncommittedBytes: number;
+  /**
+   * A follower withholds its acknowledgments while the committed entries that it has not applied
+   * use more memory than this. 0 or undefined means no limit.
+   */
+  readonly maxUnappliedBytes?: number | undefined;
   /** Returns a uniform integer in [0, bound). */
   readonly randomBelow: (bound: number) => number;
   readonly log: Logger;
+}
+
+export type LaggingFollower = Readonly<Pick<Progress, "id" | "next" | "isCatchingUpFromSnapshot">>;
+
+/** Supplies the entries that were compacted from memory. Its methods must not call into Raft. */
+export interface CompactedLog {
+  /**
+   * Reports whether the follower can get the entries from `next` on. If not, it gets a snapshot.
+   */
+  covers(follower: LaggingFollower): boolean;
+  /**
+   * Returns the entries for one message, starting at `follower.next`. If they have not been loaded
+   * yet, returns none, and calls `Raft.resumeAppends` later.
+   */
+  take(follower: LaggingFollower): Entry[];
 }
 
 /**
@@ -81,6 +102,7 @@ export class Core {
   readonly logger: Logger;
   readonly log: RaftLog;
   readonly tracker: Tracker;
+  compactedLog: CompactedLog | undefined = undefined;
 
   term = 0;
   /** The candidate voted for in this term; 0n means none. */
@@ -122,6 +144,8 @@ export class Core {
   forwardBatch: { readonly message: Message; bytes: number } | undefined = undefined;
   /** Responses that the server may send only after the state they acknowledge is durable. */
   messagesAfterAppend: Message[] = [];
+  /** The newest acknowledgment that is waiting for entries to be applied. */
+  withheldAck: Message | undefined = undefined;
   /** This member's votes for itself; they count once they are durable. */
   selfVotes: Message[] = [];
   /** True if followers may need new entries or a new commit index. */
@@ -147,6 +171,12 @@ export class Core {
     this.vote = hardState.vote;
     this.hardState = hardState;
     this.softState = { lead: 0n, role: "follower" };
+  }
+
+  /** See `CoreOptions.maxUnappliedBytes`. */
+  get hasApplyBacklog(): boolean {
+    const { maxUnappliedBytes = 0 } = this.options;
+    return maxUnappliedBytes > 0 && this.log.unappliedBytes > maxUnappliedBytes;
   }
 
   /** Queues a message with the current term. */

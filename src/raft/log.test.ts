@@ -3,8 +3,9 @@ import test from "node:test";
 import fc from "fast-check";
 import { InvariantError } from "../base/assert.ts";
 import { encodeEntry } from "../wire/generated/messages/raft.ts";
-import { encodedEntryBytes, RaftLog, UNKNOWN_TERM } from "./log.ts";
+import { encodedEntryBytes, RaftLog } from "./log.ts";
 import { type ConfState, type Entry, EntryType } from "./ready.ts";
+import { UNKNOWN_TERM } from "./term-history.ts";
 
 const confState: ConfState = {
   voters: [1n],

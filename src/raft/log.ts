@@ -17,16 +17,13 @@
 // A snapshot from the leader clears the log and stays in `pendingSnapshot` until the server has
 // applied it. Meanwhile, later entries are appended but not applied.
 //
-// `snapshot` describes the snapshot that this member can send to followers. The log is normally
-// compacted only to well below that snapshot's index, so that a slow follower can still catch up
-// from the log.
+// `snapshot` describes the snapshot that this member can send to followers. A follower that needs
+// compacted entries gets either that snapshot, or the entries from the WAL (`CompactedLog`).
 
 import { assert } from "../base/assert.ts";
 import type { Snapshot, SnapshotMetadata } from "../wire/generated/messages/raft.ts";
 import type { ConfState, Entry } from "./ready.ts";
-
-/** Returned by `term` for an index that was compacted or does not exist yet. */
-export const UNKNOWN_TERM = -1;
+import { TermHistory, UNKNOWN_TERM } from "./term-history.ts";
 
 /** The minimum ring size. Shrinking further would cost more than it saves. */
 const MIN_RING_SLOTS = 64;
@@ -43,8 +40,10 @@ export class RaftLog {
   /** Index and term of the entry before the first one. */
   offset: number;
   #offsetTerm: number;
-  /** The approximate memory usage of the entries. */
-  #sizeBytes = 0;
+  /** The terms of the entries up to `offset`. */
+  compactedTerms: TermHistory;
+  /** For each entry, and for `offset`, a running total of the approximate memory usage. */
+  #totalBytes = new Float64Array(MIN_RING_SLOTS);
   last: number;
   commit: number;
   applied: number;
@@ -64,6 +63,7 @@ export class RaftLog {
     this.snapshot = snapshot;
     this.offset = this.last = this.commit = snapshot.index;
     this.#offsetTerm = snapshot.term;
+    this.compactedTerms = new TermHistory(snapshot.index, snapshot.term);
     this.applied = this.applying = snapshot.index;
     this.persisting = this.stable = snapshot.index;
     for (const entry of entries) this.append(entry);
@@ -82,6 +82,21 @@ export class RaftLog {
   term(index: number): number {
     if (index > this.offset && index <= this.last) return this.#ring[index & this.#mask]!.term;
     return index === this.offset ? this.#offsetTerm : UNKNOWN_TERM;
+  }
+
+  /** Like `term`, but also knows the terms of compacted entries. */
+  pastTerm(index: number): number {
+    return index < this.offset ? this.compactedTerms.term(index) : this.term(index);
+  }
+
+  /** The approximate memory usage of the committed entries that are waiting to be applied. */
+  get unappliedBytes(): number {
+    return this.#bytesBetween(this.applying, this.commit);
+  }
+
+  /** Returns the approximate memory usage of the entries in (after, last]. */
+  #bytesBetween(after: number, last: number): number {
+    return this.#totalBytes[last & this.#mask]! - this.#totalBytes[after & this.#mask]!;
   }
 
   matches(index: number, term: number): boolean {
@@ -142,7 +157,8 @@ export class RaftLog {
     assert(index === this.last + 1, "gap in the log (index, last)", index, this.last);
     if (index - this.offset > this.#mask) this.#resize((this.#mask + 1) * 2);
     this.#ring[index & this.#mask] = entry;
-    this.#sizeBytes += memoryBytes(entry);
+    const bytesBefore = this.#totalBytes[this.last & this.#mask]!;
+    this.#totalBytes[index & this.#mask] = bytesBefore + ENTRY_OVERHEAD_BYTES + entry.data.length;
     this.last = index;
   }
 
@@ -174,7 +190,6 @@ export class RaftLog {
   }
 
   #drop(index: number): void {
-    this.#sizeBytes -= memoryBytes(this.#ring[index & this.#mask]!);
     this.#ring[index & this.#mask] = undefined;
   }
 
@@ -241,7 +256,8 @@ export class RaftLog {
     );
     this.#ring = newRing(MIN_RING_SLOTS);
     this.#mask = MIN_RING_SLOTS - 1;
-    this.#sizeBytes = 0;
+    this.#totalBytes = new Float64Array(MIN_RING_SLOTS);
+    this.compactedTerms = new TermHistory(metadata.index, metadata.term);
     this.offset = this.last = this.commit = metadata.index;
     this.#offsetTerm = metadata.term;
     this.persisting = this.stable = this.applying = metadata.index;
@@ -257,12 +273,11 @@ export class RaftLog {
    */
   compactIndexForSize(from: number, to: number, maxBytes: number): number {
     let i = this.offset;
-    let sizeBytes = this.#sizeBytes;
-    while (i < to && (i < from || sizeBytes > maxBytes)) sizeBytes -= memoryBytes(this.entry(++i));
+    while (i < to && (i < from || this.#bytesBetween(i, this.last) > maxBytes)) i++;
     return i;
   }
 
-  /** Discards entries up to `index`, retaining its term. Returns false if already compacted. */
+  /** Discards entries up to `index`, retaining their terms. Returns false if already compacted. */
   compact(index: number): boolean {
     if (index <= this.offset) return false;
     assert(
@@ -278,7 +293,10 @@ export class RaftLog {
       this.snapshot.index,
     );
     this.#offsetTerm = this.term(index);
-    for (let i = this.offset + 1; i <= index; i++) this.#drop(i);
+    for (let i = this.offset + 1; i <= index; i++) {
+      this.compactedTerms.append(i, this.term(i));
+      this.#drop(i);
+    }
     this.offset = index;
     const slots = this.#mask + 1;
     if (slots > MIN_RING_SLOTS && this.last - index < slots / 8) this.#resize(slots / 2);
@@ -287,20 +305,19 @@ export class RaftLog {
 
   #resize(slots: number): void {
     const ring = newRing(slots);
-    for (let index = this.offset + 1; index <= this.last; index++) {
+    const totalBytes = new Float64Array(slots);
+    for (let index = this.offset; index <= this.last; index++) {
       ring[index & (slots - 1)] = this.#ring[index & this.#mask];
+      totalBytes[index & (slots - 1)] = this.#totalBytes[index & this.#mask]!;
     }
     this.#ring = ring;
+    this.#totalBytes = totalBytes;
     this.#mask = slots - 1;
   }
 }
 
 /** V8's memory overhead per entry, in addition to the payload. */
 const ENTRY_OVERHEAD_BYTES = 200;
-
-function memoryBytes(entry: Entry): number {
-  return ENTRY_OVERHEAD_BYTES + entry.data.length;
-}
 
 function newRing(slots: number): (Entry | undefined)[] {
   return new Array<Entry | undefined>(slots).fill(undefined);

@@ -6,7 +6,7 @@
 //   replicate  Appends are pipelined, up to the in-flight window, and `next` advances
 //              optimistically. Entered when an append is acknowledged. A rejection or an
 //              unreachable report returns to probe.
-//   snapshot   The entries that the follower needs were compacted, so appends are paused. Returns
+//   snapshot   The entries that the follower needs are gone, so appends are paused. Returns
 //              to probe when the transfer succeeds or fails, or to replicate when an
 //              acknowledgment shows that the follower can catch up from the log.
 //
@@ -27,11 +27,6 @@ export class Progress {
   pendingSnapshot = 0;
   /** True if the member has responded since the last quorum check. */
   recentActive = false;
-  /**
-   * The number of consecutive quorum checks (one per election timeout) without a response from the
-   * member.
-   */
-  missedQuorumChecks = 0;
   /** Leader ticks since the member's last response. */
   inactiveTicks = 0;
   /** True from the start of a snapshot transfer until the member has caught up with the log. */
@@ -62,7 +57,6 @@ export class Progress {
     this.match = match;
     this.next = next;
     this.recentActive = false;
-    this.missedQuorumChecks = 0;
     this.inactiveTicks = 0;
     this.isCatchingUpFromSnapshot = false;
     this.sentCommit = 0;
@@ -94,12 +88,6 @@ export class Progress {
   markActive(): void {
     this.recentActive = true;
     this.inactiveTicks = 0;
-  }
-
-  /** Closes the current quorum check interval, which lasts one election timeout. */
-  endQuorumCheckInterval(): void {
-    this.missedQuorumChecks = this.recentActive ? 0 : this.missedQuorumChecks + 1;
-    this.recentActive = false;
   }
 
   #enter(state: ProgressState): void {

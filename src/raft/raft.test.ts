@@ -228,3 +228,26 @@ test("a leader considers its quorum active for one election timeout after the la
     assert.equal(ticks, 10, `after a response at tick ${lastTick}`);
   }
 });
+
+test("a follower withholds its acknowledgment until it has applied enough entries", () => {
+  const options = { maxUnappliedBytes: 2500, maxSizePerMessageBytes: 1 };
+  const raft = raftOf({ confState: confStateOf(1n, 2n) }, options);
+  const entries = entriesOf(1, 1, 1, 1, 1, 1).map((entry) => ({
+    ...entry,
+    data: new Uint8Array(1000),
+  }));
+  const append = { type: MessageType.MsgApp, from: 2n, term: 1 };
+  // Entries that are not committed never delay it, because they may need it to commit.
+  raft.step(message({ ...append, entries: entries.slice(0, 5) }));
+  const first = raft.ready();
+  raft.advance(first);
+  assert.equal(first.messages[0]?.index, 5);
+  raft.step(message({ ...append, index: 5, logTerm: 1, entries: entries.slice(5), commit: 6 }));
+  const acknowledgments: [index: number, applied: number][] = [];
+  while (raft.hasReady()) {
+    const ready = raft.ready();
+    raft.advance(ready);
+    for (const { index } of ready.messages) acknowledgments.push([index, raft.applied]);
+  }
+  assert.deepEqual(acknowledgments, [[6, 4]]);
+});

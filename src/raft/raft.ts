@@ -24,7 +24,7 @@ import {
   MessageType,
 } from "../wire/generated/messages/raft.ts";
 import { ascending, configurationOf, isV2 } from "./confchange.ts";
-import { Core, type CoreOptions, messageTo } from "./core.ts";
+import { type CompactedLog, Core, type CoreOptions, messageTo } from "./core.ts";
 import { RaftLog } from "./log.ts";
 import { applyConfChange } from "./membership.ts";
 import type { Progress } from "./progress.ts";
@@ -48,7 +48,7 @@ import {
   takeEarlyReady,
   takeReady,
 } from "./ready-cycle.ts";
-import { hasUnsentCommit, maxCompactIndex } from "./replication.ts";
+import { hasUnsentCommit, sendAppend } from "./replication.ts";
 import {
   becomeFollower,
   forward,
@@ -62,6 +62,7 @@ import {
   tickLeader,
   transferLeadership,
 } from "./step.ts";
+import type { TermHistory } from "./term-history.ts";
 import { Tracker } from "./tracker.ts";
 
 export class Raft {
@@ -193,12 +194,22 @@ export class Raft {
     this.#core.log.snapshotApplied(index);
   }
 
-  /**
-   * The highest index that the leader can compact to without forcing another snapshot on a member
-   * that is catching up from one. Infinity if there is no such member.
-   */
-  get maxCompactIndex(): number {
-    return this.#core.role === "leader" ? maxCompactIndex(this.#core) : Number.POSITIVE_INFINITY;
+  /** Without this, a follower that needs compacted entries always gets a snapshot. */
+  set compactedLog(source: CompactedLog) {
+    this.#core.compactedLog = source;
+  }
+
+  /** The terms of the entries before `firstIndex`. The server may prepend older ones. */
+  get compactedTerms(): TermHistory {
+    return this.#core.log.compactedTerms;
+  }
+
+  /** Sends the entries that the `CompactedLog` has loaded for `id`. */
+  resumeAppends(id: bigint): void {
+    const core = this.#core;
+    const member = core.tracker.get(id);
+    if (core.role !== "leader" || member === undefined) return;
+    while (sendAppend(core, member, /* sendIfEmpty */ false));
   }
 
   /**
@@ -362,6 +373,11 @@ export class Raft {
   /** Returns the term of the entry at `index`, or -1 if it was compacted or does not exist. */
   termAt(index: number): number {
     return this.#core.log.term(index);
+  }
+
+  /** Like `termAt`, but also knows the entries that were compacted since startup. */
+  pastTermAt(index: number): number {
+    return this.#core.log.pastTerm(index);
   }
 
   /** Returns the entry at `index`, or undefined if it was compacted or does not exist. */

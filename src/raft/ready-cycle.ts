@@ -41,6 +41,7 @@ export function hasReady(core: Core): boolean {
     log.hasCommittedToApply() ||
     core.messages.length > 0 ||
     core.messagesAfterAppend.length > 0 ||
+    canReleaseAck(core) ||
     core.readStates.length > 0 ||
     core.selfVotes.length > 0 ||
     core.appendsPending ||
@@ -194,7 +195,15 @@ function takeCommitted(core: Core): Entry[] {
   return committed;
 }
 
+function canReleaseAck(core: Core): boolean {
+  return core.withheldAck !== undefined && !core.hasApplyBacklog;
+}
+
 function takeMessages(core: Core): Message[] {
+  if (canReleaseAck(core)) {
+    core.sendWhenDurable(core.withheldAck!);
+    core.withheldAck = undefined;
+  }
   const messages = core.messages;
   if (core.messagesAfterAppend.length > 0) {
     pushAll(messages, core.messagesAfterAppend);

@@ -96,7 +96,9 @@ export interface ProgressStatus {
   readonly isLearner: boolean;
   readonly isPaused: boolean;
   readonly recentActive: boolean;
+  readonly inactiveTicks: number;
   readonly pendingSnapshot: number;
+  readonly isCatchingUpFromSnapshot: boolean;
   readonly inflightCount: number;
 }
 
@@ -128,7 +130,9 @@ export function raftStatus(core: Core): RaftStatus {
       isLearner,
       isPaused,
       recentActive,
+      inactiveTicks: member.inactiveTicks,
       pendingSnapshot,
+      isCatchingUpFromSnapshot: member.isCatchingUpFromSnapshot,
       inflightCount,
     });
   }

@@ -15,15 +15,11 @@ import { assert } from "../base/assert.ts";
 import { MessageType } from "../wire/generated/messages/raft.ts";
 import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
 import { type Core, messageTo } from "./core.ts";
-import { payloadBytes, UNKNOWN_TERM } from "./log.ts";
+import { payloadBytes } from "./log.ts";
 import type { Progress } from "./progress.ts";
 import { resumeDeferredReads } from "./reads.ts";
-
-/**
- * The number of election timeouts without a response (30 s by default) after which a member is
- * presumed dead and no longer holds back log compaction.
- */
-const MAX_SILENT_ELECTION_TIMEOUTS = 30;
+import type { Entry } from "./ready.ts";
+import { UNKNOWN_TERM } from "./term-history.ts";
 
 /**
  * Sends pending entries and commit index updates to all followers. Called when a Ready is taken.
@@ -58,41 +54,21 @@ export function hasUnsentCommit(core: Core): boolean {
 }
 
 /**
- * Returns the highest index to which the leader can compact its log without forcing another
- * snapshot on a member that is catching up from one, or Infinity if there is no such member.
- * Ignores unresponsive members, and members that already need another snapshot because their next
- * entry has been compacted.
- */
-export function maxCompactIndex(core: Core): number {
-  let lowest = Number.POSITIVE_INFINITY;
-  for (const member of core.tracker.members) {
-    // There is one quorum check per election timeout.
-    if (
-      !member.isCatchingUpFromSnapshot ||
-      member.missedQuorumChecks > MAX_SILENT_ELECTION_TIMEOUTS
-    )
-      continue;
-    const { state, pendingSnapshot, match, next } = member;
-    // The member will next need the entries after this index.
-    const lastIndex = state === "snapshot" ? pendingSnapshot : state === "probe" ? next - 1 : match;
-    // `log.offset` is the index of the last compacted entry.
-    if (lastIndex >= core.log.offset && lastIndex < lowest) lowest = lastIndex;
-  }
-  return lowest;
-}
-
-/**
  * Sends at most one message, which may be empty only if `sendIfEmpty` is true. Returns true if a
  * message was sent.
  */
 export function sendAppend(core: Core, member: Progress, sendIfEmpty: boolean): boolean {
   if (member.isPaused()) return false;
   const log = core.log;
-  const previousTerm = log.term(member.next - 1);
-  if (previousTerm === UNKNOWN_TERM) return sendSnapshot(core, member);
-  const isFull = member.state === "replicate" && member.inflights.isFull();
-  const limit = core.options.maxSizePerMessageBytes;
-  const entries = isFull ? [] : log.slice(member.next, log.last, limit);
+  if (member.next <= log.offset) {
+    // Do not search the disk on behalf of a member that may be down.
+    if (!member.recentActive && member.state === "probe") return false;
+    if (core.compactedLog?.covers(member) !== true) return sendSnapshot(core, member);
+  }
+  const previousTerm = log.pastTerm(member.next - 1);
+  // The server is still looking for the term. The next heartbeat response causes another attempt.
+  if (previousTerm === UNKNOWN_TERM) return false;
+  const entries = nextEntries(core, member);
   if (entries.length === 0 && !sendIfEmpty) return false;
   const message = messageTo(member.id, MessageType.MsgApp);
   message.index = member.next - 1;
@@ -104,7 +80,20 @@ export function sendAppend(core: Core, member: Progress, sendIfEmpty: boolean): 
   return true;
 }
 
-/** Sends a MsgSnap because the entries that the member needs were compacted. */
+function nextEntries(core: Core, member: Progress): Entry[] {
+  const { log, options, compactedLog } = core;
+  if (member.state === "replicate" && member.inflights.isFull()) return [];
+  if (member.next > log.offset)
+    return log.slice(member.next, log.last, options.maxSizePerMessageBytes);
+  // Probe with empty appends, so that nothing is read from the disk until the logs match.
+  if (member.state === "probe") return [];
+  const entries = compactedLog!.take(member);
+  const first = entries[0]?.index ?? member.next;
+  assert(first === member.next, "wrong compacted entries (first, next)", first, member.next);
+  return entries;
+}
+
+/** Sends a MsgSnap because the entries that the member needs are no longer available. */
 function sendSnapshot(core: Core, member: Progress): boolean {
   // A snapshot for an unresponsive member would be lost, and would block appends until it times
   // out.

@@ -7,13 +7,13 @@ import { type Message, MessageType, type Snapshot } from "../wire/generated/mess
 import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
 import { configurationOf } from "./confchange.ts";
 import { type Core, messageTo, newReadQueue } from "./core.ts";
-import { UNKNOWN_TERM } from "./log.ts";
 import { switchConfiguration } from "./membership.ts";
 import type { Progress } from "./progress.ts";
 import { appendAsLeader, handleProposal } from "./proposals.ts";
 import { recordHeartbeatAck, requestRead } from "./reads.ts";
 import { type ConfState, EntryType } from "./ready.ts";
 import { advanceCommit, sendAppend } from "./replication.ts";
+import { UNKNOWN_TERM } from "./term-history.ts";
 
 export function step(core: Core, message: Message): void {
   if (!Number.isSafeInteger(message.term) || !Number.isSafeInteger(message.index)) return;
@@ -444,6 +444,7 @@ function reset(core: Core, term: number): void {
   core.pendingConfIndex = 0;
   core.uncommittedBytes = 0;
   core.reads = newReadQueue();
+  core.withheldAck = undefined;
   core.appendsPending = false;
   core.heartbeatPending = false;
 }
@@ -480,7 +481,7 @@ function checkQuorum(core: Core): void {
     becomeFollower(core, core.term, 0n);
   }
   for (const member of core.tracker.members) {
-    if (member !== core.tracker.self) member.endQuorumCheckInterval();
+    if (member !== core.tracker.self) member.recentActive = false;
   }
 }
 
@@ -497,7 +498,11 @@ function handleRejection(core: Core, member: Progress, message: Message): void {
   const { index, rejectHint, logTerm } = message;
   // The follower's entry at `rejectHint` has term `logTerm`, so our entries with higher terms
   // cannot match.
-  const hint = logTerm > 0 ? core.log.findConflictByTerm(rejectHint, logTerm) : rejectHint;
+  const { log } = core;
+  let hint = logTerm > 0 ? log.findConflictByTerm(rejectHint, logTerm) : rejectHint;
+  if (logTerm > 0 && hint < log.offset && hint >= log.compactedTerms.first) {
+    hint = log.compactedTerms.findConflictByTerm(hint, logTerm);
+  }
   if (!member.maybeDecrTo(index, hint)) return;
   if (member.state === "replicate") member.becomeProbe();
   sendAppend(core, member, /* sendIfEmpty */ true);
@@ -510,7 +515,7 @@ function handleAcknowledgment(core: Core, member: Progress, index: number): void
     member.becomeReplicate();
   } else if (member.state === "replicate") {
     member.inflights.freeUpTo(index);
-  } else if (member.match + 1 >= core.log.first) {
+  } else if (member.match + 1 >= core.log.first || member.match >= member.pendingSnapshot) {
     // The state is "snapshot", but the follower can catch up from the log instead. As in etcd, it
     // returns to "replicate" by way of "probe".
     member.becomeProbe();
@@ -542,7 +547,10 @@ export function handleUnreachable(member: Progress): void {
 /** Handles the outcome of sending a snapshot. */
 export function handleSnapshotStatus(member: Progress, succeeded: boolean): void {
   if (member.state !== "snapshot") return;
-  if (!succeeded) member.pendingSnapshot = 0;
+  if (!succeeded) {
+    member.pendingSnapshot = 0;
+    member.isCatchingUpFromSnapshot = false;
+  }
   member.becomeProbe();
   // Pause appends. After a success, wait for the member to acknowledge the snapshot. After a
   // failure, wait for its next heartbeat response before trying again.
@@ -587,7 +595,7 @@ function sendTimeoutNow(core: Core, member: Progress): void {
 function handleAppend(core: Core, message: Message): void {
   const log = core.log;
   if (message.index < log.commit) {
-    acknowledge(core, message.from, log.commit);
+    acknowledgeAppend(core, message.from, log.commit);
   } else if (!log.matches(message.index, message.logTerm)) {
     reject(core, message);
   } else if (!areEntriesInOrder(message)) {
@@ -598,7 +606,7 @@ function handleAppend(core: Core, message: Message): void {
     log.merge(message.entries);
     const last = message.index + message.entries.length;
     log.commitTo(Math.min(message.commit, last));
-    acknowledge(core, message.from, last);
+    acknowledgeAppend(core, message.from, last);
   }
 }
 
@@ -613,11 +621,22 @@ function areEntriesInOrder(message: Message): boolean {
   return true;
 }
 
-function acknowledge(core: Core, to: bigint, index: number): void {
+/**
+ * Implements flow control for a follower that stores entries faster than it applies them, or that
+ * is installing a snapshot. Without acknowledgments, the leader stops at the end of its in-flight
+ * window. Only committed entries count, because the others may need this acknowledgment to commit.
+ */
+function acknowledgeAppend(core: Core, to: bigint, index: number): void {
+  const response = acknowledgment(core, to, index);
+  if (!core.hasApplyBacklog) core.sendWhenDurable(response);
+  else if (index > (core.withheldAck?.index ?? 0)) core.withheldAck = response;
+}
+
+function acknowledgment(core: Core, to: bigint, index: number): Message {
   const response = messageTo(to, MessageType.MsgAppResp);
   response.term = core.term;
   response.index = index;
-  core.sendWhenDurable(response);
+  return response;
 }
 
 /**
@@ -647,7 +666,8 @@ function handleHeartbeat(core: Core, message: Message): void {
 function handleSnapshot(core: Core, message: Message): void {
   const snapshot = message.snapshot;
   const isInstalled = snapshot !== undefined && installSnapshot(core, snapshot);
-  acknowledge(core, message.from, isInstalled ? core.log.last : core.log.commit);
+  const index = isInstalled ? core.log.last : core.log.commit;
+  core.sendWhenDurable(acknowledgment(core, message.from, index));
 }
 
 function installSnapshot(core: Core, snapshot: Snapshot): boolean {

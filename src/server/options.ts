@@ -94,10 +94,7 @@ export const MAX_STARTUP_READ_BYTES: number = 64 << 20;
 export interface TestOptions {
   /** The WAL growth that triggers a snapshot of the Raft log. Default: 256 MiB. */
   readonly snapshotBytes?: number | undefined;
-  /**
-   * The maximum size of the log entries that are kept after a snapshot, so that slow followers can
-   * catch up. Default: derived from `memoryBytes`.
-   */
+  /** The maximum size of the applied log entries that stay in memory. Default: 16 MiB. */
   readonly catchupBytes?: number | undefined;
   /** Overrides the result of `debtAllowanceBytes`. */
   readonly debtAllowanceBytes?: number | undefined;
@@ -105,6 +102,14 @@ export interface TestOptions {
   readonly bulkWindowBytes?: number | undefined;
   /** Overrides some of `defaultWatchLimits`. */
   readonly watchLimits?: Partial<WatchLimits> | undefined;
+  /** The WAL that may be kept for a lagging follower. Default: derived from the database's size. */
+  readonly walCatchupBytes?: number | undefined;
+  /** The size of a WAL segment. Default: 64 MB. */
+  readonly walSegmentBytes?: number | undefined;
+  /** Overrides `LARGE_DATABASE_BYTES`, from which followers prefer the WAL to a snapshot. */
+  readonly largeDatabaseBytes?: number | undefined;
+  /** Overrides `MAX_UNAPPLIED_BYTES`, at which a follower stops acknowledging entries. */
+  readonly maxUnappliedBytes?: number | undefined;
   /** Overrides `MAX_STARTUP_READ_BYTES`. */
   readonly maxStartupReadBytes?: number | undefined;
   /**

@@ -12,6 +12,8 @@ export class ServerMetrics {
   readonly slowReadIndexes: Counter = new Counter();
   readonly readIndexesFailed: Counter = new Counter();
   readonly heartbeatSendFailures: Counter = new Counter();
+  readonly walEntriesSent: Counter = new Counter();
+  readonly repeatedSnapshots: Counter = new Counter();
   readonly snapshotApplyInProgress: Gauge = new Gauge();
   readonly applySeconds: LatencyByType = applyLatency();
   readonly requestSeconds: LatencyByType = requestLatency();

@@ -341,6 +341,14 @@ function raftMetrics(member: Member): Metric[] {
         "Total heartbeats that this member sent late while it was the leader.",
         m.heartbeatSendFailures,
       ],
+      quorate_wal_entries_sent_total: [
+        "Total Raft entries that this member read from its WAL and sent to lagging followers.",
+        m.walEntriesSent,
+      ],
+      quorate_repeated_snapshots_total: [
+        "Total snapshots sent to a member that had not caught up since its previous snapshot.",
+        m.repeatedSnapshots,
+      ],
       etcd_server_proposals_failed_total: ["Total failed proposals.", m.proposalsFailed],
       etcd_server_slow_apply_total: [
         "Total Raft entries that took longer than --warning-apply-duration to apply.",

@@ -391,7 +391,7 @@ const FEATURE_FLAGS = {
     "snapshot-catchup-entries",
     uint64,
     5000,
-    "Number of Raft entries to keep in memory so that slow followers can catch up.",
+    "Number of Raft entries by which a follower may lag before it gets a snapshot. If the database exceeds 64 MiB, it catches up from the WAL instead where possible.",
   ),
   downgradeCheckMs: flag(
     "downgrade-check-time",

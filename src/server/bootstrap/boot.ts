@@ -65,7 +65,7 @@ import { Ownership } from "../auto-join/ownership.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { CHECKSUM_FORMAT, type ChecksumSample } from "../integrity/checksum-history.ts";
 import { quarantineDataDir } from "../integrity/quarantine.ts";
-import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
+import { type MemberOptions, minLeaseTtlSeconds, scaleToMemory } from "../options.ts";
 import {
   discardCheckpoint,
   openCheckpoint,
@@ -94,6 +94,11 @@ const MAX_INFLIGHT_MESSAGES = 512;
  * be sent 512 MiB in one step, most of which the transport would drop.
  */
 const MAX_INFLIGHT_BYTES = 16 * 1024 * 1024;
+/**
+ * A follower stops acknowledging entries while this much is committed but not applied. The limit is
+ * lower on a member with little memory.
+ */
+const MAX_UNAPPLIED_BYTES = 256 * 1024 * 1024;
 /** Estimated time to sort and checkpoint one key during startup. */
 const CHECKPOINT_MS_PER_KEY = 0.005;
 /** Corruption can surface as any of these errors before a checksum is verified. */
@@ -183,6 +188,9 @@ export type BootOptions = Pick<
   | "discardsV2Data"
   | "keysPerStep"
   | "catchupBytes"
+  | "walSegmentBytes"
+  | "memoryBytes"
+  | "maxUnappliedBytes"
   | "maxRequestBytes"
 >;
 
@@ -251,6 +259,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
     log,
     directory: dataDir.walDirectory,
     durable: !options.unsafeNoFsync,
+    segmentBytes: options.walSegmentBytes,
   };
   const { hasWal, walDirectory } = dataDir;
   const snapshotRecords = hasWal ? yield* newestSnapshotsSteps(io.disk, walDirectory) : [];
@@ -698,6 +707,7 @@ function newRaft(
     maxInflightCount: MAX_INFLIGHT_MESSAGES,
     maxInflightBytes: MAX_INFLIGHT_BYTES,
     maxUncommittedBytes: maxUncommittedBytes(options),
+    maxUnappliedBytes: options.maxUnappliedBytes ?? scaleToMemory(options, MAX_UNAPPLIED_BYTES),
     randomBelow: (bound) => random.below(bound),
     log: log.named("raft"),
     restored: {

@@ -76,6 +76,7 @@ import { Proposals } from "../replication/proposals.ts";
 import { Reads, type ReadWaiter } from "../replication/reads.ts";
 import { Timeouts } from "../replication/timeouts.ts";
 import { ServerMetrics } from "../server-metrics.ts";
+import { CatchUp } from "../snapshots/catch-up.ts";
 import { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { SnapshotInstaller } from "../snapshots/install.ts";
 import { LogSnapshots } from "../snapshots/log-snapshots.ts";
@@ -335,8 +336,18 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     backend,
     startupReadBytes,
   });
+  const catchUp: CatchUp = new CatchUp({
+    ...env,
+    disk,
+    raft,
+    wal,
+    backend,
+    neededByPeers: () => peerStatus.neededWalIndexes(),
+    wake,
+  });
   const snapshots = new LogSnapshots({
     ...env,
+    catchUp,
     raft,
     wal,
     backend,
@@ -350,6 +361,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const sender: SnapshotSender = new SnapshotSender({
     ...env,
     sourceCheck: consistency,
+    catchUp,
     disk,
     random,
     network,
@@ -537,6 +549,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     peerStatus,
     consistency,
     provenance,
+    catchUp,
     processStats: deps.processStats,
     instanceId: Buffer.from(random.fork("instance").bytes(8)).toString("hex"),
     evictedData: options.autoJoin && new EvictedData(disk, options),
@@ -613,6 +626,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     publisher,
     versionMonitor,
     snapshots,
+    catchUp,
     sender,
     checkpointer,
     compactor,

@@ -23,6 +23,8 @@ import { checkResponder, queryPeer, responderHeaders } from "../peer-http.ts";
 export const STATUS_PATH = "/quorate/status";
 /** The periodic poll records when a peer was last seen, and what it reported before it failed. */
 const POLL_INTERVAL_MS = 10_000;
+/** A report's `neededWalIndex` is honored for this long, which outlasts an election. */
+const NEEDED_WAL_INDEX_TTL_MS = 60_000;
 /** A healthy member responds within milliseconds. */
 export const STATUS_TIMEOUT_MS = 1000;
 /** A report normally has about a kilobyte. This limit bounds the time to decode one. */
@@ -82,6 +84,14 @@ export class PeerStatus {
   /** True if the latest response of some peer shows that it runs etcd. */
   get hasEtcdPeer(): boolean {
     return [...this.#lastContacts.values()].some(({ report }) => report === undefined);
+  }
+
+  /** Returns the indexes from which the peers have recently asked this member to keep its WAL. */
+  neededWalIndexes(): number[] {
+    const sinceMs = this.#deps.clock.monotonicMs() - NEEDED_WAL_INDEX_TTL_MS;
+    return [...this.#lastContacts.values()].flatMap(({ atMs, report }) =>
+      atMs > sinceMs && report?.neededWalIndex ? report.neededWalIndex : [],
+    );
   }
 
   /** Polls all peers now. Returns each one's response, or the reason why there is none. */

@@ -49,6 +49,7 @@ import type { Repair } from "../integrity/repair.ts";
 import type { Compactor } from "../maintenance/compactor.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
+import type { CatchUp } from "../snapshots/catch-up.ts";
 import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import { evaluateCluster } from "./problems.ts";
@@ -100,6 +101,7 @@ interface HealthDeps {
   readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
   readonly consistency: Pick<ConsistencyCheck, "compare" | "disputedBy" | "withheldFrom">;
   readonly provenance: Pick<Provenance, "copies">;
+  readonly catchUp: Pick<CatchUp, "neededIndex" | "repeatedSnapshotsTo">;
   readonly memory: Pick<MemoryAdmission, "stats">;
   readonly processStats: (() => ProcessStats) | undefined;
   /** Random, and different after every startup. */
@@ -235,6 +237,8 @@ export class Health {
       unverifiedCopies: provenance.copies,
       compactionDebt: this.#deps.compactor.measureDebt(),
       writeSlowdownPercent: Math.round(100 * this.#deps.flowControl.slowdown),
+      neededWalIndex: this.#deps.catchUp.neededIndex,
+      repeatedSnapshotsTo: this.#deps.catchUp.repeatedSnapshotsTo,
     };
   }
 

@@ -76,6 +76,7 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   divergenceProblems,
   noSpaceProblems,
   unreachableProblems,
+  repeatedSnapshotProblems,
   replicationProblems,
   certificateProblems,
   resourceProblems,
@@ -303,6 +304,25 @@ function notStartedProblem(cluster: Cluster, member: MemberHealth): Problem {
     ],
     checks: serviceChecks(cluster, member, "status"),
     runbook: "member-down",
+  });
+}
+
+function repeatedSnapshotProblems(cluster: Cluster): Problem[] {
+  return cluster.members.flatMap((member) => {
+    const sender = cluster.reporting.find(({ report }) =>
+      report.repeatedSnapshotsTo.includes(member.id),
+    );
+    if (sender === undefined || !member.reachable) return [];
+    return newProblem("repeated-snapshots", {
+      severity: "WARNING",
+      memberId: member.id,
+      summary: `${displayName(member)} has been sent more than one snapshot and has not caught up`,
+      details: [
+        `The transfers are failing, the member is slower than the cluster's writes, or ${displayName(sender)} has too little disk space to keep its WAL for the member.`,
+      ],
+      checks: serviceChecks(cluster, sender, "logs"),
+      runbook: "member-down",
+    });
   });
 }
 

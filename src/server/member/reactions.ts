@@ -31,6 +31,7 @@ import type { Peers } from "../replication/peers.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
 import type { Reads } from "../replication/reads.ts";
 import type { Timeouts } from "../replication/timeouts.ts";
+import type { CatchUp } from "../snapshots/catch-up.ts";
 import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
@@ -67,6 +68,7 @@ interface ReactionDeps {
   readonly versionMonitor: VersionMonitor;
 
   readonly snapshots: LogSnapshots;
+  readonly catchUp: CatchUp;
   readonly sender: SnapshotSender;
   readonly checkpointer: IndexCheckpointer;
   readonly compactor: Compactor;
@@ -92,6 +94,7 @@ export class Reactions implements ApplyListener {
     peers.tick();
     reads.tick();
     membership.tick();
+    this.#deps.catchUp.tick();
     memory.update();
     if (this.#isQuarantined) return;
     this.#deps.flowControl.tick();

@@ -23,7 +23,8 @@
 // Installing the leader's snapshot can take minutes, but later entries can be appended to the WAL
 // as soon as the snapshot is recorded there. During the installation, this member still votes,
 // responds to heartbeats, and stores and acknowledges entries. Raft withholds committed entries
-// from the state machine until the installation is complete.
+// from the state machine until the installation is complete, and stops acknowledging entries
+// if too many are waiting (`maxUnappliedBytes`).
 //
 // Two invariants hold: a follower sends its messages only after its entries are durable, and an
 // entry is applied only once it is durable on this member. etcd lost an acknowledged write because
@@ -31,12 +32,11 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Clock, Done, Timer } from "../../io/io.ts";
-import { payloadBytes } from "../../raft/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type Entry, EntryType, type HardState, type Ready } from "../../raft/ready.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import { MessageType, type Snapshot } from "../../wire/generated/messages/raft.ts";
-import { type MemberOptions, scaleToMemory } from "../options.ts";
+import type { MemberOptions } from "../options.ts";
 import { type ApplyHooks, ApplyQueue } from "./apply-queue.ts";
 
 /** Callbacks of the loop, implemented in member/loop-callbacks.ts. */
@@ -73,11 +73,6 @@ export interface LoopHooks extends ApplyHooks {
  * that a follower has already stored. An election on slow disks takes about as long.
  */
 const MAX_DISK_LAG_ELECTION_TIMEOUTS = 2;
-/**
- * Maximum size of the entries stored while a snapshot is being installed. At this limit, the member
- * stops acknowledging entries until it can apply them.
- */
-const MAX_WITHHELD_BYTES = 256 << 20;
 
 export class Loop {
   readonly #clock: Clock;
@@ -85,7 +80,6 @@ export class Loop {
   readonly #wal: Wal;
   readonly #hooks: LoopHooks;
   readonly #electionMs: number;
-  readonly #maxWithheldBytes: number;
   readonly #commitDeferral: CommitDeferral;
   readonly #queue: ApplyQueue;
   #currentReady: Ready | undefined;
@@ -107,8 +101,6 @@ export class Loop {
   #diskLagSinceMs = 0;
   /** True while a recorded snapshot is being installed. */
   #isInstallingSnapshot = false;
-  /** The size of the entries stored, but not applied, since the snapshot installation began. */
-  #withheldBytes = 0;
   #isScheduled = false;
   #isStopped = false;
   #onStopped: (() => void) | undefined;
@@ -128,7 +120,6 @@ export class Loop {
     this.#wal = deps.wal;
     this.#hooks = deps.hooks;
     this.#electionMs = deps.options.electionMs;
-    this.#maxWithheldBytes = scaleToMemory(deps.options, MAX_WITHHELD_BYTES);
     this.#durableIndex = deps.durableIndex;
     this.#commitDeferral = new CommitDeferral({ ...deps, wake: this.wake });
     this.#queue = new ApplyQueue(deps.clock, deps.hooks, this.#onDrained, deps.options);
@@ -253,7 +244,6 @@ export class Loop {
       if (first !== undefined) this.#durableIndex = Math.min(this.#durableIndex, first.index - 1);
       this.#isWritten = false;
       if (ready.messages.length > 0 && this.#isLeader) this.#send(ready);
-      if (this.#isInstallingSnapshot) this.#withheldBytes += payloadBytes(ready.entries);
       if (ready.snapshot !== undefined) {
         const { snapshot } = ready;
         this.#afterApply(() => this.#recordSnapshot(ready, snapshot));
@@ -317,7 +307,6 @@ export class Loop {
 
   #onSnapshotInstalled(index: number, error: Error | null): void {
     this.#isInstallingSnapshot = false;
-    this.#withheldBytes = 0;
     if (this.#isStopped) return;
     if (error !== null) {
       this.#hooks.fatal(error);
@@ -336,8 +325,7 @@ export class Loop {
     // Apply conf changes first, because elections use the applied configuration.
     const hasConfChange = ready.committed.some(isConfChange);
     if (hasConfChange) this.#applyDurable(ready);
-    const isFull = this.#queue.isFull || this.#withheldBytes > this.#maxWithheldBytes;
-    if ((hasConfChange || isFull) && this.#isBehind && !this.#isStopped) {
+    if ((hasConfChange || this.#queue.isFull) && this.#isBehind && !this.#isStopped) {
       this.#pausedCycle = () => {
         this.#advance(ready);
         this.#processReadys();

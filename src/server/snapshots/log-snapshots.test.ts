@@ -9,7 +9,7 @@ import { type LogSnapshotDeps, LogSnapshots } from "./log-snapshots.ts";
 const ENTRIES = 1000;
 
 /** Returns how many entries of `dataBytes` each remain in memory after the log is compacted. */
-function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?: number): number {
+function keptEntries(dataBytes: number): number {
   const confState = {
     voters: [1n, 2n, 3n],
     learners: [],
@@ -26,7 +26,6 @@ function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?
   const raft = {
     status: () => ({ confState }),
     termAt: log.term.bind(log),
-    maxCompactIndex,
     createSnapshot() {},
     compactIndexForSize: log.compactIndexForSize.bind(log),
     compact: (index: number) => {
@@ -39,7 +38,7 @@ function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?
     tasks: new TaskScope(),
     wal: { sizeBytes: 0, purge() {} },
     raft,
-    options: { ...options, memoryBytes },
+    options,
     snapshotIndex: 0,
   };
   new LogSnapshots(deps as unknown as LogSnapshotDeps).recordIfDue(ENTRIES);
@@ -48,22 +47,13 @@ function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?
 
 test("the log in memory keeps entries for slow followers, but fewer if they are large", () => {
   assert.equal(keptEntries(1000), 500);
-  assert.equal(keptEntries(1.5e6), Math.floor((512 * 1024 * 1024) / 1.5e6));
-});
-
-test("while a follower receives a snapshot, the log can use 12.5% of memory, up to 2 GiB", () => {
-  const GIB = 1024 ** 3;
-  assert.equal(keptEntries(1.5e6, 100, 16 * GIB), ENTRIES - 100);
-  assert.equal(keptEntries(1.5e6, 100, 8 * GIB), Math.floor(GIB / 1.5e6));
-  assert.equal(keptEntries(1.5e6, 100, GIB), keptEntries(1.5e6, Infinity, GIB));
-  assert.equal(keptEntries(3e6, 100, 64 * GIB), Math.floor((2 * GIB) / 3e6));
+  assert.equal(keptEntries(1.5e6), Math.floor((16 * 1024 * 1024) / 1.5e6));
 });
 
 test("a log snapshot is due after a number of entries, or of bytes", () => {
   const wal = { sizeBytes: 0, purge() {} };
   const raft = {
     termAt: () => 1,
-    maxCompactIndex: Infinity,
     createSnapshot() {},
     compactIndexForSize: () => 0,
   };
@@ -85,7 +75,7 @@ test("a log snapshot is due after a number of entries, or of bytes", () => {
     snapshots.onLeaderSnapshotRecorded(index);
     snapshots.onSnapshotInstalled(index);
   };
-  Object.assign(wal, { release() {} });
+  Object.assign(deps, { catchUp: { onSnapshotRecorded() {} } });
   Object.assign(deps, { dataDir: { removeReceivedDbsBefore() {} } });
   const largeWalBytes = 300 * 1024 * 1024;
   for (const [index, sizeBytes] of [

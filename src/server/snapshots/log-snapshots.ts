@@ -8,10 +8,11 @@
 //   1. Commit the database.
 //   2. Write the `.snap` file, which etcd 3.6 needs to start from this data directory.
 //   3. Append the snapshot record to the WAL.
-//   4. Release the older WAL segments, which allows the periodic purge to delete them.
+//   4. Release the older WAL segments, which allows the periodic purge to delete them, unless a
+//      lagging follower needs them (catch-up.ts).
 //
 // In memory: at each of these snapshots, and at least every 100 entries or 4 MiB, the log is
-// compacted down to the catch-up entries that a slow follower may still need.
+// compacted down to a short tail for followers that are slightly behind.
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
@@ -32,25 +33,18 @@ import type { DataDir } from "../../storage/data-dir.ts";
 import type { LogSnapshot } from "../../storage/snapshot/snapshots.ts";
 import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
-import { scaleToMemory } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { CatchUp } from "./catch-up.ts";
 
 /** Maximum number of applied entries between in-memory compactions (etcd: memorySnapshotCount). */
 const MEMORY_SNAPSHOT_ENTRIES = 100;
 /** The same limit in bytes, because a hundred large entries would fill a small container. */
 const MEMORY_SNAPSHOT_BYTES = 4 * 1024 * 1024;
 /**
- * Limits the memory for catch-up entries. With only etcd's count limit (5,000), 1.5 MB values would
- * take 7.5 GB on every member. A follower that is further behind gets a snapshot.
+ * Limits the entries that stay in memory for followers. With only etcd's count limit (5,000), 1.5
+ * MB values would take 7.5 GB on every member. Older entries are read from the WAL.
  */
-const MAX_CATCHUP_BYTES = 512 * 1024 * 1024;
-/**
- * A follower that is receiving a snapshot needs every entry written during the transfer, which can
- * take minutes. Without those entries, it would need one snapshot after another. The entries may
- * use this fraction of memory, up to 2 GiB because V8's heap has its own limit.
- */
-const SNAPSHOT_CATCHUP_MEMORY_RATIO = 1 / 8;
-const MAX_SNAPSHOT_CATCHUP_BYTES = 2 * 1024 ** 3;
+const MAX_CATCHUP_BYTES = 16 * 1024 * 1024;
 /**
  * The WAL growth that triggers a snapshot. With only etcd's count limit (10,000), 1 MB entries
  * would take 10 GB of disk, and startup would read them all.
@@ -63,7 +57,6 @@ interface LogSnapshotOptions {
   readonly snapshotCatchupEntries: number;
   readonly snapshotBytes?: number | undefined;
   readonly catchupBytes?: number | undefined;
-  readonly memoryBytes?: number | undefined;
   readonly maxSnapshots: number;
   readonly maxWals: number;
 }
@@ -74,6 +67,7 @@ export interface LogSnapshotDeps {
   readonly log: Logger;
   readonly raft: Raft;
   readonly wal: Wal;
+  readonly catchUp: Pick<CatchUp, "onSnapshotRecorded">;
   readonly backend: Backend;
   readonly state: State;
   readonly dataDir: DataDir;
@@ -123,10 +117,10 @@ export class LogSnapshots {
   /** Called when the WAL has been reset to the leader's snapshot at `index`. */
   onLeaderSnapshotRecorded(index: number): void {
     this.#isInstallingSnapshot = true;
-    const { wal } = this.#deps;
+    const { wal, catchUp } = this.#deps;
     this.#memorySnapshotIndex = this.#diskSnapshotIndex = index;
     this.#walBytesAtSnapshot = wal.sizeBytes;
-    wal.release(index);
+    catchUp.onSnapshotRecorded(index);
   }
 
   /**
@@ -174,16 +168,8 @@ export class LogSnapshots {
     // A single member has no followers that must catch up; a member that joins later starts with a
     // snapshot.
     const hasFollowers = confState.voters.length + confState.learners.length > 1;
-    const { maxCompactIndex } = raft;
-    const catchupIndex = Math.min(index - options.snapshotCatchupEntries, maxCompactIndex);
-    // `maxCompactIndex` is finite while a follower is catching up from a snapshot.
-    const limitBytes = Number.isFinite(maxCompactIndex)
-      ? Math.min(
-          SNAPSHOT_CATCHUP_MEMORY_RATIO * (options.memoryBytes ?? Infinity),
-          MAX_SNAPSHOT_CATCHUP_BYTES,
-        )
-      : scaleToMemory(options, MAX_CATCHUP_BYTES);
-    const catchupBytes = options.catchupBytes ?? limitBytes;
+    const catchupIndex = index - options.snapshotCatchupEntries;
+    const catchupBytes = options.catchupBytes ?? MAX_CATCHUP_BYTES;
     const compactIndex = hasFollowers
       ? raft.compactIndexForSize(catchupIndex, index, catchupBytes)
       : index;
@@ -245,7 +231,7 @@ export class LogSnapshots {
     // The WAL completes its write even if this task is canceled.
     yield* waitFor<null>((done) => wal.saveSnapshot(snapshot, done));
     log.info("saved snapshot to disk", { "snapshot-index": index });
-    wal.release(index);
+    this.#deps.catchUp.onSnapshotRecorded(index);
   }
 
   *#purgePeriodically(): Task {

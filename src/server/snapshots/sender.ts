@@ -1,8 +1,8 @@
 // Sends the database to a follower that needs entries which have been compacted from the log. Raft
 // only signals that a snapshot is needed. We send the current applied state: the database as of one
 // backend commit, with the index, term and configuration of exactly that commit. The commit is
-// pinned (its pages are not reused) for the duration of the transfer. Raft retains the entries that
-// the follower will need afterward (`Raft.maxCompactIndex`).
+// pinned (its pages are not reused) for the duration of the transfer. The WAL keeps the entries
+// that the follower will need afterward (catch-up.ts).
 //
 // A quarantined member (one whose data was found to be corrupted) requests the same transfer
 // outside of Raft, to repair its database (integrity/repair.ts).
@@ -27,6 +27,7 @@ import type { DataDir } from "../../storage/data-dir.ts";
 import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { textResponse } from "../peer-http.ts";
+import type { CatchUp } from "./catch-up.ts";
 import { OutgoingSnapshot, parseFetch, TRANSFER_SECRET_BYTES } from "./chunked-fetch.ts";
 import type { IndexCheckpointer } from "./index-checkpointer.ts";
 
@@ -61,6 +62,7 @@ interface SnapshotSenderDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly checkpointer: Pick<IndexCheckpointer, "saveForFollower">;
+  readonly catchUp: Pick<CatchUp, "onSnapshotStarted">;
   readonly memberId: bigint;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
@@ -172,8 +174,8 @@ export class SnapshotSender {
   #fillMetadata(message: Message, database: BackendSnapshot): boolean {
     const { raft, state } = this.#deps;
     const index = database.appliedIndex;
-    // `termAt` returns -1 if the entry has been compacted.
-    const term = isForRepair(message) ? database.term : raft.termAt(index);
+    // The term is -1 if a new leader's snapshot has replaced the log.
+    const term = isForRepair(message) ? database.term : raft.pastTermAt(index);
     // A repair must not supersede a transfer whose result Raft is waiting for.
     const isWanted = isForRepair(message)
       ? !this.#outgoing.has(idText(message.to))
@@ -202,6 +204,7 @@ export class SnapshotSender {
       "snapshot-index": database.appliedIndex,
       bytes: database.sizeBytes,
     });
+    if (!isForRepair(message)) this.#deps.catchUp.onSnapshotStarted(message.to);
     // The recipient must present this secret when it fetches chunks (see chunked-fetch.ts).
     const secret = this.#random.bytes(TRANSFER_SECRET_BYTES);
     message.context = secret;

@@ -365,7 +365,7 @@ function visitChecked(reader: SegmentReader, visit: (reader: SegmentReader) => v
 }
 
 /** The fields of one entry, reused to avoid allocating an object per entry. */
-class EntryFields {
+export class EntryFields {
   /** raftpb.EntryType: 0 is a normal entry, 1 a V1 conf change and 2 a V2 conf change. */
   type: 0 | 1 | 2 = 0;
   term = 0;
@@ -642,7 +642,7 @@ function decodeState(reader: SegmentReader): HardState {
 
 const SECTOR_BYTES = 512;
 /** Size of the read-ahead window; a larger record grows it. */
-const WINDOW_BYTES = 1024 * 1024;
+export const WINDOW_BYTES: number = 1024 * 1024;
 /** The maximum size of a record header: type, CRC and data length, with their tags. */
 const MAX_HEADER_BYTES = 2 + 6 + 6;
 /** Set in a length word's top byte if the record is padded. The low bits count the padding. */
@@ -690,6 +690,22 @@ export class SegmentReader {
 
   get bytes(): Uint8Array {
     return this.#window;
+  }
+
+  /** The offset at which the next record ends, as far as its unverified length word tells. */
+  get nextRecordEnd(): number {
+    const bodyAt = this.offset + LENGTH_WORD_BYTES;
+    if (bodyAt > this.#sizeBytes) return this.offset;
+    const length = this.#lengthAt(this.#load(this.offset, LENGTH_WORD_BYTES));
+    return Math.min(bodyAt + Math.max(0, length), this.#sizeBytes);
+  }
+
+  /** True if another record follows, and `next` can return it without overwriting `bytes`. */
+  get isNextRecordLoaded(): boolean {
+    const bodyAt = this.offset + LENGTH_WORD_BYTES - this.#windowAt;
+    if (bodyAt > this.#windowLength) return false;
+    const length = this.#lengthAt(bodyAt - LENGTH_WORD_BYTES);
+    return length > 0 && bodyAt + length <= this.#windowLength;
   }
 
   /** Advances to the next record. @throws WalError if the segment is corrupted */

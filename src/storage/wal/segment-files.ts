@@ -37,6 +37,13 @@ const MAX_SPARSE_WRITE_BYTES = 1024 * 1024;
  */
 const RECYCLED_NAME = "reused.tmp";
 
+/**
+ * Released segments wait to be recycled only while there are at most this many beyond the limit.
+ * That covers the 256 MiB between two snapshots. Recycling never shrinks the WAL, so a larger
+ * excess, which a lagging follower leaves behind, is deleted.
+ */
+const MAX_EXCESS_SEGMENTS = 5;
+
 export class SegmentFiles {
   readonly #disk: Disk;
   readonly #clock: Clock;
@@ -80,6 +87,16 @@ export class SegmentFiles {
       tail.offset + MAX_SPARSE_WRITE_BYTES,
     );
     this.#file = this.#openTail(tail);
+  }
+
+  /** In ascending order. */
+  get segments(): readonly SegmentName[] {
+    return this.#segments;
+  }
+
+  /** The size at which a segment is full. */
+  get segmentBytes(): number {
+    return this.#segmentBytes;
   }
 
   /** Writes after the last record. Call `advance` on success. */
@@ -163,18 +180,19 @@ export class SegmentFiles {
 
   /** Allows segments that contain only entries before `index` to be purged. */
   release(index: number): void {
-    this.#releasedIndex = Math.max(this.#releasedIndex, index);
+    this.#releasedIndex = index;
   }
 
   /**
    * Deletes the oldest segments that `release` has made obsolete, until `maxSegments` remain. Does
    * nothing if a segment was recycled since the last call, because a busy WAL will recycle the
-   * remaining segments too.
+   * remaining segments too, unless there are too many of them.
    */
   purge(maxSegments: number): void {
     this.#maxSegments = Math.max(1, maxSegments);
-    if (this.#hasRecycled) this.#hasRecycled = false;
-    else this.#purge();
+    const hasManyExcess = this.#segments.length > this.#maxSegments + MAX_EXCESS_SEGMENTS;
+    if (!this.#hasRecycled || hasManyExcess) this.#purge();
+    this.#hasRecycled = false;
   }
 
   /** True if the first segment may be removed. */

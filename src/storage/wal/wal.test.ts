@@ -475,6 +475,21 @@ describe("Wal", () => {
     assert.deepEqual(listSegments(fixture.disk, "/m/wal"), before.slice(-2));
   });
 
+  it("deletes a large excess of segments even while it recycles", () => {
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    wal.purge(2);
+    for (let index = 1; index <= 120; index++) {
+      fixture.append(wal, [entry(index, 1, 1000)]);
+      if (index >= 100) wal.release(index);
+    }
+    fixture.world.runFor(100);
+    assert.ok(wal.segments.length > 10, `${wal.segments.length} segments`);
+    wal.purge(2);
+    fixture.world.runFor(100);
+    assert.equal(listSegments(fixture.disk, "/m/wal").length, 2);
+  });
+
   it("recycles released segments as it grows", () => {
     const fixture = new Fixture(2_000_000);
     const wal = fixture.create();

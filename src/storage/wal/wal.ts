@@ -28,8 +28,9 @@ import {
   type WalTail,
 } from "./read-log.ts";
 import { RecordEncoder, type WalEntry } from "./record.ts";
-import { SEGMENT_BYTES, segmentName } from "./segment.ts";
+import { SEGMENT_BYTES, type SegmentName, segmentName } from "./segment.ts";
 import { SegmentFiles } from "./segment-files.ts";
+import { findSegment } from "./wal-reader.ts";
 
 /** etcd's threshold for the slow fdatasync warning. */
 const SLOW_SYNC_MS = 1000;
@@ -47,6 +48,7 @@ const ENCODE_STEP_BYTES = 1024 * 1024;
 
 export class Wal {
   readonly metrics: WalMetrics = new WalMetrics();
+  readonly directory: string;
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #metadata: Uint8Array;
@@ -146,6 +148,7 @@ export class Wal {
   }
 
   private constructor(options: WalOptions, lock: File, contents: WalContents, tail: WalTail) {
+    this.directory = options.directory;
     this.#clock = options.clock;
     this.#log = options.log;
     this.#metadata = contents.metadata;
@@ -167,6 +170,21 @@ export class Wal {
   /** The bytes appended since the snapshot that the WAL was opened at. */
   get sizeBytes(): number {
     return this.#sizeBytes;
+  }
+
+  /** In ascending order. */
+  get segments(): readonly SegmentName[] {
+    return this.#files.segments;
+  }
+
+  /**
+   * Returns the nominal size of the segments that hold the entries from `index` on, or Infinity if
+   * some have been purged.
+   */
+  sizeBytesFrom(index: number): number {
+    const first = findSegment(this, index);
+    if (first === undefined) return Number.POSITIVE_INFINITY;
+    return (this.segments.at(-1)!.sequence - first.sequence + 1) * this.#files.segmentBytes;
   }
 
   /** True if no write is in progress or queued, so that `close` releases the files immediately. */
@@ -282,7 +300,10 @@ export class Wal {
     if (!this.#isWriting && this.#snapshots.hasQueued) this.#write([], undefined, undefined);
   }
 
-  /** Allows segments that contain only entries before `index` to be purged. */
+  /**
+   * Allows segments that contain only entries before `index` to be purged. A lower index than in
+   * the previous call protects the segments that still exist.
+   */
   release(index: number): void {
     this.#files.release(index);
   }
@@ -597,7 +618,7 @@ export interface WalOptions {
   readonly clock: Clock;
   readonly log: Logger;
   readonly directory: string;
-  readonly segmentBytes?: number;
+  readonly segmentBytes?: number | undefined;
   /** False for `--unsafe-no-fsync`. */
   readonly durable?: boolean;
 }

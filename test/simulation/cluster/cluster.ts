@@ -19,7 +19,6 @@ import { BACKUP_FAILED, ErrorLogChecker } from "./error-log-checker.ts";
 import { Oracle } from "./oracle.ts";
 import { RaftSafety } from "./raft-safety.ts";
 import { type NodeObserver, ProcessExit, SimNode } from "./sim-node.ts";
-import { setWalSegmentBytes } from "./small-segments.ts";
 import type { Plan } from "./swarm.ts";
 import { Trace } from "./trace.ts";
 import { require, Violation } from "./violation.ts";
@@ -104,7 +103,6 @@ export class SimCluster implements NodeObserver {
     machine.disk.hasColdCache = this.plan.hasColdCache;
     machine.disk.writeMs = this.plan.writeMs;
     machine.disk.syncMs = this.plan.syncMs;
-    setWalSegmentBytes(machine.disk, this.plan.walSegmentBytes);
     return new SimNode(number, machine, options, this);
   }
 

@@ -72,7 +72,7 @@ export function runText({ plan, failure, table, trace, events, virtualMs, hash }
 function planText(plan: Plan): string {
   const { memberCount, durationMs, clientCount, keyCount, thinkMs, faults, operations } = plan;
   const shape = { memberCount, durationMs, clientCount, keyCount, thinkMs };
-  const { options, network, walSegmentBytes, fates, syncMs } = plan;
+  const { options, network, fates, syncMs } = plan;
   return [
     `shape=${JSON.stringify(shape)}`,
     `features=${[...plan.features].join(",") || "none"}`,
@@ -80,6 +80,6 @@ function planText(plan: Plan): string {
     `operations=${operations.join(",")}`,
     `options=${JSON.stringify(options)}`,
     `network=${JSON.stringify(network, (_key, value) => (value === Infinity ? "never" : value))}`,
-    `disk=${JSON.stringify({ walSegmentBytes, fates, syncMs })}`,
+    `disk=${JSON.stringify({ fates, syncMs })}`,
   ].join("\n");
 }

@@ -182,7 +182,6 @@ export interface Plan {
   /** If not 0, the members are restored from a backup with this number of revisions. */
   readonly restoredRevisions: number;
   readonly options: Partial<MemberOptions>;
-  readonly walSegmentBytes: number;
   readonly network: NetworkFaults;
   /** The possible outcomes of an unsynced write on power loss. */
   readonly fates: readonly Fate[];
@@ -257,9 +256,10 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
       debtAllowanceBytes: root.fork("debt").pick([undefined, 200, 5000]),
       ...root.fork("fairness").pick(FAIRNESS_OPTIONS),
       archiveQueueBytes: root.fork("archive queue").pick([undefined, 2000]),
+      walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),
+      ...drawCatchUp(root.fork("catch-up")),
       ...overrides.options,
     },
-    walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),
     network: drawNetwork(root.fork("network"), faults),
     // Garbled writes are excluded: they count as corruption, and the member would fail to start.
     fates: root.fork("fates").pick([["kept", "lost", "torn"], ["lost"], ["torn", "kept"]]),
@@ -376,6 +376,15 @@ function drawOptions(
     compactionSleepMs: random.pick([0, 10]),
     watchProgressNotifyMs: random.pick([isLong ? 10_000 : 150, 1000, 600_000]),
     leaseCheckpoint: random.oneIn(3),
+  };
+}
+
+/** Scales the limits of catching up from the WAL down to the size of simulated data. */
+function drawCatchUp(random: SimRandom): Partial<MemberOptions> {
+  return {
+    largeDatabaseBytes: random.pick([undefined, 0]),
+    walCatchupBytes: random.pick([undefined, undefined, 0, 100_000]),
+    maxUnappliedBytes: random.pick([undefined, 1, 5000]),
   };
 }
 

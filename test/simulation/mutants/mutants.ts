@@ -3,8 +3,9 @@
 // classes for the duration of one run, so production code contains no hooks for them.
 
 import { peerAddress } from "../../../src/net/peer/dial.ts";
-import { RaftLog, UNKNOWN_TERM } from "../../../src/raft/log.ts";
+import { RaftLog } from "../../../src/raft/log.ts";
 import { Raft } from "../../../src/raft/raft.ts";
+import { UNKNOWN_TERM } from "../../../src/raft/term-history.ts";
 import { Tracker } from "../../../src/raft/tracker.ts";
 import { LeaseTimers } from "../../../src/server/leases/clock.ts";
 import { AuthStore } from "../../../src/state/auth/auth-store.ts";
@@ -21,6 +22,7 @@ import { Batch } from "../../../src/storage/batch.ts";
 import { Freelist } from "../../../src/storage/bolt/freelist.ts";
 import { DataDir } from "../../../src/storage/data-dir.ts";
 import { SnapshotRecords, Wal } from "../../../src/storage/wal/wal.ts";
+import { WalReader } from "../../../src/storage/wal/wal-reader.ts";
 import type { SimCluster } from "../cluster/cluster.ts";
 import type { PlanOverrides } from "../cluster/swarm.ts";
 import { SimNetwork } from "../sim-network.ts";
@@ -51,6 +53,21 @@ const injectTombstoneLoss = (): (() => void) =>
     };
   });
 
+/** Leaders change often, and every lagging follower is served from the WAL. */
+const WAL_CATCH_UP: PlanOverrides = {
+  members: 5,
+  faults: ["isolate", "halves", "crash"],
+  faultEveryMs: 200,
+  options: {
+    tickMs: 10,
+    electionMs: 50,
+    snapshotCount: 5,
+    catchupBytes: 1,
+    largeDatabaseBytes: 0,
+    walCatchupBytes: undefined,
+  },
+};
+
 export const mutants: readonly Mutant[] = [
   ...etcdBugMutants,
   {
@@ -76,6 +93,17 @@ export const mutants: readonly Mutant[] = [
     issue: "#14370",
     overrides: { members: 1 },
     inject: () => replace(Wal.prototype, "append", ackBeforeWritten),
+  },
+  {
+    name: "sends overwritten entries from the WAL",
+    overrides: WAL_CATCH_UP,
+    inject: () =>
+      replace(WalReader.prototype, "read", (read) => {
+        // Accepts the first record of each index, whatever its term.
+        return function (this: WalReader, from, to) {
+          return read.call(this, from, to, { matches: () => true });
+        };
+      }),
   },
   {
     name: "loses its vote in a crash",

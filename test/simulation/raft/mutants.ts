@@ -2,7 +2,8 @@
 // checks. Production code has no hooks for this: a mutant either alters the simulated server or
 // monkey-patches a method for one run.
 
-import { RaftLog, UNKNOWN_TERM } from "../../../src/raft/log.ts";
+import { RaftLog } from "../../../src/raft/log.ts";
+import { UNKNOWN_TERM } from "../../../src/raft/term-history.ts";
 import { Tracker } from "../../../src/raft/tracker.ts";
 import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
 import type { Mutation } from "./simulation.ts";

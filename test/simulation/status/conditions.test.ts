@@ -445,6 +445,20 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       cluster.world.runFor(2 * MINUTE_MS);
     },
   },
+  "repeated-snapshots": {
+    description: "m3 needs a snapshot, but has no disk space for it.",
+    status: "DEGRADED",
+    options: { snapshotCount: 20, snapshotCatchupEntries: 5 },
+    inject: (cluster) => {
+      cluster.elect(1);
+      cluster.kill(3);
+      cluster.putMany(cluster.member(1), 100);
+      assert.ok(cluster.awaitResponses());
+      cluster.world.machine(3n).disk.availableBytes = 0;
+      cluster.start(3);
+      assert.ok(cluster.until(() => cluster.member(1).metrics.repeatedSnapshots.value > 0));
+    },
+  },
   "slow-disk": {
     description: "Every fsync takes 200 ms.",
     status: "DEGRADED",
