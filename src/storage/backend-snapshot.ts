@@ -21,6 +21,11 @@ const CHUNK_BYTES = 1 << 20;
  */
 const LARGE_CHUNK_BYTES = 8 << 20;
 const LARGE_SNAPSHOT_BYTES = 256 << 20;
+/**
+ * With more pins than this, chunks are small. Clients can open any number of snapshots and not read
+ * them, and each one holds a pin and a chunk.
+ */
+const MAX_PINS_FOR_LARGE_CHUNKS = 6;
 
 export class BackendSnapshot {
   /**
@@ -80,7 +85,9 @@ export class BackendSnapshot {
     const store = this.#store;
     const { file, prefetcher } = store;
     const target = { file, prefetcher, queue: this.#clock.jobs.internal };
-    const chunkBytes = sizeBytes < LARGE_SNAPSHOT_BYTES ? CHUNK_BYTES : LARGE_CHUNK_BYTES;
+    const hasLargeChunks =
+      sizeBytes >= LARGE_SNAPSHOT_BYTES && store.pinCount <= MAX_PINS_FOR_LARGE_CHUNKS;
+    const chunkBytes = hasLargeChunks ? LARGE_CHUNK_BYTES : CHUNK_BYTES;
     const buffer = new Uint8Array(new SharedArrayBuffer(Math.min(chunkBytes, sizeBytes)));
     const args = { sizeBytes, header: this.#metaPages, buffer };
     const onMessage = ({ position, lengthBytes }: Chunk): Task =>

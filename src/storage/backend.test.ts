@@ -992,3 +992,16 @@ test("deletions with a cold page cache never block, and fetch pages concurrently
   );
   assert.deepEqual(h.backend.checkIntegrity(), []);
 });
+
+test("many stalled readers of a large snapshot do not each hold a large buffer", () => {
+  const harness = new Harness();
+  const count = 8;
+  const chunkSizes: number[] = [];
+  for (let started = 1; started <= count; started++) {
+    const snapshot = Object.assign(harness.snapshot(), { sizeBytes: 1 << 30 });
+    const stall = (chunk: Uint8Array): Task => waitFor(() => void chunkSizes.push(chunk.length));
+    startTask(snapshot.readAll(stall), assert.ifError);
+    assert.ok(harness.world.runUntil(() => chunkSizes.length === started, 60_000));
+  }
+  assert.deepEqual([chunkSizes[0], chunkSizes.at(-1)], [8 << 20, 1 << 20]);
+});

@@ -6,13 +6,14 @@ import { test } from "node:test";
 import { Api } from "../../src/api/api.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import type { Member } from "../../src/server/member/member.ts";
+import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { Code } from "../../src/wire/status.ts";
 import { SEED } from "../support/seed.ts";
 import { SmallCluster } from "./small-cluster.ts";
-import { FakeStream } from "./watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "./watch/fake-call.ts";
 
 const VALUE = "x".repeat(3000);
 const CLIENTS = 5;
@@ -175,4 +176,45 @@ test("a snapshot whose client has stopped reading is aborted once it holds back 
   assert.ok(!call.isCanceled);
   load.run(17);
   assert.deepEqual([call.error?.code, leader.backend.pinnedBytes], [Code.Aborted, 0]);
+});
+
+test("earlier debt does not keep writes slow while a compaction waits for a reader", () => {
+  const load = new Load(1);
+  const { cluster, leader } = load;
+  const { mvcc, state, flowControl } = leader;
+  load.run(2);
+  load.limitDeletions(leader, 40);
+  load.run(1);
+  // This blocks the next compaction, but not the one that is running.
+  const pinned = mvcc.compactRevision;
+  mvcc.pins.add(pinned);
+  load.compact();
+  assert.ok(cluster.until(() => state.compaction.finishedRevision === pinned));
+  assert.ok(flowControl.slowdown > 0);
+  cluster.world.runFor(3000);
+  assert.deepEqual([state.compaction.finishedRevision, flowControl.slowdown], [pinned, 0]);
+});
+
+test("a queued put that its client has canceled does not undo the client's next delete", () => {
+  const cluster = SmallCluster.started(SEED, 1);
+  const leader = cluster.leader!;
+  Object.defineProperty(leader.backend, "isNearlyOverloaded", { get: () => true });
+  const method = new Api(leader, silentLogger).methods.get(Paths.KV.Put)!;
+  assert.ok(method.kind === "unary");
+  const put = (key: string): FakeUnary => {
+    const call = new FakeUnary();
+    const request = encodePutRequest({ key: Buffer.from(key), value: Buffer.from(VALUE) });
+    method.handle(call, request, 0, request.length);
+    return call;
+  };
+  put("awaited");
+  const canceled = put("canceled");
+  cluster.world.runFor(100);
+  assert.ok(leader.writeQueue.sizeBytes > 2 * VALUE.length);
+  canceled.isCanceled = true;
+  cluster.delete(leader, "canceled", "");
+  assert.ok(cluster.awaitResponses());
+  cluster.world.runFor(2000);
+  const exists = (key: string): boolean => cluster.read(leader, key) !== undefined;
+  assert.deepEqual([exists("awaited"), exists("canceled")], [true, false]);
 });

@@ -300,7 +300,7 @@ export class Admission implements InternalWriter {
     if (admitted instanceof RpcError) {
       this.recordRejection(call);
       waiter.fail(admitted);
-    } else this.#propose(field, bytes, start, end, admitted, authInfo);
+    } else this.#propose(field, bytes, start, end, admitted, authInfo, call);
   }
 
   // This is a separate method because it creates closures. If they were in the caller, V8 would
@@ -359,6 +359,7 @@ export class Admission implements InternalWriter {
     end: number,
     waiter: Waiter,
     authInfo: AuthInfo,
+    call?: Caller,
   ): void {
     const { tasks, options, memory, writeQueue, proposals } = this.#deps;
     if (tasks.isCanceled) {
@@ -376,7 +377,7 @@ export class Admission implements InternalWriter {
     else {
       // `slice` would not copy a Buffer.
       const request = new Uint8Array(bytes.subarray(start, end));
-      writeQueue.add({ field, request, entryBytes, authInfo, waiter });
+      writeQueue.add({ field, request, entryBytes, authInfo, waiter, call });
     }
   }
 

@@ -11,6 +11,10 @@
 // Small and bulk writes have separate lanes, each in arrival order and with its own token bucket,
 // so that the update of a node's lease does not wait behind large objects. Requests that add no
 // data, such as deletes and compactions, never wait.
+//
+// A write whose call has been canceled or has timed out is dropped. Its client may have sent
+// another request since, which has overtaken it. With etcd, an abandoned put cannot undo a later
+// delete that went to the same member.
 
 import { assert } from "../../base/assert.ts";
 import { Counter } from "../../base/metrics.ts";
@@ -19,6 +23,7 @@ import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { requestCostBytes } from "../../state/apply.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
+import type { Caller } from "../../wire/rpc.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { BulkWindow } from "./bulk-window.ts";
@@ -47,6 +52,8 @@ interface WaitingWrite {
   readonly entryBytes: number;
   readonly authInfo: AuthInfo;
   readonly waiter: Waiter;
+  /** Undefined for the member's own writes. */
+  readonly call: Pick<Caller, "isCanceled"> | undefined;
   readonly arrivedAtMs: number;
 }
 
@@ -217,6 +224,10 @@ export class WriteQueue {
     const { clock, status, proposals, spaceAlarm, metrics } = this.#deps;
     const first = lane.writes[0];
     if (first === undefined) return false;
+    if (first.call?.isCanceled === true) {
+      this.#takeFirst(lane).waiter.fail(Errors.Canceled);
+      return true;
+    }
     const nowMs = clock.monotonicMs();
     const waitedMs = nowMs - first.arrivedAtMs;
     // A write may exceed the quota after some time, but only if a leader can start a compaction.

@@ -9,8 +9,8 @@
 // debt exceeds the allowance.
 //
 // Slowing down writes would not help a compaction that waits for readers of the old revisions, so
-// that wait adds no debt. Instead, the reads are aborted once they hold back more than the
-// allowance.
+// that wait adds no debt, and a long one cuts earlier debt to the allowance. Instead, the reads are
+// aborted once they hold back more than the allowance.
 
 import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
@@ -224,7 +224,10 @@ export class Compactor {
       );
       const isNeeded =
         heldBytes > debtAllowanceBytes || waitedMs >= HISTORY_WINDOW_MS || hasWaitingWrites();
-      if (job.isDone || waitedMs < READER_GRACE_MS || !isNeeded) continue;
+      if (job.isDone || waitedMs < READER_GRACE_MS) continue;
+      // Nothing repays the debt during this wait, so it would keep writes slow for minutes.
+      this.#debtBytes = Math.min(this.#debtBytes, debtAllowanceBytes);
+      if (!isNeeded) continue;
       const count = pins.abortReaders(job.revision);
       if (count === 0) continue;
       log.warn("aborted reads that were blocking a compaction", {

@@ -110,3 +110,26 @@ test("text in a report cannot add lines to the screen or reorder them", async ()
   assert.match(out, /rm -rf/);
   assert.doesNotMatch(out, /^ *Fix:|\u202e/m);
 });
+
+test("the Writes line names each reachable member that has debt or is slowing down", async () => {
+  const writesLines = async (...reports: object[]): Promise<string | undefined> => {
+    const members = reports.map((report, at) => ({
+      id: BigInt(at + 1),
+      name: `n${at + 1}`,
+      reachable: at < 4,
+      report,
+    }));
+    const respond = () => encodeHealthReport({ header: {}, reporterId: 1n, leaderId: 1n, members });
+    const { out } = await run(["status"], { respond });
+    return /^Writes:.*\n( .*\n)*/m.exec(out)?.[0];
+  };
+  const debt = { compactionDebt: 310_000_000 };
+  const slowdown = { writeSlowdownPercent: 24 };
+  assert.equal(await writesLines({}, {}), undefined);
+  assert.equal(
+    await writesLines({}, { ...debt, ...slowdown }, debt, slowdown, /* unreachable */ debt),
+    "Writes:     n2: 310 MB of compaction debt; slowed down by 24%\n" +
+      "            n3: 310 MB of compaction debt\n" +
+      "            n4: slowed down by 24%\n",
+  );
+});
