@@ -300,6 +300,31 @@ test("a compaction with more records than one round holds can be interrupted at 
   }
 });
 
+test("one key with a long history is compacted in bounded rounds, oldest revisions first", () => {
+  // With this step size, a round is full at 32 records.
+  const s = new AppliedState({ keysPerStep: 2 });
+  const { compaction, mvcc } = s.state;
+  for (let n = 1; n <= 300; n++) {
+    if (n % 100 === 0) s.delete("hot");
+    else s.put("hot");
+  }
+  s.put("other");
+  const job = s.compact(mvcc.currentRevision).compaction!;
+  let deletedBeforeRound = 0;
+  while (compaction.step() !== "idle") {
+    const { deletedTotal } = compaction;
+    assert.ok(deletedTotal - deletedBeforeRound <= 36, "the round is too large");
+    if (job.phase === "trim") deletedBeforeRound = deletedTotal;
+    // Recreating the key moves its last tombstone within the index.
+    if (deletedTotal > 0 && s.value("hot") === undefined) s.put("hot", "again");
+    s.store.scanRecords(/* fromMain */ 0, /* fromSub */ 0, (oldest) => {
+      assert.equal(oldest, 2 + deletedTotal);
+      return false;
+    });
+  }
+  assert.deepEqual([s.store.recordCount, s.value("hot")], [2, "again"]);
+});
+
 test("a key that one transaction deleted and recreated survives a compaction to that revision", () => {
   const s = new AppliedState();
   s.put("a", "old");

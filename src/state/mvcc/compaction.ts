@@ -45,11 +45,11 @@ const HASH_STEP_RECORDS = 200;
 /** Following this many links in a key's history costs about as much as processing one key. */
 const NODES_PER_KEY = 16;
 /**
- * A round collects up to this factor times the square of `Mvcc.keysPerStep` records, and then the
- * rest of its last key. By default that is 2 million records, which take 48 MB. Tests that use
- * short steps thereby get short rounds too.
+ * A round is full when it has this many times the records of a full run (see `DueKey`). A run has
+ * up to the square of `Mvcc.keysPerStep` records, so by default a round has 2 million, which take
+ * 48 MB. Tests that use short steps thereby get short runs and rounds too.
  */
-const ROUND_FACTOR = 8;
+const ROUND_RUNS = 8;
 /** The limits up to which a compaction always computes its hash, because that is cheap. */
 const ALWAYS_HASHED_LIVE_BYTES = 1 << 20;
 const ALWAYS_HASHED_REVISIONS = 10_000;
@@ -106,6 +106,27 @@ export class CompactionJob {
  */
 type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
 
+/**
+ * The key that is being collected. Its history may not fit in a round, and is linked from newest to
+ * oldest, the opposite of the order of deletion. So a first pass divides it into runs, which are
+ * then collected oldest first.
+ */
+interface DueKey {
+  readonly slot: number;
+  /** The key's newest revision, if that was an obsolete tombstone when the first pass began. */
+  readonly tombstone: { readonly main: number; readonly sub: number } | undefined;
+  /** The next node of the first pass, or 0, and the number of nodes that the pass has visited. */
+  scanNode: number;
+  scannedCount: number;
+  /** The first node of each run that is not collected yet, newest first. */
+  readonly runs: number[];
+  /** The run that is being collected: its next node, and the node that follows it, or 0. */
+  node: number;
+  endNode: number;
+  /** The first node of that run. */
+  runNode: number;
+}
+
 export class Compaction {
   readonly #mvcc: Mvcc;
   readonly #hashes: HashStorage;
@@ -118,9 +139,7 @@ export class Compaction {
   #keys = new RevisionHeap("keys");
   /** The records of the current round that are not deleted yet. A tombstone has size 0. */
   #obsolete = new RevisionHeap("records");
-  /** The key that is being collected, and the next node of its history, or 0. */
-  #collectSlot = 0;
-  #collectNode = 0;
+  #dueKey: DueKey | undefined;
   #requestedHashCount = 0;
   /** Reports whether this cluster is known to compare compaction hashes. The server sets it. */
   areHashesCompared: () => boolean = () => false;
@@ -199,10 +218,10 @@ export class Compaction {
 
   /** Drops all jobs because the store is being replaced. Their `whenDone` callbacks still run. */
   clear(): void {
-    this.#hashJob = undefined;
+    this.#hashJob = this.#dueKey = undefined;
     this.#keys = new RevisionHeap("keys");
     this.#obsolete = new RevisionHeap("records");
-    this.#collectNode = this.#obsoleteBytes = this.backlogRecords = this.backlogBytes = 0;
+    this.#obsoleteBytes = this.backlogRecords = this.backlogBytes = 0;
     for (const job of this.#jobs.splice(0)) job.finish();
   }
 
@@ -225,7 +244,7 @@ export class Compaction {
       case "trim":
         if (!this.#trim(job)) return "index";
         job.phase = "collect";
-        if (this.#mvcc.index.dueKeys.firstMain <= job.revision) return "index";
+        if (this.#hasUncollectedKeys(job)) return "index";
         this.#finish(job);
         return "finished";
     }
@@ -316,40 +335,78 @@ export class Compaction {
     return true;
   }
 
-  /** Collects the obsolete records of some keys. Returns true when the round has all its keys. */
-  #collect({ revision }: CompactionJob): boolean {
+  #hasUncollectedKeys({ revision }: CompactionJob): boolean {
+    return this.#dueKey !== undefined || this.#mvcc.index.dueKeys.firstMain <= revision;
+  }
+
+  /** Collects the obsolete records of some keys. Returns true when the round is complete. */
+  #collect(job: CompactionJob): boolean {
     const { index, keysPerStep } = this.#mvcc;
-    const { history, dueKeys } = index;
-    for (let remaining = keysPerStep; remaining > 0; remaining--) {
-      if (this.#collectNode !== 0) {
-        this.#collectNode = history.readNode(this.#collectNode);
-        this.#addObsolete(history.foundSizeBytes, history.foundChecksum);
+    const { history } = index;
+    const runRecords = keysPerStep ** 2;
+    for (let remaining = keysPerStep; remaining > 0; ) {
+      const key = this.#dueKey;
+      if (key !== undefined && key.scanNode !== 0) {
+        if (key.scannedCount++ % runRecords === 0) key.runs.push(key.scanNode);
+        key.scanNode = history.readNode(key.scanNode);
+        remaining -= 1 / NODES_PER_KEY;
+      } else if (key !== undefined && key.node !== key.endNode) {
+        key.node = history.readNode(key.node);
+        const { foundMainRevision: main, foundSubRevision: sub } = history;
+        this.#addObsolete(main, sub, key.slot, history.foundSizeBytes, history.foundChecksum);
+        remaining--;
       } else if (
-        dueKeys.firstMain > revision ||
-        this.#obsolete.count >= ROUND_FACTOR * keysPerStep ** 2
+        !this.#hasUncollectedKeys(job) ||
+        this.#obsolete.count >= ROUND_RUNS * runRecords
       ) {
         this.#estimateBacklog();
         return true;
-      } else {
-        dueKeys.pop();
-        const { slot } = dueKeys;
-        this.#keys.push(/* main */ 0, /* sub */ 0, slot);
-        this.#collectSlot = slot;
-        this.#collectNode = history.firstObsoleteNode(slot, revision);
-        remaining -= history.visitedNodeCount / NODES_PER_KEY;
-        if (history.findObsoleteTombstone(slot, revision)) this.#addObsolete(0, 0);
-      }
+      } else if (key === undefined) {
+        this.#dueKey = this.#popDueKey(job);
+        remaining -= 1 + history.visitedNodeCount / NODES_PER_KEY;
+      } else this.#startNextRun(key);
     }
     return false;
   }
 
-  /** Queues the revision that the key history has just found. */
-  #addObsolete(sizeBytes: number, checksum: number): void {
-    const { index } = this.#mvcc;
-    const { foundMainRevision, foundSubRevision } = index.history;
-    const slot = this.#collectSlot;
-    this.#obsolete.push(foundMainRevision, foundSubRevision, slot, sizeBytes, checksum);
-    this.#obsoleteBytes += sizeBytes || tombstoneRecordBytes(index.keyOf(slot));
+  #popDueKey({ revision }: CompactionJob): DueKey {
+    const { history, dueKeys } = this.#mvcc.index;
+    dueKeys.pop();
+    const { slot } = dueKeys;
+    const scanNode = history.firstObsoleteNode(slot, revision);
+    const tombstone = history.findObsoleteTombstone(slot, revision)
+      ? { main: history.foundMainRevision, sub: history.foundSubRevision }
+      : undefined;
+    return {
+      slot,
+      tombstone,
+      scanNode,
+      scannedCount: 0,
+      runs: [],
+      node: 0,
+      endNode: 0,
+      runNode: 0,
+    };
+  }
+
+  /** Continues with the key's next newer run. After the last one, adds the key to this round. */
+  #startNextRun(key: DueKey): void {
+    const { slot, tombstone } = key;
+    const node = key.runs.pop();
+    if (node !== undefined) {
+      key.endNode = key.runNode;
+      key.node = key.runNode = node;
+      return;
+    }
+    if (tombstone !== undefined) this.#addObsolete(tombstone.main, tombstone.sub, slot);
+    this.#keys.push(/* main */ 0, /* sub */ 0, slot);
+    this.#dueKey = undefined;
+  }
+
+  /** Queues a record for deletion. A tombstone has no size and no checksum. */
+  #addObsolete(main: number, sub: number, slot: number, sizeBytes = 0, checksum = 0): void {
+    this.#obsolete.push(main, sub, slot, sizeBytes, checksum);
+    this.#obsoleteBytes += sizeBytes || tombstoneRecordBytes(this.#mvcc.index.keyOf(slot));
   }
 
   /** Deletes some of the collected records. Returns true when none remain. */
