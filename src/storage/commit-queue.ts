@@ -365,6 +365,7 @@ export class CommitQueue {
       checkpointId: this.checkpointId,
       txid: db.view.meta.txid + 1,
       freePageCount: db.freelist.hasPageCount ? db.freelist.unusedPageCount : 0,
+      appliedIndex: batch.appliedIndex,
     });
     batch.change(Bucket.meta, MetaKey.commitHint, hint);
     batch.seal();

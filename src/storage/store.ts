@@ -441,7 +441,8 @@ function readLastMainRevision(store: Store): number {
 }
 
 // Every commit stores hints that speed up the next startup. etcd does not update them, so they are
-// valid only if their txid matches the meta page's.
+// valid only if their txid matches the meta page's. etcd's defragmentation resets the txid, which
+// can then reach the same value again, so the applied index must match too.
 
 interface CommitHint {
   /** See `StoreSummary.checkpointId`. */
@@ -449,25 +450,25 @@ interface CommitHint {
   readonly txid: number;
   /** The number of free pages as of the previous commit, or 0 if it was unknown. */
   readonly freePageCount: number;
+  readonly appliedIndex: number;
 }
 
+const HINT_FIELDS = ["checkpointId", "txid", "freePageCount", "appliedIndex"] as const;
 const HINT_FIELD_BYTES = 8;
 
-export function encodeCommitHint({ checkpointId, txid, freePageCount }: CommitHint): Uint8Array {
-  const hint = new Uint8Array(3 * HINT_FIELD_BYTES);
-  for (const [i, value] of [checkpointId, txid, freePageCount].entries()) {
-    hint.set(uint64Bytes(value), i * HINT_FIELD_BYTES);
-  }
-  return hint;
+export function encodeCommitHint(hint: CommitHint): Uint8Array {
+  return Buffer.concat(HINT_FIELDS.map((field) => uint64Bytes(hint[field])));
 }
 
 /** Returns the hint of the last commit, or undefined if Quorate did not write that commit. */
 function readCommitHint({ view }: Db): CommitHint | undefined {
-  const bytes = view.bucket(Bucket.meta)?.get(MetaKey.commitHint);
-  if (bytes?.length !== 3 * HINT_FIELD_BYTES) return undefined;
-  const [checkpointId, txid, freePageCount] = [0, 1, 2].map((i) => {
+  const meta = view.bucket(Bucket.meta);
+  const bytes = meta?.get(MetaKey.commitHint);
+  if (bytes?.length !== HINT_FIELDS.length * HINT_FIELD_BYTES) return undefined;
+  const [checkpointId, txid, freePageCount, appliedIndex] = HINT_FIELDS.map((_, i) => {
     return readUint64(bytes, i * HINT_FIELD_BYTES);
   });
-  if (txid !== view.meta.txid) return undefined;
-  return { checkpointId: checkpointId!, txid, freePageCount: freePageCount! };
+  const storedIndex = readUint64(meta?.get(MetaKey.consistentIndex) ?? new Uint8Array(8));
+  if (txid !== view.meta.txid || appliedIndex !== storedIndex) return undefined;
+  return { checkpointId: checkpointId!, txid, freePageCount: freePageCount!, appliedIndex };
 }

@@ -13,9 +13,10 @@ import { BackendMetrics } from "./backend-options.ts";
 import { Db, type View } from "./bolt/db.ts";
 import type { PageSource } from "./bolt/page.ts";
 import { scanBucket } from "./bolt/scan.ts";
+import type { Tx } from "./bolt/tx.ts";
 import { hasChecksums } from "./checksum.ts";
 import { CommitJob } from "./commit-queue.ts";
-import { Bucket, revisionBytes } from "./schema.ts";
+import { Bucket, MetaKey, revisionBytes, uint64Bytes } from "./schema.ts";
 import { openStore } from "./store.ts";
 import { verifySteps } from "./verify.ts";
 
@@ -61,7 +62,7 @@ class Database {
   }
 
   /** Reopens the file after a commit that ignores the checksums, as etcd's commits do. */
-  writeAsEtcd(): void {
+  writeAsEtcd(edit: (tx: Tx) => void = () => {}): void {
     this.wait((done) => this.backend.close(done));
     const store = openStore({ disk: this.io.disk, path: PATH });
     const entry = Buffer.concat([revisionBytes(++this.#revision, 0), record("by etcd")]);
@@ -69,6 +70,7 @@ class Database {
       const options = { store, clock: this.io.clock, metrics: new BackendMetrics(), done };
       new CommitJob(options, function* (tx) {
         tx.bucket(Bucket.key).put(entry, 0, 17, entry.length - 17);
+        edit(tx);
         yield 0;
       }).start();
     });
@@ -144,6 +146,25 @@ test("a commit by etcd invalidates the checksums, and the next verification rest
   assert.equal(database.verify(), null);
   flipBitIn(database.machine.disk, "by etcd", 0, PATH);
   assert.ok(database.verify() instanceof CorruptionError);
+});
+
+test("an index checkpoint is not used after etcd has run, even if the txid is the same", () => {
+  const database = new Database();
+  database.backend.setApplied(/* index */ 5, /* term */ 1);
+  database.backend.setCheckpointId(7);
+  database.wait((done) => database.backend.close(done));
+  database.backend = database.open();
+  assert.equal(database.backend.checkpointId, 7);
+  const hint = Uint8Array.from(database.backend.get(Bucket.meta, MetaKey.commitHint)!);
+  database.writeAsEtcd((tx) => {
+    const put = (key: Uint8Array, value: Uint8Array) =>
+      tx.bucket(Bucket.meta).put(Buffer.concat([key, value]), 0, key.length, value.length);
+    put(MetaKey.consistentIndex, uint64Bytes(6));
+    // This has the effect of a defragmentation, followed by just the right number of commits.
+    hint.set(uint64Bytes(tx.txid), 8);
+    put(MetaKey.commitHint, hint);
+  });
+  assert.equal(database.backend.checkpointId, 0);
 });
 
 test("copying the database for a defragmentation does not hide corruption", () => {
