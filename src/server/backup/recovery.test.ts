@@ -7,6 +7,7 @@ import {
 } from "../../../test/simulation/archived-cluster.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../../test/simulation/restoring.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
+import type { Backend } from "../../storage/backend.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { readCatalog, recoverableRanges, type Segment } from "./archive-catalog.ts";
@@ -101,6 +102,17 @@ test("a full backup under another backup's name is rejected", async () => {
   for (const { name } of backups.slice(1)) files.set(name, files.get(backups[0]!.name)!);
   assert.equal(await cluster.restore(), 16);
   assert.ok(cluster.badFiles.has(backups.at(-1)!.name));
+});
+
+test("a replayed database does not refer to the member's index checkpoint", async () => {
+  const backup = { ...CONTINUOUS_BACKUP, intervalMs: 3000 };
+  const cluster = new ArchivedCluster(1, 1, { backup, maxStartupReadBytes: 1 });
+  cluster.world.runFor(15_000);
+  assert.notEqual(cluster.leader!.backend.checkpointId, 0);
+  for (let round = 0; round < 3; round++) writeRound(cluster);
+  await cluster.restore(undefined, ({ records }) => {
+    assert.equal((records as Backend).checkpointId, 0);
+  });
 });
 
 test("an idle cluster advances its recovery point without accumulating files", async () => {

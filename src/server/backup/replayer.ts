@@ -83,6 +83,9 @@ export class Replayer {
     this.unixMs = unixMs;
     const log = silentLogger;
     this.#backend = Backend.open({ disk, clock, log, path, ...BATCH, onFatal: reject! });
+    // The replay compacts without a tombstone journal, so loading the member's index checkpoint
+    // with the result would bring deleted keys back.
+    this.#backend.setCheckpointId(0);
     // The member's limits are not known, and the replay does not need them. A limit either serves
     // only to reject requests, or takes effect again when a member loads the restored database.
     this.state = State.open({
