@@ -428,7 +428,10 @@ export class Compaction {
       this.#obsoleteBytes -= sizeBytes;
       this.backlogRecords--;
       this.backlogBytes -= sizeBytes;
-      if (job.records === "deleted") continue;
+      // If one transaction at `job.revision` deleted, put and deleted a key, the compaction kept
+      // all three records. Once a later compaction has deleted the first, the put looks obsolete
+      // too.
+      if (job.records === "deleted" && main < job.revision) continue;
       records.deleteRecord(
         main,
         sub,

@@ -309,6 +309,25 @@ test("a compaction can run at any point of a checkpoint", () => {
   }
 });
 
+test("a key that one transaction deleted twice stays deleted after a crash during a compaction", () => {
+  const applied = new AppliedState({ compactionBatchLimit: 1 });
+  const writer = applied.state.startIndexCheckpoint()!;
+  const sections: Uint8Array[] = [];
+  while (!writer.isDone) sections.push(...writer.step());
+  applied.put("a");
+  const deletion = { requestDeleteRange: { key: bytes("a"), rangeEnd: bytes("\0") } };
+  applied.txn({ success: [deletion, { requestPut: { key: bytes("a") } }, deletion] });
+  applied.compact(3);
+  applied.finishCompaction();
+  applied.put("b");
+  applied.compact(4);
+  while (applied.state.compaction.step() !== "idle") {
+    const loaded = open(applied.store, sections);
+    loaded.finishCompaction();
+    assert.deepEqual(loaded.restarted().keys(), ["b"]);
+  }
+});
+
 test("a checkpoint is abandoned if compaction frees a history that it has copied in part", () => {
   const applied = new AppliedState({ compactionBatchLimit: 1000 });
   for (let n = 0; n < 5000; n++) applied.put("hot");
