@@ -141,9 +141,10 @@ export interface File {
   isOpenElsewhere(): boolean;
   /**
    * Reserves a worker thread that can read this file, for one bulk job (storage/bulk.ts). Without
-   * one, the job runs inline. The session must be closed before the file.
+   * one, the job runs inline. The session must be closed before the file. Urgent jobs do not share
+   * their worker with the others.
    */
-  openWorkerSession?(): WorkerSession | undefined;
+  openWorkerSession?(isUrgent?: boolean): WorkerSession | undefined;
   close(): void;
 }
 

@@ -32,7 +32,13 @@ const OUT_OF_DESCRIPTORS: ReadonlySet<unknown> = new Set(["EMFILE", "ENFILE"]);
 
 /** Implements `File.openWorkerSession`. */
 export interface FileWorkers {
-  openSession(path: string, descriptor: number, sizeBytes: number): WorkerSession | undefined;
+  openSession(file: WorkerFile, isUrgent: boolean): WorkerSession | undefined;
+}
+
+export interface WorkerFile {
+  readonly path: string;
+  readonly descriptor: number;
+  readonly sizeBytes: number;
 }
 
 interface NodeDiskOptions {
@@ -418,9 +424,10 @@ class NodeFile extends FileReader implements File {
     return probeOtherOpens(this.#descriptor) === "open" && !isOnNetwork(this.path);
   }
 
-  openWorkerSession(): WorkerSession | undefined {
+  openWorkerSession(isUrgent = false): WorkerSession | undefined {
     assert(this.#isOpen, "read from a closed file", this.path);
-    const session = this.#workers?.openSession(this.path, this.#descriptor, this.sizeBytes());
+    const file = { path: this.path, descriptor: this.#descriptor, sizeBytes: this.sizeBytes() };
+    const session = this.#workers?.openSession(file, isUrgent);
     if (session === undefined) return undefined;
     this.#inFlight++;
     return {

@@ -25,6 +25,7 @@ import type { Pace } from "../io/pacer.ts";
 import { Condition, type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
+import { BackgroundCopier } from "./background-copier.ts";
 import { hasInvalidMeta, type Meta } from "./bolt/meta.ts";
 import type { ScanMemory } from "./bolt/scan.ts";
 import { type BulkJob, type BulkOptions, runBulkJob } from "./bulk.ts";
@@ -83,6 +84,7 @@ export class Backend {
   readonly #bulkJobEnded = new Condition();
   /** The total size of the record values written since the backend was opened. */
   writtenBytes = 0;
+  readonly copier: BackgroundCopier;
 
   /**
    * Opens the database, or creates an empty one.
@@ -109,6 +111,11 @@ export class Backend {
   private constructor(options: BackendOptions, store: Store) {
     this.#options = options;
     this.#queue = new CommitQueue(options, store);
+    this.copier = new BackgroundCopier({
+      database: this.#queue,
+      queue: options.clock.jobs.clients,
+      reportingCorruption: (source, read) => this.#reportingCorruption(source, read),
+    });
   }
 
   get metrics(): BackendMetrics {
@@ -546,6 +553,6 @@ export class Backend {
 
   /** Commits and closes the database. The file stays open until all snapshots are closed. */
   close(done: () => void): void {
-    this.#queue.close(done);
+    this.#queue.close(() => this.copier.close(done));
   }
 }

@@ -48,6 +48,8 @@ export type BulkSteps<Result, Message = never, Reply = void> = Generator<
  */
 export interface BulkJob<Args, Result, Message extends object = never, Reply = void> {
   readonly name: string;
+  /** Set for short jobs that clients wait for. They have a worker of their own. */
+  readonly isUrgent?: boolean;
   run(source: PageSource, args: Args): BulkSteps<Result, Message, Reply>;
 }
 
@@ -87,7 +89,7 @@ export function* runBulkJob<Args, Result, Message extends object = never, Reply 
 ): Task<Result> {
   const { pace } = options;
   const batchBytes = Math.min(MAX_BATCH_BYTES, 1 + target.file.sizeBytes() / MIN_BATCHES_PER_FILE);
-  const session = target.file.openWorkerSession?.();
+  const session = target.file.openWorkerSession?.(job.isUrgent);
   try {
     let next = (request: BatchRequest): Task<Batch> => requestBatch(session!, request);
     const first = { start: { name: job.name, args }, batchBytes };

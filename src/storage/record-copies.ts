@@ -7,9 +7,11 @@
 // garbage. The caller knows all record sizes in advance from the key index.
 
 import { allocUninitialized } from "../base/alloc.ts";
+import { copyBytes } from "../base/copy-bytes.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import type { Batch } from "./batch.ts";
-import type { View } from "./bolt/db.ts";
+import { View } from "./bolt/db.ts";
+import type { Meta } from "./bolt/meta.ts";
 import { sharingSavesPage } from "./bolt/node.ts";
 import {
   ELEMENT_BYTES,
@@ -23,6 +25,8 @@ import {
   viewOf,
 } from "./bolt/page.ts";
 import type { PageCache } from "./bolt/page-cache.ts";
+import type { BulkJob } from "./bulk.ts";
+import { recordChecksum } from "./checksum.ts";
 import { findRecord } from "./overlay.ts";
 import { indexOfRevision, LeafFinder, newFoundRecord } from "./revision-search.ts";
 import { Bucket, REVISION_BYTES } from "./schema.ts";
@@ -36,9 +40,12 @@ const MAX_READ_BYTES = 256 << 10;
 const GAP_PAGES = 3;
 /**
  * The maximum number of OS page cache misses per call of `copyRecords`. Each miss starts a
- * background read from disk and costs a system call.
+ * background read from disk and costs a system call. The limit covers a background batch of 10 KB
+ * records, because on a saturated member every retry waits for several slow iterations.
  */
-const MAX_MISSES = 32;
+const MAX_MISSES = 256;
+/** The same for branch pages. It is lower, because many records may miss the same page. */
+const MAX_BRANCH_MISSES = 32;
 /** The maximum number of records per call. */
 export const MAX_COPIES = 1024;
 /** The default size of `RecordCopies.bytes`. A single large record may need more. */
@@ -53,6 +60,8 @@ export class RecordCopies {
   readonly sizes: Uint32Array = new Uint32Array(MAX_COPIES);
   /** Offset of each record in `bytes`. */
   readonly offsets: Uint32Array = new Uint32Array(MAX_COPIES);
+  /** The expected `recordChecksum` of each record, or 0 if it need not be verified. */
+  readonly checksums: Int32Array = new Int32Array(MAX_COPIES);
   bytes: Uint8Array = new Uint8Array(0);
 
   /** Clears the list and ensures a capacity of `capacityBytes`. */
@@ -64,14 +73,18 @@ export class RecordCopies {
       this.bytes = allocUninitialized(Math.max(capacityBytes, DEFAULT_BUFFER_BYTES));
   }
 
-  add(main: number, sub: number, size: number, offset: number): void {
+  add(main: number, sub: number, size: number, offset: number, checksum = 0): void {
     const at = this.count++;
+    this.checksums[at] = checksum;
     this.mainRevisions[at] = main;
     this.subRevisions[at] = sub;
     this.sizes[at] = size;
     this.offsets[at] = offset;
   }
 }
+
+/** What is left of `RecordCopies` on another thread. */
+type CopyList = Omit<RecordCopies, "reset" | "add">;
 
 /** The output of `findRecord`, reused across calls. */
 const found = newFoundRecord();
@@ -86,31 +99,85 @@ const sortKeys = new Float64Array(MAX_COPIES);
  * concurrently and returns false, and the caller must try again.
  */
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
+  return copyCommittedRecords(view, copies, copyBufferedRecords(view, batches, copies));
+}
+
+/** Copies the records that are not committed yet. Returns the revision at which those begin. */
+export function copyBufferedRecords(
+  view: View,
+  batches: readonly Batch[],
+  copies: CopyList,
+): number {
   let firstBufferedRevision = Number.POSITIVE_INFINITY;
   for (const { records } of batches)
     firstBufferedRevision = Math.min(firstBufferedRevision, records.firstRevision);
-  // `tryNonBlocking` returns false if its callback was aborted because a page is not in memory.
+  for (let at = 0; at < copies.count; at++) {
+    if (copies.mainRevisions[at]! >= firstBufferedRevision) copyOne(view, batches, copies, at);
+  }
+  return firstBufferedRevision;
+}
+
+interface CopyRecordsArgs {
+  readonly meta: Meta;
+  /** Its `bytes` must be shared memory. */
+  readonly copies: CopyList;
+  readonly firstBufferedRevision: number;
+}
+
+/** Copies the records that `copyBufferedRecords` has left. */
+export const copyRecordsJob: BulkJob<CopyRecordsArgs, void> = {
+  name: "range read",
+  isUrgent: true,
+  *run(source, { meta, copies, firstBufferedRevision }) {
+    const view = View.open(source, meta);
+    while (!copyCommittedRecords(view, copies, firstBufferedRevision)) yield 0;
+  },
+};
+
+function copyCommittedRecords(view: View, copies: CopyList, endRevision: number): boolean {
   let sortKeyCount = 0;
-  const foundAllLeaves = view.cache.tryNonBlocking(() => {
+  let at = 0;
+  const findRest = (): void => {
     const bucket = view.bucket(Bucket.key);
     // At height 0 the root is the only leaf, so there are no leaves to find and sort.
     const finder = bucket === undefined || bucket.height === 0 ? undefined : new LeafFinder(bucket);
-    for (let at = 0; at < copies.count; at++) {
+    for (; at < copies.count; at++) {
       const main = copies.mainRevisions[at]!;
-      if (main >= firstBufferedRevision || finder === undefined) copyOne(view, batches, copies, at);
-      else sortKeys[sortKeyCount++] = finder.find(main, copies.subRevisions[at]!) * MAX_COPIES + at;
+      if (main >= endRevision) continue;
+      if (finder === undefined) copyOne(view, /* batches */ [], copies, at);
+      else {
+        const leafId = finder.find(main, copies.subRevisions[at]!);
+        sortKeys[sortKeyCount++] = leafId * MAX_COPIES + at;
+      }
     }
-  });
-  return foundAllLeaves && (sortKeyCount === 0 || new LeafReader(view, copies).copy(sortKeyCount));
+  };
+  // After a miss, continue with the next record, so that the branch pages are fetched concurrently.
+  let misses = 0;
+  while (!view.cache.tryNonBlocking(findRest) && ++misses < MAX_BRANCH_MISSES) at++;
+  return misses === 0 && (sortKeyCount === 0 || new LeafReader(view, copies).copy(sortKeyCount));
 }
 
-function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at: number): void {
+function copyOne(view: View, batches: readonly Batch[], copies: CopyList, at: number): void {
   const main = copies.mainRevisions[at]!;
   const sub = copies.subRevisions[at]!;
   // "borrow" means that `found.bytes` is valid only until the next read.
   const exists = findRecord(view, batches, main, sub, found, "borrow");
   if (!exists || found.end - found.start !== copies.sizes[at]) throw mismatchAt(main, sub);
-  copies.bytes.set(found.bytes.subarray(found.start, found.end), copies.offsets[at]);
+  verifyAndCopy(found.bytes, found.start, copies, at);
+}
+
+/** Copies record `at`, which begins at `bytes[start]`. */
+function verifyAndCopy(bytes: Uint8Array, start: number, copies: CopyList, at: number): void {
+  const end = start + copies.sizes[at]!;
+  const expected = copies.checksums[at]!;
+  if (expected !== 0) {
+    const main = copies.mainRevisions[at]!;
+    const sub = copies.subRevisions[at]!;
+    if (recordChecksum(main, sub, /* tombstone */ false, bytes, start, end) !== expected) {
+      throw new CorruptionError(`checksum mismatch in revision ${main}.${sub}`);
+    }
+  }
+  copyBytes(bytes.subarray(start, end), copies.bytes, copies.offsets[at]!);
 }
 
 function mismatchAt(main: number, sub: number): CorruptionError {
@@ -124,14 +191,14 @@ let readBufferView: DataView = viewOf(readBuffer);
 /** Reads the leaves in `sortKeys`, coalescing nearby pages into one read. */
 class LeafReader {
   readonly #cache: PageCache;
-  readonly #copies: RecordCopies;
+  readonly #copies: CopyList;
   readonly #pageSize: number;
   readonly #filePageCount: number;
   /** The ID of the first page in `readBuffer`. */
   #firstPageId = 0;
   #pageCount = 0;
 
-  constructor({ cache, meta }: View, copies: RecordCopies) {
+  constructor({ cache, meta }: View, copies: CopyList) {
     this.#filePageCount = meta.pageCount;
     this.#cache = cache;
     this.#copies = copies;
@@ -146,6 +213,7 @@ class LeafReader {
   copy(count: number): boolean {
     sortKeys.subarray(0, count).sort();
     const idAt = (at: number): number => Math.floor(sortKeys[at]! / MAX_COPIES);
+    if (this.#cache.source.willNeed !== undefined) this.#announceReads(count);
     let at = 0;
     const copyRest = (): void => {
       let leaf: Page | undefined;
@@ -163,16 +231,27 @@ class LeafReader {
     return misses === 0;
   }
 
+  /** Lets the disk read all leaves concurrently, although the reads that follow are blocking. */
+  #announceReads(count: number): void {
+    let end = 0;
+    for (let at = 0; at < count; at++) {
+      const id = Math.floor(sortKeys[at]! / MAX_COPIES);
+      if (id < end) continue;
+      const pageCount = this.#runLength(id, at, count);
+      this.#cache.source.willNeed!(id * this.#pageSize, pageCount * this.#pageSize);
+      end = id + pageCount;
+    }
+  }
+
   #copyFrom(leaf: Page, recordIndex: number): void {
-    const { mainRevisions, subRevisions, sizes, offsets, bytes } = this.#copies;
+    const { mainRevisions, subRevisions, sizes } = this.#copies;
     const main = mainRevisions[recordIndex]!;
     const index = indexOfRevision(leaf, main, subRevisions[recordIndex]!);
     const size = sizes[recordIndex]!;
     const exists =
       index >= 0 && leaf.keySize(index) === REVISION_BYTES && leaf.valueSize(index) === size;
     if (!exists) throw mismatchAt(main, subRevisions[recordIndex]!);
-    const start = leaf.keyStart(index) + REVISION_BYTES;
-    bytes.set(leaf.bytes.subarray(start, start + size), offsets[recordIndex]);
+    verifyAndCopy(leaf.bytes, leaf.keyStart(index) + REVISION_BYTES, this.#copies, recordIndex);
   }
 
   /**

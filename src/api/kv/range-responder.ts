@@ -204,7 +204,7 @@ class StreamedRange implements ResponseSource {
   }
 
   whenReady(task: () => void): void {
-    this.#member.mvcc.records.afterPrefetch(task);
+    this.#range.whenReady(task);
   }
 
   send(): void {

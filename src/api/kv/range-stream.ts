@@ -2,6 +2,7 @@
 // KeyValues, and the last also carries the header, `more` and `count`. Merging them yields the
 // Range response. Backpressure from the client limits how far the member reads ahead.
 
+import { copyBytes } from "../../base/copy-bytes.ts";
 import type { Timer } from "../../io/io.ts";
 import { toInternalError } from "../../server/replication/internal-error.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
@@ -165,7 +166,7 @@ class RangeStream {
   readonly cancel = (): void => {
     this.#isClosed = true;
     this.#unpinTimer?.cancel();
-    if (this.#reader instanceof RangeCursor) this.#reader.close();
+    if (!(this.#reader instanceof SortedCursor)) this.#reader?.close();
     this.#reader = null;
     this.#unpin();
     this.#chargeSorter();
@@ -189,7 +190,8 @@ class RangeStream {
     if (this.#isClosed) return;
     this.#lastSliceEndMs = clock.monotonicMs();
     // If this slice needed uncached records, the next one first waits for them.
-    mvcc.records.afterPrefetch(this.#awaitClient);
+    if (this.#reader instanceof SizedRange) this.#reader.whenReady(this.#awaitClient);
+    else mvcc.records.afterPrefetch(this.#awaitClient);
   };
 
   readonly #awaitClient = (): void => {
@@ -199,7 +201,11 @@ class RangeStream {
       clock.jobs.clients.enqueue(this.#pump);
       return;
     }
-    this.#unpinTimer = clock.after(PIN_GRACE_MS, this.#unpin);
+    this.#unpinTimer = clock.after(PIN_GRACE_MS, () => {
+      // This frees the buffers that were read ahead.
+      if (this.#reader instanceof SizedRange) this.#reader.close();
+      this.#unpin();
+    });
     this.#call.whenDrained(MAX_QUEUED_BYTES / 2, () => {
       this.#unpinTimer?.cancel();
       clock.jobs.clients.enqueue(this.#pump);
@@ -347,7 +353,10 @@ function sendKeyValues(call: StreamCall, kvs: Uint8Array): void {
   prefix[0] = RANGE_RESPONSE_TAG;
   writeUint32(prefix, 1, kvs.length);
   if (call.trySendParts?.([prefix, kvs], prefix.length + kvs.length)) return;
-  sendStreamMessage(call, encoder, { rangeResponse: kvs });
+  const at = call.reserve(prefix.length + kvs.length);
+  call.buffer.set(prefix, at);
+  copyBytes(kvs, call.buffer, at + prefix.length);
+  call.sendMessage();
 }
 
 function keyValueAt(kvs: KeyValueColumns, at: number): Uint8Array {

@@ -21,6 +21,7 @@ import { NodeDisk } from "../../io/node-disk.ts";
 import { Condition, type Task, TaskScope, toPromise, waitFor } from "../../io/task.ts";
 import { keyValueHashJob } from "../../state/mvcc/hash.ts";
 import { Backend } from "../../storage/backend.ts";
+import { recordChecksum } from "../../storage/checksum.ts";
 import { forEachListedRecord, type RecordList } from "../../storage/record-list.ts";
 import { checkUnlocked, DatabaseLockedError } from "../../storage/store.ts";
 import { listRangeJob, listRecordsJob } from "../../storage/verify.ts";
@@ -28,6 +29,35 @@ import { encodeKeyValue } from "../../wire/generated/messages/kv.ts";
 import { BulkThreads } from "./threads.ts";
 
 const RECORDS = 6000;
+
+function recordOf(main: number): Uint8Array {
+  const value = Buffer.from(`<value ${main}>`.padEnd(main % 1000 === 0 ? 300_000 : 300, "."));
+  return encodeKeyValue({ key: Buffer.from(`key ${main % 100}`), value, modRevision: main });
+}
+
+function addRecord(backend: Backend, main: number): void {
+  const bytes = recordOf(main);
+  const start = backend.reserveRecord(main, 0, /* tombstone */ false, bytes.length);
+  backend.recordBuffer.set(bytes, start);
+}
+
+/** Copies and verifies records in the background, and compares them with what was written. */
+async function copyInBackground({ copier }: Backend, revisions: number[]): Promise<void> {
+  const copies = copier.acquire()!;
+  copies.bytes.fill(0);
+  const records = revisions.map(recordOf);
+  let used = 0;
+  for (const [at, record] of records.entries()) {
+    const main = revisions[at]!;
+    const checksum = recordChecksum(main, 0, /* tombstone */ false, record, 0, record.length);
+    copies.add(main, 0, record.length, used, checksum);
+    used += record.length;
+  }
+  const error = await new Promise((resolve) => copier.copy(copies, resolve));
+  if (error !== undefined) throw error;
+  assert.ok(Buffer.concat(records).equals(copies.bytes.subarray(0, used)));
+  copier.release(copies);
+}
 
 /** A database of about 4 MB on the real disk. `usesWorker` switches between worker and inline. */
 async function openDatabase(t: TestContext, options: { source?: string; idleMs?: number } = {}) {
@@ -59,16 +89,7 @@ async function openDatabase(t: TestContext, options: { source?: string; idleMs?:
     await new Promise<void>((resolve) => backend.close(resolve));
     rmSync(directory, { recursive: true });
   });
-  for (let main = 2; main < 2 + RECORDS; main++) {
-    const value = Buffer.from(`<value ${main}>`.padEnd(main % 1000 === 0 ? 300_000 : 300, "."));
-    const bytes = encodeKeyValue({
-      key: Buffer.from(`key ${main % 100}`),
-      value,
-      modRevision: main,
-    });
-    const start = backend.reserveRecord(main, 0, /* tombstone */ false, bytes.length);
-    backend.recordBuffer.set(bytes, start);
-  }
+  for (let main = 2; main < 2 + RECORDS; main++) addRecord(backend, main);
   await new Promise<void>((resolve) => backend.commit(resolve));
   return { backend, clock, disk, path, threads, mode, failures, corruptions };
 }
@@ -154,6 +175,37 @@ test("bulk jobs on a worker thread", async (t) => {
     while (threads.threadCount > 0) await delay(clock, 1);
     assert.deepEqual(failures, []);
   });
+});
+
+test("records are copied on a worker of their own", async (t) => {
+  const { backend, path, threads, failures, corruptions } = await openDatabase(t);
+  await toPromise(backend.verify());
+  const uncommitted = 2 + RECORDS;
+  addRecord(backend, uncommitted);
+  await copyInBackground(backend, [5000, 3, uncommitted, 77, 4999]);
+  assert.deepEqual([threads.threadCount, backend.readTxCount], [2, 1]);
+
+  // The batch is unaffected by a compaction and a defragmentation that begin after it.
+  const revisions = Array.from({ length: 1000 }, (_, at) => 5900 - 3 * at);
+  const copied = copyInBackground(backend, revisions);
+  for (const main of revisions) backend.deleteRecord(main, 0, /* tombstone */ false);
+  await Promise.all([copied, new Promise((resolve) => backend.defragment(resolve))]);
+
+  const content = readFileSync(path, "latin1");
+  writeFileSync(path, content.replaceAll("<value 77>", "<value 78>"), {
+    encoding: "latin1",
+    flag: "r+",
+  });
+  await assert.rejects(copyInBackground(backend, [77]), CorruptionError);
+  assert.deepEqual([failures.length, corruptions.length, backend.readTxCount], [0, 1, 1]);
+});
+
+test("records are copied inline if the worker crashes", async (t) => {
+  const source = `process.getBuiltinModule("node:worker_threads").parentPort
+    .on("message", () => process.exit(1));`;
+  const { backend, failures, corruptions } = await openDatabase(t, { source });
+  await Promise.all([copyInBackground(backend, [9, 3000]), copyInBackground(backend, [4])]);
+  assert.deepEqual([failures.length, corruptions.length, backend.readTxCount], [1, 0, 1]);
 });
 
 test("a job runs inline if the worker cannot start", async (t) => {

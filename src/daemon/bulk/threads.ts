@@ -4,10 +4,12 @@
 // jobs. A worker reads through the member's own descriptor. A second one would have to be opened by
 // path, which may name another file after a snapshot installation or a quarantine. It would also
 // look like an operator's `cp`, which keeps the file from shrinking (`File.isOpenElsewhere`).
+//
+// Urgent jobs get a second worker, so that a list never waits for a scrub's disk reads.
 
 import type { WorkerSession } from "../../io/io.ts";
 import { memoryLimitBytes } from "../../io/memory-limit.ts";
-import type { FileWorkers } from "../../io/node-disk.ts";
+import type { FileWorkers, WorkerFile } from "../../io/node-disk.ts";
 import { workerSource } from "../../io/worker-source.ts";
 import { WorkerThread } from "../../io/worker-thread.ts";
 import type { BatchRequest } from "../../storage/bulk.ts";
@@ -42,8 +44,11 @@ interface FileThread {
 
 export class BulkThreads implements FileWorkers {
   readonly #options: Required<BulkThreadsOptions>;
-  /** By descriptor. An idle worker has no state, so it does not matter if the number is reused. */
-  readonly #threads = new Map<number, FileThread>();
+  /**
+   * By descriptor and urgency. An idle worker has no state, so it does not matter if the number is
+   * reused.
+   */
+  readonly #threads = new Map<string, FileThread>();
   #nextSessionId = 1;
   #retryAtMs = 0;
 
@@ -56,11 +61,15 @@ export class BulkThreads implements FileWorkers {
     return this.#threads.size;
   }
 
-  openSession(path: string, descriptor: number, sizeBytes: number): WorkerSession | undefined {
+  openSession(
+    { path, descriptor, sizeBytes }: WorkerFile,
+    isUrgent: boolean,
+  ): WorkerSession | undefined {
     const { minFileBytes } = this.#options;
     if (sizeBytes < minFileBytes || performance.now() < this.#retryAtMs) return undefined;
     if (memoryLimitBytes() < MIN_MEMORY_BYTES) return undefined;
-    const thread = this.#threads.get(descriptor) ?? this.#add(descriptor);
+    const id = `${descriptor} ${isUrgent}`;
+    const thread = this.#threads.get(id) ?? this.#add(id);
     const session = { sessionId: this.#nextSessionId++, path, descriptor };
     clearTimeout(thread.idleTimer);
     thread.sessionCount++;
@@ -69,7 +78,7 @@ export class BulkThreads implements FileWorkers {
       if (thread.failure !== undefined) setImmediate(done, thread.failure);
       else {
         thread.worker.request({ ...session, batch: batch as BatchRequest }, (reply) => {
-          if (reply instanceof Error) this.#onFailure(descriptor, thread, reply);
+          if (reply instanceof Error) this.#onFailure(id, thread, reply);
           done(reply);
         });
       }
@@ -77,31 +86,31 @@ export class BulkThreads implements FileWorkers {
     const close = (): void => {
       request(/* batch */ undefined, () => {});
       if (--thread.sessionCount > 0) return;
-      const remove = (): void => this.#remove(descriptor, thread);
+      const remove = (): void => this.#remove(id, thread);
       thread.idleTimer = setTimeout(remove, this.#options.idleMs).unref();
     };
     return { request, close };
   }
 
-  #add(descriptor: number): FileThread {
+  #add(id: string): FileThread {
     const options = { resourceLimits: RESOURCE_LIMITS };
     const worker = new WorkerThread<BulkRequest, unknown>("bulk", this.#options.source, options);
     const thread = { worker, sessionCount: 0 };
-    this.#threads.set(descriptor, thread);
+    this.#threads.set(id, thread);
     return thread;
   }
 
-  #remove(descriptor: number, thread: FileThread): void {
-    if (this.#threads.get(descriptor) === thread) this.#threads.delete(descriptor);
+  #remove(id: string, thread: FileThread): void {
+    if (this.#threads.get(id) === thread) this.#threads.delete(id);
     thread.worker.stop();
   }
 
-  #onFailure(descriptor: number, thread: FileThread, error: Error): void {
+  #onFailure(id: string, thread: FileThread, error: Error): void {
     // The thread is no longer listed if it has failed before, or was stopped for being idle.
-    if (this.#threads.get(descriptor) !== thread) return;
+    if (this.#threads.get(id) !== thread) return;
     thread.failure = error;
     this.#retryAtMs = performance.now() + FAILURE_BACKOFF_MS;
-    this.#remove(descriptor, thread);
+    this.#remove(id, thread);
     this.#options.onFailure(error);
   }
 }

@@ -1,11 +1,14 @@
 // The worker thread that runs bulk jobs (storage/bulk.ts), one batch per request.
 
 import { FileReader } from "../../io/file-reader.ts";
+import { type LibcFunction, libcFunction } from "../../io/libc.ts";
 import { lowerThreadPriority, serveRequests } from "../../io/worker-thread.ts";
 import { keyValueHashJob } from "../../state/mvcc/hash.ts";
+import type { PageSource } from "../../storage/bolt/page.ts";
 import { type Batch, type BatchRequest, type BulkJob, BulkRun } from "../../storage/bulk.ts";
 import { databaseHashJob } from "../../storage/database-hash.ts";
 import { readChunksJob } from "../../storage/read-chunks.ts";
+import { copyRecordsJob } from "../../storage/record-copies.ts";
 import { listRangeJob, listRecordsJob, verifyJob } from "../../storage/verify.ts";
 
 export interface BulkRequest {
@@ -18,6 +21,7 @@ export interface BulkRequest {
 }
 
 const JOBS: readonly BulkJob<unknown, unknown, object, unknown>[] = [
+  copyRecordsJob,
   databaseHashJob,
   keyValueHashJob,
   listRangeJob,
@@ -25,6 +29,20 @@ const JOBS: readonly BulkJob<unknown, unknown, object, unknown>[] = [
   readChunksJob,
   verifyJob,
 ];
+
+const POSIX_FADV_WILLNEED = 3;
+/** Bound on first use, because most jobs do not need it. null if it is not available. */
+let fadvise: LibcFunction | null | undefined;
+
+function openSource(path: string, descriptor: number): PageSource {
+  const willNeed = (position: number, lengthBytes: number): void => {
+    if (fadvise === undefined) {
+      fadvise = libcFunction("int posix_fadvise64(int, int64_t, int64_t, int)") ?? null;
+    }
+    fadvise?.(descriptor, position, lengthBytes, POSIX_FADV_WILLNEED);
+  };
+  return Object.assign(new FileReader(path, descriptor), { willNeed });
+}
 
 const runs = new Map<number, BulkRun>();
 
@@ -36,7 +54,7 @@ function runBatch({ sessionId, path, descriptor, batch }: BulkRequest): Batch | 
   const { start } = batch;
   if (start !== undefined) {
     const job = JOBS.find(({ name }) => name === start.name)!;
-    runs.set(sessionId, new BulkRun(job.run(new FileReader(path, descriptor), start.args)));
+    runs.set(sessionId, new BulkRun(job.run(openSource(path, descriptor), start.args)));
   }
   const run = runs.get(sessionId)!;
   run.beginBatch(batch);

@@ -5,6 +5,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { writeUint32 } from "../../base/big-endian.ts";
+import { copyBytes } from "../../base/copy-bytes.ts";
 import { BULK_BUFFER_BYTES } from "../output-buffers.ts";
 import {
   DEFAULT_MAX_FRAME_BYTES,
@@ -100,7 +101,7 @@ export class FrameWriter implements Flushable {
     output.ensure(FRAME_HEADER_BYTES + length);
     const { bytes } = output;
     const at = writeFrameHeader(bytes, output.length, length, FrameType.Data, 0, stream.id);
-    bytes.set(from.subarray(start, start + length), at);
+    copyBytes(from.subarray(start, start + length), bytes, at);
     output.length = at + length;
     this.#debitWindows(stream, length);
   }
@@ -159,7 +160,7 @@ export class FrameWriter implements Flushable {
           this.#debitWindows(stream, frameBytesLeft);
         }
         const count = Math.min(frameBytesLeft, part.length - at);
-        output.bytes.set(part.subarray(at, at + count), output.length);
+        copyBytes(part.subarray(at, at + count), output.bytes, output.length);
         output.length += count;
         at += count;
         frameBytesLeft -= count;

@@ -93,8 +93,9 @@ export class KeyHistory {
   foundSubRevision = 0;
   foundCreateRevision = 0;
   foundVersion = 0;
-  /** Set only by `readNode`. */
+  /** Set by `readNode`, and by `find` unless it finds the newest revision. */
   foundSizeBytes = 0;
+  /** Set only by `readNode`. */
   foundChecksum = 0;
   /** Totals over the records that were copied into this history. The caller may reset them. */
   readonly copied = { putBytes: 0, puts: 0, tombstones: 0 };
@@ -191,6 +192,7 @@ export class KeyHistory {
         this.foundSubRevision = sub;
         this.foundCreateRevision = created;
         this.foundVersion = version;
+        this.foundSizeBytes = segment.words[2 * at + NODE_SIZE]!;
         return true;
       }
     }

@@ -3,6 +3,7 @@
 // in production, and tests also use an in-memory implementation. A record is the encoded KeyValue
 // of one revision of a key. `main` and `sub` are the two parts of a revision, as in etcd.
 
+import type { BackgroundCopier } from "../../storage/background-copier.ts";
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
 import type { EntryVisitor, RecordVisitor } from "../../storage/overlay.ts";
 import type { RecordCopies } from "../../storage/record-copies.ts";
@@ -19,6 +20,8 @@ const BYTES_PER_COST_UNIT = 4096;
 export function workUnitsOf(sizeBytes: number): number {
   return 1 + Math.floor(sizeBytes / BYTES_PER_COST_UNIT);
 }
+
+export type RecordCopier = Pick<BackgroundCopier, "acquire" | "release" | "copy">;
 
 export interface RecordStore {
   /**
@@ -56,6 +59,8 @@ export interface RecordStore {
    * returns false on a cache miss.
    */
   copyRecords(copies: RecordCopies): boolean;
+  /** Does the same in the background. Stores that serve no clients have none. */
+  readonly copier?: RecordCopier;
   /**
    * Visits records in revision order from (`fromMain`, `fromSub`) until `visit` returns false. A
    * visitor that does not retain the bytes should pass a `ReusedMemory`.

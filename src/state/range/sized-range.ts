@@ -6,16 +6,18 @@
 //            the response's `count`
 //   next     scan again and encode as many KeyValues as the caller has space for
 //
-// Both passes read the same revision, which is pinned against compaction. Measuring rarely touches
-// the disk, because the space usage statistics in memory (`Mvcc.spaceUsage`) include the size of
-// each key's newest record. A record has to be read only if its key has changed since the requested
-// revision.
+// Both passes read the same revision, which is pinned against compaction. Measuring never touches
+// the disk, because the key index has the size of every record.
+//
+// Cached records are copied on the spot, which takes the least CPU time. From the first cache miss
+// on, `next` only lays out the KeyValues, and they are read in the background (read-ahead.ts).
 //
 // For any order but ascending by key, `measure` first sorts the keys (sorted-cursor.ts), and both
 // passes then follow the sorted list instead of the key index.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
+import { COPY_BATCH_BYTES } from "../../storage/background-copier.ts";
 import { MAX_COPIES, RecordCopies } from "../../storage/record-copies.ts";
 import { REVISION_BYTES } from "../../storage/schema.ts";
 import { SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
@@ -24,8 +26,10 @@ import type { RangeView } from "../../wire/kv-requests.ts";
 import { KVS_TAG } from "../../wire/kv-responses.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
+import { rememberCount, rememberedCount } from "./page-counts.ts";
 import { RangeResult } from "./range.ts";
 import { isKeyOrder, passesFilters } from "./range-cursor.ts";
+import { type RangePosition, ReadAhead } from "./read-ahead.ts";
 import { SortedCursor } from "./sorted-cursor.ts";
 
 /**
@@ -33,9 +37,7 @@ import { SortedCursor } from "./sorted-cursor.ts";
  * identifies a key in the key index (key-index.ts).
  */
 const slots = new Uint32Array(MAX_COPIES);
-const copies = new RecordCopies();
-/** The slot of each record in `copies`. */
-const copiedSlots = new Uint32Array(MAX_COPIES);
+const scratchCopies = new RecordCopies();
 /**
  * The number of extra keys to look up beyond those that are expected to fit, because values vary in
  * size.
@@ -59,10 +61,17 @@ export class SizedRange {
   readonly #revision: number;
   readonly #startKey: string;
   readonly #endKey: string | undefined;
-  /** The next key of the current pass, or undefined at the end of the measuring pass. */
+  /** The next key to measure, or undefined at the end of that pass. */
   #nextKey: string | undefined;
   #isMeasured = false;
+  /** The number of existing keys that `measure` has visited. */
+  #seenKeys = 0;
+  /** Where the next page begins, and the number of existing keys before it. */
+  #nextPage: RangePosition | undefined;
+  /** The end of the KeyValues that have been laid out. `close` may move it behind `#sentKeys`. */
+  #planned: RangePosition;
   #sentKeys = 0;
+  #readAhead: ReadAhead | undefined;
   #isOpen = true;
   readonly #onAbort: () => void;
   /** True when the total is known from the start, so that `measure` may end at the limit. */
@@ -91,13 +100,22 @@ export class SizedRange {
     this.#nextKey = this.#startKey;
     // The index's counts of live keys apply only to the newest revision, and are inconsistent while
     // a write transaction is paused between steps.
-    this.#isTotalKnown = this.#revision === this.headerRevision && !mvcc.isTxnPaused;
+    const isNewest = this.#revision === this.headerRevision && !mvcc.isTxnPaused;
+    let total: number | undefined;
     if (!isKeyOrder(view)) {
       this.sorted = new SortedCursor(mvcc, bytes, view, new RangeResult(), this.headerRevision);
-    } else if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#startKey, this.#endKey);
+    } else if (isNewest) total = mvcc.index.countLive(this.#startKey, this.#endKey);
+    else total = rememberedCount(mvcc.index, this.#rangeFrom(this.#startKey));
+    this.#isTotalKnown = total !== undefined;
+    this.total = total ?? 0;
+    this.#planned = { key: this.#startKey, count: 0 };
     this.#onAbort = onAbort;
     mvcc.pins.add(this.#revision);
     mvcc.pins.abortCallbacks.set(onAbort, this.#revision);
+  }
+
+  #rangeFrom(startKey: string) {
+    return { revision: this.#revision, startKey, endKey: this.#endKey };
   }
 
   /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */
@@ -112,20 +130,12 @@ export class SizedRange {
   }
 
   #measureSome(budget: number): boolean {
-    const { index, records } = this.#mvcc;
+    const { index } = this.#mvcc;
     let remaining = budget;
     while (this.#nextKey !== undefined && remaining > 0) {
       const limit = Math.min(slots.length, remaining, this.#keysStillNeeded());
       const count = index.collect(this.#nextKey, this.#endKey, slots, limit);
-      let at = 0;
-      records.tryNonBlocking(() => {
-        for (; at < count; at++) this.#measureOne(slots[at]!);
-      });
-      if (at < count) {
-        // A cache miss aborted the loop. The next call resumes at this key.
-        this.#nextKey = index.keyOf(slots[at]!);
-        return false;
-      }
+      for (let at = 0; at < count; at++) this.#measureOne(slots[at]!);
       remaining -= count;
       const isEnd = count < limit || this.#keysStillNeeded() === 0;
       // Appending a zero byte gives the smallest key that sorts after the last one visited.
@@ -133,7 +143,11 @@ export class SizedRange {
     }
     if (this.#nextKey !== undefined) return false;
     this.#isMeasured = true;
-    this.#nextKey = this.#startKey;
+    if (!this.#isTotalKnown) this.total = this.#seenKeys;
+    if (this.more) {
+      const { key, count } = this.#nextPage!;
+      rememberCount(index, this.#rangeFrom(key), this.total - count);
+    }
     return true;
   }
 
@@ -141,13 +155,11 @@ export class SizedRange {
     const remainingBudget = sorted.sort(budget);
     if (!sorted.isSorted) return false;
     const end = Math.min(sorted.slots.length, this.keyCount + remainingBudget);
-    this.#mvcc.records.tryNonBlocking(() => {
-      for (; this.keyCount < end; this.keyCount++) {
-        const slot = sorted.slots[this.keyCount]!;
-        assert(this.#find(slot), "a sorted key no longer exists at its revision", slot);
-        this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
-      }
-    });
+    for (; this.keyCount < end; this.keyCount++) {
+      const slot = sorted.slots[this.keyCount]!;
+      assert(this.#find(slot), "a sorted key no longer exists at its revision", slot);
+      this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
+    }
     ({ total: this.total, more: this.more } = sorted.result);
     this.#isMeasured = this.keyCount === sorted.slots.length;
     return this.#isMeasured;
@@ -167,87 +179,94 @@ export class SizedRange {
 
   /**
    * Returns the next encoded KeyValues that fit in `maxBytes`, or a single larger KeyValue. The
-   * result is empty if the records are not cached yet or none of the next keys match. The bytes are
-   * valid until `next` is called on any range.
+   * result is empty if the records have not been read yet (see `whenReady`) or none of the next
+   * keys match. The bytes are valid until `next` is called on any range.
    */
   next(maxBytes: number): Uint8Array {
     assert(
       this.#isMeasured && !this.areAllKeysSent,
       "a range was read before it was measured, or beyond its end",
     );
-    const { records } = this.#mvcc;
-    const from = this.#nextKey;
-    const sentKeys = this.#sentKeys;
-    let used = 0;
-    const isPlanned = records.tryNonBlocking(() => {
-      used = this.#planCopies(maxBytes);
-    });
-    if (isPlanned && records.copyRecords(copies)) {
-      if (this.#mvcc.verifiesRangeReads) this.#verifyCopies();
-      return copies.bytes.subarray(0, used);
-    }
-    // A cache miss: rewind, so that the next call retries the same keys.
-    this.#nextKey = from;
-    this.#sentKeys = sentKeys;
-    return copies.bytes.subarray(0, 0);
+    this.#planAhead();
+    // Read on this thread until the first miss, without a free buffer, or if a record fits none.
+    if (this.#readAhead === undefined || this.#readAhead.isEmpty) return this.#readNow(maxBytes);
+    const { bytes, count } = this.#readAhead.take(maxBytes);
+    this.#sentKeys += count;
+    return bytes;
   }
 
-  #verifyCopies(): void {
-    const { mainRevisions, subRevisions, sizes, offsets, bytes } = copies;
-    for (let at = 0; at < copies.count; at++) {
-      const start = offsets[at]!;
-      this.#mvcc.verify(
-        copiedSlots[at]!,
-        mainRevisions[at]!,
-        subRevisions[at]!,
-        bytes,
-        start,
-        start + sizes[at]!,
-      );
+  /** Calls `task`, possibly synchronously, once the records for `next` have been read. */
+  whenReady(task: () => void): void {
+    if (this.#readAhead?.isEmpty === false) this.#readAhead.whenReady(task);
+    else this.#mvcc.records.afterPrefetch(task);
+  }
+
+  #readNow(maxBytes: number): Uint8Array {
+    const from = this.#planned;
+    scratchCopies.reset(maxBytes);
+    const used = this.#planCopies(scratchCopies, maxBytes);
+    if (this.#mvcc.records.copyRecords(scratchCopies)) {
+      this.#sentKeys = Math.max(this.#sentKeys, this.#planned.count);
+      return scratchCopies.bytes.subarray(0, used);
     }
+    // A cache miss. More are likely, and one small chunk per wait for the disk would be too slow.
+    this.#planned = from;
+    const { copier } = this.#mvcc.records;
+    if (copier !== undefined && !this.#request.keysOnly) this.#readAhead ??= new ReadAhead(copier);
+    this.#planAhead();
+    return scratchCopies.bytes.subarray(0, 0);
+  }
+
+  #planAhead(): void {
+    if (this.#readAhead === undefined) return;
+    const plan = (copies: RecordCopies): void => void this.#planCopies(copies, COPY_BATCH_BYTES);
+    while (this.#planned.count < this.keyCount && this.#readAhead.tryAdd(this.#planned, plan));
   }
 
   /**
-   * Assigns the next KeyValues their positions in `copies.bytes`, and returns their total size.
-   * `copyRecords` copies the stored records to those positions afterward.
+   * Assigns the next KeyValues their positions in `copies.bytes`, and returns their total size. The
+   * stored records are copied to those positions afterward. Only `scratchCopies` grows for a
+   * KeyValue that is larger than `maxBytes`.
    */
-  #planCopies(maxBytes: number): number {
-    const { index } = this.#mvcc;
-    const count = this.#collectUnsent(this.#keyCountToLookUp(maxBytes));
-    copies.reset(maxBytes);
+  #planCopies(copies: RecordCopies, maxBytes: number): number {
+    const slotCount = this.#collectUnplanned(this.#keyCountToLookUp(maxBytes));
+    let { count } = this.#planned;
     let used = 0;
-    let last = -1;
-    for (let at = 0; at < count && !this.areAllKeysSent; at++) {
+    let at = 0;
+    for (; at < slotCount && count < this.keyCount; at++) {
       const slot = slots[at]!;
-      if (this.#find(slot)) {
+      if (!this.#find(slot)) continue;
+      if (count >= this.#sentKeys) {
         const size = this.#sizeOfFound(slot);
         const fieldSize = 1 + sizeDelimited(size);
         if (used + fieldSize > maxBytes) {
-          if (used > 0) break;
+          if (used > 0 || copies !== scratchCopies) break;
           copies.reset(fieldSize);
         }
-        this.#addKeyValue(slot, size, used);
+        this.#addKeyValue(copies, slot, size, used);
         used += fieldSize;
-        this.#sentKeys++;
       }
-      last = at;
+      count++;
     }
-    if (last >= 0) this.#nextKey = `${index.keyOf(slots[last]!)}\0`;
+    if (at > 0) this.#planned = { key: `${this.#mvcc.index.keyOf(slots[at - 1]!)}\0`, count };
     return used;
   }
 
   /** Puts up to `limit` of the next keys into `slots`, and returns their number. */
-  #collectUnsent(limit: number): number {
-    if (this.sorted === undefined) {
-      return this.#mvcc.index.collect(this.#nextKey!, this.#endKey, slots, limit);
-    }
-    const next = this.sorted.slots.subarray(this.#sentKeys, this.#sentKeys + limit);
+  #collectUnplanned(limit: number): number {
+    const { key, count } = this.#planned;
+    if (this.sorted === undefined) return this.#mvcc.index.collect(key, this.#endKey, slots, limit);
+    const next = this.sorted.slots.subarray(count, count + limit);
     slots.set(next);
     return next.length;
   }
 
-  /** Releases the pinned revision. A caller that pins it itself may keep reading in key order. */
+  /**
+   * Releases the pinned revision and what was read ahead. A caller that pins the revision itself
+   * may keep reading in key order, and must then call this method again.
+   */
   close(): void {
+    this.#planned = this.#readAhead?.clear() ?? this.#planned;
     if (!this.#isOpen) return;
     this.#isOpen = false;
     this.#mvcc.pins.remove(this.#revision);
@@ -265,54 +284,51 @@ export class SizedRange {
   }
 
   #measureOne(slot: number): void {
-    const { history } = this.#mvcc.index;
+    const { index } = this.#mvcc;
+    const { history } = index;
     if (!history.find(slot, this.#revision)) return;
-    if (
-      !this.more &&
-      passesFilters(this.#request, history.foundMainRevision, history.foundCreateRevision)
-    ) {
-      this.more = this.#request.limit > 0 && this.keyCount === this.#request.limit;
-      if (!this.more) {
-        // Compute the size before counting the key, because a cache miss aborts
-        // `records.tryNonBlocking`, and the key is then measured again.
-        this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
-        this.keyCount++;
-      }
+    this.#seenKeys++;
+    const { foundMainRevision, foundCreateRevision } = history;
+    if (this.more || !passesFilters(this.#request, foundMainRevision, foundCreateRevision)) return;
+    this.more = this.#nextPage !== undefined;
+    if (this.more) return;
+    this.sizeBytes += 1 + sizeDelimited(this.#sizeOfFound(slot));
+    if (++this.keyCount === this.#request.limit) {
+      this.#nextPage = { key: `${index.keyOf(slot)}\0`, count: this.#seenKeys };
     }
-    if (!this.#isTotalKnown) this.total++;
   }
 
   /**
    * Returns the encoded size of the KeyValue that the last `history.find` found.
    */
   #sizeOfFound(slot: number): number {
-    const { index, spaceUsage, records } = this.#mvcc;
+    const { index, spaceUsage } = this.#mvcc;
     const { history } = index;
-    const { foundCreateRevision, foundMainRevision, foundSubRevision, foundVersion } = history;
+    const { foundCreateRevision, foundMainRevision, foundVersion } = history;
     if (this.#request.keysOnly) {
       const keyLength = index.keyOf(slot).length;
       // The value is empty (length 0), and the lease is omitted (0n).
       return sizeKeyValueOf(keyLength, foundCreateRevision, foundMainRevision, foundVersion, 0, 0n);
     }
-    // The size in `spaceUsage` includes the record's database key, which is a revision.
-    if (history.modRevision(slot) === foundMainRevision)
-      return spaceUsage.sizeOf(slot) - REVISION_BYTES;
-    // "borrow" skips copying the record, because only its size is needed.
-    this.#mvcc.loadRecord(foundMainRevision, foundSubRevision, "borrow");
-    return records.foundEnd - records.foundStart;
+    const isNewest = history.modRevision(slot) === foundMainRevision;
+    // Both sizes include the record's database key, which is a revision.
+    return (isNewest ? spaceUsage.sizeOf(slot) : history.foundSizeBytes) - REVISION_BYTES;
   }
 
   /** Writes the tag and length of a KeyValue at `at`, and encodes or queues its content. */
-  #addKeyValue(slot: number, size: number, at: number): void {
-    const { index } = this.#mvcc;
+  #addKeyValue(copies: RecordCopies, slot: number, size: number, at: number): void {
+    const { index, checksums, verifiesRangeReads } = this.#mvcc;
     const { foundCreateRevision, foundMainRevision, foundSubRevision, foundVersion } =
       index.history;
     const { bytes } = copies;
     bytes[at] = KVS_TAG;
     const start = writeUint32(bytes, at + 1, size);
     if (!this.#request.keysOnly) {
-      copiedSlots[copies.count] = slot;
-      copies.add(foundMainRevision, foundSubRevision, size, start);
+      // As in `Mvcc.verify`, older records are left to the scrubber.
+      const isVerified =
+        verifiesRangeReads && index.history.modRevision(slot) === foundMainRevision;
+      const checksum = isVerified ? checksums.at(slot) : 0;
+      copies.add(foundMainRevision, foundSubRevision, size, start, checksum);
       return;
     }
     const key = index.keyOf(slot);

@@ -67,6 +67,8 @@ export interface PageSource {
   tryNonBlocking?(read: () => void): boolean;
   /** Reports whether `error` is the exception with which `tryNonBlocking` aborts a read. */
   isMiss?(error: unknown): boolean;
+  /** Starts to read a range from disk, so that several blocking reads wait for it only once. */
+  willNeed?(position: number, lengthBytes: number): void;
 }
 
 /** A branch or leaf page. Its element bounds must have been validated (see `parsePage`). */

@@ -193,6 +193,16 @@ for (const [name, keys, sizeOf] of [
   });
 }
 
+test("a cold list at an old revision is read in batches after its first miss", (t) => {
+  const fixture = new Fixture(400, () => 10_000);
+  fixture.restart(/* isCold */ true);
+  const request = kv.encodeRangeRequest({ ...all, revision: 401 });
+  const load = t.mock.method(fixture.served.member.mvcc, "loadRecord");
+  const copy = t.mock.method(fixture.served.member.backend, "copyRecords");
+  fixture.call(Paths.KV.Range, request, new PullCall());
+  assert.deepEqual([load.mock.callCount(), copy.mock.callCount()], [0, 1]);
+});
+
 test("one step of HashKV or a watcher reads at most a few megabytes", (t) => {
   const fixture = new Fixture(60, () => 100_000);
   fixture.restart(/* isCold */ false);
@@ -246,7 +256,9 @@ test("a compaction waits for a transaction that will read an old revision", () =
 test("a range fails if a snapshot install aborts it while its response size is computed", () => {
   const fixture = new Fixture(40, largeBytes);
   fixture.restart(/* isCold */ true);
-  const request = kv.encodeRangeRequest({ ...all, revision: 41, serializable: true });
+  // A sort by value has to wait for the disk before the size is known.
+  const sortTarget = kv.SortTarget.VALUE;
+  const request = kv.encodeRangeRequest({ ...all, sortTarget, serializable: true });
   const call = fixture.served.call(Paths.KV.Range, request, new PullCall());
   fixture.served.member.mvcc.pins.abortReaders();
   fixture.until(() => call.isDone);

@@ -289,15 +289,15 @@ for (const [when, readable] of [
     const write = encodeTxnRequest({ success: puts });
     member.invoke(Paths.KV.Txn, write, decodeTxnResponse);
     const revision = mvcc.currentRevision;
-    // Overwrite the keys. The index has no sizes for old records, so the range must load them.
-    member.invoke(Paths.KV.Txn, write, decodeTxnResponse);
     let left = readable;
+    mvcc.verifiesRangeReads = false;
     mvcc.loadRecord = (main, sub) => {
       if (left-- === 0) throw new Error("read db: input/output error");
       Mvcc.prototype.loadRecord.call(mvcc, main, sub);
     };
     const call = new PullCall();
-    startRange(member, { ...all, revision }, call);
+    // A sort by value reads records before the response begins.
+    startRange(member, { ...all, revision, sortTarget: SortTarget.VALUE }, call);
     member.world.runUntil(() => call.isDone, 60_000);
     assert.match(call.error!.message, /because of an internal error/);
     assert.equal(mvcc.pins.count, 0, "the range still blocks compaction");
@@ -427,6 +427,93 @@ test("a stream whose client keeps reading survives a compaction, unless its pin 
     else assert.deepEqual(stream.kvs, before.kvs);
     assert.equal(mvcc.pins.count, 0);
   }
+});
+
+test("later pages of a list at an old revision have the right count without a scan", (t) => {
+  const member = filledMember(3000, [3000]);
+  const { mvcc } = member.member;
+  const revision = mvcc.currentRevision;
+  const removal = encodeDeleteRangeRequest({ ...all, key: Buffer.from("key 002000") });
+  member.invoke(Paths.KV.DeleteRange, removal, decodeDeleteRangeResponse);
+  const find = t.mock.method(mvcc.index.history, "find");
+  // The filter skips keys, which still count.
+  const first = { ...all, revision, limit: 100, minModRevision: 50 };
+  const lastKey = rangeOf(member, first, new PullCall()).kvs.at(-1)!.key;
+  const second = { ...first, key: Buffer.concat([lastKey, Buffer.of(0)]) };
+  find.mock.resetCalls();
+  const page = rangeOf(member, second, new PullCall());
+  assert.ok(find.mock.callCount() < 300, `${find.mock.callCount()} lookups`);
+  find.mock.restore();
+  assert.deepEqual([page.count, page.more], [expected(member, second).total, true]);
+  const earlier = { ...second, revision: 2000 };
+  assert.equal(rangeOf(member, earlier, new PullCall()).count, expected(member, earlier).total);
+});
+
+test("ranges that are read ahead", async (t) => {
+  // One value is larger than a batch.
+  const member = filledMember(400, [...Array(150).fill(20_000), 2_200_000]);
+  const { world } = member;
+  const { backend, mvcc } = member.member;
+  const { copier } = backend;
+  const copyNow = t.mock.method(backend, "copyRecords");
+  const missOnce = (): void => copyNow.mock.mockImplementationOnce(() => false);
+  const acquire = t.mock.method(copier, "acquire");
+  const release = t.mock.method(copier, "release");
+  const buffersInUse = (): number =>
+    acquire.mock.calls.filter(({ result }) => result !== undefined).length -
+    release.mock.callCount();
+  const assertReleased = (): void => {
+    world.runFor(1000);
+    assert.deepEqual([buffersInUse(), backend.readTxCount, mvcc.pins.count], [0, 1, 0]);
+  };
+  const begin = (request: RangeRequestInit): PullCall => {
+    const call = new PullCall();
+    missOnce();
+    startRange(member, request, call);
+    assert.ok(call.take(1000) && call.take(1000));
+    return call;
+  };
+  const finish = (call: PullCall): RangeResponse => {
+    while (call.take(256_000)) world.runFor(1);
+    return decodeRangeResponse(call.response!);
+  };
+
+  await t.test("are correct, even if there are more of them than buffers", () => {
+    const requests = [all, all, { ...all, sortOrder: SortOrder.DESCEND }, all, all];
+    const calls = requests.map(begin);
+    world.runFor(100);
+    assert.equal(backend.readTxCount, 1, "a slow client pins pages");
+    for (const at of [4, 2, 0, 1, 3]) check(member, requests[at]!, finish(calls[at]!));
+    assertReleased();
+  });
+
+  await t.test("free their buffers when they are aborted during a read", () => {
+    const call = begin(all);
+    assert.ok(buffersInUse() > 0 && backend.readTxCount > 1);
+    mvcc.pins.abortReaders();
+    assert.ok(call.isAborted);
+    assertReleased();
+  });
+
+  await t.test("free their buffers while a stream stalls, and resume at the right key", () => {
+    missOnce();
+    const stream = new StreamedRange(member, all, /* isFast */ false);
+    for (let count = 0; count < 200 && !stream.call.hasEnded; count++) {
+      assertReleased();
+      stream.call.read(Number.POSITIVE_INFINITY);
+    }
+    stream.call.read(Number.POSITIVE_INFINITY);
+    assert.deepEqual(stream.kvs, expected(member, all).kvs);
+  });
+
+  await t.test("fail on an I/O error", (t) => {
+    t.mock.method(copier, "copy", (_: unknown, done: (error: Error) => void) => {
+      done(new Error("read db: input/output error"));
+    });
+    missOnce();
+    assert.match(new StreamedRange(member, all).call.error!.message, /internal error/);
+    assertReleased();
+  });
 });
 
 const SORTED_REQUESTS: RangeRequestInit[] = [
