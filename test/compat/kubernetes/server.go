@@ -4,6 +4,7 @@ package testserver
 
 import (
 	"bytes"
+	"context"
 	"net"
 	"net/url"
 	"os"
@@ -14,7 +15,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"go.etcd.io/etcd/server/v3/embed"
-	"google.golang.org/grpc"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
@@ -52,11 +52,8 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 			t.Log(log.String())
 		}
 	})
-	settings := clientv3.Config{
-		Endpoints:   []string{client.String()},
-		DialTimeout: startTimeout,
-		DialOptions: []grpc.DialOption{grpc.WithBlock()},
-	}
+	awaitListener(t, client.Host)
+	settings := clientv3.Config{Endpoints: []string{client.String()}, DialTimeout: startTimeout}
 	if client.Scheme == "https" {
 		tls, err := config.ClientTLSInfo.ClientConfig()
 		if err != nil {
@@ -68,9 +65,29 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// The tests count requests and have short deadlines, so the member must be serving already.
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	if _, err := c.Get(ctx, "ready"); err != nil {
+		t.Fatal(err)
+	}
 	lists := storagetesting.NewKubernetesRecorder(c.Kubernetes)
 	c.KV, c.Kubernetes = storagetesting.NewKVRecorder(c.KV, lists), lists
 	return c
+}
+
+// awaitListener spares the client its reconnection delay of one second.
+func awaitListener(t testing.TB, address string) {
+	for deadline := time.Now().Add(startTimeout); ; time.Sleep(10 * time.Millisecond) {
+		connection, err := net.Dial("tcp", address)
+		if err == nil {
+			connection.Close()
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatal(err)
+		}
+	}
 }
 
 func flags(config *embed.Config) []string {
