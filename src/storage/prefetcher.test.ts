@@ -5,8 +5,11 @@ import { Prefetcher } from "./prefetcher.ts";
 
 /** Returns a prefetcher for a file that is never cached. The test completes each fetch manually. */
 function coldPrefetcher() {
-  const { disk } = new SimWorld(1).machine(1n);
+  const world = new SimWorld(1);
+  const { disk } = world.machine(1n);
   const file = disk.open("/db", { mode: "create" });
+  file.write(new Uint8Array(8), 0, () => {});
+  world.runFor(1000);
   disk.hasColdCache = true;
   const fetches: (() => void)[] = [];
   const prefetcher = new Prefetcher(file, (_position, _length, done) => fetches.push(done));
@@ -49,6 +52,15 @@ test("a reader gets the I/O error of an unreadable page, and later reads block a
   assert.throws(() => attempt(1), /i\/o error/);
   read(2);
   assert.deepEqual([disk.blockedReadCount, fetches], [1, []]);
+});
+
+test("a page that was fetched and evicted again does not block an attempt", () => {
+  const { disk, fetches, attempt } = coldPrefetcher();
+  assert.equal(attempt(0), false);
+  disk.cachedPages.add(0);
+  fetches.shift()!();
+  disk.cachedPages.clear();
+  assert.deepEqual([attempt(0), disk.blockedReadCount], [false, 0]);
 });
 
 test("attempts block on the disk when the queue is full", () => {

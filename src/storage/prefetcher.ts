@@ -37,8 +37,8 @@ const MAX_RECENT_FETCHES = 4096;
  * unnecessary when their turn comes, and each group of them would cost an event-loop iteration.
  */
 const MAX_SKIPPED_FETCHES = 64;
-/** Receives the pages that are read only to see whether they are cached. */
-const checkBuffer = new Uint8Array(2 * MIN_FETCH_BYTES);
+/** Receives the pages that are read only to see whether they are cached. It fits a scan's reads. */
+const checkBuffer = new Uint8Array(256 << 10);
 
 /** Thrown to abort an attempt. It is preallocated, because a stack trace costs more than a read. */
 const MISS = new Error("the page is not in memory");
@@ -60,9 +60,9 @@ export class Prefetcher implements PageSource {
   /** The uncached range that aborted the last attempt. `afterPrefetch` clears it. */
   #lastMiss: Fetch | undefined;
   /**
-   * Recent fetches, as position → length. An attempt reads these ranges with a blocking read even
-   * if they are not cached, so that a reader gets the I/O error for an unreadable page instead of
-   * retrying forever.
+   * Recent fetches that were not confirmed as cached, as position → length. An attempt reads these
+   * ranges with a blocking read, so that a reader gets the I/O error for an unreadable page instead
+   * of retrying forever. Confirmed fetches are not listed, because the kernel may evict them later.
    */
   readonly #fetched = new Map<number, number>();
   #isInAttempt = false;
@@ -149,7 +149,7 @@ export class Prefetcher implements PageSource {
 
   /** Starts the next fetches, and runs the tasks that have no fetch ahead of them. */
   #startFetches(): void {
-    const fetches = new Map<number, number>();
+    const fetches = new Map<number, Fetch>();
     const ready: (() => void)[] = [];
     const tasksAfterFetch: (() => void)[] = [];
     // If no fetch was in progress, the only queued one has just missed.
@@ -162,15 +162,17 @@ export class Prefetcher implements PageSource {
       if (typeof next === "function") (fetches.size === 0 ? ready : tasksAfterFetch).push(next);
       else if (!this.#isFetched(next.position, next.lengthBytes)) {
         if (checksLeft-- > 0 && this.#isCached(next)) continue;
-        fetches.set(next.position, Math.max(next.lengthBytes, fetches.get(next.position) ?? 0));
+        const otherBytes = fetches.get(next.position)?.neededBytes ?? 0;
+        if (next.neededBytes > otherBytes) fetches.set(next.position, next);
       }
     }
     let remaining = fetches.size;
     this.#isFetching = remaining > 0;
     if (this.#fetched.size > MAX_RECENT_FETCHES) this.#fetched.clear();
-    for (const [position, lengthBytes] of fetches) {
+    for (const fetch of fetches.values()) {
+      const { position, lengthBytes } = fetch;
       this.#prefetch(position, lengthBytes, () => {
-        this.#fetched.set(position, lengthBytes);
+        if (!this.#isCached(fetch)) this.#fetched.set(position, lengthBytes);
         if (--remaining > 0) return;
         this.#startFetches();
         for (const task of tasksAfterFetch) task();
