@@ -188,6 +188,9 @@ export class CatchUp implements CompactedLog {
       if (batches.length === 0) continue;
       raft.resumeAppends(id);
       wake();
+      // `take` may have given the reader to a new feed. That cancels this task only at its next
+      // wait, by which time it would have moved the reader.
+      if (this.#feeds.get(id) !== feed) return;
     }
     feed.isReading = false;
   }
