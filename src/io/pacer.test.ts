@@ -23,18 +23,21 @@ class BusyClock extends ManualClock {
 
 interface Load {
   readonly hasRequests: boolean;
+  readonly hasPendingWrites?: boolean;
   readonly writtenBytesPerMs?: number;
   readonly iterationMs?: number;
   readonly isUrgent?: boolean;
 }
 
 /** Runs 10,000 steps. Returns their share of the time, and the longest time without yielding. */
-function run({ hasRequests, writtenBytesPerMs = 0, iterationMs = 0, isUrgent = false }: Load) {
+function run(load: Load) {
+  const { hasRequests, writtenBytesPerMs = 0, iterationMs = 0, isUrgent = false } = load;
   const clock = new BusyClock(/* startMs */ 0);
   clock.iterationMs = iterationMs;
   const pacer = new Pacer(clock, {
     requestCount: () => (hasRequests ? clock.monotonicMs() : 0),
     writtenBytes: () => writtenBytesPerMs * clock.monotonicMs(),
+    hasPendingWrites: () => load.hasPendingWrites === true,
   });
   const result = { share: 0, longestSliceMs: 0 };
   function* work(): Task {
@@ -77,4 +80,8 @@ test("work that is behind gets half of a saturated thread, in slices below 10 ms
   assertShare({ hasRequests: true, writtenBytesPerMs: 5000, iterationMs: 2 }, 0.5);
   assertShare({ hasRequests: true, writtenBytesPerMs: 5000, iterationMs: 8 }, 0.5);
   assertShare({ hasRequests: true, writtenBytesPerMs: 5000, iterationMs: 24 }, 0.25);
+});
+
+test("a member whose writes are stalled is not idle", () => {
+  assertShare({ hasRequests: false, hasPendingWrites: true }, 0.25);
 });

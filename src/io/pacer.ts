@@ -38,11 +38,13 @@ const MAX_SLICE_MS = 2 * SLICE_MS;
 /** Also ends a slice, because the simulated clock does not advance during one. */
 const STEPS_PER_MS = MAX_STEPS_PER_SLICE / SLICE_MS;
 
-/** Running totals that describe what clients are doing. */
+/** Describes what clients are doing, mostly in running totals. */
 interface ClientLoad {
   /** Changes with every read or write. */
   requestCount(): number;
   writtenBytes(): number;
+  /** True while writes wait to be applied. During a disk stall, the totals do not change. */
+  hasPendingWrites(): boolean;
 }
 
 export class Pacer {
@@ -65,7 +67,8 @@ export class Pacer {
   get isIdle(): boolean {
     const nowMs = this.clock.monotonicMs();
     const requestCount = this.load.requestCount();
-    if (requestCount !== this.#requestCount) this.#lastRequestMs = nowMs;
+    if (requestCount !== this.#requestCount || this.load.hasPendingWrites())
+      this.#lastRequestMs = nowMs;
     this.#requestCount = requestCount;
     return nowMs - this.#lastRequestMs >= IDLE_AFTER_MS;
   }

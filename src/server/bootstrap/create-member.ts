@@ -177,6 +177,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const pacer = new Pacer(clock, {
     requestCount: () => backend.appliedIndex + mvcc.metrics.ranges.value,
     writtenBytes: () => backend.writtenBytes,
+    hasPendingWrites: () => raft.lastIndex > backend.appliedIndex,
   });
 
   // --- Watches, authentication and admission control
