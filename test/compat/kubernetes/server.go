@@ -68,7 +68,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	// The tests count requests and have short deadlines, so the member must be serving already.
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	if _, err := c.Get(ctx, "ready"); err != nil {
+	if _, err := c.KV.Get(ctx, "ready"); err != nil {
 		t.Fatal(err)
 	}
 	lists := storagetesting.NewKubernetesRecorder(c.Kubernetes)
