@@ -18,7 +18,7 @@ import { compareRatios } from "./regression-verdict.ts";
 import { buildTools, put, range, type Tools, txn } from "./scenarios.ts";
 import { type Binaries, type ServerKind, untilIdle, withBothServers } from "./servers.ts";
 
-const BASELINE_COMMIT = "7a016d8a";
+const BASELINE_COMMIT = "80721084";
 
 /** Unmeasured runs of each workload, in which V8 optimizes its code. */
 const WARM_UP_RUNS = 2;
