@@ -9,7 +9,7 @@ function around(ratio: number, noise: number, count = 10): number[] {
 
 const verdictOf = (ratios: number[]) => compareRatios(ratios).verdict;
 
-test("the bounds are those of the t-distribution", () => {
+test("the bounds follow the t-distribution", () => {
   // The logarithms have the mean 0.2 and the standard error 0.1 / √3.
   const { ratio, low, high } = compareRatios([0.1, 0.2, 0.3].map(Math.exp));
   const logs = [ratio, low, high].map((value) => Math.log(value).toFixed(2));

@@ -1,6 +1,6 @@
-// Entry point of `npm run bench:regression [-- --baseline COMMIT] [--rounds N]`. Compares the CPU
-// time per operation of the working tree with that of a baseline commit, and exits with status 1
-// on a regression. README.md says when to move the baseline.
+// Entry point of `npm run bench:regression [-- --baseline COMMIT] [--rounds N]`. Compares the
+// working tree's CPU time per operation with a baseline commit's, and exits with status 1 on a
+// regression. README.md says when to move the baseline.
 //
 // Every round starts new processes, because V8 optimizes each process a little differently, so
 // measurements of one process are not independent. The workloads of a round share a process, as in
