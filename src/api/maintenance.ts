@@ -1,6 +1,7 @@
 // The etcdserverpb.Maintenance service: status, hashes, snapshots, defragmentation, alarms,
 // leadership transfer and downgrades.
 
+import { copyBytes } from "../base/copy-bytes.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { WriteAdmission } from "../server/admission/admission.ts";
@@ -283,10 +284,8 @@ function* sendBlobs(
       progress.sentAtMs = clock.monotonicMs();
       const end = Math.min(chunk.length, at + BLOBS_PER_SLICE * BLOB_BYTES);
       do {
-        // The chunk is in shared memory, which `fill` copies with memcpy and `set` does not.
-        const blob = buffer
-          .subarray(0, chunk.length - at)
-          .fill(chunk.subarray(at, at + BLOB_BYTES));
+        const blob = buffer.subarray(0, chunk.length - at);
+        copyBytes(chunk.subarray(at, at + BLOB_BYTES), blob, /* at */ 0);
         at += blob.length;
         send(blob, sizeBytes - position - at);
       } while (at < end && call.queuedBytes <= MAX_QUEUED_BYTES && clock.monotonicMs() < untilMs);
