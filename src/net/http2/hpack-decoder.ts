@@ -153,7 +153,7 @@ export class HpackDecoder {
 }
 
 function latin1(bytes: Uint8Array, start: number, end: number, likely: string): string {
-  if (spells(bytes, start, end, likely)) return likely;
+  if (equalsLatin1(bytes, start, end, likely)) return likely;
   if (end - start > SHORT_STRING_BYTES) {
     return Buffer.from(bytes.buffer, bytes.byteOffset + start, end - start).toString("latin1");
   }
@@ -162,7 +162,7 @@ function latin1(bytes: Uint8Array, start: number, end: number, likely: string): 
   return text;
 }
 
-function spells(bytes: Uint8Array, start: number, end: number, text: string): boolean {
+function equalsLatin1(bytes: Uint8Array, start: number, end: number, text: string): boolean {
   if (end - start !== text.length) return false;
   for (let at = start; at < end; at++) if (bytes[at] !== text.charCodeAt(at - start)) return false;
   return true;
