@@ -9,9 +9,10 @@
 //    rises to 64 MiB while they are frequent. Growth is capped at half of the free memory.
 // 3. The young generation grows only while the member is busy. It can exceed 32 MB and retains dead
 //    buffers until it fills up, so a large young generation only pays off under load.
-// 4. Freed memory is returned to the kernel only under low load, since a busy member would soon
-//    need it again. Up to 64 MB of dead buffers can accumulate before V8 collects on its own, so a
-//    member that becomes idle also requests a collection.
+// 4. Freed memory is returned to the kernel promptly under low load. A busy member would soon need
+//    it again, so it returns it less often, but it still does, because fragmentation would
+//    otherwise keep raising the RSS. Up to 64 MB of dead buffers can accumulate before V8 collects
+//    on its own, so a member that becomes idle also requests a collection.
 // 5. Requests with large values allocate many buffers but few objects. Minor collections then
 //    become rare, so dead buffers pile up and trigger several full collections per second. While
 //    that happens, we request a minor collection for every 8 MiB of new buffers.
@@ -45,6 +46,8 @@ const IDLE_CPU_SHARE = 0.05;
 const BUSY_CPU_SHARE = 0.5;
 /** Less freed memory than this is not worth returning to the kernel. */
 const MIN_TRIM_BYTES = 16 * 1024 * 1024;
+/** The minimum number of periods between two trims under load, which cause page faults. */
+const BUSY_TRIM_PERIODS = 10;
 /**
  * Limits how often an idle member requests a collection. Between two such collections, the process
  * must have used this much CPU time per byte of heap, which is 30 times the cost of a collection.
@@ -202,8 +205,9 @@ function flagSetter(name: string): (value: number) => void {
 class FreedMemory {
   /** The minimum unaccounted memory since the last trim. */
   #minUnaccountedBytes = Number.POSITIVE_INFINITY;
+  #periodsSinceTrim = 0;
 
-  /** Forces a trim in the next low-load period, regardless of the amount. */
+  /** Forces a trim at the next opportunity, regardless of the amount. */
   forceTrim(): void {
     this.#minUnaccountedBytes = Number.NEGATIVE_INFINITY;
   }
@@ -213,8 +217,11 @@ class FreedMemory {
     const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
     const unaccountedBytes = usedBytes - heapBytes - bufferBytes;
     this.#minUnaccountedBytes = Math.min(this.#minUnaccountedBytes, unaccountedBytes);
-    if (!isLowLoad || unaccountedBytes - this.#minUnaccountedBytes < MIN_TRIM_BYTES) return;
+    this.#periodsSinceTrim++;
+    if (!isLowLoad && this.#periodsSinceTrim < BUSY_TRIM_PERIODS) return;
+    if (unaccountedBytes - this.#minUnaccountedBytes < MIN_TRIM_BYTES) return;
     trimMemory();
+    this.#periodsSinceTrim = 0;
     this.#minUnaccountedBytes = Number.POSITIVE_INFINITY;
   }
 }
