@@ -93,6 +93,12 @@ function isBefore(left: SimEvent, right: SimEvent): boolean {
 /** The wall clock at virtual time zero: 2026-01-01T00:00:00Z. */
 const WALL_START_MS = 1_767_225_600_000;
 
+/** A process alternately runs for `runMs` and is stopped for `stopMs`. */
+interface DutyCycle {
+  readonly runMs: number;
+  readonly stopMs: number;
+}
+
 export class SimClock implements Clock {
   readonly jobs: JobQueues = createJobQueues(this);
   readonly #schedule: Schedule;
@@ -101,6 +107,7 @@ export class SimClock implements Clock {
   /** The duration of one event-loop iteration. If 0, sliced work takes no virtual time. */
   loopIterationMs = 0;
   #pausedUntilMs = 0;
+  #dutyCycle: DutyCycle | undefined;
   #alive = true;
 
   constructor(schedule: Schedule) {
@@ -130,6 +137,18 @@ export class SimClock implements Clock {
   /** Suspends the process, like SIGSTOP or a long GC pause. Due events run when it resumes. */
   pause(durationMs: number): void {
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, this.#schedule.nowMs + durationMs);
+  }
+
+  /** Starves the process of CPU, as a cgroup quota does, until it is called with undefined. */
+  starve(cycle: DutyCycle | undefined): void {
+    const own = cycle && { ...cycle };
+    this.#dutyCycle = own;
+    const throttle = (): void => {
+      if (own === undefined || this.#dutyCycle !== own || !this.#alive) return;
+      this.pause(own.stopMs);
+      this.#schedule.after(own.stopMs + own.runMs, throttle);
+    };
+    throttle();
   }
 
   get isAlive(): boolean {

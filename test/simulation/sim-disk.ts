@@ -3,7 +3,7 @@
 //
 // On power loss, each unsynced write is independently kept, lost, torn at a sector boundary, or
 // partly replaced with garbage. Each create, rename or remove that `syncDirectory` has not covered
-// may be undone. Tests can also inject an error into any call.
+// may be undone. Tests can also inject an error into any call, or make the disk hang.
 
 import { assert } from "../../src/base/assert.ts";
 import type { Clock, Disk, Done, File, OpenOptions } from "../../src/io/io.ts";
@@ -92,6 +92,13 @@ export class SimDisk implements Disk {
   readonly openFiles: Set<File> = new Set();
   /** The paths that the current process could not remove because of an injected fault. */
   readonly failedRemovals: Set<string> = new Set();
+  /**
+   * The synchronous calls that were made while the disk was hung, such as "open /data/file". They
+   * return immediately here, but might block a real process. Cached reads are not included.
+   */
+  readonly callsWhileHung: string[] = [];
+  /** The completions that a hung disk is holding back. Undefined unless the disk is hung. */
+  #held: (() => void)[] | undefined;
 
   constructor(options: SimDiskOptions) {
     this.clock = options.clock;
@@ -109,6 +116,34 @@ export class SimDisk implements Disk {
   clearFaults(): void {
     this.#faults = [];
     this.#callsUntilPowerLoss = Infinity;
+  }
+
+  /**
+   * Stops completing asynchronous operations, including those in flight, until `resume`. The hang
+   * outlasts the process, like that of a real volume.
+   */
+  hang(): void {
+    this.#held ??= [];
+  }
+
+  resume(): void {
+    const held = this.#held ?? [];
+    this.#held = undefined;
+    for (const complete of held) complete();
+  }
+
+  get isHung(): boolean {
+    return this.#held !== undefined;
+  }
+
+  /** Completes an asynchronous operation after its latency, and not while the disk is hung. */
+  complete(delayMs: number, finish: () => void): void {
+    const { clock, epoch } = this;
+    clock.after(delayMs, () => {
+      if (epoch !== this.epoch || this.hasLostPower) return;
+      if (this.#held === undefined) finish();
+      else this.#held.push(() => epoch === this.epoch && this.complete(0, finish));
+    });
   }
 
   /** Makes the nth and all later calls throw `PowerLoss`. The test should then call `crash`. */
@@ -272,16 +307,20 @@ export class SimDisk implements Disk {
     }
     const error = this.countAndGetError("syncDirectory", directory);
     const covered = node.unsynced();
-    const epoch = this.epoch;
-    this.clock.after(this.random.between(...this.syncMs), () => {
-      if (epoch !== this.epoch || this.hasLostPower) return;
+    this.complete(this.random.between(...this.syncMs), () => {
       if (error === null) node.completeSync(covered);
       done(error);
     });
   }
 
-  /** Counts a call, and throws if an error was scheduled for it. */
+  /** See `callsWhileHung`. */
+  recordBlockingCall(operation: Operation, path: string): void {
+    if (this.isHung) this.callsWhileHung.push(`${operation} ${path}`);
+  }
+
+  /** Counts a synchronous call, and throws if an error was scheduled for it. */
   count(operation: Operation, path: string): void {
+    if (operation !== "read") this.recordBlockingCall(operation, path);
     const error = this.countAndGetError(operation, path);
     if (error !== null) throw error;
   }
@@ -366,7 +405,10 @@ class SimFile implements File {
 
   read(target: Uint8Array, position: number): number {
     this.#disk.count("read", this.path);
-    if (!this.#isCached(position, target.length)) this.#disk.blockedReadCount++;
+    if (!this.#isCached(position, target.length)) {
+      this.#disk.blockedReadCount++;
+      this.#disk.recordBlockingCall("read", this.path);
+    }
     return this.#file("read").visible.read(target, position);
   }
 
@@ -396,6 +438,7 @@ class SimFile implements File {
 
   writeBlocking(bytes: Uint8Array, position: number): void {
     const node = this.#writable();
+    this.#disk.recordBlockingCall("write", this.path);
     const error = this.#disk.countAndGetError("write", this.path);
     const change = newChange(
       position,
@@ -444,6 +487,7 @@ class SimFile implements File {
 
   syncBlocking(): void {
     const node = this.#file("fdatasync");
+    this.#disk.recordBlockingCall("sync", this.path);
     const error = this.#disk.countAndGetError("sync", this.path);
     node.completeSync(node.unsynced(), error);
     if (error !== null) throw error;
@@ -495,8 +539,7 @@ class SimFile implements File {
   #later(delayMs: number, finish: () => void): void {
     this.#inFlight++;
     this.#disk.inFlightCount++;
-    this.#disk.clock.after(delayMs, () => {
-      if (this.#epoch !== this.#disk.epoch || this.#disk.hasLostPower) return;
+    this.#disk.complete(delayMs, () => {
       this.#inFlight--;
       this.#disk.inFlightCount--;
       finish();

@@ -20,6 +20,8 @@ export class SimLink {
   activeSinceMs: number | undefined;
   #inFlight = 0;
   #lastArrivalMs = 0;
+  /** Until then, the connection is retransmitting a lost packet, and later messages wait for it. */
+  #blockedUntilMs = 0;
   #isCheckScheduled = false;
 
   constructor(network: SimNetwork, memberId: bigint, urls: readonly string[], isPeer: boolean) {
@@ -128,7 +130,10 @@ export class SimLink {
     const { network } = this;
     const { fabric } = network;
     const nowMs = fabric.schedule.nowMs;
-    let atMs = nowMs + fabric.delayMs(network.machine, target);
+    if (this.#blockedUntilMs <= nowMs) {
+      this.#blockedUntilMs = nowMs + fabric.retransmissionMs(network.machine, target);
+    }
+    let atMs = this.#blockedUntilMs + fabric.delayMs(network.machine, target);
     if (!fabric.faults.reorders) atMs = Math.max(atMs, this.#lastArrivalMs);
     this.#lastArrivalMs = atMs;
     this.#inFlight++;

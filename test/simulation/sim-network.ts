@@ -58,6 +58,17 @@ export const RTT_20_MS: NetworkFaults["delayMs"] = [9.5, 10.5];
 export const urlOf = (machine: bigint): string => `http://m${machine}:2380`;
 
 const REQUEST_TIMEOUT_MS = 5000;
+/** Linux's minimum retransmission timeout. It doubles with each consecutive loss. */
+const TCP_MIN_RTO_MS = 200;
+const MAX_RETRANSMISSIONS = 5;
+
+/** What is wrong with one direction between two machines. */
+interface Degradation {
+  /** Added to the one-way latency. */
+  readonly extraMs?: number;
+  /** The fraction of packets that are lost. As with TCP, that delays messages but loses none. */
+  readonly lossRatio?: number;
+}
 
 /** The network that connects all machines. Each process attaches to it through a `SimNetwork`. */
 export class SimNetworkFabric {
@@ -71,8 +82,8 @@ export class SimNetworkFabric {
   /** The host and port that the real transport derives from each URL. */
   readonly #addresses = new Map<string, string>();
   readonly #cuts = new Set<string>();
-  /** Temporary extra latency, by direction. */
-  readonly #clogs = new Map<string, { extraMs: number; untilMs: number }>();
+  /** By direction. */
+  readonly #degradations = new Map<string, Degradation & { readonly untilMs: number }>();
   /** Hooks for tracing and invariant checks. */
   onDelivered: ((to: bigint, message: Message) => void) | undefined;
   onSent: ((message: Message) => void) | undefined;
@@ -148,13 +159,18 @@ export class SimNetworkFabric {
 
   heal(): void {
     this.#cuts.clear();
-    this.#clogs.clear();
+    this.#degradations.clear();
     this.#refresh();
   }
 
   /** Delays everything that `from` sends to `to` for some time. */
   clog(from: bigint, to: bigint, extraMs: number, durationMs: number): void {
-    this.#clogs.set(`${from}>${to}`, { extraMs, untilMs: this.schedule.nowMs + durationMs });
+    this.#degradations.set(`${from}>${to}`, { extraMs, untilMs: this.schedule.nowMs + durationMs });
+  }
+
+  /** Makes the direction from `from` to `to` slow or lossy until `heal`. */
+  degrade(from: bigint, to: bigint, degradation: Degradation): void {
+    this.#degradations.set(`${from}>${to}`, { ...degradation, untilMs: Infinity });
   }
 
   canReach(from: bigint, to: bigint): boolean {
@@ -163,12 +179,27 @@ export class SimNetworkFabric {
 
   delayMs(from: bigint, to: bigint): number {
     const [low, high] = this.faults.delayMs;
-    const delayMs = this.random.between(low, high);
-    if (this.#clogs.size === 0) return delayMs;
-    const clog = this.#clogs.get(`${from}>${to}`);
-    return clog !== undefined && clog.untilMs > this.schedule.nowMs
-      ? delayMs + clog.extraMs
-      : delayMs;
+    return this.random.between(low, high) + (this.#degradationOf(from, to)?.extraMs ?? 0);
+  }
+
+  /** Draws the time that a packet spends on retransmissions, which is 0 unless it is lost. */
+  retransmissionMs(from: bigint, to: bigint): number {
+    const lossRatio = this.#degradationOf(from, to)?.lossRatio;
+    if (lossRatio === undefined) return 0;
+    let losses = 0;
+    while (losses < MAX_RETRANSMISSIONS && this.random.between(0, 1) < lossRatio) losses++;
+    return TCP_MIN_RTO_MS * (2 ** losses - 1);
+  }
+
+  /** Draws the time that a request or a response takes to arrive. */
+  transitMs(from: bigint, to: bigint): number {
+    return this.delayMs(from, to) + this.retransmissionMs(from, to);
+  }
+
+  #degradationOf(from: bigint, to: bigint): Degradation | undefined {
+    if (this.#degradations.size === 0) return undefined;
+    const degradation = this.#degradations.get(`${from}>${to}`);
+    return degradation && degradation.untilMs > this.schedule.nowMs ? degradation : undefined;
   }
 
   #refresh(): void {
@@ -271,11 +302,11 @@ export class SimNetwork implements Network, RequestNetwork {
       this.later(() => finish(new Error(`dial tcp: lookup ${url}: no such host`)));
       return;
     }
-    fabric.schedule.after(fabric.delayMs(machine, target), () => {
+    fabric.schedule.after(fabric.transitMs(machine, target), () => {
       if (!fabric.canReach(machine, target)) return;
       const network = fabric.networkOf(target);
       const respond = (response: PeerResponse | Error): void =>
-        fabric.schedule.after(fabric.delayMs(target, machine), () => {
+        fabric.schedule.after(fabric.transitMs(target, machine), () => {
           if (fabric.canReach(target, machine)) this.clock.whenAwake(() => finish(response));
         });
       if (network === undefined || network.#handleRequest === undefined)

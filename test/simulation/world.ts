@@ -130,6 +130,12 @@ export class SimMachine {
     this.clock.pause(durationMs);
   }
 
+  /** Steps the wall clock, so that it is `skewMs` ahead of the true time from now on. */
+  setWallSkew(skewMs: number): void {
+    this.wallSkewMs = skewMs;
+    this.clock.skewMs = skewMs;
+  }
+
   #stop(): void {
     this.clock.kill();
     this.#world.network.detach(this.id);
