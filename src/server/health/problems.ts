@@ -20,11 +20,10 @@ import type {
   Certificate,
   HealthReport,
   MemberHealth,
-  MemberReport,
   Problem,
   Resource,
 } from "../../wire/generated/messages/quorate.ts";
-import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import {
   archiveText,
   backupText,
@@ -39,35 +38,14 @@ import {
 } from "../../wire/health-report.ts";
 import { selectorText, sumRejections } from "../admission/throttle-keys.ts";
 import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
-
-/** What one member knows about the cluster. */
-interface ClusterObservation {
-  readonly reporterId: bigint;
-  /** 0 if the reporter has no leader. */
-  readonly leaderId: bigint;
-  readonly unixMs: number;
-  readonly uptimeMs: number;
-  /** The members, without their `status`, which `evaluateCluster` computes. */
-  readonly members: readonly MemberHealth[];
-  /** True if a majority of witnesses has outvoted the members that are marked as diverged. */
-  readonly isDivergenceDecided?: boolean;
-  readonly prefixQuotas: readonly Resource[];
-  readonly alarms: readonly AlarmMember[];
-  /** The number of leader changes within `THRESHOLDS.leaderChangesWindowMinutes`. */
-  readonly leaderChanges: number;
-}
-
-/** An observation, with the values that several rules derive from it. */
-interface Cluster extends ClusterObservation {
-  /** The display name of the reporter. */
-  readonly reporter: string;
-  readonly voters: readonly MemberHealth[];
-  readonly hasQuorum: boolean;
-  /** The members that are reachable and have sent a report. Any other member's report is stale. */
-  readonly reporting: readonly ReportingMember[];
-}
-
-type ReportingMember = MemberHealth & { readonly report: MemberReport };
+import {
+  type Cluster,
+  type ClusterObservation,
+  namesOf,
+  onHost,
+  type ReportingMember,
+  serviceChecks,
+} from "./observation.ts";
 
 /** Problems of equal severity are listed in this order, which puts causes before symptoms. */
 const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
@@ -763,37 +741,6 @@ function latencyProblems(cluster: Cluster): Problem[] {
     );
   }
   return problems;
-}
-
-// Formatting.
-
-function namesOf(members: readonly MemberHealth[]): string {
-  return listOf(members.map(displayName));
-}
-
-function onHost(command: string, member: MemberHealth): string {
-  const [url = ""] = member.peerUrls;
-  const host = URL.canParse(url) ? new URL(url).hostname : "";
-  return `${command}    # on ${host || `${displayName(member)}'s host`}`;
-}
-
-/**
- * Returns a list with the one command that shows a member's process or log. The list is empty if it
- * is not known whether systemd or kubeadm runs the member. A member that has never reported is
- * assumed to be deployed like the reporter.
- */
-function serviceChecks(cluster: Cluster, member: MemberHealth, what: "status" | "logs"): string[] {
-  const reporter = cluster.members.find(({ id }) => id === cluster.reporterId);
-  const supervisor = (member.report ?? reporter?.report)?.supervisor ?? "";
-  if (supervisor === "kubeadm") {
-    // Suggest crictl rather than kubectl, because the API server may be down along with etcd.
-    const logs = "crictl logs --tail 50 $(crictl ps -a -q --name etcd --latest)";
-    return [onHost(what === "status" ? "crictl ps -a --name etcd" : logs, member)];
-  }
-  if (!supervisor.startsWith("systemd:")) return [];
-  const unit = shellWord(supervisor.slice("systemd:".length));
-  const command = what === "status" ? `systemctl status ${unit}` : `journalctl -n 50 -u ${unit}`;
-  return [onHost(command, member)];
 }
 
 /** Groups items by key, in the order of first appearance. */

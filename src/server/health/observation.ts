@@ -1,0 +1,73 @@
+// The input of the rules that find problems (problems.ts), and the wording that they share.
+
+import { listOf } from "../../base/english.ts";
+import { shellWord } from "../../base/printable.ts";
+import type {
+  MemberHealth,
+  MemberReport,
+  Resource,
+} from "../../wire/generated/messages/quorate.ts";
+import type { AlarmMember } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { displayName } from "../../wire/health-report.ts";
+
+/** What one member knows about the cluster. */
+export interface ClusterObservation {
+  readonly reporterId: bigint;
+  /** 0 if the reporter has no leader. */
+  readonly leaderId: bigint;
+  readonly unixMs: number;
+  readonly uptimeMs: number;
+  /** The members, without their `status`, which `evaluateCluster` computes. */
+  readonly members: readonly MemberHealth[];
+  /** True if a majority of witnesses has outvoted the members that are marked as diverged. */
+  readonly isDivergenceDecided?: boolean;
+  readonly prefixQuotas: readonly Resource[];
+  readonly alarms: readonly AlarmMember[];
+  /** The number of leader changes within `THRESHOLDS.leaderChangesWindowMinutes`. */
+  readonly leaderChanges: number;
+}
+
+/** An observation, with the values that several rules derive from it. */
+export interface Cluster extends ClusterObservation {
+  /** The display name of the reporter. */
+  readonly reporter: string;
+  readonly voters: readonly MemberHealth[];
+  readonly hasQuorum: boolean;
+  /** The members that are reachable and have sent a report. Any other member's report is stale. */
+  readonly reporting: readonly ReportingMember[];
+}
+
+export type ReportingMember = MemberHealth & { readonly report: MemberReport };
+
+export function namesOf(members: readonly MemberHealth[]): string {
+  return listOf(members.map(displayName));
+}
+
+export function onHost(command: string, member: MemberHealth): string {
+  const [url = ""] = member.peerUrls;
+  const host = URL.canParse(url) ? new URL(url).hostname : "";
+  return `${command}    # on ${host || `${displayName(member)}'s host`}`;
+}
+
+/**
+ * Returns a list with the one command that shows a member's process or log. The list is empty if it
+ * is not known whether systemd or kubeadm runs the member. A member that has never reported is
+ * assumed to be deployed like the reporter.
+ */
+export function serviceChecks(
+  cluster: Cluster,
+  member: MemberHealth,
+  what: "status" | "logs",
+): string[] {
+  const reporter = cluster.members.find(({ id }) => id === cluster.reporterId);
+  const supervisor = (member.report ?? reporter?.report)?.supervisor ?? "";
+  if (supervisor === "kubeadm") {
+    // Suggest crictl rather than kubectl, because the API server may be down along with etcd.
+    const logs = "crictl logs --tail 50 $(crictl ps -a -q --name etcd --latest)";
+    return [onHost(what === "status" ? "crictl ps -a --name etcd" : logs, member)];
+  }
+  if (!supervisor.startsWith("systemd:")) return [];
+  const unit = shellWord(supervisor.slice("systemd:".length));
+  const command = what === "status" ? `systemctl status ${unit}` : `journalctl -n 50 -u ${unit}`;
+  return [onHost(command, member)];
+}
