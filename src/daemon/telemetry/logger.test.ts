@@ -3,7 +3,9 @@ import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
+import { until } from "../../../test/support/until.ts";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import { encodeConsole, encodeJson, timestamp } from "../../cli/zap.ts";
 import { createLogger, parseLevel } from "./logger.ts";
@@ -106,6 +108,18 @@ test("a file receives all lines of one event-loop iteration, even above the buff
   const lines = readFileSync(path, "utf8").trimEnd().split("\n");
   assert.equal(lines.length, 60_000);
   assert.equal(JSON.parse(lines.at(-1)!).n, 59_999);
+});
+
+test("a file is written in the background, in order", async () => {
+  const path = join(root, "background.log");
+  const log = createLogger({ level: "info", format: "json", outputs: [path] });
+  const logged = Array.from({ length: 200 }, (_, n) => `line ${n}`);
+  for (const message of logged) {
+    log.info(message);
+    await setImmediate();
+  }
+  await until(() => readFileSync(path, "utf8").includes('"line 199"'));
+  assert.deepEqual(readFileSync(path, "utf8").match(/line \d+/g), logged);
 });
 
 test("repeated messages are sampled: the first 100 per second, then every 100th", () => {

@@ -2,7 +2,7 @@
 // sampling and outputs. Writes are batched and non-blocking, so that a slow log reader cannot stall
 // the member.
 
-import { closeSync, constants, existsSync, fstatSync, openSync, writeSync } from "node:fs";
+import { closeSync, constants, existsSync, fstatSync, openSync, write, writeSync } from "node:fs";
 import { fileErrorText } from "../../base/file-error.ts";
 import type { Fields, Level, Logger } from "../../base/log.ts";
 import { mapStackTrace } from "../../base/source-lines.ts";
@@ -224,9 +224,9 @@ function callerLocation(logMethod: LogMethod): string {
 }
 
 // Log sinks. Lines are batched per event-loop iteration and flushed on exit. A stalled reader must
-// not block the server, so pipes and terminals are reopened in non-blocking mode. While a pipe or
-// terminal accepts no more data, lines are buffered up to a limit. Further lines are dropped and
-// counted.
+// not block the server, so pipes and terminals are reopened in non-blocking mode. Nor must a hung
+// disk, so files are written in the thread pool, one batch at a time. While the output accepts no
+// more data, lines are buffered up to a limit. Further lines are dropped and counted.
 //
 //     line ──▶ pending ──end of iteration──▶ write(2) ──full──▶ retry in 10 ms
 //                  └─────────────────exit──▶ write(2), for at most 100 ms
@@ -234,10 +234,15 @@ function callerLocation(logMethod: LogMethod): string {
 /** Bounds the buffer for a slow reader to about 10,000 lines. */
 const MAX_PENDING_BYTES = 4 * 1024 * 1024;
 const RETRY_MS = 10;
-/** A batch larger than this is written immediately instead of at the end of the iteration. */
+/** A batch ends at this size. A pipe gets it immediately instead of at the end of the iteration. */
 const MAX_BATCH_CHARACTERS = 64 * 1024;
 /** How long an exiting process retries writing to a full pipe. */
 const EXIT_RETRY_MS = 100;
+/**
+ * How long `flush` waits for a write in the thread pool, so that the lines stay in order. It cannot
+ * wait for the callback, because the event loop may never run again.
+ */
+const IN_FLIGHT_WAIT_MS = 20;
 
 interface LogSink {
   write(line: string): void;
@@ -248,6 +253,8 @@ interface LogSink {
 /** Writes whole lines. Returns how many bytes were accepted. */
 interface LogTarget {
   write(bytes: Uint8Array): number;
+  /** Like `write`, but in the thread pool. Only files have it. */
+  writeAsync?(bytes: Uint8Array, done: (error: Error | null, writtenBytes: number) => void): void;
 }
 
 class FileSink implements LogSink {
@@ -259,6 +266,8 @@ class FileSink implements LogSink {
   #lines: string[] = [];
   #lineCharacters = 0;
   #isDrainScheduled = false;
+  /** True while the thread pool is writing a batch, which is no longer in `#pending`. */
+  #isWriting = false;
   #droppedLineCount = 0;
 
   constructor(target: LogTarget) {
@@ -267,33 +276,57 @@ class FileSink implements LogSink {
   }
 
   write(line: string): void {
-    if (this.#pendingBytes + this.#lineCharacters > MAX_PENDING_BYTES) {
+    const isFile = this.#target.writeAsync !== undefined;
+    // An idle file has not had a chance to accept the lines of this iteration yet.
+    const mayBeStuck = !isFile || this.#isWriting;
+    if (mayBeStuck && this.#pendingBytes + this.#lineCharacters > MAX_PENDING_BYTES) {
       this.#droppedLineCount++;
       return;
     }
     this.#lines.push(line);
     this.#lineCharacters += line.length;
-    if (this.#lineCharacters > MAX_BATCH_CHARACTERS) this.#writePending();
+    if (this.#lineCharacters > MAX_BATCH_CHARACTERS) {
+      if (isFile) this.#encodeLines();
+      else this.#writePending();
+    }
     if (this.#isDrainScheduled) return;
     this.#isDrainScheduled = true;
     setImmediate(() => this.#drain());
   }
 
   flush(): void {
+    if (this.#isWriting) sleepBlocking(IN_FLIGHT_WAIT_MS);
     const endMs = performance.now() + EXIT_RETRY_MS;
-    while (!this.#writePending() && performance.now() < endMs) {
-      // Sleep synchronously for 1 ms.
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1);
-    }
+    while (!this.#writePending() && performance.now() < endMs) sleepBlocking(1);
   }
 
   #drain(): void {
     this.#isDrainScheduled = false;
+    if (this.#target.writeAsync !== undefined) {
+      this.#writeNextAsync();
+      return;
+    }
     if (this.#writePending()) return;
     this.#isDrainScheduled = true;
     // Unref'd: the retry need not keep the process alive, because pending lines are also flushed at
     // exit.
     setTimeout(() => this.#drain(), RETRY_MS).unref();
+  }
+
+  #writeNextAsync(): void {
+    if (this.#isWriting) return;
+    this.#encodeLines();
+    const bytes = this.#pending.shift();
+    if (bytes === undefined) return;
+    this.#isWriting = true;
+    this.#target.writeAsync!(bytes, (error, writtenBytes) => {
+      this.#isWriting = false;
+      // If the disk is full, drop the lines rather than stop the server.
+      const acceptedBytes = error === null ? writtenBytes : bytes.length;
+      this.#pendingBytes -= acceptedBytes;
+      if (acceptedBytes < bytes.length) this.#pending.unshift(bytes.subarray(acceptedBytes));
+      this.#writeNextAsync();
+    });
   }
 
   /** Returns false if the pipe is full. */
@@ -340,8 +373,23 @@ class FileSink implements LogSink {
   }
 }
 
+function sleepBlocking(delayMs: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, delayMs);
+}
+
 function descriptorTarget(descriptor: number): LogTarget {
-  return { write: (bytes) => writeSync(descriptor, bytes) };
+  const target: LogTarget = { write: (bytes) => writeSync(descriptor, bytes) };
+  if (!isRegularFile(descriptor)) return target;
+  return { ...target, writeAsync: (bytes, done) => write(descriptor, bytes, done) };
+}
+
+function isRegularFile(descriptor: number): boolean {
+  try {
+    return fstatSync(descriptor).isFile();
+  } catch {
+    // The process was started with this descriptor closed.
+    return false;
+  }
 }
 
 const standardSinks = new Map<number, LogSink>();
@@ -365,7 +413,8 @@ function openFileSink(path: string): LogSink {
 /**
  * Reopens a pipe or terminal in non-blocking mode and returns the new descriptor. Setting
  * O_NONBLOCK on the inherited descriptor would change it for every process that shares it. Files
- * and sockets keep their descriptor, because files never block and sockets cannot be reopened.
+ * and sockets keep their descriptor, because files ignore O_NONBLOCK and sockets cannot be
+ * reopened.
  */
 function reopenNonBlocking(descriptor: number): number {
   try {

@@ -10,6 +10,7 @@ import {
   mkdirSync,
   openSync,
   renameSync,
+  write,
   writeSync,
 } from "node:fs";
 import { readdir, rename, rm } from "node:fs/promises";
@@ -138,11 +139,19 @@ export class RotatingFile {
 
   /** Appends whole lines. @throws Error from the file system */
   write(bytes: Uint8Array): number {
-    const isFull = this.#sizeBytes + bytes.length > this.#config.maxBytes;
-    if (isFull && this.#sizeBytes > 0) this.#rotate();
+    this.#rotateIfFull(bytes.length);
     const written = writeSync(this.#descriptor, bytes);
     this.#sizeBytes += written;
     return written;
+  }
+
+  /** Like `write`, but in the thread pool. Only one such write may be in flight. */
+  writeAsync(bytes: Uint8Array, done: (error: Error | null, writtenBytes: number) => void): void {
+    this.#rotateIfFull(bytes.length);
+    write(this.#descriptor, bytes, (error, writtenBytes) => {
+      if (error === null) this.#sizeBytes += writtenBytes;
+      done(error, writtenBytes);
+    });
   }
 
   /** Resolves when old files have been removed and compressed. */
@@ -155,7 +164,8 @@ export class RotatingFile {
     return openSync(this.#path, flags, permissions);
   }
 
-  #rotate(): void {
+  #rotateIfFull(nextBytes: number): void {
+    if (this.#sizeBytes === 0 || this.#sizeBytes + nextBytes <= this.#config.maxBytes) return;
     const oldDescriptor = this.#descriptor;
     try {
       renameSync(this.#path, this.#unusedBackupPath());
