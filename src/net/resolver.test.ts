@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { promises as dns } from "node:dns";
 import { test } from "node:test";
-import { lookupHost, lookupSrv } from "./resolver.ts";
+import { lookupHost, lookupHostOrStale, lookupSrv } from "./resolver.ts";
 
 test("equivalent spellings of an address resolve to the same text", async () => {
   assert.deepEqual(await lookupHost("FD00:0:0:0:0:0:0:1"), ["fd00::1"]);
@@ -15,6 +15,15 @@ test("concurrent lookups of a name share one query, and results are not cached",
   assert.equal(mock.callCount(), 1);
   await lookupHost("a.test");
   assert.equal(mock.callCount(), 2);
+});
+
+test("a host's previous address is used only while its lookup is stuck", async (t) => {
+  const { mock } = t.mock.method(dns, "lookup", async () => [{ address: "10.0.0.1", family: 4 }]);
+  assert.deepEqual(await lookupHostOrStale("b.test"), ["10.0.0.1"]);
+  mock.mockImplementation(async () => [{ address: "10.0.0.2", family: 4 }]);
+  assert.deepEqual(await lookupHostOrStale("b.test"), ["10.0.0.2"]);
+  mock.mockImplementation(() => new Promise<never>(() => {}));
+  assert.deepEqual(await lookupHostOrStale("b.test"), ["10.0.0.2"]);
 });
 
 test("SRV lookups follow the search list and ndots", async (t) => {

@@ -12,6 +12,11 @@ const MAX_NDOTS = 15;
 
 const pendingLookups = new Map<string, Promise<readonly string[]>>();
 
+/** How long `lookupHostOrStale` waits. It leaves time to connect within a probe's one second. */
+const STALE_AFTER_MS = 250;
+/** The last result for each host that has been dialed, unless its last lookup failed. */
+const lastAddresses = new Map<string, readonly string[]>();
+
 /**
  * Returns all addresses of a host in canonical form, in the system's order of preference.
  *
@@ -33,6 +38,25 @@ export function lookupHost(host: string): Promise<readonly string[]> {
     pendingLookups.set(host, pending);
   }
   return pending;
+}
+
+/**
+ * Like `lookupHost`, but returns the host's previous addresses if the lookup is slow (serve-stale,
+ * RFC 8767). Lookups share libuv's pool with disk writes, so a hung disk can block them, and a
+ * member needs to reach its peers to decide what to do about that disk.
+ */
+export function lookupHostOrStale(host: string): Promise<readonly string[]> {
+  const lookup = lookupHost(host);
+  lookup.then(
+    (addresses) => lastAddresses.set(host, addresses),
+    () => lastAddresses.delete(host),
+  );
+  const stale = lastAddresses.get(host);
+  if (stale === undefined) return lookup;
+  return new Promise((resolve, reject) => {
+    const timer = setTimeout(resolve, STALE_AFTER_MS, stale);
+    lookup.then(resolve, reject).finally(() => clearTimeout(timer));
+  });
 }
 
 /**

@@ -1,7 +1,7 @@
 // Options for TCP connections that match Go's dialer, where Node's defaults differ from it.
 
 import { isIP, type LookupFunction, type Socket, type TcpNetConnectOpts } from "node:net";
-import { lookupHost } from "./resolver.ts";
+import { lookupHostOrStale } from "./resolver.ts";
 
 /** Idle time before TCP keepalive probes detect a host that has vanished. etcd uses the same. */
 export const TCP_KEEPALIVE_DELAY_MS = 30_000;
@@ -14,7 +14,7 @@ export const TCP_KEEPALIVE_DELAY_MS = 30_000;
 const ADDRESS_ATTEMPT_MS = 1000;
 
 const lookup: LookupFunction = (host, { all, family }, done) => {
-  lookupHost(host).then(
+  lookupHostOrStale(host).then(
     (addresses) => {
       const found = addresses.map((address) => ({ address, family: isIP(address) }));
       // When a local address is set, Node asks for a single remote address of the same IP family.
