@@ -606,7 +606,6 @@ export class CommitJob {
     this.#options.metrics.rebalanceSeconds.observe((rebalancedMs - startMs) / 1000);
     const spillMs = this.#leafSpillMs + this.#writingSinceMs - rebalancedMs;
     this.#options.metrics.spillSeconds.observe(spillMs / 1000);
-    this.#options.store.growTo(this.tx.output.pageCount);
     this.#enqueue(this.#commit.runs);
     this.#writeMetaIfReady();
   }
@@ -614,15 +613,7 @@ export class CommitJob {
   #enqueue(runs: readonly Run[]): void {
     if (runs.length === 0) return;
     if (this.#runs.length === 0) this.#queuedSinceMs = this.#nowMs();
-    const { store } = this.#options;
-    // Grow the file only to the last page of these runs, because `tx.output` may have reserved
-    // pages that it will not use.
-    let endPage = 0;
-    for (const run of runs) {
-      endPage = Math.max(endPage, run.page + run.bytes.length / store.db.pageSize);
-      this.#runs.push(run);
-    }
-    store.growTo(endPage);
+    for (const run of runs) this.#runs.push(run);
     this.#startWrites();
   }
 
@@ -663,7 +654,15 @@ export class CommitJob {
     const remaining = this.#runs.length - this.#nextRun;
     assert(remaining === 0, "commit finished with unwritten runs", remaining);
     const { metaPage, metaPosition } = this.#commit;
-    const { file } = this.#options.store;
+    const { store } = this.#options;
+    const { file } = store;
+    try {
+      // This call is synchronous, so it follows the writes, which show that the disk is not hung.
+      store.growTo(this.tx.output.pageCount);
+    } catch (error) {
+      this.#complete(error as Error);
+      return;
+    }
     this.#sync(() => {
       this.#writesInFlight++;
       file.write(metaPage, metaPosition, (error) => {
