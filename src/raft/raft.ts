@@ -284,10 +284,11 @@ export class Raft {
    * Returns the new work that the server can do before it calls `advance` for the outstanding
    * Ready. The caller guarantees that entries up to `durableIndex` are durable and that it has
    * applied all entries returned so far. Pass 0 as `durableIndex` to receive no committed entries.
+   * If `isWriteOverdue`, a leader stops holding new entries back for its next Ready.
    */
-  earlyReady(durableIndex: number): EarlyReady | undefined {
+  earlyReady(durableIndex: number, isWriteOverdue = false): EarlyReady | undefined {
     assert(this.#outstanding !== undefined, "EarlyReady taken without an outstanding Ready");
-    return takeEarlyReady(this.#core, this.#outstanding, durableIndex);
+    return takeEarlyReady(this.#core, this.#outstanding, durableIndex, isWriteOverdue);
   }
 
   advance(ready: Ready): void {

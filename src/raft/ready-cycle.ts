@@ -122,16 +122,18 @@ export function advance(core: Core, outstanding: OutstandingReady): void {
  * to disk: a leader's messages, forwarded requests, heartbeat responses, and committed entries up
  * to `durableIndex`. The leader sends appends here only if it has a new commit index to announce.
  * New entries alone are not a reason to send, because the followers are still writing the previous
- * batch.
+ * batch, unless `isWriteOverdue`. The followers can then commit them without the leader.
  */
 export function takeEarlyReady(
   core: Core,
   outstanding: OutstandingReady,
   durableIndex: number,
+  isWriteOverdue: boolean,
 ): EarlyReady | undefined {
   const isLeader = outstanding.isLeader && core.role === "leader" && core.term === outstanding.term;
   if (isLeader && core.heartbeatPending) flushHeartbeat(core);
-  if (isLeader && core.appendsPending && hasAnyCommitToSend(core)) flushAppends(core);
+  if (isLeader && core.appendsPending && (isWriteOverdue || hasAnyCommitToSend(core)))
+    flushAppends(core);
   const committed = takeCommittedEarly(core, durableIndex);
   const { readStates } = core;
   core.readStates = [];

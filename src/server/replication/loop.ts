@@ -95,6 +95,8 @@ export class Loop {
   #isOnlyVoter = false;
   /** False while the current Ready is waiting to be written to the WAL. */
   #isWritten = true;
+  /** The number of ticks since the current Ready was taken. */
+  #ticksInCycle = 0;
   /** True during the call to `wal.append`, which may invoke its callback synchronously. */
   #isInAppend = false;
   /** When a follower was first seen to have stored entries that this leader is still writing. */
@@ -137,6 +139,7 @@ export class Loop {
 
   /** Called on every tick. Most ticks produce no Ready. */
   onTick(): void {
+    this.#ticksInCycle++;
     if (this.#currentReady !== undefined || this.#raft.hasReady()) this.wake();
   }
 
@@ -195,8 +198,10 @@ export class Loop {
     const isAllEnqueued = this.#enqueuedCount === ready.committed.length;
     const canApply = isAllEnqueued && this.#hooks.canApplyEarly && !this.#queue.isFull;
     this.#commitDeferral.updateDeferral();
+    // The first tick may come right after the write began.
+    const isWriteOverdue = !this.#isWritten && this.#ticksInCycle > 1;
     // A durable index of 0 makes Raft return no committed entries.
-    const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
+    const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0, isWriteOverdue);
     if (this.#isLeader) this.#commitDeferral.onMessagesTaken(/* hadEntries */ false);
     if (early === undefined) return;
     const { readStates, messages, committed } = early;
@@ -234,6 +239,7 @@ export class Loop {
       this.#isLeader = this.#raft.isLeader;
       this.#isOnlyVoter = this.#raft.isOnlyVoterAndLeader;
       this.#enqueuedCount = 0;
+      this.#ticksInCycle = 0;
       if (this.#isLeader) this.#commitDeferral.onMessagesTaken(ready.entries.length > 0);
       if (ready.hardState !== undefined) this.#submittedCommit = ready.hardState.commit;
       if (ready.softState !== undefined || ready.readStates.length > 0)
