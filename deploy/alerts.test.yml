@@ -329,6 +329,20 @@ tests:
               summary: n3 is 20000 Raft entries behind the leader.
               runbook_url: docs/runbooks/slow-disk.md
 
+  - name: a stalled disk
+    interval: 1m
+    input_series:
+      - { series: 'quorate_disk_stalled{job="etcd", instance="n3"}', values: 0 1x5 }
+    alert_rule_test:
+      - { alertname: EtcdDiskStalled, eval_time: 1m }
+      - alertname: EtcdDiskStalled
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n3, severity: warning }
+            exp_annotations:
+              summary: n3 cannot serve requests because its disk is stalled.
+              runbook_url: docs/runbooks/stalled-disk.md
+
   - name: corruption without an alarm
     interval: 1m
     input_series:

@@ -83,6 +83,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is out of service because its database is corrupted."
           runbook_url: docs/runbooks/corrupted-member.md
+      - alert: EtcdDiskStalled
+        expr: quorate_disk_stalled == 1
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve requests because its disk is stalled."
+          runbook_url: docs/runbooks/stalled-disk.md
       - alert: EtcdNoSpace
         expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
         labels: { severity: critical }

@@ -31,8 +31,8 @@ export class Api {
   readonly guard: Guard;
 
   constructor(member: Member, log: Logger) {
-    const { clock, options, status, reads, admission } = member;
-    this.health = new HealthChecks({ status, reads }, log);
+    const { clock, options, status, reads, admission, diskStall } = member;
+    this.health = new HealthChecks({ status, reads, diskStall }, log);
     this.guard = new Guard({ clock, log: member.log, options, status, reads, admission });
     this.methods = new Map(
       serviceMethods(member).map(([path, method]) => [path, this.guard.wrap(path, method)]),
@@ -148,6 +148,6 @@ function serviceMethods(member: Member): [string, Method][] {
       throttles: member.throttles,
     }),
     ...authMethods({ ...context, reads, auth, admission, authStore: state.authStore }),
-    ...healthMethods(status),
+    ...healthMethods(status, member.diskStall),
   ];
 }

@@ -1,7 +1,8 @@
 // The grpc.health.v1.Health service (github.com/grpc/grpc/blob/master/doc/health-checking.md). As
-// in etcd, only the empty service name is supported. A member that can respond is SERVING, so the
-// Watch RPC never has a change to report.
+// in etcd, only the empty service name is supported. A member that can respond is SERVING,
+// unless its disk is stalled.
 
+import type { DiskStall } from "../server/health/disk-stall.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { Errors } from "../wire/errors.ts";
 import {
@@ -22,19 +23,33 @@ const encoder: Encoder<HealthCheckResponseInit> = {
 };
 const unknownService = new RpcError(Code.NotFound, "unknown service");
 
-/** Sends the status once. The stream then stays open until the client cancels it. */
-const watch: Method = {
-  kind: "server-stream",
-  handle: (call, bytes, start, end) => {
-    const { service } = decodeHealthCheckRequest(bytes, start, end);
-    const status = service === "" ? ServingStatus.SERVING : ServingStatus.SERVICE_UNKNOWN;
-    sendStreamMessage(call, encoder, { status });
-    return { onCancel() {} };
-  },
-};
+type DiskHealth = Pick<DiskStall, "failsHealthChecks" | "subscribe">;
+
+function servingStatus(diskStall: DiskHealth): ServingStatus {
+  return diskStall.failsHealthChecks ? ServingStatus.NOT_SERVING : ServingStatus.SERVING;
+}
+
+/** Sends the status, and then each change. The stream stays open until the client cancels it. */
+function watchMethod(diskStall: DiskHealth): Method {
+  return {
+    kind: "server-stream",
+    handle: (call, bytes, start, end) => {
+      const { service } = decodeHealthCheckRequest(bytes, start, end);
+      let sent: ServingStatus | undefined;
+      const sendIfChanged = (): void => {
+        const status = service === "" ? servingStatus(diskStall) : ServingStatus.SERVICE_UNKNOWN;
+        if (status !== sent) sendStreamMessage(call, encoder, { status });
+        sent = status;
+      };
+      sendIfChanged();
+      return { onCancel: diskStall.subscribe(sendIfChanged) };
+    },
+  };
+}
 
 export function healthMethods(
   memberStatus: Pick<MemberStatus, "hasActiveLeader">,
+  diskStall: DiskHealth,
 ): readonly [string, Method][] {
   return [
     // Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). A Check with
@@ -43,8 +58,8 @@ export function healthMethods(
       const needsLeader = call.metadata("hasleader") === "true";
       if (service !== "") call.fail(unknownService);
       else if (needsLeader && !memberStatus.hasActiveLeader) call.fail(Errors.NoLeader);
-      else respond({ status: ServingStatus.SERVING });
+      else respond({ status: servingStatus(diskStall) });
     }),
-    [Paths.Health.Watch, watch],
+    [Paths.Health.Watch, watchMethod(diskStall)],
   ];
 }

@@ -36,6 +36,7 @@ import type { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { NOT_JOINED_ERROR } from "../server/admission/admission.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
+import type { DiskStall } from "../server/health/disk-stall.ts";
 import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";
@@ -82,9 +83,10 @@ const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
 const STATUS_DELAY_MS = 3000;
 /**
  * Matches the first bytes sent by the web console and by `etcdctl status`. Until the member has
- * joined the cluster, only connections that match are served. This is not access control, since any
- * client can send those bytes. It only keeps ordinary clients waiting, so that they fail over to
- * another member. api/guard.ts limits what the matching connections may do.
+ * joined the cluster, and while it sheds its gRPC clients, only connections that match are served.
+ * This is not access control, since any client can send those bytes. It only keeps ordinary clients
+ * waiting, so that they fail over to another member. api/guard.ts limits what the matching
+ * connections may do.
  */
 const STATUS_REQUEST_PATTERN = RegExp(
   `^GET /console\\b|\r\nquorate-console:|${STATUS_PING_PAYLOAD}`,
@@ -219,7 +221,8 @@ export class ClientPorts {
     const methods = tracing === undefined ? audited : tracing.trace(audited);
     this.#startServers = (admitsOnly) => {
       this.#startServers = undefined;
-      this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
+      const servers = this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
+      shedWhileStalled(servers, member.diskStall);
     };
     this.#status = member.status;
     member.status.isJoining = true;
@@ -271,7 +274,7 @@ export class ClientPorts {
     this.#deps.auditFile?.close();
   }
 
-  #serveClients({ methods, grpcMetrics, ...rest }: ServeOptions): void {
+  #serveClients({ methods, grpcMetrics, ...rest }: ServeOptions): ClientServer[] {
     const { loaded, ports, clock } = this.#deps;
     const { config, log } = loaded;
     const gateway = config.enableGrpcGateway
@@ -293,9 +296,10 @@ export class ClientPorts {
       ...streamedResponseMetrics(client.responseScheduler),
     ]);
     client.serve(ports.client);
-    if (hasSeparateHttpPort) {
-      this.#newServer({ ...common, methods: new Map(), traffic: "http" }).serve(ports.clientHttp);
-    }
+    if (!hasSeparateHttpPort) return [client];
+    const httpOnly = this.#newServer({ ...common, methods: new Map(), traffic: "http" });
+    httpOnly.serve(ports.clientHttp);
+    return [client, httpOnly];
   }
 
   #logTraffic(): void {
@@ -340,6 +344,18 @@ export class ClientPorts {
       keepaliveTimeoutMs: config.grpcKeepaliveTimeoutMs,
     };
   }
+}
+
+/** Makes the servers shed their clients whenever the member has decided to. */
+function shedWhileStalled(servers: readonly ClientServer[], diskStall: DiskStall): void {
+  const update = (): void => {
+    for (const server of servers) {
+      if (diskStall.isSheddingClients) server.startShedding(STATUS_REQUEST_PATTERN);
+      else server.stopShedding();
+    }
+  };
+  diskStall.subscribe(update);
+  update();
 }
 
 function featureGateStates(config: EtcdConfig) {

@@ -6,8 +6,6 @@ import { RequestField } from "../wire/internal-raft-request.ts";
 export class ServerMetrics {
   readonly proposalsFailed: Counter = new Counter();
   readonly leaderChangesSeen: Counter = new Counter();
-  readonly hasLeader: Gauge = new Gauge();
-  readonly isLeader: Gauge = new Gauge();
   readonly slowApply: Counter = new Counter();
   readonly slowReadIndexes: Counter = new Counter();
   readonly readIndexesFailed: Counter = new Counter();

@@ -28,7 +28,8 @@ export type Runbook =
   | "quorum-loss"
   | "runaway-client"
   | "slow-disk"
-  | "split-brain";
+  | "split-brain"
+  | "stalled-disk";
 
 interface ProblemOptions extends Partial<Pick<Problem, "memberId" | "checks" | "fixes">> {
   readonly severity: "WARNING" | "CRITICAL" | "UNKNOWN";

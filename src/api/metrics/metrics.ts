@@ -32,6 +32,7 @@ export function memberMetrics({ member, health, guard, serverInfo }: MetricDeps)
     ...storeMetrics(member),
     ...compactionMetrics(member),
     ...diskMetrics(member),
+    ...diskStallMetrics(member),
     ...watchMetrics(member),
     ...leaseMetrics(member),
     ...integrityMetrics(member),
@@ -154,6 +155,27 @@ function compactionMetrics({ compactor, flowControl, writeQueue, backend }: Memb
       etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds: [
         "Duration of one time slice of key index compaction.",
         m.indexPauseMs,
+      ],
+    }),
+  ];
+}
+
+function diskStallMetrics({ diskStall }: Member): Metric[] {
+  return [
+    ...gauges({
+      quorate_disk_stalled: [
+        "1 while this member's disk is stalled, or the member is still rejecting clients after a stall.",
+        () => Number(diskStall.failsHealthChecks),
+      ],
+      quorate_disk_stall_seconds: [
+        "How long this member has been waiting for the WAL or the database without progress.",
+        () => diskStall.waitMs / 1000,
+      ],
+    }),
+    ...counters({
+      quorate_client_sheds_total: [
+        "Total times that this member disconnected its clients because its disk was stalled.",
+        diskStall.sheds,
       ],
     }),
   ];
@@ -297,8 +319,16 @@ function raftMetrics(member: Member): Metric[] {
   const m = member.metrics;
   return [
     ...gauges({
-      etcd_server_has_leader: ["1 if this member has a leader.", m.hasLeader],
-      etcd_server_is_leader: ["1 if this member is the leader.", m.isLeader],
+      // Read from Raft, because a member with a hung disk never gets the Ready that reports a
+      // change.
+      etcd_server_has_leader: [
+        "1 if this member has a leader.",
+        () => Number(member.status.hasLeader),
+      ],
+      etcd_server_is_leader: [
+        "1 if this member is the leader.",
+        () => Number(member.status.isLeader),
+      ],
       etcd_server_is_learner: [
         "1 if this member is a learner.",
         () => Number(member.status.isLearner),

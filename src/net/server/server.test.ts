@@ -561,6 +561,35 @@ test("closing sends two GOAWAYs, lets calls finish, and then closes the connecti
   await assert.rejects(requestHttp1(address, "/health"), /ECONNREFUSED/);
 });
 
+test("shedding ends open calls, and admits only HTTP/1.1 and exempt connections", async (t) => {
+  const target = serve(t);
+  const address = await target.listen();
+  const client = new RawClient(address).handshake();
+  client.call(1, "/test.T/Hold", Buffer.from("x"));
+  await target.until(() => target.held.length === 1);
+  target.server.startShedding(/let-me-in/);
+  await client.until(() => lastStreamIds(client).length > 0);
+  target.clock.advance(1000);
+  await client.closed();
+  assert.ok(target.held[0]!.isCanceled);
+
+  const rejected = new RawClient(address).handshake();
+  await rejected.closed();
+  assert.deepEqual(rejected.frames, [], "a client that gets SETTINGS considers the member ready");
+  assert.equal((await requestHttp1(address, "/health")).status, 200);
+  const exempt = new RawClient(address);
+  exempt.send(
+    PREFACE,
+    frame(FrameType.Settings, 0, 0),
+    frame(0xff, 0, 0, Buffer.from("let-me-in")),
+  );
+  await exempt.until(() => exempt.frames.length > 0);
+  exempt.destroy();
+
+  target.server.stopShedding();
+  assert.equal((await requestHttp2(`http://${address}`, "/health")).status, 200);
+});
+
 test("closing does not wait longer than the grace period", async (t) => {
   const target = serve(t);
   const address = await target.listen();

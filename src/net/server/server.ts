@@ -79,6 +79,8 @@ export interface ClientServerOptions {
 
 /** How often `close` checks whether all connections have ended. */
 const CLOSE_POLL_MS = 20;
+/** How long `startShedding` lets clients act on the GOAWAY before it closes their connections. */
+const SHED_GRACE_MS = 250;
 
 export class ClientServer {
   readonly acceptedConnections: Counter = new Counter();
@@ -106,6 +108,10 @@ export class ClientServer {
   #admitsOnly: RegExp | undefined;
   /** Connections that wait for `admitAll`, with the function that serves each. */
   readonly #waiting = new Map<Socket, () => void>();
+  /**
+   * Set while shedding: matches the first bytes of the HTTP/2 connections that are still served.
+   */
+  #exemptFromShedding: RegExp | undefined;
   #isClosing = false;
   #timer: Timer | null = null;
   #ticks = 0;
@@ -150,9 +156,10 @@ export class ClientServer {
             log,
             tls,
             endpoint: "client",
-            // `admitsOnly` matches HTTP/1.1 request text, so steer browsers away from HTTP/2 while
-            // that restriction applies.
-            prefersHttp1: () => this.#admitsOnly !== undefined,
+            // `admitsOnly` matches HTTP/1.1 request text, and shedding rejects HTTP/2, so steer
+            // browsers, probes and scrapers away from HTTP/2 while either applies.
+            prefersHttp1: () =>
+              this.#admitsOnly !== undefined || this.#exemptFromShedding !== undefined,
             verifiesSourceAddress: options.verifiesSourceAddress === true,
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
             onSecure: (socket) => this.#onSecure(socket),
@@ -204,6 +211,30 @@ export class ClientServer {
     this.#admitsOnly = undefined;
     for (const serve of this.#waiting.values()) this.#context.inputJobs.enqueue(serve);
     this.#waiting.clear();
+  }
+
+  /**
+   * Moves gRPC clients to other members: ends all connections and calls, and closes each new HTTP/2
+   * connection unless its first bytes match `exempt`. That happens before the server's SETTINGS, so
+   * a client's balancer never sees the connection as ready. New HTTP/1.1 connections are served,
+   * because health probes and scrapers need them. Does nothing if the server is already shedding.
+   */
+  startShedding(exempt: RegExp): void {
+    if (this.#exemptFromShedding !== undefined) return;
+    this.#exemptFromShedding = exempt;
+    const connections = [...this.#connections];
+    for (const connection of connections) connection.drain();
+    this.#http1.drain();
+    this.#options.gateway?.abortAll?.();
+    this.flush();
+    // A GOAWAY alone would leave watches and keep-alive streams where they are.
+    this.#options.clock.after(SHED_GRACE_MS, () => {
+      for (const connection of connections) connection.destroy();
+    });
+  }
+
+  stopShedding(): void {
+    this.#exemptFromShedding = undefined;
   }
 
   flush(): void {
@@ -296,6 +327,11 @@ export class ClientServer {
   #serve(socket: Socket, protocol: Protocol, bytes: Buffer): void {
     const traffic = this.#options.traffic ?? "grpc+http";
     if (this.#isClosing || socket.destroyed) {
+      socket.destroy();
+    } else if (
+      protocol === "http2" &&
+      this.#exemptFromShedding?.test(bytes.toString("latin1")) === false
+    ) {
       socket.destroy();
     } else if (this.#admitsOnly?.test(bytes.toString("latin1")) === false) {
       this.#queueUntilAdmitted(socket, () => this.#serve(socket.resume(), protocol, bytes));

@@ -79,6 +79,11 @@ export const NOT_JOINED_ERROR: RpcError = new RpcError(
   "etcdserver: this member has not joined the cluster since startup and serves only status requests",
 );
 
+export const STALLED_ERROR: RpcError = new RpcError(
+  Code.Unavailable,
+  "etcdserver: this member is out of service because its disk has stalled",
+);
+
 /**
  * etcd's Go client balances over all endpoints and retries a write only after this exact error,
  * which promises that the write was not attempted. A member that is quarantined (because its
@@ -103,6 +108,7 @@ interface Availability {
   readonly hasLeader: boolean;
   readonly isLearner: boolean;
   readonly isQuarantined: boolean;
+  readonly isSheddingClients: boolean;
   readonly isJoining: boolean;
 }
 
@@ -185,6 +191,9 @@ export class Admission implements InternalWriter {
     if (member.isQuarantined && !method.isAdminStatus) {
       return member.hasLeader && method.isKvWrite ? RETRY_ELSEWHERE_ERROR : QUARANTINED_ERROR;
     }
+    if (member.isSheddingClients && !method.isAdminStatus && !method.isHealthCheck) {
+      return method.isKvWrite ? RETRY_ELSEWHERE_ERROR : STALLED_ERROR;
+    }
     if (member.isJoining && !method.isAdminStatus) return NOT_JOINED_ERROR;
     if (!method.isServedByLearner && member.isLearner) return Errors.NotSupportedForLearner;
     if (!member.hasLeader && call.metadata("hasleader") === "true") return Errors.NoLeader;
@@ -196,8 +205,9 @@ export class Admission implements InternalWriter {
     const { permission } = method;
     // "messages" marks a bidirectional stream, whose handler checks each message instead.
     if (!auth.isEnabled || permission === "anyone" || permission === "messages") return null;
-    // Clients cannot log in without a leader, so Admin.Status then requires no login.
-    if (method.isAdminStatus && !availability.hasLeader) return null;
+    // Admin.Status requires no login while clients cannot log in.
+    const canLogIn = availability.hasLeader && !availability.isSheddingClients;
+    if (method.isAdminStatus && !canLogIn) return null;
     const authInfo = auth.identify(call);
     let denial: RpcError | null;
     if (authInfo instanceof RpcError) denial = authInfo;

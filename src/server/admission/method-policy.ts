@@ -14,6 +14,7 @@ export interface MethodPolicy {
   readonly isThrottled: boolean;
   readonly isServedByLearner: boolean;
   readonly isKvWrite: boolean;
+  readonly isHealthCheck: boolean;
   /**
    * True for Quorate's Admin.Status RPC (not Maintenance.Status), which must work even when the
    * member rejects all other requests.
@@ -32,6 +33,7 @@ export function policyOf(path: string): MethodPolicy {
     isThrottled: THROTTLED_METHODS.has(path),
     isServedByLearner: LEARNER_METHODS.has(path),
     isKvWrite: KV_WRITE_METHODS.has(path),
+    isHealthCheck: path === Paths.Health.Check || path === Paths.Health.Watch,
     isAdminStatus: path === Paths.Admin.Status,
   };
 }

@@ -39,7 +39,9 @@ import { PeerStatus } from "../cluster/peer-status.ts";
 import { Publisher } from "../cluster/publisher.ts";
 import { ReconfigCheck } from "../cluster/reconfig-check.ts";
 import { VersionMonitor } from "../cluster/version-monitor.ts";
+import { ClientShedding } from "../health/client-shedding.ts";
 import { Diagnostics } from "../health/diagnostics.ts";
+import { DiskStall } from "../health/disk-stall.ts";
 import { Health } from "../health/health.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import { ConsistencyCheck } from "../integrity/consistency-check.ts";
@@ -173,7 +175,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     restart,
     fatal,
   });
-  const status = new MemberStatus({ raft, state, backend, quarantine });
+  const diskStall = new DiskStall({ ...env, disk, dataDir });
+  const status = new MemberStatus({ raft, state, backend, quarantine, diskStall });
   const pacer = new Pacer(clock, {
     requestCount: () => backend.appliedIndex + mvcc.metrics.ranges.value,
     writtenBytes: () => backend.writtenBytes,
@@ -336,6 +339,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     state,
     backend,
     startupReadBytes,
+    diskStall,
   });
   const catchUp: CatchUp = new CatchUp({
     ...env,
@@ -355,6 +359,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     state,
     dataDir,
     snapshotIndex,
+    diskStall,
     beforeTruncation: (index, proceed) =>
       archiver === undefined ? proceed() : archiver.whenArchived(index, proceed),
     fatal,
@@ -391,6 +396,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     dataDir,
     raft,
     installer,
+    diskStall,
     wake,
     onRepairSnapshot: (snapshot) => repair?.onSnapshotReceived(snapshot),
   });
@@ -551,9 +557,19 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     consistency,
     provenance,
     catchUp,
+    diskStall,
     processStats: deps.processStats,
     instanceId: Buffer.from(random.fork("instance").bytes(8)).toString("hex"),
     evictedData: options.autoJoin && new EvictedData(disk, options),
+  });
+  const clientShedding = new ClientShedding({
+    ...env,
+    raft,
+    members,
+    backend,
+    admission,
+    peerStatus,
+    diskStall,
   });
 
   const diagnostics = new Diagnostics({
@@ -607,6 +623,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     raft,
     state,
     quarantine,
+    diskStall,
+    clientShedding,
     events,
     flushResponses: deps.flushResponses,
     timeouts,
@@ -777,6 +795,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     backups,
     archiver,
     health,
+    diskStall,
     peerStatus,
     consistency,
     corruption,

@@ -52,6 +52,7 @@ import type { MemberOptions } from "../options.ts";
 import type { CatchUp } from "../snapshots/catch-up.ts";
 import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
+import type { DiskStall } from "./disk-stall.ts";
 import { evaluateCluster } from "./problems.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
 
@@ -102,6 +103,7 @@ interface HealthDeps {
   readonly consistency: Pick<ConsistencyCheck, "compare" | "disputedBy" | "withheldFrom">;
   readonly provenance: Pick<Provenance, "copies">;
   readonly catchUp: Pick<CatchUp, "neededIndex" | "repeatedSnapshotsTo">;
+  readonly diskStall: DiskStall;
   readonly memory: Pick<MemoryAdmission, "stats">;
   readonly processStats: (() => ProcessStats) | undefined;
   /** Random, and different after every startup. */
@@ -210,7 +212,7 @@ export class Health {
   /** Returns what this member reports about itself. */
   localReport(): MemberReport {
     const { raft, backend, clock, processStats, quarantine, repair } = this.#deps;
-    const { consistency, provenance } = this.#deps;
+    const { consistency, provenance, diskStall } = this.#deps;
     const stats = processStats?.();
     return {
       version: PRODUCT_VERSION,
@@ -239,6 +241,10 @@ export class Health {
       writeSlowdownPercent: Math.round(100 * this.#deps.flowControl.slowdown),
       neededWalIndex: this.#deps.catchUp.neededIndex,
       repeatedSnapshotsTo: this.#deps.catchUp.repeatedSnapshotsTo,
+      diskStalled: diskStall.isStalled,
+      sheddingClients: diskStall.isSheddingClients,
+      diskStallMs: Math.round(diskStall.waitMs),
+      longestDiskStallMs: Math.round(diskStall.longestWaitMs),
     };
   }
 
@@ -270,6 +276,8 @@ export class Health {
   }
 
   #evictedDataPaths(): string[] {
+    // Listing a directory is synchronous.
+    if (this.#deps.diskStall.isSuspected) return [];
     try {
       return this.#deps.evictedData?.list() ?? [];
     } catch {

@@ -38,6 +38,7 @@ import {
 } from "../../wire/health-report.ts";
 import { selectorText, sumRejections } from "../admission/throttle-keys.ts";
 import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
+import { stalledDiskProblems } from "./disk-problems.ts";
 import {
   type Cluster,
   type ClusterObservation,
@@ -50,6 +51,7 @@ import {
 /** Problems of equal severity are listed in this order, which puts causes before symptoms. */
 const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   quarantineProblems,
+  stalledDiskProblems,
   quorumProblems,
   divergenceProblems,
   noSpaceProblems,
@@ -91,7 +93,8 @@ export function evaluateCluster(
   const hasQuorum = leaderId !== 0n && voters.filter(isConnected).length >= quorum;
   const dependable = voters.filter(
     ({ reachable, status }) =>
-      reachable && !["no leader", "quarantined", "diverged", "needs snapshot"].includes(status),
+      reachable &&
+      !["no leader", "quarantined", "stalled", "diverged", "needs snapshot"].includes(status),
   );
   const faultTolerance = hasQuorum ? Math.max(0, dependable.length - quorum) : -1;
   const cluster: Cluster = {
@@ -116,6 +119,7 @@ function statusOf(member: MemberHealth, leaderId: bigint, awaitsSnapshot: boolea
   }
   if (member.report?.quarantined) return "quarantined";
   if (member.diverged) return "diverged";
+  if (member.report?.diskStalled || member.report?.sheddingClients) return "stalled";
   if (awaitsSnapshot) return "needs snapshot";
   if ((member.report?.leaderId ?? leaderId) === 0n) return "no leader";
   if (member.raftLag > THRESHOLDS.raftLagWarningEntries) return "lagging";

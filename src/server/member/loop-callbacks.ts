@@ -61,8 +61,6 @@ export class LoopCallbacks implements LoopHooks {
     const { metrics, reads, reactions } = this.#deps;
     if (ready.softState !== undefined) {
       const { lead, role } = ready.softState;
-      metrics.hasLeader.set(lead === 0n ? 0 : 1);
-      metrics.isLeader.set(role === "leader" ? 1 : 0);
       if (role !== "leader") reactions.notLeader();
       if (lead !== this.#lastLead) this.#logLeader(lead);
       if (lead !== 0n && lead !== this.#lastLead) {

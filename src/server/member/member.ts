@@ -24,6 +24,7 @@ import type { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import type { Membership } from "../cluster/membership.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { Diagnostics } from "../health/diagnostics.ts";
+import type { DiskStall } from "../health/disk-stall.ts";
 import type { Health } from "../health/health.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { CorruptionCheck } from "../integrity/corruption-check.ts";
@@ -111,6 +112,7 @@ export interface Member {
   /** Uploads committed Raft entries between full backups. Undefined if continuous backup is off. */
   readonly archiver: Archiver | undefined;
   readonly health: Health;
+  readonly diskStall: DiskStall;
   readonly peerStatus: PeerStatus;
   /** Quorate's periodic comparison of the members' checksums. */
   readonly consistency: ConsistencyCheck;

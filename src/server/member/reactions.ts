@@ -19,6 +19,8 @@ import type { Leadership } from "../cluster/leadership.ts";
 import type { Membership } from "../cluster/membership.ts";
 import type { Publisher } from "../cluster/publisher.ts";
 import type { VersionMonitor } from "../cluster/version-monitor.ts";
+import type { ClientShedding } from "../health/client-shedding.ts";
+import type { DiskStall } from "../health/disk-stall.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 import type { Scrubber } from "../integrity/scrubber.ts";
@@ -43,6 +45,8 @@ interface ReactionDeps {
   readonly raft: Raft;
   readonly state: State;
   readonly quarantine: Quarantine;
+  readonly diskStall: DiskStall;
+  readonly clientShedding: ClientShedding;
   readonly events: EventLog;
   /** Lets the connections send the responses of a batch together. */
   readonly flushResponses: () => void;
@@ -96,7 +100,9 @@ export class Reactions implements ApplyListener {
     membership.tick();
     this.#deps.catchUp.tick();
     memory.update();
+    this.#deps.diskStall.tick();
     if (this.#isQuarantined) return;
+    this.#deps.clientShedding.tick();
     this.#deps.flowControl.tick();
     this.#deps.writeQueue.tick();
   }

@@ -3,6 +3,7 @@ import type { RaftStatus } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import type { DiskStall } from "../health/disk-stall.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 
 /** A live view of a member's role and progress. */
@@ -17,17 +18,34 @@ export class MemberStatus {
   readonly #state: State;
   readonly #backend: Backend;
   readonly #quarantine: Quarantine;
+  readonly #diskStall: DiskStall;
 
-  constructor(deps: { raft: Raft; state: State; backend: Backend; quarantine: Quarantine }) {
+  constructor(deps: {
+    raft: Raft;
+    state: State;
+    backend: Backend;
+    quarantine: Quarantine;
+    diskStall: DiskStall;
+  }) {
     this.#raft = deps.raft;
     this.#state = deps.state;
     this.#backend = deps.backend;
     this.#quarantine = deps.quarantine;
+    this.#diskStall = deps.diskStall;
   }
 
   /** True if the database is corrupted, in which case no data may be read from this member. */
   get isQuarantined(): boolean {
     return this.#quarantine.phase !== undefined;
+  }
+
+  /** True while this member rejects clients because its disk is stalled. */
+  get isSheddingClients(): boolean {
+    return this.#diskStall.isSheddingClients;
+  }
+
+  get isLeader(): boolean {
+    return this.#raft.isLeader;
   }
 
   get hasLeader(): boolean {

@@ -78,6 +78,7 @@ interface IndexCheckpointerDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly dataDir: DataDir;
+  readonly diskStall: { readonly isSuspected: boolean };
   readonly options: { readonly maxStartupReadBytes?: number | undefined };
   /**
    * The size of the records that were read at startup because the checkpoint did not cover them.
@@ -131,6 +132,7 @@ export class IndexCheckpointer {
     const { clock } = this.#deps;
     for (;;) {
       yield* sleep(clock, INTERVAL_MS);
+      if (this.#deps.diskStall.isSuspected) continue;
       const hasPaused = clock.monotonicMs() - this.#endedAtMs >= PAUSE_FACTOR * this.#tookMs;
       const isDue = this.#uncheckpointedBytes >= this.#thresholdBytes || this.#journalFill > 1;
       if (isDue && hasPaused && !this.#isSaving) yield* this.#save();

@@ -25,7 +25,8 @@ const POLLING = { next: () => sleep(200), waitMs: 60_000 };
  * Problems in `etcdctl status` that say nothing about the current step, because they describe the
  * last few minutes or the load on the test host.
  */
-const INCIDENTAL = /leader changed \d+ times|failed in the last minute|is stalling|disk is slow/;
+const INCIDENTAL =
+  /leader changed \d+ times|failed in the last minute|is stalling|disk is slow|disk is stalled/;
 
 type Health = "HEALTHY" | "DEGRADED" | "CRITICAL" | "UNKNOWN";
 const HEALTH_BY_EXIT_CODE: readonly Health[] = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];

@@ -18,6 +18,7 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "auto-maintenance": "auto-maintenance",
   "database scrub found no corruption": "scrub",
   "slowing down writes": "flow control",
+  "shedding clients": "clients shed",
   "finished defragment": "requested defragmentation",
   "removing a member that has lost its data": "member replaced",
   "removing a learner that has failed": "dead learner removed",

@@ -54,6 +54,15 @@ function killAndWait(seconds: number, ...members: readonly number[]): Condition[
     });
 }
 
+/** Returns a fault that hangs the disks of `members` during a write, and lets `seconds` pass. */
+function hangAndWait(seconds: number, ...members: readonly number[]): Condition["inject"] {
+  return (cluster) =>
+    injectAndWait(cluster, seconds, () => {
+      for (const node of members) cluster.world.machine(BigInt(node)).disk.hang();
+      cluster.put(cluster.member(1), "a", "2");
+    });
+}
+
 function corrupt(cluster: StatusCluster, node: number): void {
   cluster.put(cluster.leader!, "b", "<value>");
   cluster.world.runFor(1000);
@@ -470,6 +479,16 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
         cluster.world.runFor(5000);
       }
     },
+  },
+  "stalled-disk": {
+    description: "m3's disk has been hung for 30 s.",
+    status: "DEGRADED",
+    inject: hangAndWait(30, 3),
+  },
+  "stalled-disks": {
+    description: "The disks of m2 and m3 have been hung for 30 s.",
+    status: "CRITICAL",
+    inject: hangAndWait(30, 2, 3),
   },
   "event-loop-stalls": {
     description: "For 10 minutes, the event loop has had repeated stalls of 300 ms.",

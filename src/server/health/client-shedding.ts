@@ -1,0 +1,184 @@
+// Decides when a member with a stalled disk (disk-stall.ts) disconnects its clients, and when it
+// takes them back. etcd's Go client neither retries most writes nor checks a member's health, so
+// only a closed connection moves it to another member.
+//
+// Shedding helps only if the other members can serve. Disks that share a host or a storage network
+// stall together, but do not start or recover at the same instant, so it is not enough that the
+// others look healthy for a moment. A member sheds its clients only if all of this holds:
+//
+// 1. A quorum of the other voters has been applying new entries for EVIDENCE_MS of this stall. A
+//    member applies an entry only once it is durable there, so this proves that their disks work.
+// 2. This stall is much longer than those that the best of them has had recently. If all disks
+// stall
+//    now and then, this one will probably recover too, and moving clients would only fail requests.
+//
+// It takes its clients back when it has recovered and caught up, or when the others stop being a
+// healthy quorum.
+
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import { sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { quorumOf } from "../../raft/quorum.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Members } from "../../state/members.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import { AlarmAction, encodeAlarmRequest } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
+import type { PeerStatus } from "../cluster/peer-status.ts";
+import { DATABASE_STALL_MS, type DiskStall } from "./disk-stall.ts";
+
+/** The pause between two polls of the peers, before and while this member sheds its clients. */
+const EVIDENCE_POLL_MS = 200;
+const RECOVERY_POLL_MS = 1000;
+/** How long the others must make progress. It fits between suspecting a stall and declaring it. */
+const EVIDENCE_MS = 1500;
+/** A peer is making progress if it has applied an entry within this time... */
+const MAX_PROGRESS_AGE_MS = 1000;
+/** ...and has not been waiting for its own disk for this long. */
+const MAX_PEER_WAIT_MS = 500;
+/** By which factor this stall must exceed the recent stalls of the best peer. */
+const OUTLIER_FACTOR = 3;
+/** Hysteresis: how long a reason to take the clients back must last. */
+const RESUME_AFTER_MS = 5000;
+
+interface ClientSheddingDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly log: Logger;
+  readonly raft: Pick<Raft, "commit">;
+  readonly members: Pick<Members, "confState">;
+  readonly backend: Pick<Backend, "appliedIndex">;
+  readonly admission: InternalWriter;
+  readonly peerStatus: Pick<PeerStatus, "poll">;
+  readonly diskStall: DiskStall;
+}
+
+/** Another voter that responds and has nothing wrong with its data or disk. */
+interface HealthyPeer {
+  readonly id: bigint;
+  readonly appliedIndex: number;
+  /** Undefined if the peer runs etcd. */
+  readonly report: MemberReport | undefined;
+}
+
+export class ClientShedding {
+  readonly #deps: ClientSheddingDeps;
+  #isRunning = false;
+
+  constructor(deps: ClientSheddingDeps) {
+    this.#deps = deps;
+  }
+
+  tick(): void {
+    const { tasks, diskStall } = this.#deps;
+    if (diskStall.isSuspected && !this.#isRunning) tasks.spawn("client shedding", this.#run());
+  }
+
+  *#run(): Task {
+    const { log, diskStall } = this.#deps;
+    this.#isRunning = true;
+    if (yield* this.#awaitEvidence()) {
+      log.warn("shedding clients, because the disk is stalled and other members can serve them");
+      diskStall.setSheddingClients(true);
+      const reason = yield* this.#awaitReasonToResume();
+      log.info("serving clients again", { reason });
+      diskStall.setSheddingClients(false);
+    }
+    this.#isRunning = false;
+  }
+
+  /** Returns true once the clients are better off elsewhere, or false if the disk recovers. */
+  *#awaitEvidence(): Task<boolean> {
+    const { clock, diskStall } = this.#deps;
+    const progress = new PeerProgress();
+    let quorumSinceMs: number | undefined;
+    while (diskStall.isSuspected) {
+      const peers = yield* this.#pollHealthyPeers();
+      const nowMs = clock.monotonicMs();
+      const writing = peers.filter(({ report }) => (report?.diskStallMs ?? 0) < MAX_PEER_WAIT_MS);
+      const progressing = writing.filter((peer) => progress.observe(peer, nowMs));
+      quorumSinceMs = this.#isQuorum(progressing) ? (quorumSinceMs ?? nowMs) : undefined;
+      const hasEvidence = quorumSinceMs !== undefined && nowMs - quorumSinceMs >= EVIDENCE_MS;
+      if (hasEvidence && diskStall.isStalled && diskStall.waitMs >= outlierMs(progressing)) {
+        return true;
+      }
+      if (this.#isQuorum(writing)) this.#proposeNoOp();
+      yield* sleep(clock, EVIDENCE_POLL_MS);
+    }
+    return false;
+  }
+
+  /**
+   * Gives the peers something to write, because an idle cluster would produce no evidence. Listing
+   * the alarms changes nothing. An empty entry would, because a leader takes it for its election
+   * and resets all leases.
+   */
+  #proposeNoOp(): void {
+    const request = encodeAlarmRequest({ action: AlarmAction.GET });
+    this.#deps.admission.writeInternal(RequestField.Alarm, request, { settle() {}, fail() {} });
+  }
+
+  *#awaitReasonToResume(): Task<string> {
+    const { clock, backend, diskStall } = this.#deps;
+    let lastQuorumMs = clock.monotonicMs();
+    let lastSuspectedMs = lastQuorumMs;
+    // How far the others got during the stall. A moving target might never be reached under load.
+    let missedIndex = 0;
+    for (;;) {
+      yield* sleep(clock, RECOVERY_POLL_MS);
+      const peers = yield* this.#pollHealthyPeers();
+      const nowMs = clock.monotonicMs();
+      const serving = peers.filter(({ report }) => report?.leaderId !== 0n);
+      if (this.#isQuorum(serving)) lastQuorumMs = nowMs;
+      if (diskStall.isSuspected) {
+        lastSuspectedMs = nowMs;
+        for (const { appliedIndex } of peers) missedIndex = Math.max(missedIndex, appliedIndex);
+      }
+      if (nowMs - lastSuspectedMs >= RESUME_AFTER_MS && backend.appliedIndex >= missedIndex) {
+        return "the disk has recovered";
+      }
+      if (nowMs - lastQuorumMs >= RESUME_AFTER_MS)
+        return "the other members have no healthy quorum";
+    }
+  }
+
+  *#pollHealthyPeers(): Task<HealthyPeer[]> {
+    const { raft, members, peerStatus } = this.#deps;
+    const responses = yield* peerStatus.poll();
+    return members.confState().voters.flatMap((id) => {
+      const response = responses.get(id);
+      if (response === undefined || response instanceof Error) return [];
+      const { report } = response;
+      if (report?.quarantined || report?.diskStalled || report?.sheddingClients) return [];
+      // etcd sends no report. The commit index advances only if a quorum is writing, too.
+      return { id, appliedIndex: report?.appliedIndex ?? raft.commit, report };
+    });
+  }
+
+  #isQuorum(peers: readonly HealthyPeer[]): boolean {
+    return peers.length >= quorumOf(this.#deps.members.confState().voters.length);
+  }
+}
+
+/** Returns the wait from which a stall stands out from the recent stalls of these peers. */
+function outlierMs(peers: readonly HealthyPeer[]): number {
+  return peers.reduce(
+    (minMs, { report }) => Math.min(minMs, OUTLIER_FACTOR * (report?.longestDiskStallMs ?? 0)),
+    DATABASE_STALL_MS,
+  );
+}
+
+/** Remembers when each peer's applied index was last seen to advance. */
+class PeerProgress {
+  readonly #peers = new Map<bigint, { appliedIndex: number; advancedAtMs: number }>();
+
+  /** Records a peer's response. Returns true if the peer is making progress. */
+  observe({ id, appliedIndex }: HealthyPeer, nowMs: number): boolean {
+    const last = this.#peers.get(id) ?? { appliedIndex, advancedAtMs: Number.NEGATIVE_INFINITY };
+    const advancedAtMs = appliedIndex > last.appliedIndex ? nowMs : last.advancedAtMs;
+    this.#peers.set(id, { appliedIndex, advancedAtMs });
+    return nowMs - advancedAtMs <= MAX_PROGRESS_AGE_MS;
+  }
+}

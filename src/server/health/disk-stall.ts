@@ -1,0 +1,177 @@
+// Detects a hung disk. It runs on the tick timer, because the Ready loop is the first thing that a
+// hung disk stops.
+//
+// Operations are divided into three classes. A class is *waiting* while it has an operation in
+// flight and completes none, and the disk is *stalled* once a class has waited for its limit:
+//
+//   WAL writes         small, and every request depends on them       3.5 s
+//   database writes    one sync may cover gigabytes, and a member     20 s
+//   database reads     keeps serving meanwhile                        20 s
+//
+// A long job that completes its steps never waits for long, and other directories, such as the one
+// for backups, are not watched. Time counts only while this process runs, because a paused process
+// has merely not seen its completions yet. An idle member notices a hang at its next write.
+//
+// A stalled member fails its health checks. client-shedding.ts decides whether it also disconnects
+// its clients.
+
+import type { Logger } from "../../base/log.ts";
+import { Counter } from "../../base/metrics.ts";
+import type { Clock } from "../../io/io.ts";
+import type { OperationCounts, TrackedDisk } from "../../io/tracked-disk.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+
+/** As long as possible, while still leaving time to move all clients within 5 s of a hang. */
+const WAL_STALL_MS = 3500;
+/** The limit after which CockroachDB terminates a node. No working disk takes this long. */
+export const DATABASE_STALL_MS = 20_000;
+/** A wait that is long enough to suspect a hang. etcd logs a slow fdatasync from here on. */
+const SUSPECT_MS = 1000;
+/** A longer gap between two ticks means that this process was not running. */
+const MAX_GAP_TICKS = 2;
+/** `longestWaitMs` covers between one and two of these periods. */
+const HISTORY_PERIOD_MS: number = 5 * 60_000;
+
+interface DiskStallDeps {
+  readonly clock: Pick<Clock, "monotonicMs">;
+  readonly log: Logger;
+  readonly options: { readonly tickMs: number };
+  readonly disk: Pick<TrackedDisk, "activityIn">;
+  readonly dataDir: Pick<DataDir, "walDirectory" | "snapDirectory">;
+}
+
+export class DiskStall {
+  /** How often this member has begun to shed its clients. */
+  readonly sheds: Counter = new Counter();
+  readonly #deps: DiskStallDeps;
+  readonly #classes: readonly OperationClass[];
+  readonly #listeners = new Set<() => void>();
+  #lastTickMs: number;
+  #periodEndMs = 0;
+  #longestInPeriodMs = 0;
+  #longestInLastPeriodMs = 0;
+  #waitMs = 0;
+  #isStalled = false;
+  #isSheddingClients = false;
+
+  constructor(deps: DiskStallDeps) {
+    this.#deps = deps;
+    this.#lastTickMs = deps.clock.monotonicMs();
+    const wal = deps.disk.activityIn(deps.dataDir.walDirectory);
+    const database = deps.disk.activityIn(deps.dataDir.snapDirectory);
+    this.#classes = [
+      new OperationClass("WAL write", wal.writes, WAL_STALL_MS),
+      new OperationClass("database write", database.writes, DATABASE_STALL_MS),
+      new OperationClass("database read", database.reads, DATABASE_STALL_MS),
+    ];
+  }
+
+  /** The longest current wait, however short. Its resolution is one tick. */
+  get waitMs(): number {
+    return this.#waitMs;
+  }
+
+  /** The longest wait in the last 5 to 10 minutes. */
+  get longestWaitMs(): number {
+    return Math.max(this.#longestInPeriodMs, this.#longestInLastPeriodMs);
+  }
+
+  /**
+   * True if the disk may be hung. Work that can be postponed must not create, rename or remove a
+   * file then, because those calls are synchronous and would block the whole member.
+   */
+  get isSuspected(): boolean {
+    return this.#waitMs >= SUSPECT_MS;
+  }
+
+  get isStalled(): boolean {
+    return this.#isStalled;
+  }
+
+  /** True while this member rejects clients. That lasts a few seconds longer than the stall. */
+  get isSheddingClients(): boolean {
+    return this.#isSheddingClients;
+  }
+
+  get failsHealthChecks(): boolean {
+    return this.#isStalled || this.#isSheddingClients;
+  }
+
+  /**
+   * Calls `listener` after each change of `isStalled` or `isSheddingClients`, until the returned
+   * function is called.
+   */
+  subscribe(listener: () => void): () => void {
+    this.#listeners.add(listener);
+    return () => void this.#listeners.delete(listener);
+  }
+
+  /** Only `ClientShedding` calls this. */
+  setSheddingClients(isShedding: boolean): void {
+    this.#isSheddingClients = isShedding;
+    if (isShedding) this.sheds.add();
+    this.#notify();
+  }
+
+  tick(): void {
+    const { clock, options } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const elapsedMs = Math.min(nowMs - this.#lastTickMs, MAX_GAP_TICKS * options.tickMs);
+    this.#lastTickMs = nowMs;
+    this.#waitMs = 0;
+    for (const operations of this.#classes) {
+      operations.sample(elapsedMs);
+      this.#waitMs = Math.max(this.#waitMs, operations.waitMs);
+    }
+    this.#recordHistory(nowMs);
+    this.#updateStalled();
+  }
+
+  #recordHistory(nowMs: number): void {
+    if (nowMs >= this.#periodEndMs) {
+      this.#periodEndMs = nowMs + HISTORY_PERIOD_MS;
+      this.#longestInLastPeriodMs = this.#longestInPeriodMs;
+      this.#longestInPeriodMs = 0;
+    }
+    this.#longestInPeriodMs = Math.max(this.#longestInPeriodMs, this.#waitMs);
+  }
+
+  #updateStalled(): void {
+    const { log } = this.#deps;
+    const stalled = this.#classes.find(({ waitMs, limitMs }) => waitMs >= limitMs);
+    if (this.#isStalled === (stalled !== undefined)) return;
+    this.#isStalled = stalled !== undefined;
+    if (stalled === undefined) log.info("disk has recovered from a stall");
+    else {
+      const waited = `${Math.round(stalled.waitMs)}ms`;
+      log.warn("disk is stalled", { operation: stalled.name, waited });
+    }
+    this.#notify();
+  }
+
+  #notify(): void {
+    for (const listener of [...this.#listeners]) listener();
+  }
+}
+
+/** Measures how long one class of operations has been waiting. */
+class OperationClass {
+  readonly name: string;
+  readonly limitMs: number;
+  waitMs = 0;
+  readonly #counts: OperationCounts;
+  /** The number of completions at the last sample, or undefined if nothing was in flight. */
+  #completedWhileBusy: number | undefined;
+
+  constructor(name: string, counts: OperationCounts, limitMs: number) {
+    this.name = name;
+    this.#counts = counts;
+    this.limitMs = limitMs;
+  }
+
+  sample(elapsedMs: number): void {
+    const { started, completed } = this.#counts;
+    this.waitMs = completed === this.#completedWhileBusy ? this.waitMs + elapsedMs : 0;
+    this.#completedWhileBusy = started > completed ? completed : undefined;
+  }
+}

@@ -1,0 +1,213 @@
+// How a member reacts to a hung disk: when it calls that a stall, and when it sheds its clients.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Api } from "../../src/api/api.ts";
+import { silentLogger } from "../../src/base/log.ts";
+import { RETRY_ELSEWHERE_ERROR } from "../../src/server/admission/admission.ts";
+import type { Member } from "../../src/server/member/member.ts";
+import {
+  decodeHealthCheckResponse,
+  ServingStatus,
+} from "../../src/wire/generated/messages/health.ts";
+import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
+import { Paths } from "../../src/wire/generated/services.ts";
+import type { HttpRequest } from "../../src/wire/rpc.ts";
+import type { SimDisk } from "./sim-disk.ts";
+import { SmallCluster } from "./small-cluster.ts";
+import { FakeStream, FakeUnary } from "./watch/fake-call.ts";
+
+/** Leaves time to close the connections within 5 s of the hang. */
+const SHED_WITHIN_MS = 4500;
+const WRITE_INTERVAL_MS = 50;
+
+class StallCluster extends SmallCluster {
+  constructor(size: number) {
+    super(1, size);
+    this.startAll();
+    assert.ok(this.awaitReady());
+    this.world.runFor(1000);
+  }
+
+  get followers(): Member[] {
+    return this.running.filter((member) => member !== this.leader);
+  }
+
+  get shedCount(): number {
+    return this.running.reduce((sum, { diskStall }) => sum + diskStall.sheds.value, 0);
+  }
+
+  diskOf(member: Member): SimDisk {
+    return this.world.machine(BigInt(this.numberOf(member))).disk;
+  }
+
+  /** Hangs the member's disk, and makes a single write so that it can notice. */
+  hang(member: Member): void {
+    this.diskOf(member).hang();
+    this.put(this.leader!, "key", "value");
+  }
+
+  writeFor(durationMs: number, through: Member): void {
+    for (let ms = 0; ms < durationMs; ms += WRITE_INTERVAL_MS) {
+      this.put(through, `key${ms}`, "x".repeat(1000));
+      this.world.runFor(WRITE_INTERVAL_MS);
+    }
+  }
+}
+
+function call(api: Api, path: string, request: Uint8Array = new Uint8Array(0)): FakeUnary {
+  const method = api.methods.get(path);
+  assert.ok(method?.kind === "unary");
+  const unary = new FakeUnary();
+  method.handle(unary, request, 0, request.length);
+  return unary;
+}
+
+async function probe(api: Api, url: string): Promise<number> {
+  const { pathname: path, searchParams: query } = new URL(url, "http://member");
+  return (await api.health.handle({ method: "GET", path, query } as HttpRequest))!.status;
+}
+
+for (const role of ["follower", "leader"]) {
+  test(`a ${role} with a hung disk sheds its clients, even in an idle cluster, and returns`, () => {
+    const cluster = new StallCluster(3);
+    const member = role === "leader" ? cluster.leader! : cluster.followers[0]!;
+    cluster.hang(member);
+    cluster.world.runFor(SHED_WITHIN_MS);
+    assert.ok(member.status.isSheddingClients);
+
+    const other = cluster.running.find((one) => one !== member)!;
+    cluster.writeFor(40_000, other);
+    assert.ok(member.status.isSheddingClients);
+    assert.equal(cluster.running.filter(({ status }) => status.isLeader).length, 1);
+    assert.ok(!member.status.isLeader);
+    assert.deepEqual(cluster.diskOf(member).callsWhileHung, [], "these calls would have blocked");
+
+    cluster.diskOf(member).resume();
+    cluster.world.runFor(3000);
+    assert.ok(member.status.isSheddingClients, "returned without hysteresis");
+    cluster.world.runFor(4000);
+    assert.ok(!member.diskStall.failsHealthChecks);
+    assert.equal(cluster.shedCount, 1);
+  });
+}
+
+test("a stalled member fails its health checks, stays live, and still reports its status", async () => {
+  const cluster = new StallCluster(3);
+  const member = cluster.followers[0]!;
+  const api = new Api(member, silentLogger);
+  const statuses: ServingStatus[] = [];
+  const watch = api.methods.get(Paths.Health.Watch);
+  assert.ok(watch?.kind === "server-stream");
+  const stream = new FakeStream((bytes) => statuses.push(decodeHealthCheckResponse(bytes).status));
+  watch.handle(stream, new Uint8Array(0), 0, 0);
+
+  cluster.hang(member);
+  cluster.world.runFor(500);
+  const earlyProbe = probe(api, "/readyz/linearizable_read");
+  cluster.world.runFor(SHED_WITHIN_MS);
+  assert.equal(await earlyProbe, 503);
+  for (const url of ["/readyz", "/health"]) assert.equal(await probe(api, url), 503, url);
+  for (const url of ["/livez", "/health?serializable=true"])
+    assert.equal(await probe(api, url), 200, url);
+  const { status } = decodeHealthCheckResponse(call(api, Paths.Health.Check).response!);
+  assert.equal(status, ServingStatus.NOT_SERVING);
+  const put = encodePutRequest({ key: Buffer.from("key") });
+  assert.equal(call(api, Paths.KV.Put, put).error, RETRY_ELSEWHERE_ERROR);
+  const report = call(api, Paths.Admin.Status);
+  cluster.world.runFor(100);
+  assert.ok(report.response !== undefined);
+
+  cluster.diskOf(member).resume();
+  cluster.world.runFor(10_000);
+  assert.deepEqual(statuses, [
+    ServingStatus.SERVING,
+    ServingStatus.NOT_SERVING,
+    ServingStatus.SERVING,
+  ]);
+});
+
+test("the followers of a leader with a hung disk commit without waiting for heartbeats", () => {
+  const cluster = new StallCluster(3);
+  const [follower] = cluster.followers;
+  cluster.hang(cluster.leader!);
+  cluster.world.runFor(300);
+  let count = 0;
+  const putNext = (): void => cluster.put(follower!, "key", `${count++}`, putNext);
+  putNext();
+  cluster.world.runFor(500);
+  assert.ok(count > 20, `${count} writes in five heartbeat intervals`);
+});
+
+test("a member keeps its clients if the others are no quorum", () => {
+  for (const size of [1, 2, 3]) {
+    const cluster = new StallCluster(size);
+    const member = cluster.leader!;
+    if (size === 3) cluster.kill(cluster.numberOf(cluster.followers[0]!));
+    cluster.hang(member);
+    cluster.writeFor(25_000, member);
+    assert.ok(member.diskStall.isStalled, `${size} members`);
+    assert.equal(cluster.shedCount, 0, `${size} members`);
+  }
+});
+
+test("a member takes its clients back if the others lose their quorum", () => {
+  const cluster = new StallCluster(3);
+  const [member, other] = cluster.followers;
+  cluster.hang(member!);
+  assert.ok(cluster.until(() => member!.status.isSheddingClients));
+  cluster.kill(cluster.numberOf(other!));
+  cluster.world.runFor(10_000);
+  assert.ok(member!.diskStall.isStalled && !member!.status.isSheddingClients);
+});
+
+test("no member sheds its clients if a shared disk stalls, although not at the same instant", () => {
+  for (const offsetMs of [0, 500, 1000, 2500]) {
+    const cluster = new StallCluster(3);
+    const leader = cluster.leader!;
+    const [first, ...others] = cluster.running.map((member) => cluster.diskOf(member));
+    first!.hang();
+    cluster.writeFor(offsetMs, leader);
+    for (const disk of others) disk.hang();
+    cluster.writeFor(9000, leader);
+    for (const disk of others) disk.resume();
+    cluster.writeFor(offsetMs, leader);
+    first!.resume();
+    cluster.writeFor(3000, leader);
+    assert.equal(cluster.shedCount, 0, `${offsetMs} ms apart`);
+  }
+});
+
+test("a member waits longer if all the others have recently stalled too", () => {
+  const cluster = new StallCluster(3);
+  const leader = cluster.leader!;
+  const [member] = cluster.followers;
+  for (const one of cluster.running) cluster.hang(one);
+  cluster.world.runFor(3000);
+  for (const one of cluster.running) cluster.diskOf(one).resume();
+  cluster.world.runFor(10_000);
+  cluster.hang(member!);
+  cluster.writeFor(8000, leader);
+  assert.equal(cluster.shedCount, 0);
+  cluster.writeFor(2000, leader);
+  assert.equal(cluster.shedCount, 1);
+});
+
+test("a slow disk that keeps completing operations is not stalled", () => {
+  const cluster = new StallCluster(3);
+  const [member] = cluster.followers;
+  cluster.diskOf(member!).syncMs = [2500, 3000];
+  member!.diskStall.subscribe(() => assert.fail("the disk counts as stalled"));
+  cluster.writeFor(30_000, cluster.leader!);
+});
+
+test("a pause of the process is not a disk stall", () => {
+  const cluster = new StallCluster(1);
+  const member = cluster.leader!;
+  cluster.hang(member);
+  cluster.world.runFor(300);
+  cluster.world.machine(1n).clock.pause(10_000);
+  // The timers run before the completions are delivered.
+  cluster.world.runFor(10_200);
+  assert.ok(!member.diskStall.isSuspected, `waited ${member.diskStall.waitMs} ms`);
+});
