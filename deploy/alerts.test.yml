@@ -173,6 +173,8 @@ tests:
         values: 1x5
       - series: 'quorate_backup_continuous_failing{job="etcd", instance="n1"}'
         values: 1x5
+      - series: 'quorate_backup_lost{job="etcd", instance="n1"}'
+        values: 1x5
     alert_rule_test:
       - alertname: EtcdContinuousBackupFailing
         eval_time: 3m
@@ -200,7 +202,14 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, instance: n1, severity: warning }
             exp_annotations:
-              summary: The last backup of n1 failed or is overdue.
+              summary: The last backup of n1 failed, is overdue or cannot be checked.
+              runbook_url: docs/runbooks/backup-failed.md
+      - alertname: EtcdBackupLost
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, severity: warning }
+            exp_annotations:
+              summary: Backups of n1 have disappeared from the destination.
               runbook_url: docs/runbooks/backup-failed.md
 
   - name: a throttle outlives its default expiry

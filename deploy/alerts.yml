@@ -150,7 +150,13 @@ groups:
         expr: quorate_backup_failing == 1
         labels: { severity: warning }
         annotations:
-          summary: The last backup of {{ $labels.instance }} failed or is overdue.
+          summary: The last backup of {{ $labels.instance }} failed, is overdue or cannot be checked.
+          runbook_url: docs/runbooks/backup-failed.md
+      - alert: EtcdBackupLost
+        expr: quorate_backup_lost == 1
+        labels: { severity: warning }
+        annotations:
+          summary: Backups of {{ $labels.instance }} have disappeared from the destination.
           runbook_url: docs/runbooks/backup-failed.md
       - alert: EtcdContinuousBackupFailing
         expr: quorate_backup_continuous_failing == 1

@@ -9,6 +9,7 @@ import { RequestField } from "../wire/internal-raft-request.ts";
 import type { Method, MethodTable } from "../wire/rpc.ts";
 import { adminMethods } from "./admin.ts";
 import { authMethods } from "./auth/auth-service.ts";
+import { backupMethod } from "./backup.ts";
 import { clusterMethods } from "./cluster.ts";
 import { ResponseHeaders, type ServiceContext } from "./common/context.ts";
 import { diagnosticsMethods } from "./diagnostics.ts";
@@ -139,6 +140,7 @@ function serviceMethods(member: Member): [string, Method][] {
       canAuthenticate: () => !status.isJoining && !status.isQuarantined,
     }),
     rangeChecksumMethod({ ...context, reads, auth, backend, tasks: member.tasks }),
+    backupMethod({ ...context, backups: member.backups, tasks: member.tasks }),
     ...diagnosticsMethods(context, member.diagnostics),
     ...throttleMethods({
       ...context,

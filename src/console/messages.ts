@@ -73,6 +73,7 @@ export interface MemberHealth {
     readonly backup?: {
       readonly age_ms?: Int64;
       readonly failing?: boolean;
+      readonly lost_ago_ms?: Int64;
       readonly revision?: Int64;
     };
   };

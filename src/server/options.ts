@@ -53,6 +53,8 @@ export interface BackupOptions {
    * The public keys with which backups are encrypted in the "age" format. Default: no encryption.
    */
   readonly ageRecipients?: readonly string[];
+  /** Overrides `CHECK_INTERVAL_MS` (backup/backup-store.ts), for short simulations. */
+  readonly checkIntervalMs?: number;
 }
 
 export type AutoMaintenanceMode = "on" | "observe" | "off";

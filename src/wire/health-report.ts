@@ -97,13 +97,10 @@ export function requestTotals(members: readonly MemberHealth[]): RequestCounts {
 }
 
 /** Returns "9s ago, revision 21, 20 keys" for the last good backup, or "none yet". */
-export function backupText({
-  ageMs,
-  revision,
-  keyCount,
-}: Pick<BackupHealth, "ageMs" | "revision" | "keyCount">): string {
+export function backupText({ ageMs, revision, keyCount, uncheckedMs }: BackupHealth): string {
   if (ageMs < 0) return "none yet";
-  return `${shortDurationText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}`;
+  const doubt = uncheckedMs > 0 ? ` (last seen ${shortDurationText(uncheckedMs)} ago)` : "";
+  return `${shortDurationText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}${doubt}`;
 }
 
 /**

@@ -150,12 +150,14 @@ function adminApiPage(): string[] {
   const routes = new Map([...gatewayRoutes].map(([route, { path }]) => [path, route]));
   const methods = declarations(proto, /rpc (\w+)\((\w+)\)\s+returns \(([\w ]+)\)/);
   const messages = declarations(proto, /message (\w+) \{([^}]*)\}/);
-  const typeText = (type: string): string =>
-    messages.some(({ parts }) => parts[0] === type) ? link(type, type) : code(type);
+  const typeText = (type: string): string => {
+    if (type.startsWith("stream ")) return `stream of ${typeText(type.slice("stream ".length))}`;
+    return messages.some(({ parts }) => parts[0] === type) ? link(type, type) : code(type);
+  };
   return [
     "# Admin API",
     `The gRPC service \`quoratepb.Admin\` reports cluster health, storage usage and auto-maintenance,
-and manages client throttles. etcd does not have it and responds with \`Unimplemented\`. Unless a
+takes backups, and manages client throttles. etcd does not have it and responds with \`Unimplemented\`. Unless a
 method says otherwise, it describes the responding member and needs no quorum. Sizes are in bytes.
 The JSON gateway serves every method:`,
     fenced("curl -s http://127.0.0.1:2379/v3/admin/status -d '{}'"),

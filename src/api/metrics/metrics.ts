@@ -588,7 +588,7 @@ function statusMetrics(member: Member): Metric[] {
       () => MEMORY_PRESSURE[memory.stats()?.pressure ?? "normal"],
     ],
     quorate_backup_failing: [
-      "1 if the last automatic backup failed or a backup is overdue.",
+      "1 if the last backup failed, is overdue, or cannot be checked at the destination.",
       () => Number(health.backup()?.failing ?? false),
     ],
     quorate_follower_lag_entries: [
@@ -630,6 +630,14 @@ function backupMetrics(backups: Backups): Metric[] {
       quorate_backup_age_seconds: [
         "Age of the newest verified backup; NaN if there is none.",
         () => backups.ageSeconds,
+      ],
+      quorate_backup_lost: [
+        "1 if the member has found within the last hour that its backups had disappeared.",
+        () => Number(backups.lostAgoMs > 0),
+      ],
+      quorate_backup_unchecked_seconds: [
+        "Time since the newest backup was last seen, if the destination cannot be listed; otherwise 0.",
+        () => backups.uncheckedMs / 1000,
       ],
       quorate_backup_revision: [
         "Revision of the newest verified backup.",

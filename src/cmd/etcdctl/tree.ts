@@ -533,6 +533,12 @@ const quorateCommands: readonly Command<CtlSession>[] = [
     load: async () => (await import("./commands/admin/maintenance.ts")).autoMaintenanceCommand,
   },
   {
+    name: "backup",
+    short: "Takes a verified backup to a member's --backup-dir and waits for it",
+    ...quorateDefaults,
+    load: async () => (await import("./commands/admin/backup.ts")).backupCommand,
+  },
+  {
     name: "reclaim",
     short: "Frees space after a NOSPACE alarm by discarding history",
     ...quorateDefaults,

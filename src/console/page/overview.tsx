@@ -196,7 +196,9 @@ function BackupTile({ health }: { readonly health: HealthReport }) {
   });
   // The age is -1 if the member has no good backup.
   const [latest] = backups.filter(({ ageMs }) => ageMs >= 0).sort((a, b) => a.ageMs - b.ageMs);
-  const severity = backups.some(({ failing }) => failing) ? "warning" : "healthy";
+  const severity = backups.some(({ failing, lost_ago_ms }) => failing || toNumber(lost_ago_ms) > 0)
+    ? "warning"
+    : "healthy";
   if (latest === undefined) {
     return (
       <Tile label="Last backup" value={backups.length > 0 ? "None yet" : "Off"} severity={severity}>

@@ -272,6 +272,7 @@ const ROUTES: readonly (readonly [path: string, method: string])[] = [
   ["/v3/admin/range-checksum", Paths.Admin.RangeChecksum],
   ["/v3/admin/events", Paths.Admin.Events],
   ["/v3/admin/activity", Paths.Admin.Activity],
+  ["/v3/admin/backup", Paths.Admin.Backup],
   ["/v3/admin/throttle/add", Paths.Admin.ThrottleAdd],
   ["/v3/admin/throttle/remove", Paths.Admin.ThrottleRemove],
   ["/v3/admin/throttle/list", Paths.Admin.ThrottleList],

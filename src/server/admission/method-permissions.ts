@@ -81,6 +81,7 @@ export const METHOD_PERMISSIONS: ReadonlyMap<string, MethodPermission> = new Map
   [Paths.Admin.Activity, "admin"],
   [Paths.Admin.MaintenanceLog, "admin"],
   [Paths.Admin.Quotas, "admin"],
+  [Paths.Admin.Backup, "admin"],
   [Paths.Admin.ThrottleAdd, "admin"],
   [Paths.Admin.ThrottleRemove, "admin"],
   [Paths.Admin.ThrottleList, "admin"],

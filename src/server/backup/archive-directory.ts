@@ -7,7 +7,7 @@
 import type { Task } from "../../io/task.ts";
 import type { BackupFile } from "./backup-files.ts";
 import { type BackupStore, listNames, removeFiles } from "./backup-store.ts";
-import { parseSegmentName, type SegmentInfo, segmentName, segmentPrefix } from "./segment.ts";
+import { parseSegmentName, type SegmentInfo, segmentPrefix } from "./segment.ts";
 
 /** The number of names that one S3 request returns. Parsing them takes about 1 ms. */
 const PAGE_SIZE = 1000;
@@ -31,15 +31,28 @@ export function* findLastSegment(
   }
 }
 
-export function* segmentExists(
+/** How far a search for missing segments has come. */
+export interface ChainCursor {
+  /** No entry is missing up to this index. */
+  readonly index: number;
+  /** The last name that was read. Absent at the start of a search, and after its last page. */
+  readonly after?: string;
+}
+
+/** Reads one page of a timeline's names, and advances `cursor` over the segments that connect. */
+export function* followChain(
   store: BackupStore,
   directory: string,
-  info: SegmentInfo,
-): Task<boolean> {
-  const name = segmentName(info);
-  // The stored name may also have the suffix of an encrypted file.
-  const [next] = yield* listNames(store, directory, { after: name.slice(0, -1), limit: 1 });
-  return next?.startsWith(name) === true;
+  { timeline, cursor }: { readonly timeline: string; readonly cursor: ChainCursor },
+): Task<ChainCursor> {
+  const after = cursor.after ?? segmentPrefix(timeline, cursor.index + 1);
+  const names = yield* listNames(store, directory, { after, limit: PAGE_SIZE });
+  const timelineNames = names.filter((name) => name.startsWith(`${timeline}-`));
+  let { index } = cursor;
+  for (const info of timelineNames.flatMap((name) => parseSegmentName(name) ?? [])) {
+    if (info.fromIndex <= index) index = Math.max(index, info.toIndex);
+  }
+  return timelineNames.length < PAGE_SIZE ? { index } : { index, after: timelineNames.at(-1)! };
 }
 
 /**

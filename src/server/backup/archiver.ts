@@ -48,7 +48,12 @@ import type { Entry } from "../../raft/ready.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { ArchiveHealth } from "../../wire/generated/messages/quorate.ts";
 import type { BackupOptions } from "../options.ts";
-import { findLastSegment, pruneSegments, segmentExists } from "./archive-directory.ts";
+import {
+  type ChainCursor,
+  findLastSegment,
+  followChain,
+  pruneSegments,
+} from "./archive-directory.ts";
 import type { BackupFile } from "./backup-files.ts";
 import type { BackupSource, Comparison } from "./backup-source.ts";
 import {
@@ -137,8 +142,8 @@ export class Archiver {
   /** True once other members have confirmed the data that this member started with. */
   #isConfirmedByPeers = false;
   #lastUpload: { readonly info: SegmentInfo; readonly path: string } | undefined;
-  /** The oldest and the newest segment with entries that `checkSegmentsExist` has not seen yet. */
-  #unchecked: { readonly oldest: SegmentInfo; readonly newest: SegmentInfo } | undefined;
+  /** Where the next call of `findMissingSegment` continues, if `backup` is still the newest. */
+  #search: { readonly backup: BackupFile; readonly cursor: ChainCursor } | undefined;
   /**
    * The newest uploaded segment that a restore can reach. A segment is reachable if a full backup
    * was taken at a Raft index within its chain. Segments without a time window (a period in which
@@ -147,7 +152,9 @@ export class Archiver {
    * `endMs` is the end of the segment's window on the monotonic clock, so that a step of the wall
    * clock cannot hide a failing backup.
    */
-  #recoveryPoint: { readonly revision: number; readonly endMs: number } | undefined;
+  #recoveryPoint:
+    | { readonly index: number; readonly revision: number; readonly endMs: number }
+    | undefined;
   #lastError: string | undefined;
   /** True from a WAL truncation that timed out in `whenArchived` until the queue is empty. */
   #isTooSlowToAwait = false;
@@ -243,24 +250,27 @@ export class Archiver {
   }
 
   /**
-   * Starts a new chain if the member's directory in the archive was emptied since the previous
-   * call. It looks for only one segment, because there may be 100,000.
+   * Checks that the segments from the newest full backup to the recovery point still exist. If one
+   * does not, it starts a new chain and describes the loss. A call lists only one page of names,
+   * and the next call continues from there, because a day has up to 21,600 segments.
    * @throws Error if the destination fails
    */
-  *checkSegmentsExist(): Task {
-    const { store, log, fullBackups } = this.#deps;
-    if (this.#unchecked === undefined) return;
-    const { oldest, newest } = this.#unchecked;
-    const exists = yield* segmentExists(store, this.#directory, oldest);
-    if (this.#unchecked === undefined) return;
-    this.#unchecked = { oldest: newest, newest: this.#unchecked.newest };
-    const base = fullBackups().latest?.base;
-    // A segment that precedes the newest full backup is not needed, and may have been pruned.
-    if (exists || oldest.toIndex <= (base?.index ?? 0)) return;
-    log.error("a backup segment has disappeared from the destination", {
-      name: segmentName(oldest),
-    });
+  *findMissingSegment(): Task<string | undefined> {
+    const { store, fullBackups } = this.#deps;
+    const backup = fullBackups().latest;
+    const point = this.#recoveryPoint;
+    if (point === undefined || backup?.base === undefined) return undefined;
+    const { timeline, index } = backup.base;
+    if (point.index <= index) return undefined;
+    const start = this.#search?.backup === backup ? this.#search.cursor : { index };
+    const cursor = yield* followChain(store, this.#directory, { timeline, cursor: start });
+    // The segments that precede a newer full backup may have been pruned during the listing.
+    if (fullBackups().latest !== backup || this.#recoveryPoint === undefined) return undefined;
+    const isFinished = cursor.after === undefined;
+    this.#search = isFinished ? undefined : { backup, cursor };
+    if (!isFinished || cursor.index >= point.index) return undefined;
     this.#abandonChain();
+    return `the segment after log index ${cursor.index} has disappeared from the destination`;
   }
 
   health(): ArchiveHealth {
@@ -369,7 +379,7 @@ export class Archiver {
     const { disk, dataDir, log } = this.#deps;
     this.#recorder.endChain();
     this.#mayContinueChain = false;
-    this.#recoveryPoint = this.#unchecked = undefined;
+    this.#recoveryPoint = undefined;
     const error = catchError(() => forgetLastBackup(disk, dataDir));
     if (error !== null) log.warn("failed to record the end of a chain", { error: error.message });
   }
@@ -415,13 +425,10 @@ export class Archiver {
     assert(this.queuedBytes >= 0, `the archive queue has ${this.queuedBytes} bytes`);
     const previous = this.#lastUpload;
     this.#lastUpload = { info, path };
-    // `fromIndex` is exclusive, so a segment with `fromIndex === toIndex` has no entries.
-    if (info.toIndex > info.fromIndex) {
-      this.#unchecked = { oldest: this.#unchecked?.oldest ?? info, newest: info };
-    }
     const isReliable = segment.chain === this.#recorder.chain && this.#isDataTrusted;
     if (segment.windowEndMs !== undefined && isReliable && this.#hasFullBackup(info)) {
-      this.#recoveryPoint = { revision: info.revision, endMs: segment.windowEndMs };
+      const { toIndex: index, revision } = info;
+      this.#recoveryPoint = { index, revision, endMs: segment.windowEndMs };
     }
     const isSuperseded =
       previous !== undefined &&
@@ -485,7 +492,6 @@ export class Archiver {
     if (!this.#mayContinueChain) return true;
     // The segments recorded since startup share `chain`, so they join the old chain too.
     chain.start = last.chainStart;
-    if (last.toIndex > last.fromIndex) this.#unchecked = { oldest: last, newest: last };
     if (segment !== undefined) {
       this.#queue.unshift(segment);
       this.queuedBytes += segment.sizeBytes;

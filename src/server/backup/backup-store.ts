@@ -9,6 +9,12 @@ import type { BackupOptions } from "../options.ts";
 /** A `BackupStore` encrypts the files whose names end with this suffix, in the age file format. */
 export const ENCRYPTED_SUFFIX = ".age";
 
+/**
+ * How often a member checks that its files still exist. S3 charges for every listing, and a
+ * directory with a week of segments takes about 100 ms to read.
+ */
+export const CHECK_INTERVAL_MS = 60_000;
+
 export interface ListOptions {
   /** Return only names that sort after this one. */
   readonly after?: string;
@@ -46,6 +52,14 @@ export function listNames(
   return waitFor((done) => store.list(directory, options, done));
 }
 
+/**
+ * Reports whether a file at the top level exists. This takes one request, unlike a full listing.
+ */
+export function* fileExists(store: Pick<BackupStore, "list">, name: string): Task<boolean> {
+  const [next] = yield* listNames(store, "", { after: name.slice(0, -1), limit: 1 });
+  return next === name;
+}
+
 /** The task form of `BackupStore.remove`. */
 export function* removeFiles(store: Pick<BackupStore, "remove">, paths: readonly string[]): Task {
   if (paths.length > 0) yield* waitFor<null>((done) => store.remove(paths, done));
@@ -79,8 +93,12 @@ export function directoryStore(
   root: string,
 ): FullBackupStore {
   return {
-    list(directory, _options, done) {
-      listDirectory(directory === "" ? root : `${root}/${directory}`, done);
+    list(directory, { after = "", limit }, done) {
+      listDirectory(directory === "" ? root : `${root}/${directory}`, (names) => {
+        if (names instanceof Error) return done(names);
+        const later = names.filter((name) => name > after);
+        done(later.sort().slice(0, limit));
+      });
     },
     putFile(path, localPath, done) {
       const error = catchError(() => {

@@ -347,13 +347,59 @@ test("a backup that has disappeared is no longer reported, and is replaced", () 
   harness.runFor(MINUTE_MS);
   harness.disk.remove("/backups");
   harness.disk.availableBytes = 0;
-  harness.runFor(11_000);
+  assert.ok(harness.cluster.world.runUntil(() => backups.latest === undefined, MINUTE_MS + 1000));
+  harness.runFor(1000);
   assert.match(`${harness.errorLogs[0]}`, /has disappeared from the destination/);
   assert.deepEqual([backups.latest, backups.ageSeconds], [undefined, Number.NaN]);
   harness.disk.availableBytes = Number.POSITIVE_INFINITY;
   assert.equal(harness.attempt(backups), null);
   assert.equal(harness.names().length, 1);
 });
+
+test("deleted backups are reported for an hour, although they were replaced immediately", () => {
+  const cluster = SmallCluster.started(1, 1, { backup: { ...backup, intervalMs: YEAR_MS } });
+  const { disk } = cluster.world.machine(1n);
+  const problems = (): string[] => {
+    let summaries: string[] | undefined;
+    cluster.member(1).health.report("admin", (report) => {
+      assert.ok(!(report instanceof RpcError));
+      summaries = report.problems.map(({ summary }) => summary);
+    });
+    assert.ok(cluster.until(() => summaries !== undefined));
+    return summaries!;
+  };
+  cluster.world.runFor(1000);
+  disk.remove("/backups");
+  cluster.world.runFor(MINUTE_MS + 1000);
+  assert.equal(disk.list("/backups").length, 1);
+  cluster.world.runFor(58 * MINUTE_MS);
+  assert.deepEqual(problems(), ["m1's backups have disappeared from the destination"]);
+  cluster.world.runFor(3 * MINUTE_MS);
+  assert.deepEqual(problems(), []);
+});
+
+test("a loss is noticed while an attempt waits for a quorum", () => {
+  const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 10_000 } });
+  const backups = cluster.member(1).backups!;
+  assert.ok(cluster.until(() => backups.latest !== undefined));
+  for (const at of [2, 3]) cluster.kill(at);
+  cluster.world.runFor(20_000);
+  cluster.world.machine(1n).disk.remove("/backups");
+  assert.ok(cluster.until(() => backups.lostAgoMs > 0));
+  assert.equal(backups.latest, undefined);
+});
+
+for (const directory of ["/backups", "/elsewhere"]) {
+  test(`at startup, an empty destination is a loss only if it has not changed (${directory})`, () => {
+    const cluster = SmallCluster.started(1, 1, { backup });
+    cluster.world.runFor(1000);
+    cluster.stop(1);
+    cluster.world.machine(1n).disk.remove("/backups");
+    const backups = cluster.start(1, { backup: { ...backup, directory } }).backups!;
+    assert.ok(cluster.until(() => backups.latest !== undefined));
+    assert.equal(backups.lostAgoMs > 0, directory === "/backups");
+  });
+}
 
 test("a destination that stops responding between two backups is reported until it recovers", () => {
   const harness = new Harness();
@@ -362,11 +408,12 @@ test("a destination that stops responding between two backups is reported until 
   harness.runFor(1000);
   const queue: (() => void)[] = [];
   harness.blockedCallers = queue;
-  harness.runFor(2 * MINUTE_MS);
+  harness.runFor(2 * MINUTE_MS + 1000);
   assert.match(backups.lastFailure ?? "", /failed to check that the newest backup exists/);
+  assert.ok(backups.uncheckedMs > 2 * MINUTE_MS);
   harness.blockedCallers = undefined;
   for (const done of queue) done();
-  assert.deepEqual([backups.lastFailure, attemptsOf(backups)], [null, 1]);
+  assert.deepEqual([backups.lastFailure, backups.uncheckedMs, attemptsOf(backups)], [null, 0, 1]);
 });
 
 for (const isRestored of [true, false]) {

@@ -14,18 +14,30 @@
 //
 // Old backups are deleted only after a success. A step that hangs, for example on NFS, is reported
 // as a failure after a timeout, but the attempt continues if the step completes later, except for
-// step 3. Between attempts, the member checks that its newest backup still exists.
+// step 3.
+//
+// A second task checks that the newest backup and the segments after it still exist. It does not
+// depend on the schedule, because an attempt can take an hour, or wait for a quorum indefinitely.
 
+import { basename } from "node:path/posix";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
 import { type Clock, type Disk, removeQuietly } from "../../io/io.ts";
-import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import {
+  attempt,
+  Condition,
+  race,
+  sleep,
+  type Task,
+  type TaskScope,
+  waitFor,
+} from "../../io/task.ts";
 import type { ContentSummary } from "../../state/mvcc/content-summary.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
-import type { DataDir } from "../../storage/data-dir.ts";
+import { type DataDir, makeDirectoryDurably } from "../../storage/data-dir.ts";
 import type { BackupOptions } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { Archiver } from "./archiver.ts";
@@ -38,9 +50,11 @@ import {
 } from "./backup-files.ts";
 import type { BackupSource } from "./backup-source.ts";
 import {
+  CHECK_INTERVAL_MS,
   catchError,
   directoryStore,
   type FullBackupStore,
+  fileExists,
   fileSuffix,
   isS3Location,
   type ListDirectory,
@@ -68,7 +82,7 @@ export interface BackupsDeps {
   readonly staging?: { readonly directory: string; readonly store: FullBackupStore } | undefined;
   /** Set if continuous backup is enabled. It archives the Raft entries between full backups. */
   readonly archiver?:
-    | Pick<Archiver, "awaitTimeline" | "needsFullBackup" | "prune" | "checkSegmentsExist">
+    | Pick<Archiver, "awaitTimeline" | "needsFullBackup" | "prune" | "findMissingSegment">
     | undefined;
   readonly events?: Pick<EventLog, "record">;
 }
@@ -84,12 +98,37 @@ interface WrittenBackup {
   readonly peerCount: number;
 }
 
-/**
- * How often to check that the newest backup exists, and whether one is needed ahead of schedule.
- */
+/** A backup that is verified and stored. */
+interface SavedBackup {
+  /** A path on the member's host, or an s3:// URL. */
+  readonly path: string;
+  readonly revision: number;
+  readonly keyCount: number;
+  readonly sizeBytes: number;
+}
+
+/** The step that an attempt is in. */
+interface BackupProgress {
+  readonly step: "waiting" | "copying" | "verifying" | "storing";
+  /** Absent if the step's progress is not measured. */
+  readonly doneBytes?: number;
+  readonly totalBytes?: number;
+}
+
+/** Shared by all callers of `takeNow` that wait for the same attempt. */
+interface BackupRequest {
+  outcome?: SavedBackup | Error;
+}
+
+/** How often to look whether a backup is needed ahead of schedule, and to retry a failed check. */
 const POLL_MS = 10_000;
-/** That check is reported after this number of consecutive errors, because S3 has sporadic ones. */
-const MAX_FAILED_POLLS = 3;
+/** A check is reported after this number of consecutive errors, because S3 has sporadic ones. */
+const MAX_FAILED_CHECKS = 3;
+/**
+ * How long deleted backups are reported. The member replaces them within seconds, which neither an
+ * operator nor Prometheus would see, but the older restore points are gone for good.
+ */
+const LOSS_REPORT_MS = 60 * 60_000;
 /** Exponential backoff after a failure. It never exceeds the backup interval. */
 const MIN_RETRY_MS = 30_000;
 const MAX_RETRY_MS = 10 * 60_000;
@@ -103,7 +142,14 @@ export class Backups {
   readonly results: Family<Counter> = new Family(["result"], () => new Counter());
   /** The newest verified backup of this database, which may be from before a restart. */
   latest: BackupFile | undefined;
+  progress: BackupProgress = { step: "waiting" };
   readonly #deps: BackupsDeps;
+  /** Notified when a backup is requested or lost, and when an attempt ends or is stuck. */
+  readonly #changed = new Condition();
+  /** The request that the next attempt serves. */
+  #request: BackupRequest | undefined;
+  /** Set while the current step has exceeded its timeout. */
+  #stuckReason: string | undefined;
   readonly #prefix: string;
   readonly #store: FullBackupStore;
   /** Where a backup is written and verified. */
@@ -113,10 +159,13 @@ export class Backups {
   /** Why the most recent attempt failed or is stuck; null after a success. */
   #attemptFailure: string | null = null;
   /** Why it is unknown whether `latest` still exists. */
-  #pollFailure: string | null = null;
-  #failedPollCount = 0;
+  #checkFailure: string | null = null;
   /** When `latest` was taken. Monotonic, like all times below, because the wall clock may jump. */
   #latestMs = Number.NaN;
+  /** When `latest` was last seen at the destination. */
+  #seenMs = Number.NaN;
+  /** When the member last found that files had disappeared. */
+  #lostMs = Number.NEGATIVE_INFINITY;
   #dueAtMs = 0;
   #retryMs = MIN_RETRY_MS;
   /** Until `untilMs`, a backup is due as soon as the store has `keyCount` keys. */
@@ -151,7 +200,19 @@ export class Backups {
 
   /** What is wrong with backups, or null. */
   get lastFailure(): string | null {
-    return this.#attemptFailure ?? this.#pollFailure;
+    return this.#attemptFailure ?? this.#checkFailure;
+  }
+
+  /** If the checks are failing, the time since `latest` was last seen. Otherwise 0. */
+  get uncheckedMs(): number {
+    if (this.#checkFailure === null || this.latest === undefined) return 0;
+    return Math.ceil(this.#deps.clock.monotonicMs() - this.#seenMs);
+  }
+
+  /** If files have disappeared within `LOSS_REPORT_MS`, the time since then. Otherwise 0. */
+  get lostAgoMs(): number {
+    const agoMs = Math.ceil(this.#deps.clock.monotonicMs() - this.#lostMs);
+    return agoMs < LOSS_REPORT_MS ? Math.max(1, agoMs) : 0;
   }
 
   /** Starts the schedule. The first backup is due immediately, unless a recent one exists. */
@@ -159,21 +220,58 @@ export class Backups {
     this.#deps.tasks.spawn("backups", this.#run());
   }
 
+  /**
+   * Takes a backup that contains every write that was acknowledged before this call. An attempt in
+   * progress may lack some, so concurrent callers share the attempt that follows it. Canceling the
+   * task does not cancel the attempt.
+   * @throws Error if the attempt fails, or if a step exceeds its timeout
+   */
+  *takeNow(): Task<SavedBackup> {
+    this.#request ??= {};
+    const request = this.#request;
+    this.#changed.notify();
+    yield* this.#changed.until(() => (request.outcome ?? this.#stuckReason) !== undefined);
+    const outcome = request.outcome ?? new Error(this.#stuckReason);
+    if (outcome instanceof Error) throw outcome;
+    return outcome;
+  }
+
   *#run(): Task {
-    const { clock, options } = this.#deps;
+    const { clock, tasks } = this.#deps;
     yield* attempt(this.#findLatest());
+    tasks.spawn("backup check", this.#checkPeriodically());
+    const isUrgent = (): boolean => this.#request !== undefined || this.#dueAtMs === 0;
     for (;;) {
-      if (this.#isDue()) {
-        const error = yield* attempt(this.#takeBackup());
-        if (error instanceof Error) this.#recordFailure(error.message);
-        const delayMs = error instanceof Error ? this.#retryMs : options.intervalMs;
-        this.#dueAtMs = clock.monotonicMs() + Math.min(delayMs, options.intervalMs);
-        this.#retryMs = error instanceof Error ? Math.min(2 * delayMs, MAX_RETRY_MS) : MIN_RETRY_MS;
-      }
+      this.#withdrawLatestIfSuspect();
+      if (isUrgent() || this.#isDue()) yield* this.#runAttempt();
       const leftMs = Math.ceil(this.#dueAtMs - clock.monotonicMs());
-      yield* sleep(clock, Math.max(1, Math.min(POLL_MS, leftMs)));
-      yield* this.#pollDestination();
+      const delayMs = Math.max(1, Math.min(POLL_MS, leftMs));
+      yield* race([sleep(clock, delayMs), this.#changed.until(isUrgent)]);
     }
+  }
+
+  /** Takes a backup, responds to the callers of `takeNow`, and schedules the next attempt. */
+  *#runAttempt(): Task {
+    const { clock, log, options } = this.#deps;
+    const request = this.#request ?? {};
+    this.#request = undefined;
+    const result = yield* attempt(this.#takeBackup());
+    this.progress = { step: "waiting" };
+    this.#stuckReason = undefined;
+    const hasFailed = result instanceof Error;
+    const delayMs = hasFailed ? this.#retryMs : options.intervalMs;
+    this.#dueAtMs = clock.monotonicMs() + Math.min(delayMs, options.intervalMs);
+    this.#retryMs = hasFailed ? Math.min(2 * delayMs, MAX_RETRY_MS) : MIN_RETRY_MS;
+    if (hasFailed) this.#recordFailure(result.message);
+    request.outcome = hasFailed ? result : this.#summarize(result);
+    this.#changed.notify();
+    if (hasFailed) return;
+    const error = yield* attempt(this.#deleteExpired(result));
+    if (error instanceof Error) log.warn("failed to delete old backups", { error: error.message });
+  }
+
+  #summarize({ file: { name, revision, keyCount }, sizeBytes }: WrittenBackup): SavedBackup {
+    return { path: this.#pathOf(name), revision, keyCount, sizeBytes };
   }
 
   /** Continues the schedule from the backup that was taken before this member started. */
@@ -184,10 +282,14 @@ export class Backups {
     this.#removePartialFiles();
     const wallMs = clock.wallMs();
     const files = this.#ownBackups(names, wallMs);
-    const lastName = loadLastBackup(disk, dataDir);
+    const lastPath = loadLastBackup(disk, dataDir) ?? "";
+    const lastName = basename(lastPath);
+    // Nothing was lost if the destination has changed, or if retention has replaced that backup.
+    if (files.length === 0 && lastPath === this.#pathOf(lastName)) this.#onLatestLost(lastName);
     const last = files.find(({ name }) => name === lastName);
     if (last === undefined || last.unixMs > wallMs) return;
     this.latest = last;
+    this.#seenMs = clock.monotonicMs();
     this.#latestMs = clock.monotonicMs() - (wallMs - last.unixMs);
     this.#dueAtMs = this.#latestMs + options.intervalMs;
     this.#planEarlyBackup(files);
@@ -221,37 +323,67 @@ export class Backups {
     };
   }
 
-  *#pollDestination(): Task {
+  *#checkPeriodically(): Task {
+    const { clock, options } = this.#deps;
+    const intervalMs = options.checkIntervalMs ?? CHECK_INTERVAL_MS;
     const report = (failure: string): void => {
-      this.#pollFailure = `failed to check that the newest backup exists: ${failure}`;
+      this.#checkFailure = `failed to check that the newest backup exists: ${failure}`;
     };
-    const error = yield* attempt(this.#awaitDestination(this.#checkLatest(), report));
-    this.#failedPollCount = error instanceof Error ? this.#failedPollCount + 1 : 0;
-    if (!(error instanceof Error)) this.#pollFailure = null;
-    else if (this.#failedPollCount >= MAX_FAILED_POLLS) report(error.message);
+    for (let failureCount = 0; ; ) {
+      yield* sleep(clock, failureCount === 0 ? intervalMs : Math.min(intervalMs, POLL_MS));
+      const error = yield* attempt(this.#awaitDestination(this.#checkFilesExist(), report));
+      failureCount = error instanceof Error ? failureCount + 1 : 0;
+      if (!(error instanceof Error)) this.#checkFailure = null;
+      else if (failureCount >= MAX_FAILED_CHECKS) report(error.message);
+    }
   }
 
-  /** Stops reporting `latest`, and makes a backup due, if a restore can no longer rely on it. */
-  *#checkLatest(): Task {
-    const { source, archiver } = this.#deps;
-    if (this.latest === undefined) return;
-    const { name } = this.latest;
-    if (source.suspicion !== undefined && this.#written?.isConfirmed !== true) {
-      this.#withdrawLatest(`the backup ${name} may contain diverged data: ${source.suspicion}`);
-    } else if (!(yield* listNames(this.#store, "")).includes(name)) {
-      this.#withdrawLatest(`the backup ${name} has disappeared from the destination`);
-    } else if (archiver !== undefined) yield* archiver.checkSegmentsExist();
+  /** @throws Error if the destination fails */
+  *#checkFilesExist(): Task {
+    const { clock, archiver } = this.#deps;
+    const { latest } = this;
+    if (latest === undefined) return;
+    const exists = yield* fileExists(this.#store, latest.name);
+    // Retention may have deleted the file in favor of a newer one.
+    if (this.latest !== latest) return;
+    if (!exists) return this.#onLatestLost(latest.name);
+    const loss = archiver && (yield* archiver.findMissingSegment());
+    if (loss !== undefined) this.#recordLoss(loss);
+    this.#seenMs = clock.monotonicMs();
   }
 
-  #withdrawLatest(reason: string): void {
+  #onLatestLost(name: string): void {
+    this.#withdrawLatest();
+    this.#recordLoss(`the backup ${name} has disappeared from the destination`);
+  }
+
+  #recordLoss(loss: string): void {
+    this.#lostMs = this.#deps.clock.monotonicMs();
+    this.#requireNewBackup(loss);
+  }
+
+  #requireNewBackup(reason: string): void {
+    this.#recordFailure(reason);
+    this.#dueAtMs = 0;
+    this.#changed.notify();
+  }
+
+  #withdrawLatestIfSuspect(): void {
+    const { suspicion } = this.#deps.source;
+    if (this.latest === undefined || suspicion === undefined || this.#written?.isConfirmed) return;
+    const reason = `the backup ${this.latest.name} may contain diverged data: ${suspicion}`;
+    this.#withdrawLatest();
+    this.#requireNewBackup(reason);
+  }
+
+  /** Stops reporting `latest`, because a restore can no longer rely on it. */
+  #withdrawLatest(): void {
     this.latest = this.#written = undefined;
     this.#latestMs = Number.NaN;
-    this.#dueAtMs = 0;
-    this.#recordFailure(reason);
   }
 
   /** @throws Error if no backup was stored */
-  *#takeBackup(): Task {
+  *#takeBackup(): Task<WrittenBackup> {
     const { clock, disk, dataDir, log, source, archiver, events } = this.#deps;
     const lagging = "this member has not caught up with a leader";
     yield* this.#reportIfStuck(source.awaitCaughtUp(), CATCH_UP_TIMEOUT_MS, lagging);
@@ -266,7 +398,8 @@ export class Backups {
     this.latest = file;
     this.#written = written;
     this.#latestMs = takenMs;
-    this.#attemptFailure = this.#pollFailure = null;
+    this.#seenMs = clock.monotonicMs();
+    this.#attemptFailure = this.#checkFailure = null;
     // Until the listing below, assume that no further early backup is needed.
     this.#earlyBackup.untilMs = 0;
     events?.record(
@@ -281,16 +414,15 @@ export class Backups {
       "compared-peers": peerCount,
       took: `${Math.round(clock.monotonicMs() - takenMs)}ms`,
     });
-    const unsaved = catchError(() => saveLastBackup(disk, dataDir, file.name));
+    const unsaved = catchError(() => saveLastBackup(disk, dataDir, this.#pathOf(file.name)));
     if (unsaved !== null) log.warn("failed to record the backup", { error: unsaved.message });
-    const error = yield* attempt(this.#deleteExpired(written));
-    if (error instanceof Error) log.warn("failed to delete old backups", { error: error.message });
+    return written;
   }
 
   /** @throws Error if the directory is not accessible or lacks space */
   #prepareDirectory(): void {
     const { disk, source, reserve } = this.#deps;
-    if (!disk.exists(this.#workDirectory)) disk.makeDirectory(this.#workDirectory);
+    if (!disk.exists(this.#workDirectory)) makeDirectoryDurably(disk, this.#workDirectory);
     this.#removePartialFiles();
     reserve.check(this.#workDirectory, "a backup", source.sizeBytes);
   }
@@ -324,12 +456,14 @@ export class Backups {
       const sizeBytes = yield* this.#write(snapshot, path);
       // Let the database reuse the snapshot's pages during the remaining steps.
       snapshot.close();
+      this.progress = { step: "verifying" };
       const { revision } = content;
       const error = yield* attempt(verifySnapshot(this.#deps, path, { appliedIndex, revision }));
       if (generation !== this.#databaseGeneration) {
         throw new Error("a snapshot from the leader replaced the database during the backup");
       }
       if (error instanceof Error) throw new Error(`verification failed: ${error.message}`);
+      this.progress = { step: "storing" };
       yield* this.#listFiles();
       if (source.suspicion !== undefined) throw new Error(source.suspicion);
       // Encryption makes a second copy, which may be on the member's disk too.
@@ -357,12 +491,14 @@ export class Backups {
     const beforeWrite = (leftBytes: number): void => {
       deadlineMs = clock.monotonicMs() + DIRECTORY_TIMEOUT_MS;
       checkReserve(leftBytes);
+      const totalBytes = snapshot.sizeBytes;
+      this.progress = { step: "copying", doneBytes: totalBytes - leftBytes, totalBytes };
     };
     const giveUp = (): Error => {
       const timeout = shortDurationText(DIRECTORY_TIMEOUT_MS);
       const failure = `${this.#workDirectory} has not responded within ${timeout}`;
       snapshot.close();
-      this.#recordFailure(failure);
+      this.#recordStuck(failure);
       return new Error(failure);
     };
     function* watchdog(): Task<never> {
@@ -393,10 +529,10 @@ export class Backups {
     // The older backups are all that is left if the destination has lost the new one.
     if (!names.includes(newest.name)) return;
     this.#planEarlyBackup(files);
-    // With continuous backup, every gap in the archived entries triggers a full backup, and a
-    // client that writes too fast can cause many gaps. Backups that are at least one interval apart
-    // are therefore kept as well, so that a burst of new backups does not displace the older ones.
-    const spacingMs = archiver === undefined ? 0 : options.intervalMs;
+    // Operators can request any number of backups, and with continuous backup, every gap in the
+    // archived entries triggers one. Backups that are at least one interval apart are therefore
+    // kept as well, so that a burst of new backups does not displace the older ones.
+    const spacingMs = options.intervalMs;
     // A backup that the peers could not confirm displaces an older one only after the next backup.
     // The periodic HashKV comparison has until then to find a divergence.
     const keepCount = options.keepCount + Number(!isConfirmed && options.keepCount > 0);
@@ -419,20 +555,26 @@ export class Backups {
     log.error("backup failed", { directory: options.directory, error: failure });
   }
 
+  #recordStuck(reason: string): void {
+    this.#recordFailure(reason);
+    this.#stuckReason = reason;
+    this.#changed.notify();
+  }
+
   /** Runs `task` to its end, but reports a failure if that takes longer than `timeoutMs`. */
   *#reportIfStuck<T>(
     task: Task<T>,
     timeoutMs: number,
     what: string,
-    report = (failure: string): void => this.#recordFailure(failure),
+    report = (failure: string): void => this.#recordStuck(failure),
   ): Task<T> {
-    const timer = this.#deps.clock.after(timeoutMs, () =>
-      report(`${what} within ${shortDurationText(timeoutMs)}`),
-    );
+    const failure = `${what} within ${shortDurationText(timeoutMs)}`;
+    const timer = this.#deps.clock.after(timeoutMs, () => report(failure));
     try {
       return yield* task;
     } finally {
       timer.cancel();
+      if (this.#stuckReason === failure) this.#stuckReason = undefined;
     }
   }
 

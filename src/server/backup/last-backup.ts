@@ -11,7 +11,7 @@ import type { DataDir } from "../../storage/data-dir.ts";
 
 type Directory = Pick<DataDir, "snapDirectory">;
 
-/** Returns the backup's file name, or undefined if the record is missing or unreadable. */
+/** Returns the backup's path or URL, or undefined if the record is missing or unreadable. */
 export function loadLastBackup(disk: Disk, dataDir: Directory): string | undefined {
   try {
     return readSmallFile(disk, pathOf(dataDir));
@@ -24,11 +24,11 @@ export function loadLastBackup(disk: Disk, dataDir: Directory): string | undefin
  * Replaces the record atomically, because losing it in a crash would leave a gap in the archive.
  * @throws an I/O error
  */
-export function saveLastBackup(disk: Disk, dataDir: Directory, name: string): void {
+export function saveLastBackup(disk: Disk, dataDir: Directory, backupPath: string): void {
   const path = pathOf(dataDir);
   const temporaryPath = `${path}.tmp`;
   disk.remove(temporaryPath);
-  writeSmallFile(disk, temporaryPath, name);
+  writeSmallFile(disk, temporaryPath, backupPath);
   disk.rename(temporaryPath, path);
   disk.syncDirectory(dirname(path));
 }

@@ -469,19 +469,39 @@ for (const [what, pattern] of [
   ["everything", /./],
   ["the full backups", /\.db$/],
   ["the segments", /\.seg$/],
+  ["one segment", /-r11-.*\.seg$/],
 ] as const) {
   test(`after ${what} disappeared, the reported recovery point can be restored`, async () => {
     const cluster = new ArchivedCluster(1, 1);
     writeRound(cluster);
     cluster.world.runFor(20_000);
-    writeRound(cluster);
+    for (let round = 0; round < 2; round++) writeRound(cluster);
     const { files } = cluster.bucket;
+    const backups = cluster.member(1).backups!;
+    assert.equal(backups.lostAgoMs, 0);
     for (const path of files.keys()) if (pattern.test(path)) files.delete(path);
-    cluster.world.runFor(11_000);
+    assert.ok(cluster.until(() => backups.lostAgoMs > 0));
     writeRound(cluster);
-    assert.equal(await restoreReportedPoint(cluster, 1), 16);
+    assert.equal(await restoreReportedPoint(cluster, 1), 21);
   });
 }
+
+test("the search for missing segments continues across pages, and starts over at the end", () => {
+  const cluster = new ArchivedCluster(1, 1);
+  const { files } = cluster.bucket;
+  writeRound(cluster);
+  cluster.world.runFor(20_000);
+  writeRound(cluster);
+  const paths = [...files.keys()].filter((path) => /-r11-.*\.seg$/.test(path));
+  // Fill more than a page with names that sort just before those segments.
+  const prefix = /^.*\/[0-9a-f]+-\d+-/.exec(paths[0]!)![0];
+  for (let count = 0; count < 1500; count++) files.set(`${prefix}-${count}`, new Uint8Array(0));
+  const backups = cluster.member(1).backups!;
+  cluster.world.runFor(150_000);
+  assert.equal(backups.lostAgoMs, 0);
+  for (const path of paths) files.delete(path);
+  assert.ok(cluster.world.runUntil(() => backups.lostAgoMs > 0, 190_000));
+});
 
 test("the archive pauses before it uses the disk space of the WAL, and then resumes", () => {
   const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } });

@@ -77,6 +77,8 @@ const MIN_FORECAST_WINDOW_MS: number = 10 * 60_000;
 interface BackupStatus {
   readonly ageSeconds: number;
   readonly lastFailure: string | null;
+  readonly uncheckedMs: number;
+  readonly lostAgoMs: number;
   readonly latest: { readonly revision: number; readonly keyCount: number } | undefined;
 }
 
@@ -261,7 +263,7 @@ export class Health {
   backup(): BackupHealth | undefined {
     const { backups, usage, options } = this.#deps;
     if (backups === undefined || options.backup === undefined) return undefined;
-    const { ageSeconds, lastFailure, latest } = backups;
+    const { ageSeconds, lastFailure, latest, uncheckedMs, lostAgoMs } = backups;
     const ageMs = Number.isNaN(ageSeconds) ? -1 : Math.round(1000 * ageSeconds);
     const overdueMs = BACKUP_OVERDUE_INTERVALS * options.backup.intervalMs + MAX_BACKUP_DURATION_MS;
     const isOverdue = (ageMs < 0 ? usage.uptimeMs : ageMs) > overdueMs;
@@ -272,6 +274,8 @@ export class Health {
       revision: latest?.revision ?? 0,
       keyCount: latest?.keyCount ?? 0,
       archive: this.#deps.archiver?.health(),
+      uncheckedMs,
+      lostAgoMs,
     };
   }
 

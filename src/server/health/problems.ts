@@ -25,8 +25,6 @@ import type {
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import {
-  archiveText,
-  backupText,
   displayName,
   memberNameById,
   newProblem,
@@ -38,6 +36,7 @@ import {
 } from "../../wire/health-report.ts";
 import { selectorText, sumRejections } from "../admission/throttle-keys.ts";
 import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
+import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { stalledDiskProblems } from "./disk-problems.ts";
 import {
   type Cluster,
@@ -64,6 +63,7 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   throttleProblems,
   failedRequestProblems,
   voterCountProblems,
+  lostBackupProblems,
   backupProblems,
   archiveProblems,
   latencyProblems,
@@ -606,44 +606,6 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
           : `The certificate is in ${listOf(places)}. If you replace the file, it is reloaded without a restart.`,
         "New connections cannot be established with an expired certificate.",
       ],
-    });
-  });
-}
-
-function backupProblems(cluster: Cluster): Problem[] {
-  return cluster.reporting.flatMap((member) => {
-    const { backup } = member.report;
-    if (backup?.failing !== true) return [];
-    const name = displayName(member);
-    const { ageMs, lastError } = backup;
-    return newProblem("backup-failed", {
-      severity: "WARNING",
-      memberId: member.id,
-      summary: lastError === "" ? `${name}'s backup is overdue` : `${name}'s last backup failed`,
-      details: [
-        ...(lastError === "" ? [] : [`Error: ${printable(lastError)}.`]),
-        ageMs < 0 ? `${name} has no verified backup.` : `Last good backup: ${backupText(backup)}.`,
-      ],
-      checks: serviceChecks(cluster, member, "logs"),
-      runbook: "backup-failed",
-    });
-  });
-}
-
-function archiveProblems(cluster: Cluster): Problem[] {
-  return cluster.reporting.flatMap((member) => {
-    const archive = member.report.backup?.archive;
-    if (archive?.failing !== true) return [];
-    return newProblem("continuous-backup-failing", {
-      severity: "WARNING",
-      memberId: member.id,
-      summary: `${displayName(member)}'s continuous backup is behind`,
-      details: [
-        `Error: ${printable(archive.lastError)}.`,
-        `Recovery point: ${archiveText(archive)}.`,
-      ],
-      checks: serviceChecks(cluster, member, "logs"),
-      runbook: "backup-failed",
     });
   });
 }

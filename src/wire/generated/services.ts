@@ -7,6 +7,8 @@ import {
 import {
   ActivityRequest_DESCRIPTOR,
   ActivityResponse_DESCRIPTOR,
+  BackupRequest_DESCRIPTOR,
+  BackupResponse_DESCRIPTOR,
   EventsRequest_DESCRIPTOR,
   EventsResponse_DESCRIPTOR,
   ForecastRequest_DESCRIPTOR,
@@ -207,6 +209,7 @@ export interface MethodTypes {
   "/quoratepb.Admin/Activity": { request: typeof ActivityRequest_DESCRIPTOR; response: typeof ActivityResponse_DESCRIPTOR };
   "/quoratepb.Admin/RevisionAt": { request: typeof RevisionAtRequest_DESCRIPTOR; response: typeof RevisionAtResponse_DESCRIPTOR };
   "/quoratepb.Admin/RangeChecksum": { request: typeof RangeChecksumRequest_DESCRIPTOR; response: typeof RangeChecksumResponse_DESCRIPTOR };
+  "/quoratepb.Admin/Backup": { request: typeof BackupRequest_DESCRIPTOR; response: typeof BackupResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleAdd": { request: typeof ThrottleAddRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleRemove": { request: typeof ThrottleRemoveRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
   "/quoratepb.Admin/ThrottleList": { request: typeof ThrottleListRequest_DESCRIPTOR; response: typeof ThrottleResponse_DESCRIPTOR };
@@ -378,6 +381,15 @@ const ALL: readonly ServiceMethod[] = [
     effect: "read",
     request: RangeChecksumRequest_DESCRIPTOR,
     response: RangeChecksumResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/Backup",
+    service: "quoratepb.Admin",
+    name: "Backup",
+    kind: "server-stream",
+    effect: "write",
+    request: BackupRequest_DESCRIPTOR,
+    response: BackupResponse_DESCRIPTOR,
   },
   {
     path: "/quoratepb.Admin/ThrottleAdd",

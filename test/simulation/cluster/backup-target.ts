@@ -56,7 +56,6 @@ export class BackupTarget {
     // The nemesis must not consume a disk fault that was scheduled for the member.
     if (this.#isLocal && cluster.faultyDisks.has(node)) return;
     cluster.errorLines.allow(BACKUP_FAILED);
-    cluster.errorLines.allow(/^a backup segment has disappeared/);
     this.emptiedAtMs = cluster.world.nowMs;
     this.bucket.files.clear();
     if (!this.#isLocal) return;

@@ -52,6 +52,7 @@ const EXPECTED: Readonly<Record<string, readonly string[]>> = {
     "reverted values",
     "restorable full backup",
     "restorable archive",
+    "requested backup",
     "leaks",
   ],
   interrupted: [],

@@ -6,6 +6,7 @@
 
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { SystemClock } from "../../../src/io/system-clock.ts";
+import { attempt, type Task } from "../../../src/io/task.ts";
 import { readCatalog, type Timeline } from "../../../src/server/backup/archive-catalog.ts";
 import { recover } from "../../../src/server/backup/recovery.ts";
 import type { Replayer } from "../../../src/server/backup/replayer.ts";
@@ -24,6 +25,7 @@ import { require, Violation } from "./violation.ts";
 const RULE = "what the status calls restorable can be restored";
 /** A restore costs as much CPU time as several simulated seconds. */
 const CHECKS_PER_RUN = 3;
+const REQUESTS_PER_RUN = 2;
 /** How long a member may take to notice that its files are gone. */
 const NOTICE_EMPTIED_MS = 15_000;
 /** Long enough for a member to notice that it needs a full backup, take it, and add a segment. */
@@ -40,6 +42,24 @@ export function checkBackupsPeriodically(cluster: SimCluster, nemesis: Nemesis):
       cluster.whileFrozen(() => checkMember(cluster, random.pick(cluster.nodes)));
     });
   }
+  const requests = cluster.world.random.fork("backup requests");
+  for (let count = 0; count < REQUESTS_PER_RUN; count++) {
+    nemesis.later(requests.between(0, cluster.plan.durationMs), () => {
+      const node = requests.pick(cluster.nodes);
+      if (node.isReady) node.member!.tasks.spawn("backup request", requestBackup(cluster, node));
+    });
+  }
+}
+
+/** Property: a requested backup has everything that was committed before the request. */
+function* requestBackup(cluster: SimCluster, node: SimNode): Task {
+  const { revision } = cluster.oracle;
+  const saved = yield* attempt(node.member!.backups!.takeNow());
+  if (saved instanceof Error || cluster.divergence.hasAffected(node)) return;
+  cluster.count("check requested backup");
+  if (saved.revision >= revision) return;
+  const detail = `m${node.number} saved revision ${saved.revision} instead of ${revision}`;
+  cluster.fail(new Violation("a requested backup is current", detail));
 }
 
 /** Checks the victim, whose backups are the most likely to be wrong, or else the leader. */

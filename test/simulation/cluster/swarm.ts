@@ -306,6 +306,7 @@ function drawBackup(
     intervalMs: random.pick([isLong ? 60_000 : 5000, 3_600_000]),
     keepCount: random.pick([0, 1, 3]),
     isContinuous: features.has("archive"),
+    checkIntervalMs: 10_000,
   };
 }
 

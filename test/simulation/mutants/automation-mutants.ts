@@ -7,6 +7,7 @@ import type { Task } from "../../../src/io/task.ts";
 import { ControlKeys } from "../../../src/server/admission/control-keys.ts";
 import { JoinService } from "../../../src/server/auto-join/join-service.ts";
 import { Ownership } from "../../../src/server/auto-join/ownership.ts";
+import { Backups } from "../../../src/server/backup/backups.ts";
 import { DiskReserve } from "../../../src/server/backup/disk-reserve.ts";
 import { IncarnationGuard } from "../../../src/server/cluster/incarnation.ts";
 import { ReconfigCheck } from "../../../src/server/cluster/reconfig-check.ts";
@@ -115,6 +116,17 @@ export const automationMutants: readonly Mutant[] = [
     name: "archives to a nearly full data disk",
     violates: /^backups leave space for the WAL/,
     inject: () => replace(DiskReserve.prototype, "isAtRisk", () => () => false),
+  },
+  {
+    name: "responds to a backup request with the previous backup",
+    violates: /^a requested backup is current/,
+    inject: () =>
+      replace(Backups.prototype, "takeNow", (takeNow) => {
+        return function (this: Backups) {
+          if (this.latest === undefined) return takeNow.call(this);
+          return returning({ ...this.latest, path: "", sizeBytes: 0 });
+        };
+      }),
   },
   {
     name: "leaves a received snapshot open",

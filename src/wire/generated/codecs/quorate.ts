@@ -31,7 +31,9 @@ export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberRepo
 export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s");
 export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateInit> = /* @__PURE__ */ describeMessage("quoratepb.Certificate", "proto3", "kind:1s subject:2s source:3s expires_unix_ms:4i severity:5s");
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
-export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i archive:6m", () => [ArchiveHealth_DESCRIPTOR]);
+export const BackupRequest_DESCRIPTOR: MessageDescriptor<BackupRequest, BackupRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupRequest", "proto3");
+export const BackupResponse_DESCRIPTOR: MessageDescriptor<BackupResponse, BackupResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupResponse", "proto3", "header:1m step:2s done_bytes:3i total_bytes:4i path:5s revision:6i key_count:7i size_bytes:8i", () => [ResponseHeader_DESCRIPTOR]);
+export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i archive:6m unchecked_ms:7i lost_ago_ms:8i", () => [ArchiveHealth_DESCRIPTOR]);
 export const ArchiveHealth_DESCRIPTOR: MessageDescriptor<ArchiveHealth, ArchiveHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.ArchiveHealth", "proto3", "location:1s timeline:2s age_ms:3i revision:4i last_error:5s failing:6t");
 export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @__PURE__ */ describeMessage("quoratepb.Problem", "proto3", "code:1s severity:2s member_id:3U summary:4s details:5s* checks:6s* fixes:7s* runbook:8s");
 export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s member_id:2U");
@@ -1114,6 +1116,82 @@ export function encodeRequestCounts(m: RequestCountsInit): Uint8Array {
   return encodeMessage(RequestCounts_DESCRIPTOR, m);
 }
 
+export interface BackupRequest {
+}
+
+export interface BackupRequestInit {
+}
+
+export function newBackupRequest(): BackupRequest {
+  return newMessage(BackupRequest_DESCRIPTOR);
+}
+
+export function decodeBackupRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): BackupRequest {
+  return readBackupRequest(new Reader(bytes, start, end), newBackupRequest());
+}
+
+export function readBackupRequest(r: Reader, m: BackupRequest): BackupRequest {
+  return readMessage(r, BackupRequest_DESCRIPTOR, m);
+}
+
+export function sizeBackupRequest(m: BackupRequestInit): number {
+  return sizeMessage(BackupRequest_DESCRIPTOR, m);
+}
+
+export function writeBackupRequest(m: BackupRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(BackupRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeBackupRequest(m: BackupRequestInit): Uint8Array {
+  return encodeMessage(BackupRequest_DESCRIPTOR, m);
+}
+
+export interface BackupResponse {
+  header: ResponseHeader | undefined;
+  step: string;
+  doneBytes: number;
+  totalBytes: number;
+  path: string;
+  revision: number;
+  keyCount: number;
+  sizeBytes: number;
+}
+
+export interface BackupResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly step?: string | undefined;
+  readonly doneBytes?: number | undefined;
+  readonly totalBytes?: number | undefined;
+  readonly path?: string | undefined;
+  readonly revision?: number | undefined;
+  readonly keyCount?: number | undefined;
+  readonly sizeBytes?: number | undefined;
+}
+
+export function newBackupResponse(): BackupResponse {
+  return newMessage(BackupResponse_DESCRIPTOR);
+}
+
+export function decodeBackupResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): BackupResponse {
+  return readBackupResponse(new Reader(bytes, start, end), newBackupResponse());
+}
+
+export function readBackupResponse(r: Reader, m: BackupResponse): BackupResponse {
+  return readMessage(r, BackupResponse_DESCRIPTOR, m);
+}
+
+export function sizeBackupResponse(m: BackupResponseInit): number {
+  return sizeMessage(BackupResponse_DESCRIPTOR, m);
+}
+
+export function writeBackupResponse(m: BackupResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(BackupResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeBackupResponse(m: BackupResponseInit): Uint8Array {
+  return encodeMessage(BackupResponse_DESCRIPTOR, m);
+}
+
 export interface BackupHealth {
   ageMs: number;
   lastError: string;
@@ -1121,6 +1199,8 @@ export interface BackupHealth {
   revision: number;
   keyCount: number;
   archive: ArchiveHealth | undefined;
+  uncheckedMs: number;
+  lostAgoMs: number;
 }
 
 export interface BackupHealthInit {
@@ -1130,6 +1210,8 @@ export interface BackupHealthInit {
   readonly revision?: number | undefined;
   readonly keyCount?: number | undefined;
   readonly archive?: ArchiveHealthInit | Uint8Array | undefined;
+  readonly uncheckedMs?: number | undefined;
+  readonly lostAgoMs?: number | undefined;
 }
 
 export function newBackupHealth(): BackupHealth {

@@ -5,6 +5,8 @@ export {
   ActivityResponse_DESCRIPTOR,
   ArchiveHealth_DESCRIPTOR,
   BackupHealth_DESCRIPTOR,
+  BackupRequest_DESCRIPTOR,
+  BackupResponse_DESCRIPTOR,
   Certificate_DESCRIPTOR,
   ClientReads_DESCRIPTOR,
   ClientSelector_DESCRIPTOR,

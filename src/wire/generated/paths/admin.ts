@@ -12,6 +12,7 @@ export const AdminPaths = {
   Activity: "/quoratepb.Admin/Activity",
   RevisionAt: "/quoratepb.Admin/RevisionAt",
   RangeChecksum: "/quoratepb.Admin/RangeChecksum",
+  Backup: "/quoratepb.Admin/Backup",
   ThrottleAdd: "/quoratepb.Admin/ThrottleAdd",
   ThrottleRemove: "/quoratepb.Admin/ThrottleRemove",
   ThrottleList: "/quoratepb.Admin/ThrottleList",

@@ -4,6 +4,7 @@
 // member responded and reports every connection error as "context deadline exceeded". These
 // commands need the opposite: one member per connection, and the real error as soon as it occurs.
 
+import { printable } from "../../../../base/printable.ts";
 import type { ClientOptions } from "../../../../client/rpc/dial.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Admin } from "../../../../client/rpc/generated/admin.ts";
@@ -126,6 +127,30 @@ export async function writeToOneMember<Response>(
   return client.call(request).catch((error: unknown) => {
     throw combinedError(new Map([[client, error]]));
   });
+}
+
+/**
+ * Tries the endpoints one at a time until a request succeeds, with a warning for each that fails.
+ * Unlike `queryAny`, it never has two requests in flight, which suits slow and expensive ones.
+ * @throws Exit or RpcError if every endpoint fails
+ */
+export async function tryInOrder<Response>(
+  session: CtlSession,
+  request: Request<Response>,
+): Promise<{ readonly client: EndpointClient; readonly response: Response }> {
+  const clients = await endpointClients(session);
+  const errors = new Map<EndpointClient, unknown>();
+  for (const client of clients) {
+    try {
+      return { client, response: await client.call(request) };
+    } catch (error) {
+      errors.set(client, error);
+      if (clients.length > 1) {
+        session.console.err(`warning: ${client.endpoint}: ${printable(failureText(error))}\n`);
+      }
+    }
+  }
+  throw combinedError(errors);
 }
 
 /**

@@ -1,0 +1,71 @@
+// The rules for backups. See problems.ts for the conventions.
+
+import { shortDurationText } from "../../base/duration-text.ts";
+import { printable } from "../../base/printable.ts";
+import type { BackupHealth, Problem } from "../../wire/generated/messages/quorate.ts";
+import { archiveText, backupText, displayName, newProblem } from "../../wire/health-report.ts";
+import { type Cluster, serviceChecks } from "./observation.ts";
+
+export function lostBackupProblems(cluster: Cluster): Problem[] {
+  return cluster.reporting.flatMap((member) => {
+    const { backup } = member.report;
+    if (backup === undefined || backup.lostAgoMs === 0) return [];
+    const name = displayName(member);
+    return newProblem("backup-lost", {
+      severity: "WARNING",
+      memberId: member.id,
+      summary: `${name}'s backups have disappeared from the destination`,
+      details: [
+        `${name} noticed that ${shortDurationText(backup.lostAgoMs)} ago. Earlier points in time may no longer be restorable.`,
+        lastBackupText(name, backup),
+      ],
+      checks: serviceChecks(cluster, member, "logs"),
+      runbook: "backup-failed",
+    });
+  });
+}
+
+export function backupProblems(cluster: Cluster): Problem[] {
+  return cluster.reporting.flatMap((member) => {
+    const { backup } = member.report;
+    if (backup?.failing !== true) return [];
+    const name = displayName(member);
+    const { lastError, uncheckedMs } = backup;
+    const failure =
+      lastError === "" ? `${name}'s backup is overdue` : `${name}'s last backup failed`;
+    return newProblem("backup-failed", {
+      severity: "WARNING",
+      memberId: member.id,
+      summary: uncheckedMs > 0 ? `${name} cannot check that its backups still exist` : failure,
+      details: [
+        ...(lastError === "" ? [] : [`Error: ${printable(lastError)}.`]),
+        lastBackupText(name, backup),
+      ],
+      checks: serviceChecks(cluster, member, "logs"),
+      runbook: "backup-failed",
+    });
+  });
+}
+
+function lastBackupText(name: string, backup: BackupHealth): string {
+  if (backup.ageMs < 0) return `${name} has no verified backup.`;
+  return `Last good backup: ${backupText(backup)}.`;
+}
+
+export function archiveProblems(cluster: Cluster): Problem[] {
+  return cluster.reporting.flatMap((member) => {
+    const archive = member.report.backup?.archive;
+    if (archive?.failing !== true) return [];
+    return newProblem("continuous-backup-failing", {
+      severity: "WARNING",
+      memberId: member.id,
+      summary: `${displayName(member)}'s continuous backup is behind`,
+      details: [
+        `Error: ${printable(archive.lastError)}.`,
+        `Recovery point: ${archiveText(archive)}.`,
+      ],
+      checks: serviceChecks(cluster, member, "logs"),
+      runbook: "backup-failed",
+    });
+  });
+}
