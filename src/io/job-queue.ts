@@ -38,6 +38,11 @@ import { type Requester, stallMeter } from "./stall-meter.ts";
  * Heartbeats tolerate a delay of 100 ms.
  */
 export const SLICE_MS = 4;
+/**
+ * The longest slice of work that must keep up with a saturated member's requests. With its last
+ * step, it stays below 10 ms.
+ */
+export const MAX_SLICE_MS: number = 2 * SLICE_MS;
 /** The slice length while connections are being accepted; see `shortenSlices`. */
 const SHORT_SLICE_MS = 0.5;
 /**

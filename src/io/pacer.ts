@@ -19,7 +19,7 @@
 
 import { assert } from "../base/assert.ts";
 import type { Clock } from "./io.ts";
-import { MAX_STEPS_PER_SLICE, SLICE_MS } from "./job-queue.ts";
+import { MAX_SLICE_MS, MAX_STEPS_PER_SLICE, SLICE_MS } from "./job-queue.ts";
 import { nextIteration, sleep, type Task } from "./task.ts";
 
 /** The fraction of the time for which work that is ahead runs on a busy member. */
@@ -32,9 +32,7 @@ const IDLE_AFTER_MS = 200;
 const MIN_PAUSE_MS = 1;
 /** Caps the pause, so that a step that was slow on a busy host does not stall the work. */
 const MAX_PAUSE_MS = 50;
-/** The bounds of a time slice. With its last step, the longest slice stays below 10 ms. */
 const MIN_SLICE_MS = 1;
-const MAX_SLICE_MS = 2 * SLICE_MS;
 /** Also ends a slice, because the simulated clock does not advance during one. */
 const STEPS_PER_MS = MAX_STEPS_PER_SLICE / SLICE_MS;
 

@@ -282,5 +282,5 @@ test("large responses get more time per iteration if other work takes long", () 
     connection.clock.runImmediates();
     return progress.chunkCount - before;
   };
-  assert.deepEqual([0, 0.1, 4, 100].map(chunksAfter), [2, 2, 8, 16]);
+  assert.deepEqual([0, 0.1, 4, 100].map(chunksAfter), [2, 2, 16, 32]);
 });

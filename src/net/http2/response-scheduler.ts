@@ -16,7 +16,7 @@
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Clock } from "../../io/io.ts";
-import { SLICE_MS } from "../../io/job-queue.ts";
+import { MAX_SLICE_MS } from "../../io/job-queue.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import {
   LARGE_RESPONSE_BACKLOG_BYTES,
@@ -28,14 +28,8 @@ import {
 import { ErrorCode } from "./frames.ts";
 import type { Http2Stream } from "./stream.ts";
 
-/**
- * On a saturated member, an iteration takes many milliseconds, and one fixed batch per iteration
- * would be too slow to finish a large list before its revision is compacted. A batch may therefore
- * continue for this fraction of the time since the previous one, up to `SLICE_MS`.
- */
-const SHARE_OF_OTHER_WORK = 0.5;
-/** Limits such a batch to about `SLICE_MS` of work, even if the clock does not advance. */
-const MAX_BATCH_BYTES = 8 * LARGE_RESPONSE_BATCH_BYTES;
+/** Limits a batch to about `MAX_SLICE_MS` of work, even if the clock does not advance. */
+const MAX_BATCH_BYTES = 16 * LARGE_RESPONSE_BATCH_BYTES;
 
 /** The part of a connection's sender that the scheduler drives. */
 export interface ResponseFeeder {
@@ -112,8 +106,11 @@ export class ResponseScheduler {
     // Limit time as well as bytes, because a chunk of many small KeyValues is much slower to
     // encode.
     let nowMs = this.#clock.monotonicMs();
-    const untilMs = nowMs + SLICE_MS;
-    const shareEndMs = nowMs + (nowMs - this.#lastBatchEndMs) * SHARE_OF_OTHER_WORK;
+    const untilMs = nowMs + MAX_SLICE_MS;
+    // On a saturated member, an iteration takes many milliseconds, and one fixed batch per
+    // iteration would be too slow to finish a large list before its revision is compacted. The
+    // client would then list again. So a batch may take as long as the rest of the iteration did.
+    const shareEndMs = nowMs + (nowMs - this.#lastBatchEndMs);
     while (this.#queue.length > 0 && sentBytes < MAX_BATCH_BYTES) {
       if (sentBytes >= LARGE_RESPONSE_BATCH_BYTES && nowMs >= shareEndMs) break;
       const chunkBytes = LARGE_RESPONSE_CHUNK_BYTES / (this.#hasFewResponses ? 1 : 4);
