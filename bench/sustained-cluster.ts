@@ -6,7 +6,7 @@ import { createInterface } from "node:readline";
 import { type BenchCluster, sumMetric } from "./cluster-servers.ts";
 import { capture } from "./loads.ts";
 import { round } from "./rows.ts";
-import { type Certificate, cpuSeconds, untilIdle } from "./servers.ts";
+import { type Certificate, cpuSeconds, dropPageCache, untilIdle } from "./servers.ts";
 
 const OBJECT_BYTES = 10_000;
 const API_SERVERS = 3;
@@ -111,9 +111,11 @@ export class LoadedCluster {
   }
 
   /** Rewrites `garbage` objects, and then compacts the whole history. */
-  async timeCompaction(garbage: number): Promise<Cost> {
+  async timeCompaction(garbage: number, pageCache: "warm" | "cold" = "warm"): Promise<Cost> {
     const revision = await this.rewrite(garbage, 1);
-    const client = this.cluster.members[0]!.connect();
+    const member = this.cluster.members[0]!;
+    if (pageCache === "cold") dropPageCache(member.config.dataDir);
+    const client = member.connect();
     const compact = async (): Promise<number> => {
       const startMs = performance.now();
       await client.kv.compact({ revision, physical: true }, { timeoutMs: TIMEOUT_MS });

@@ -65,6 +65,8 @@ const RAMP_UP_PERIODS = 2;
 const MIN_COMPLETIONS = 2;
 const LARGE_LIVE_BYTES = 16e9;
 const LARGE_TOTAL_BYTES = 30e9;
+/** Above half of the quota, auto-maintenance would compact ahead of the API servers. */
+const LARGE_QUOTA_BYTES = 80e9;
 /**
  * Kubernetes retains up to two periods of history, so the rate determines the database size. This
  * rate, 25 MB/s, is the highest at which the history takes about half of `LARGE_TOTAL_BYTES`.
@@ -142,6 +144,15 @@ export const SUSTAINED_SCENARIOS: readonly Scenario[] = [
     measure: measureLowMemory,
   },
   {
+    name: "compaction-scaling",
+    workload: "Compaction of scattered garbage, cold page cache, no other load",
+    members: 1,
+    isQuorateOnly: true,
+    quotaBytes: LARGE_QUOTA_BYTES,
+    diskBytes: 20e9,
+    measure: measureCompactionScaling,
+  },
+  {
     name: "large",
     workload: "30 GB, half of it history, at most 2,500 updates/s",
     members: 1,
@@ -149,8 +160,7 @@ export const SUSTAINED_SCENARIOS: readonly Scenario[] = [
     periodSeconds: 300,
     hasLists: true,
     isQuorateOnly: true,
-    // Above half of the quota, auto-maintenance would compact ahead of the API servers.
-    quotaBytes: 80e9,
+    quotaBytes: LARGE_QUOTA_BYTES,
     diskBytes: 42e9,
     measure: measureLarge,
   },
@@ -183,6 +193,40 @@ async function measureIdleCompaction(loaded: LoadedCluster): Promise<Outcome> {
       ["CPU time", "ms", 1000 * cpuSeconds, { maxRatio: 0.2 }],
     ],
   };
+}
+
+/**
+ * Compacts the same amounts of garbage, scattered over the whole database, at two sizes. The page
+ * cache is cold at both, because otherwise only the larger database would be read from the disk.
+ */
+async function measureCompactionScaling(
+  loaded: LoadedCluster,
+  { scale }: Settings,
+): Promise<Outcome> {
+  const amounts = [loaded.objects / 100, loaded.objects / 10];
+  const timeCompactions = async (): Promise<number[]> => {
+    const gigabytes = round((await loaded.databaseBytes()) / 1e9);
+    const times: number[] = [];
+    for (const garbage of amounts) {
+      const what = `compaction of ${garbage} revisions in ${gigabytes} GB`;
+      const compact = () => loaded.timeCompaction(garbage, "cold");
+      times.push((await medianCost(loaded, what, compact)).seconds);
+    }
+    return times;
+  };
+  const bytesPerObject = (await loaded.databaseBytes()) / loaded.objects;
+  const small = await timeCompactions();
+  await loaded.growTo(Math.round((scale * LARGE_LIVE_BYTES) / bytesPerObject));
+  const large = await timeCompactions();
+  const measurements = amounts.flatMap((garbage, at): Measurement[] => {
+    const amount = `${garbage.toLocaleString("en-US")} revisions`;
+    return [
+      [`${amount} in 1 GB`, "ms", 1000 * small[at]!],
+      [`${amount} in 16 GB`, "ms", 1000 * large[at]!],
+      [`${amount}, 16 GB relative to 1 GB`, "×", large[at]! / small[at]!, { max: 1.5 }],
+    ];
+  });
+  return { measurements };
 }
 
 async function measureLists(loaded: LoadedCluster): Promise<Outcome> {
@@ -432,14 +476,7 @@ async function retry(request: () => Promise<unknown>): Promise<void> {
 async function measureLarge(loaded: LoadedCluster, settings: Settings): Promise<Outcome> {
   const { scale } = settings;
   const bytesPerObject = (await loaded.databaseBytes()) / loaded.objects;
-  const garbage = loaded.objects / 10;
-  const timeCompaction = async (): Promise<number> => {
-    const what = `compaction of ${garbage} revisions in ${round((await loaded.databaseBytes()) / 1e9)} GB`;
-    return (await medianCost(loaded, what, () => loaded.timeCompaction(garbage))).seconds;
-  };
-  const smallSeconds = await timeCompaction();
   await loaded.growTo(Math.round((scale * LARGE_LIVE_BYTES) / bytesPerObject));
-  const largeSeconds = await timeCompaction();
   const historyBytes = scale * LARGE_TOTAL_BYTES - (await loaded.databaseBytes());
   const compactTo = await writeHistory(loaded, historyBytes / bytesPerObject / 2);
   const rate = Math.round(scale * LARGE_MAX_RATE);
@@ -450,9 +487,6 @@ async function measureLarge(loaded: LoadedCluster, settings: Settings): Promise<
       ...summarize(periods),
       ["longest compaction", "s", longest, { max: 0.99 * settings.periodSeconds }],
       ...countErrors(periods),
-      ["idle compaction of 100 MB in 1 GB", "ms", 1000 * smallSeconds],
-      ["idle compaction of 100 MB in 16 GB", "ms", 1000 * largeSeconds],
-      ["16 GB relative to 1 GB", "×", largeSeconds / smallSeconds, { max: 1.5 }],
     ],
   };
 }
