@@ -102,6 +102,8 @@ export interface TestOptions {
   readonly debtAllowanceBytes?: number | undefined;
   /** Overrides the size of the bulk window. Writes that exceed it count as bulk writes. */
   readonly bulkWindowBytes?: number | undefined;
+  /** Overrides the size above which a Range response is streamed. */
+  readonly maxInPlaceRangeBytes?: number | undefined;
   /** Overrides some of `defaultWatchLimits`. */
   readonly watchLimits?: Partial<WatchLimits> | undefined;
   /** The WAL that may be kept for a lagging follower. Default: derived from the database's size. */

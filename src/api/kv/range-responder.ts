@@ -72,7 +72,8 @@ export class RangeResponder {
     // The callback runs later, if a Raft snapshot or a defragmentation cannot wait for the client.
     const sizedRange = new SizedRange(this.#member.mvcc, bytes, view, () => streamedRange.abort());
     const isMeasured = sizedRange.measure(FIRST_STEP_MEASURED_KEYS);
-    if (isMeasured && sizedRange.sizeBytes <= MAX_IN_PLACE_BYTES) {
+    const maxInPlaceBytes = this.#member.options.maxInPlaceRangeBytes ?? MAX_IN_PLACE_BYTES;
+    if (isMeasured && sizedRange.sizeBytes <= maxInPlaceBytes) {
       sizedRange.close();
       // Do not sort a small range twice.
       const { sorted } = sizedRange;

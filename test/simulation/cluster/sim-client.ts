@@ -7,7 +7,7 @@ import type { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
 import { trackRequestId } from "./request-ids.ts";
 import { checkResponse, type SentRequest } from "./responses.ts";
-import { SimCall } from "./sim-call.ts";
+import { SimCall, SlowCall } from "./sim-call.ts";
 import type { SimNode } from "./sim-node.ts";
 
 /** Longer than any server-side timeout. */
@@ -26,6 +26,8 @@ export class SimClient {
   username = "root";
   /** False for a client whose owner checks the responses itself. */
   checksResponses = true;
+  /** If set, large responses are streamed, and this returns the pause before each chunk. */
+  nextPauseMs: (() => number) | undefined;
   lastSent: SentRequest | undefined;
 
   constructor(number: number, cluster: SimCluster, random: SimRandom) {
@@ -94,15 +96,24 @@ export class SimClient {
       const text = isResponse ? "ok" : response.message;
       cluster.world.schedule.after(this.random.between(...LATENCY_MS), () => end(response, text));
     };
-    const call = new SimCall((response) => {
+    const call = this.#newCall(node, (response) => {
       node.openCalls.delete(call);
       if (isSynchronous) syncResponse = response;
       else onResponse(response);
-    }, this.username);
+    });
     node.openCalls.add(call);
     const { request } = sent;
     trackRequestId(sent, () => method.handle(call, request, 0, request.length));
     isSynchronous = false;
     if (syncResponse !== undefined) onResponse(syncResponse);
+  }
+
+  #newCall(node: SimNode, done: (response: Uint8Array | RpcError) => void): SimCall {
+    const { nextPauseMs, username, cluster } = this;
+    if (nextPauseMs === undefined) return new SimCall(done, username);
+    return new SlowCall(done, username, (read) => {
+      cluster.count("check streamed response");
+      node.machine.clock.after(nextPauseMs(), read);
+    });
   }
 }

@@ -63,7 +63,7 @@ export class SimNode {
   /** True while the member accepts client requests. */
   isReady = false;
   /** The clients' calls that the member has not responded to. */
-  readonly openCalls: Set<{ isCanceled: boolean }> = new Set();
+  readonly openCalls: Set<{ disconnect(): void }> = new Set();
   /** True after SIGTERM, until the process exits. */
   isStopping = false;
   /** The number of times a process has been started on this node. */
@@ -202,7 +202,7 @@ export class SimNode {
 
   #disconnectClients(): void {
     this.isReady = false;
-    for (const call of this.openCalls) call.isCanceled = true;
+    for (const call of this.openCalls) call.disconnect();
     this.openCalls.clear();
   }
 

@@ -83,6 +83,7 @@ export const OPERATIONS = [
   "range",
   "serializable",
   "past",
+  "slowList",
   "txn",
   "delete",
   "compact",
@@ -117,6 +118,7 @@ const WEIGHTS: Readonly<Record<OperationKind, number>> = {
   range: 16,
   serializable: 6,
   past: 4,
+  slowList: 2,
   txn: 10,
   delete: 6,
   compact: 3,
@@ -254,6 +256,8 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
         ? drawBackup(root.fork("backup"), features, isLong)
         : undefined,
       debtAllowanceBytes: root.fork("debt").pick([undefined, 200, 5000]),
+      // Only the calls of the "slowList" operation can stream.
+      maxInPlaceRangeBytes: 0,
       ...root.fork("fairness").pick(FAIRNESS_OPTIONS),
       archiveQueueBytes: root.fork("archive queue").pick([undefined, 2000]),
       walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),

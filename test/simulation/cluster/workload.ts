@@ -2,6 +2,7 @@
 // response, and pause. Every written value is unique, so a wrong value identifies its write.
 
 import { QUOTA_KEY_PREFIX } from "../../../src/server/admission/quota-keys.ts";
+import { READER_GRACE_MS } from "../../../src/server/maintenance/compactor.ts";
 import {
   decodeRangeRequest,
   encodeDeleteRangeRequest,
@@ -45,6 +46,8 @@ import type { OperationKind } from "./swarm.ts";
 import { require } from "./violation.ts";
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
+/** Long enough that a compaction may abort the reader. */
+const MAX_STALL_MS = 3 * READER_GRACE_MS;
 const NOTHING = new Uint8Array(0);
 /** The prefix of all keys in runs that set a quota for it. */
 const QUOTA_PREFIX = "k/";
@@ -128,6 +131,10 @@ export class Workload {
         break;
       case "past":
         this.#range(client, { revision: this.#pastRevision(random, 2) }, done);
+        break;
+      case "slowList":
+        this.#slowList(client);
+        done(NOTHING);
         break;
       case "txn":
         this.#txn(client, done);
@@ -270,6 +277,16 @@ export class Workload {
     });
     const what = `${more.serializable === true ? "serializable " : ""}range ${key}`;
     client.send(`${what} ${more.revision ?? ""}`, "/etcdserverpb.KV/Range", request, done);
+  }
+
+  /** Lists all keys in the background, and stalls once, so that compactions have to wait. */
+  #slowList({ number, random, node }: SimClient): void {
+    const reader = new SimClient(number, this.cluster, random);
+    let chunksUntilStall = random.below(4);
+    reader.node = node;
+    reader.nextPauseMs = () => random.between(0, chunksUntilStall-- === 0 ? MAX_STALL_MS : 10);
+    const everything = { key: bytes(this.cluster.plan.firstKey), rangeEnd: bytes("\0") };
+    this.#range(reader, everything, () => {});
   }
 
   #interval(random: SimRandom): [string, string] {
