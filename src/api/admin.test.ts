@@ -186,7 +186,7 @@ test("writers counts the writes rejected during a NOSPACE alarm", () => {
   );
 });
 
-test("the forecast uses the growth of the last hour", () => {
+test("the forecast projects steady growth", () => {
   const harness = new Harness({ quotaBackendBytes: 100 << 20 });
   for (let minute = 0; minute < 30; minute++) {
     for (let i = 0; i < 10; i++) harness.put(`/data/${minute}.${i}`, "x".repeat(10_000));

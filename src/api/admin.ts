@@ -196,7 +196,7 @@ function revisionAt(
   // The member periodically samples its current revision. The samples carry monotonic times, so
   // that they stay valid when the wall clock is corrected. This offset converts them to Unix time.
   const offsetMs = nowUnixMs - clock.monotonicMs();
-  const samples = usage.timeSeries.revisions();
+  const samples = usage.timeSeries.readings("revision");
   const index = samples.findLastIndex(({ atMs }) => atMs + offsetMs <= unixMs);
   const sample = samples[index];
   if (sample === undefined) {
@@ -211,9 +211,9 @@ function revisionAt(
   return {
     header: member.headers.encode(),
     unixMs,
-    revision: sample.revision,
+    revision: sample.value,
     sampleUnixMs: Math.round(sample.atMs + offsetMs),
-    nextRevision: samples[index + 1]?.revision ?? mvcc.currentRevision,
+    nextRevision: samples[index + 1]?.value ?? mvcc.currentRevision,
   };
 }
 

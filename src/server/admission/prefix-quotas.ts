@@ -26,6 +26,7 @@ import { PutView, viewPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
 import type { Waiter } from "../replication/proposals.ts";
+import { LONG_WINDOW_MS, recentGrowthPerMs } from "../usage/growth.ts";
 import { MAX_QUOTAS, type PrefixQuota, parseQuota, QUOTA_KEY_PREFIX } from "./quota-keys.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 
@@ -232,11 +233,9 @@ const SIZE_CACHE_MS_PER_KEY = 0.02;
 /** Bytes of a record besides its key and value: revision, tags, lengths. */
 const RECORD_BYTES = 40;
 
-/**
- * The interval between usage samples. The growth rate is measured against the older of the last two
- * samples.
- */
-const GROWTH_PERIOD_MS: number = 30 * 60_000;
+/** The interval between the usage samples from which the growth rate is estimated. */
+const SAMPLE_INTERVAL_MS: number = 2 * 60_000;
+const MAX_SAMPLES: number = LONG_WINDOW_MS / SAMPLE_INTERVAL_MS;
 
 interface UsageSample {
   readonly atMs: number;
@@ -264,7 +263,7 @@ export class PrefixUsageTracker {
   #cachedBytes = 0;
   #cacheExpiresMs = Number.NEGATIVE_INFINITY;
   #isScanning = false;
-  #samples: UsageSample[] = [];
+  readonly #samples: UsageSample[] = [];
 
   constructor(mvcc: Mvcc, prefix: string, clock: Clock) {
     this.#mvcc = mvcc;
@@ -293,17 +292,19 @@ export class PrefixUsageTracker {
     return this.#cachedBytes;
   }
 
-  /** The baseline for the growth rate; undefined until the first sample. */
-  get baseline(): UsageSample | undefined {
-    return this.#samples[0];
+  /** Returns the sustained growth per millisecond, given the current value of the measure. */
+  growthPerMs(measure: "bytes" | "keys", value: number): number {
+    const readings = this.#samples.map((sample) => ({ atMs: sample.atMs, value: sample[measure] }));
+    return recentGrowthPerMs([...readings, { atMs: this.#clock.monotonicMs(), value }]);
   }
 
   /** Records a usage sample if one is due. Call it periodically. */
   sampleUsage(): void {
     const atMs = this.#clock.monotonicMs();
     const last = this.#samples.at(-1);
-    if (this.#isScanning || (last !== undefined && atMs - last.atMs < GROWTH_PERIOD_MS)) return;
-    this.#samples = [...this.#samples.slice(-1), { atMs, bytes: this.bytes(), keys: this.keys() }];
+    if (this.#isScanning || (last !== undefined && atMs - last.atMs < SAMPLE_INTERVAL_MS)) return;
+    this.#samples.push({ atMs, bytes: this.bytes(), keys: this.keys() });
+    if (this.#samples.length > MAX_SAMPLES) this.#samples.shift();
   }
 
   /**

@@ -160,9 +160,25 @@ test("a growing prefix has a projected time to exhaustion", () => {
   assert.ok(cluster.awaitResponses());
   const { prefixQuotas, problems } = cluster.report(1);
   const quotaOf = (prefix: string) => prefixQuotas.find(({ scope }) => scope === prefix)!;
-  assert.equal(Math.round(quotaOf("/jobs/").exhaustedInMs / 3600_000), 2);
+  const hours = quotaOf("/jobs/").exhaustedInMs / 3600_000;
+  assert.ok(hours > 1.5 && hours < 3, `${hours}`);
   assert.equal(quotaOf("/idle/").exhaustedInMs, -1);
   assert.match(problems[0]!.summary, /^prefix quota \/jobs\/ .* is projected to run out in/);
+});
+
+test("an import, and a member's catch-up with it, are not projected as growth", () => {
+  const cluster = new StatusCluster(3, { quotaBackendBytes: 4e6, tickMs: 1000, electionMs: 5000 });
+  cluster.put(cluster.member(1), "quorate.io/quotas//data/", ":400");
+  cluster.world.runFor(30_000);
+  cluster.kill(3);
+  for (let n = 0; n < 220; n++) cluster.put(cluster.member(1), `/data/${n}`, "x".repeat(10_000));
+  assert.ok(cluster.awaitResponses());
+  cluster.start(3);
+  cluster.world.runFor(11 * MINUTE_MS);
+  const { summary, status, members } = cluster.report(1);
+  assert.equal(status, "HEALTHY", summary);
+  const { used, limit } = members[2]!.report!.resources[0]!;
+  assert.ok(used > limit / 2, `${used}`);
 });
 
 test("failed requests stop counting after about a minute", () => {

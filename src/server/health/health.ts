@@ -67,11 +67,6 @@ const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
 const LATENCY_WINDOW_MINUTES = 10;
 /** A median latency is reported only with at least this many samples, which take five minutes. */
 const MIN_LATENCY_SAMPLES = 30;
-/**
- * Growth is projected only after it has been measured for this long, because a shorter measurement
- * does not predict the next few days.
- */
-const MIN_FORECAST_WINDOW_MS: number = 10 * 60_000;
 
 /** The state of automatic backups; see `Backups`. */
 interface BackupStatus {
@@ -432,24 +427,20 @@ export class Health {
       kind: "backend-quota",
       used: compactsAllHistory ? Math.min(now.inUseBytes, compactedBytes) : now.inUseBytes,
       limit: state.quota.quotaBytes,
-      growthPerMs: rates.windowMs < MIN_FORECAST_WINDOW_MS ? 0 : growthPerMs,
+      growthPerMs,
     });
   }
 
   #prefixQuotas(): Resource[] {
-    const { prefixQuotas, clock } = this.#deps;
+    const { prefixQuotas } = this.#deps;
     return prefixQuotas.states.flatMap(({ prefix, quota, tracker }): Resource[] => {
       // A string is the reason why the quota is not enforced.
       if (typeof quota === "string") return [];
       const scope = printable(Buffer.from(prefix, "latin1").toString());
-      const now = { atMs: clock.monotonicMs(), bytes: tracker.bytes(), keys: tracker.keys() };
-      const earlier = tracker.baseline ?? now;
-      const windowMs = now.atMs - earlier.atMs;
       const evaluate = (measure: "bytes" | "keys", limit: number): Resource[] => {
         if (!Number.isFinite(limit)) return [];
-        const used = now[measure];
-        const growthPerMs =
-          windowMs < MIN_FORECAST_WINDOW_MS ? 0 : (used - earlier[measure]) / windowMs;
+        const used = tracker[measure]();
+        const growthPerMs = tracker.growthPerMs(measure, used);
         const unit = measure === "bytes" ? "bytes" : "count";
         return [evaluateResource({ kind: "prefix-quota", scope, unit, used, limit, growthPerMs })];
       };

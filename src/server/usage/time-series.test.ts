@@ -64,15 +64,23 @@ test("a gauge has a trend only after six hours of samples", () => {
   assert.ok(Math.abs(perHour - 1e6) < 5e4, `${perHour}`);
 });
 
+test("a single step is not a trend", () => {
+  const history = new TimeSeries();
+  for (let hour = 0; hour <= 12; hour += 1 / 12) {
+    history.record({ ...sample(hour * 3600_000, 0), disk_used_bytes: hour < 2 ? 1e9 : 9e9 });
+  }
+  assert.equal(history.trend("disk_used_bytes"), 0);
+});
+
 test("revisions keep their exact times, become sparse after an hour, and omit stale samples", () => {
   const series = new TimeSeries();
   const intervalMs = STEP_MS + 7;
   for (let step = 0; step < 400; step++) {
     series.record({ ...sample(step * intervalMs, step), isStale: step === 398 });
   }
-  const samples = series.revisions();
-  assert.ok(samples.every(({ atMs, revision }) => atMs === revision * intervalMs));
-  const revisions = samples.map(({ revision }) => revision);
+  const samples = series.readings("revision");
+  assert.ok(samples.every(({ atMs, value }) => atMs === value * intervalMs));
+  const revisions = samples.map(({ value }) => value);
   assert.deepEqual(revisions.slice(0, 4), [0, 30, 40, 41]);
   assert.deepEqual(revisions.slice(-2), [397, 399]);
 });

@@ -3,6 +3,13 @@
 // buffers, 119 KB in total.
 
 import type { Histogram } from "../../base/metrics.ts";
+import {
+  cumulativeIncreases,
+  LONG_WINDOW_MS,
+  type Reading,
+  recentGrowthPerMs,
+  sustainedGrowthPerMs,
+} from "./growth.ts";
 
 /**
  * How the stored value is derived from a reading. "gauge" stores the reading unchanged. "increase"
@@ -63,12 +70,8 @@ interface Series {
   readonly values: readonly number[];
 }
 
-interface RevisionSample {
-  readonly atMs: number;
-  readonly revision: number;
-}
-
 const HOUR_MS = 3600_000;
+const DAY_MS: number = 24 * HOUR_MS;
 const UNKNOWN = -1;
 const PERCENTILE = 0.99;
 /** Tolerance for timers that fire early. */
@@ -139,13 +142,13 @@ export class SampleRing {
     return SERIES.map(([name, unit], at) => ({ name, unit, values: this.#newestValues(at) }));
   }
 
-  /** Returns the sampled revisions that are neither missed nor stale, oldest first. */
-  revisions(): RevisionSample[] {
-    const values = this.values("revision");
+  /** Returns a gauge's values that are neither unknown nor stale, oldest first. */
+  readings(name: SeriesName): Reading[] {
+    const values = this.values(name);
     const first = this.#appendedCount - values.length;
     return values
-      .map((revision, i) => ({ revision, atMs: this.#timesMs[(first + i) % this.#capacity]! }))
-      .filter(({ atMs }) => !Number.isNaN(atMs));
+      .map((value, i) => ({ value, atMs: this.#timesMs[(first + i) % this.#capacity]! }))
+      .filter(({ value, atMs }) => value !== UNKNOWN && !Number.isNaN(atMs));
   }
 
   #appendRow(atMs: number): Float64Array {
@@ -198,11 +201,6 @@ function quantile(
   return bounds.at(-1);
 }
 
-// Growth estimation. Space that compaction and defragmentation reclaim must not offset the growth,
-// so only increases are summed. Increases are measured once a minute. At a finer resolution, pages
-// that one commit frees and the next reuses would count as growth.
-
-const GROWTH_STEP_MS = 60_000;
 /**
  * The minimum time span of samples from which `trend` is computed. A shorter span is misleading,
  * because a new process is still filling its caches and WAL.
@@ -228,7 +226,7 @@ interface GrowthRates {
 
 export class TimeSeries {
   readonly hour: SampleRing = new SampleRing(10_000, HOUR_MS);
-  readonly day: SampleRing = new SampleRing(300_000, 24 * HOUR_MS);
+  readonly day: SampleRing = new SampleRing(300_000, DAY_MS);
 
   record(sample: Sample): void {
     this.hour.record(sample);
@@ -236,17 +234,20 @@ export class TimeSeries {
   }
 
   /**
-   * Returns a gauge's increase per millisecond over the last day, or 0 if there is too little data.
+   * Returns a gauge's sustained increase per millisecond over the last day, or 0 if there is too
+   * little data.
    */
   trend(name: SeriesName): number {
-    const values = this.day.values(name).filter((value) => value >= 0);
-    const windowMs = (values.length - 1) * this.day.stepMs;
-    return windowMs < MIN_TREND_MS ? 0 : Math.max(0, values.at(-1)! - values[0]!) / windowMs;
+    const readings = this.day.readings(name);
+    if (readings.length * this.day.stepMs < MIN_TREND_MS) return 0;
+    return sustainedGrowthPerMs(readings, DAY_MS);
   }
 
-  /** Returns the sampled revisions of the last day, oldest first. */
-  revisions(): RevisionSample[] {
-    return [...this.day.revisions(), ...this.hour.revisions()].sort((a, b) => a.atMs - b.atMs);
+  /** Returns a gauge's readings of the last day at the best resolution, oldest first. */
+  readings(name: SeriesName): Reading[] {
+    const fine = this.hour.readings(name);
+    const fineFromMs = fine[0]?.atMs ?? Number.POSITIVE_INFINITY;
+    return [...this.day.readings(name).filter(({ atMs }) => atMs < fineFromMs), ...fine];
   }
 
   /** Returns the known values of the last `minutes` minutes, oldest first. */
@@ -255,33 +256,22 @@ export class TimeSeries {
     return this.hour.values(name, count).filter((value) => value >= 0);
   }
 
-  /** Returns the growth rates of the last hour, up to `now`. */
+  /** Returns the recent sustained growth rates (growth.ts), up to `now`. */
   rates(now: SizeSample): GrowthRates {
-    const { hour } = this;
-    const stride = GROWTH_STEP_MS / hour.stepMs;
-    const gaugeValues = (name: SeriesName, last: number): number[] => {
-      const values = hour.values(name).filter((value, at) => at % stride === 0 && value >= 0);
-      return [...values, last];
-    };
-    const count = hour.values("revision").length;
-    const windowMs = count === 0 ? 0 : (count - 1) * hour.stepMs + now.atMs - hour.lastMs;
-    const perMs = (amount: number): number => (windowMs === 0 ? 0 : amount / windowMs);
-    const live = gaugeValues("live_bytes", now.liveBytes);
-    const revisions = gaugeValues("revision", now.revision);
+    const upToNow = (name: SeriesName, value: number): Reading[] => [
+      ...this.readings(name),
+      { atMs: now.atMs, value },
+    ];
+    const increasePerMs = (name: SeriesName, value: number): number =>
+      recentGrowthPerMs(cumulativeIncreases(upToNow(name, value)));
+    const revisions = upToNow("revision", now.revision);
     return {
-      windowMs,
-      inUseBytesPerMs: perMs(sumOfIncreases(gaugeValues("db_in_use_bytes", now.inUseBytes))),
-      // Live data can shrink and grow again, so use the net change over the window.
-      liveBytesPerMs: perMs(now.liveBytes - live[0]!),
-      historyBytesPerMs: perMs(sumOfIncreases(gaugeValues("history_bytes", now.historyBytes))),
-      revisionsPerMs: perMs(now.revision - revisions[0]!),
+      windowMs: Math.min(LONG_WINDOW_MS, now.atMs - revisions[0]!.atMs),
+      inUseBytesPerMs: increasePerMs("db_in_use_bytes", now.inUseBytes),
+      // Live data can shrink and grow again, so use the net change.
+      liveBytesPerMs: recentGrowthPerMs(upToNow("live_bytes", now.liveBytes)),
+      historyBytesPerMs: increasePerMs("history_bytes", now.historyBytes),
+      revisionsPerMs: recentGrowthPerMs(revisions),
     };
   }
-}
-
-function sumOfIncreases(gaugeValues: readonly number[]): number {
-  let sum = 0;
-  for (let i = 1; i < gaugeValues.length; i++)
-    sum += Math.max(0, gaugeValues[i]! - gaugeValues[i - 1]!);
-  return sum;
 }
