@@ -372,3 +372,37 @@ tests:
             exp_annotations:
               summary: n2 is out of service because its database is corrupted.
               runbook_url: docs/runbooks/corrupted-member.md
+
+  - name: a repair, a crash loop and config drift
+    interval: 1m
+    input_series:
+      - { series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="n1"}', values: 0x70 }
+      - { series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="n2"}', values: 30x70 }
+      - { series: 'process_start_time_seconds{job="etcd", instance="n1"}', values: 0x5 300x65 }
+      - { series: 'process_start_time_seconds{job="etcd", instance="n2"}', values: 0+60x4 240x65 }
+      - { series: 'quorate_setting_info{job="etcd", instance="n1", flag="pre-vote", value="true"}', values: 1x70 }
+      - { series: 'quorate_setting_info{job="etcd", instance="n2", flag="pre-vote", value="true"}', values: 1x70 }
+      - { series: 'quorate_setting_info{job="etcd", instance="n1", flag="max-txn-ops", value="128"}', values: 1x70 }
+      - { series: 'quorate_setting_info{job="etcd", instance="n2", flag="max-txn-ops", value="64"}', values: 1x70 }
+    alert_rule_test:
+      - alertname: EtcdMemberRepaired
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n2, severity: warning }
+            exp_annotations:
+              summary: n2 has repaired its corrupted database. Check its disk and memory.
+              runbook_url: docs/runbooks/corrupted-member.md
+      - alertname: EtcdMemberRestarting
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n2, severity: warning }
+            exp_annotations:
+              summary: n2 has restarted 4 times recently.
+              runbook_url: docs/runbooks/member-down.md
+      - alertname: EtcdConfigDrift
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: { job: etcd, flag: max-txn-ops, severity: warning }
+            exp_annotations:
+              summary: The members have different values of --max-txn-ops.
+              runbook_url: docs/runbooks/config-drift.md

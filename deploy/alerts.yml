@@ -62,6 +62,22 @@ groups:
         annotations:
           summary: The leader has changed {{ $value | humanize }} times recently.
           runbook_url: docs/runbooks/no-leader.md
+      - alert: EtcdMemberRestarting
+        expr: |
+          changes(
+            process_start_time_seconds{job=~".*etcd.*"}[15m] # threshold: restartsWindowMinutes
+          ) > 3 # threshold: restartsWarningCount
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times recently."
+          runbook_url: docs/runbooks/member-down.md
+      - alert: EtcdConfigDrift
+        expr: count by (job, flag) (count by (job, flag, value) (quorate_setting_info)) > 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: The members have different values of --{{ $labels.flag }}.
+          runbook_url: docs/runbooks/config-drift.md
 
       # Data and capacity.
       - alert: EtcdMemberDiverged
@@ -90,6 +106,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot serve requests because its disk is stalled."
           runbook_url: docs/runbooks/stalled-disk.md
+      - alert: EtcdMemberRepaired
+        expr: |
+          time() - (quorate_last_repair_timestamp_seconds > 0) < 86400 # threshold: repairWarningSeconds
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has repaired its corrupted database. Check its disk and memory."
+          runbook_url: docs/runbooks/corrupted-member.md
       - alert: EtcdNoSpace
         expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
         labels: { severity: critical }

@@ -8,7 +8,8 @@ import { shortDurationText } from "../base/duration-text.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { PrefixQuotas } from "../server/admission/prefix-quotas.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
-import type { Audience, Health } from "../server/health/health.ts";
+import type { Health } from "../server/health/health.ts";
+import type { Audience } from "../server/health/redaction.ts";
 import type { AutoMaintenance } from "../server/maintenance/auto-maintenance.ts";
 import { estimateDefragmentedBytes } from "../server/maintenance/policy.ts";
 import {

@@ -55,6 +55,14 @@ interface HealthThresholds {
    */
   readonly leaderChangesWarningCount: number;
   readonly leaderChangesWindowMinutes: number;
+  /**
+   * More than this number of restarts of one member within `restartsWindowMinutes` triggers a
+   * warning. For the same time after a restart, members may have different settings.
+   */
+  readonly restartsWarningCount: number;
+  readonly restartsWindowMinutes: number;
+  /** How long a repair triggers a warning, so that one at night is still seen the next day. */
+  readonly repairWarningSeconds: number;
   /** Thresholds for the fraction of failed requests. Reads and writes are evaluated separately. */
   readonly failedRequestsWarningRatio: number;
   readonly failedRequestsCriticalRatio: number;
@@ -77,6 +85,9 @@ export const THRESHOLDS: HealthThresholds = {
   stallWarningSeconds: 0.25,
   leaderChangesWarningCount: 3,
   leaderChangesWindowMinutes: 15,
+  restartsWarningCount: 3,
+  restartsWindowMinutes: 15,
+  repairWarningSeconds: DAY_SECONDS,
   failedRequestsWarningRatio: 0.05,
   failedRequestsCriticalRatio: 0.5,
   failedRequestsMinCount: 10,

@@ -1,8 +1,9 @@
 // Helpers for `HealthReport` (proto/quorate.proto) that the server, etcdctl and the console share.
 
 import { shortDurationText } from "../base/duration-text.ts";
-import { countOf, percentOf } from "../base/english.ts";
+import { countOf, listOf, percentOf } from "../base/english.ts";
 import { humanSize } from "../base/human-size.ts";
+import { printable } from "../base/printable.ts";
 import type {
   ArchiveHealth,
   BackupHealth,
@@ -17,6 +18,7 @@ import type {
 export type Runbook =
   | "backup-failed"
   | "certificates"
+  | "config-drift"
   | "corrupted-member"
   | "database-space"
   | "disk-space"
@@ -94,6 +96,35 @@ export function requestTotals(members: readonly MemberHealth[]): RequestCounts {
     writes: sum("writes"),
     failedWrites: sum("failedWrites"),
   };
+}
+
+/** Limits the work and the output that a peer's malformed report can cause. */
+const MAX_SETTINGS = 50;
+
+/**
+ * Returns "--max-txn-ops is 128 on m1 and m2; 64 on m3" for each setting that differs between the
+ * reachable members. A member whose version does not report a setting is left out.
+ */
+export function settingDifferences(members: readonly MemberHealth[]): string[] {
+  const byFlag = new Map<string, Map<string, string[]>>();
+  for (const member of members.filter(({ reachable }) => reachable)) {
+    for (const { flag, value } of member.report?.settings.slice(0, MAX_SETTINGS) ?? []) {
+      const namesByValue = byFlag.get(flag) ?? new Map<string, string[]>();
+      namesByValue.set(value, [...(namesByValue.get(value) ?? []), displayName(member)]);
+      byFlag.set(flag, namesByValue);
+    }
+  }
+  return [...byFlag]
+    .filter(([, namesByValue]) => namesByValue.size > 1)
+    .map(([flag, namesByValue]) => {
+      const values = [...namesByValue].map(([value, names]) => `${value} on ${listOf(names)}`);
+      return printable(`--${flag} is ${values.join("; ")}`);
+    });
+}
+
+/** Returns the reachable members that have restarted within `THRESHOLDS.restartsWindowMinutes`. */
+export function recentlyRestarted(members: readonly MemberHealth[]): MemberHealth[] {
+  return members.filter(({ reachable, report }) => reachable && (report?.recentRestarts ?? 0) > 0);
 }
 
 /** Returns "9s ago, revision 21, 20 keys" for the last good backup, or "none yet". */

@@ -44,12 +44,16 @@ export function memberMetrics({ member, health, guard, serverInfo }: MetricDeps)
 }
 
 function integrityMetrics(member: Member): Metric[] {
-  const { scrubber } = member;
+  const { scrubber, events } = member;
   return [
     ...gauges({
       quorate_quarantined: [
         "1 while this member is out of service because its database is corrupted.",
         () => Number(member.status.isQuarantined),
+      ],
+      quorate_last_repair_timestamp_seconds: [
+        "Unix time at which this member last replaced its corrupted database; 0 if it never has.",
+        () => (events.timesOf("repair").at(-1) ?? 0) / 1000,
       ],
       quorate_diverged_members: [
         "Number of members whose data differed from the majority's in the last consistency check. If no majority agrees, all members are counted.",
@@ -65,6 +69,10 @@ function integrityMetrics(member: Member): Metric[] {
       ],
     }),
     ...counters({
+      quorate_repairs_total: [
+        "Total times that this member has replaced its corrupted database, up to 50. Survives a restart.",
+        () => events.timesOf("repair").length,
+      ],
       quorate_scrub_verified_bytes_total: [
         "Total bytes verified by database scrubs.",
         scrubber.verifiedBytes,
@@ -582,6 +590,10 @@ function statusMetrics(member: Member): Metric[] {
     quorate_resource_exhaustion_seconds: [
       "Projected seconds until a resource is exhausted. Absent if that is more than a year away.",
       (includeNames) => samples(includeNames, ({ exhaustedInMs }) => exhaustedInMs / 1000),
+    ],
+    quorate_setting_info: [
+      "Always 1. The labels hold a flag that should be the same on all members, and its value.",
+      () => health.settings.map(({ flag, value }) => ({ labels: { flag, value }, value: 1 })),
     ],
     quorate_memory_pressure: [
       "0 if normal, 1 if memory is nearly exhausted, 2 if new keys and leases are being rejected.",

@@ -161,7 +161,7 @@ function growthText(forecast: ForecastResponse): string {
     return "The growth rate is available 10 minutes after startup.";
   }
   const bytesPerHour = toNumber(forecast.in_use_bytes_per_hour);
-  if (bytesPerHour <= 0) return "The database is not growing.";
+  if (bytesPerHour <= 0) return "The database has no sustained growth.";
   const growth = `Growing by ${humanSize(bytesPerHour)} per hour.`;
   const exhaustedInMs = toNumber(forecast.exhausted_in_ms);
   // -1 means that there is no projection.

@@ -230,7 +230,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       prefixQuotas.sampleUsage();
     },
   });
-  const events = new EventLog(clock, members);
+  const events = new EventLog({ ...env, disk, members });
   const memory = new MemoryAdmission({ ...env, mvcc, memory: deps.memory });
   const spaceAlarm = new SpaceAlarm({ ...env, state, admission: internalWriter });
   const quotaAdmission = new QuotaAdmission({ options, state, backend });
@@ -500,6 +500,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     backend,
     watch,
     admission,
+    eventLog: events,
     usage,
     quotaAdmission,
     memory,
@@ -544,6 +545,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     state,
     backend,
     usage,
+    events,
     memory,
     throttles,
     prefixQuotas,
@@ -572,15 +574,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     diskStall,
   });
 
-  const diagnostics = new Diagnostics({
-    ...env,
-    network,
-    members,
-    auth,
-    usage,
-    events,
-    autoMaintenance: maintenance.auto,
-  });
+  const diagnostics = new Diagnostics({ ...env, network, members, auth, usage, events });
 
   // --- Peers and the Ready loop
 
@@ -746,7 +740,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   return {
     start: () => {
-      events.record("startup", "Member started");
+      events.start({ isQuarantined: booted.isRepairing });
       lifecycle.start();
     },
     stop: (done) => lifecycle.stop(done),
@@ -788,6 +782,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     promotion,
     peerRequests,
     usage,
+    events,
     diagnostics,
     compactor,
     defragmenter,

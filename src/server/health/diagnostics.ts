@@ -17,7 +17,6 @@ import type { Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   type ClientWatches,
-  type ClusterEventInit,
   encodeActivityResponse,
   encodeEventsResponse,
   encodeTimeSeriesResponse,
@@ -25,11 +24,10 @@ import {
 import { displayName } from "../../wire/health-report.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
-import type { AutoMaintenance } from "../maintenance/auto-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
 import { errorTextOf, queryPeer, textResponse } from "../peer-http.ts";
 import { EXPENSIVE_BYTES, EXPENSIVE_KEYS, MAX_CLIENTS } from "../usage/client-activity.ts";
-import { type EventLog, MAX_EVENTS_PER_KIND } from "../usage/event-log.ts";
+import type { EventLog } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 
 export const DIAGNOSTICS_PATH = "/quorate/diagnostics/";
@@ -56,8 +54,7 @@ interface DiagnosticsDeps {
   readonly members: Pick<Members, "find">;
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly usage: UsageMonitor;
-  readonly events: EventLog;
-  readonly autoMaintenance: Pick<AutoMaintenance, "events">;
+  readonly events: Pick<EventLog, "list">;
 }
 
 export class Diagnostics {
@@ -126,9 +123,9 @@ export class Diagnostics {
   }
 
   *#encode(report: DiagnosticReport): Task<Uint8Array> {
-    const { clock, usage } = this.#deps;
+    const { clock, usage, events } = this.#deps;
     if (report === "activity") return yield* this.#encodeActivity();
-    if (report === "events") return encodeEventsResponse({ events: this.#events() });
+    if (report === "events") return encodeEventsResponse({ events: events.list() });
     const samples = usage.timeSeries[report];
     const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - samples.lastMs));
     return encodeTimeSeriesResponse({
@@ -136,19 +133,6 @@ export class Diagnostics {
       stepMs: samples.stepMs,
       series: samples.series(),
     });
-  }
-
-  #events(): ClusterEventInit[] {
-    const { events, autoMaintenance } = this.#deps;
-    const actions = autoMaintenance.events
-      .slice(-MAX_EVENTS_PER_KIND)
-      .map(({ unixMs, action, reason, result }) => ({
-        unixMs: Math.round(unixMs),
-        kind: "maintenance",
-        text: `Auto-maintenance: ${action} (${result}): ${reason}`,
-        failed: result.startsWith("failed"),
-      }));
-    return [...events.list(), ...actions].sort((a, b) => a.unixMs - b.unixMs);
   }
 
   *#encodeActivity(): Task<Uint8Array> {

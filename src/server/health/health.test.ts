@@ -9,6 +9,7 @@ import {
   StatusCluster,
 } from "../../../test/simulation/status/status-cluster.ts";
 import { Errors } from "../../wire/errors.ts";
+import { settingDifferences } from "../../wire/health-report.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
 import { evaluateCluster } from "./problems.ts";
 import { evaluateResource } from "./resources.ts";
@@ -135,6 +136,32 @@ test("only administrators see clients, and only authenticated users see addresse
   assert.ok(
     problems.some(({ summary }) => summary === "a throttle is blocking writes from a client"),
   );
+});
+
+test("an unauthenticated client sees no certificate subjects", () => {
+  const cluster = new StatusCluster(1);
+  const member = { subject: "CN=db1.corp", source: "/pki/m.crt", expiresUnixMs: cluster.wallMs };
+  cluster.setStats({ certificates: [{ kind: "member", ...member }] });
+  assert.match(cluster.report(1, "user").summary, /db1\.corp/);
+  assert.match(cluster.report(1, "unauthenticated").summary, /^the certificate expired/);
+});
+
+test("settings that may differ, or that only spell out a default, are not config drift", () => {
+  const cluster = new StatusCluster(3, { quotaBackendBytes: 0 });
+  cluster.restart(3, { quotaBackendBytes: 2 ** 31, snapshotCount: 77, scrubIntervalMs: DAY_MS });
+  assert.deepEqual(settingDifferences(cluster.report(1).members), []);
+});
+
+test("the warning about a repair clears after a day", () => {
+  const report = new StatusCluster(1).report(1);
+  const statusAfter = (lastRepairAgeMs: number): string => {
+    const members = report.members.map((member) => ({
+      ...member,
+      report: { ...member.report!, repairCount: 1, lastRepairAgeMs },
+    }));
+    return evaluateCluster({ ...report, members, uptimeMs: 0, alarms: [], leaderChanges: 0 }).status;
+  };
+  assert.deepEqual([statusAfter(DAY_MS - 1), statusAfter(DAY_MS)], ["DEGRADED", "HEALTHY"]);
 });
 
 test("projected exhaustion is critical within a day, unless less than half is used", () => {

@@ -5,12 +5,11 @@
 //   alarms, prefix quotas ──────┘
 //
 // This file only gathers facts, and problems.ts interprets them. To report a new condition, add the
-// fact to `MemberReport` (proto/quorate.proto) and `localReport`, a rule to problems.ts, and a
-// scenario to test/simulation/status.
+// fact to `MemberReport` (proto/quorate.proto) and `localReport`, its visibility to redaction.ts, a
+// rule to problems.ts, and a scenario to test/simulation/status.
 //
 // Members exchange their reports through cluster/peer-status.ts.
 
-import { basename } from "node:path/posix";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { Job } from "../../base/job.ts";
@@ -31,6 +30,7 @@ import type {
   MemberHealth,
   MemberReport,
   Resource,
+  Setting,
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
@@ -50,10 +50,13 @@ import type { Compactor } from "../maintenance/compactor.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
 import type { CatchUp } from "../snapshots/catch-up.ts";
+import type { EventLog } from "../usage/event-log.ts";
 import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { DiskStall } from "./disk-stall.ts";
 import { evaluateCluster } from "./problems.ts";
+import { type Audience, redact } from "./redaction.ts";
+import { sharedSettings } from "./settings.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
 
 /** How long the results of a round of probes are reused, measured from the start of the round. */
@@ -88,6 +91,7 @@ interface HealthDeps {
   readonly backend: Backend;
   readonly raft: Raft;
   readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
+  readonly events: Pick<EventLog, "timesOf">;
   readonly throttles: Pick<Throttles, "active">;
   readonly prefixQuotas: Pick<PrefixQuotas, "states">;
   readonly flowControl: Pick<FlowControl, "slowdown">;
@@ -109,13 +113,6 @@ interface HealthDeps {
   readonly evictedData: Pick<EvictedData, "list"> | undefined;
 }
 
-/**
- * Who receives a report. Only an administrator sees key prefixes and the identity of clients. An
- * unauthenticated caller sees no addresses or checksums either, and so learns only what /metrics
- * exposes.
- */
-export type Audience = "admin" | "user" | "unauthenticated";
-
 /** The results of one round of probes. */
 interface Probes {
   readonly startedMs: number;
@@ -129,6 +126,7 @@ interface Waiter {
 }
 
 export class Health {
+  readonly settings: Setting[];
   readonly #deps: HealthDeps;
   readonly #requestWindow = new RequestWindow();
   /** Callers that are waiting for the current round of probes. Undefined between rounds. */
@@ -140,6 +138,7 @@ export class Health {
 
   constructor(deps: HealthDeps) {
     this.#deps = deps;
+    this.settings = sharedSettings(deps.options, deps.state.quota.quotaBytes);
   }
 
   /** Samples the cumulative request counts, for the failed-request rate. */
@@ -242,6 +241,8 @@ export class Health {
       sheddingClients: diskStall.isSheddingClients,
       diskStallMs: Math.round(diskStall.waitMs),
       longestDiskStallMs: Math.round(diskStall.longestWaitMs),
+      settings: this.settings,
+      ...this.#history(),
     };
   }
 
@@ -274,6 +275,20 @@ export class Health {
     };
   }
 
+  #history(): Pick<MemberReport, "repairCount" | "lastRepairAgeMs" | "recentRestarts"> {
+    const { events, clock } = this.#deps;
+    const nowMs = Math.round(clock.wallMs());
+    const repairs = events.timesOf("repair");
+    // The first startup is not a restart.
+    const restarts = events.timesOf("startup").slice(1);
+    const sinceMs = nowMs - 60_000 * THRESHOLDS.restartsWindowMinutes;
+    return {
+      repairCount: repairs.length,
+      lastRepairAgeMs: Math.max(0, nowMs - (repairs.at(-1) ?? nowMs)),
+      recentRestarts: restarts.filter((atMs) => sinceMs < atMs && atMs <= nowMs).length,
+    };
+  }
+
   #evictedDataPaths(): string[] {
     // Listing a directory is synchronous.
     if (this.#deps.diskStall.isSuspected) return [];
@@ -303,7 +318,6 @@ export class Health {
       "leader_changes",
       THRESHOLDS.leaderChangesWindowMinutes,
     );
-    // Redact the facts before they are evaluated, so that no message can leak them.
     const evaluation = evaluateCluster({
       reporterId: memberId,
       leaderId: raft.lead,
@@ -464,36 +478,4 @@ function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: numbe
 
 function isContact(response: PeerContact | Error | undefined): response is PeerContact {
   return response !== undefined && !(response instanceof Error);
-}
-
-/** The parts of a probe error that contain no host name or address. */
-const ANONYMOUS_ERROR =
-  /connection refused|i\/o timeout|no route to host|no such host|cluster ID mismatch|tls: [a-z ]+/;
-
-/**
- * Hides the error of a backup, because it can contain key names, checksums and the backup location.
- */
-function withoutError<Status extends { readonly lastError: string }>(status: Status): Status {
-  return status.lastError ? { ...status, lastError: "visible to administrators only" } : status;
-}
-
-function redact(member: MemberHealth, audience: Audience): MemberHealth {
-  if (audience === "admin") return member;
-  const backup = member.report?.backup;
-  const report = member.report && {
-    ...member.report,
-    certificates: member.report.certificates.map((certificate) =>
-      certificate.kind === "client" ? { ...certificate, subject: "", source: "" } : certificate,
-    ),
-    evictedDataPaths: member.report.evictedDataPaths.map((path) => basename(path)),
-    throttles: member.report.throttles.map((throttle) => ({ ...throttle, selector: undefined })),
-    backup: backup && {
-      ...withoutError(backup),
-      archive: backup.archive && { ...withoutError(backup.archive), location: "" },
-    },
-  };
-  if (audience === "user") return { ...member, report };
-  const probeError = ANONYMOUS_ERROR.exec(member.probeError)?.[0] ?? "";
-  if (report?.repairError) report.repairError = "see its log";
-  return { ...member, report, probeError, peerUrls: [], clientUrls: [], checksum: "" };
 }

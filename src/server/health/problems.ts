@@ -38,6 +38,7 @@ import { selectorText, sumRejections } from "../admission/throttle-keys.ts";
 import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { stalledDiskProblems } from "./disk-problems.ts";
+import { configDriftProblems, repairedProblems, restartProblems } from "./member-problems.ts";
 import {
   type Cluster,
   type ClusterObservation,
@@ -59,6 +60,9 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   replicationProblems,
   certificateProblems,
   resourceProblems,
+  restartProblems,
+  repairedProblems,
+  configDriftProblems,
   evictedDataProblems,
   throttleProblems,
   failedRequestProblems,

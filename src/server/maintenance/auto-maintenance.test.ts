@@ -78,6 +78,7 @@ class Fixture {
         run: () => waitFor((resume) => this.#defragment((error) => resume(error ?? undefined))),
       },
       state: this.applied.state,
+      eventLog: { record() {} },
       memberId: 1n,
       mode,
       log: { ...silentLogger, info: capture, warn: capture },

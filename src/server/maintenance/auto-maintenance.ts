@@ -48,6 +48,7 @@ import { RpcFailure } from "../../wire/status.ts";
 import { type InternalWriter, proposeInternal } from "../admission/internal-write.ts";
 import type { AutoCompaction, AutoMaintenanceMode } from "../options.ts";
 import { jsonResponse, queryPeer } from "../peer-http.ts";
+import type { EventLog } from "../usage/event-log.ts";
 import type { Defragmenter } from "./defragmenter.ts";
 import { type Decision, decide, HISTORY_WINDOW_MS, type PolicyInputs } from "./policy.ts";
 import { Retention } from "./retention.ts";
@@ -106,6 +107,7 @@ interface AutoMaintenanceDeps {
   readonly backend: Backend;
   readonly admission: InternalWriter;
   readonly defragmenter: Pick<Defragmenter, "run">;
+  readonly eventLog: Pick<EventLog, "record">;
   readonly memberId: bigint;
   readonly mode: AutoMaintenanceMode;
   /** etcd's retention flags; undefined if they are not set. */
@@ -327,12 +329,14 @@ export class AutoMaintenance {
   }
 
   #record(event: Omit<MaintenanceEvent, "unixMs">): void {
-    const { clock, log } = this.#deps;
+    const { clock, log, eventLog } = this.#deps;
     const { action, reason, result, bytesBefore, bytesAfter, tookMs } = event;
     const reclaimed = Math.max(0, bytesBefore - bytesAfter);
     this.events.push({ unixMs: clock.wallMs(), ...event });
     if (this.events.length > MAX_EVENTS) this.events.shift();
-    this.actions.with(action, result.startsWith("failed") ? "failed" : result).add();
+    const failed = result.startsWith("failed");
+    eventLog.record("maintenance", `Auto-maintenance: ${action} (${result}): ${reason}`, { failed });
+    this.actions.with(action, failed ? "failed" : result).add();
     this.reclaimedBytes.add(reclaimed);
     const fields = {
       action,

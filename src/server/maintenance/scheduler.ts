@@ -19,6 +19,7 @@ import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { QuotaAdmission } from "../admission/quota-admission.ts";
 import type { MemberOptions } from "../options.ts";
 import { largestPrefixesText } from "../usage/usage.ts";
+import type { EventLog } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import {
   AutoMaintenance,
@@ -50,6 +51,7 @@ interface SchedulerDeps {
   readonly watch: Pick<WatchableStore, "oldestUnsentRevision">;
   readonly admission: InternalWriter;
   readonly defragmenter: Pick<Defragmenter, "run">;
+  readonly eventLog: Pick<EventLog, "record">;
   readonly usage: Pick<UsageMonitor, "currentSizes">;
   readonly quotaAdmission: Pick<QuotaAdmission, "usedBytes">;
   readonly memory: Pick<MemoryAdmission, "maxHistoryRecords">;

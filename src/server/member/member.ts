@@ -41,6 +41,7 @@ import type { LoopHooks } from "../replication/loop.ts";
 import type { Proposals } from "../replication/proposals.ts";
 import type { Reads } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { EventLog } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 import type { PeerRequests } from "./peer-requests.ts";
@@ -103,6 +104,7 @@ export interface Member {
   readonly peerRequests: PeerRequests;
 
   readonly usage: UsageMonitor;
+  readonly events: EventLog;
   readonly diagnostics: Diagnostics;
   readonly compactor: Compactor;
   readonly defragmenter: Defragmenter;

@@ -1,48 +1,92 @@
-// An in-memory log of the events that explain a change in the web console's charts: restarts,
-// elections, membership changes, compactions and backups.
+// A log of the events that explain a change in the web console's charts: restarts, repairs,
+// elections, membership changes, compactions, maintenance and backups. It survives a restart
+// (event-file.ts), so it also tells the health report about a member's repairs and restarts.
 //
 // Each kind of event has its own limit on the number of events kept, because Kubernetes compacts
 // every five minutes and would otherwise push out the one election that an operator is looking for.
 // Events contain no key names, except possibly in the error of a failed backup.
 
-import type { Clock } from "../../io/io.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Clock, Disk } from "../../io/io.ts";
+import type { TaskScope } from "../../io/task.ts";
 import { decodeMember, type Members } from "../../state/members.ts";
 import type { ConfChangeOutcome } from "../../state/state.ts";
+import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import type { ClusterEvent } from "../../wire/generated/messages/quorate.ts";
 import { ConfChangeType } from "../../wire/generated/messages/raft.ts";
 import { displayName } from "../../wire/health-report.ts";
+import { EventFile, MAX_TEXT_BYTES, type StoredEvent } from "./event-file.ts";
 
-export const MAX_EVENTS_PER_KIND = 50;
+const MAX_EVENTS_PER_KIND = 50;
 
-type EventKind = "startup" | "election" | "membership" | "compaction" | "backup";
+type EventKind =
+  | ("startup" | "quarantine" | "repair")
+  | ("election" | "membership" | "compaction" | "maintenance" | "backup");
 
 type EventOptions = Partial<Pick<ClusterEvent, "sequence" | "failed">>;
 
-export class EventLog {
-  readonly #clock: Pick<Clock, "wallMs">;
-  readonly #members: Pick<Members, "find">;
-  readonly #byKind = new Map<EventKind, ClusterEvent[]>();
+interface EventLogDeps {
+  readonly clock: Pick<Clock, "wallMs">;
+  readonly tasks: TaskScope;
+  readonly disk: Disk;
+  readonly log: Logger;
+  readonly options: DataDirOptions;
+  readonly members: Pick<Members, "find">;
+}
 
-  constructor(clock: Pick<Clock, "wallMs">, members: Pick<Members, "find">) {
-    this.#clock = clock;
-    this.#members = members;
+export class EventLog {
+  readonly #deps: EventLogDeps;
+  readonly #file: EventFile;
+  /** Oldest first. */
+  readonly #stored: StoredEvent[];
+
+  constructor(deps: EventLogDeps) {
+    this.#deps = deps;
+    this.#file = new EventFile(deps.disk, deps.log, memberPaths(deps.options).member);
+    this.#stored = this.#file.load();
   }
 
-  /** Returns the retained events, grouped by kind. */
+  /**
+   * Records why the member has started. A member enters and leaves quarantine by restarting, so
+   * comparing this startup with the log finds both, even if the previous process crashed.
+   */
+  start({ isQuarantined }: { readonly isQuarantined: boolean }): void {
+    this.#deps.tasks.spawn("event log", this.#file.run());
+    const last = this.list().findLast(({ kind }) => kind === "quarantine" || kind === "repair");
+    const wasQuarantined = last?.kind === "quarantine";
+    if (isQuarantined === wasQuarantined) this.record("startup", "Member started");
+    else if (wasQuarantined) this.record("repair", "Repaired: the database was replaced");
+    else this.record("quarantine", "Quarantined: the database is corrupted", { failed: true });
+  }
+
+  /** Returns the retained events, oldest first. */
   list(): ClusterEvent[] {
-    return [...this.#byKind.values()].flat();
+    return this.#stored.map(({ event }) => event);
+  }
+
+  /** Returns the Unix times in milliseconds of the retained events of one kind, oldest first. */
+  timesOf(kind: EventKind): number[] {
+    return this.#ofKind(kind).map(({ event }) => event.unixMs);
   }
 
   /**
    * Records an event. `options.sequence` is the term, Raft index or revision that identifies the
    * same event on all members, or 0 for a local event (see `ClusterEvent` in proto/quorate.proto).
    */
-  record(kind: EventKind, text: string, options: EventOptions = {}): void {
+  record(kind: EventKind, fullText: string, options: EventOptions = {}): void {
     const { sequence = 0, failed = false } = options;
-    const events = this.#byKind.get(kind) ?? [];
-    this.#byKind.set(kind, events);
-    events.push({ unixMs: Math.round(this.#clock.wallMs()), kind, text, sequence, failed });
-    if (events.length > MAX_EVENTS_PER_KIND) events.shift();
+    const sameKind = this.#ofKind(kind);
+    // After a restart, the member replays entries and learns of the current leader again.
+    if (sequence !== 0 && sameKind.some(({ event }) => event.sequence === sequence)) return;
+    if (sameKind.length >= MAX_EVENTS_PER_KIND) {
+      this.#stored.splice(this.#stored.indexOf(sameKind[0]!), 1);
+    }
+    const text = Buffer.from(fullText).toString("utf8", 0, MAX_TEXT_BYTES);
+    const event = { unixMs: Math.round(this.#deps.clock.wallMs()), kind, text, sequence, failed };
+    const serial = (this.#stored.at(-1)?.serial ?? 0) + 1;
+    const stored = { slot: this.#firstFreeSlot(), serial, event };
+    this.#stored.push(stored);
+    this.#file.save(stored);
   }
 
   leaderChanged(leaderId: bigint, term: number): void {
@@ -60,16 +104,27 @@ export class EventLog {
     this.record("membership", text, { sequence: index });
   }
 
+  #ofKind(kind: EventKind): StoredEvent[] {
+    return this.#stored.filter(({ event }) => event.kind === kind);
+  }
+
+  #firstFreeSlot(): number {
+    const used = new Set(this.#stored.map(({ slot }) => slot));
+    let slot = 0;
+    while (used.has(slot)) slot++;
+    return slot;
+  }
+
   #describe({ type, nodeId, context }: ConfChangeOutcome["change"]): string {
     if (type === ConfChangeType.ConfChangeRemoveNode) return "was removed";
     if (type === ConfChangeType.ConfChangeUpdateNode) return "changed its peer URLs";
-    const member = this.#members.find(nodeId);
+    const member = this.#deps.members.find(nodeId);
     if (member === undefined) return "was added";
     if (member.isLearner) return "was added as a learner";
     return `was ${decodeMember(context).isPromote ? "promoted to" : "added as"} a voting member`;
   }
 
   #nameOf(id: bigint): string {
-    return displayName(this.#members.find(id) ?? { id, name: "" });
+    return displayName(this.#deps.members.find(id) ?? { id, name: "" });
   }
 }

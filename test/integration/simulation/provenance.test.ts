@@ -61,6 +61,11 @@ function discard(cluster: StatusCluster, ...numbers: number[]): void {
   for (const at of numbers) cluster.start(at);
 }
 
+function assertOnlyRepairsReported(cluster: StatusCluster): void {
+  const codes = cluster.report(2).problems.map(({ code }) => code);
+  assert.deepEqual([...new Set(codes)], ["member-repaired"]);
+}
+
 test("a diverged leader withholds snapshots and reports it, until an operator decides", () => {
   const cluster = withLagging(3, [3]);
   // No periodic comparison has noticed this when m3 asks for the snapshot.
@@ -77,7 +82,7 @@ test("a diverged leader withholds snapshots and reports it, until an operator de
   cluster.world.runFor(SETTLE_MS);
   assert.ok(hasCaughtUp(cluster, 3));
   assert.equal(valuesOf(cluster, 1, 2, 3), "111");
-  assert.equal(cluster.report(2).status, "HEALTHY");
+  assertOnlyRepairsReported(cluster);
 });
 
 test("a stopping leader does not wait for the member from which it withholds a snapshot", () => {
@@ -159,7 +164,7 @@ test("a copy made before anyone noticed does not outvote the correct member", ()
   discard(cluster, 1, 3);
   cluster.world.runFor(SETTLE_MS);
   assert.equal(valuesOf(cluster, 1, 2, 3), "111");
-  assert.equal(cluster.report(2).status, "HEALTHY");
+  assertOnlyRepairsReported(cluster);
 });
 
 test("an etcd member that received a snapshot is not a witness either", () => {

@@ -234,6 +234,7 @@ function awaitFullSpeed(cluster: SimCluster): void {
 /** The files that a member may retain indefinitely, relative to its data directory. */
 const EXPECTED_FILES: readonly RegExp[] = [
   /^member\/quorate-(restored|incarnation|timeline|last-backup|owner|joined|provenance)(\.tmp)?$/,
+  /^member\/quorate-events$/,
   /^member\.evicted-\d+\//,
   /^member\/snap\/db(\.corrupted)?$/,
   /^member\/snap\/[0-9a-f]{16}-[0-9a-f]{16}\.snap(\.broken)?$/,

@@ -341,6 +341,38 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     size: 1,
     inject: (cluster) => corrupt(cluster, 1),
   },
+  repaired: {
+    description: "m2 found a flipped bit in its database, repaired itself, and was restarted.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      corrupt(cluster, 2);
+      cluster.world.runFor(65_000);
+      cluster.restart(2);
+      const kinds = cluster.member(2).events.list().map(({ kind }) => kind);
+      assert.deepEqual(kinds.slice(-3), ["quarantine", "repair", "startup"]);
+    },
+  },
+  "crash-loop": {
+    description: "m2 is running, but has been killed four times.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      for (let count = 0; count < 4; count++) cluster.restart(2);
+    },
+  },
+  "config-drift": {
+    description: "A rolling change was abandoned 16 minutes ago, after m3.",
+    status: "DEGRADED",
+    options: { tickMs: 1000, electionMs: 10_000 },
+    inject: (cluster) => {
+      cluster.restart(3, { maxRequestBytes: 100_000, autoMaintenance: "observe" });
+      cluster.world.runFor(16 * MINUTE_MS);
+    },
+  },
+  "rolling-change": {
+    description: "m3 has just been restarted with a new request limit.",
+    status: "HEALTHY",
+    inject: (cluster) => cluster.restart(3, { maxRequestBytes: 100_000 }),
+  },
   "no-space": {
     description: "m1 has raised the NOSPACE alarm.",
     status: "CRITICAL",

@@ -1,7 +1,7 @@
 // A simulated cluster with injectable process statistics, against which `etcdctl status` can run.
 
 import assert from "node:assert/strict";
-import type { Audience } from "../../../src/server/health/health.ts";
+import type { Audience } from "../../../src/server/health/redaction.ts";
 import type { ProcessStats } from "../../../src/server/health/resources.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { NO_REQUESTS } from "../../../src/server/usage/request-window.ts";
@@ -55,6 +55,13 @@ export class StatusCluster extends SmallCluster {
     const { id } = this.member(at);
     if (this.leader?.id !== id) this.leader!.leadership.move(id, () => {});
     assert.ok(this.until(() => this.running.every((one) => one.status.raftStatus().lead === id)));
+  }
+
+  /** Kills a member, starts it with `options`, and waits until it has rejoined. */
+  restart(at: number, options: Partial<MemberOptions> = {}): void {
+    this.kill(at);
+    this.start(at, options);
+    assert.ok(this.awaitReady() && this.awaitApplied());
   }
 
   /** Sets statistics on all running members. */

@@ -5,7 +5,7 @@
 // could forge a suggested command.
 
 import { shortDurationText } from "../../../../base/duration-text.ts";
-import { countOf, numberText, percentOf } from "../../../../base/english.ts";
+import { countOf, listOf, numberText, percentOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { printable } from "../../../../base/printable.ts";
 import type {
@@ -20,8 +20,10 @@ import {
   backupText,
   displayName,
   memberNameById,
+  recentlyRestarted,
   requestTotals,
   resourceName,
+  settingDifferences,
   usageText,
 } from "../../../../wire/health-report.ts";
 import { ESCAPE } from "../../../common/console.ts";
@@ -125,6 +127,7 @@ function summaryLines(report: HealthReport): string {
     ["Requests:", requestsText(report)],
     ...flowControlLines(report).map((line, at) => [at === 0 ? "Writes:" : "", line] as const),
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
+    ...rollingChangeLines(report).map((line, at) => [at === 0 ? "Settings:" : "", line] as const),
     ["View:", `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`],
   ] as const;
   return lines
@@ -164,6 +167,15 @@ function backupLines({ members }: HealthReport): string[] {
     const continuous = backup.archive ? `; continuous: ${archiveText(backup.archive)}` : "";
     return `${displayName(member)}: ${backupText(backup)}${continuous}`;
   });
+}
+
+/** Lists the settings that differ while that is not yet reported as a problem. */
+function rollingChangeLines({ members }: HealthReport): string[] {
+  const restarted = recentlyRestarted(members).map(displayName);
+  const differences = settingDifferences(members);
+  if (restarted.length === 0 || differences.length === 0) return [];
+  const reason = `a rolling change may be in progress, because ${listOf(restarted)} restarted recently`;
+  return [reason, ...differences];
 }
 
 function problemText(problem: Problem, colorize: (word: string) => string): string {

@@ -1,0 +1,157 @@
+// Decides which facts about a member a caller may see.
+//
+// Each table has a rule for every field of its message, so a new field does not compile until its
+// visibility has been decided. Facts are redacted before the problems are derived from them, so that
+// no message can leak them.
+
+import { basename } from "node:path/posix";
+import type {
+  ArchiveHealth,
+  BackupHealth,
+  Certificate,
+  MemberHealth,
+  MemberReport,
+  Throttle,
+} from "../../wire/generated/messages/quorate.ts";
+
+/**
+ * Who receives a report. Only an administrator sees key prefixes, the identity of clients, and the
+ * location and errors of backups. An unauthenticated caller sees no addresses, certificate subjects
+ * or checksums either.
+ */
+export type Audience = "admin" | "user" | "unauthenticated";
+
+type RestrictedAudience = Exclude<Audience, "admin">;
+
+/** "public" shows a field to anyone who can connect. A function returns what to show instead. */
+type Rule<Message, Value> =
+  | "public"
+  | ((value: Value, audience: RestrictedAudience, message: Message) => Value);
+
+type Rules<Message> = { readonly [Field in keyof Message]-?: Rule<Message, Message[Field]> };
+
+export function redact(member: MemberHealth, audience: Audience): MemberHealth {
+  return audience === "admin" ? member : applyRules(MEMBER_HEALTH, member, audience);
+}
+
+function applyRules<Message extends object>(
+  rules: Rules<Message>,
+  message: Message,
+  audience: RestrictedAudience,
+): Message {
+  const redacted = {} as Message;
+  for (const field of Object.keys(rules) as (keyof Message)[]) {
+    const rule: Rule<Message, Message[typeof field]> = rules[field];
+    redacted[field] = rule === "public" ? message[field] : rule(message[field], audience, message);
+  }
+  return redacted;
+}
+
+/** Returns a rule that hides a text from unauthenticated callers. */
+function usersOnly(replacement = ""): (text: string, audience: RestrictedAudience) => string {
+  return (text, audience) => (audience === "user" || text === "" ? text : replacement);
+}
+
+/** Returns a rule that hides a text from everyone except administrators. */
+function adminsOnly(replacement = ""): (text: string) => string {
+  return (text) => (text === "" ? text : replacement);
+}
+
+/** The error of a backup can contain key names, checksums and the backup location. */
+const BACKUP_ERROR = adminsOnly("visible to administrators only");
+
+const ARCHIVE_HEALTH: Rules<ArchiveHealth> = {
+  location: adminsOnly(),
+  timeline: usersOnly(),
+  ageMs: "public",
+  revision: "public",
+  lastError: BACKUP_ERROR,
+  failing: "public",
+};
+
+const BACKUP_HEALTH: Rules<BackupHealth> = {
+  ageMs: "public",
+  lastError: BACKUP_ERROR,
+  failing: "public",
+  revision: "public",
+  keyCount: "public",
+  archive: (archive, audience) => archive && applyRules(ARCHIVE_HEALTH, archive, audience),
+};
+
+const CERTIFICATE: Rules<Certificate> = {
+  kind: "public",
+  // A member's subject usually contains its host name.
+  subject: (subject, audience, { kind }) =>
+    kind !== "client" && audience === "user" ? subject : "",
+  source: (source, _, { kind }) => (kind === "client" ? "" : source),
+  expiresUnixMs: "public",
+  severity: "public",
+};
+
+const THROTTLE: Rules<Throttle> = {
+  selector: () => undefined,
+  writesPerSecond: "public",
+  expiresInMs: "public",
+  rejected: "public",
+};
+
+const MEMBER_REPORT: Rules<MemberReport> = {
+  version: "public",
+  etcdVersion: "public",
+  supervisor: "public",
+  leaderId: "public",
+  appliedIndex: "public",
+  dbSize: "public",
+  dbSizeInUse: "public",
+  // Prefix quotas, which reveal key names, are not among a member's resources.
+  resources: "public",
+  certificates: (list, audience) => list.map((item) => applyRules(CERTIFICATE, item, audience)),
+  requests: "public",
+  walFsyncP99Ms: "public",
+  longestStallMs: "public",
+  backup: (backup, audience) => backup && applyRules(BACKUP_HEALTH, backup, audience),
+  throttles: (list, audience) => list.map((item) => applyRules(THROTTLE, item, audience)),
+  quarantined: "public",
+  repairError: usersOnly("see its log"),
+  disputedBy: "public",
+  withheldFrom: "public",
+  unverifiedCopies: "public",
+  evictedDataPaths: (paths) => paths.map((path) => basename(path)),
+  compactionDebt: "public",
+  writeSlowdownPercent: "public",
+  neededWalIndex: "public",
+  repeatedSnapshotsTo: "public",
+  diskStalled: "public",
+  sheddingClients: "public",
+  diskStallMs: "public",
+  longestDiskStallMs: "public",
+  settings: "public",
+  repairCount: "public",
+  lastRepairAgeMs: "public",
+  recentRestarts: "public",
+};
+
+/** The parts of a probe error that contain no host name or address. */
+const ANONYMOUS_ERROR =
+  /connection refused|i\/o timeout|no route to host|no such host|cluster ID mismatch|tls: [a-z ]+/;
+
+const MEMBER_HEALTH: Rules<MemberHealth> = {
+  id: "public",
+  name: "public",
+  peerUrls: (urls, audience) => (audience === "user" ? urls : []),
+  clientUrls: (urls, audience) => (audience === "user" ? urls : []),
+  role: "public",
+  status: "public",
+  reachable: "public",
+  probeError: (error, audience) =>
+    audience === "user" ? error : (ANONYMOUS_ERROR.exec(error)?.[0] ?? ""),
+  raftConnected: "public",
+  lastContactMs: "public",
+  etcdVersion: "public",
+  raftLag: "public",
+  revision: "public",
+  checksum: usersOnly(),
+  comparedIndex: "public",
+  diverged: "public",
+  report: (report, audience) => report && applyRules(MEMBER_REPORT, report, audience),
+};
