@@ -91,6 +91,7 @@ export interface Resource {
   readonly used?: Int64;
   readonly limit?: Int64;
   readonly exhausted_in_ms?: Int64;
+  readonly age_ms?: Int64;
   readonly severity?: string;
 }
 

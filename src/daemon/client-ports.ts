@@ -192,10 +192,11 @@ export class ClientPorts {
       ...clientLimitMetrics(member.callerLimiter),
     ]);
     // The metrics port omits key and client names if auth is enabled, or if the client port
-    // requires a certificate but the metrics port does not.
+    // requires a certificate but the metrics port does not. A member that is joining may not
+    // know yet that auth has been enabled.
     const metricsPortSkipsCertAuth =
       config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
-    const includeNames = (): boolean => !metricsPortSkipsCertAuth && !member.auth.isEnabled;
+    const includeNames = (): boolean => !metricsPortSkipsCertAuth && !member.auth.isEnabled && !member.status.isJoining;
     this.#metricsPortHandler = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
     // The console needs the JSON gateway.
     const consolePage = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;

@@ -149,13 +149,18 @@ export function resourceName({ kind, scope }: Pick<Resource, "kind" | "scope">):
   return `${kind.replace("-", " ")} ${scope}`.trimEnd();
 }
 
-/** Returns "1.4 GB / 2.1 GB (66%)". */
+/** A measurement of this age is no longer presented as current. */
+const STALE_USAGE_MS = 60_000;
+
+/** Returns "1.4 GB / 2.1 GB (66%)", followed by "as of 5m ago" if the measurement is stale. */
 export function usageText({
   used,
   limit,
   unit,
-}: Pick<Resource, "used" | "limit" | "unit">): string {
+  ageMs = 0,
+}: Pick<Resource, "used" | "limit" | "unit"> & { readonly ageMs?: number }): string {
   const amount = unit === "bytes" ? humanSize : String;
   if (limit === 0) return `${amount(used)} (no limit)`;
-  return `${amount(used)} / ${amount(limit)} (${percentOf(used, limit)})`;
+  const age = ageMs < STALE_USAGE_MS ? "" : ` as of ${shortDurationText(ageMs)} ago`;
+  return `${amount(used)} / ${amount(limit)} (${percentOf(used, limit)})${age}`;
 }

@@ -93,9 +93,9 @@ const RESOURCE_COLUMNS: readonly Column<OnMember<Resource>>[] = [
   { title: "Member", render: ({ member }) => member },
   {
     title: "Usage",
-    render: ({ used, limit, unit, severity }) => (
+    render: ({ used, limit, unit, severity, age_ms }) => (
       <>
-        {usageText({ used: toNumber(used), limit: toNumber(limit), unit })}
+        {usageText({ used: toNumber(used), limit: toNumber(limit), unit, ageMs: toNumber(age_ms) })}
         {toNumber(limit) > 0 && (
           <Meter fraction={toNumber(used) / toNumber(limit)} severity={severityOf(severity)} />
         )}

@@ -38,3 +38,19 @@ test("locked file pages count as used memory, because the kernel cannot reclaim 
   large.close();
   small.close();
 });
+
+test("a hung backup mount is called once, and does not freeze the data disk's usage", async () => {
+  const calls: string[] = [];
+  const monitor = new DiskMonitor(["/data", "/backups"], async (path) => {
+    calls.push(path);
+    if (path === "/backups") await new Promise(() => {});
+    return { device: 1, path, usedBytes: calls.length, totalBytes: 100 };
+  });
+  for (let count = 0; count < 3; count++) {
+    await new Promise(setImmediate);
+    monitor.poll();
+  }
+  await new Promise(setImmediate);
+  assert.deepEqual(calls, ["/data", "/backups", "/data", "/data", "/data"]);
+  assert.equal(monitor.poll()[0]!.usedBytes, 5);
+});

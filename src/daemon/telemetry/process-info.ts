@@ -160,46 +160,66 @@ function networkBytes(column: number): number {
   return sum;
 }
 
+interface DiskMeasurement {
+  readonly device: number;
+  readonly path: string;
+  readonly usedBytes: number;
+  readonly totalBytes: number;
+}
+
 /**
  * Monitors the usage of the file systems that hold the given directories. It polls asynchronously,
  * so that a hung disk, such as a network mount for backups, cannot block the member.
  */
 export class DiskMonitor {
   readonly #directories: readonly string[];
-  #lastResult: ProcessStats["disks"] = [];
-  #isPolling = false;
+  readonly #measure: typeof measureDisk;
+  readonly #results = new Map<string, DiskMeasurement & { readonly atMs: number }>();
+  /** The directories that are being measured. */
+  readonly #pending = new Set<string>();
 
-  constructor(directories: readonly string[]) {
+  constructor(directories: readonly string[], measure: typeof measureDisk = measureDisk) {
     this.#directories = directories;
+    this.#measure = measure;
     this.poll();
   }
 
-  /** Returns the last result, with one entry per file system, and starts a new poll. */
+  /** Returns the last results, with one entry per file system, and starts a new poll. */
   poll(): ProcessStats["disks"] {
-    if (!this.#isPolling) {
-      this.#isPolling = true;
-      void diskUsage(this.#directories).then((disks) => {
-        this.#lastResult = disks;
-        this.#isPolling = false;
+    void this.#measureAll();
+    const results = this.#directories.flatMap((directory) => this.#results.get(directory) ?? []);
+    return results
+      .filter((result) => result === results.find(({ device }) => device === result.device))
+      .map(({ path, usedBytes, totalBytes, atMs }) => {
+        return { path, usedBytes, totalBytes, ageMs: performance.now() - atMs };
       });
+  }
+
+  /**
+   * Stops at a directory whose last measurement has not returned, because each call on a hung disk
+   * occupies a thread of the pool. The directories before it are still measured.
+   */
+  async #measureAll(): Promise<void> {
+    for (const directory of this.#directories) {
+      if (this.#pending.has(directory)) return;
+      this.#pending.add(directory);
+      const result = await this.#measure(directory);
+      this.#pending.delete(directory);
+      if (result === undefined) this.#results.delete(directory);
+      else this.#results.set(directory, { ...result, atMs: performance.now() });
     }
-    return this.#lastResult;
   }
 }
 
-async function diskUsage(directories: readonly string[]): Promise<ProcessStats["disks"]> {
-  const disks = new Map<number, ProcessStats["disks"][number]>();
-  for (const path of directories) {
-    try {
-      const { dev } = await stat(path);
-      const { blocks, bavail, bfree, bsize } = await statfs(path);
-      // As in df, blocks reserved for root count as neither used nor available.
-      const usedBytes = (blocks - bfree) * bsize;
-      const disk = { path: resolve(path), usedBytes, totalBytes: usedBytes + bavail * bsize };
-      if (!disks.has(dev)) disks.set(dev, disk);
-    } catch {
-      // The directory does not exist yet, or its file system does not support statfs.
-    }
+/** Returns undefined if the directory does not exist yet, or does not support statfs. */
+async function measureDisk(path: string): Promise<DiskMeasurement | undefined> {
+  try {
+    const { dev: device } = await stat(path);
+    const { blocks, bavail, bfree, bsize } = await statfs(path);
+    // As in df, blocks reserved for root count as neither used nor available.
+    const usedBytes = (blocks - bfree) * bsize;
+    return { device, path: resolve(path), usedBytes, totalBytes: usedBytes + bavail * bsize };
+  } catch {
+    return undefined;
   }
-  return [...disks.values()];
 }

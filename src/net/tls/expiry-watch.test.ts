@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
-import { writeFileSync } from "node:fs";
+import { rmSync, writeFileSync } from "node:fs";
 import { Socket } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -77,6 +77,15 @@ test("the earliest expiry in a certificate chain is reported", (t) => {
   writeFileSync(member.certFile, member.cert + intermediate.cert);
   watch.add("peer", member);
   assert.deepEqual(daysLeft(watch), ["member CN=intermediate 40"]);
+});
+
+test("a deleted certificate file is reported as containing no certificate", (t) => {
+  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
+  t.after(() => watch.close());
+  const member = new CertificateAuthority(root, "issuer").issue("deleted");
+  watch.add("peer", member);
+  rmSync(member.certFile);
+  assert.deepEqual(daysLeft(watch), ["member  NaN"]);
 });
 
 test("during a CA rotation, the old CA is tracked until the member's certificate is reissued", (t) => {

@@ -204,10 +204,17 @@ export class ExpiryWatch {
 }
 
 function watchFile(path: string): PemFile {
-  const read = (): X509Certificate[] =>
-    (readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? []).map(
-      (pem) => new X509Certificate(pem),
-    );
+  const read = (): X509Certificate[] => {
+    try {
+      const pems = readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
+      return pems.map((pem) => new X509Certificate(pem));
+    } catch (error) {
+      // Running out of descriptors says nothing about the file, so keep the previous result.
+      if (["EMFILE", "ENFILE"].includes((error as NodeJS.ErrnoException).code ?? "")) throw error;
+      // A missing or malformed file must be reported, because the next startup would fail.
+      return [];
+    }
+  };
   return { path, certificates: new WatchedFiles([path], read, /* onError */ () => {}) };
 }
 

@@ -114,6 +114,27 @@ test("a member that lags, or that responds but has no leader, is a problem", () 
   assert.equal(faultTolerance, 0);
 });
 
+test("entries that are committed after a probe do not count as lag", () => {
+  const cluster = new StatusCluster(3);
+  cluster.report(1);
+  cluster.putMany(cluster.member(1), 20);
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
+  cluster.world.runFor(200);
+  assert.deepEqual(
+    cluster.report(1).members.map(({ raftLag }) => raftLag),
+    [0, 0, 0],
+  );
+});
+
+test("a follower that is not receiving entries reports its own lag", () => {
+  const cluster = new StatusCluster(3);
+  cluster.world.network.cut(1n, 3n);
+  cluster.putMany(cluster.member(1), 20);
+  assert.ok(cluster.awaitResponses());
+  cluster.world.runFor(200);
+  assert.ok(cluster.report(3).members[2]!.raftLag >= 20);
+});
+
 test("only administrators see clients, and only authenticated users see addresses", () => {
   const cluster = new StatusCluster(3);
   const client = { subject: "CN=payroll", source: "10.0.0.21", expiresUnixMs: cluster.wallMs };

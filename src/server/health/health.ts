@@ -13,6 +13,7 @@
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { Job } from "../../base/job.ts";
+import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { Clock, Network } from "../../io/io.ts";
@@ -116,6 +117,8 @@ interface HealthDeps {
 /** The results of one round of probes. */
 interface Probes {
   readonly startedMs: number;
+  /** The commit index at `startedMs`. */
+  readonly commitIndex: number;
   readonly responses: ReadonlyMap<bigint, PeerContact | Error>;
   readonly comparison: ComparisonResult;
 }
@@ -172,10 +175,11 @@ export class Health {
 
   /** Removes each caller from `waiting` when it responds to it. */
   *#probeAndRespond(waiting: Set<Waiter>): Task {
-    const { clock, consistency } = this.#deps;
+    const { clock, consistency, raft } = this.#deps;
     const startedMs = clock.monotonicMs();
+    const commitIndex = raft.commit;
     const [responses, comparison] = yield* all([this.#pollPeers(), consistency.compare()]);
-    const probes = { startedMs, responses, comparison };
+    const probes = { startedMs, commitIndex, responses, comparison };
     this.#probes = probes;
     this.#cache.clear();
     this.#waiting = undefined;
@@ -342,11 +346,15 @@ export class Health {
     };
   }
 
-  #members({ responses, comparison }: Probes): MemberHealth[] {
+  #members({ commitIndex, responses, comparison }: Probes): MemberHealth[] {
     const { state, memberId, clock, peerStatus, raft, network } = this.#deps;
     const records = state.members.all().sort((a, b) => (displayName(a) < displayName(b) ? -1 : 1));
     const local = this.localReport();
-    const newestIndex = Math.max(raft.commit, local.appliedIndex);
+    // A lagging follower does not know the cluster's commit index, but its peers have applied more.
+    const peerIndexes = [...responses.values()]
+      .filter(isContact)
+      .map(({ report }) => report?.appliedIndex ?? 0);
+    const newestIndex = maxOf(peerIndexes, raft.commit);
     return records.map((record): MemberHealth => {
       const { id, isLearner } = record;
       const isLocal = id === memberId;
@@ -355,7 +363,9 @@ export class Health {
       const reachable = isLocal || isContact(response);
       const report = isLocal ? local : last?.report;
       const silentMs = last === undefined ? -1 : Math.round(clock.monotonicMs() - last.atMs);
-      const lag = report === undefined ? this.#matchLag(id) : newestIndex - report.appliedIndex;
+      // A peer's report can be a second old, and entries committed since then are not its lag.
+      const expectedIndex = isLocal ? newestIndex : commitIndex;
+      const lag = report === undefined ? this.#matchLag(id) : expectedIndex - report.appliedIndex;
       const sample = comparison.samples.get(id);
       const isDisputed = reachable && report !== undefined && report.disputedBy.length > 0;
       return {
@@ -402,10 +412,11 @@ export class Health {
     const { timeSeries } = this.#deps.usage;
     const resources = [this.#backendQuota()];
     if (stats === undefined) return resources;
-    for (const [at, { path, usedBytes: used, totalBytes: limit }] of stats.disks.entries()) {
+    for (const [at, disk] of stats.disks.entries()) {
+      const { path: scope, usedBytes: used, totalBytes: limit, ageMs = 0 } = disk;
       // Only the data directory's file system has a time series.
       const growthPerMs = at === 0 ? timeSeries.trend("disk_used_bytes") : 0;
-      resources.push(evaluateResource({ kind: "disk", scope: path, used, limit, growthPerMs }));
+      resources.push(evaluateResource({ kind: "disk", scope, used, limit, growthPerMs, ageMs }));
     }
     const memory = this.#deps.memory.stats();
     if (memory !== undefined) {

@@ -589,7 +589,7 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
     if (expiresUnixMs === 0) {
       return newProblem("certificate-unreadable", {
         ...common,
-        summary: `${source} on ${displayName(member)} contains no certificate`,
+        summary: `${source} on ${displayName(member)} is missing or contains no certificate`,
         details: [
           ...(group.length > 1 ? [`Affected: ${listOf(places)}.`] : []),
           "The member is still using the previous certificate, but would fail to start if it were restarted.",

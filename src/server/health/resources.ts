@@ -31,6 +31,8 @@ interface DiskUsage {
   readonly path: string;
   readonly usedBytes: number;
   readonly totalBytes: number;
+  /** Time since the measurement, which grows while the file system hangs. Default: 0. */
+  readonly ageMs?: number;
 }
 
 /** See `Certificate` in proto/quorate.proto. */
@@ -52,6 +54,8 @@ interface Measurement {
   readonly limit: number;
   /** Omitted if usage does not grow steadily. */
   readonly growthPerMs?: number;
+  /** Omitted if `used` is current. */
+  readonly ageMs?: number;
 }
 
 /** Trends are measured over at most a day, so projections beyond a year are noise. */
@@ -86,13 +90,14 @@ export function evaluateResource(
     measurement.limit,
   ),
 ): Resource {
-  const { kind, scope = "", unit = "bytes", used, limit } = measurement;
+  const { kind, scope = "", unit = "bytes", used, limit, ageMs = 0 } = measurement;
   return {
     kind,
     scope,
     unit,
     used: Math.round(used),
     limit: Number.isFinite(limit) ? Math.round(limit) : 0,
+    ageMs: Math.round(ageMs),
     exhaustedInMs,
     severity: severityOf(measurement, exhaustedInMs),
   };

@@ -386,6 +386,14 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       for (const node of [2, 3]) cluster.stats.set(node, { disks });
     },
   },
+  "disk-usage-stale": {
+    description: "The file system of m2's data directory was last measured five minutes ago.",
+    status: "HEALTHY",
+    inject: (cluster) => {
+      const disk = { path: "/var/lib/etcd", usedBytes: 3e9, totalBytes: 20e9 };
+      cluster.stats.set(2, { disks: [{ ...disk, ageMs: 5 * MINUTE_MS }] });
+    },
+  },
   "memory-high": {
     description: "m2 is above the memory watermark for warnings, but below 90% of its limit.",
     status: "DEGRADED",

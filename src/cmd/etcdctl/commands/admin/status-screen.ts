@@ -57,13 +57,15 @@ export function statusScreen(report: HealthReport, useColor: boolean): string {
 
 function memberTable(members: readonly MemberHealth[]): string {
   const rows = members.map((member) => {
-    const { role, status, report, etcdVersion, raftLag } = member;
+    const { role, status, report, etcdVersion, raftLag, reachable } = member;
+    // A partitioned member has sent its report directly to this client.
+    const isCurrent = reachable || status === "partitioned";
     return [
       displayName(member),
       role,
       status,
       report?.version ?? (etcdVersion === "" ? "-" : `etcd ${etcdVersion}`),
-      report === undefined ? "-" : humanSize(report.dbSize),
+      report !== undefined && isCurrent ? humanSize(report.dbSize) : "-",
       raftLag < 0 ? "-" : String(raftLag),
     ];
   });
