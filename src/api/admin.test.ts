@@ -313,6 +313,8 @@ test("the revision at a time comes from the last sample before it, or is reporte
   harness.put("a", "3");
   const recent = at(1);
   assert.deepEqual([recent.revision, recent.nextRevision], [3, 4]);
+  const byAge = encodeRevisionAtRequest({ unixMs: 1, ageMs: 90_000 });
+  assert.equal(harness.served.invoke(path, byAge, decodeRevisionAtResponse).revision, 2);
   assert.match(errorAt(200_000), /^5 .*unknown: the member's oldest sample is 2m old/);
   assert.match(errorAt(-60_000), /^11 .*in the future/);
 });

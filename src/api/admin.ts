@@ -186,10 +186,11 @@ function writersResponse(member: AdminDeps, limit: number): WritersResponseInit 
 
 function revisionAt(
   member: AdminDeps,
-  { unixMs }: RevisionAtRequest,
+  request: RevisionAtRequest,
 ): RevisionAtResponseInit | RpcError {
   const { clock, usage, mvcc } = member;
   const nowUnixMs = Math.floor(clock.wallMs());
+  const unixMs = request.ageMs === 0 ? request.unixMs : nowUnixMs - request.ageMs;
   if (unixMs > nowUnixMs) {
     const message = `the time is ${shortDurationText(unixMs - nowUnixMs)} in the future on the member's clock`;
     return new RpcError(Code.OutOfRange, `etcdserver: ${message}`);
@@ -215,6 +216,7 @@ function revisionAt(
     revision: sample.value,
     sampleUnixMs: Math.round(sample.atMs + offsetMs),
     nextRevision: samples[index + 1]?.value ?? mvcc.currentRevision,
+    nowUnixMs,
   };
 }
 

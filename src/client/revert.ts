@@ -411,3 +411,25 @@ export function precisionText(samples: RevisionSamples): string {
     `(at most ${countOf(nextRevision - revision, "revision")}) are also reverted.`
   );
 }
+
+/** As for etcd's warning about clock drift between members. */
+const MAX_CLOCK_SKEW_MS = 1000;
+
+/** A member's time, which it read while a request was in flight. The others are the caller's. */
+interface ClockReading {
+  readonly memberUnixMs: number;
+  readonly sentUnixMs: number;
+  readonly receivedUnixMs: number;
+}
+
+/**
+ * Returns "1m0s behind" or "5s ahead of" for a member's clock, or undefined if it agrees with the
+ * caller's. The duration of the request does not count as skew.
+ */
+export function clockSkewText(reading: ClockReading): string | undefined {
+  const behindMs = reading.sentUnixMs - reading.memberUnixMs;
+  const skewMs = Math.max(behindMs, reading.memberUnixMs - reading.receivedUnixMs);
+  if (skewMs <= MAX_CLOCK_SKEW_MS) return undefined;
+  const amount = formatDurationMs(Math.round(skewMs / 1000) * 1000);
+  return `${amount} ${behindMs > 0 ? "behind" : "ahead of"}`;
+}

@@ -5,6 +5,11 @@ import { badArguments } from "./exit.ts";
 /** The time zone is required, because assuming the wrong zone would shift the time by hours. */
 const RFC_3339 = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/;
 
+/** Reports whether a valid `--to-time` is a duration, as opposed to a timestamp. */
+export function isDuration(text: string): boolean {
+  return !RFC_3339.test(text);
+}
+
 /**
  * Parses `--to-time`, which is an RFC 3339 time or a duration before `nowMs`, into Unix ms.
  * @throws Exit

@@ -4,6 +4,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { countOf } from "../../base/english.ts";
 import {
+  clockSkewText,
   planSections,
   precisionText,
   REVERT_ACTIONS,
@@ -55,13 +56,15 @@ interface Preview {
 }
 
 type RevisionAtResponse = Record<
-  "unix_ms" | "revision" | "sample_unix_ms" | "next_revision",
+  "unix_ms" | "revision" | "sample_unix_ms" | "next_revision" | "now_unix_ms",
   Int64
 >;
 
 async function findRevision(settings: Settings): Promise<Pick<Preview, "revision" | "precision">> {
   if (settings.kind === "revision") return { revision: Number(settings.revision), precision: "" };
-  const request = { unix_ms: new Date(settings.time).getTime() };
+  // The time was entered on the browser's clock, so send its age, in case the member's clock differs.
+  const sentUnixMs = Date.now();
+  const request = { age_ms: sentUnixMs - new Date(settings.time).getTime() };
   const response = await call<RevisionAtResponse>("admin/revision-at", request);
   const revision = toNumber(response.revision);
   const precision = precisionText({
@@ -70,7 +73,11 @@ async function findRevision(settings: Settings): Promise<Pick<Preview, "revision
     sampleUnixMs: toNumber(response.sample_unix_ms),
     nextRevision: toNumber(response.next_revision),
   });
-  return { revision, precision };
+  const memberUnixMs = toNumber(response.now_unix_ms);
+  const skew = clockSkewText({ memberUnixMs, sentUnixMs, receivedUnixMs: Date.now() });
+  if (skew === undefined) return { revision, precision };
+  const note = `The member's clock is ${skew} your browser's. The time refers to your browser's clock.`;
+  return { revision, precision: `${precision} ${note}` };
 }
 
 async function loadPreview(

@@ -207,7 +207,7 @@ async function goalOf(
  * Checks that the members' clocks agree about the entry at `index`, which was chosen for the target
  * time `unixMs`. If a member's clock is behind, writes made after the target time get timestamps
  * before it. Returns a description of the problem if a member that was up to date applied the entry
- * much later than `unixMs`.
+ * after `unixMs`, and much later than another member.
  */
 async function findClockConflict(
   { source, onBadFile }: RecoveryDeps,
@@ -215,25 +215,30 @@ async function findClockConflict(
   index: number,
   unixMs: number,
 ): Promise<string | undefined> {
-  const latestPlausibleMs = unixMs + MAX_CONFIRMATION_AGE_MS;
-  const candidates = segments.filter(
-    ({ fromIndex, toIndex, toMs }) =>
-      fromIndex < index && index <= toIndex && toMs > latestPlausibleMs,
-  );
-  for await (const { segment, entries } of readAhead(source, candidates)) {
+  const containing = segments.filter(({ fromIndex, toIndex }) => fromIndex < index && index <= toIndex);
+  if (containing.every(({ toMs }) => toMs <= unixMs)) return undefined;
+  const datings: { readonly segment: Segment; readonly appliedAtMs: number }[] = [];
+  let earliestMs = unixMs;
+  for await (const { segment, entries } of readAhead(source, containing)) {
     if (entries instanceof Error) {
       onBadFile(segment.path, entries);
       continue;
     }
     const appliedAtMs = entries[index - segment.fromIndex - 1]!.unixMs;
-    // The member was not known to be up to date before `segment.fromMs`, so a late time up to then
-    // may only mean that it was catching up.
-    if (appliedAtMs > Math.max(latestPlausibleMs, segment.fromMs)) {
-      const evidence = `member ${segment.memberId} dates that state at ${isoTime(appliedAtMs)}`;
-      return `the members' clocks disagree (${evidence})`;
-    }
+    datings.push({ segment, appliedAtMs });
+    // An entry that was recovered from the WAL has no time.
+    if (appliedAtMs > 0) earliestMs = Math.min(earliestMs, appliedAtMs);
   }
-  return undefined;
+  const latestPlausibleMs = Math.max(unixMs, earliestMs + MAX_CONFIRMATION_AGE_MS);
+  // A member was not known to be up to date before `segment.fromMs`, so a late time up to then may
+  // only mean that it was catching up.
+  const late = datings.find(
+    ({ segment: { fromMs, toMs }, appliedAtMs }) =>
+      toMs > latestPlausibleMs && appliedAtMs > Math.max(latestPlausibleMs, fromMs),
+  );
+  if (late === undefined) return undefined;
+  const evidence = `member ${late.segment.memberId} dates that state at ${isoTime(late.appliedAtMs)}`;
+  return `the members' clocks disagree (${evidence})`;
 }
 
 function nearestTimesText(timeline: Timeline, unixMs: number): string {

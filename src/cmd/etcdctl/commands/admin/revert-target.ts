@@ -7,18 +7,19 @@
 import { existsSync } from "node:fs";
 import { addChecksum, keyChecksum } from "../../../../base/key-checksum.ts";
 import { quote } from "../../../../cli/go-text.ts";
-import { precisionText } from "../../../../client/revert.ts";
+import { clockSkewText, precisionText } from "../../../../client/revert.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
 import { isoTime } from "../../../../io/system-clock.ts";
-import type { RestoreTarget } from "../../../../server/backup/archive-catalog.ts";
 import { Errors } from "../../../../wire/errors.ts";
 import type { KeyValue } from "../../../../wire/generated/messages/kv.ts";
 import type {
   ArchiveHealth,
+  HealthReport,
   RangeChecksumRequest,
   RevisionAtResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
+import { memberNameById } from "../../../../wire/health-report.ts";
 import { isError, RpcError } from "../../../../wire/status.ts";
 import { Exit, ExitCode } from "../../../common/exit.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
@@ -36,9 +37,21 @@ export interface Keyspace {
   read(revision: number): AsyncIterable<KeyValue>;
 }
 
+interface TargetTime {
+  /** On this host's clock. */
+  readonly unixMs: number;
+  /** True if the user gave a duration, whose meaning does not depend on any clock's offset. */
+  readonly isDuration: boolean;
+}
+
+/** The members' times cannot be compared with the requested time. */
+class ClockSkewError extends Error {
+  override name = "ClockSkewError";
+}
+
 export interface TargetRequest {
   /** The revision or time to revert to. */
-  readonly point: RestoreTarget;
+  readonly point: { readonly revision: number } | TargetTime;
   /** If not empty, the keys are read from this location even if the cluster still has them. */
   readonly backupDir: string;
   /**
@@ -76,7 +89,10 @@ export async function withTarget(
   if (live !== undefined && !("unavailable" in live)) return use(live);
   const progress = new ProgressLine(session.console, session.deps.nowMs);
   try {
-    const archives = await reportedArchives(session);
+    const sentUnixMs = Date.now();
+    const health = await queryHealth(session);
+    if (health !== undefined && "unixMs" in point) checkArchiveClock(health, sentUnixMs);
+    const archives = reportedArchives(health);
     const location = backupDir || (await confirmedLocation(session, archives));
     const timeline = request.timeline || archives.find((one) => one.timeline !== "")?.timeline;
     const { withArchivedRange } = await import("../../../../daemon/backup/read-range.ts");
@@ -103,12 +119,14 @@ export async function withTarget(
 async function liveTarget(
   session: CtlSession,
   keyspace: Keyspace,
-  point: RestoreTarget,
+  point: TargetRequest["point"],
 ): Promise<RevertTarget | { readonly unavailable: string }> {
   let sample: RevisionAtResponse | undefined;
   try {
-    if ("unixMs" in point) sample = await findRevisionAtTime(session, point.unixMs);
+    if ("unixMs" in point) sample = await findRevisionAtTime(session, point);
   } catch (error) {
+    // The times in the backups come from the same clocks.
+    if (error instanceof ClockSkewError) throw new Exit(ExitCode.Error, error.message);
     return { unavailable: error instanceof RpcError ? error.message : errorText(error) };
   }
   const revision = "revision" in point ? point.revision : sample!.revision;
@@ -124,8 +142,8 @@ async function liveTarget(
     read: () => keyspace.read(revision),
     checksum: () => verifiedChecksum(session, { ...keyspace.range, revision }),
   };
-  if (sample === undefined) return target;
-  const precisionNote = `The requested time is ${isoTime(sample.unixMs)}. ${precisionText(sample)}`;
+  if (sample === undefined || "revision" in point) return target;
+  const precisionNote = `The requested time is ${isoTime(point.unixMs)}. ${precisionText(sample)}`;
   return { ...target, precisionNote };
 }
 
@@ -195,35 +213,65 @@ async function readChecksum(
 }
 
 /**
- * Looks up the revision that was current at `unixMs`. Each member periodically records a sample of
+ * Looks up the revision that was current at a time. Each member periodically records a sample of
  * its revision and the time. All endpoints are queried, because a member may have been restarting
- * or lagging at `unixMs`. Each member returns a revision from at or before that time, so the
+ * or lagging at that time. Each member returns a revision from at or before that time, so the
  * highest one is the closest.
+ *
+ * A member whose clock is behind would return a later revision for a timestamp, so only members
+ * whose clocks agree with this host's count. A duration is sent as an age, which needs no agreement.
+ * @throws ClockSkewError if no member counts; Exit or RpcError if none responds
  */
 async function findRevisionAtTime(
   session: CtlSession,
-  unixMs: number,
+  { unixMs, isDuration }: TargetTime,
 ): Promise<RevisionAtResponse> {
-  const responses = await queryAll(session, await endpointClients(session), (admin) =>
-    admin.revisionAt({ unixMs }, session.callOptions),
+  const responses = await queryAll(session, await endpointClients(session), async (admin) => {
+    const sentUnixMs = Date.now();
+    // An age of 0 would select `unixMs`.
+    const request = isDuration ? { ageMs: sentUnixMs - unixMs || 1 } : { unixMs };
+    const sample = await admin.revisionAt(request, session.callOptions);
+    const reading = { memberUnixMs: sample.nowUnixMs, sentUnixMs, receivedUnixMs: Date.now() };
+    return { sample, skew: isDuration ? undefined : clockSkewText(reading) };
+  });
+  const samples: RevisionAtResponse[] = [];
+  for (const [{ endpoint }, { sample, skew }] of responses) {
+    if (skew === undefined) samples.push(sample);
+    else session.console.err(`warning: ${endpoint} is not included: its clock is ${skew} this host's\n`);
+  }
+  const gapMs = (sample: RevisionAtResponse): number => sample.unixMs - sample.sampleUnixMs;
+  const [closest] = samples.sort((a, b) => b.revision - a.revision || gapMs(a) - gapMs(b));
+  if (closest !== undefined) return closest;
+  throw new ClockSkewError(
+    "the timestamp is ambiguous, because the members' clocks differ from this host's; " +
+      "give --to-time as a duration such as 10m, or use --to-revision",
   );
-  return [...responses.values()].sort(
-    (a, b) => b.revision - a.revision || b.sampleUnixMs - a.sampleUnixMs,
-  )[0]!;
+}
+
+/** Returns undefined if the cluster runs etcd, which does not implement this RPC. */
+function queryHealth(session: CtlSession): Promise<HealthReport | undefined> {
+  return queryWithFailover(session, (admin) => admin.status(session.callOptions)).catch(
+    (error: unknown) => {
+      if (error instanceof Exit && error.code === ExitCode.BadFeature) return undefined;
+      throw error;
+    },
+  );
 }
 
 /**
- * Returns the status of each member's continuous backup (its archive), highest revision first. etcd
- * members report none.
+ * The backups date each write with a member's clock, so even a duration depends on that clock.
+ * @throws ClockSkewError if the clock of the member that sent `health` differs from this host's
  */
-async function reportedArchives(session: CtlSession): Promise<ArchiveHealth[]> {
-  const health = await queryWithFailover(session, (admin) =>
-    admin.status(session.callOptions),
-  ).catch((error: unknown) => {
-    // BadFeature means that the cluster runs etcd, which does not implement this RPC.
-    if (error instanceof Exit && error.code === ExitCode.BadFeature) return undefined;
-    throw error;
-  });
+function checkArchiveClock(health: HealthReport, sentUnixMs: number): void {
+  const reading = { memberUnixMs: health.unixMs, sentUnixMs, receivedUnixMs: Date.now() };
+  const skew = clockSkewText(reading);
+  if (skew === undefined) return;
+  const name = memberNameById(health, health.reporterId);
+  throw new ClockSkewError(`${name}'s clock is ${skew} this host's; use --to-revision`);
+}
+
+/** Returns the status of each member's continuous backup (its archive), highest revision first. */
+function reportedArchives(health: HealthReport | undefined): ArchiveHealth[] {
   return (health?.members ?? [])
     .flatMap(({ report }) => report?.backup?.archive ?? [])
     .sort((a, b) => b.revision - a.revision);

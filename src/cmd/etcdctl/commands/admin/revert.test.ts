@@ -1,9 +1,15 @@
-// How `etcdctl revert` verifies old values if the members run etcd, which has no checksums.
+// How `etcdctl revert` verifies old values if the members run etcd, which has no checksums,
+// and how it finds the revision for a time if clocks disagree.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { run } from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
+import {
+  decodeRevisionAtRequest,
+  encodeHealthReport,
+  encodeRevisionAtResponse,
+} from "../../../../wire/generated/messages/quorate.ts";
 import {
   decodeRangeRequest,
   encodeRangeResponse,
@@ -76,4 +82,47 @@ test("revert writes nothing without two etcd members that agree", async () => {
     assert.match(result.err, error);
     assert.equal(result.hasWritten, false);
   }
+});
+
+/**
+ * Plans a revert against members whose clocks are off by `skewsMs`. The keys were deleted, in
+ * `CURRENT_REVISION`, 90 s ago. Returns all output.
+ */
+async function planWithSkews(skewsMs: readonly number[], ...flags: string[]): Promise<string> {
+  const endpoints = skewsMs.map((_, at) => `m${at}:1`);
+  const words = ["revert", "/", "--dry-run", `--endpoints=${endpoints}`, ...flags];
+  const { out, err } = await run(words, {
+    byEndpoint: (endpoint) => ({
+      respond({ path, message }) {
+        const nowUnixMs = Date.now() + skewsMs[Number(/m(\d)/.exec(endpoint)![1])]!;
+        if (path === Paths.Admin.Status) return encodeHealthReport({ unixMs: nowUnixMs });
+        if (path !== Paths.Admin.RevisionAt)
+          return encodeRangeResponse({ header: { revision: CURRENT_REVISION } });
+        const { unixMs, ageMs } = decodeRevisionAtRequest(message);
+        const isBefore = (ageMs || nowUnixMs - unixMs) > 90_000;
+        const revision = isBefore ? TARGET_REVISION : CURRENT_REVISION;
+        return encodeRevisionAtResponse({ revision, nextRevision: revision, nowUnixMs });
+      },
+    }),
+    *stream() {},
+  });
+  return out + err;
+}
+
+const twoMinutesAgo = (): string => `--to-time=${new Date(Date.now() - 120_000).toISOString()}`;
+
+test("a duration selects the right revision, whatever the clocks say", async () => {
+  assert.match(await planWithSkews([-600_000, 600_000], "--to-time=2m"), /to revision 2,/);
+});
+
+test("for a timestamp, a member whose clock is wrong is ignored", async () => {
+  const output = await planWithSkews([0, -60_000], twoMinutesAgo());
+  assert.match(output, /to revision 2,/);
+  assert.match(output, /m1:1 is not included: its clock is \w+ behind this host's/);
+});
+
+test("a time is rejected if it depends on clocks that all differ from the client's", async () => {
+  assert.match(await planWithSkews([-60_000], twoMinutesAgo()), /the timestamp is ambiguous/);
+  const fromBackups = await planWithSkews([60_000], "--to-time=2m", "--backup-dir=/backups");
+  assert.match(fromBackups, /clock is \w+ ahead of this host's; use --to-revision/);
 });

@@ -30,7 +30,7 @@ import { CompareTarget, type RequestOpInit } from "../../../../wire/generated/me
 import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
 import { base64, render } from "../../../common/printers.ts";
 import { ProgressLine } from "../../../common/progress-line.ts";
-import { parsePastTime } from "../../../common/time-argument.ts";
+import { isDuration, parsePastTime } from "../../../common/time-argument.ts";
 import { confirm } from "../../session/confirm.ts";
 import type { CtlSession } from "../../session/ctl-session.ts";
 import {
@@ -313,7 +313,7 @@ It requires permission to read and write the prefix.`,
         prefix: bytesOf(args[0]!),
         namespace: namespace.value,
         point: toTime.changed
-          ? { unixMs: parsePastTime(toTime.value, Date.now()) }
+          ? { unixMs: parsePastTime(toTime.value, Date.now()), isDuration: isDuration(toTime.value) }
           : { revision: Number(toRevision.value) },
         backupDir: backupDir.value,
         timeline: timeline.value,
