@@ -197,11 +197,11 @@ test("the forecast projects steady growth", () => {
     EMPTY,
     decodeForecastResponse,
   );
-  // At 100 KB per minute, 100 MiB lasts about 17 hours.
+  // At 100 KB per minute, 100 MiB lasts about 17 hours. The slowest third is a little slower.
   const hours = response.exhaustedInMs / 3600_000;
-  assert.ok(hours > 10 && hours < 18, `${hours}`);
+  assert.ok(hours > 10 && hours < 20, `${hours}`);
   const liveHours = response.liveExhaustedInMs / 3600_000;
-  assert.ok(liveHours > 10 && liveHours < 18, `${liveHours}`);
+  assert.ok(liveHours > 10 && liveHours < 20, `${liveHours}`);
   assert.equal(response.historyBytesPerHour, 0);
   assert.equal(response.autoMaintenance, "off");
 });

@@ -196,7 +196,8 @@ export class ClientPorts {
     // know yet that auth has been enabled.
     const metricsPortSkipsCertAuth =
       config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
-    const includeNames = (): boolean => !metricsPortSkipsCertAuth && !member.auth.isEnabled && !member.status.isJoining;
+    const includeNames = (): boolean =>
+      !metricsPortSkipsCertAuth && !member.auth.isEnabled && !member.status.isJoining;
     this.#metricsPortHandler = metricsHttpHandler(clock, api.health, this.#metrics, includeNames);
     // The console needs the JSON gateway.
     const consolePage = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;

@@ -50,6 +50,7 @@ class Fixture {
       },
     };
     const maintenance = new AutoMaintenance({
+      eventLog: { record() {} },
       clock: new SimClock(schedule),
       log: { ...silentLogger, info: record, warn: record },
       tasks: this.#tasks,

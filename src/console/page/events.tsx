@@ -51,8 +51,8 @@ export function EventsPage({ health }: { readonly health: HealthReport }) {
         </QueryResult>
       </div>
       <p class="note">
-        Each member keeps its last 50 events of each type, even across restarts.
-        Auto-maintenance mode: {health.auto_maintenance}.
+        Each member keeps its last 50 events of each type, even across restarts. Auto-maintenance
+        mode: {health.auto_maintenance}.
       </p>
     </>
   );

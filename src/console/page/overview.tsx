@@ -240,7 +240,8 @@ const MEMBER_COLUMNS: readonly Column<MemberHealth>[] = [
     title: "DB size",
     class: "number",
     // The report of an unreachable member is stale.
-    render: ({ report, reachable }) => (report && reachable ? <Size bytes={toNumber(report.db_size)} /> : "–"),
+    render: ({ report, reachable }) =>
+      report && reachable ? <Size bytes={toNumber(report.db_size)} /> : "–",
   },
   {
     title: "Raft lag",

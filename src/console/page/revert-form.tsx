@@ -62,7 +62,8 @@ type RevisionAtResponse = Record<
 
 async function findRevision(settings: Settings): Promise<Pick<Preview, "revision" | "precision">> {
   if (settings.kind === "revision") return { revision: Number(settings.revision), precision: "" };
-  // The time was entered on the browser's clock, so send its age, in case the member's clock differs.
+  // The time was entered on the browser's clock, so send its age, in case the member's clock
+  // differs.
   const sentUnixMs = Date.now();
   const request = { age_ms: sentUnixMs - new Date(settings.time).getTime() };
   const response = await call<RevisionAtResponse>("admin/revision-at", request);

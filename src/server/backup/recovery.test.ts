@@ -150,19 +150,19 @@ test("a restore to a time is exact, and ignores a partitioned member's late time
 });
 
 for (const seconds of [1, 25]) {
-test(`a restore to a time fails if a slow clock would add writes from ${seconds} s later`, async () => {
-  const cluster = new ArchivedCluster(1, 3);
-  cluster.kill(3);
-  cluster.world.machine(3n).wallSkewMs = -30_000;
-  cluster.start(3);
-  assert.ok(cluster.awaitReady());
-  cluster.world.runFor(10_000);
-  const unixMs = cluster.member(1).clock.wallMs();
-  cluster.world.runFor(1000 * seconds);
-  writeRound(cluster);
-  cluster.world.runFor(40_000 - 1000 * seconds);
-  await assert.rejects(cluster.restore({ unixMs }), /the members' clocks disagree/);
-});
+  test(`a restore to a time fails if a slow clock would add writes from ${seconds} s later`, async () => {
+    const cluster = new ArchivedCluster(1, 3);
+    cluster.kill(3);
+    cluster.world.machine(3n).wallSkewMs = -30_000;
+    cluster.start(3);
+    assert.ok(cluster.awaitReady());
+    cluster.world.runFor(10_000);
+    const unixMs = cluster.member(1).clock.wallMs();
+    cluster.world.runFor(1000 * seconds);
+    writeRound(cluster);
+    cluster.world.runFor(40_000 - 1000 * seconds);
+    await assert.rejects(cluster.restore({ unixMs }), /the members' clocks disagree/);
+  });
 }
 
 test("a member's timestamps are not trusted if its catch-up confirmation took too long", () => {

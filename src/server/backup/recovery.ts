@@ -215,7 +215,9 @@ async function findClockConflict(
   index: number,
   unixMs: number,
 ): Promise<string | undefined> {
-  const containing = segments.filter(({ fromIndex, toIndex }) => fromIndex < index && index <= toIndex);
+  const containing = segments.filter(
+    ({ fromIndex, toIndex }) => fromIndex < index && index <= toIndex,
+  );
   if (containing.every(({ toMs }) => toMs <= unixMs)) return undefined;
   const datings: { readonly segment: Segment; readonly appliedAtMs: number }[] = [];
   let earliestMs = unixMs;

@@ -180,7 +180,8 @@ test("the warning about a repair clears after a day", () => {
       ...member,
       report: { ...member.report!, repairCount: 1, lastRepairAgeMs },
     }));
-    return evaluateCluster({ ...report, members, uptimeMs: 0, alarms: [], leaderChanges: 0 }).status;
+    return evaluateCluster({ ...report, members, uptimeMs: 0, alarms: [], leaderChanges: 0 })
+      .status;
   };
   assert.deepEqual([statusAfter(DAY_MS - 1), statusAfter(DAY_MS)], ["DEGRADED", "HEALTHY"]);
 });

@@ -57,8 +57,8 @@ import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { DiskStall } from "./disk-stall.ts";
 import { evaluateCluster } from "./problems.ts";
 import { type Audience, redact } from "./redaction.ts";
-import { sharedSettings } from "./settings.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
+import { sharedSettings } from "./settings.ts";
 
 /** How long the results of a round of probes are reused, measured from the start of the round. */
 const PROBE_CACHE_MS = 1000;

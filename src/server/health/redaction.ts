@@ -1,8 +1,8 @@
 // Decides which facts about a member a caller may see.
 //
 // Each table has a rule for every field of its message, so a new field does not compile until its
-// visibility has been decided. Facts are redacted before the problems are derived from them, so that
-// no message can leak them.
+// visibility has been decided. Facts are redacted before the problems are derived from them, so
+// that no message can leak them.
 
 import { basename } from "node:path/posix";
 import type {

@@ -1,9 +1,9 @@
 // The settings that should be the same on all members, because clients or Raft would otherwise
 // behave differently depending on which member they reach or which member leads.
 //
-// Settings that describe a host or that an operator may deliberately vary are left out: paths, URLs,
-// TLS files, logging, backups, scrubbing, log retention, and per-connection and per-user limits.
-// The values are public, because /metrics exports them.
+// Settings that describe a host or that an operator may deliberately vary are left out: paths,
+// URLs, TLS files, logging, backups, scrubbing, log retention, and per-connection and per-user
+// limits. The values are public, because /metrics exports them.
 
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Setting } from "../../wire/generated/messages/quorate.ts";

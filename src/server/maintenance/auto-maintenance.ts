@@ -335,7 +335,9 @@ export class AutoMaintenance {
     this.events.push({ unixMs: clock.wallMs(), ...event });
     if (this.events.length > MAX_EVENTS) this.events.shift();
     const failed = result.startsWith("failed");
-    eventLog.record("maintenance", `Auto-maintenance: ${action} (${result}): ${reason}`, { failed });
+    eventLog.record("maintenance", `Auto-maintenance: ${action} (${result}): ${reason}`, {
+      failed,
+    });
     this.actions.with(action, failed ? "failed" : result).add();
     this.reclaimedBytes.add(reclaimed);
     const fields = {

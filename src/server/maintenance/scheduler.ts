@@ -18,8 +18,8 @@ import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { QuotaAdmission } from "../admission/quota-admission.ts";
 import type { MemberOptions } from "../options.ts";
-import { largestPrefixesText } from "../usage/usage.ts";
 import type { EventLog } from "../usage/event-log.ts";
+import { largestPrefixesText } from "../usage/usage.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import {
   AutoMaintenance,

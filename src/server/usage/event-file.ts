@@ -5,10 +5,11 @@
 //
 //   CRC-32C (4 bytes) | length (2 bytes) | serial number (6 bytes) | ClusterEvent | padding
 //
-// A new event overwrites the slot of the event that it evicts. The file therefore has a bounded size
-// and never needs to be renamed or reopened, which would block the event loop on a hung disk. Writes
-// are not synced, so that they do not compete with the WAL. A power failure can lose the newest
-// events, and a torn write affects only its own slot. No error in this file stops the member.
+// A new event overwrites the slot of the event that it evicts. The file therefore has a bounded
+// size and never needs to be renamed or reopened, which would block the event loop on a hung disk.
+// Writes are not synced, so that they do not compete with the WAL. A power failure can lose the
+// newest events, and a torn write affects only its own slot. No error in this file stops the
+// member.
 
 import { assert } from "../../base/assert.ts";
 import { crc32c } from "../../base/crc32c.ts";
@@ -72,7 +73,9 @@ export class EventFile {
     this.#queued.notify();
   }
 
-  /** Writes the queued events until it is canceled. Spawn it at startup, because it opens the file. */
+  /**
+   * Writes the queued events until it is canceled. Spawn it at startup, because it opens the file.
+   */
   *run(): Task {
     const error = yield* attempt(this.#writeContinuously());
     this.#log.warn("failed to open the event log; events will not survive a restart", { error });
@@ -87,7 +90,9 @@ export class EventFile {
         for (const [slot, stored] of this.#unwritten) {
           this.#unwritten.delete(slot);
           const bytes = encodeSlot(stored);
-          const error = yield* attempt(finish((done) => file.write(bytes, slot * SLOT_BYTES, done)));
+          const error = yield* attempt(
+            finish((done) => file.write(bytes, slot * SLOT_BYTES, done)),
+          );
           if (error !== null) this.#log.warn("failed to save an event", { error });
         }
       }

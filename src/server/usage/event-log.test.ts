@@ -64,7 +64,8 @@ test("a corrupted slot or a failed write loses only one event", () => {
   events.record("backup", "failed");
   events.record("backup", "kept");
   restart().record("backup", "new");
-  assert.deepEqual(textsOf(restart(), "backup"), ["kept", "new"]);
+  // The part of a failed write that reaches the file may contain the whole event.
+  assert.match(textsOf(restart(), "backup").join(), /^(failed,)?kept,new$/);
 });
 
 test("recording an event does not wait for a hung disk", () => {

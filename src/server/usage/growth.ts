@@ -1,9 +1,9 @@
 // Estimates the growth rates from which the health report projects when a resource will run out.
 //
 // The average rate over a window cannot distinguish growth from a step, such as an import or a new
-// member's catch-up, and would project exhaustion on an idle cluster. We therefore divide the window
-// into thirds and use the lowest of their rates. Growth counts only if it has continued through the
-// whole window, and stops counting at most a third of the window after it has ended.
+// member's catch-up, and would project exhaustion on an idle cluster. We therefore divide the
+// window into thirds and use the lowest of their rates. Growth counts only if it has continued
+// through the whole window, and stops counting at most a third of the window after it has ended.
 
 /** The value of a gauge at a monotonic time. */
 export interface Reading {

@@ -348,7 +348,10 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       corrupt(cluster, 2);
       cluster.world.runFor(65_000);
       cluster.restart(2);
-      const kinds = cluster.member(2).events.list().map(({ kind }) => kind);
+      const kinds = cluster
+        .member(2)
+        .events.list()
+        .map(({ kind }) => kind);
       assert.deepEqual(kinds.slice(-3), ["quarantine", "repair", "startup"]);
     },
   },

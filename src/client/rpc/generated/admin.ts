@@ -35,7 +35,8 @@ export class Admin {
   }
 
   /**
-   * Projects when the backend quota will be exhausted at the current growth rate.
+   * Projects when the backend quota will be exhausted at the current growth rate. Only sustained
+   * growth counts, so a one-time import does not, and all rates are 0 for 10 minutes after startup.
    */
   forecast(options?: CallOptions): Promise<ForecastResponse> {
     const method = unaryMethod("/quoratepb.Admin/Forecast", "read", ForecastRequest_DESCRIPTOR, ForecastResponse_DESCRIPTOR);
@@ -78,7 +79,7 @@ export class Admin {
   }
 
   /**
-   * Returns the events that a member has observed since it started, up to 50 of each kind.
+   * Returns the events that a member has observed, up to 50 of each kind. They survive a restart.
    */
   events(request: EventsRequestInit, options?: CallOptions): Promise<EventsResponse> {
     const method = unaryMethod("/quoratepb.Admin/Events", "read", EventsRequest_DESCRIPTOR, EventsResponse_DESCRIPTOR);

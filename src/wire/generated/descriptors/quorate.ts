@@ -41,6 +41,7 @@ export {
   RevisionAtRequest_DESCRIPTOR,
   RevisionAtResponse_DESCRIPTOR,
   Series_DESCRIPTOR,
+  Setting_DESCRIPTOR,
   ThrottleAddRequest_DESCRIPTOR,
   ThrottleListRequest_DESCRIPTOR,
   ThrottleRemoveRequest_DESCRIPTOR,

@@ -219,7 +219,8 @@ async function readChecksum(
  * highest one is the closest.
  *
  * A member whose clock is behind would return a later revision for a timestamp, so only members
- * whose clocks agree with this host's count. A duration is sent as an age, which needs no agreement.
+ * whose clocks agree with this host's count. A duration is sent as an age, which needs no
+ * agreement.
  * @throws ClockSkewError if no member counts; Exit or RpcError if none responds
  */
 async function findRevisionAtTime(
@@ -237,7 +238,10 @@ async function findRevisionAtTime(
   const samples: RevisionAtResponse[] = [];
   for (const [{ endpoint }, { sample, skew }] of responses) {
     if (skew === undefined) samples.push(sample);
-    else session.console.err(`warning: ${endpoint} is not included: its clock is ${skew} this host's\n`);
+    else
+      session.console.err(
+        `warning: ${endpoint} is not included: its clock is ${skew} this host's\n`,
+      );
   }
   const gapMs = (sample: RevisionAtResponse): number => sample.unixMs - sample.sampleUnixMs;
   const [closest] = samples.sort((a, b) => b.revision - a.revision || gapMs(a) - gapMs(b));

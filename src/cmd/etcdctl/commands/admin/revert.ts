@@ -313,7 +313,10 @@ It requires permission to read and write the prefix.`,
         prefix: bytesOf(args[0]!),
         namespace: namespace.value,
         point: toTime.changed
-          ? { unixMs: parsePastTime(toTime.value, Date.now()), isDuration: isDuration(toTime.value) }
+          ? {
+              unixMs: parsePastTime(toTime.value, Date.now()),
+              isDuration: isDuration(toTime.value),
+            }
           : { revision: Number(toRevision.value) },
         backupDir: backupDir.value,
         timeline: timeline.value,
