@@ -75,6 +75,8 @@ const BACKUP_HEALTH: Rules<BackupHealth> = {
   failing: "public",
   revision: "public",
   keyCount: "public",
+  uncheckedMs: "public",
+  lostAgoMs: "public",
   archive: (archive, audience) => archive && applyRules(ARCHIVE_HEALTH, archive, audience),
 };
 

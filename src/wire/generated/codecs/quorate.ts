@@ -27,8 +27,9 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m wal_fsync_p99_ms:11i longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR]);
-export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s");
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m wal_fsync_p99_ms:11i longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, Setting_DESCRIPTOR]);
+export const Setting_DESCRIPTOR: MessageDescriptor<Setting, SettingInit> = /* @__PURE__ */ describeMessage("quoratepb.Setting", "proto3", "flag:1s value:2s");
+export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s age_ms:8i");
 export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateInit> = /* @__PURE__ */ describeMessage("quoratepb.Certificate", "proto3", "kind:1s subject:2s source:3s expires_unix_ms:4i severity:5s");
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
 export const BackupRequest_DESCRIPTOR: MessageDescriptor<BackupRequest, BackupRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupRequest", "proto3");
@@ -39,8 +40,8 @@ export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @_
 export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s member_id:2U");
 export const TimeSeriesResponse_DESCRIPTOR: MessageDescriptor<TimeSeriesResponse, TimeSeriesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
-export const RevisionAtRequest_DESCRIPTOR: MessageDescriptor<RevisionAtRequest, RevisionAtRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtRequest", "proto3", "unix_ms:1i");
-export const RevisionAtResponse_DESCRIPTOR: MessageDescriptor<RevisionAtResponse, RevisionAtResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtResponse", "proto3", "header:1m unix_ms:2i revision:3i sample_unix_ms:4i next_revision:5i", () => [ResponseHeader_DESCRIPTOR]);
+export const RevisionAtRequest_DESCRIPTOR: MessageDescriptor<RevisionAtRequest, RevisionAtRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtRequest", "proto3", "unix_ms:1i age_ms:2i");
+export const RevisionAtResponse_DESCRIPTOR: MessageDescriptor<RevisionAtResponse, RevisionAtResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtResponse", "proto3", "header:1m unix_ms:2i revision:3i sample_unix_ms:4i next_revision:5i now_unix_ms:6i", () => [ResponseHeader_DESCRIPTOR]);
 export const RangeChecksumRequest_DESCRIPTOR: MessageDescriptor<RangeChecksumRequest, RangeChecksumRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RangeChecksumRequest", "proto3", "key:1b range_end:2b revision:3i");
 export const RangeChecksumResponse_DESCRIPTOR: MessageDescriptor<RangeChecksumResponse, RangeChecksumResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RangeChecksumResponse", "proto3", "header:1m checksum:2w", () => [ResponseHeader_DESCRIPTOR]);
 export const EventsRequest_DESCRIPTOR: MessageDescriptor<EventsRequest, EventsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsRequest", "proto3", "member_id:1U");
@@ -937,6 +938,10 @@ export interface MemberReport {
   sheddingClients: boolean;
   diskStallMs: number;
   longestDiskStallMs: number;
+  settings: Setting[];
+  repairCount: number;
+  lastRepairAgeMs: number;
+  recentRestarts: number;
 }
 
 export interface MemberReportInit {
@@ -968,6 +973,10 @@ export interface MemberReportInit {
   readonly sheddingClients?: boolean | undefined;
   readonly diskStallMs?: number | undefined;
   readonly longestDiskStallMs?: number | undefined;
+  readonly settings?: readonly (SettingInit | Uint8Array)[] | undefined;
+  readonly repairCount?: number | undefined;
+  readonly lastRepairAgeMs?: number | undefined;
+  readonly recentRestarts?: number | undefined;
 }
 
 export function newMemberReport(): MemberReport {
@@ -994,6 +1003,40 @@ export function encodeMemberReport(m: MemberReportInit): Uint8Array {
   return encodeMessage(MemberReport_DESCRIPTOR, m);
 }
 
+export interface Setting {
+  flag: string;
+  value: string;
+}
+
+export interface SettingInit {
+  readonly flag?: string | undefined;
+  readonly value?: string | undefined;
+}
+
+export function newSetting(): Setting {
+  return newMessage(Setting_DESCRIPTOR);
+}
+
+export function decodeSetting(bytes: Uint8Array, start = 0, end: number = bytes.length): Setting {
+  return readSetting(new Reader(bytes, start, end), newSetting());
+}
+
+export function readSetting(r: Reader, m: Setting): Setting {
+  return readMessage(r, Setting_DESCRIPTOR, m);
+}
+
+export function sizeSetting(m: SettingInit): number {
+  return sizeMessage(Setting_DESCRIPTOR, m);
+}
+
+export function writeSetting(m: SettingInit, target: Uint8Array, at: number): number {
+  return writeMessage(Setting_DESCRIPTOR, m, target, at);
+}
+
+export function encodeSetting(m: SettingInit): Uint8Array {
+  return encodeMessage(Setting_DESCRIPTOR, m);
+}
+
 export interface Resource {
   kind: string;
   scope: string;
@@ -1002,6 +1045,7 @@ export interface Resource {
   limit: number;
   exhaustedInMs: number;
   severity: string;
+  ageMs: number;
 }
 
 export interface ResourceInit {
@@ -1012,6 +1056,7 @@ export interface ResourceInit {
   readonly limit?: number | undefined;
   readonly exhaustedInMs?: number | undefined;
   readonly severity?: string | undefined;
+  readonly ageMs?: number | undefined;
 }
 
 export function newResource(): Resource {
@@ -1436,10 +1481,12 @@ export function encodeSeries(m: SeriesInit): Uint8Array {
 
 export interface RevisionAtRequest {
   unixMs: number;
+  ageMs: number;
 }
 
 export interface RevisionAtRequestInit {
   readonly unixMs?: number | undefined;
+  readonly ageMs?: number | undefined;
 }
 
 export function newRevisionAtRequest(): RevisionAtRequest {
@@ -1472,6 +1519,7 @@ export interface RevisionAtResponse {
   revision: number;
   sampleUnixMs: number;
   nextRevision: number;
+  nowUnixMs: number;
 }
 
 export interface RevisionAtResponseInit {
@@ -1480,6 +1528,7 @@ export interface RevisionAtResponseInit {
   readonly revision?: number | undefined;
   readonly sampleUnixMs?: number | undefined;
   readonly nextRevision?: number | undefined;
+  readonly nowUnixMs?: number | undefined;
 }
 
 export function newRevisionAtResponse(): RevisionAtResponse {
