@@ -197,6 +197,7 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "compacts the revision of a streamed response",
+    overrides: { members: 1, faults: [], without: ["long"] },
     inject: () =>
       replace(RevisionPins.prototype, "hasBelow", (hasBelow) => {
         return function (this: RevisionPins, revision) {
