@@ -308,7 +308,17 @@ tests:
         values: 0+1x30
       - series: 'quorate_follower_lag_entries{job="etcd", instance="n1", member="n3"}'
         values: 20000x30
+      - series: 'quorate_leadership_transfers_total{job="etcd", instance="n1", reason="slow-disk"}'
+        values: 0x5 1x25
     alert_rule_test:
+      - alertname: EtcdLeaderLeftBadDisk
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, reason: slow-disk, severity: warning }
+            exp_annotations:
+              summary: n1 has given up leadership (slow-disk).
+              runbook_url: docs/runbooks/slow-disk.md
+      - { alertname: EtcdLeaderLeftBadDisk, eval_time: 25m, exp_alerts: [] }
       - alertname: EtcdSlowDisk
         eval_time: 20m
         exp_alerts:

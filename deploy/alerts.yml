@@ -266,6 +266,12 @@ groups:
         annotations:
           summary: The p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
           runbook_url: docs/runbooks/slow-disk.md
+      - alert: EtcdLeaderLeftBadDisk
+        expr: increase(quorate_leadership_transfers_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has given up leadership ({{ $labels.reason }})."
+          runbook_url: docs/runbooks/slow-disk.md
       - alert: EtcdEventLoopStalls
         expr: |
           quorate_event_loop_longest_task_seconds > 0.25 # threshold: stallWarningSeconds

@@ -43,7 +43,7 @@ interface HealthThresholds {
    */
   readonly raftLagWarningEntries: number;
   /**
-   * The sustained p99 WAL write latency that triggers a warning. It equals etcd's default heartbeat
+   * The sustained WAL write latency that triggers a warning. It equals etcd's default heartbeat
    * interval.
    */
   readonly walFsyncWarningSeconds: number;

@@ -27,7 +27,6 @@ import { ascending, configurationOf, isV2 } from "./confchange.ts";
 import { type CompactedLog, Core, type CoreOptions, messageTo } from "./core.ts";
 import { RaftLog } from "./log.ts";
 import { applyConfChange } from "./membership.ts";
-import type { Progress } from "./progress.ts";
 import { canPropose, hasActiveLeader, type ProposeResult, propose } from "./proposals.ts";
 import { contextEntry, isOnlyVoterAndLeader, requestRead } from "./reads.ts";
 import {
@@ -249,20 +248,6 @@ export class Raft {
     // Pretend that a client is waiting for the commit index, because such updates are not deferred.
     for (const member of core.tracker.members) member.recordAwaitedCommit(core.log.commit);
     core.appendsPending ||= core.role === "leader";
-  }
-
-  /**
-   * The ID of another voter that has already persisted the entries that this leader is still
-   * writing, or 0n.
-   */
-  get voterAheadOfLeader(): bigint {
-    const outstanding = this.#outstanding;
-    const { role, tracker } = this.#core;
-    if (role !== "leader" || outstanding === undefined) return 0n;
-    if (outstanding.ready.entries.length === 0) return 0n;
-    const isFaster = (member: Progress): boolean =>
-      member !== tracker.self && member.recentActive && member.match >= outstanding.lastIndex;
-    return tracker.incoming.find(isFaster)?.id ?? 0n;
   }
 
   hasReady(): boolean {

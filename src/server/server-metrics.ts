@@ -6,6 +6,7 @@ import { RequestField } from "../wire/internal-raft-request.ts";
 export class ServerMetrics {
   readonly proposalsFailed: Counter = new Counter();
   readonly leaderChangesSeen: Counter = new Counter();
+  readonly leadershipTransfers: Family<Counter> = new Family(["reason"], () => new Counter());
   readonly slowApply: Counter = new Counter();
   readonly slowReadIndexes: Counter = new Counter();
   readonly readIndexesFailed: Counter = new Counter();

@@ -29,9 +29,10 @@ const START_TIMEOUT_MS = 120_000;
 /** How long the healthy cluster is scraped before checking that no alert fires. */
 const BASELINE_MS = 5000;
 const ALERT_TIMEOUT_MS = 20 * 60_000;
-/** Only promtool tests these rules, which need a cgroup, a corrupted database or a long wait. */
+/** Only promtool tests these rules, which need a cgroup, a particular fault or a long wait. */
 const NOT_INJECTED = [
   "EtcdDataMismatch",
+  "EtcdLeaderLeftBadDisk",
   "EtcdMemberQuarantined",
   "EtcdMemoryExhausted",
   "EtcdMemoryHigh",

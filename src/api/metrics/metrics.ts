@@ -379,6 +379,10 @@ function raftMetrics(member: Member): Metric[] {
         "Total heartbeats that this member sent late while it was the leader.",
         m.heartbeatSendFailures,
       ],
+      quorate_leadership_transfers_total: [
+        "Total times that this member gave up leadership because its disk was slow or stalled.",
+        m.leadershipTransfers,
+      ],
       quorate_wal_entries_sent_total: [
         "Total Raft entries that this member read from its WAL and sent to lagging followers.",
         m.walEntriesSent,

@@ -31,7 +31,9 @@ import { EvictedData } from "../auto-join/evicted-data.ts";
 import { EvictionWatch } from "../auto-join/eviction-watch.ts";
 import { JoinService } from "../auto-join/join-service.ts";
 import { type BackupHost, createBackupServices } from "../backup/backup-services.ts";
+import { DiskLatency } from "../cluster/disk-latency.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
+import { LeaderDiskWatch } from "../cluster/leader-disk-watch.ts";
 import { Leadership } from "../cluster/leadership.ts";
 import { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import { Membership } from "../cluster/membership.ts";
@@ -415,6 +417,15 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   state.compaction.areHashesCompared = () =>
     options.compactHashCheckMs > 0 || peerStatus.hasEtcdPeer;
   const leadership = new Leadership({ ...env, network, raft, members, peerStatus, wake });
+  const diskLatency = new DiskLatency({ clock, tickMs: options.tickMs, walMetrics: wal.metrics });
+  const leaderDiskWatch = new LeaderDiskWatch({
+    ...env,
+    raft,
+    diskStall,
+    diskLatency,
+    peerStatus,
+    leadership,
+  });
   const reconfigCheck = options.strictReconfigCheck
     ? new ReconfigCheck({ ...env, network, members, peerStatus })
     : undefined;
@@ -556,6 +567,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     quarantine,
     repair,
     peerStatus,
+    diskLatency,
+    leaderDiskWatch,
     consistency,
     provenance,
     catchUp,
@@ -636,6 +649,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     peers,
     membership,
     leadership,
+    diskLatency,
+    leaderDiskWatch,
     publisher,
     versionMonitor,
     snapshots,

@@ -1,5 +1,6 @@
-// Transfers leadership on an operator's request, and at shutdown so that clients need not wait for
-// an election timeout. Also shortens the wait before the first election after startup.
+// Transfers leadership on an operator's request, at shutdown so that clients need not wait for an
+// election timeout, and away from a bad disk (leader-disk-watch.ts). Also shortens the wait before
+// the first election after startup.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
@@ -7,8 +8,10 @@ import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { type MemberOptions, requestTimeoutMs } from "../options.ts";
+import { isDiskSlow } from "./disk-latency.ts";
 import { canStandIn, type PeerStatus } from "./peer-status.ts";
 
 /** How often, and for how long after startup, to check whether the peers are connected. */
@@ -32,7 +35,7 @@ interface LeadershipDeps {
     MemberOptions,
     "electionMs" | "tickMs" | "initialElectionTickAdvance" | "name"
   >;
-  readonly peerStatus: Pick<PeerStatus, "checkCopies">;
+  readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastContact">;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
@@ -86,6 +89,23 @@ export class Leadership {
   }
 
   /**
+   * Transfers leadership to `to`, which the caller has vetted. Must be called on the leader.
+   * Returns null once any other member leads, or an error if this member has resumed leading.
+   */
+  *handOver(to: bigint): Task<RpcError | null> {
+    const { log, raft, memberId } = this.#deps;
+    const error = yield* this.#transfer(to, () => {
+      if (raft.isLeader) return raft.acceptsProposals ? timedOut : undefined;
+      return raft.lead === 0n ? undefined : null;
+    });
+    if (error !== null) {
+      const fields = { "local-member-id": idText(memberId), error: error.message };
+      log.warn("leadership transfer failed", fields);
+    }
+    return error;
+  }
+
+  /**
    * Starts a transfer, and calls `outcome` on every tick until it returns null for success, or an
    * error. Returns that result, or an error after a timeout.
    */
@@ -118,9 +138,9 @@ export class Leadership {
   }
 
   /**
-   * Transfers leadership before shutdown, to the voter that has been connected the longest. If that
-   * voter also shuts down, the next voter is tried, so that stopping a whole cluster does not wait
-   * for a timeout.
+   * Transfers leadership before shutdown, to the voter that has been connected the longest,
+   * preferably one with a good disk. If that voter also shuts down, the next voter is tried, so
+   * that stopping a whole cluster does not wait for a timeout.
    */
   *transferForShutdown(): Task {
     const { clock, log, raft, members, memberId, options } = this.#deps;
@@ -149,11 +169,15 @@ export class Leadership {
     const { network, raft, memberId, peerStatus } = this.#deps;
     const copyOf = yield* peerStatus.checkCopies();
     const usable = voters.filter((id) => canStandIn(copyOf(id), copyOf(memberId)));
+    const preferred = usable.filter((id) => !hasBadDisk(peerStatus.lastContact(id)?.report));
     // A quarantined member would ignore the transfer. Any other one could win the election anyway.
     const eligible = voters.filter((id) => copyOf(id) !== "quarantined");
     const hasOtherLeader = (): boolean => raft.lead !== memberId && raft.lead !== 0n;
     while (!hasOtherLeader()) {
-      const to = this.#longestConnected(usable) ?? this.#longestConnected(eligible);
+      const to =
+        this.#longestConnected(preferred) ??
+        this.#longestConnected(usable) ??
+        this.#longestConnected(eligible);
       if (to === undefined) return Errors.Unhealthy;
       const result = yield* this.#transfer(to, () => {
         if (hasOtherLeader()) return null;
@@ -222,4 +246,10 @@ export class Leadership {
     for (let tick = 0; tick < ticks; tick++) raft.tick();
     wake();
   }
+}
+
+/** Reports whether a member is known to have a disk that makes it a poor leader. */
+export function hasBadDisk(report: MemberReport | undefined): boolean {
+  if (report === undefined) return false;
+  return report.diskStalled || report.sheddingClients || isDiskSlow(report.walSyncMs);
 }

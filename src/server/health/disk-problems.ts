@@ -4,6 +4,12 @@ import { shortDurationText } from "../../base/duration-text.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import type { Problem } from "../../wire/generated/messages/quorate.ts";
 import { displayName, newProblem } from "../../wire/health-report.ts";
+import {
+  HISTORY_SECONDS,
+  isDiskSlow,
+  SLOW_WRITE_MS,
+  slowLatencies,
+} from "../cluster/disk-latency.ts";
 import { type Cluster, onHost, type ReportingMember } from "./observation.ts";
 
 export function stalledDiskProblems({ reporting, voters }: Cluster): Problem[] {
@@ -41,5 +47,32 @@ function recoveringProblem(member: ReportingMember): Problem {
       "It will accept clients again once it has caught up and its disk has stayed responsive for a few seconds.",
     ],
     runbook: "stalled-disk",
+  });
+}
+
+export function slowDiskProblems({ reporting, members }: Cluster): Problem[] {
+  const slowMembers = reporting.filter(
+    ({ report }) => !report.diskStalled && isDiskSlow(report.walSyncMs),
+  );
+  const isEveryDiskSlow = members.length > 1 && slowMembers.length === members.length;
+  return slowMembers.map((member) => {
+    const name = displayName(member);
+    const latencies = slowLatencies(member.report.walSyncMs);
+    const details = [
+      `WAL writes took over ${SLOW_WRITE_MS} ms in ${latencies.length} of the last ${HISTORY_SECONDS} seconds, typically ${latencies[latencies.length >> 1]} ms.`,
+    ];
+    if (isEveryDiskSlow) {
+      details.push("Every member's disk is slow, so look for shared storage or a heavy writer.");
+    } else if (member.report.gaveUpLeadership && member.role !== "leader") {
+      details.push(`${name} has given up leadership because of its disk.`);
+    }
+    return newProblem("slow-disk", {
+      severity: "WARNING",
+      memberId: member.id,
+      summary: `${name}'s disk is slow`,
+      details,
+      checks: [onHost("iostat -x 1 5", member), ...(isEveryDiskSlow ? ["etcdctl top"] : [])],
+      runbook: "slow-disk",
+    });
   });
 }

@@ -41,6 +41,8 @@ import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import type { EvictedData } from "../auto-join/evicted-data.ts";
+import type { DiskLatency } from "../cluster/disk-latency.ts";
+import type { LeaderDiskWatch } from "../cluster/leader-disk-watch.ts";
 import { type PeerContact, type PeerStatus, STATUS_TIMEOUT_MS } from "../cluster/peer-status.ts";
 import { fetchVersions } from "../cluster/version-monitor.ts";
 import type { ComparisonResult, ConsistencyCheck } from "../integrity/consistency-check.ts";
@@ -102,6 +104,8 @@ interface HealthDeps {
   readonly quarantine: Pick<Quarantine, "phase">;
   readonly repair: Pick<Repair, "lastError"> | undefined;
   readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
+  readonly diskLatency: Pick<DiskLatency, "history">;
+  readonly leaderDiskWatch: Pick<LeaderDiskWatch, "hasGivenUpLeadership">;
   readonly consistency: Pick<ConsistencyCheck, "compare" | "disputedBy" | "withheldFrom">;
   readonly provenance: Pick<Provenance, "copies">;
   readonly catchUp: Pick<CatchUp, "neededIndex" | "repeatedSnapshotsTo">;
@@ -227,7 +231,8 @@ export class Health {
         certificateOf(inUseCertificate, clock.wallMs()),
       ),
       requests: this.#requestWindow.recent(stats?.requests ?? NO_REQUESTS),
-      walFsyncP99Ms: this.#medianMs("wal_fsync_p99_us"),
+      walSyncMs: this.#deps.diskLatency.history(),
+      gaveUpLeadership: this.#deps.leaderDiskWatch.hasGivenUpLeadership,
       longestStallMs: this.#medianMs("longest_stall_us"),
       backup: this.backup(),
       throttles: this.#deps.throttles.active,
@@ -402,7 +407,7 @@ export class Health {
   }
 
   /** Returns 0 if there are too few samples. */
-  #medianMs(series: "wal_fsync_p99_us" | "longest_stall_us"): number {
+  #medianMs(series: "longest_stall_us"): number {
     const values = this.#deps.usage.timeSeries.recent(series, LATENCY_WINDOW_MINUTES);
     if (values.length < MIN_LATENCY_SAMPLES) return 0;
     return Math.round(values.sort((a, b) => a - b)[values.length >> 1]! / 1000);

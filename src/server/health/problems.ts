@@ -37,7 +37,7 @@ import {
 import { selectorText, sumRejections } from "../admission/throttle-keys.ts";
 import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
-import { stalledDiskProblems } from "./disk-problems.ts";
+import { slowDiskProblems, stalledDiskProblems } from "./disk-problems.ts";
 import { configDriftProblems, repairedProblems, restartProblems } from "./member-problems.ts";
 import {
   type Cluster,
@@ -57,6 +57,7 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   noSpaceProblems,
   unreachableProblems,
   repeatedSnapshotProblems,
+  slowDiskProblems,
   replicationProblems,
   certificateProblems,
   resourceProblems,
@@ -667,22 +668,9 @@ function failedRequestProblems({ members }: Cluster): Problem[] {
 function latencyProblems(cluster: Cluster): Problem[] {
   const problems: Problem[] = [];
   for (const member of cluster.reporting) {
-    const { walFsyncP99Ms, longestStallMs } = member.report;
+    const { longestStallMs } = member.report;
     const name = displayName(member);
     const common = { severity: "WARNING", memberId: member.id } as const;
-    if (walFsyncP99Ms > 1000 * THRESHOLDS.walFsyncWarningSeconds) {
-      problems.push(
-        newProblem("slow-disk", {
-          ...common,
-          summary: `${name}'s disk is slow`,
-          details: [
-            `The p99 WAL fsync latency has been about ${walFsyncP99Ms} ms for several minutes.`,
-          ],
-          checks: [onHost("iostat -x 1 5", member)],
-          runbook: "slow-disk",
-        }),
-      );
-    }
     if (longestStallMs > 1000 * THRESHOLDS.stallWarningSeconds) {
       problems.push(
         newProblem("event-loop-stalls", {

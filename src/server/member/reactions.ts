@@ -15,6 +15,8 @@ import type { Throttles } from "../admission/throttles.ts";
 import type { WriteQueue } from "../admission/write-queue.ts";
 import type { Archiver } from "../backup/archiver.ts";
 import type { Backups } from "../backup/backups.ts";
+import type { DiskLatency } from "../cluster/disk-latency.ts";
+import type { LeaderDiskWatch } from "../cluster/leader-disk-watch.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { Membership } from "../cluster/membership.ts";
 import type { Publisher } from "../cluster/publisher.ts";
@@ -68,6 +70,8 @@ interface ReactionDeps {
   readonly peers: Peers;
   readonly membership: Membership;
   readonly leadership: Leadership;
+  readonly diskLatency: DiskLatency;
+  readonly leaderDiskWatch: LeaderDiskWatch;
   readonly publisher: Publisher;
   readonly versionMonitor: VersionMonitor;
 
@@ -99,10 +103,12 @@ export class Reactions implements ApplyListener {
     reads.tick();
     membership.tick();
     this.#deps.catchUp.tick();
+    this.#deps.diskLatency.tick();
     memory.update();
     this.#deps.diskStall.tick();
     if (this.#isQuarantined) return;
     this.#deps.clientShedding.tick();
+    this.#deps.leaderDiskWatch.tick();
     this.#deps.flowControl.tick();
     this.#deps.writeQueue.tick();
   }

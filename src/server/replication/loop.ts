@@ -11,9 +11,8 @@
 //
 // Some peer messages need not wait for the write in progress: acknowledgments that commit
 // previously written entries, heartbeats and forwarded requests. They are handled during the write
-// (`Raft.earlyReady`). A slow disk therefore does not cause an election. If the leader's write
-// stalls for several election timeouts and a follower has stored the same entries, the leader
-// transfers leadership to that follower.
+// (`Raft.earlyReady`). A slow disk therefore does not cause an election. Instead, a leader with a
+// bad disk transfers its leadership (cluster/leader-disk-watch.ts).
 //
 // Entries that are slow to apply wait in a queue (apply-queue.ts) while the loop continues. The
 // loop waits for that queue to drain in three cases: when the queue is full, after a conf change
@@ -68,18 +67,11 @@ export interface LoopHooks extends ApplyHooks {
   fatal(error: Error): void;
 }
 
-/**
- * The leader transfers leadership if, for this many election timeouts, it is still writing entries
- * that a follower has already stored. An election on slow disks takes about as long.
- */
-const MAX_DISK_LAG_ELECTION_TIMEOUTS = 2;
-
 export class Loop {
   readonly #clock: Clock;
   readonly #raft: Raft;
   readonly #wal: Wal;
   readonly #hooks: LoopHooks;
-  readonly #electionMs: number;
   readonly #commitDeferral: CommitDeferral;
   readonly #queue: ApplyQueue;
   #currentReady: Ready | undefined;
@@ -99,8 +91,6 @@ export class Loop {
   #ticksInCycle = 0;
   /** True during the call to `wal.append`, which may invoke its callback synchronously. */
   #isInAppend = false;
-  /** When a follower was first seen to have stored entries that this leader is still writing. */
-  #diskLagSinceMs = 0;
   /** True while a recorded snapshot is being installed. */
   #isInstallingSnapshot = false;
   #isScheduled = false;
@@ -114,14 +104,13 @@ export class Loop {
     raft: Raft;
     wal: Wal;
     hooks: LoopHooks;
-    options: Pick<MemberOptions, "electionMs" | "memoryBytes">;
+    options: Pick<MemberOptions, "memoryBytes">;
     durableIndex: number;
   }) {
     this.#clock = deps.clock;
     this.#raft = deps.raft;
     this.#wal = deps.wal;
     this.#hooks = deps.hooks;
-    this.#electionMs = deps.options.electionMs;
     this.#durableIndex = deps.durableIndex;
     this.#commitDeferral = new CommitDeferral({ ...deps, wake: this.wake });
     this.#queue = new ApplyQueue(deps.clock, deps.hooks, this.#onDrained, deps.options);
@@ -194,7 +183,6 @@ export class Loop {
    * responses.
    */
   #runDuringWrite(ready: Ready): void {
-    if (this.#isLeader && !this.#isWritten) this.#checkDiskStall();
     const isAllEnqueued = this.#enqueuedCount === ready.committed.length;
     const canApply = isAllEnqueued && this.#hooks.canApplyEarly && !this.#queue.isFull;
     this.#commitDeferral.updateDeferral();
@@ -209,20 +197,6 @@ export class Loop {
     if (messages.length > 0) this.#send(early);
     for (let at = 0; at < committed.length; at++) this.#apply(committed[at]!);
     this.#queue.flush();
-  }
-
-  /** Transfers leadership if this member's disk is stalled and a follower's is not. */
-  #checkDiskStall(): void {
-    const nowMs = this.#clock.monotonicMs();
-    const { writeStartMs } = this.#wal;
-    if (nowMs - writeStartMs <= this.#electionMs) return;
-    const fasterVoter = this.#raft.voterAheadOfLeader;
-    if (fasterVoter === 0n) return;
-    if (this.#diskLagSinceMs < writeStartMs) this.#diskLagSinceMs = nowMs;
-    else if (nowMs - this.#diskLagSinceMs > MAX_DISK_LAG_ELECTION_TIMEOUTS * this.#electionMs) {
-      this.#diskLagSinceMs = nowMs;
-      this.#raft.transferLeadership(fasterVoter);
-    }
   }
 
   /** Processes Readys until one has to wait for the disk. */

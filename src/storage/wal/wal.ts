@@ -162,11 +162,6 @@ export class Wal {
     this.#lastIndex = Math.max(contents.lastIndex, newest, tail.segment.firstIndex - 1);
   }
 
-  /** The start time of the current or most recent write, on the monotonic clock. */
-  get writeStartMs(): number {
-    return this.#writeStartMs;
-  }
-
   /** The bytes appended since the snapshot that the WAL was opened at. */
   get sizeBytes(): number {
     return this.#sizeBytes;
@@ -381,6 +376,8 @@ export class Wal {
       encoder.addEntry(entries[at]!);
     }
     if (hardState !== undefined) encoder.addState(hardState);
+    // The event-loop iterations that a large batch took to encode are not the disk's latency.
+    if (next > 0) this.#writeStartMs = this.#clock.monotonicMs();
     this.#files.write(encoder.view(), this.#onWritten);
   }
 
@@ -633,8 +630,13 @@ export class WalMetrics {
   readonly writeSeconds: Histogram = new Histogram(SECONDS_BOUNDS);
   /** `etcd_disk_wal_write_bytes_total`. */
   readonly writtenBytes: Counter = new Counter();
+  /** The sums of the writes' durations and of their squares, for a mean weighted by duration. */
+  totalMs = 0;
+  totalSquaredMs = 0;
 
   observeWrite(tookMs: number, bytes: number): void {
+    this.totalMs += tookMs;
+    this.totalSquaredMs += tookMs * tookMs;
     this.syncSeconds.observe(tookMs / 1000);
     this.writeSeconds.observe(tookMs / 1000);
     this.writtenBytes.add(bytes);

@@ -18,6 +18,7 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "auto-maintenance": "auto-maintenance",
   "database scrub found no corruption": "scrub",
   "aborted reads that were blocking a compaction": "slow readers aborted",
+  "transferring leadership because of": "leadership moved off a bad disk",
   "slowing down writes": "flow control",
   "shedding clients": "clients shed",
   "finished defragment": "requested defragmentation",

@@ -512,14 +512,13 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     },
   },
   "slow-disk": {
-    description: "Every fsync takes 200 ms.",
+    description: "For 20 seconds, every fsync on the leader has taken 200 ms.",
     status: "DEGRADED",
-    size: 1,
     inject: (cluster) => {
-      cluster.world.machine(1n).disk.syncMs = [200, 201];
-      for (let second = 0; second < 360; second += 5) {
-        cluster.put(cluster.member(1), "a", "1");
-        cluster.world.runFor(5000);
+      cluster.world.machine(1n).disk.syncMs = [200, 200];
+      for (let second = 0; second < 20; second++) {
+        cluster.put(cluster.member(2), "a", "1");
+        cluster.world.runFor(1000);
       }
     },
   },

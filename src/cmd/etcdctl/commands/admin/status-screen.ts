@@ -128,6 +128,7 @@ function summaryLines(report: HealthReport): string {
   const lines = [
     ["Requests:", requestsText(report)],
     ...flowControlLines(report).map((line, at) => [at === 0 ? "Writes:" : "", line] as const),
+    ["Disks:", unmeasuredDisksText(report)],
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
     ...rollingChangeLines(report).map((line, at) => [at === 0 ? "Settings:" : "", line] as const),
     ["View:", `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`],
@@ -160,6 +161,15 @@ function flowControlLines({ members }: HealthReport): string[] {
     ];
     return parts.length === 0 ? [] : `${displayName(member)}: ${parts.join("; ")}`;
   });
+}
+
+/** Qualifies a HEALTHY status, which says nothing about a disk that has not been written to. */
+function unmeasuredDisksText({ status, members }: HealthReport): string {
+  const names = members
+    .filter(({ report }) => report?.walSyncMs.every((latencyMs) => latencyMs === 0))
+    .map(displayName);
+  if (status !== "HEALTHY" || names.length === 0) return "";
+  return `latency unknown on ${listOf(names)} (no recent write was measured)`;
 }
 
 function backupLines({ members }: HealthReport): string[] {

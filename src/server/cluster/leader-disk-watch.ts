@@ -1,0 +1,212 @@
+// Moves leadership away from a member whose disk is stalled or persistently slow. Such a leader
+// keeps sending heartbeats, so Raft would never replace it, and every write would wait for its
+// disk.
+//
+// A needless transfer pauses writes and makes the cluster look unstable. Both rules therefore need
+// evidence that a quorum *without the leader* is doing better at the same time. Otherwise the next
+// leader would have to wait for a bad disk too, and might not even be elected.
+//
+//   stalled   The leader's disk has stopped, and the other members keep applying entries. That is
+//             the evidence on which the leader sheds its clients (health/client-shedding.ts).
+//   slow      For 10 seconds, the leader's WAL writes have been several times slower than the other
+//             members' (disk-latency.ts).
+//
+// Hysteresis: a member that has given up leadership is not offered it again for an hour, unless the
+// leader is stalled. If leading is what makes a disk slow, leadership therefore visits each member
+// once and then stays.
+
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import type { Task, TaskScope } from "../../io/task.ts";
+import { quorumOf } from "../../raft/quorum.ts";
+import type { Raft } from "../../raft/raft.ts";
+import { idText } from "../../state/members.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+import {
+  type DiskLatency,
+  type LatencyHistory,
+  measuredLatencies,
+  SLOW_WRITE_MS,
+  slowLatencies,
+} from "./disk-latency.ts";
+import { hasBadDisk, type Leadership } from "./leadership.ts";
+import type { PeerStatus } from "./peer-status.ts";
+
+/** The period over which disks are compared. A new leader is not evaluated until it has passed. */
+const COMPARED_SECONDS = 10;
+/** The leader must have been slow within this many seconds of both ends of that period. */
+const EDGE_SECONDS = 3;
+/** A comparison needs at least this many measured seconds from each member. */
+const MIN_MEASURED_SECONDS = 3;
+/**
+ * The fraction of the leader's best seconds, and of a follower's worst, that a comparison ignores.
+ */
+const OUTLIER_RATIO = 0.2;
+/** The leader must be this many times slower than a follower, and slower by `SLOW_WRITE_MS`. */
+const MIN_SLOWDOWN_FACTOR = 5;
+/** How often a leader with a bad disk polls its peers. */
+const CHECK_INTERVAL_MS = 1000;
+/** The time before a failed transfer is repeated, because each attempt pauses writes. */
+const SLOW_RETRY_DELAY_MS = 60_000;
+const STALLED_RETRY_DELAY_MS = 3000;
+/** How long a member that has given up leadership is passed over. */
+const HOLD_DOWN_MS: number = 60 * 60_000;
+
+/** The `reason` label of `quorate_leadership_transfers_total`. */
+const REASONS = ["stalled-disk", "slow-disk"] as const;
+type Reason = (typeof REASONS)[number];
+
+interface LeaderDiskWatchDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly log: Logger;
+  readonly metrics: Pick<ServerMetrics, "leadershipTransfers">;
+  readonly memberId: bigint;
+  readonly raft: Raft;
+  readonly diskStall: { readonly isStalled: boolean; readonly isSheddingClients: boolean };
+  readonly diskLatency: Pick<DiskLatency, "history">;
+  readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastContact">;
+  readonly leadership: Pick<Leadership, "handOver">;
+}
+
+/** A voting follower that is up to date and has usable data. */
+interface Follower {
+  readonly id: bigint;
+  /** Undefined if the follower runs etcd. */
+  readonly report: MemberReport | undefined;
+}
+
+export class LeaderDiskWatch {
+  readonly #deps: LeaderDiskWatchDeps;
+  #isTransferring = false;
+  /** The earliest times at which each rule is evaluated again. */
+  #nextStallCheckMs = 0;
+  #nextSlowCheckMs: number;
+  #gaveUpAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(deps: LeaderDiskWatchDeps) {
+    this.#deps = deps;
+    this.#nextSlowCheckMs = deps.clock.monotonicMs() + 1000 * COMPARED_SECONDS;
+    // Export the zeros, so that Prometheus sees the first transfer as an increase.
+    for (const reason of REASONS) deps.metrics.leadershipTransfers.with(reason);
+  }
+
+  /** True if this member has given up leadership because of its disk within `HOLD_DOWN_MS`. */
+  get hasGivenUpLeadership(): boolean {
+    return this.#deps.clock.monotonicMs() - this.#gaveUpAtMs < HOLD_DOWN_MS;
+  }
+
+  tick(): void {
+    const { clock, tasks, raft, diskLatency } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    if (!raft.isLeader) this.#nextSlowCheckMs = nowMs + 1000 * COMPARED_SECONDS;
+    if (!raft.isLeader || this.#isTransferring) return;
+    if (this.#isStalled && nowMs >= this.#nextStallCheckMs) {
+      this.#nextStallCheckMs = nowMs + CHECK_INTERVAL_MS;
+      tasks.spawn("leave a stalled disk", this.#tryTransfer("stalled-disk"));
+    } else if (nowMs >= this.#nextSlowCheckMs) {
+      this.#nextSlowCheckMs = nowMs + CHECK_INTERVAL_MS;
+      if (sustainedLatencyMs(diskLatency.history()) <= SLOW_WRITE_MS) return;
+      tasks.spawn("leave a slow disk", this.#tryTransfer("slow-disk"));
+    }
+  }
+
+  get #isStalled(): boolean {
+    const { isStalled, isSheddingClients } = this.#deps.diskStall;
+    return isStalled && isSheddingClients;
+  }
+
+  /** Transfers leadership if a follower can do better. */
+  *#tryTransfer(reason: Reason): Task {
+    const { clock, log, metrics, raft, leadership, diskLatency } = this.#deps;
+    this.#isTransferring = true;
+    try {
+      const followers = yield* this.#pollFollowers();
+      // Meanwhile, this member may have lost leadership or begun another transfer.
+      if (!raft.isLeader || !raft.acceptsProposals) return;
+      const to =
+        reason === "stalled-disk"
+          ? this.#chooseIfStalled(followers)
+          : this.#chooseIfSlow(followers);
+      if (to === undefined) return;
+      log.warn("transferring leadership because of this member's disk", {
+        reason,
+        "transferee-member-id": idText(to),
+        "recent-wal-sync-ms": diskLatency.history().slice(0, COMPARED_SECONDS).join(),
+      });
+      const error = yield* leadership.handOver(to);
+      if (error === null) {
+        this.#gaveUpAtMs = clock.monotonicMs();
+        metrics.leadershipTransfers.with(reason).add();
+      } else {
+        this.#nextSlowCheckMs = clock.monotonicMs() + SLOW_RETRY_DELAY_MS;
+        this.#nextStallCheckMs = clock.monotonicMs() + STALLED_RETRY_DELAY_MS;
+      }
+    } finally {
+      this.#isTransferring = false;
+    }
+  }
+
+  *#pollFollowers(): Task<Follower[]> {
+    const { raft, peerStatus, memberId } = this.#deps;
+    const { commit } = raft;
+    const copyOf = yield* peerStatus.checkCopies();
+    return [...raft.status().progress].flatMap(([id, { isLearner, match }]) => {
+      if (id === memberId || isLearner || match < commit || copyOf(id) !== "usable") return [];
+      // A copy is usable only if the member has just responded, so this report is current.
+      const report = peerStatus.lastContact(id)?.report;
+      const applyLag = commit - (report?.appliedIndex ?? commit);
+      return applyLag > THRESHOLDS.raftLagWarningEntries ? [] : { id, report };
+    });
+  }
+
+  /** Any follower that stores entries is better than a stalled leader, even one that runs etcd. */
+  #chooseIfStalled(followers: readonly Follower[]): bigint | undefined {
+    if (!this.#isStalled) return undefined;
+    const good = followers.find(({ report }) => report !== undefined && !hasBadDisk(report));
+    return (good ?? followers.find(({ report }) => !hasBadDisk(report)) ?? followers[0])?.id;
+  }
+
+  #chooseIfSlow(followers: readonly Follower[]): bigint | undefined {
+    const { raft, diskLatency } = this.#deps;
+    const leaderMs = sustainedLatencyMs(diskLatency.history());
+    const limitMs = Math.min(leaderMs / MIN_SLOWDOWN_FACTOR, leaderMs - SLOW_WRITE_MS);
+    const fast = followers
+      .flatMap(({ id, report }) =>
+        report === undefined || hasBadDisk(report)
+          ? []
+          : { id, report, latencyMs: worstLatencyMs(report.walSyncMs) },
+      )
+      .filter(({ latencyMs }) => latencyMs <= limitMs)
+      .sort((a, b) => a.latencyMs - b.latencyMs);
+    // An etcd member reports no latency. It is keeping up, so it counts toward the quorum, but it
+    // is never chosen.
+    const etcdCount = followers.filter(({ report }) => report === undefined).length;
+    if (fast.length + etcdCount < quorumOf(raft.status().confState.voters.length)) return undefined;
+    return fast.find(({ report }) => !report.gaveUpLeadership)?.id;
+  }
+}
+
+/**
+ * Returns the latency that a disk has reached throughout the compared period, apart from outliers,
+ * or 0 if it was not slow at both ends of the period.
+ */
+function sustainedLatencyMs(history: LatencyHistory): number {
+  const period = history.slice(0, COMPARED_SECONDS);
+  const edges = [period.slice(0, EDGE_SECONDS), period.slice(COMPARED_SECONDS - EDGE_SECONDS)];
+  if (edges.some((edge) => slowLatencies(edge).length === 0)) return 0;
+  const latencies = measuredLatencies(period);
+  if (latencies.length < MIN_MEASURED_SECONDS) return 0;
+  return latencies[Math.floor(OUTLIER_RATIO * latencies.length)]!;
+}
+
+/**
+ * Returns the highest latency in the compared period apart from outliers, or Infinity if unknown.
+ */
+function worstLatencyMs(history: LatencyHistory): number {
+  const latencies = measuredLatencies(history.slice(0, COMPARED_SECONDS));
+  if (latencies.length < MIN_MEASURED_SECONDS) return Number.POSITIVE_INFINITY;
+  return latencies.at(-1 - Math.floor(OUTLIER_RATIO * latencies.length))!;
+}
