@@ -490,6 +490,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     pacer,
     backend,
     mvcc,
+    random: random.fork("scrubber"),
     intervalMs: options.scrubIntervalMs,
   });
   const defragmenter = new Defragmenter({

@@ -15,7 +15,7 @@
 import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
-import type { Clock } from "../../io/io.ts";
+import type { Clock, Random } from "../../io/io.ts";
 import type { Pacer } from "../../io/pacer.ts";
 import {
   attempt,
@@ -30,6 +30,10 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Verified } from "../../storage/verify.ts";
 
+/**
+ * Each interval is shortened by up to this much, so that members do not all scrub at the same time.
+ */
+const MAX_JITTER_PERCENT = 25;
 /** The minimum pause between two passes, as a multiple of the last pass's duration. */
 const IDLE_FACTOR = 10;
 /** How long defragmentations may hold up a pass. */
@@ -39,6 +43,7 @@ interface ScrubberDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
+  readonly random: Pick<Random, "below">;
   readonly pacer: Pacer;
   readonly backend: Backend;
   readonly mvcc: Pick<Mvcc, "verifiesRangeReads">;
@@ -106,14 +111,15 @@ export class Scrubber {
   }
 
   *#run(): Task {
-    const { clock, intervalMs } = this.#deps;
+    const { clock, random, intervalMs } = this.#deps;
     for (;;) {
       const isPaused = this.#changed.until(() => this.#pauseCount > 0);
       const tookMs = yield* race<unknown>([isPaused, this.#runPass()]);
       if (typeof tookMs === "number") {
         this.#delayedSinceMs = undefined;
         this.#changed.notify();
-        yield* sleep(clock, Math.max(intervalMs, IDLE_FACTOR * tookMs));
+        const jitter = random.below(MAX_JITTER_PERCENT + 1) / 100;
+        yield* sleep(clock, Math.max((1 - jitter) * intervalMs, IDLE_FACTOR * tookMs));
       } else {
         this.#delayedSinceMs ??= clock.monotonicMs();
         yield* this.#changed.until(() => this.#pauseCount === 0);
