@@ -19,7 +19,7 @@ import { FakeStream, FakeUnary } from "./watch/fake-call.ts";
 
 /** Leaves time to close the connections within 5 s of the hang. */
 const SHED_WITHIN_MS = 4500;
-const WRITE_INTERVAL_MS = 50;
+const WRITE_INTERVAL_MS = 250;
 
 class StallCluster extends SmallCluster {
   constructor(size: number) {
@@ -89,6 +89,7 @@ for (const role of ["follower", "leader"]) {
     cluster.world.runFor(4000);
     assert.ok(!member.diskStall.failsHealthChecks);
     assert.equal(cluster.shedCount, 1);
+    assert.equal(member.events.timesOf("disk-stall").length, 2);
   });
 }
 

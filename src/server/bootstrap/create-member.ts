@@ -585,6 +585,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     backend,
     admission,
     peerStatus,
+    events,
     diskStall,
   });
 

@@ -27,6 +27,7 @@ import { AlarmAction, encodeAlarmRequest } from "../../wire/generated/messages/r
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
+import type { EventLog } from "../usage/event-log.ts";
 import { DATABASE_STALL_MS, type DiskStall } from "./disk-stall.ts";
 
 /** The pause between two polls of the peers, before and while this member sheds its clients. */
@@ -52,6 +53,7 @@ interface ClientSheddingDeps {
   readonly backend: Pick<Backend, "appliedIndex">;
   readonly admission: InternalWriter;
   readonly peerStatus: Pick<PeerStatus, "poll">;
+  readonly events: Pick<EventLog, "record">;
   readonly diskStall: DiskStall;
 }
 
@@ -77,13 +79,17 @@ export class ClientShedding {
   }
 
   *#run(): Task {
-    const { log, diskStall } = this.#deps;
+    const { log, events, diskStall } = this.#deps;
     this.#isRunning = true;
     if (yield* this.#awaitEvidence()) {
       log.warn("shedding clients, because the disk is stalled and other members can serve them");
+      events.record("disk-stall", "Disconnected its clients: the disk is stalled", {
+        failed: true,
+      });
       diskStall.setSheddingClients(true);
       const reason = yield* this.#awaitReasonToResume();
       log.info("serving clients again", { reason });
+      events.record("disk-stall", `Serving clients again: ${reason}`);
       diskStall.setSheddingClients(false);
     }
     this.#isRunning = false;

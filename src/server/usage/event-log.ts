@@ -20,7 +20,7 @@ import { EventFile, MAX_TEXT_BYTES, type StoredEvent } from "./event-file.ts";
 const MAX_EVENTS_PER_KIND = 50;
 
 type EventKind =
-  | ("startup" | "quarantine" | "repair")
+  | ("startup" | "quarantine" | "repair" | "disk-stall")
   | ("election" | "membership" | "compaction" | "maintenance" | "backup");
 
 type EventOptions = Partial<Pick<ClusterEvent, "sequence" | "failed">>;
