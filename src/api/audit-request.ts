@@ -49,6 +49,8 @@ const LOGGED_FIELDS: ReadonlySet<string> = new Set([
   "agent",
   "writes_per_second",
   "block",
+  "reads_per_second",
+  "block_reads",
   "duration_ms",
 ]);
 

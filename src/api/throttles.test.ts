@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SmallCluster } from "../../test/simulation/small-cluster.ts";
-import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { silentLogger } from "../base/log.ts";
 import { METHOD_PERMISSIONS } from "../server/admission/method-permissions.ts";
@@ -52,6 +52,15 @@ class Harness {
     assert.ok(method?.kind === "unary");
     method.handle(call, request, 0, request.length);
     assert.ok(this.cluster.until(() => call.isDone));
+    return call;
+  }
+
+  stream(path: string, request: Uint8Array, clientInfo: ClientInfo, memberId: number): FakeStream {
+    const call = Object.assign(new FakeStream(() => {}), { clientInfo });
+    const method = new Api(this.cluster.member(memberId), silentLogger).methods.get(path);
+    assert.ok(method?.kind === "server-stream");
+    method.handle(call, request, 0, request.length);
+    assert.ok(this.cluster.until(() => call.isCanceled));
     return call;
   }
 
@@ -130,7 +139,7 @@ test("all connections of a client share one rate", () => {
   assert.deepEqual(puts(), ["", "", "", TOO_MANY]);
 });
 
-test("a throttle covers every way of writing, and no read", () => {
+test("a write limit covers every way of writing, and no read", () => {
   const harness = new Harness(1);
   harness.add({ selector: { address: "10.0.0.7" }, block: true });
   const errorOf = (path: string, request: Uint8Array): string | undefined =>
@@ -153,6 +162,42 @@ test("a throttle covers every way of writing, and no read", () => {
   for (const path of METHOD_PERMISSIONS.keys()) {
     assert.notEqual(THROTTLED_METHODS.has(path), exempt.test(path), path);
   }
+});
+
+test("a read limit covers every way of reading, and no write", () => {
+  const harness = new Harness(3);
+  assert.equal(harness.add({ selector: { agent: "loop/1" }, blockReads: true }), "");
+  assert.ok(harness.cluster.awaitApplied());
+  const list = { key, rangeEnd: Buffer.from("z") };
+  const errorsOf = (clientInfo: ClientInfo, memberId: number) => {
+    const requests = [
+      [Paths.KV.Range, encodeRangeRequest(list)],
+      [Paths.KV.Range, encodeRangeRequest({ key, serializable: true })],
+      [Paths.KV.Txn, encodeTxnRequest({ success: [{ requestRange: list }] })],
+    ] as const;
+    const calls = requests.map(([path, request]) => harness.call(path, request, clientInfo, memberId));
+    const stream = harness.stream(Paths.KV.RangeStream, encodeRangeRequest(list), clientInfo, memberId);
+    return new Set([...calls, stream].map(({ error }) => error?.message));
+  };
+  for (const memberId of [1, 2, 3]) {
+    assert.deepEqual(errorsOf(RUNAWAY, memberId), new Set([TOO_MANY]));
+    assert.deepEqual(errorsOf(OPERATOR, memberId), new Set([undefined]));
+    assert.equal(harness.put(RUNAWAY, memberId), "");
+  }
+  const { writesPerSecond, readsPerSecond, rejected } = harness.list()[0]!;
+  assert.deepEqual([writesPerSecond, readsPerSecond, rejected], [-1, 0, 4]);
+  assert.equal(harness.remove({ agent: "loop/1" }, RUNAWAY), "");
+  assert.deepEqual(errorsOf(RUNAWAY, 1), new Set([undefined]));
+});
+
+test("reads that exceed their rate do not use up the rate for writes", () => {
+  const harness = new Harness(1);
+  harness.add({ selector: { agent: "loop/1" }, writesPerSecond: 1, readsPerSecond: 2 });
+  const get = () => harness.call(Paths.KV.Range, encodeRangeRequest({ key }), RUNAWAY).error?.message;
+  assert.deepEqual([get(), get(), get()], [undefined, undefined, TOO_MANY]);
+  assert.deepEqual([harness.put(RUNAWAY), harness.put(RUNAWAY)], ["", TOO_MANY]);
+  harness.cluster.world.runFor(1000);
+  assert.equal(get(), undefined);
 });
 
 test("a throttle selects an authenticated user, and expires while authentication is enabled", () => {
@@ -181,7 +226,7 @@ test("a throttle selects an authenticated user, and expires while authentication
   assert.equal(call(Paths.Admin.ThrottleAdd, add, root).error, undefined);
   assert.equal(call(Paths.KV.Put, PUT, alice).error?.message, TOO_MANY);
   assert.equal(call(Paths.KV.Put, PUT, root).error, undefined);
-  assert.ok(server.world.runUntil(() => server.member.throttles.isEmpty, MINUTE_MS));
+  assert.ok(server.world.runUntil(() => !server.member.throttles.limits("write"), MINUTE_MS));
 });
 
 test("removing a throttle that does not exist is an error that lists the active ones", () => {
@@ -203,6 +248,8 @@ test("invalid throttles are rejected, and IPv6 addresses match in any notation",
     { selector },
     { selector, writesPerSecond: -1 },
     { selector, writesPerSecond: 1, block: true },
+    { selector, block: true, readsPerSecond: -1 },
+    { selector, readsPerSecond: 1, blockReads: true },
     { selector, block: true, durationMs: -2 },
     { selector: { agent: "x".repeat(3000) }, block: true },
     ...["10.0.0.7:1", "n7.example", "10.0.7", "[::1]:1"].map((address) => ({
@@ -222,6 +269,7 @@ test("malformed throttle keys are ignored", () => {
   for (const name of ["", "%", "host=x", "user="])
     cluster.put(cluster.member(1), THROTTLE_PREFIX + name, "rate=0");
   cluster.put(cluster.member(1), `${THROTTLE_PREFIX}cn=batch`, "none");
+  cluster.put(cluster.member(1), `${THROTTLE_PREFIX}address=10.0.0.7`, "expires=999999999999999");
   assert.ok(cluster.awaitResponses());
   assert.deepEqual([harness.list(), harness.put(RUNAWAY)], [[], ""]);
 });

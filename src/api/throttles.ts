@@ -1,4 +1,4 @@
-// The RPCs that manage throttles, which rate-limit or block the writes of selected clients. See
+// The RPCs that manage throttles, which rate-limit or block the requests of selected clients. See
 // server/admission/throttles.ts for their enforcement.
 
 import { latin1Bytes } from "../base/latin1.ts";
@@ -10,6 +10,7 @@ import {
   MAX_THROTTLES,
   selectorText,
   THROTTLE_PREFIX,
+  UNLIMITED,
 } from "../server/admission/throttle-keys.ts";
 import type { Throttles } from "../server/admission/throttles.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
@@ -36,7 +37,7 @@ interface ThrottleAdmin extends ServiceContext {
   readonly throttles: Pick<Throttles, "active" | "refresh">;
 }
 
-/** Limits the size of a throttle's key, and the cost of matching a write against the selector. */
+/** Limits the size of a throttle's key, and the cost of matching a request against the selector. */
 const MAX_SELECTOR_BYTES = 2048;
 /** Upper bound of the rate and of the duration (ms), so that both fit into the stored value. */
 const MAX_RATE_OR_DURATION = 1e14;
@@ -56,14 +57,18 @@ export function throttleMethods(member: ThrottleAdmin): [string, Method][] {
 }
 
 function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest): void {
-  const { writesPerSecond, block, durationMs } = request;
+  const { durationMs } = request;
+  const writesPerSecond = rateOf(request.writesPerSecond, request.block);
+  const readsPerSecond = rateOf(request.readsPerSecond, request.blockReads);
   const selector = normalize(request.selector);
   if (selector instanceof RpcError) {
     call.fail(selector);
-  } else if (
-    block ? writesPerSecond !== 0 : writesPerSecond < 1 || writesPerSecond > MAX_RATE_OR_DURATION
-  ) {
+  } else if (writesPerSecond === undefined) {
     call.fail(invalid("set either a positive writes_per_second or block"));
+  } else if (readsPerSecond === undefined) {
+    call.fail(invalid("set either a positive reads_per_second or block_reads"));
+  } else if (writesPerSecond === UNLIMITED && readsPerSecond === UNLIMITED) {
+    call.fail(invalid("set writes_per_second, block, reads_per_second or block_reads"));
   } else if (durationMs < -1 || durationMs > MAX_RATE_OR_DURATION) {
     call.fail(invalid("duration_ms is out of range"));
   } else if (!hasThrottle(member, selector) && member.throttles.active.length >= MAX_THROTTLES) {
@@ -80,7 +85,7 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
       durationMs < 0
         ? Number.POSITIVE_INFINITY
         : Math.floor(member.clock.wallMs()) + (durationMs || DEFAULT_THROTTLE_MS);
-    const value = latin1Bytes(encodeLimit({ writesPerSecond, expiresUnixMs }));
+    const value = latin1Bytes(encodeLimit({ writesPerSecond, readsPerSecond, expiresUnixMs }));
     propose(
       member,
       call,
@@ -88,6 +93,12 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
       encodePutRequest({ key: throttleKey(selector), value }),
     );
   }
+}
+
+/** Combines a request's rate and block fields. Returns undefined if they are invalid or conflict. */
+function rateOf(perSecond: number, isBlocked: boolean): number | undefined {
+  if (perSecond === 0) return isBlocked ? 0 : UNLIMITED;
+  return isBlocked || perSecond < 0 || perSecond > MAX_RATE_OR_DURATION ? undefined : perSecond;
 }
 
 function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector): void {

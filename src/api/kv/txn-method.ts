@@ -66,6 +66,11 @@ export function handleTxn(
   const body = encodeTxnRequest(request);
   if (!check.isReadOnly) {
     propose(member, call, body, 0, body.length, txnCostBytes(body, 0, body.length));
+    return;
+  }
+  const rejection = member.admission.checkThrottles("read", call);
+  if (rejection !== null) {
+    call.fail(rejection);
   } else if (check.isSerializable || member.reads.isReady) {
     readTxn(member, call, body);
   } else {

@@ -555,7 +555,7 @@ export function usageMetrics(member: Member): Metric[] {
         "Total write requests, by client.",
         (includeNames) => writerSamples(member, includeNames),
       ],
-      quorate_throttled_requests_total: ["Writes rejected by a throttle.", throttles.rejected],
+      quorate_throttled_requests_total: ["Requests rejected by a throttle.", throttles.rejected],
       quorate_auto_maintenance_actions_total: [
         "Total auto-maintenance actions, such as compactions, by action and result.",
         maintenance.auto.actions,

@@ -462,8 +462,8 @@ const quotaSubcommands: readonly Command<CtlSession>[] = [
 const throttleSubcommands: readonly Command<CtlSession>[] = [
   {
     name: "add",
-    arguments: "<condition>... (--rate <writes per second> | --block)",
-    short: "Limits or blocks a client's writes on all members",
+    arguments: "<condition>... <limit flag>...",
+    short: "Limits or blocks a client's writes or reads on all members",
     load: async () => (await import("./commands/admin/throttle.ts")).throttleAdd,
   },
   {
@@ -510,7 +510,7 @@ const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "top",
     arguments: "[prefix]",
-    short: "Shows live write rates by prefix and client",
+    short: "Shows the busiest prefixes, writers and readers",
     ...quorateDefaults,
     load: async () => (await import("./commands/admin/top.ts")).topCommand,
   },
@@ -522,7 +522,7 @@ const quorateCommands: readonly Command<CtlSession>[] = [
   },
   {
     name: "throttle",
-    short: "Manages client write throttles",
+    short: "Manages client throttles",
     ...quorateDefaults,
     commands: throttleSubcommands,
   },

@@ -30,6 +30,7 @@ import { useMemberQuery, useQuery } from "./queries.ts";
 interface Throttle {
   readonly selector: ClientSelector;
   readonly writes_per_second?: Int64;
+  readonly reads_per_second?: Int64;
   readonly expires_in_ms?: Int64;
   readonly rejected?: Int64;
 }
@@ -125,13 +126,15 @@ function ClientTable(props: {
   );
 }
 
+function limitText(rate: number, noun: string): string {
+  if (rate < 0) return "–";
+  return rate === 0 ? "Blocked" : `${countOf(rate, noun)} per second`;
+}
+
 const THROTTLE_COLUMNS: readonly Column<Throttle>[] = [
   { title: "Client", render: ({ selector }) => <ClientName client={selector} /> },
-  {
-    title: "Limit",
-    render: ({ writes_per_second: rate }) =>
-      toNumber(rate) === 0 ? "Blocked" : `${countOf(toNumber(rate), "write")} per second`,
-  },
+  { title: "Write limit", render: (row) => limitText(toNumber(row.writes_per_second), "write") },
+  { title: "Read limit", render: (row) => limitText(toNumber(row.reads_per_second), "read") },
   {
     title: "Expires",
     render: ({ expires_in_ms: ms }) =>

@@ -41,6 +41,7 @@ import type { MemoryAdmission } from "./memory-admission.ts";
 import { errorForMethod, type MethodPolicy } from "./method-policy.ts";
 import type { PrefixQuotas } from "./prefix-quotas.ts";
 import type { SpaceAlarm } from "./space-alarm.ts";
+import type { RequestKind } from "./throttle-keys.ts";
 import type { Throttles } from "./throttles.ts";
 import type { WriteQueue } from "./write-queue.ts";
 
@@ -112,10 +113,10 @@ interface Availability {
   readonly isJoining: boolean;
 }
 
-/** The methods of `Admission` that write handlers use. */
+/** The methods of `Admission` that handlers use. */
 export type WriteAdmission = Pick<
   Admission,
-  "write" | "writeMessage" | "throttleAndWrite" | "recordWrite" | "recordRejection"
+  "write" | "writeMessage" | "throttleAndWrite" | "checkThrottles" | "recordWrite" | "recordRejection"
 >;
 
 interface AdmissionDeps {
@@ -216,19 +217,20 @@ export class Admission implements InternalWriter {
   }
 
   #checkMethodThrottles(method: MethodPolicy, call: Caller): RpcError | null {
-    return method.isThrottled ? this.#checkThrottles(call) : null;
+    return method.throttledAs === undefined ? null : this.checkThrottles(method.throttledAs, call);
   }
 
   /**
-   * Counts a write against the throttles (write rate limits) that match the client, and returns an
-   * error if one of them rejects it.
+   * Counts a request against the throttles that match the client, and returns an error if one of
+   * them rejects it. A handler calls this only for a read-only Txn, which `checkCall` cannot
+   * recognize.
    */
-  #checkThrottles(call: Caller): RpcError | null {
+  checkThrottles(kind: RequestKind, call: Caller): RpcError | null {
     const { auth, throttles, writers } = this.#deps;
-    if (throttles.isEmpty) return null;
+    if (!throttles.limits(kind)) return null;
     const { username } = auth.authInfoOf(call);
-    if (throttles.admit(username, call.clientInfo)) return null;
-    writers.recordThrottled(call.clientInfo, username);
+    if (throttles.admit(kind, username, call.clientInfo)) return null;
+    if (kind === "write") writers.recordThrottled(call.clientInfo, username);
     return Errors.RequestTooManyRequests;
   }
 
@@ -246,8 +248,8 @@ export class Admission implements InternalWriter {
     waiter: Waiter,
   ): void {
     const isExempt =
-      this.#deps.throttles.isEmpty || onlyDeletesControlKeys(field, bytes, start, end);
-    const rejection = isExempt ? null : this.#checkThrottles(call);
+      !this.#deps.throttles.limits("write") || onlyDeletesControlKeys(field, bytes, start, end);
+    const rejection = isExempt ? null : this.checkThrottles("write", call);
     if (rejection === null) this.write(call, field, bytes, start, end, costBytes, waiter);
     else waiter.fail(rejection);
   }

@@ -4,14 +4,15 @@ import { assert } from "../../base/assert.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { METHOD_PERMISSIONS, type MethodPermission } from "./method-permissions.ts";
+import type { RequestKind } from "./throttle-keys.ts";
 
 export interface MethodPolicy {
   readonly path: string;
   readonly permission: MethodPermission;
   /** Counts against --connection-limits and --user-limits, if the method is unary. */
   readonly hasCallerLimits: boolean;
-  /** True if a throttle (a limit that an operator sets on a client's writes) applies. */
-  readonly isThrottled: boolean;
+  /** Which limit of a throttle applies to every call of the method, if any. */
+  readonly throttledAs: RequestKind | undefined;
   readonly isServedByLearner: boolean;
   readonly isKvWrite: boolean;
   readonly isHealthCheck: boolean;
@@ -30,12 +31,17 @@ export function policyOf(path: string): MethodPolicy {
     path,
     permission,
     hasCallerLimits: !UNLIMITED_METHODS.has(path),
-    isThrottled: THROTTLED_METHODS.has(path),
+    throttledAs: throttledKindOf(path),
     isServedByLearner: LEARNER_METHODS.has(path),
     isKvWrite: KV_WRITE_METHODS.has(path),
     isHealthCheck: path === Paths.Health.Check || path === Paths.Health.Watch,
     isAdminStatus: path === Paths.Admin.Status,
   };
+}
+
+function throttledKindOf(path: string): RequestKind | undefined {
+  if (path === Paths.KV.Range || path === Paths.KV.RangeStream) return "read";
+  return THROTTLED_METHODS.has(path) ? "write" : undefined;
 }
 
 /**
@@ -55,7 +61,7 @@ const UNLIMITED_METHODS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * The methods that a throttle always applies to. For Txn and DeleteRange, that depends on the
+ * The methods that a throttle always counts as writes. For Txn and DeleteRange, that depends on the
  * request (see `Admission.throttleAndWrite`).
  *
  * Logins and lease renewals are exempt so that a throttled client can still read and its leased

@@ -1,16 +1,18 @@
-// Encodes throttles as keys in the store. A throttle limits the write rate of the clients that
+// Encodes throttles as keys in the store. A throttle limits the request rate of the clients that
 // match its selector (user, certificate name, address or user agent). The key holds the selector
 // and the value holds the limit, both as URL query strings:
 //
-//   quorate.io/throttles/user=shop&address=10.0.0.7  ->  rate=10&expires=1798280100000
+//   quorate.io/throttles/user=shop&address=10.0.0.7  ->  rate=10&reads=2&expires=1798280100000
 //
-// `expires` is Unix time in milliseconds. It is absent if the throttle never expires.
+// `rate` is writes per second and `reads` is reads per second. One of them may be absent, which means
+// no limit. `expires` is Unix time in milliseconds. It is absent if the throttle never expires.
 
+import { assert } from "../../base/assert.ts";
 import { shellWord } from "../../base/printable.ts";
 import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
 
 export const THROTTLE_PREFIX = "quorate.io/throttles/";
-/** Every write is matched against every throttle, so their number is limited. */
+/** Every request is matched against every throttle, so their number is limited. */
 export const MAX_THROTTLES = 100;
 /** Long enough to fix a client, and short enough that a forgotten throttle soon expires. */
 export const DEFAULT_THROTTLE_MS = 3_600_000;
@@ -23,9 +25,17 @@ const SELECTOR_FIELDS: ReadonlyMap<string, keyof ClientSelector> = new Map([
   ["agent", "agent"],
 ]);
 
+/** The two kinds of requests that a throttle limits separately. */
+export type RequestKind = "write" | "read";
+
+/** The rate of a kind of request that a throttle does not limit. */
+export const UNLIMITED = -1;
+
 export interface ThrottleLimit {
-  /** 0 blocks all writes. */
+  /** 0 blocks all writes. May be `UNLIMITED`. */
   readonly writesPerSecond: number;
+  /** 0 blocks all reads. May be `UNLIMITED`. */
+  readonly readsPerSecond: number;
   /** Infinity if the throttle never expires. */
   readonly expiresUnixMs: number;
 }
@@ -68,23 +78,39 @@ export function decodeSelector(name: string): ClientSelector | undefined {
   return name !== "" && selector && encodeSelector(selector) === name ? selector : undefined;
 }
 
-export function encodeLimit({ writesPerSecond, expiresUnixMs }: ThrottleLimit): string {
-  const expires = Number.isFinite(expiresUnixMs) ? `&expires=${expiresUnixMs}` : "";
-  return `rate=${writesPerSecond}${expires}`;
+/** Returns the kinds of requests that a throttle limits, each with its rate per second. */
+export function ratesOf(throttle: Omit<ThrottleLimit, "expiresUnixMs">): [RequestKind, number][] {
+  const rates: [RequestKind, number][] = [
+    ["write", throttle.writesPerSecond],
+    ["read", throttle.readsPerSecond],
+  ];
+  return rates.filter(([, rate]) => rate !== UNLIMITED);
 }
 
+export function encodeLimit(limit: ThrottleLimit): string {
+  const fields = ratesOf(limit).map(([kind, rate]) => `${kind === "write" ? "rate" : "reads"}=${rate}`);
+  assert(fields.length > 0, "a throttle limits neither writes nor reads");
+  if (Number.isFinite(limit.expiresUnixMs)) fields.push(`expires=${limit.expiresUnixMs}`);
+  return fields.join("&");
+}
+
+/** Expects "&" after every field, including the last. */
+const LIMIT_FIELDS = /^(?:rate=(\d{1,15})&)?(?:reads=(\d{1,15})&)?(?:expires=(\d{1,15})&)?$/;
+
+/** Returns undefined if `value` is malformed or limits nothing. */
 export function decodeLimit(value: string): ThrottleLimit | undefined {
-  const [, rate, expires] = /^rate=(\d{1,15})(?:&expires=(\d{1,15}))?$/.exec(value) ?? [];
-  if (rate === undefined) return undefined;
+  const [, writes, reads, expires] = LIMIT_FIELDS.exec(`${value}&`) ?? [];
+  if (writes === undefined && reads === undefined) return undefined;
   return {
-    writesPerSecond: Number(rate),
-    expiresUnixMs: expires === undefined ? Number.POSITIVE_INFINITY : Number(expires),
+    writesPerSecond: Number(writes ?? UNLIMITED),
+    readsPerSecond: Number(reads ?? UNLIMITED),
+    expiresUnixMs: Number(expires ?? Number.POSITIVE_INFINITY),
   };
 }
 
 /**
  * Takes the list of throttles that each member reported. Returns the first list, with each
- * throttle's count of rejected writes summed over all members.
+ * throttle's count of rejected requests summed over all members.
  */
 export function sumRejections(byMember: readonly (readonly Throttle[])[]): Throttle[] {
   const totals = new Map<string | number, number>();

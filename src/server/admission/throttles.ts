@@ -1,9 +1,11 @@
-// Write rate limits for clients that an operator has selected (`etcdctl throttle`).
+// Rate limits on the writes and reads of clients that an operator has selected (`etcdctl throttle`).
+// A member never adds a throttle by itself, because it cannot tell a runaway client from a Kubernetes
+// API server that has to list everything.
 //
 // Throttles are replicated as keys (throttle-keys.ts), so they apply on every member and survive
 // restarts. They are enforced before a write is proposed, never at apply time, because apply must
 // be deterministic. Each member therefore has its own token buckets, and a client that spreads its
-// writes over three members gets up to three times the rate.
+// requests over three members gets up to three times the rate.
 //
 // Expiry is an absolute wall-clock time. A lease would be immune to clock skew, but it has two
 // drawbacks: leader changes extend leases, and restoring an old backup would restart the lease and
@@ -31,6 +33,8 @@ import {
   decodeLimit,
   decodeSelector,
   MAX_THROTTLES,
+  type RequestKind,
+  ratesOf,
   selectorText,
   THROTTLE_PREFIX,
   type ThrottleLimit,
@@ -48,17 +52,20 @@ interface ThrottlesDeps {
 interface ThrottleState extends ThrottleLimit {
   readonly setting: Setting;
   readonly selector: ClientSelector;
-  readonly bucket: TokenBucket;
+  /** Has an entry for each kind of request that the throttle limits. */
+  readonly buckets: ReadonlyMap<RequestKind, TokenBucket>;
   rejected: number;
 }
 
 export class Throttles {
-  /** Writes that this member has rejected. */
+  /** Requests that this member has rejected. */
   readonly rejected: Counter = new Counter();
   readonly #deps: ThrottlesDeps;
   readonly #keys: SettingKeys;
   /** Includes expired throttles until their keys are deleted. */
   #throttles: ThrottleState[] = [];
+  /** `#throttles`, by what they limit, so that a limit on writes does not slow down reads. */
+  readonly #byKind: Record<RequestKind, ThrottleState[]> = { write: [], read: [] };
 
   constructor(deps: ThrottlesDeps) {
     this.#deps = deps;
@@ -68,9 +75,9 @@ export class Throttles {
     this.refresh();
   }
 
-  /** True if there are no throttles, in which case callers can skip `admit`. */
-  get isEmpty(): boolean {
-    return this.#throttles.length === 0;
+  /** Reports whether any throttle limits this kind of request. If not, callers can skip `admit`. */
+  limits(kind: RequestKind): boolean {
+    return this.#byKind[kind].length > 0;
   }
 
   /**
@@ -81,9 +88,9 @@ export class Throttles {
     const wallMs = this.#deps.clock.wallMs();
     return this.#throttles
       .filter(({ expiresUnixMs }) => expiresUnixMs > wallMs)
-      .map(({ selector, writesPerSecond, expiresUnixMs, rejected }) => {
+      .map(({ selector, writesPerSecond, readsPerSecond, expiresUnixMs, rejected }) => {
         const expiresInMs = Number.isFinite(expiresUnixMs) ? Math.ceil(expiresUnixMs - wallMs) : -1;
-        return { selector, writesPerSecond, expiresInMs, rejected };
+        return { selector, writesPerSecond, readsPerSecond, expiresInMs, rejected };
       });
   }
 
@@ -97,6 +104,9 @@ export class Throttles {
       previous.delete(setting.name);
       return known?.setting.modRevision === setting.modRevision ? known : this.#load(setting);
     });
+    for (const kind of ["write", "read"] as const) {
+      this.#byKind[kind] = this.#throttles.filter(({ buckets }) => buckets.has(kind));
+    }
     for (const { selector, rejected } of previous.values()) {
       this.#deps.log.info("throttle removed", { client: selectorText(selector), rejected });
     }
@@ -115,17 +125,19 @@ export class Throttles {
     if (limit.expiresUnixMs > clock.wallMs()) {
       log.warn("throttle active", { client: selectorText(selector), limit: setting.value });
     }
-    const bucket = new TokenBucket(limit.writesPerSecond, clock.monotonicMs());
-    return [{ ...limit, setting, selector, bucket, rejected: 0 }];
+    const buckets = new Map(
+      ratesOf(limit).map(([kind, rate]) => [kind, new TokenBucket(rate, clock.monotonicMs())]),
+    );
+    return [{ ...limit, setting, selector, buckets, rejected: 0 }];
   }
 
-  /** Reports whether a write may proceed. If so, it is charged to every throttle that matches. */
-  admit(user: string, clientInfo: ClientInfo): boolean {
+  /** Reports whether a request may proceed. If so, it is charged to every throttle that matches. */
+  admit(kind: RequestKind, user: string, clientInfo: ClientInfo): boolean {
     const { clock } = this.#deps;
     const wallMs = clock.wallMs();
     const nowMs = clock.monotonicMs();
     const address = hostOf(clientInfo.remoteAddress);
-    const matching = this.#throttles.filter(
+    const matching = this.#byKind[kind].filter(
       ({ selector, expiresUnixMs }) =>
         expiresUnixMs > wallMs &&
         matches(selector.user, user) &&
@@ -133,13 +145,13 @@ export class Throttles {
         matches(selector.address, address) &&
         matches(selector.agent, clientInfo.agent),
     );
-    const exhausted = matching.find(({ bucket }) => !bucket.hasToken(nowMs));
+    const exhausted = matching.find(({ buckets }) => !buckets.get(kind)!.hasToken(nowMs));
     if (exhausted !== undefined) {
       exhausted.rejected++;
       this.rejected.add();
       return false;
     }
-    for (const { bucket } of matching) bucket.take();
+    for (const { buckets } of matching) buckets.get(kind)!.take();
     return true;
   }
 

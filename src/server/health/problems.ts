@@ -34,7 +34,7 @@ import {
   summarize,
   usageText,
 } from "../../wire/health-report.ts";
-import { selectorText, sumRejections } from "../admission/throttle-keys.ts";
+import { ratesOf, selectorText, sumRejections } from "../admission/throttle-keys.ts";
 import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { slowDiskProblems, stalledDiskProblems } from "./disk-problems.ts";
@@ -622,18 +622,20 @@ function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
   const ownEntries = reporting.filter(({ id }) => id === reporterId);
   const others = reporting.filter(({ id }) => id !== reporterId);
   const throttles = sumRejections([...ownEntries, ...others].map(({ report }) => report.throttles));
-  return throttles.map(({ selector, writesPerSecond, expiresInMs, rejected }) => {
+  return throttles.map(({ selector, expiresInMs, rejected, ...limit }) => {
     const client = selector === undefined ? "a client" : selectorText(selector);
-    const effect = writesPerSecond === 0 ? "blocking" : "limiting";
-    const rate = `The throttle limits matching clients to a total of ${countOf(writesPerSecond, "write")} per second on each member.`;
+    const rates = ratesOf(limit);
+    const effects = rates.map(([kind, rate]) => `${rate === 0 ? "blocking" : "limiting"} ${kind}s`);
+    const allowed = rates.filter(([, rate]) => rate > 0).map(([kind, rate]) => countOf(rate, kind));
+    const total = `The throttle limits matching clients to a total of ${allowed.join(" and ")} per second on each member.`;
     const expiry =
       expiresInMs < 0 ? "never expires" : `expires in ${shortDurationText(expiresInMs)}`;
     return newProblem("throttle-active", {
       severity: "WARNING",
-      summary: `a throttle is ${effect} writes from ${client}`,
+      summary: `a throttle is ${effects.join(" and ")} from ${client}`,
       details: [
-        ...(writesPerSecond === 0 ? [] : [rate]),
-        `The throttle has rejected ${countOf(rejected, "write")} and ${expiry}. Remove it if it is no longer needed.`,
+        ...(allowed.length === 0 ? [] : [total]),
+        `The throttle has rejected ${countOf(rejected, "request")} and ${expiry}. Remove it if it is no longer needed.`,
       ],
       checks: ["etcdctl throttle list"],
       fixes: selector === undefined ? [] : [`etcdctl throttle remove ${client}`],

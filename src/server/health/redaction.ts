@@ -93,6 +93,7 @@ const CERTIFICATE: Rules<Certificate> = {
 const THROTTLE: Rules<Throttle> = {
   selector: () => undefined,
   writesPerSecond: "public",
+  readsPerSecond: "public",
   expiresInMs: "public",
   rejected: "public",
 };

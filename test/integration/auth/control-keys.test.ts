@@ -173,6 +173,6 @@ for (const isAuthEnabled of [true, false]) {
     fixture.mustCall("root", KV.Txn, encodeTxnRequest({ success: [deleteQuota] }));
     fixture.mustCall("root", KV.DeleteRange, deletionOf("quorate.io/quotas/quorate.io/"));
     fixture.mustCall("root", KV.DeleteRange, deletionOf("quorate.io/", "quorate.io0"));
-    assert.deepEqual([member.throttles.isEmpty, member.prefixQuotas.isEmpty], [true, true]);
+    assert.deepEqual([member.throttles.active, member.prefixQuotas.isEmpty], [[], true]);
   });
 }

@@ -81,7 +81,9 @@ export class ControlKeyWorkload {
   #throttle(client: SimClient, done: Done): void {
     const { random } = client;
     const root = client.unchecked();
-    const limit = random.oneIn(2) ? { block: true } : { writesPerSecond: 1 + random.below(20) };
+    const rate = random.oneIn(2) ? 0 : 1 + random.below(20);
+    const readsPerSecond = rate % 2 === 0 ? 0 : rate;
+    const limit = { block: rate === 0, writesPerSecond: rate, readsPerSecond };
     const durationMs = random.pick([-1, 500, 5000]);
     const request = encodeThrottleAddRequest({ selector: SELECTOR, ...limit, durationMs });
     root.send("add a throttle", Paths.Admin.ThrottleAdd, request, () => {

@@ -10,6 +10,7 @@ import {
 } from "../../../../../test/support/fake-etcdctl.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
+  encodeActivityResponse,
   encodeMaintenanceLogResponse,
   encodeUsageResponse,
   encodeWritersResponse,
@@ -75,6 +76,7 @@ const usage = byMethod({
       leaseCount: 4,
       emptyLeaseCount: 3,
     }),
+  Activity: () => new Uint8Array(0),
   Quotas: () => new Uint8Array(0),
   ThrottleList: () => new Uint8Array(0),
   ThrottleRemove: () => new Uint8Array(0),
@@ -161,6 +163,44 @@ test("top adds up the clients' totals over all endpoints", async () => {
   );
 });
 
+test("top ranks readers by the bytes that they are reading now, and shows what they list", async () => {
+  const [lister, poller, idle] = ["lister\x1b", "poller", "idle"].map((agent) => ({ agent }));
+  const member = (): FakeSetup => {
+    let second = 0;
+    return byMethod({
+      Usage: () => encodeUsageResponse({ uptimeMs: 1000 * second }),
+      Writers: () => new Uint8Array(0),
+      Activity: () => {
+        second++;
+        return encodeActivityResponse({
+          readers: [
+            { client: idle, reads: 1e6, keys: 1e6, bytes: 1e12 },
+            { client: poller, reads: 400 * second, keys: 400 * second, bytes: 4e4 * second },
+            { client: lister, reads: 3 * second, keys: 3000 * second, bytes: 3e6 * second },
+            { reads: second },
+          ],
+          costlyRequests: [
+            { client: lister, key: bytes("/big/"), lastUnixMs: 1000 * second },
+            { client: poller, key: bytes("/earlier/"), lastUnixMs: 1 },
+          ],
+        });
+      },
+    });
+  };
+  const [a, b] = [member(), member()];
+  const { out } = await run(["top", "--endpoints=a:1,b:2"], {
+    byEndpoint: (endpoint) => (endpoint === "a:1" ? a : b),
+  });
+  assert.equal(
+    out.slice(out.indexOf("READS/S"), out.indexOf("\n0 writes")),
+    `READS/S  KEYS/S  BYTES/S  USER  CN  ADDRESS  AGENT    EXPENSIVE RANGE
+6.0      6,000   6.0 MB   -     -   -        lister?  /big/
+800      800     80 kB    -     -   -        poller   -
+2.0      0.0     0 B      -     -   (other)  -        -
+`,
+  );
+});
+
 test("auto-maintenance prints its report", async () => {
   assert.equal(
     (await run(["auto-maintenance"], usage)).out,
@@ -233,6 +273,7 @@ test("top computes rates only between samples of the same member", async () => {
         return encodeUsageResponse({ header: now, uptimeMs: 1000 * samples });
       },
       Writers: () => new Uint8Array(0),
+      Activity: () => new Uint8Array(0),
     });
   const { out } = await run(["top", "-w", "json", "--endpoints=a:1,b:2"], {
     byEndpoint: (endpoint) => (endpoint === "a:1" ? member(0, 1) : member(5000, 99)),

@@ -8,8 +8,8 @@ import {
 import { Code, RpcError } from "../../../../wire/status.ts";
 
 const throttles = [
-  { selector: { user: "shop" }, writesPerSecond: 10, expiresInMs: 600_000, rejected: 3 },
-  { selector: { address: "10.0.0.7", agent: "it's $(evil)\x1b" }, expiresInMs: -1 },
+  { selector: { user: "shop" }, writesPerSecond: 10, readsPerSecond: -1, expiresInMs: 600_000, rejected: 3 },
+  { selector: { address: "10.0.0.7", agent: "it's $(evil)\x1b" }, readsPerSecond: 2, expiresInMs: -1 },
 ];
 const cluster: FakeSetup = {
   respond: ({ path }) =>
@@ -28,7 +28,11 @@ test("a throttle expires after one hour by default", async () => {
     writesPerSecond: 5,
     block: false,
     durationMs: 3_600_000,
+    readsPerSecond: 0,
+    blockReads: false,
   });
+  assert.equal((await requestOf("user=a", "--read-rate=2")).readsPerSecond, 2);
+  assert.equal((await requestOf("user=a", "--block-reads")).blockReads, true);
   assert.equal((await requestOf("user=a", "--block", "--for=10m")).durationMs, 600_000);
   assert.equal((await requestOf("user=a", "--block", "--forever")).durationMs, -1);
 });
@@ -41,6 +45,8 @@ test("throttle rejects ambiguous arguments before it sends anything", async () =
     "add user=a user=b --block",
     "add user=a",
     "add user=a --rate=1 --block",
+    "add user=a --read-rate=1 --block-reads",
+    "add user=a --rate=1 --read-rate=0",
     "add user=a --block --for=0",
     "add user=a --block --for=1m --forever",
     "remove",
@@ -52,10 +58,10 @@ test("throttle rejects ambiguous arguments before it sends anything", async () =
 
 test("throttle list sums the rejections of all endpoints, and quotes selectors for the shell", async () => {
   const { out } = await run(["throttle", "list", "--endpoints=a:1,b:2"], cluster);
-  assert.match(out, /CLIENT\W+WRITE LIMIT\W+EXPIRES IN\W+REJECTED/);
+  assert.match(out, /CLIENT\W+WRITE LIMIT\W+READ LIMIT\W+EXPIRES IN\W+REJECTED/);
   assert.match(out, /user=shop\W+10\/s\W+10 ?m(in)?\W+6\b/);
   assert.ok(out.includes("address=10.0.0.7 agent='it'\\''s $(evil)?'"), out);
-  assert.match(out, /blocked\W+never/);
+  assert.match(out, /blocked\W+2\/s\W+never/);
   const json = await run(["throttle", "list", "-w", "json"], cluster);
   assert.equal(JSON.parse(json.out).throttles.length, 2);
 });

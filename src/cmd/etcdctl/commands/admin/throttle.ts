@@ -1,4 +1,4 @@
-// `etcdctl throttle add|list|remove`. A throttle limits the write rate of selected clients. The
+// `etcdctl throttle add|list|remove`. A throttle limits the request rate of selected clients. The
 // server validates and stores throttles, so the web console and these commands behave the same.
 
 import { shortDurationText } from "../../../../base/duration-text.ts";
@@ -8,6 +8,7 @@ import {
   selectorFrom,
   selectorText,
   sumRejections,
+  UNLIMITED,
 } from "../../../../server/admission/throttle-keys.ts";
 import {
   type ClientSelector,
@@ -40,14 +41,20 @@ function parseSelector(args: readonly string[]): ClientSelector {
   return selector;
 }
 
+function limitText(perSecond: number): string {
+  if (perSecond === UNLIMITED) return "-";
+  return perSecond === 0 ? "blocked" : `${perSecond}/s`;
+}
+
 function throttlesView(response: ThrottleResponse): View {
-  const rows = response.throttles.map(({ selector, writesPerSecond, expiresInMs, rejected }) => [
+  const rows = response.throttles.map(({ selector, expiresInMs, rejected, ...limit }) => [
     selectorText(selector!),
-    writesPerSecond === 0 ? "blocked" : `${writesPerSecond}/s`,
+    limitText(limit.writesPerSecond),
+    limitText(limit.readsPerSecond),
     expiresInMs < 0 ? "never" : shortDurationText(expiresInMs),
     String(rejected),
   ]);
-  const headers = ["client", "write limit", "expires in", "rejected"];
+  const headers = ["client", "write limit", "read limit", "expires in", "rejected"];
   return {
     ...messageView(response, ThrottleResponse_DESCRIPTOR),
     ...tableView((table) => [
@@ -57,21 +64,26 @@ function throttlesView(response: ThrottleResponse): View {
 }
 
 export const throttleAdd: CommandBody<CtlSession> = {
-  long: `Limits the write rate of the clients that match a selector, and prints the active throttles. Each
-member enforces the rate separately, on the combined writes of all matching clients. Writes above
-the rate fail with "etcdserver: too many requests".
+  long: `Limits the clients that match a selector, and prints the active throttles. --rate or --block limits
+their writes, and --read-rate or --block-reads limits their reads. Each member enforces the rates
+separately, on the combined requests of all matching clients. Requests above a rate fail with
+"etcdserver: too many requests".
 
 ${SELECTOR_HELP}
-A new throttle replaces an existing throttle with the same selector.
+A new throttle replaces an existing throttle with the same selector, so give both limits to keep both.
 
 These requests count as writes: puts, deletes, transactions that write, lease grants and revocations,
-locks, elections, compactions, and changes to users and roles. Reads, watches, logins and lease
-renewals are not throttled.`,
+locks, elections, compactions, and changes to users and roles. These count as reads, whatever their
+size: ranges, each page of a paginated list, and transactions that contain only ranges. Watches,
+logins and lease renewals are not throttled.`,
   example: `  # 10 writes per second, for one hour
   etcdctl throttle add user=shop --rate 10
 
   # no writes for 10 minutes
-  etcdctl throttle add cn=batch-job address=10.0.0.7 --block --for 10m`,
+  etcdctl throttle add cn=batch-job address=10.0.0.7 --block --for 10m
+
+  # one read per second, and any number of writes
+  etcdctl throttle add agent=report-job --read-rate 1`,
   prepare(flags) {
     const rate = flags.unsigned(
       "rate",
@@ -79,6 +91,12 @@ renewals are not throttled.`,
       "maximum writes per second on each member, shared by all matching clients",
     );
     const block = flags.boolean("block", false, "reject all writes");
+    const readRate = flags.unsigned(
+      "read-rate",
+      0n,
+      "maximum reads per second on each member, shared by all matching clients",
+    );
+    const blockReads = flags.boolean("block-reads", false, "reject all reads");
     const duration = flags.durationNs(
       "for",
       DEFAULT_THROTTLE_MS * NS_PER_MS,
@@ -87,14 +105,24 @@ renewals are not throttled.`,
     const forever = flags.boolean("forever", false, "keep the throttle until it is removed");
     return async (session, args) => {
       const selector = parseSelector(args);
-      // Exactly one of the two flags is required.
-      if (rate.value > 0n === block.value) throw badArguments("give either --rate or --block");
+      if ([rate, readRate].some(({ changed, value }) => changed && value === 0n)) {
+        throw badArguments("a rate must be positive; use --block or --block-reads instead");
+      }
+      if (rate.changed && block.value) throw badArguments("give either --rate or --block");
+      if (readRate.changed && blockReads.value) {
+        throw badArguments("give either --read-rate or --block-reads");
+      }
+      if (!rate.changed && !block.value && !readRate.changed && !blockReads.value) {
+        throw badArguments("give --rate, --block, --read-rate or --block-reads");
+      }
       if (forever.value && duration.changed) throw badArguments("give either --for or --forever");
       if (duration.value <= 0) throw badArguments("--for must be positive");
       const request = {
         selector,
         writesPerSecond: Number(rate.value),
         block: block.value,
+        readsPerSecond: Number(readRate.value),
+        blockReads: blockReads.value,
         durationMs: forever.value ? -1 : Math.ceil(duration.value / NS_PER_MS),
       };
       const response = await writeToOneMember(session, (admin) =>
@@ -120,7 +148,7 @@ export const throttleRemove: CommandBody<CtlSession> = {
 };
 
 export const throttleList: CommandBody<CtlSession> = {
-  long: `Lists the active throttles of the cluster. REJECTED is the number of writes that a throttle has
+  long: `Lists the active throttles of the cluster. REJECTED is the number of requests that a throttle has
 rejected, summed over the members in --endpoints.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("throttle list command accepts no arguments");

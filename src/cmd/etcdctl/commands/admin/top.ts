@@ -1,4 +1,4 @@
-// `etcdctl top`: the prefixes and clients that are writing most. The server only has counters, so
+// `etcdctl top`: the busiest prefixes, writers and readers. The server only has counters, so
 // rates are the differences between two samples from the same member. Each member counts only the
 // requests that it receives, so the clients' counts of all endpoints are added up.
 
@@ -11,6 +11,8 @@ import { printable } from "../../../../base/printable.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../../cli/command.ts";
 import type {
+  ActivityResponse,
+  ClientSelector,
   Finding,
   PrefixUsage,
   UsageResponse,
@@ -35,13 +37,20 @@ const PREFIX_HEADERS = ["revisions/s", "written/s", "live", "history", "keys", "
 /** These columns have the names that `etcdctl throttle` uses to select clients. */
 const CLIENT_HEADERS = ["user", "cn", "address", "agent"];
 const WRITER_HEADERS = ["writes/s", "bytes/s", "writes", "bytes", "rejected", ...CLIENT_HEADERS];
+const READER_HEADERS = ["reads/s", "keys/s", "bytes/s", ...CLIENT_HEADERS, "expensive range"];
 const CLEAR_SCREEN = `${ESCAPE}[H${ESCAPE}[2J`;
+
+/** One member's counters of its clients. */
+interface ClientCounters {
+  readonly writers: WritersResponse;
+  readonly activity: ActivityResponse;
+}
 
 interface Sample {
   /** The member that reported `usage`. */
   readonly source: EndpointClient;
   readonly usage: UsageResponse;
-  readonly writers: ReadonlyMap<EndpointClient, WritersResponse>;
+  readonly members: ReadonlyMap<EndpointClient, ClientCounters>;
 }
 
 async function sample(
@@ -52,10 +61,23 @@ async function sample(
   const { client: source, response: usage } = await queryAny(session, endpoints, (admin) =>
     admin.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
   );
-  const writers = await queryAll(session, endpoints, (admin) =>
-    admin.writers({ limit: SAMPLED_WRITERS }, session.callOptions),
-  );
-  return { source, usage, writers };
+  const members = await queryAll(session, endpoints, async (admin) => ({
+    writers: await admin.writers({ limit: SAMPLED_WRITERS }, session.callOptions),
+    activity: await admin.activity({}, session.callOptions),
+  }));
+  return { source, usage, members };
+}
+
+/** A member's counters in two consecutive samples. */
+type CounterPair = Readonly<Record<"before" | "after", ClientCounters>>;
+
+/** Skips members that are missing from a sample or restarted in between, as they have no delta. */
+function pairCounters(first: Sample, second: Sample): CounterPair[] {
+  return [...second.members].flatMap(([endpoint, after]) => {
+    const before = first.members.get(endpoint);
+    if (before === undefined || after.writers.uptimeMs < before.writers.uptimeMs) return [];
+    return [{ before, after }];
+  });
 }
 
 const PREFIX_COUNTS = [
@@ -100,8 +122,24 @@ function prefixRates(before: UsageResponse, after: UsageResponse, seconds: numbe
     .slice(0, MAX_ROWS);
 }
 
-function clientNames({ user, certificateName, address, agent }: Writer): string[] {
+/** Stands for the clients that a member counts together, because it has no rows left for them. */
+const OTHER_CLIENTS: ClientSelector = { user: "", certificateName: "", address: "(other)", agent: "" };
+
+function clientNames({ user, certificateName, address, agent }: ClientSelector): string[] {
   return [user, certificateName, address, agent];
+}
+
+function clientId(client: ClientSelector = OTHER_CLIENTS): string {
+  return JSON.stringify(clientNames(client));
+}
+
+/** Clients choose these names, so they must not reach the terminal with control characters. */
+function clientCells(client: ClientSelector): string[] {
+  return clientNames(client).map((name) => printable(name) || "-");
+}
+
+function clientJson({ user, certificateName, address, agent }: ClientSelector): object {
+  return { user, certificate_name: certificateName, address, agent };
 }
 
 function totalWrites({ puts, txns, deletes, leases }: Writer): number {
@@ -122,7 +160,7 @@ const WRITER_COUNTS = [
 function sumWriters(responses: readonly WritersResponse[]): Map<string, Writer> {
   const totals = new Map<string, Writer>();
   for (const writer of responses.flatMap(({ writers }) => writers)) {
-    const id = JSON.stringify(clientNames(writer));
+    const id = clientId(writer);
     const total = totals.get(id);
     if (total === undefined) totals.set(id, { ...writer });
     else for (const name of WRITER_COUNTS) total[name] += writer[name];
@@ -130,18 +168,9 @@ function sumWriters(responses: readonly WritersResponse[]): Map<string, Writer> 
   return totals;
 }
 
-function writerRates(before: Sample, after: Sample, seconds: number) {
-  // Skip members that are missing from a sample or restarted in between, as they have no delta.
-  const members = [...after.writers]
-    .filter(
-      ([client, { uptimeMs }]) =>
-        uptimeMs >= (before.writers.get(client)?.uptimeMs ?? Number.POSITIVE_INFINITY),
-    )
-    .map(([client]) => client);
-  const writersIn = ({ writers }: Sample) =>
-    sumWriters(members.map((client) => writers.get(client)!));
-  const earlier = writersIn(before);
-  return [...writersIn(after)]
+function writerRates(pairs: readonly CounterPair[], seconds: number) {
+  const earlier = sumWriters(pairs.map(({ before }) => before.writers));
+  return [...sumWriters(pairs.map(({ after }) => after.writers))]
     .map(([id, writer]) => {
       const last = earlier.get(id);
       return {
@@ -154,9 +183,47 @@ function writerRates(before: Sample, after: Sample, seconds: number) {
     .slice(0, MAX_ROWS);
 }
 
+/** What one client has read between two samples, per second, on all members. */
+interface ReaderRate {
+  readonly client: ClientSelector;
+  reads: number;
+  keys: number;
+  bytes: number;
+  /** The first key of its most recent slow or large read in that time, or "". */
+  expensiveRange: string;
+}
+
+/** Ranks by bytes, because a few large lists cost more than many reads of single keys. */
+function readerRates(pairs: readonly CounterPair[], seconds: number): ReaderRate[] {
+  const rates = new Map<string, ReaderRate>();
+  for (const { before, after } of pairs) {
+    const earlier = new Map(before.activity.readers.map((row) => [clientId(row.client), row]));
+    for (const { client = OTHER_CLIENTS, ...counts } of after.activity.readers) {
+      const id = clientId(client);
+      const last = earlier.get(id);
+      const rate = rates.get(id) ?? { client, reads: 0, keys: 0, bytes: 0, expensiveRange: "" };
+      rates.set(id, rate);
+      for (const name of ["reads", "keys", "bytes"] as const) {
+        // A counter decreases if the member has evicted the client's row in between.
+        rate[name] += Math.max(0, counts[name] - (last?.[name] ?? 0)) / seconds;
+      }
+    }
+    // The list is ordered newest first. Its entries for writes have no key.
+    const previousUnixMs = before.activity.costlyRequests[0]?.lastUnixMs ?? 0;
+    for (const { client, key, lastUnixMs } of after.activity.costlyRequests) {
+      const rate = rates.get(clientId(client));
+      if (rate !== undefined && lastUnixMs > previousUnixMs) rate.expensiveRange ||= keyText(key);
+    }
+  }
+  return [...rates.values()]
+    .filter(({ reads, bytes }) => reads > 0 || bytes > 0)
+    .sort((a, b) => b.bytes - a.bytes || b.reads - a.reads)
+    .slice(0, MAX_ROWS);
+}
+
 /** Returns the totals of all clients, including the ones that are not listed. */
-function totalsOf({ writers }: Sample) {
-  const responses = [...writers.values()];
+function totalsOf({ members }: Sample) {
+  const responses = [...members.values()].map(({ writers }) => writers);
   // Leases are replicated, so one member's counts cover the whole cluster.
   const { leaseCount, emptyLeaseCount } = responses[0]!;
   return {
@@ -185,7 +252,9 @@ function frameView(before: Sample, after: Sample): View {
   const revisions =
     ((usage.header?.revision ?? 0) - (before.usage.header?.revision ?? 0)) / seconds;
   const prefixes = prefixRates(before.usage, usage, seconds);
-  const writers = writerRates(before, after, seconds);
+  const pairs = pairCounters(before, after);
+  const writers = writerRates(pairs, seconds);
+  const readers = readerRates(pairs, seconds);
   const totals = totalsOf(after);
   const prefixRows = prefixes.map(({ row, revisions, bytes }) => [
     rateText(revisions),
@@ -200,8 +269,14 @@ function frameView(before: Sample, after: Sample): View {
     `${writer.maxUncountedWrites > 0 ? "≥" : ""}${totalWrites(writer)}`,
     humanSize(writer.bytes),
     String(writer.rejected),
-    // Clients choose these names, so they must not reach the terminal with control characters.
-    ...clientNames(writer).map((name) => printable(name) || "-"),
+    ...clientCells(writer),
+  ]);
+  const readerRows = readers.map(({ client, reads, keys, bytes, expensiveRange }) => [
+    rateText(reads),
+    rateText(keys),
+    humanSize(Math.round(bytes)),
+    ...clientCells(client),
+    expensiveRange || "-",
   ]);
   const json = {
     revisions_per_second: revisions,
@@ -217,15 +292,19 @@ function frameView(before: Sample, after: Sample): View {
       keys: row.keys,
     })),
     writers: writers.map(({ writer, writes, bytes }) => ({
-      user: writer.user,
-      certificate_name: writer.certificateName,
-      address: writer.address,
-      agent: writer.agent,
+      ...clientJson(writer),
       writes_per_second: writes,
       bytes_per_second: bytes,
       writes: totalWrites(writer),
       bytes: writer.bytes,
       rejected: writer.rejected,
+    })),
+    readers: readers.map(({ client, reads, keys, bytes, expensiveRange }) => ({
+      ...clientJson(client),
+      reads_per_second: reads,
+      keys_per_second: keys,
+      bytes_per_second: Math.round(bytes),
+      expensive_range: expensiveRange,
     })),
     totals,
     findings: usage.findings.map(findingJson),
@@ -237,6 +316,7 @@ function frameView(before: Sample, after: Sample): View {
       table(PREFIX_HEADERS, prefixRows),
       "\n",
       table(WRITER_HEADERS, writerRows),
+      ...(readerRows.length === 0 ? [] : ["\n", table(READER_HEADERS, readerRows)]),
       `\n${totalsText(totals)}\n`,
       ...usage.findings.map(findingText),
     ]),
@@ -244,13 +324,17 @@ function frameView(before: Sample, after: Sample): View {
 }
 
 export const topCommand: CommandBody<CtlSession> = {
-  long: `Shows the prefixes and clients with the highest write rates, and refreshes until it is interrupted.
-If the output is not a terminal, it prints once. With -w json, each refresh is one line.
+  long: `Shows the prefixes and clients with the highest write rates and the clients that read the most bytes,
+and refreshes until it is interrupted. If the output is not a terminal, it prints once. With -w json,
+each refresh is one line.
 
 A client is identified by its user, the common name of its certificate, its address and its user agent.
 WRITES and BYTES are totals since the members started. REJECTED counts writes rejected by a quota, a
 request limit or a throttle. Each member counts the requests that it receives, so the command adds up
 the counts of all endpoints.
+
+Readers are listed only while they read. EXPENSIVE RANGE is the first key of a client's most recent
+slow or large range request.
 
 To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
