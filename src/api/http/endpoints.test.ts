@@ -1,8 +1,11 @@
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
 import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { findRoot } from "../../../test/support/repository.ts";
 import type { Member } from "../../server/member/member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";
@@ -81,12 +84,22 @@ test("metrics omit key and client names with authentication or possible DNS rebi
     open.member,
     /* mayBeDnsRebinding */ true,
   );
-  assert.doesNotMatch(String(rebindingResponse.body), /api|address="(?!\(other)/);
+  assert.doesNotMatch(String(rebindingResponse.body), /api|address="(?!\(names hidden)/);
   const authMember = new AuthMember();
   authMember.mustCall("ann", Paths.KV.Put, request);
   const redacted = await scrape(authMember.served.member);
-  assert.match(redacted, /^quorate_prefix_keys\{prefix="\(other\)"\} 1$/m);
-  assert.doesNotMatch(redacted, /api|address="(?!\(other)/);
+  assert.match(redacted, /^quorate_prefix_keys\{prefix="\(names hidden\)"\} 1$/m);
+  assert.doesNotMatch(redacted, /api|address="(?!\(names hidden)/);
+});
+
+test("every dashboard panel whose names can be hidden explains why", async () => {
+  const redacted = await scrape(new AuthMember().served.member);
+  const hidden = [...redacted.matchAll(/^(\w+)\{.*\(names hidden\)/gm)].map(([, name]) => name!);
+  const dashboard = readFileSync(join(findRoot(), "deploy", "dashboard.json"), "utf8");
+  const panels: { description: string }[] = JSON.parse(dashboard).panels;
+  const affected = panels.filter((panel) => hidden.some((name) => JSON.stringify(panel).includes(name)));
+  assert.notEqual(affected.length, 0);
+  for (const { description } of affected) assert.match(description, /\(names hidden\).*authentication/);
 });
 
 test("/metrics is rendered in slices, and waiting requests share one rendering", async () => {

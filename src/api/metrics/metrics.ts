@@ -515,7 +515,7 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 // Storage usage and auto-maintenance metrics. To bound label cardinality, only the largest key
 // prefixes (two levels deep) and the busiest clients get their own series, and the rest are summed
 // as "(other)". `includeNames` is false if the scraper is not allowed to read prefix and client
-// names through the quoratepb.Admin API. The scraper then sees only the totals.
+// names through the quoratepb.Admin API. The scraper then sees only the totals, as "(names hidden)".
 
 /**
  * Maximum series per metric. More series would not fit on a dashboard and would inflate every
@@ -525,6 +525,8 @@ const MAX_PREFIX_SERIES = 20;
 const MAX_CLIENT_SERIES = 20;
 const PREFIX_DEPTH = 2;
 const OTHER = "(other)";
+/** Differs from `OTHER`, which would suggest that no prefix or client is large enough to be listed. */
+const HIDDEN = "(names hidden)";
 
 export function usageMetrics(member: Member): Metric[] {
   const { backups, archiver, throttles, maintenance } = member;
@@ -728,7 +730,7 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
     shown += value;
     yield { labels: { prefix: printable(prefix) }, value };
   }
-  yield { labels: { prefix: OTHER }, value: total - shown };
+  yield { labels: { prefix: includeNames ? OTHER : HIDDEN }, value: total - shown };
 }
 
 function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Sample> {
@@ -747,7 +749,7 @@ function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Samp
       value: writes,
     };
   }
-  const labels = { user: "", certificate: "", address: OTHER, agent: "" };
+  const labels = { user: "", certificate: "", address: includeNames ? OTHER : HIDDEN, agent: "" };
   yield { labels, value: writers.totalWrites - shown };
 }
 
