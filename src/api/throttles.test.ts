@@ -175,8 +175,15 @@ test("a read limit covers every way of reading, and no write", () => {
       [Paths.KV.Range, encodeRangeRequest({ key, serializable: true })],
       [Paths.KV.Txn, encodeTxnRequest({ success: [{ requestRange: list }] })],
     ] as const;
-    const calls = requests.map(([path, request]) => harness.call(path, request, clientInfo, memberId));
-    const stream = harness.stream(Paths.KV.RangeStream, encodeRangeRequest(list), clientInfo, memberId);
+    const calls = requests.map(([path, request]) =>
+      harness.call(path, request, clientInfo, memberId),
+    );
+    const stream = harness.stream(
+      Paths.KV.RangeStream,
+      encodeRangeRequest(list),
+      clientInfo,
+      memberId,
+    );
     return new Set([...calls, stream].map(({ error }) => error?.message));
   };
   for (const memberId of [1, 2, 3]) {
@@ -193,7 +200,8 @@ test("a read limit covers every way of reading, and no write", () => {
 test("reads that exceed their rate do not use up the rate for writes", () => {
   const harness = new Harness(1);
   harness.add({ selector: { agent: "loop/1" }, writesPerSecond: 1, readsPerSecond: 2 });
-  const get = () => harness.call(Paths.KV.Range, encodeRangeRequest({ key }), RUNAWAY).error?.message;
+  const get = () =>
+    harness.call(Paths.KV.Range, encodeRangeRequest({ key }), RUNAWAY).error?.message;
   assert.deepEqual([get(), get(), get()], [undefined, undefined, TOO_MANY]);
   assert.deepEqual([harness.put(RUNAWAY), harness.put(RUNAWAY)], ["", TOO_MANY]);
   harness.cluster.world.runFor(1000);

@@ -95,7 +95,9 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
   }
 }
 
-/** Combines a request's rate and block fields. Returns undefined if they are invalid or conflict. */
+/**
+ * Combines a request's rate and block fields. Returns undefined if they are invalid or conflict.
+ */
 function rateOf(perSecond: number, isBlocked: boolean): number | undefined {
   if (perSecond === 0) return isBlocked ? 0 : UNLIMITED;
   return isBlocked || perSecond < 0 || perSecond > MAX_RATE_OR_DURATION ? undefined : perSecond;

@@ -97,9 +97,12 @@ test("every dashboard panel whose names can be hidden explains why", async () =>
   const hidden = [...redacted.matchAll(/^(\w+)\{.*\(names hidden\)/gm)].map(([, name]) => name!);
   const dashboard = readFileSync(join(findRoot(), "deploy", "dashboard.json"), "utf8");
   const panels: { description: string }[] = JSON.parse(dashboard).panels;
-  const affected = panels.filter((panel) => hidden.some((name) => JSON.stringify(panel).includes(name)));
+  const affected = panels.filter((panel) =>
+    hidden.some((name) => JSON.stringify(panel).includes(name)),
+  );
   assert.notEqual(affected.length, 0);
-  for (const { description } of affected) assert.match(description, /\(names hidden\).*authentication/);
+  for (const { description } of affected)
+    assert.match(description, /\(names hidden\).*authentication/);
 });
 
 test("/metrics is rendered in slices, and waiting requests share one rendering", async () => {

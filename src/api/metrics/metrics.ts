@@ -515,7 +515,8 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 // Storage usage and auto-maintenance metrics. To bound label cardinality, only the largest key
 // prefixes (two levels deep) and the busiest clients get their own series, and the rest are summed
 // as "(other)". `includeNames` is false if the scraper is not allowed to read prefix and client
-// names through the quoratepb.Admin API. The scraper then sees only the totals, as "(names hidden)".
+// names through the quoratepb.Admin API. The scraper then sees only the totals, as "(names
+// hidden)".
 
 /**
  * Maximum series per metric. More series would not fit on a dashboard and would inflate every
@@ -525,7 +526,9 @@ const MAX_PREFIX_SERIES = 20;
 const MAX_CLIENT_SERIES = 20;
 const PREFIX_DEPTH = 2;
 const OTHER = "(other)";
-/** Differs from `OTHER`, which would suggest that no prefix or client is large enough to be listed. */
+/**
+ * Differs from `OTHER`, which would suggest that no prefix or client is large enough to be listed.
+ */
 const HIDDEN = "(names hidden)";
 
 export function usageMetrics(member: Member): Metric[] {

@@ -116,7 +116,12 @@ interface Availability {
 /** The methods of `Admission` that handlers use. */
 export type WriteAdmission = Pick<
   Admission,
-  "write" | "writeMessage" | "throttleAndWrite" | "checkThrottles" | "recordWrite" | "recordRejection"
+  | "write"
+  | "writeMessage"
+  | "throttleAndWrite"
+  | "checkThrottles"
+  | "recordWrite"
+  | "recordRejection"
 >;
 
 interface AdmissionDeps {

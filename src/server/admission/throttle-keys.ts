@@ -4,8 +4,9 @@
 //
 //   quorate.io/throttles/user=shop&address=10.0.0.7  ->  rate=10&reads=2&expires=1798280100000
 //
-// `rate` is writes per second and `reads` is reads per second. One of them may be absent, which means
-// no limit. `expires` is Unix time in milliseconds. It is absent if the throttle never expires.
+// `rate` is writes per second and `reads` is reads per second. One of them may be absent, which
+// means no limit. `expires` is Unix time in milliseconds. It is absent if the throttle never
+// expires.
 
 import { assert } from "../../base/assert.ts";
 import { shellWord } from "../../base/printable.ts";
@@ -88,7 +89,9 @@ export function ratesOf(throttle: Omit<ThrottleLimit, "expiresUnixMs">): [Reques
 }
 
 export function encodeLimit(limit: ThrottleLimit): string {
-  const fields = ratesOf(limit).map(([kind, rate]) => `${kind === "write" ? "rate" : "reads"}=${rate}`);
+  const fields = ratesOf(limit).map(
+    ([kind, rate]) => `${kind === "write" ? "rate" : "reads"}=${rate}`,
+  );
   assert(fields.length > 0, "a throttle limits neither writes nor reads");
   if (Number.isFinite(limit.expiresUnixMs)) fields.push(`expires=${limit.expiresUnixMs}`);
   return fields.join("&");

@@ -1,6 +1,6 @@
-// Rate limits on the writes and reads of clients that an operator has selected (`etcdctl throttle`).
-// A member never adds a throttle by itself, because it cannot tell a runaway client from a Kubernetes
-// API server that has to list everything.
+// Rate limits on the writes and reads of clients that an operator has selected (`etcdctl
+// throttle`). A member never adds a throttle by itself, because it cannot tell a runaway client
+// from a Kubernetes API server that has to list everything.
 //
 // Throttles are replicated as keys (throttle-keys.ts), so they apply on every member and survive
 // restarts. They are enforced before a write is proposed, never at apply time, because apply must

@@ -128,7 +128,7 @@ export class Admin {
   }
 
   /**
-   * Adds a throttle, which limits the write rate of the clients that match its selector. The
+   * Adds a throttle, which limits the writes or reads of the clients that match its selector. The
    * throttle applies on all members, and replaces any throttle with the same selector. A throttle
    * is stored as a key, so this method needs a quorum, and fails while the NOSPACE alarm is active.
    */

@@ -54,8 +54,8 @@ export const ClientWatches_DESCRIPTOR: MessageDescriptor<ClientWatches, ClientWa
 export const CostlyRequest_DESCRIPTOR: MessageDescriptor<CostlyRequest, CostlyRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.CostlyRequest", "proto3", "client:1m method:2s key:3b range_end:4b count:5i last_unix_ms:6i max_duration_us:7i max_keys:8i max_bytes:9i", () => [ClientSelector_DESCRIPTOR]);
 export const ActivityResponse_DESCRIPTOR: MessageDescriptor<ActivityResponse, ActivityResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ActivityResponse", "proto3", "header:1m uptime_ms:2i readers:3m* writers:4m* watchers:5m* costly_requests:6m* slow_threshold_ms:7i expensive_keys:8i expensive_bytes:9i", () => [ResponseHeader_DESCRIPTOR, ClientReads_DESCRIPTOR, ClientWrites_DESCRIPTOR, ClientWatches_DESCRIPTOR, CostlyRequest_DESCRIPTOR]);
 export const ClientSelector_DESCRIPTOR: MessageDescriptor<ClientSelector, ClientSelectorInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientSelector", "proto3", "user:1s certificate_name:2s address:3s agent:4s");
-export const Throttle_DESCRIPTOR: MessageDescriptor<Throttle, ThrottleInit> = /* @__PURE__ */ describeMessage("quoratepb.Throttle", "proto3", "selector:1m writes_per_second:2i expires_in_ms:3i rejected:4i", () => [ClientSelector_DESCRIPTOR]);
-export const ThrottleAddRequest_DESCRIPTOR: MessageDescriptor<ThrottleAddRequest, ThrottleAddRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleAddRequest", "proto3", "selector:1m writes_per_second:2i block:3t duration_ms:4i", () => [ClientSelector_DESCRIPTOR]);
+export const Throttle_DESCRIPTOR: MessageDescriptor<Throttle, ThrottleInit> = /* @__PURE__ */ describeMessage("quoratepb.Throttle", "proto3", "selector:1m writes_per_second:2i expires_in_ms:3i rejected:4i reads_per_second:5i", () => [ClientSelector_DESCRIPTOR]);
+export const ThrottleAddRequest_DESCRIPTOR: MessageDescriptor<ThrottleAddRequest, ThrottleAddRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleAddRequest", "proto3", "selector:1m writes_per_second:2i block:3t duration_ms:4i reads_per_second:5i block_reads:6t", () => [ClientSelector_DESCRIPTOR]);
 export const ThrottleRemoveRequest_DESCRIPTOR: MessageDescriptor<ThrottleRemoveRequest, ThrottleRemoveRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleRemoveRequest", "proto3", "selector:1m", () => [ClientSelector_DESCRIPTOR]);
 export const ThrottleListRequest_DESCRIPTOR: MessageDescriptor<ThrottleListRequest, ThrottleListRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleListRequest", "proto3");
 export const ThrottleResponse_DESCRIPTOR: MessageDescriptor<ThrottleResponse, ThrottleResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleResponse", "proto3", "header:1m throttles:2m*", () => [ResponseHeader_DESCRIPTOR, Throttle_DESCRIPTOR]);
@@ -2018,6 +2018,7 @@ export interface Throttle {
   writesPerSecond: number;
   expiresInMs: number;
   rejected: number;
+  readsPerSecond: number;
 }
 
 export interface ThrottleInit {
@@ -2025,6 +2026,7 @@ export interface ThrottleInit {
   readonly writesPerSecond?: number | undefined;
   readonly expiresInMs?: number | undefined;
   readonly rejected?: number | undefined;
+  readonly readsPerSecond?: number | undefined;
 }
 
 export function newThrottle(): Throttle {
@@ -2056,6 +2058,8 @@ export interface ThrottleAddRequest {
   writesPerSecond: number;
   block: boolean;
   durationMs: number;
+  readsPerSecond: number;
+  blockReads: boolean;
 }
 
 export interface ThrottleAddRequestInit {
@@ -2063,6 +2067,8 @@ export interface ThrottleAddRequestInit {
   readonly writesPerSecond?: number | undefined;
   readonly block?: boolean | undefined;
   readonly durationMs?: number | undefined;
+  readonly readsPerSecond?: number | undefined;
+  readonly blockReads?: boolean | undefined;
 }
 
 export function newThrottleAddRequest(): ThrottleAddRequest {

@@ -8,8 +8,18 @@ import {
 import { Code, RpcError } from "../../../../wire/status.ts";
 
 const throttles = [
-  { selector: { user: "shop" }, writesPerSecond: 10, readsPerSecond: -1, expiresInMs: 600_000, rejected: 3 },
-  { selector: { address: "10.0.0.7", agent: "it's $(evil)\x1b" }, readsPerSecond: 2, expiresInMs: -1 },
+  {
+    selector: { user: "shop" },
+    writesPerSecond: 10,
+    readsPerSecond: -1,
+    expiresInMs: 600_000,
+    rejected: 3,
+  },
+  {
+    selector: { address: "10.0.0.7", agent: "it's $(evil)\x1b" },
+    readsPerSecond: 2,
+    expiresInMs: -1,
+  },
 ];
 const cluster: FakeSetup = {
   respond: ({ path }) =>

@@ -123,7 +123,12 @@ function prefixRates(before: UsageResponse, after: UsageResponse, seconds: numbe
 }
 
 /** Stands for the clients that a member counts together, because it has no rows left for them. */
-const OTHER_CLIENTS: ClientSelector = { user: "", certificateName: "", address: "(other)", agent: "" };
+const OTHER_CLIENTS: ClientSelector = {
+  user: "",
+  certificateName: "",
+  address: "(other)",
+  agent: "",
+};
 
 function clientNames({ user, certificateName, address, agent }: ClientSelector): string[] {
   return [user, certificateName, address, agent];
