@@ -34,6 +34,8 @@ interface ClusterOptions {
   readonly flags?: readonly string[];
   /** Added round-trip time between members. Client connections are not delayed. */
   readonly rttMs?: number;
+  /** Replaces the first member's binary, for example with a script that wraps it. */
+  readonly firstProgram?: string;
 }
 
 interface RestartOptions {
@@ -68,10 +70,11 @@ export class BenchCluster {
   static async start(
     kind: ServerKind,
     binaries: Binaries,
-    { members = 3, tls, flags = [], rttMs = 0 }: ClusterOptions = {},
+    { members = 3, tls, flags = [], rttMs = 0, firstProgram }: ClusterOptions = {},
   ): Promise<BenchCluster> {
     const directory = mkdtempSync(join(tmpdir(), `quorate-bench-cluster-${kind}-`));
     const programs = Array<string>(members).fill(binaryOf(kind, binaries));
+    if (firstProgram !== undefined) programs[0] = firstProgram;
     const cluster = await ProcessCluster.start(directory, programs, {
       flags: ["--log-level=error", ...flags],
       tls: tls && { trustedFile: tls.certFile, filesOf: () => tls },

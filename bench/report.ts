@@ -15,6 +15,9 @@ const isObjectsRow = ({ group }: StoredRow): boolean => group.startsWith("object
 /** So do the scenarios of `sustained`. */
 const isSustainedRow = ({ group }: StoredRow): boolean => group.startsWith("sustained ");
 
+/** And the cases of `gray-failures`. */
+const isGrayRow = ({ group }: StoredRow): boolean => group === "gray-failures";
+
 /** Groups left out of the table: their baseline is not etcd, or they have a row for every RPC. */
 const DATA_ONLY_GROUPS = ["cli", "client", "stalls"];
 
@@ -70,6 +73,7 @@ export function generateFiles(): Map<string, string> {
   const page = read("RESULTS.md")
     .replace(section("objects"), () => renderObjectsTable(objects))
     .replace(section("sustained"), () => renderTable(rows.filter(isSustainedRow)))
+    .replace(section("gray-failures"), () => renderTable(rows.filter(isGrayRow)))
     .replace(section("results"), () => renderTable(selectRows(rows)));
   const files = new Map([["RESULTS.md", page]]);
   const rates = objects.filter(
@@ -98,6 +102,7 @@ export function selectRows(rows: readonly StoredRow[]): StoredRow[] {
       !DATA_ONLY_GROUPS.includes(row.group) &&
       !isObjectsRow(row) &&
       !isSustainedRow(row) &&
+      !isGrayRow(row) &&
       !Number.isNaN(row.baseline),
   );
   return compared.filter(
@@ -112,7 +117,7 @@ function isBehind({ unit, baseline, quorate }: Row): boolean {
 
 function formatRatio({ baseline, quorate }: Row): string {
   const ratio = quorate / baseline;
-  if (!Number.isFinite(ratio)) return "–";
+  if (!Number.isFinite(ratio) || !Number.isFinite(baseline)) return "–";
   return ratio < 0.01 ? "< 0.01×" : `${ratio.toFixed(ratio < 10 ? 2 : 0)}×`;
 }
 

@@ -25,6 +25,7 @@ import {
 import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./measure-cold.ts";
 import { measureCompaction } from "./measure-compaction.ts";
 import { measureFreelist } from "./measure-freelist.ts";
+import { measureGrayFailures } from "./measure-gray-failures.ts";
 import { measureKubernetes } from "./measure-kubernetes.ts";
 import { measureKubernetesObjects, TOPOLOGIES } from "./measure-kubernetes-objects.ts";
 import { measureLeases } from "./measure-leases.ts";
@@ -82,7 +83,7 @@ const SUITES: Record<string, readonly string[]> = {
 };
 
 /** Groups that run only when named, because they need extra tools, time or disk space. */
-const OPT_IN_GROUPS = ["kubernetes", "scale", "sustained"];
+const OPT_IN_GROUPS = ["kubernetes", "scale", "sustained", "gray-failures"];
 
 /** These groups use the source build, because they preload a module or compare with Node.js. */
 const SOURCE_GROUPS = ["cli", "client", "stalls"];
@@ -131,6 +132,7 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ["kubernetes", (bench) => measureKubernetes(bench, args)],
     ["scale", (bench) => measureScale(bench, args)],
     ["sustained", (bench) => measureSustained(bench, args, certificate)],
+    ["gray-failures", (bench) => measureGrayFailures(bench, args)],
     ["freelist", measureFreelist],
   ];
 }

@@ -45,6 +45,9 @@ export interface Period {
   readonly scrubs: number;
   /** Since the traffic began, on all members. */
   readonly failedBackups: number;
+  /** Likewise. NaN for etcd, and for a single member. */
+  readonly leadershipTransfers: number;
+  readonly clientSheds: number;
 }
 
 interface Traffic {
@@ -219,6 +222,8 @@ export type Cost = Record<"seconds" | "cpuSeconds", number>;
 const DATABASE_SIZE = "etcd_mvcc_db_total_size_in_bytes";
 const LEADER_CHANGES = "etcd_server_leader_changes_seen_total";
 const LAST_SCRUB = "quorate_scrub_last_success_timestamp_seconds";
+const LEADERSHIP_TRANSFERS = "quorate_leadership_transfers_total";
+const CLIENT_SHEDS = "quorate_client_sheds_total";
 
 /** Reads the servers' side of each period from /proc and from their metrics. */
 class Observer {
@@ -226,10 +231,14 @@ class Observer {
   readonly #members: { index: number; first: string; latest: string; scrubs: number }[] = [];
   readonly #cpuSecondsByPid = new Map<number, number>();
 
+  /** @throws Error if a member lacks a counter whose target is 0, which would always be met */
   static async start(cluster: BenchCluster, indexes: readonly number[]): Promise<Observer> {
     const observer = new Observer(cluster);
     for (const index of indexes) {
       const first = await cluster.metrics(index);
+      for (const name of observer.#canFailOver ? [LEADERSHIP_TRANSFERS, CLIENT_SHEDS] : []) {
+        if (!first.includes(`\n${name}`)) throw new Error(`the member does not export ${name}`);
+      }
       observer.#members.push({ index, first, latest: first, scrubs: 0 });
     }
     return observer;
@@ -237,6 +246,11 @@ class Observer {
 
   private constructor(cluster: BenchCluster) {
     this.#cluster = cluster;
+  }
+
+  /** True if the members react to a bad disk by moving their leadership and clients elsewhere. */
+  get #canFailOver(): boolean {
+    return this.#cluster.kind === "quorate" && this.#cluster.members.length > 1;
   }
 
   /** Returns the usage since the previous call. A member may have been replaced meanwhile. */
@@ -265,13 +279,17 @@ class Observer {
       if (increase(LAST_SCRUB) > 0) member.scrubs++;
       leaderChanges = Math.max(leaderChanges, increase(LEADER_CHANGES));
     }
-    const backups = (result: string): number[] =>
-      this.#members.map(({ first, latest }) => {
-        const count = (text: string) => sumMetric(text, "quorate_backups_total", `"${result}"`);
-        return count(latest) - count(first);
-      });
+    const sinceStart = (name: string, ...labelTexts: string[]): number[] =>
+      this.#members.map(
+        ({ first, latest }) =>
+          sumMetric(latest, name, ...labelTexts) - sumMetric(first, name, ...labelTexts),
+      );
+    const backups = (result: string) => sinceStart("quorate_backups_total", `"${result}"`);
+    const failovers = (name: string) => (this.#canFailOver ? sum(sinceStart(name)) : Number.NaN);
     return {
       leaderChanges,
+      leadershipTransfers: failovers(LEADERSHIP_TRANSFERS),
+      clientSheds: failovers(CLIENT_SHEDS),
       databaseMegabytes:
         largest(this.#members.map(({ latest }) => sumMetric(latest, DATABASE_SIZE))) / 1e6,
       backups: smallest(backups("good")),
@@ -296,6 +314,8 @@ function describe(period: Period): string {
     "CANCELED WATCHES": period.canceledWatches,
     "FAILED BACKUPS": period.failedBackups,
     "LEADER CHANGES": period.leaderChanges,
+    "LEADERSHIP TRANSFERS": period.leadershipTransfers,
+    "CLIENT SHEDS": period.clientSheds,
   };
   return [
     `${String(period.seconds).padStart(4)} s: ${show("rate")} updates/s`,

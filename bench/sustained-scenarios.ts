@@ -287,10 +287,16 @@ function summarize(periods: readonly Period[], targets: TrafficTargets = {}): Me
 }
 
 function countErrors(periods: readonly Period[]): Measurement[] {
+  const { leadershipTransfers, clientSheds } = periods.at(-1)!;
+  const failovers: Measurement[] = [
+    ["automatic leadership transfers", "", leadershipTransfers, { max: 0 }],
+    ["client sheds", "", clientSheds, { max: 0 }],
+  ];
   return [
     ["failed requests", "", sum(column(periods, "failed")), { max: 0 }],
     ["canceled watches", "", sum(column(periods, "canceledWatches")), { max: 0 }],
     ["leader changes", "", sum(column(periods, "leaderChanges"))],
+    ...failovers.filter(([, , count]) => !Number.isNaN(count)),
   ];
 }
 

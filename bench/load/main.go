@@ -8,6 +8,7 @@
 //	count    like range, with count_only
 //	put      put random keys for --seconds, to measure latency during background work
 //	pauses   report the maximum read latency on demand (pauses.go)
+//	paced    open-loop puts through one client of all endpoints (paced.go)
 //	renew    keep --total leases alive from one client (renew.go)
 //	connect  open --rate TLS connections per second (connect.go)
 //	idle, behind, expire             watch and lease workloads (watch.go)
@@ -50,7 +51,8 @@ var (
 	streams  = flag.Int("streams", 1000, "idle: number of watch streams")
 	pause    = flag.Duration("pause", 100*time.Millisecond, "behind: delay after each response")
 	ttl      = flag.Int64("ttl", 20, "expire, renew: lease TTL in seconds")
-	rate     = flag.Int("rate", 1000, "connect, login-flood, churn, kube-*, sustained: operations per second")
+	rate     = flag.Int("rate", 1000, "connect, login-flood, churn, kube-*, sustained, paced: operations per second")
+	timeout  = flag.Duration("timeout", 2*time.Second, "paced: deadline of each request")
 	compact  = flag.Duration("compact", 0, "churn: compaction interval; 0 disables compaction")
 	listing  = flag.Bool("lists", false, "churn, sustained: list all objects concurrently")
 	cacert   = flag.String("cacert", "", "CA certificate file; enables TLS")
@@ -74,8 +76,13 @@ func main() {
 	if kind != "enable-auth" && kind != "login" && kind != "login-flood" {
 		config.Username, config.Password = credentials()
 	}
-	connections := make([]*clientv3.Client, *conns)
 	endpoints := strings.Split(*endpoint, ",")
+	if kind == "paced" {
+		config.Endpoints = endpoints
+		paced(config)
+		return
+	}
+	connections := make([]*clientv3.Client, *conns)
 	for i := range connections {
 		config.Endpoints = []string{endpoints[i%len(endpoints)]}
 		c, err := clientv3.New(config)
