@@ -45,7 +45,7 @@ class Harness {
       writers: new Writers(),
       availability: { hasLeader: true },
       auth: { isEnabled: false },
-      throttles: { isEmpty: true },
+      throttles: { limits: () => false },
     } as never);
     const guard = new Guard({ admission } as never);
     const paths = [Paths.KV.Put, Paths.KV.Range, Paths.KV.DeleteRange];
