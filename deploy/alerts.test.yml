@@ -362,6 +362,68 @@ tests:
               summary: n3 cannot serve requests because its disk is stalled.
               runbook_url: docs/runbooks/stalled-disk.md
 
+  - name: impaired links, a starved member and a wrong clock
+    interval: 1m
+    input_series:
+      - { series: 'quorate_peer_silent{job="etcd", instance="n1", member="n2"}', values: 1x5 }
+      - { series: 'quorate_peer_silent{job="etcd", instance="n3", member="n2"}', values: 0x5 }
+      - { series: 'quorate_peer_silent{job="etcd", instance="n2", member="n1"}', values: 1x5 }
+      - { series: 'quorate_peer_silent{job="etcd", instance="n3", member="n1"}', values: 0x5 }
+      - { series: 'quorate_peer_silent{job="etcd", instance="n1", member="n3"}', values: 0x5 }
+      - { series: 'quorate_peer_silent{job="etcd", instance="n1", member="n4"}', values: 0x5 }
+      - { series: 'quorate_peer_one_way{job="etcd", instance="n2", member="n1"}', values: 1x5 }
+      - { series: 'quorate_peer_disruptions{job="etcd", instance="n1", member="n3"}', values: 9x5 }
+      - { series: 'quorate_peer_disruptions{job="etcd", instance="n3", member="n1"}', values: 1x5 }
+      - { series: 'quorate_peer_round_trip_seconds{job="etcd", instance="n3", member="n2"}', values: 0.25x5 }
+      - { series: 'quorate_cpu_starvation_ratio{job="etcd", instance="n2"}', values: 0.4x5 }
+      - { series: 'quorate_peer_clock_offset_seconds{job="etcd", instance="n3", member="n1"}', values: -30x5 }
+      - { series: 'quorate_peer_clock_offset_seconds{job="etcd", instance="n3", member="n2"}', values: -30x5 }
+      - { series: 'quorate_peer_clock_offset_seconds{job="etcd", instance="n1", member="n3"}', values: 30x5 }
+      - { series: 'quorate_peer_clock_offset_seconds{job="etcd", instance="n1", member="n4"}', values: 0x5 }
+    alert_rule_test:
+      - alertname: EtcdPeerLinkDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, member: n2, severity: warning }
+            exp_annotations:
+              summary: n1 cannot reach n2, although another member can.
+              runbook_url: docs/runbooks/network.md
+      - alertname: EtcdPeerLinkOneWay
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n2, member: n1, severity: warning }
+            exp_annotations:
+              summary: n2 cannot reach n1, but is receiving its requests.
+              runbook_url: docs/runbooks/network.md
+      - alertname: EtcdPeerLinkLossy
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, member: n3, severity: warning }
+            exp_annotations:
+              summary: The network between n1 and n3 is losing packets or flapping.
+              runbook_url: docs/runbooks/network.md
+      - alertname: EtcdPeerLinkSlow
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n3, member: n2, severity: warning }
+            exp_annotations:
+              summary: A round trip from n3 to n2 takes 250ms.
+              runbook_url: docs/runbooks/network.md
+      - alertname: EtcdCpuStarvation
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n2, severity: warning }
+            exp_annotations:
+              summary: n2 is waiting for a CPU 40% of the time.
+              runbook_url: docs/runbooks/cpu-starvation.md
+      - alertname: EtcdClockSkew
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n3, severity: warning }
+            exp_annotations:
+              summary: The clock of n3 differs from its peers' clocks by 30s.
+              runbook_url: docs/runbooks/clock-skew.md
+
   - name: corruption without an alarm
     interval: 1m
     input_series:

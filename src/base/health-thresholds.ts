@@ -51,7 +51,7 @@ interface HealthThresholds {
   readonly stallWarningSeconds: number;
   /**
    * More than this number of leader changes within `leaderChangesWindowMinutes` triggers a warning.
-   * A rolling restart causes up to 3.
+   * The health report does not count leadership transfers.
    */
   readonly leaderChangesWarningCount: number;
   readonly leaderChangesWindowMinutes: number;
@@ -63,6 +63,17 @@ interface HealthThresholds {
   readonly restartsWindowMinutes: number;
   /** How long a repair triggers a warning, so that one at night is still seen the next day. */
   readonly repairWarningSeconds: number;
+  /**
+   * More than this number of delayed probes of one peer within a minute triggers a warning. A
+   * single outage counts once.
+   */
+  readonly linkDisruptionsWarningCount: number;
+  /** The round-trip time that triggers a warning. It equals etcd's default heartbeat interval. */
+  readonly roundTripWarningSeconds: number;
+  /** The fraction of the time without a CPU that triggers a warning. A busy host stays below it. */
+  readonly starvationWarningRatio: number;
+  /** The clock offset that triggers a warning. etcd logs a warning at the same offset. */
+  readonly clockSkewWarningSeconds: number;
   /** Thresholds for the fraction of failed requests. Reads and writes are evaluated separately. */
   readonly failedRequestsWarningRatio: number;
   readonly failedRequestsCriticalRatio: number;
@@ -88,6 +99,10 @@ export const THRESHOLDS: HealthThresholds = {
   restartsWarningCount: 3,
   restartsWindowMinutes: 15,
   repairWarningSeconds: DAY_SECONDS,
+  linkDisruptionsWarningCount: 2,
+  roundTripWarningSeconds: 0.1,
+  starvationWarningRatio: 0.15,
+  clockSkewWarningSeconds: 1,
   failedRequestsWarningRatio: 0.05,
   failedRequestsCriticalRatio: 0.5,
   failedRequestsMinCount: 10,

@@ -246,9 +246,8 @@ export class ClientPorts {
 
   /** Measures the process and its host for the health report. */
   processStats(): ProcessStats {
-    const cpu = process.cpuUsage();
     return {
-      cpuMs: (cpu.user + cpu.system) / 1000,
+      cpuMs: processCpuMs(),
       longestStallMs: 1000 * stallMeter.longestSeconds,
       rssBytes: process.memoryUsage.rss(),
       connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
@@ -399,4 +398,10 @@ export async function bindPorts(
 
 export function closePorts({ peer, client, clientHttp, metrics }: Ports): void {
   for (const listener of [...peer, ...client, ...clientHttp, ...metrics]) listener.close();
+}
+
+/** Returns the CPU time that all threads of the process have used. */
+export function processCpuMs(): number {
+  const { user, system } = process.cpuUsage();
+  return (user + system) / 1000;
 }

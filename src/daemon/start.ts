@@ -22,7 +22,14 @@ import { idText } from "../state/members.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import type { HttpHandler } from "../wire/rpc.ts";
 import { WorkerStore } from "./backup/worker-store.ts";
-import { bindPorts, ClientPorts, closePorts, type Ports, type TlsState } from "./client-ports.ts";
+import {
+  bindPorts,
+  ClientPorts,
+  closePorts,
+  type Ports,
+  processCpuMs,
+  type TlsState,
+} from "./client-ports.ts";
 import { gateEnabled } from "./config/feature-gates.ts";
 import { peerTransportOptions, portTls } from "./config/port-tls.ts";
 import { urlTexts } from "./config/urls.ts";
@@ -155,6 +162,7 @@ export class RunningMember {
         readdir(path, (error, names) => done(error?.code === "ENOENT" ? [] : (error ?? names))),
       hasher: (hasher ??= new BcryptHasher()),
       processStats: () => this.#clientPorts.processStats(),
+      cpuMs: processCpuMs,
       memory: {
         ...processMemory,
         adjustClientBudget: (bytes) => this.#clientPorts.bufferBudget.setHeadroom(bytes),

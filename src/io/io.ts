@@ -266,6 +266,8 @@ export interface PeerRequest {
   readonly body?: Uint8Array;
   /** Only for outgoing requests. Default: 5 s. */
   readonly timeoutMs?: number;
+  /** Only for outgoing requests. If true, the request opens a connection of its own. */
+  readonly bypassesPool?: boolean;
 }
 
 export interface PeerResponse {

@@ -112,6 +112,10 @@ export class Core {
   lead = 0n;
   /** The target of a leadership transfer; 0n means no transfer is in progress. */
   leadTransferee = 0n;
+  /**
+   * The latest term that is known to have begun with a leadership transfer. Raft never reads it.
+   */
+  transferTerm = -1;
   isLearner = false;
   /** True if this member must never lead again. See `Raft.resign`. */
   mustNotLead = false;

@@ -299,6 +299,11 @@ export class Raft {
     return this.#core.lead;
   }
 
+  /** The latest term that is known to have begun with a leadership transfer, or -1. */
+  get transferTerm(): number {
+    return this.#core.transferTerm;
+  }
+
   /** False if there is no leader, or while this member is transferring its leadership. */
   get acceptsProposals(): boolean {
     return canPropose(this.#core);

@@ -81,6 +81,7 @@ function handleHigherTerm(core: Core, message: Message): boolean {
     type === MessageType.MsgHeartbeat ||
     type === MessageType.MsgSnap;
   becomeFollower(core, message.term, isFromLeader ? message.from : 0n);
+  if (isVote && isTransfer(message)) core.transferTerm = core.term;
   return true;
 }
 
@@ -293,6 +294,7 @@ function runCampaign(core: Core, campaign: Campaign): void {
   const isPreVote = campaign === "pre-election";
   if (isPreVote) becomePreCandidate(core);
   else becomeCandidate(core);
+  if (campaign === "transfer") core.transferTerm = core.term;
   core.voteRetries = 0;
   voteForSelf(core, isPreVote ? core.term + 1 : core.term, isPreVote);
   requestVotes(core, isPreVote, campaign === "transfer" ? CAMPAIGN_TRANSFER : EMPTY_BYTES);

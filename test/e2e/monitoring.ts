@@ -31,7 +31,9 @@ const BASELINE_MS = 5000;
 const ALERT_TIMEOUT_MS = 20 * 60_000;
 /** Only promtool tests these rules, which need a cgroup, a particular fault or a long wait. */
 const NOT_INJECTED = [
+  "EtcdClockSkew",
   "EtcdConfigDrift",
+  "EtcdCpuStarvation",
   "EtcdDataMismatch",
   "EtcdLeaderLeftBadDisk",
   "EtcdMemberQuarantined",
@@ -39,6 +41,10 @@ const NOT_INJECTED = [
   "EtcdMemberRestarting",
   "EtcdMemoryExhausted",
   "EtcdMemoryHigh",
+  "EtcdPeerLinkDown",
+  "EtcdPeerLinkLossy",
+  "EtcdPeerLinkOneWay",
+  "EtcdPeerLinkSlow",
   "EtcdThrottleLongLived",
 ];
 const QUOTA = "--quota-backend-bytes=50000000";

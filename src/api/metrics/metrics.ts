@@ -12,7 +12,7 @@ import type { Member } from "../../server/member/member.ts";
 import { prefixRows } from "../../server/usage/usage.ts";
 import { COLUMN_COUNT, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
-import type { Resource } from "../../wire/generated/messages/quorate.ts";
+import type { PeerLink, Resource } from "../../wire/generated/messages/quorate.ts";
 import { alarmName } from "../common/alarm-name.ts";
 import {
   counters,
@@ -38,6 +38,7 @@ export function memberMetrics({ member, health, guard, serverInfo }: MetricDeps)
     ...integrityMetrics(member),
     ...usageMetrics(member),
     ...statusMetrics(member),
+    ...linkMetrics(member),
     ...jobMetrics(member),
     ...placeholderMetrics(),
   ];
@@ -575,6 +576,36 @@ export function usageMetrics(member: Member): Metric[] {
 
 const MEMORY_PRESSURE = { normal: 0, high: 1, exhausted: 2 } as const;
 
+function linkMetrics({ links, members }: Member): Metric[] {
+  const byPeer = (read: (link: PeerLink) => number) => (): Sample[] =>
+    links.report().map((link) => ({
+      labels: { member: members.find(link.memberId)?.name || idText(link.memberId) },
+      value: read(link),
+    }));
+  return gauges({
+    quorate_peer_round_trip_seconds: [
+      "Median of the latest round trips to a peer, without delays in either process. 0 if unknown.",
+      byPeer(({ roundTripUs }) => roundTripUs / 1e6),
+    ],
+    quorate_peer_disruptions: [
+      "How often in the last minute the network delayed a peer's responses by at least 180 ms.",
+      byPeer(({ disruptions }) => disruptions),
+    ],
+    quorate_peer_silent: [
+      "1 if a peer has not responded for at least 5 seconds.",
+      byPeer(({ silentMs }) => Number(silentMs > 0)),
+    ],
+    quorate_peer_one_way: [
+      "1 if a peer is not responding although its own requests are arriving.",
+      byPeer(({ oneWay }) => Number(oneWay)),
+    ],
+    quorate_peer_clock_offset_seconds: [
+      "A peer's wall clock minus this member's. 0 if unknown or within the measurement error.",
+      byPeer(({ clockOffsetMs }) => clockOffsetMs / 1000),
+    ],
+  });
+}
+
 /** The measurements behind `etcdctl status`, for alerts and dashboards. */
 function statusMetrics(member: Member): Metric[] {
   const { health, members, memory } = member;
@@ -611,6 +642,10 @@ function statusMetrics(member: Member): Metric[] {
     quorate_backup_failing: [
       "1 if the last backup failed, is overdue, or cannot be checked at the destination.",
       () => Number(health.backup()?.failing ?? false),
+    ],
+    quorate_cpu_starvation_ratio: [
+      "Fraction of the last 30 seconds in which the process had work to do but was not running.",
+      () => member.starvation.starvedRatio,
     ],
     quorate_follower_lag_entries: [
       "Committed Raft entries not yet replicated to a follower. Reported by the leader.",

@@ -225,7 +225,8 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
 
   request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
     const { method, path, headers = {}, body, timeoutMs = REQUEST_TIMEOUT_MS } = request;
-    this.#client.call({ method, url, path, headers, body, timeoutMs }, done);
+    const { bypassesPool = false } = request;
+    this.#client.call({ method, url, path, headers, body, timeoutMs, bypassesPool }, done);
   }
 
   activeSinceMs(id: bigint): number | undefined {

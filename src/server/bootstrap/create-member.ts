@@ -44,8 +44,11 @@ import { VersionMonitor } from "../cluster/version-monitor.ts";
 import { ClientShedding } from "../health/client-shedding.ts";
 import { Diagnostics } from "../health/diagnostics.ts";
 import { DiskStall } from "../health/disk-stall.ts";
+import { Elections } from "../health/elections.ts";
 import { Health } from "../health/health.ts";
+import { LinkMonitor } from "../health/link-monitor.ts";
 import type { ProcessStats } from "../health/resources.ts";
+import { StarvationMeter } from "../health/starvation-meter.ts";
 import { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import { CorruptionCheck } from "../integrity/corruption-check.ts";
 import { hashKv } from "../integrity/hash-kv.ts";
@@ -106,6 +109,8 @@ export interface MemberDeps extends MemberCallbacks, BackupHost {
   readonly hasher?: PasswordHasher;
   /** If omitted, the resource usage of the process and its host is unknown. */
   readonly processStats?: () => ProcessStats;
+  /** Returns the CPU time of the process, cheaply. If omitted, it is assumed to use none. */
+  readonly cpuMs?: () => number;
   /** If omitted, memory is unlimited. */
   readonly memory?: ProcessMemory;
 }
@@ -550,8 +555,18 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     },
     deps,
   );
+  const starvation = new StarvationMeter({
+    ...env,
+    random: random.fork("starvation"),
+    cpuMs: deps.cpuMs,
+  });
+  const links = new LinkMonitor({ ...env, network, members, starvation });
+  const elections = new Elections({ ...env, raft });
   const health: Health = new Health({
     ...env,
+    links,
+    starvation,
+    elections,
     network,
     raft,
     state,
@@ -605,6 +620,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     leaseClock,
     promotion,
     peerStatus,
+    links,
     consistency,
     maintenance,
     flowControl,
@@ -635,6 +651,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     diskStall,
     clientShedding,
     events,
+    elections,
     flushResponses: deps.flushResponses,
     timeouts,
     proposals,
@@ -720,6 +737,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     corruption,
     consistency,
     peerStatus,
+    starvation,
+    links,
     usage,
     maintenance,
     ...[joinService, archiver, backups].filter((service) => service !== undefined),
@@ -809,6 +828,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     health,
     diskStall,
     peerStatus,
+    links,
+    starvation,
     consistency,
     corruption,
     scrubber,

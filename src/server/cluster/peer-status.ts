@@ -27,6 +27,8 @@ const POLL_INTERVAL_MS = 10_000;
 const NEEDED_WAL_INDEX_TTL_MS = 60_000;
 /** A healthy member responds within milliseconds. */
 export const STATUS_TIMEOUT_MS = 1000;
+/** No caller waits for the periodic poll, so it allows for a slow network or a starved peer. */
+const PERIODIC_TIMEOUT_MS = 5000;
 /** A report normally has about a kilobyte. This limit bounds the time to decode one. */
 const MAX_REPORT_BYTES = 1 << 20;
 
@@ -131,7 +133,7 @@ export class PeerStatus {
     const { clock, members } = this.#deps;
     for (;;) {
       yield* sleep(clock, POLL_INTERVAL_MS);
-      yield* this.poll();
+      yield* this.#poll(this.#peers(), PERIODIC_TIMEOUT_MS);
       for (const id of this.#lastContacts.keys()) {
         if (members.find(id) === undefined) this.#lastContacts.delete(id);
       }
@@ -143,14 +145,18 @@ export class PeerStatus {
     return members.all().filter(({ id }) => id !== memberId);
   }
 
-  *#poll(peers: readonly MemberRecord[]): Task<Map<bigint, PeerContact | Error>> {
-    const responses = yield* all(peers.map((peer) => attempt(this.#query(peer))));
+  *#poll(
+    peers: readonly MemberRecord[],
+    timeoutMs = STATUS_TIMEOUT_MS,
+  ): Task<Map<bigint, PeerContact | Error>> {
+    const responses = yield* all(peers.map((peer) => attempt(this.#query(peer, timeoutMs))));
     return new Map(peers.map(({ id }, at) => [id, responses[at]!]));
   }
 
-  *#query({ id, peerUrls: urls }: MemberRecord): Task<PeerContact> {
+  *#query({ id, peerUrls: urls }: MemberRecord, timeoutMs: number): Task<PeerContact> {
     const { clock, network, clusterId } = this.#deps;
-    const request = { method: "GET", path: STATUS_PATH, timeoutMs: STATUS_TIMEOUT_MS };
+    // The link probes keep a pooled connection open, and only a new one shows that TLS still works.
+    const request = { method: "GET", path: STATUS_PATH, timeoutMs, bypassesPool: true };
     const read = (response: PeerResponse): PeerContact => {
       const atMs = clock.monotonicMs();
       if (response.status === 404) return { atMs, report: undefined };

@@ -87,6 +87,7 @@ test("a member's name and URL cannot inject a command into the suggested fixes",
     uptimeMs: DAY_MS,
     alarms: [],
     leaderChanges: 0,
+    heartbeatMs: 100,
   });
   const { fixes, checks } = problems[0]!;
   assert.equal(fixes.at(-1), "etcdctl member add 'it'\\''s?id' --peer-urls 'http://a;$(id):1'");
@@ -106,6 +107,7 @@ test("a member that lags, or that responds but has no leader, is a problem", () 
     uptimeMs: DAY_MS,
     alarms: [],
     leaderChanges: 0,
+    heartbeatMs: 100,
   });
   assert.deepEqual(
     problems.map(({ summary }) => summary),
@@ -180,8 +182,14 @@ test("the warning about a repair clears after a day", () => {
       ...member,
       report: { ...member.report!, repairCount: 1, lastRepairAgeMs },
     }));
-    return evaluateCluster({ ...report, members, uptimeMs: 0, alarms: [], leaderChanges: 0 })
-      .status;
+    return evaluateCluster({
+      ...report,
+      members,
+      uptimeMs: 0,
+      alarms: [],
+      leaderChanges: 0,
+      heartbeatMs: 100,
+    }).status;
   };
   assert.deepEqual([statusAfter(DAY_MS - 1), statusAfter(DAY_MS)], ["DEGRADED", "HEALTHY"]);
 });

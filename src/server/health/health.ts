@@ -57,15 +57,20 @@ import type { EventLog } from "../usage/event-log.ts";
 import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { DiskStall } from "./disk-stall.ts";
+import type { Elections } from "./elections.ts";
+import type { LinkMonitor } from "./link-monitor.ts";
 import { evaluateCluster } from "./problems.ts";
 import { type Audience, redact } from "./redaction.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
 import { sharedSettings } from "./settings.ts";
+import type { StarvationMeter } from "./starvation-meter.ts";
 
 /** How long the results of a round of probes are reused, measured from the start of the round. */
 const PROBE_CACHE_MS = 1000;
 /** Requests within this time share one report, because 1,000 reports take about 500 ms to build. */
 const REPORT_CACHE_MS = 100;
+/** A peer whose report is older than this is unreachable, even if it answers the link probes. */
+const MAX_REPORT_AGE_MS = 30_000;
 /** A backup is overdue after two intervals, plus the time that a large one may take. */
 const BACKUP_OVERDUE_INTERVALS = 2;
 const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
@@ -106,6 +111,9 @@ interface HealthDeps {
   readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
   readonly diskLatency: Pick<DiskLatency, "history">;
   readonly leaderDiskWatch: Pick<LeaderDiskWatch, "hasGivenUpLeadership">;
+  readonly links: Pick<LinkMonitor, "report" | "isResponding">;
+  readonly starvation: Pick<StarvationMeter, "starvedRatio">;
+  readonly elections: Pick<Elections, "leaderId" | "unplannedCount">;
   readonly consistency: Pick<ConsistencyCheck, "compare" | "disputedBy" | "withheldFrom">;
   readonly provenance: Pick<Provenance, "copies">;
   readonly catchUp: Pick<CatchUp, "neededIndex" | "repeatedSnapshotsTo">;
@@ -199,8 +207,8 @@ export class Health {
 
   /** Polls the peers' status, and the versions of those that run etcd. */
   *#pollPeers(): Task<Probes["responses"]> {
-    const { state, peerStatus } = this.#deps;
-    const responses = yield* peerStatus.poll();
+    const { state } = this.#deps;
+    const responses = yield* this.#pollStatus();
     const members = state.members.all().filter(({ id }) => {
       const response = responses.get(id);
       return isContact(response) && response.report === undefined;
@@ -213,16 +221,33 @@ export class Health {
     return responses;
   }
 
+  /**
+   * Polls the peers' status. One timeout does not make a peer unreachable if the link probes show
+   * that it is merely slow. Its previous response is used instead.
+   */
+  *#pollStatus(): Task<Probes["responses"]> {
+    const { clock, peerStatus, links } = this.#deps;
+    const startedMs = clock.monotonicMs();
+    const responses = yield* peerStatus.poll();
+    for (const [id, response] of responses) {
+      if (isContact(response) || !/timeout|deadline/.test(response.message)) continue;
+      const last = peerStatus.lastContact(id);
+      const isRecent = last !== undefined && startedMs - last.atMs < MAX_REPORT_AGE_MS;
+      if (isRecent && links.isResponding(id, startedMs)) responses.set(id, last);
+    }
+    return responses;
+  }
+
   /** Returns what this member reports about itself. */
   localReport(): MemberReport {
-    const { raft, backend, clock, processStats, quarantine, repair } = this.#deps;
+    const { backend, clock, processStats, quarantine, repair } = this.#deps;
     const { consistency, provenance, diskStall } = this.#deps;
     const stats = processStats?.();
     return {
       version: PRODUCT_VERSION,
       etcdVersion: ETCD_VERSION,
       supervisor: stats?.supervisor ?? "",
-      leaderId: raft.lead,
+      leaderId: this.#deps.elections.leaderId,
       appliedIndex: backend.appliedIndex,
       dbSize: backend.sizeBytes,
       dbSizeInUse: backend.sizeInUseBytes,
@@ -234,6 +259,8 @@ export class Health {
       walSyncMs: this.#deps.diskLatency.history(),
       gaveUpLeadership: this.#deps.leaderDiskWatch.hasGivenUpLeadership,
       longestStallMs: this.#medianMs("longest_stall_us"),
+      links: this.#deps.links.report(),
+      starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),
       backup: this.backup(),
       throttles: this.#deps.throttles.active,
       quarantined: quarantine.phase !== undefined,
@@ -320,29 +347,27 @@ export class Health {
   }
 
   #buildReport(audience: Audience, probes: Probes): HealthReport {
-    const { state, usage, clock, raft, memberId } = this.#deps;
+    const { state, usage, clock, elections, options, memberId } = this.#deps;
+    const { leaderId } = elections;
     const prefixQuotas = audience === "admin" ? this.#prefixQuotas() : [];
     const unixMs = Math.round(clock.wallMs());
-    const changes = usage.timeSeries.recent(
-      "leader_changes",
-      THRESHOLDS.leaderChangesWindowMinutes,
-    );
     const evaluation = evaluateCluster({
       reporterId: memberId,
-      leaderId: raft.lead,
+      leaderId,
       unixMs,
       uptimeMs: usage.uptimeMs,
       members: this.#members(probes).map((member) => redact(member, audience)),
       isDivergenceDecided: probes.comparison.isDecided,
       prefixQuotas,
       alarms: state.alarms.list(AlarmType.NONE), // NONE selects all types.
-      leaderChanges: changes.reduce((sum, count) => sum + count, 0),
+      leaderChanges: elections.unplannedCount,
+      heartbeatMs: options.tickMs,
     });
     return {
       ...evaluation,
       header: undefined,
       reporterId: memberId,
-      leaderId: raft.lead,
+      leaderId,
       unixMs,
       prefixQuotas,
       endpoints: [],
@@ -351,8 +376,8 @@ export class Health {
     };
   }
 
-  #members({ commitIndex, responses, comparison }: Probes): MemberHealth[] {
-    const { state, memberId, clock, peerStatus, raft, network } = this.#deps;
+  #members({ startedMs, commitIndex, responses, comparison }: Probes): MemberHealth[] {
+    const { state, memberId, clock, peerStatus, raft, network, elections } = this.#deps;
     const records = state.members.all().sort((a, b) => (displayName(a) < displayName(b) ? -1 : 1));
     const local = this.localReport();
     // A lagging follower does not know the cluster's commit index, but its peers have applied more.
@@ -370,7 +395,8 @@ export class Health {
       const silentMs = last === undefined ? -1 : Math.round(clock.monotonicMs() - last.atMs);
       // A peer's report can be a second old, and entries committed since then are not its lag.
       const expectedIndex = isLocal ? newestIndex : commitIndex;
-      const lag = report === undefined ? this.#matchLag(id) : expectedIndex - report.appliedIndex;
+      const isStale = report === undefined || (last !== undefined && last.atMs < startedMs);
+      const lag = isStale ? this.#matchLag(id) : expectedIndex - report.appliedIndex;
       const sample = comparison.samples.get(id);
       const isDisputed = reachable && report !== undefined && report.disputedBy.length > 0;
       return {
@@ -378,7 +404,7 @@ export class Health {
         name: printable(record.name),
         peerUrls: record.peerUrls.map(printable),
         clientUrls: record.clientUrls.map(printable),
-        role: isLearner ? "learner" : id === raft.lead ? "leader" : "follower",
+        role: isLearner ? "learner" : id === elections.leaderId ? "leader" : "follower",
         status: "", // Set by `evaluateCluster`.
         reachable,
         probeError: response instanceof Error ? printable(response.message) : "",
@@ -397,8 +423,9 @@ export class Health {
   }
 
   /**
-   * Returns the lag of a member that sends no report, as the commit index minus the member's Raft
-   * match index. Only the leader knows the match index, so other members get undefined.
+   * Returns the lag of a member that has sent no current report, as the commit index minus the
+   * member's Raft match index. Only the leader knows the match index, so other members get
+   * undefined.
    */
   #matchLag(id: bigint): number | undefined {
     const { commit, progress } = this.#deps.raft.status();

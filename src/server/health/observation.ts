@@ -23,8 +23,10 @@ export interface ClusterObservation {
   readonly isDivergenceDecided?: boolean;
   readonly prefixQuotas: readonly Resource[];
   readonly alarms: readonly AlarmMember[];
-  /** The number of leader changes within `THRESHOLDS.leaderChangesWindowMinutes`. */
+  /** See `Elections.unplannedCount`. */
   readonly leaderChanges: number;
+  /** The reporter's heartbeat interval. */
+  readonly heartbeatMs: number;
 }
 
 /** An observation, with the values that several rules derive from it. */
@@ -43,10 +45,13 @@ export function namesOf(members: readonly MemberHealth[]): string {
   return listOf(members.map(displayName));
 }
 
+/** Returns the host of the member's first peer URL, or "" if it is redacted or invalid. */
+export function hostOf({ peerUrls: [url = ""] }: MemberHealth): string {
+  return URL.canParse(url) ? new URL(url).hostname : "";
+}
+
 export function onHost(command: string, member: MemberHealth): string {
-  const [url = ""] = member.peerUrls;
-  const host = URL.canParse(url) ? new URL(url).hostname : "";
-  return `${command}    # on ${host || `${displayName(member)}'s host`}`;
+  return `${command}    # on ${hostOf(member) || `${displayName(member)}'s host`}`;
 }
 
 /**

@@ -38,7 +38,9 @@ import { ratesOf, selectorText, sumRejections } from "../admission/throttle-keys
 import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { slowDiskProblems, stalledDiskProblems } from "./disk-problems.ts";
+import { clockProblems, starvationProblems } from "./host-problems.ts";
 import { configDriftProblems, repairedProblems, restartProblems } from "./member-problems.ts";
+import { linkProblems } from "./network-problems.ts";
 import {
   type Cluster,
   type ClusterObservation,
@@ -47,6 +49,7 @@ import {
   type ReportingMember,
   serviceChecks,
 } from "./observation.ts";
+import { withoutSymptoms } from "./root-causes.ts";
 
 /** Problems of equal severity are listed in this order, which puts causes before symptoms. */
 const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
@@ -56,9 +59,12 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   divergenceProblems,
   noSpaceProblems,
   unreachableProblems,
+  starvationProblems,
+  linkProblems,
   repeatedSnapshotProblems,
   slowDiskProblems,
   replicationProblems,
+  clockProblems,
   certificateProblems,
   resourceProblems,
   restartProblems,
@@ -113,7 +119,7 @@ export function evaluateCluster(
         candidate.reachable && candidate.report !== undefined,
     ),
   };
-  const problems = RULES.flatMap((rule) => rule(cluster));
+  const problems = withoutSymptoms(RULES.flatMap((rule) => rule(cluster)));
   return { ...summarize({ members, faultTolerance, problems }), members, faultTolerance };
 }
 
@@ -694,7 +700,7 @@ function latencyProblems(cluster: Cluster): Problem[] {
         severity: "WARNING",
         summary: `the leader changed ${cluster.leaderChanges} times in the last ${THRESHOLDS.leaderChangesWindowMinutes} minutes`,
         details: [
-          "If no members were restarted, the likely causes are network problems, a slow disk or CPU starvation.",
+          "Leadership transfers are not counted. The likely causes are crashes, network problems, a slow disk or CPU starvation.",
         ],
         runbook: "no-leader",
       }),

@@ -129,6 +129,8 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   longestDiskStallMs: "public",
   walSyncMs: "public",
   gaveUpLeadership: "public",
+  links: "public",
+  starvedPercent: "public",
   settings: "public",
   repairCount: "public",
   lastRepairAgeMs: "public",

@@ -26,6 +26,8 @@ import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { Diagnostics } from "../health/diagnostics.ts";
 import type { DiskStall } from "../health/disk-stall.ts";
 import type { Health } from "../health/health.ts";
+import type { LinkMonitor } from "../health/link-monitor.ts";
+import type { StarvationMeter } from "../health/starvation-meter.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { CorruptionCheck } from "../integrity/corruption-check.ts";
 import type { Repair } from "../integrity/repair.ts";
@@ -116,6 +118,8 @@ export interface Member {
   readonly health: Health;
   readonly diskStall: DiskStall;
   readonly peerStatus: PeerStatus;
+  readonly links: LinkMonitor;
+  readonly starvation: StarvationMeter;
   /** Quorate's periodic comparison of the members' checksums. */
   readonly consistency: ConsistencyCheck;
   /** etcd's HashKV comparisons. */

@@ -87,6 +87,7 @@ class Peer {
       metrics: new ServerMetrics(),
       auth: { checkAdminCall: () => this.denial },
       peerStatus: { handleRequest: () => assert.fail("unexpected request") },
+      links: { handleRequest: () => assert.fail("unexpected request") },
       consistency: {
         onSnapshotWithheld() {},
         mayHaveDiverged: false,

@@ -8,6 +8,7 @@
 //
 //   path                    implemented in
 //   /quorate/status         cluster/peer-status.ts
+//   /quorate/probe          health/link-monitor.ts
 //   /quorate/checksums      integrity/checksum-protocol.ts
 //   /quorate/diagnostics    health/diagnostics.ts
 //   /quorate/repair         integrity/repair.ts
@@ -34,6 +35,7 @@ import { JOIN_PREFIX } from "../auto-join/protocol.ts";
 import { type LearnerPromotion, NOT_LEARNER_MESSAGE } from "../cluster/learner-promotion.ts";
 import { type PeerStatus, STATUS_PATH } from "../cluster/peer-status.ts";
 import { DIAGNOSTICS_PATH, type Diagnostics } from "../health/diagnostics.ts";
+import { type LinkMonitor, PROBE_PATH } from "../health/link-monitor.ts";
 import { CHECKSUMS_PATH } from "../integrity/checksum-protocol.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import { handleRepairRequest, REPAIR_PATH } from "../integrity/repair.ts";
@@ -64,6 +66,7 @@ interface PeerRequestsDeps {
     "handleRequest" | "mayHaveDiverged" | "onSnapshotWithheld"
   >;
   readonly peerStatus: Pick<PeerStatus, "handleRequest">;
+  readonly links: Pick<LinkMonitor, "handleRequest">;
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly applied: AppliedWait;
   readonly memberId: bigint;
@@ -141,6 +144,11 @@ export class PeerRequests {
       case STATUS_PATH:
         this.#requireMethod("GET", request, respond, () =>
           respond(this.#deps.peerStatus.handleRequest()),
+        );
+        break;
+      case PROBE_PATH:
+        this.#requireMethod("GET", request, respond, () =>
+          respond(this.#deps.links.handleRequest(request)),
         );
         break;
       case REPAIR_PATH:

@@ -23,6 +23,7 @@ import type { Publisher } from "../cluster/publisher.ts";
 import type { VersionMonitor } from "../cluster/version-monitor.ts";
 import type { ClientShedding } from "../health/client-shedding.ts";
 import type { DiskStall } from "../health/disk-stall.ts";
+import type { Elections } from "../health/elections.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 import type { Scrubber } from "../integrity/scrubber.ts";
@@ -50,6 +51,7 @@ interface ReactionDeps {
   readonly diskStall: DiskStall;
   readonly clientShedding: ClientShedding;
   readonly events: EventLog;
+  readonly elections: Elections;
   /** Lets the connections send the responses of a batch together. */
   readonly flushResponses: () => void;
 
@@ -118,6 +120,7 @@ export class Reactions implements ApplyListener {
   /** Raft's role or leader has changed, and this member is not the leader. */
   notLeader(): void {
     this.#deps.leaseClock.demote();
+    this.#deps.elections.update();
   }
 
   /** A leader is known, and it differs from the last known leader. */
@@ -125,6 +128,7 @@ export class Reactions implements ApplyListener {
     const { memberId, raft, timeouts, events, peers, reads, proposals, publisher } = this.#deps;
     if (lead === memberId) timeouts.onElected();
     events.leaderChanged(lead, raft.term);
+    this.#deps.elections.update();
     peers.leaderChanged();
     reads.leaderChanged();
     proposals.onLeaderKnown();

@@ -34,6 +34,9 @@ interface Condition {
 
 const EXIT_CODES = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
 const BACKUP = { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 };
+/** Measurements that depend on the timing of probes, which any change to the code can shift. */
+const SAMPLED_NUMBERS =
+  /(?<=response from m\d for |were delayed |by up to |m\d takes |for at least )\d+/g;
 const ONLY_M1 = ["--endpoints=http://m1:2379"];
 const EXPIRED =
   "tls: failed to verify certificate: x509: certificate has expired or is not yet valid";
@@ -246,7 +249,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "m2 and m3 cannot reach each other, but both reach the leader.",
     status: "DEGRADED",
     inject: (cluster) =>
-      injectAndWait(cluster, 10, () => cluster.world.network.partition([2n], [3n])),
+      injectAndWait(cluster, 15, () => cluster.world.network.partition([2n], [3n])),
   },
   "split-brain": {
     description: "m1 was forced into a new cluster while m2 and m3 kept running.",
@@ -540,15 +543,68 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       injectAndWait(cluster, 600, () => cluster.setStats({ longestStallMs: 300 })),
   },
   "leader-flapping": {
-    description: "The leader has changed six times.",
+    description: "The leader has been killed six times.",
     status: "DEGRADED",
     inject: (cluster) => {
-      // Wait until the initial election is outside the flap detection window.
-      cluster.world.runFor(16 * MINUTE_MS);
+      for (let count = 0; count < 6; count++) {
+        cluster.elect(2);
+        injectAndWait(cluster, 4, () => cluster.kill(2));
+        cluster.start(2);
+        assert.ok(cluster.awaitReady());
+      }
+      cluster.elect(1);
+      cluster.world.runFor(2000);
+    },
+  },
+  "leader-transfers": {
+    description: "Leadership has been transferred six times.",
+    status: "HEALTHY",
+    inject: (cluster) => {
       for (const node of [2, 1, 2, 1, 2, 1]) cluster.elect(node);
       cluster.world.runFor(11_000);
     },
-    options: { tickMs: 1000, electionMs: 10_000 },
+  },
+  "one-way-link": {
+    description: "Nothing that m2 sends reaches m3.",
+    status: "DEGRADED",
+    inject: (cluster) => injectAndWait(cluster, 15, () => cluster.world.network.cut(2n, 3n)),
+  },
+  "lossy-member": {
+    description: "m3 is losing a fifth of the packets that it sends.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 30, () => {
+        for (const to of [1n, 2n]) cluster.world.network.degrade(3n, to, { lossRatio: 0.2 });
+      }),
+  },
+  "slow-link": {
+    description: "Packets from m1 to m2 are delayed by 300 ms.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 20, () => cluster.world.network.degrade(1n, 2n, { extraMs: 300 })),
+  },
+  "cpu-starvation": {
+    description: "m2 runs for 100 ms of every 500 ms.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 30, () =>
+        cluster.world.machine(2n).clock.starve({ runMs: 100, stopMs: 400 }),
+      ),
+  },
+  "clock-skew": {
+    description: "The clock of the leader, m1, is a minute behind.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 15, () => cluster.world.machine(1n).setWallSkew(-MINUTE_MS)),
+  },
+  "clocks-all-differ": {
+    description: "m2's clock is 5 s ahead, and m3's is 20 s behind.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 15, () => {
+        cluster.world.machine(2n).setWallSkew(5000);
+        cluster.world.machine(3n).setWallSkew(-20_000);
+      }),
   },
 };
 
@@ -561,7 +617,7 @@ for (const [name, condition] of Object.entries(CONDITIONS)) {
     assert.equal(err, "");
     // The IDs of added members and forced clusters depend on the time.
     assertGolden(name, description, {
-      out: out.replace(/\b[0-9a-f]{14,16}\b/g, "0123456789abcdef"),
+      out: out.replace(/\b[0-9a-f]{14,16}\b/g, "0123456789abcdef").replace(SAMPLED_NUMBERS, "N"),
       code,
     });
     assert.ok(out.startsWith(`${status}: `), out);

@@ -27,8 +27,9 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, Setting_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR]);
 export const Setting_DESCRIPTOR: MessageDescriptor<Setting, SettingInit> = /* @__PURE__ */ describeMessage("quoratepb.Setting", "proto3", "flag:1s value:2s");
+export const PeerLink_DESCRIPTOR: MessageDescriptor<PeerLink, PeerLinkInit> = /* @__PURE__ */ describeMessage("quoratepb.PeerLink", "proto3", "member_id:1U round_trip_us:2i disruptions:3i longest_disruption_ms:4i silent_ms:5i responsive_ms:6i one_way:7t clock_offset_ms:8i");
 export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s age_ms:8i");
 export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateInit> = /* @__PURE__ */ describeMessage("quoratepb.Certificate", "proto3", "kind:1s subject:2s source:3s expires_unix_ms:4i severity:5s");
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
@@ -939,6 +940,8 @@ export interface MemberReport {
   longestDiskStallMs: number;
   walSyncMs: number[];
   gaveUpLeadership: boolean;
+  links: PeerLink[];
+  starvedPercent: number;
   settings: Setting[];
   repairCount: number;
   lastRepairAgeMs: number;
@@ -975,6 +978,8 @@ export interface MemberReportInit {
   readonly longestDiskStallMs?: number | undefined;
   readonly walSyncMs?: readonly number[] | undefined;
   readonly gaveUpLeadership?: boolean | undefined;
+  readonly links?: readonly (PeerLinkInit | Uint8Array)[] | undefined;
+  readonly starvedPercent?: number | undefined;
   readonly settings?: readonly (SettingInit | Uint8Array)[] | undefined;
   readonly repairCount?: number | undefined;
   readonly lastRepairAgeMs?: number | undefined;
@@ -1037,6 +1042,52 @@ export function writeSetting(m: SettingInit, target: Uint8Array, at: number): nu
 
 export function encodeSetting(m: SettingInit): Uint8Array {
   return encodeMessage(Setting_DESCRIPTOR, m);
+}
+
+export interface PeerLink {
+  memberId: bigint;
+  roundTripUs: number;
+  disruptions: number;
+  longestDisruptionMs: number;
+  silentMs: number;
+  responsiveMs: number;
+  oneWay: boolean;
+  clockOffsetMs: number;
+}
+
+export interface PeerLinkInit {
+  readonly memberId?: bigint | undefined;
+  readonly roundTripUs?: number | undefined;
+  readonly disruptions?: number | undefined;
+  readonly longestDisruptionMs?: number | undefined;
+  readonly silentMs?: number | undefined;
+  readonly responsiveMs?: number | undefined;
+  readonly oneWay?: boolean | undefined;
+  readonly clockOffsetMs?: number | undefined;
+}
+
+export function newPeerLink(): PeerLink {
+  return newMessage(PeerLink_DESCRIPTOR);
+}
+
+export function decodePeerLink(bytes: Uint8Array, start = 0, end: number = bytes.length): PeerLink {
+  return readPeerLink(new Reader(bytes, start, end), newPeerLink());
+}
+
+export function readPeerLink(r: Reader, m: PeerLink): PeerLink {
+  return readMessage(r, PeerLink_DESCRIPTOR, m);
+}
+
+export function sizePeerLink(m: PeerLinkInit): number {
+  return sizeMessage(PeerLink_DESCRIPTOR, m);
+}
+
+export function writePeerLink(m: PeerLinkInit, target: Uint8Array, at: number): number {
+  return writeMessage(PeerLink_DESCRIPTOR, m, target, at);
+}
+
+export function encodePeerLink(m: PeerLinkInit): Uint8Array {
+  return encodeMessage(PeerLink_DESCRIPTOR, m);
 }
 
 export interface Resource {

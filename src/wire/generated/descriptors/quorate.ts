@@ -29,6 +29,7 @@ export {
   MaintenanceLogResponse_DESCRIPTOR,
   MemberHealth_DESCRIPTOR,
   MemberReport_DESCRIPTOR,
+  PeerLink_DESCRIPTOR,
   PrefixUsage_DESCRIPTOR,
   Problem_DESCRIPTOR,
   QuotaUsage_DESCRIPTOR,

@@ -263,7 +263,8 @@ function mergeReport(merged: HealthReport, other: HealthReport): void {
   // The member is unreachable for its peers, so only its own report covers local problems, such as
   // certificates and disks.
   const localProblems = other.problems.filter(
-    (problem) => problem.memberId === memberId && !/^no-(quorum|leader)$/.test(problem.code),
+    (problem) =>
+      problem.memberId === memberId && !/^(no-quorum|no-leader|link-)/.test(problem.code),
   );
   // A `HealthReport` lists members, and each of them has a nested `report` about that member alone.
   const selfReported = other.members.find(({ id }) => id === memberId);
@@ -294,7 +295,7 @@ function partitionedProblem(report: HealthReport, memberId: bigint, evidence: st
       `${name} ${evidence}.`,
       "Check the network and firewall between the peer URLs.",
     ],
-    runbook: "member-down",
+    runbook: "network",
   });
 }
 
@@ -312,13 +313,23 @@ function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
   });
 }
 
-/** Finds the members that the reporter of `best` can reach but the reporter of `other` cannot. */
+/** Members poll each other every 10 s, so a shorter silence may be a single failed request. */
+const MIN_BROKEN_LINK_MS = 15_000;
+
+/**
+ * Finds the members that the reporter of `best` can reach but the reporter of `other` cannot. This
+ * covers what the members' own link probes do not: TLS errors, and links to etcd members.
+ */
 function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
   const name = reporterName(other);
-  const unreachable = other.members.filter(
-    ({ id, reachable }) =>
-      !reachable && best.members.some((item) => item.id === id && item.reachable),
-  );
+  const isExplained = best.problems.some(({ code }) => /^(link-|cpu-starvation)/.test(code));
+  const isBroken = ({ reachable, status, lastContactMs }: MemberHealth): boolean => {
+    if (status === "TLS error") return true;
+    return !reachable && !isExplained && (lastContactMs < 0 || lastContactMs >= MIN_BROKEN_LINK_MS);
+  };
+  const unreachable = other.members
+    .filter(isBroken)
+    .filter(({ id }) => best.members.some((item) => item.id === id && item.reachable));
   if (unreachable.length === 0) return [];
   return [
     newProblem("peer-link", {
@@ -331,7 +342,7 @@ function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
       ),
       runbook: unreachable.some(({ status }) => status === "TLS error")
         ? "certificates"
-        : "member-down",
+        : "network",
     }),
   ];
 }
@@ -408,7 +419,12 @@ function unexplainedFailures(
     // A TLS failure is always unexplained. The report already explains "unsupported" (the member
     // runs etcd) and "auth" (the member is a learner, which cannot authenticate clients).
     if (failure.kind !== "connection") return failure.kind === "tls";
-    return isRedacted ? !hasUnreachable : memberAt(report, endpoint)?.reachable !== false;
+    if (isRedacted) return !hasUnreachable;
+    const member = memberAt(report, endpoint);
+    const isStarved = report.problems.some(
+      ({ code, memberId }) => code === "cpu-starvation" && memberId === member?.id,
+    );
+    return member?.reachable !== false && !isStarved;
   });
 }
 

@@ -1,0 +1,192 @@
+// The recent probes of one peer (link-monitor.ts), and what they show about the network.
+//
+// TCP hides packet loss, so loss is visible only as a response that is a retransmission timeout
+// late. An outage looks the same on a larger scale. One sample therefore lasts from the first
+// unanswered probe to the next response, and a run of late samples is one *disruption*:
+//
+//   one disruption          a blip, or the start of a lasting delay
+//   many disruptions        packet loss, congestion, or a link that is flapping
+//   a high median           a slow link
+//   no response             a link that is down, or a peer that is
+//
+// A response is also late if either process was not running. Both measure that themselves, and a
+// sample that this explains says nothing about the network.
+
+import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
+
+export const DISRUPTION_WINDOW_MS = 60_000;
+/** Linux retransmits a lost packet after at least 200 ms. */
+const MIN_RETRANSMISSION_MS = 180;
+/** A probe that has to open a TLS connection takes three round trips without any loss. */
+const MAX_NORMAL_ROUND_TRIPS = 3.5;
+/** Statistics cover this many of the latest samples, and need more than half of them. */
+const SAMPLE_COUNT = 9;
+/** Covers the rounding of two wall clocks to milliseconds. */
+const CLOCK_ROUNDING_MS = 2;
+/** A peer whose probes arrive has sent one within this time, even if it gets no responses. */
+const HEARD_WITHIN_MS = 4000;
+/** A link or peer is considered down after this time without a response. */
+export const SILENCE_LIMIT_MS = 5000;
+/** A late response makes further delays plausible for this long. */
+const SLUGGISH_FOR_MS = 15_000;
+
+/** An instant in this process. */
+export interface Instant {
+  /** Monotonic time. */
+  readonly atMs: number;
+  readonly wallMs: number;
+  /** See `StarvationMeter.unresponsiveMs`. */
+  readonly unresponsiveMs: number;
+}
+
+export interface ProbeResponse {
+  readonly wallMs: number;
+  readonly uptimeMs: number;
+  /** See `StarvationMeter.unresponsiveMs`. */
+  readonly unresponsiveMs: number;
+  /** See `StarvationMeter.responsiveMs`. */
+  readonly responsiveMs: number;
+}
+
+/**
+ * The peer's wall clock relative to this member's monotonic clock. If this member's own wall clock
+ * steps, the offsets of all peers thus change at the same instant, and no peer looks like the
+ * outlier.
+ */
+interface ClockReading {
+  readonly epochMs: number;
+  readonly errorMs: number;
+}
+
+export class LinkHistory {
+  /** When the peer's latest probe arrived. */
+  heardAtMs: number = Number.NEGATIVE_INFINITY;
+  /** The number of failed probes. It selects the peer URL, so that each failure tries the next. */
+  failureCount = 0;
+  /** When the oldest unanswered probe was sent. */
+  #waitingSince: Instant | undefined;
+  #lastResponse: { readonly atMs: number; readonly response: ProbeResponse } | undefined;
+  /** When the peer began to respond without a failed probe in between. */
+  #responsiveSinceMs: number | undefined;
+  /** True if the latest probe failed although the peer's probes were arriving when it was sent. */
+  #hasFailedOneWay = false;
+  #wasHeardWhenSent = false;
+  #roundTripsMs: number[] = [];
+  #clockReadings: ClockReading[] = [];
+  #disruptions: { readonly atMs: number; delayMs: number }[] = [];
+  #isDisrupted = false;
+  /** When a response was last late, for any reason. */
+  #lateAtMs: number = Number.NEGATIVE_INFINITY;
+
+  onSent(sent: Instant): void {
+    this.#waitingSince ??= sent;
+    this.#wasHeardWhenSent = sent.atMs - this.heardAtMs < HEARD_WITHIN_MS;
+  }
+
+  onFailed(): void {
+    this.failureCount++;
+    this.#responsiveSinceMs = undefined;
+    this.#hasFailedOneWay = this.#wasHeardWhenSent;
+  }
+
+  onResponse(sent: Instant, now: Instant, response: ProbeResponse): void {
+    const since = this.#waitingSince ?? sent;
+    const previous = this.#lastResponse;
+    this.#waitingSince = undefined;
+    this.#lastResponse = { atMs: now.atMs, response };
+    this.#responsiveSinceMs ??= now.atMs;
+    this.#hasFailedOneWay = false;
+    this.#addClockReading(sent, now, response);
+    // The network is not to blame for the time that the peer took to start or restart.
+    if (previous === undefined || response.uptimeMs < now.atMs - previous.atMs) return;
+    const tookMs = now.atMs - since.atMs;
+    if (tookMs >= MIN_RETRANSMISSION_MS) this.#lateAtMs = now.atMs;
+    const ownMs = now.unresponsiveMs - since.unresponsiveMs;
+    // A busy host has many short delays, and those before the probe was sent explain nothing.
+    const wasPeerLate = response.responsiveMs <= tookMs;
+    const peerMs = wasPeerLate ? response.unresponsiveMs - previous.response.unresponsiveMs : 0;
+    if (ownMs + peerMs <= tookMs / 2) this.#addSample(now.atMs, tookMs);
+  }
+
+  /** True if the link has had a disruption recently, so that more samples would be useful. */
+  isSuspect(nowMs: number): boolean {
+    return this.#recentDisruptions(nowMs).length > 0;
+  }
+
+  /**
+   * Reports whether the peer is responding, although another request that was sent at `sinceMs` has
+   * timed out: it has answered a probe since then, or it has been answering late.
+   */
+  isResponding(sinceMs: number, now: Instant): boolean {
+    if (this.#lastResponse !== undefined && this.#lastResponse.atMs > sinceMs) return true;
+    return now.atMs - this.#lateAtMs < SLUGGISH_FOR_MS && this.#silentMs(now) < SILENCE_LIMIT_MS;
+  }
+
+  report(memberId: bigint, now: Instant): PeerLink {
+    const silentMs = this.#silentMs(now);
+    const isSilent = silentMs >= SILENCE_LIMIT_MS;
+    const disruptions = this.#recentDisruptions(now.atMs);
+    const sortedMs = this.#roundTripsMs.toSorted((a, b) => a - b);
+    const hasMedian = !isSilent && sortedMs.length > SAMPLE_COUNT / 2;
+    const responsiveMs = isSilent ? 0 : now.atMs - (this.#responsiveSinceMs ?? now.atMs);
+    return {
+      memberId,
+      roundTripUs: hasMedian ? Math.round(1000 * sortedMs[(sortedMs.length - 1) >> 1]!) : 0,
+      disruptions: disruptions.length,
+      longestDisruptionMs: Math.round(
+        disruptions.reduce((max, { delayMs }) => Math.max(max, delayMs), 0),
+      ),
+      silentMs: isSilent ? Math.round(silentMs) : 0,
+      responsiveMs: Math.ceil(responsiveMs),
+      oneWay: isSilent && this.#hasFailedOneWay && now.atMs - this.heardAtMs < HEARD_WITHIN_MS,
+      clockOffsetMs: isSilent ? 0 : this.#clockOffsetMs(now),
+    };
+  }
+
+  #addClockReading(sent: Instant, now: Instant, { wallMs }: ProbeResponse): void {
+    // As in NTP (RFC 5905, section 8), the peer read its clock at some time during the round trip.
+    const halfMs = (now.atMs - sent.atMs) / 2;
+    const reading = { epochMs: wallMs - (sent.atMs + halfMs), errorMs: halfMs + CLOCK_ROUNDING_MS };
+    // A reading that contradicts the new one is from before a step of the peer's clock.
+    const consistent = this.#clockReadings.filter(
+      ({ epochMs, errorMs }) => Math.abs(epochMs - reading.epochMs) <= errorMs + reading.errorMs,
+    );
+    this.#clockReadings = withLatest(consistent, reading);
+  }
+
+  #addSample(atMs: number, tookMs: number): void {
+    const fastestMs = this.#roundTripsMs.reduce((min, ms) => Math.min(min, ms), tookMs);
+    const delayMs = tookMs - fastestMs;
+    const isLate = delayMs >= MIN_RETRANSMISSION_MS && tookMs > MAX_NORMAL_ROUND_TRIPS * fastestMs;
+    this.#roundTripsMs = withLatest(this.#roundTripsMs, tookMs);
+    const current = this.#isDisrupted ? this.#disruptions.at(-1) : undefined;
+    this.#isDisrupted = isLate;
+    if (!isLate) return;
+    if (current !== undefined) current.delayMs = Math.max(current.delayMs, delayMs);
+    else this.#disruptions = [...this.#recentDisruptions(atMs), { atMs, delayMs }];
+  }
+
+  #recentDisruptions(nowMs: number): { readonly atMs: number; delayMs: number }[] {
+    return this.#disruptions.filter(({ atMs }) => nowMs - atMs < DISRUPTION_WINDOW_MS);
+  }
+
+  /** Excludes the time for which this process could not have received a response. */
+  #silentMs(now: Instant): number {
+    const since = this.#waitingSince ?? now;
+    return Math.max(0, now.atMs - since.atMs - (now.unresponsiveMs - since.unresponsiveMs));
+  }
+
+  /**
+   * Uses the most precise recent reading. Returns 0 if it does not prove that the clocks differ.
+   */
+  #clockOffsetMs(now: Instant): number {
+    const [best] = this.#clockReadings.toSorted((a, b) => a.errorMs - b.errorMs);
+    if (best === undefined) return 0;
+    const offsetMs = best.epochMs + now.atMs - now.wallMs;
+    return Math.abs(offsetMs) <= best.errorMs ? 0 : Math.round(offsetMs);
+  }
+}
+
+function withLatest<Sample>(samples: readonly Sample[], sample: Sample): Sample[] {
+  return [...samples.slice(1 - SAMPLE_COUNT), sample];
+}

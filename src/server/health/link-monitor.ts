@@ -1,0 +1,150 @@
+// Probes every peer once a second, to measure the network between the members and the offsets of
+// their clocks. link-history.ts interprets the samples.
+//
+//   GET /quorate/probe, with the sender's IDs in headers  ─►  a `ProbeResponse` as JSON
+//
+// Raft's heartbeats cannot serve as probes, because followers send none to each other. Neither can
+// etcd's probes (net/peer/prober.ts), because they do not tell a slow network from a slow peer. For
+// the same reason, the link to a member that runs etcd is not measured.
+
+import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import type { MemberRecord, Members } from "../../state/members.ts";
+import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
+import type { MemberOptions } from "../options.ts";
+import { checkResponder, queryPeer, responderHeaders, senderOf } from "../peer-http.ts";
+import { type Instant, LinkHistory, type ProbeResponse } from "./link-history.ts";
+import type { StarvationMeter } from "./starvation-meter.ts";
+
+export const PROBE_PATH = "/quorate/probe";
+/** The time between a response and the next probe, unless heartbeats are less frequent. */
+const PROBE_INTERVAL_MS = 1000;
+/** A suspect link is probed this many times as often, so that 5% loss shows within seconds. */
+const SUSPECT_SPEEDUP = 5;
+const PROBE_TIMEOUT_MS = 3000;
+const MAX_RESPONSE_BYTES = 1024;
+
+/** The errors that the network can cause, as opposed to TLS errors and rejections by the peer. */
+const NETWORK_ERROR =
+  /timeout|timed out|deadline|refused|reset|hang up|no route|unreachable|no such host/;
+
+interface LinkMonitorDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly network: Pick<Network, "request">;
+  readonly members: Pick<Members, "all" | "find">;
+  readonly options: Pick<MemberOptions, "tickMs">;
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  readonly starvation: Pick<StarvationMeter, "unresponsiveMs" | "responsiveMs">;
+}
+
+export class LinkMonitor {
+  readonly #deps: LinkMonitorDeps;
+  readonly #startedMs: number;
+  readonly #intervalMs: number;
+  /** The peers that are being probed. The history is undefined if the link cannot be measured. */
+  readonly #links = new Map<bigint, LinkHistory | undefined>();
+
+  constructor(deps: LinkMonitorDeps) {
+    this.#deps = deps;
+    this.#startedMs = deps.clock.monotonicMs();
+    this.#intervalMs = Math.max(PROBE_INTERVAL_MS, 2 * deps.options.tickMs);
+  }
+
+  start(): void {
+    this.#deps.tasks.spawn("link monitor", this.#discoverPeers());
+  }
+
+  handleRequest(request: PeerRequest): PeerResponse {
+    const { clusterId, members, starvation } = this.#deps;
+    const { atMs, wallMs, unresponsiveMs } = this.#now();
+    const sender = senderOf(request, clusterId, members.all());
+    const link = sender && this.#links.get(sender.id);
+    if (link !== undefined) link.heardAtMs = atMs;
+    const response: ProbeResponse = {
+      wallMs,
+      uptimeMs: atMs - this.#startedMs,
+      unresponsiveMs,
+      responsiveMs: starvation.responsiveMs,
+    };
+    const body = Buffer.from(JSON.stringify(response));
+    return { status: 200, headers: responderHeaders(this.#deps), body };
+  }
+
+  /** Returns the state of each link that is being measured. */
+  report(): PeerLink[] {
+    const now = this.#now();
+    return [...this.#links].flatMap(([id, link]) => link?.report(id, now) ?? []);
+  }
+
+  /** See `LinkHistory.isResponding`. */
+  isResponding(id: bigint, sinceMs: number): boolean {
+    return this.#links.get(id)?.isResponding(sinceMs, this.#now()) ?? false;
+  }
+
+  *#discoverPeers(): Task {
+    const { clock, tasks, members, memberId } = this.#deps;
+    for (;;) {
+      yield* sleep(clock, this.#intervalMs);
+      for (const { id } of members.all()) {
+        if (id !== memberId && !this.#links.has(id)) tasks.spawn("link probes", this.#watch(id));
+      }
+    }
+  }
+
+  /** Probes a peer for as long as it is a member. */
+  *#watch(id: bigint): Task {
+    const { clock, members } = this.#deps;
+    this.#links.set(id, new LinkHistory());
+    try {
+      for (let peer = members.find(id); peer !== undefined; peer = members.find(id)) {
+        const link = yield* this.#probe(peer, this.#links.get(id) ?? new LinkHistory());
+        this.#links.set(id, link);
+        const speedup = link?.isSuspect(clock.monotonicMs()) ? SUSPECT_SPEEDUP : 1;
+        yield* sleep(clock, this.#intervalMs / speedup);
+      }
+    } finally {
+      this.#links.delete(id);
+    }
+  }
+
+  /**
+   * Adds one probe to `link`. Returns undefined if it fails for a reason other than the network.
+   */
+  *#probe({ id, peerUrls: urls }: MemberRecord, link: LinkHistory): Task<LinkHistory | undefined> {
+    const { network, clusterId } = this.#deps;
+    const headers = responderHeaders(this.#deps);
+    const request = { method: "GET", path: PROBE_PATH, headers, timeoutMs: PROBE_TIMEOUT_MS };
+    const read = (response: PeerResponse): ProbeResponse => {
+      checkResponder(response, { clusterId, memberId: id }, MAX_RESPONSE_BYTES);
+      return decodeProbeResponse(response.body);
+    };
+    const sent = this.#now();
+    link.onSent(sent);
+    const url = urls[link.failureCount % urls.length] ?? "";
+    const result = yield* attempt(queryPeer({ network, urls: [url], request, read }));
+    if (!(result instanceof Error)) link.onResponse(sent, this.#now(), result);
+    else if (NETWORK_ERROR.test(result.message)) link.onFailed();
+    else return undefined;
+    return link;
+  }
+
+  #now(): Instant {
+    const { clock, starvation } = this.#deps;
+    const { unresponsiveMs } = starvation;
+    return { atMs: clock.monotonicMs(), wallMs: clock.wallMs(), unresponsiveMs };
+  }
+}
+
+/** @throws Error if the body is not a `ProbeResponse` */
+function decodeProbeResponse(body: Uint8Array): ProbeResponse {
+  const { wallMs, uptimeMs, unresponsiveMs, responsiveMs } = JSON.parse(
+    Buffer.from(body).toString(),
+  );
+  const response = { wallMs, uptimeMs, unresponsiveMs, responsiveMs };
+  const isTime = (ms: unknown): boolean =>
+    typeof ms === "number" && ms >= 0 && ms <= Number.MAX_SAFE_INTEGER;
+  if (!Object.values(response).every(isTime)) throw new Error("invalid probe response");
+  return response;
+}

@@ -1,0 +1,126 @@
+// The rule for links between members that are down, one-way, lossy or slow. Its evidence is every
+// member's recent probes of its peers (link-history.ts).
+//
+// A fault in one host's network affects several links, and not all in the same way at every moment.
+// All impaired links are therefore reported as one problem, which names the member that they share.
+
+import { shortDurationText } from "../../base/duration-text.ts";
+import { countOf } from "../../base/english.ts";
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { shellWord } from "../../base/printable.ts";
+import type { MemberHealth, PeerLink, Problem } from "../../wire/generated/messages/quorate.ts";
+import { displayName, newProblem } from "../../wire/health-report.ts";
+import { DISRUPTION_WINDOW_MS, SILENCE_LIMIT_MS } from "./link-history.ts";
+import { type Cluster, hostOf, namesOf, onHost } from "./observation.ts";
+
+/** If links differ, the first of these kinds names the problem. */
+const KINDS = ["one-way", "down", "lossy", "slow"] as const;
+type Kind = (typeof KINDS)[number];
+
+/** What the probes that `from` sends to `to` have found. */
+interface Impairment {
+  readonly kind: Kind;
+  readonly from: MemberHealth;
+  readonly to: MemberHealth;
+  readonly link: PeerLink;
+}
+
+const CONDITIONS: Readonly<Record<Kind, string>> = {
+  "one-way": "works in one direction only",
+  down: "is down",
+  lossy: "is losing packets or flapping",
+  slow: "is slow",
+};
+
+const CAUSES: Readonly<Record<Kind, string>> = {
+  "one-way": "The members are running. The usual cause is a firewall rule or a route.",
+  down: "The members are running. The usual cause is a firewall rule, a route or DNS.",
+  lossy: "The members were running normally during these delays, so the cause is the network.",
+  slow: "The members are running normally, so the cause is congestion, traffic shaping or distance.",
+};
+
+/** Limits the evidence, because five members have 20 directions between them. */
+const MAX_EVIDENCE_LINES = 6;
+
+export function linkProblems(cluster: Cluster): Problem[] {
+  const impairments = findImpairments(cluster);
+  const [worst] = impairments;
+  if (worst === undefined) return [];
+  const { kind, from, to } = worst;
+  const { memberId, subject } = locate(cluster, impairments);
+  const target = hostOf(to);
+  return [
+    newProblem(`link-${kind}`, {
+      severity: "WARNING",
+      memberId,
+      summary: `${subject} ${CONDITIONS[kind]}`,
+      details: [...impairments.slice(0, MAX_EVIDENCE_LINES).map(evidenceText), CAUSES[kind]],
+      checks: target === "" ? [] : [onHost(`ping -c 50 -i 0.2 ${shellWord(target)}`, from)],
+      runbook: "network",
+    }),
+  ];
+}
+
+/** Returns the impairments in the order of `KINDS`. */
+function findImpairments(cluster: Cluster): Impairment[] {
+  const impairments = cluster.reporting.flatMap((from) =>
+    from.report.links.flatMap((link) => {
+      const to = cluster.members.find(({ id }) => id === link.memberId);
+      const kind = to && classify(cluster, link, to);
+      return to === undefined || kind === undefined ? [] : { kind, from, to, link };
+    }),
+  );
+  return impairments.sort((a, b) => KINDS.indexOf(a.kind) - KINDS.indexOf(b.kind));
+}
+
+function classify(cluster: Cluster, link: PeerLink, to: MemberHealth): Kind | undefined {
+  if (link.oneWay) return "one-way";
+  if (link.silentMs > 0 && respondsToAnyMember(cluster, to)) return "down";
+  if (link.disruptions > THRESHOLDS.linkDisruptionsWarningCount) return "lossy";
+  // An operator who has raised the heartbeat interval expects a distant peer.
+  const slowMs = Math.max(1000 * THRESHOLDS.roundTripWarningSeconds, cluster.heartbeatMs);
+  return link.roundTripUs > 1000 * slowMs ? "slow" : undefined;
+}
+
+/** Reports whether `member` has been running for long enough that every peer should reach it. */
+function respondsToAnyMember({ reporting }: Cluster, member: MemberHealth): boolean {
+  return reporting.some(({ report }) =>
+    report.links.some(
+      ({ memberId, responsiveMs }) => memberId === member.id && responsiveMs >= SILENCE_LIMIT_MS,
+    ),
+  );
+}
+
+/** Finds the member or the link that all impairments have in common. */
+function locate(
+  { members, leaderId }: Cluster,
+  impairments: readonly Impairment[],
+): { readonly memberId: bigint; readonly subject: string } {
+  const isEndOf = (member: MemberHealth, { from, to }: Impairment): boolean =>
+    member.id === from.id || member.id === to.id;
+  const shared = members.filter((member) => impairments.every((item) => isEndOf(member, item)));
+  const [first, second] = shared;
+  if (first !== undefined && second === undefined) {
+    return { memberId: first.id, subject: `${displayName(first)}'s network connection` };
+  }
+  const affected = members.filter((member) => impairments.some((item) => isEndOf(member, item)));
+  // Either end of a single link may be at fault. Name the one that suffers from it.
+  const victim =
+    shared.find(({ reachable }) => !reachable) ?? shared.find(({ id }) => id !== leaderId);
+  return { memberId: victim?.id ?? 0n, subject: `the network between ${namesOf(affected)}` };
+}
+
+function evidenceText({ kind, from, to, link }: Impairment): string {
+  const [sender, peer] = [displayName(from), displayName(to)];
+  const silence = `${sender} has had no response from ${peer} for ${shortDurationText(link.silentMs)}`;
+  switch (kind) {
+    case "one-way":
+      return `${silence}, but is receiving ${peer}'s requests.`;
+    case "down":
+      return `${silence}.`;
+    case "lossy":
+      return `${sender}'s probes of ${peer} were delayed ${countOf(link.disruptions, "time")} in the last ${shortDurationText(DISRUPTION_WINDOW_MS)}, by up to ${link.longestDisruptionMs} ms.`;
+    case "slow":
+      return `A round trip from ${sender} to ${peer} takes ${Math.round(link.roundTripUs / 1000)} ms.`;
+  }
+}

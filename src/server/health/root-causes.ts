@@ -1,0 +1,33 @@
+// One cause should be reported as one problem. A starved member, for example, also finds its disk
+// slow and loses its leader, and the advice for those problems would lead the operator astray.
+
+import type { Problem } from "../../wire/generated/messages/quorate.ts";
+
+/** What any impaired member shows. These problems do not name a cause. */
+const SYMPTOMS: readonly string[] = [
+  "member-unreachable",
+  "member-without-leader",
+  "raft-lag",
+  "repeated-snapshots",
+];
+
+/** By the code of a cause, the problems that it explains if they concern the same member. */
+const EXPLAINS: Readonly<Record<string, readonly string[]>> = {
+  "cpu-starvation": [...SYMPTOMS, "event-loop-stalls", "slow-disk"],
+  "disk-stalled": ["member-without-leader", "raft-lag"],
+  "slow-disk": ["raft-lag"],
+  "link-one-way": SYMPTOMS,
+  "link-down": SYMPTOMS,
+  "link-lossy": SYMPTOMS,
+  "link-slow": SYMPTOMS,
+};
+
+export function withoutSymptoms(problems: readonly Problem[]): Problem[] {
+  const explains = (cause: Problem, { code, memberId }: Problem): boolean => {
+    const explained = EXPLAINS[cause.code];
+    if (explained === undefined) return false;
+    // Each of the causes can make the cluster lose its leader.
+    return code === "leader-changes" || (memberId === cause.memberId && explained.includes(code));
+  };
+  return problems.filter((problem) => !problems.some((cause) => explains(cause, problem)));
+}
