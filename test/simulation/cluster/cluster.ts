@@ -328,7 +328,7 @@ export class SimCluster implements NodeObserver {
     this.events.emit("stopped", node);
     // Shutdown gives up on a task whose disk operation takes longer than its timeout.
     const { faults } = this.plan;
-    const mayHang = faults.has("slowDisk") || faults.has("slowDisks");
+    const mayHang = faults.has("slowDisk") || faults.has("slowDisks") || faults.has("hungDisk");
     const isStuck = node.member!.tasks.runningNames.length > 0;
     if (mayHang && isStuck && node.machine.disk.inFlightCount > 0) return;
     const leaks = node.findLeaks();

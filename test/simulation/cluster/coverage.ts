@@ -3,6 +3,7 @@
 //
 // Runs count events under labels of the form "<group> <name>" (`SimCluster.count`).
 
+import { INCIDENTS } from "./incidents.ts";
 import { FAULTS, OPERATIONS } from "./swarm.ts";
 
 /** Recovery paths, by the start of the log message that a member prints when it takes them. */
@@ -35,6 +36,7 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
 /** The labels that a long run must reach. Tasks add their own when they are first spawned. */
 const EXPECTED: Readonly<Record<string, readonly string[]>> = {
   fault: FAULTS,
+  incident: INCIDENTS,
   operation: OPERATIONS,
   recovery: [
     ...Object.values(RECOVERY_MESSAGES),

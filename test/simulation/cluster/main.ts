@@ -4,6 +4,7 @@
 //   npm run sim -- --minutes 10        fresh seeds on every core, with a coverage report
 //   npm run sim -- --seeds 1000 [--from 1] [--jobs 2] [--quiet] [--coverage] [--faults wipe]
 //   npm run sim -- 42 [--log full] [--until EVENT] [--without crash,txn] [--shrink]
+//   npm run sim -- --diagnosis [--incidents lossyLink,import]     only runs that check `status`
 //   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]
 //
 // A long run prints its progress every hundred seeds, and continues after a failure.
@@ -13,6 +14,7 @@ import { parseArgs } from "node:util";
 import { automationMutants } from "../mutants/automation-mutants.ts";
 import { findDetectingSeed } from "../mutants/detect.ts";
 import { mutants } from "../mutants/mutants.ts";
+import { statusMutants } from "../mutants/status-mutants.ts";
 import { runText } from "./report.ts";
 import { RunStats } from "./run-stats.ts";
 import { runSeedsInWorkers } from "./seed-workers.ts";
@@ -35,6 +37,8 @@ const { values, positionals } = parseArgs({
     until: { type: "string" },
     log: { type: "string" },
     faults: { type: "string" },
+    diagnosis: { type: "boolean" },
+    incidents: { type: "string" },
     without: { type: "string" },
     members: { type: "string" },
     duration: { type: "string" },
@@ -48,11 +52,13 @@ const { values, positionals } = parseArgs({
 const print = (text: string): void => void process.stdout.write(`${text}\n`);
 
 const firstLine = ({ message }: { readonly message: string }): string =>
-  message.split("\n")[0]!.slice(0, 200);
+  message.split("\n")[0]!.slice(0, 330);
 
 function parseOverrides(): PlanOverrides {
-  const { faults, without, members, duration } = values;
+  const { faults, without, members, duration, diagnosis, incidents } = values;
   return {
+    ...(diagnosis === undefined ? {} : { diagnosis }),
+    ...(incidents === undefined ? {} : { diagnosis: true, incidents: incidents.split(",") }),
     ...(without === undefined ? {} : { without: without.split(",") }),
     ...(faults === undefined ? {} : { faults: faults.split(",") as FaultKind[] }),
     ...(members === undefined ? {} : { members: Number(members) }),
@@ -107,13 +113,14 @@ async function runSeeds(): Promise<void> {
   for (const [rule, seeds] of stats.failures) {
     print(`${seeds.length} × ${rule}: ${seeds.slice(0, 10).join(" ")}`);
   }
+  print(stats.diagnosisText());
   print(`seeds ${from} to ${next - 1}: ${stats.text()}`);
   if (stats.failures.size > 0) process.exitCode = 1;
 }
 
 /** Prints the first seed that detects each mutant. */
 async function runMutants(from: number, seeds: number): Promise<void> {
-  for (const mutant of [...mutants, ...automationMutants].filter(({ name }) =>
+  for (const mutant of [...mutants, ...automationMutants, ...statusMutants].filter(({ name }) =>
     name.includes(values.only ?? ""),
   )) {
     if (mutant.isScenarioOnly === true) continue;

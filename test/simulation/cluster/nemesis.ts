@@ -27,6 +27,13 @@ const OUTAGE_MS: readonly (readonly [number, number])[] = [
 /** Choices for a slow disk's maximum fsync latency. The last exceeds every election timeout. */
 const SLOW_SYNC_MS: readonly number[] = [100, 400, 1500, 15_000];
 const SLOW_ITERATION_MS: readonly number[] = [1, 10, 60];
+/** From a cgroup quota of a tenth of a core to pauses that outlast an election timeout. */
+export const DUTY_CYCLES: readonly { readonly runMs: number; readonly stopMs: number }[] = [
+  { runMs: 10, stopMs: 90 },
+  { runMs: 100, stopMs: 400 },
+  { runMs: 500, stopMs: 500 },
+  { runMs: 300, stopMs: 1700 },
+];
 /** An upper bound for any write or fsync that started while its disk was slow. */
 export const SLOWEST_WRITE_MS = 16_000;
 /** An injected disk error occurs within this number of calls. */
@@ -152,8 +159,7 @@ export class Nemesis {
         this.#pauseIsolated(node);
         break;
       case "skew":
-        node.machine.wallSkewMs = random.between(-100_000, 100_000);
-        node.machine.clock.skewMs = node.machine.wallSkewMs;
+        node.machine.setWallSkew(random.between(-100_000, 100_000));
         break;
       case "slowDisk":
         this.#slowDown(node);
@@ -161,8 +167,17 @@ export class Nemesis {
       case "slowDisks":
         for (const target of cluster.upNodes) this.#slowDown(target);
         break;
+      case "hungDisk":
+        node.machine.disk.hang();
+        this.eventually(random.between(...random.pick(OUTAGE_MS)), () =>
+          node.machine.disk.resume(),
+        );
+        break;
       case "slowMember":
-        this.#starveCpu(node);
+        this.#slowDownLoop(node);
+        break;
+      case "starvation":
+        this.#starve(node);
         break;
       case "diskFull":
       case "diskError":
@@ -266,8 +281,15 @@ export class Nemesis {
     });
   }
 
-  /** Simulates CPU starvation by making each event-loop iteration slow. */
-  #starveCpu({ machine }: SimNode): void {
+  #starve({ machine: { clock } }: SimNode): void {
+    clock.starve(this.random.pick(DUTY_CYCLES));
+    this.eventually(this.random.between(...this.random.pick(OUTAGE_MS)), () =>
+      clock.starve(undefined),
+    );
+  }
+
+  /** Simulates an overloaded member by making each event-loop iteration slow. */
+  #slowDownLoop({ machine }: SimNode): void {
     const { clock } = machine;
     clock.loopIterationMs = this.random.pick(SLOW_ITERATION_MS);
     this.later(this.random.between(500, 8000), () => {
@@ -363,6 +385,12 @@ export class Nemesis {
         for (const id of subset) {
           if (random.oneIn(2)) network.cut(self, id);
           else network.cut(id, self);
+        }
+        break;
+      case "lossyLink":
+        for (const id of subset) {
+          network.degrade(self, id, { lossRatio: random.between(0.05, 0.5) });
+          network.degrade(id, self, { lossRatio: random.between(0, 0.5) });
         }
         break;
       default:

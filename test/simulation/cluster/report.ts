@@ -62,8 +62,9 @@ export function runText({ plan, failure, table, trace, events, virtualMs, hash }
   lines.push(planText(plan), `\n${table}\n`);
   if (failure !== undefined) {
     lines.push(failure.error.stack ?? failure.error.message);
+    const mode = plan.checksDiagnosis ? " --diagnosis" : "";
     lines.push(
-      `\nreplay: npm run sim -- ${plan.seed} --log full   (or --shrink, --until ${events})`,
+      `\nreplay: npm run sim -- ${plan.seed}${mode} --log full   (or --shrink, --until ${events})`,
     );
   }
   return lines.join("\n");

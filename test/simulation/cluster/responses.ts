@@ -2,7 +2,7 @@
 // ID. A linearizable read must return a revision that was current at some point between the request
 // and the response. A serializable read may return any committed revision.
 
-import { RETRY_ELSEWHERE_ERROR } from "../../../src/server/admission/admission.ts";
+import { RETRY_ELSEWHERE_ERROR, STALLED_ERROR } from "../../../src/server/admission/admission.ts";
 import { QUARANTINED_ERROR } from "../../../src/server/replication/internal-error.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
@@ -67,6 +67,7 @@ const TRANSIENT_ERRORS: ReadonlySet<RpcError> = new Set([
   Errors.Stopped,
   QUARANTINED_ERROR,
   RETRY_ELSEWHERE_ERROR,
+  STALLED_ERROR,
   Errors.RequestTooManyRequests,
   Errors.NotSupportedForLearner,
 ]);

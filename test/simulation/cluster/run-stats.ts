@@ -2,6 +2,7 @@
 // does not depend on other load on the host.
 
 import { coverageText } from "./coverage.ts";
+import { VERDICTS } from "./status-oracle.ts";
 
 /** The part of a run's result that a worker process sends to its parent. */
 export interface RunSummary {
@@ -41,6 +42,14 @@ export class RunStats {
 
   coverageText(): string {
     return coverageText(this.#counts);
+  }
+
+  /** Summarizes the verdicts of the status oracle. */
+  diagnosisText(): string {
+    const counts = VERDICTS.map(
+      (verdict) => `${this.#counts.get(`status ${verdict}`) ?? 0} ${verdict}`,
+    );
+    return `status: ${counts.join(", ")}`;
   }
 
   text(): string {

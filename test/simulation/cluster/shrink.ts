@@ -12,7 +12,10 @@ export async function shrink(
   print: (text: string) => void,
 ): Promise<string> {
   const rule = failed.failure!.rule;
-  let overrides: PlanOverrides = given;
+  // Any override would otherwise turn a run that checks `status` into an ordinary one.
+  let overrides: PlanOverrides = failed.plan.checksDiagnosis
+    ? { ...given, diagnosis: true }
+    : given;
   let events = failed.events;
   const attempt = async (candidate: PlanOverrides, what: string): Promise<boolean> => {
     const run = await simulate(seed, { overrides: candidate });
@@ -33,6 +36,8 @@ export async function shrink(
     await attempt({ ...overrides, without }, `without ${kind}`);
   }
   const parts = [`npm run sim -- ${seed}`];
+  if (overrides.diagnosis === true) parts.push("--diagnosis");
+  if (overrides.incidents !== undefined) parts.push(`--incidents ${overrides.incidents.join(",")}`);
   if (overrides.without !== undefined) parts.push(`--without ${overrides.without.join(",")}`);
   if (overrides.faults !== undefined) parts.push(`--faults ${overrides.faults.join(",")}`);
   if (overrides.durationMs !== undefined) parts.push(`--duration ${overrides.durationMs}`);

@@ -8,6 +8,7 @@ import { backupOf, restoreMember } from "../restoring.ts";
 import { SimCluster } from "./cluster.ts";
 import { restoreFromBackups } from "./disaster-recovery.ts";
 import { recover, runFinalChecks } from "./final-checks.ts";
+import { checkDiagnoses } from "./incidents.ts";
 import { Nemesis } from "./nemesis.ts";
 import { tableOf } from "./report.ts";
 import { checkBackupsAtEnd, checkBackupsPeriodically } from "./restorable.ts";
@@ -52,7 +53,8 @@ export async function simulate(seed: number, options: RunOptions = {}): Promise<
     const nemesis = new Nemesis(cluster);
     nemesis.start();
     checkBackupsPeriodically(cluster, nemesis);
-    await cluster.runAsync(cluster.plan.durationMs);
+    if (plan.checksDiagnosis) await checkDiagnoses(cluster, options.overrides?.incidents);
+    else await cluster.runAsync(cluster.plan.durationMs);
     nemesis.end();
     workload.end();
     if (!recover(cluster)) return false;

@@ -52,6 +52,9 @@ export const FAULTS = [
   "deadLearner",
   "targetFull",
   "targetEmptied",
+  "hungDisk",
+  "lossyLink",
+  "starvation",
 ] as const;
 export type FaultKind = (typeof FAULTS)[number];
 
@@ -152,6 +155,22 @@ const DURATIONS_MS: readonly number[] = [4000, 8000, 20_000];
 const LONG_RUN_ONE_IN = 6;
 const LONG_DURATIONS_MS: readonly number[] = [120_000, 300_000, 600_000];
 
+/** The share of runs that check `etcdctl status` instead of combining faults (status-oracle.ts). */
+const DIAGNOSIS_RUN_ONE_IN = 5;
+/** These operations change what `status` should say, so only the oracle may cause such changes. */
+const NOT_IN_DIAGNOSIS_RUNS = [
+  "members",
+  "moveLeader",
+  "edgeCases",
+  "quotas",
+  "throttles",
+  "restore",
+];
+/**
+ * Several times the size of an import, and small enough for a wrong forecast to raise a warning.
+ */
+const DIAGNOSIS_QUOTA_BYTES = 64_000_000;
+
 /** About how long empty members with --auto-join wait before they form a cluster. */
 const AUTO_JOIN_BOOTSTRAP_MS = 6000;
 
@@ -160,6 +179,8 @@ export const LOCAL_BACKUP_DIRECTORY = "/backups";
 
 export interface Plan {
   readonly seed: number;
+  /** If true, the status oracle injects the faults and decides how long the run lasts. */
+  readonly checksDiagnosis: boolean;
   readonly memberCount: number;
   /** Virtual time with workload and faults, not counting recovery and the final checks. */
   readonly durationMs: number;
@@ -204,14 +225,31 @@ export interface PlanOverrides {
   readonly faults?: readonly FaultKind[];
   readonly faultEveryMs?: number;
   readonly options?: Partial<MemberOptions>;
+  /** Makes the run check `etcdctl status`. No run with other overrides does so by chance. */
+  readonly diagnosis?: boolean;
+  /** Replaces the incidents that such a run draws. */
+  readonly incidents?: readonly string[];
 }
 
 export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
   const root = new SimRandom(seed).fork("swarm");
+  const isDrawn =
+    Object.keys(overrides).length === 0 && root.fork("diagnosis").oneIn(DIAGNOSIS_RUN_ONE_IN);
+  if (overrides.diagnosis !== true && !isDrawn) return drawFrom(root, seed, overrides);
+  const without = [...(overrides.without ?? []), ...NOT_IN_DIAGNOSIS_RUNS];
+  const members = overrides.members ?? root.fork("diagnosis members").pick([3, 3, 3, 5]);
+  const options = { quotaBackendBytes: DIAGNOSIS_QUOTA_BYTES, ...overrides.options };
+  const plan = drawFrom(root, seed, { diagnosis: true, without, members, options, faults: [] });
+  return { ...plan, checksDiagnosis: true };
+}
+
+function drawFrom(root: SimRandom, seed: number, overrides: PlanOverrides): Plan {
   const without = new Set(overrides.without ?? []);
   const features = drawFeatures(root.fork("features"), without);
   const { faults, operations } = drawFaultsAndOperations(root, features, overrides);
-  const isLong = root.fork("long").oneIn(LONG_RUN_ONE_IN) && !without.has("long");
+  const isLong =
+    overrides.diagnosis === true ||
+    (root.fork("long").oneIn(LONG_RUN_ONE_IN) && !without.has("long"));
   const random = root.fork("shape");
   const memberCount = random.pick([1, 3, 3, 3, 3, 5]);
   const durationMs = random.pick(isLong ? LONG_DURATIONS_MS : DURATIONS_MS);
@@ -225,6 +263,7 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
     features.has("autoJoin") && restoredRevisions === 0 ? AUTO_JOIN_BOOTSTRAP_MS : 0;
   return {
     seed,
+    checksDiagnosis: false,
     memberCount: overrides.members ?? memberCount,
     durationMs: overrides.durationMs ?? bootstrapMs + durationMs,
     clientCount,

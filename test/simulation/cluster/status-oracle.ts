@@ -1,0 +1,224 @@
+// Property: `etcdctl status` tells the truth. The simulator knows which fault it has injected
+// (incidents.ts), so it queries all members every two seconds, merges their reports as etcdctl
+// does, and compares the result with what is really wrong:
+//
+//   no fault                  HEALTHY
+//   a fault's first 30 s      nothing but its cause and its true symptoms
+//   from then on              its cause, and only what an operator should also know: an
+//                             election in progress, or a backup that the fault holds up
+//   after it has ended        as in the first 30 s, and HEALTHY within 90 s
+
+import { THRESHOLDS } from "../../../src/base/health-thresholds.ts";
+import {
+  diagnose,
+  type EndpointResult,
+} from "../../../src/cmd/etcdctl/commands/admin/status-diagnosis.ts";
+import type { Problem } from "../../../src/wire/generated/messages/quorate.ts";
+import type { SimCluster } from "./cluster.ts";
+import type { SimNode } from "./sim-node.ts";
+import { Violation } from "./violation.ts";
+
+const DIAGNOSED_WITHIN_MS = 30_000;
+const CLEARED_WITHIN_MS = 90_000;
+/** How long a fault continues after its deadline, to show that the diagnosis is stable. */
+const HELD_MS = 6000;
+const QUERY_INTERVAL_MS = 2000;
+/** etcdctl's default --command-timeout. */
+const QUERY_TIMEOUT_MS = 5000;
+/** A report can be based on probes that were sent this long before the query. */
+const REPORT_AGE_MS = 1000;
+
+/**
+ * What the runs count, under "status <verdict>". The first four count faults, the others reports.
+ */
+export const VERDICTS = [
+  "diagnosed correctly",
+  "missed",
+  "misattributed",
+  "not cleared in time",
+  "healthy without a fault",
+  "false alarms",
+  "false CRITICAL",
+] as const;
+type Verdict = (typeof VERDICTS)[number];
+
+/** A fault in progress. */
+export interface Fault {
+  readonly description: string;
+  /** The problem codes that name the cause. */
+  readonly codes: readonly string[];
+  /** The member at fault, or both ends of a link, of which the problem may name either. */
+  readonly nodes: readonly SimNode[];
+  /** The codes that are true of `nodes` until there is enough history to name the cause. */
+  readonly earlyCodes?: readonly string[];
+  readonly end: () => void;
+}
+
+export class StatusOracle {
+  readonly #cluster: SimCluster;
+  /** The nodes that had no leader at some time that the latest report covers. */
+  readonly #leaderless = new Set<SimNode>();
+  /** The number of terms that have begun during faults and the recovery from them. */
+  #electionsInFaults = 0;
+  #termBeforeFault: number | undefined;
+  /** When the latest query was sent. */
+  #queriedAtMs = 0;
+
+  constructor(cluster: SimCluster) {
+    this.#cluster = cluster;
+  }
+
+  /** Checks that the cluster is HEALTHY for `durationMs`, and then until `isDone`. */
+  async expectHealthy(durationMs: number, isDone = (): boolean => true): Promise<void> {
+    const { world } = this.#cluster;
+    const endMs = world.nowMs + durationMs;
+    while (world.nowMs < endMs || !isDone()) {
+      const [problem] = await this.#nextProblems();
+      if (problem === undefined) this.#cluster.count("status healthy without a fault");
+      else this.#reject("false alarms", "no fault", problem);
+    }
+  }
+
+  /** Follows a fault that has just been injected, ends it, and waits for the report to clear. */
+  async expectDiagnosis(fault: Fault): Promise<void> {
+    const { world } = this.#cluster;
+    this.#termBeforeFault = this.#term;
+    const deadlineMs = world.nowMs + DIAGNOSED_WITHIN_MS;
+    while (world.nowMs < deadlineMs + HELD_MS) {
+      const problems = await this.#nextProblems();
+      const isDue = this.#queriedAtMs >= deadlineMs;
+      this.#checkAttribution(fault, problems, isDue);
+      if (isDue && !problems.some((problem) => isCause(fault, problem))) {
+        this.#fail("missed", fault.description);
+      }
+    }
+    fault.end();
+    await this.#awaitCleared(fault);
+    this.#electionsInFaults += this.#term - this.#termBeforeFault;
+    this.#termBeforeFault = undefined;
+    this.#cluster.count("status diagnosed correctly");
+  }
+
+  async #awaitCleared(fault: Fault): Promise<void> {
+    const deadlineMs = this.#cluster.world.nowMs + CLEARED_WITHIN_MS;
+    // The report has cleared only if it stays clear, while delayed messages are still arriving.
+    for (let clearSinceMs = Infinity; this.#queriedAtMs < clearSinceMs + HELD_MS; ) {
+      const problems = await this.#nextProblems();
+      this.#checkAttribution(fault, problems, /* isDue */ false);
+      const [problem] = problems;
+      clearSinceMs = problem === undefined ? Math.min(clearSinceMs, this.#queriedAtMs) : Infinity;
+      if (problem !== undefined && this.#queriedAtMs >= deadlineMs) {
+        this.#reject("not cleared in time", fault.description, problem);
+      }
+    }
+  }
+
+  #checkAttribution(fault: Fault, problems: readonly Problem[], isDue: boolean): void {
+    const cause = problems.find((problem) => isCause(fault, problem));
+    for (const problem of problems) {
+      if (problem === cause && problem.severity !== "CRITICAL") continue;
+      if (this.#isTrueLeaderProblem(problem) || isBackupConsequence(fault, problem)) continue;
+      if (!isDue && isEarlySign(fault, problem)) continue;
+      this.#reject("misattributed", fault.description, problem);
+    }
+  }
+
+  /** Any fault may cause an election, and a report that coincides with it has to say so. */
+  #isTrueLeaderProblem({ code, memberId }: Problem): boolean {
+    const nodes = this.#endpoints;
+    const leaderless = nodes.filter((node) => this.#leaderless.has(node));
+    if (code === "no-leader") return leaderless.length > nodes.length / 2;
+    return (
+      code === "member-without-leader" && leaderless.some((node) => node.memberId === memberId)
+    );
+  }
+
+  #reject(verdict: Verdict, truth: string, { severity, code, summary, details }: Problem): never {
+    if (severity === "CRITICAL") this.#cluster.count("status false CRITICAL");
+    this.#fail(verdict, `${truth}, but ${severity} ${code}: ${summary}. ${details.join(" ")}`);
+  }
+
+  #fail(verdict: Verdict, detail: string): never {
+    this.#cluster.count(`status ${verdict}`);
+    throw new Violation(`status tells the truth (${verdict})`, detail);
+  }
+
+  /** Runs `etcdctl status` after the query interval. */
+  async #nextProblems(): Promise<Problem[]> {
+    const cluster = this.#cluster;
+    await cluster.runAsync(QUERY_INTERVAL_MS - REPORT_AGE_MS);
+    this.#leaderless.clear();
+    this.#observeUntil(() => false, REPORT_AGE_MS);
+    this.#queriedAtMs = cluster.world.nowMs;
+    const nodes = this.#endpoints;
+    const results = new Map<SimNode, EndpointResult>();
+    const failed = (node: SimNode): EndpointResult => ({
+      endpoint: node.options.clientUrls[0]!,
+      failure: { kind: "connection", message: "no response" },
+    });
+    for (const node of nodes) {
+      const { member, isReady, options, machine } = node;
+      if (member === undefined || !isReady) {
+        results.set(node, failed(node));
+        continue;
+      }
+      machine.clock.whenAwake(() =>
+        member.health.report("admin", (report) => {
+          const endpoint = options.clientUrls[0]!;
+          results.set(node, "status" in report ? { endpoint, report } : failed(node));
+        }),
+      );
+    }
+    this.#observeUntil(() => results.size === nodes.length, QUERY_TIMEOUT_MS);
+    const { status, problems } = diagnose(nodes.map((node) => results.get(node) ?? failed(node)));
+    cluster.trace.add(`status ${status} ${problems.map(({ summary }) => summary).join("; ")}`);
+    // This warning is about the last 15 minutes, so it rightly outlasts the faults.
+    const elections = this.#electionsInFaults + this.#term - (this.#termBeforeFault ?? this.#term);
+    const wereFrequent = elections > THRESHOLDS.leaderChangesWarningCount;
+    return problems.filter(({ code }) => !(code === "leader-changes" && wereFrequent));
+  }
+
+  /** The members' hosts, which an operator keeps in --endpoints. */
+  get #endpoints(): SimNode[] {
+    return this.#cluster.nodes.filter(({ staysDown }) => !staysDown);
+  }
+
+  get #term(): number {
+    return this.#cluster.upNodes.reduce((max, { member }) => Math.max(max, member!.status.term), 0);
+  }
+
+  /** Like `SimCluster.runUntil`, but records after every event which nodes have no leader. */
+  #observeUntil(isDone: () => boolean, limitMs: number): void {
+    this.#cluster.runUntil(() => {
+      for (const node of this.#cluster.nodes) {
+        if (node.member?.status.hasLeader !== true) this.#leaderless.add(node);
+      }
+      return isDone();
+    }, limitMs);
+  }
+}
+
+function concerns({ nodes }: Fault, { memberId }: Problem): boolean {
+  return nodes.some((node) => node.memberId === memberId);
+}
+
+function isCause(fault: Fault, problem: Problem): boolean {
+  return fault.codes.includes(problem.code) && concerns(fault, problem);
+}
+
+/** A member that is cut off really has no current backup, and the problem gives that reason. */
+function isBackupConsequence(fault: Fault, problem: Problem): boolean {
+  const reason = /has not caught up|could not be compared/;
+  return (
+    /backup/.test(problem.code) && concerns(fault, problem) && reason.test(problem.details[0]!)
+  );
+}
+
+function isEarlySign(fault: Fault, problem: Problem): boolean {
+  const { code, severity, memberId, summary } = problem;
+  if (severity === "CRITICAL" || !fault.earlyCodes?.includes(code)) return false;
+  if (concerns(fault, problem)) return true;
+  // The first evidence may come from a single link, whose other end the problem then carries.
+  const isAboutLink = /link|endpoint/.test(code) && (memberId !== 0n || code.includes("endpoint"));
+  return isAboutLink && fault.nodes.some(({ options }) => summary.includes(options.name));
+}

@@ -1,0 +1,59 @@
+// Mutants that make `etcdctl status` wrong, one or more for each verdict of the status oracle.
+
+import { Raft } from "../../../src/raft/raft.ts";
+import { Elections } from "../../../src/server/health/elections.ts";
+import { LinkHistory } from "../../../src/server/health/link-history.ts";
+import { LinkMonitor } from "../../../src/server/health/link-monitor.ts";
+import { StarvationMeter } from "../../../src/server/health/starvation-meter.ts";
+import type { PlanOverrides } from "../cluster/swarm.ts";
+import type { Mutant } from "./mutants.ts";
+import { replace, replaceGetter } from "./replace.ts";
+
+const during = (...incidents: string[]): PlanOverrides => ({ diagnosis: true, incidents });
+
+export const statusMutants: readonly Mutant[] = [
+  {
+    name: "status ignores clock offsets",
+    overrides: during("clockSkew"),
+    violates: /^status tells the truth \(missed\)/,
+    inject: () =>
+      replace(LinkMonitor.prototype, "report", (report) => {
+        return function (this: LinkMonitor) {
+          return report.call(this).map((link) => ({ ...link, clockOffsetMs: 0 }));
+        };
+      }),
+  },
+  {
+    name: "status blames the network for a starved member",
+    overrides: during("starvation"),
+    violates: /^status tells the truth \(misattributed\).*link-/,
+    inject: () => replaceGetter(StarvationMeter.prototype, "unresponsiveMs", () => () => 0),
+  },
+  {
+    name: "status never forgets a disruption",
+    overrides: during("lossyLink"),
+    violates: /^status tells the truth \(not cleared in time\)/,
+    inject: () => {
+      const peaks = new WeakMap<LinkHistory, number>();
+      return replace(LinkHistory.prototype, "report", (report) => {
+        return function (this: LinkHistory, ...args) {
+          const link = report.apply(this, args);
+          peaks.set(this, Math.max(peaks.get(this) ?? 0, link.disruptions));
+          return { ...link, disruptions: peaks.get(this)! };
+        };
+      });
+    },
+  },
+  {
+    name: "status counts leadership transfers as lost leaders",
+    overrides: during("maintenance"),
+    violates: /^status tells the truth \(false alarms\)/,
+    inject: () => replaceGetter(Raft.prototype, "transferTerm", () => () => -1),
+  },
+  {
+    name: "status reports a healthy cluster as leaderless",
+    overrides: during(),
+    violates: /^status tells the truth \(false alarms\).*CRITICAL/,
+    inject: () => replaceGetter(Elections.prototype, "leaderId", () => () => 0n),
+  },
+];
