@@ -44,6 +44,18 @@ export interface SealedSegment {
   readonly buildContent: (info: SegmentInfo) => Uint8Array[];
 }
 
+/** A period in which the member is known to be up to date, in Unix milliseconds. */
+interface Window {
+  fromMs: number;
+  toMs: number;
+  /** `toMs` on the monotonic clock. A later conversion would be wrong after a clock step. */
+  endMs: number;
+  /** The time of the latest confirmation. */
+  confirmedMs: number;
+  /** The value of `toMs` when a segment was last sealed. */
+  sealedMs: number;
+}
+
 export interface RecorderDeps {
   readonly clock: Clock;
   readonly raft: Pick<Raft, "entryAt">;
@@ -64,11 +76,7 @@ export class SegmentRecorder {
   #index = 0;
   #term = 0;
   #revision = 0;
-  /**
-   * The current period in which the member is known to be up to date. `confirmedMs` is the time of
-   * the latest confirmation, and `sealedMs` is the value of `toMs` when a segment was last sealed.
-   */
-  #window: { fromMs: number; toMs: number; confirmedMs: number; sealedMs: number } | undefined;
+  #window: Window | undefined;
 
   constructor(deps: RecorderDeps, onSealed: (segment: SealedSegment) => void) {
     this.#deps = deps;
@@ -89,7 +97,7 @@ export class SegmentRecorder {
     }
     const nowMs = Math.floor(clock.wallMs());
     this.#closeWindowIfStale(nowMs);
-    if (this.#window !== undefined) this.#window.toMs = nowMs;
+    if (this.#window !== undefined) this.#extend(this.#window, nowMs, nowMs);
     const revision = mvcc.currentRevision;
     // The token in an Authenticate entry must not be archived. Such an entry never changes the
     // revision, so there is no need to parse an entry that did change it.
@@ -109,11 +117,12 @@ export class SegmentRecorder {
     const confirmedAtMs = Math.floor(unixMs);
     if (window !== undefined) {
       window.confirmedMs = confirmedAtMs;
-      window.toMs = Math.max(window.toMs, confirmedAtMs);
+      if (confirmedAtMs > window.toMs) this.#extend(window, confirmedAtMs, nowMs);
     } else if (confirmedAtMs <= nowMs && nowMs - confirmedAtMs <= MAX_CONFIRMATION_AGE_MS) {
       // Only a recent confirmation opens a window. If the member took longer than the maximum age
       // to catch up, it may have fallen behind again.
-      this.#window = { fromMs: nowMs, toMs: nowMs, confirmedMs: confirmedAtMs, sealedMs: 0 };
+      const endMs = this.#deps.clock.monotonicMs();
+      this.#window = { fromMs: nowMs, toMs: nowMs, endMs, confirmedMs: confirmedAtMs, sealedMs: 0 };
     }
   }
 
@@ -143,8 +152,7 @@ export class SegmentRecorder {
       if (hasEntries) window.fromMs = window.toMs;
     }
     const { sizeBytes } = writer;
-    const { clock } = this.#deps;
-    const windowEndMs = window && clock.monotonicMs() - Math.max(0, clock.wallMs() - window.toMs);
+    const windowEndMs = window?.endMs;
     const buildContent = writer.finish();
     this.#onSealed({ chain: this.chain, info, windowEndMs, sizeBytes, buildContent });
   }
@@ -164,6 +172,11 @@ export class SegmentRecorder {
   endChain(): void {
     this.seal();
     this.chain = { start: this.#index };
+  }
+
+  #extend(window: Window, toMs: number, nowMs: number): void {
+    window.toMs = toMs;
+    window.endMs = this.#deps.clock.monotonicMs() - Math.max(0, nowMs - toMs);
   }
 
   #closeWindowIfStale(nowMs: number): void {
