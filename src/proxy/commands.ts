@@ -10,11 +10,11 @@ import { processInfo } from "../daemon/telemetry/process-info.ts";
 import { SystemClock } from "../io/system-clock.ts";
 import { type ClientTls, cachedSecureContext } from "../net/grpc/client-tls.ts";
 import { nodeCrypto } from "../net/lazy-node.ts";
-import { discoverEndpoints } from "../net/srv-endpoints.ts";
 import { selfCertFiles } from "../net/tls/auto-tls.ts";
 import { commonNameOf } from "../net/tls/certificate-checks.ts";
 import type { TlsOptions } from "../net/tls/options.ts";
 import { readTlsFile } from "../net/tls/read-tls-file.ts";
+import type { GatewayEndpoint } from "./gateway.ts";
 
 const DEFAULT_LISTEN_ADDRESS = "127.0.0.1:23790";
 const DEFAULT_ENDPOINT = "127.0.0.1:2379";
@@ -36,7 +36,7 @@ interface ProxyDeps {
 }
 
 /** Defines the endpoint and discovery flags. Returns a function that resolves the endpoints. */
-function endpointFlags(flags: FlagSet): () => Promise<readonly string[]> {
+function endpointFlags(flags: FlagSet) {
   const endpoints = flags.strings(
     "endpoints",
     [DEFAULT_ENDPOINT],
@@ -47,12 +47,26 @@ function endpointFlags(flags: FlagSet): () => Promise<readonly string[]> {
   const insecure = flags.boolean(
     "insecure-discovery",
     false,
-    "accept discovered endpoints without TLS",
+    "accept discovered endpoints without TLS or verification",
   );
-  return async () => {
-    if (domain.value === "") return endpoints.value;
-    const found = await discoverEndpoints(domain.value, service.value);
-    return found.filter((endpoint) => insecure.value || endpoint.startsWith("https:"));
+  return async (log: ProcessLogger, trustedCaFile = ""): Promise<readonly GatewayEndpoint[]> => {
+    if (trustedCaFile !== "" && (domain.value === "" || insecure.value)) {
+      log.warn(
+        "--trusted-ca-file has no effect without --discovery-srv, or with --insecure-discovery",
+      );
+    }
+    const configured = endpoints.value.map((url) => ({ url }));
+    if (domain.value === "") return configured;
+    const { discoverTrustedEndpoints } = await import("./discovery.ts");
+    const options = {
+      domain: domain.value,
+      serviceName: service.value,
+      isInsecure: insecure.value,
+    };
+    const discovered = await discoverTrustedEndpoints({ ...options, trustedCaFile }, log);
+    if (discovered.length > 0) return discovered;
+    log.warn("no discovered endpoint is usable; using --endpoints", { endpoints: endpoints.value });
+    return configured;
   };
 }
 
@@ -73,19 +87,18 @@ const gatewayStart: CommandBody<ProxyDeps> = {
     const caFile = flags.string(
       "trusted-ca-file",
       "",
-      "ignored, because the gateway does not terminate TLS",
+      "CA bundle for verifying the endpoints that --discovery-srv finds",
     );
     return async ({ log, ready }) => {
       const { Gateway } = await import("./gateway.ts");
       const logger = log("info");
-      // etcd's gateway does not verify certificates either. It only opens a TCP connection.
-      if (caFile.value !== "") {
-        logger.warn("--trusted-ca-file has no effect, because the gateway does not terminate TLS");
-      }
-      const endpoints = await findMembers();
+      const endpoints = await findMembers(logger, caFile.value);
       const gateway = new Gateway({ endpoints, retryDelayMs: delay.value / 1e6, log: logger });
       await gateway.listen(address.value);
-      logger.info("ready to proxy client requests", { endpoints, address: address.value });
+      logger.info("ready to proxy client requests", {
+        endpoints: endpoints.map(({ url }) => url),
+        address: address.value,
+      });
       ready(logger, async () => gateway.close());
     };
   },
@@ -335,7 +348,7 @@ With --namespace, clients are transparently confined to the keys under a prefix.
       const registration = resolverOptions(advertised.value);
       const logger = log(isDebug.value ? "debug" : "info");
       const { GrpcProxy } = await import("./grpc-proxy.ts");
-      const endpoints = await findMembers();
+      const endpoints = (await findMembers(logger)).map(({ url }) => url);
       const proxy = new GrpcProxy({
         log: logger,
         endpoints,

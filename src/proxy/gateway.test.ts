@@ -15,7 +15,8 @@ test("an unresponsive member is deactivated, even if its client has given up", a
   const member = createServer((socket) => socket.end("hello")).listen(0, "127.0.0.1");
   await once(member, "listening");
   const log = new RecordingLog();
-  const endpoints = ["lost.test:1", `127.0.0.1:${(member.address() as AddressInfo).port}`];
+  const { port: memberPort } = member.address() as AddressInfo;
+  const endpoints = [{ url: "lost.test:1" }, { url: `127.0.0.1:${memberPort}` }];
   const gateway = new Gateway({ endpoints, retryDelayMs: 60_000, log });
   t.after(() => {
     gateway.close();

@@ -1,10 +1,13 @@
-// A layer 4 proxy that forwards TCP connections to the members in round-robin order. An unreachable
-// member is skipped until a periodic probe succeeds, or until there is no other member left to try.
+// A layer 4 proxy that forwards TCP connections to the members in round-robin order, honoring the
+// priorities and weights of their SRV records. An unreachable member is skipped until a periodic
+// probe succeeds, or until there is no other member left to try.
 
 import { connect, type Socket } from "node:net";
+import { assert } from "../base/assert.ts";
 import type { Logger } from "../base/log.ts";
 import { lookupHost } from "../net/resolver.ts";
 import { Listener } from "../net/server/listener.ts";
+import type { SrvEndpoint } from "../net/srv-endpoints.ts";
 import { configureSocket, tcpOptions } from "../net/tcp.ts";
 
 /**
@@ -13,16 +16,32 @@ import { configureSocket, tcpOptions } from "../net/tcp.ts";
  */
 const DIAL_TIMEOUT_MS = 2000;
 
+/**
+ * The fraction of connections for the endpoints with weight 0, if others of the same priority have
+ * a weight. RFC 2782 asks for "a very small chance", and etcd uses this one.
+ */
+const UNWEIGHTED_SHARE = 0.01;
+
+/** `url` may also be `host:port`. The priority and the weight default to 0. */
+export type GatewayEndpoint = Pick<SrvEndpoint, "url"> & Partial<SrvEndpoint>;
+
 interface GatewayOptions {
-  readonly endpoints: readonly string[];
+  readonly endpoints: readonly GatewayEndpoint[];
   readonly retryDelayMs: number;
   readonly log: Logger;
 }
 
-interface Target {
+interface Address {
   readonly address: string;
   readonly host: string;
   readonly port: number;
+}
+
+interface Target extends Address {
+  readonly priority: number;
+  readonly weight: number;
+  /** How many connections this target is behind its share. See `pickTarget`. */
+  credit: number;
   isDown: boolean;
 }
 
@@ -32,11 +51,16 @@ export class Gateway {
   #listener: Listener | undefined;
   readonly #sockets = new Set<Socket>();
   readonly #retryTimer: NodeJS.Timeout;
-  #next = 0;
 
   constructor(options: GatewayOptions) {
     this.#options = options;
-    this.#targets = options.endpoints.map(parseTarget);
+    this.#targets = options.endpoints.map(({ url, priority = 0, weight = 0 }) => ({
+      ...parseAddress(url),
+      priority,
+      weight,
+      credit: 0,
+      isDown: false,
+    }));
     if (this.#targets.length === 0) throw new Error("no endpoints found");
     this.#retryTimer = setInterval(() => this.#retryAll(), options.retryDelayMs);
   }
@@ -47,7 +71,7 @@ export class Gateway {
    * would create a forwarding loop
    */
   async listen(address: string): Promise<number> {
-    const { host, port } = parseTarget(address);
+    const { host, port } = parseAddress(address);
     for (const target of this.#targets) {
       if (target.port !== port) continue;
       const [listenAddresses, targetAddresses] = await Promise.all([
@@ -66,7 +90,7 @@ export class Gateway {
       onSocket: (client) => this.#accept(client),
       onAcceptError: (error) => this.#options.log.warn("failed to accept a connection", { error }),
     });
-    return parseTarget(listener.address).port;
+    return parseAddress(listener.address).port;
   }
 
   close(): void {
@@ -84,13 +108,12 @@ export class Gateway {
 
   /** Connects the client to the next reachable target in `untried`, or disconnects it. */
   #forward(client: Socket, untried: readonly Target[]): void {
-    const up = untried.filter(({ isDown }) => !isDown);
-    const candidates = up.length > 0 ? up : untried;
-    const target = candidates[this.#next++ % candidates.length];
-    if (target === undefined || client.destroyed) {
+    if (untried.length === 0 || client.destroyed) {
       client.destroy();
       return;
     }
+    const up = untried.filter(({ isDown }) => !isDown);
+    const target = pickTarget(up.length > 0 ? up : untried);
     const others = untried.filter((candidate) => candidate !== target);
     // Keep dialing even if the client disconnects, so that a dead host is detected even when
     // clients have short timeouts. The last target has no dial timeout.
@@ -152,16 +175,40 @@ export class Gateway {
   }
 }
 
+/**
+ * Picks one of the candidates with the best priority, by smooth weighted round-robin: each of them
+ * earns its share of one connection, and the one with the most credit pays for the connection.
+ */
+function pickTarget(candidates: readonly Target[]): Target {
+  assert(candidates.length > 0, "there is no target to pick");
+  const bestPriority = candidates.reduce(
+    (best, { priority }) => Math.min(best, priority),
+    Infinity,
+  );
+  const group = candidates.filter(({ priority }) => priority === bestPriority);
+  const totalWeight = group.reduce((sum, { weight }) => sum + weight, 0);
+  const unweightedCount = group.filter(({ weight }) => weight === 0).length;
+  const shareOf = ({ weight }: Target): number => {
+    if (totalWeight === 0) return 1 / group.length;
+    if (weight === 0) return UNWEIGHTED_SHARE / unweightedCount;
+    return (weight / totalWeight) * (unweightedCount > 0 ? 1 - UNWEIGHTED_SHARE : 1);
+  };
+  for (const target of group) target.credit += shareOf(target);
+  const picked = group.reduce((best, target) => (target.credit > best.credit ? target : best));
+  picked.credit -= 1;
+  return picked;
+}
+
 /** Returns no addresses for a name that does not resolve yet. */
 function resolveAddresses(host: string): Promise<readonly string[]> {
   return lookupHost(host || "0.0.0.0").catch(() => []);
 }
 
 /** Splits `host:port` or a URL. @throws Error without a port */
-function parseTarget(text: string): Target {
+function parseAddress(text: string): Address {
   const address = text.replace(/^\w+:\/\//, "").replace(/\/.*$/, "");
   const colon = address.lastIndexOf(":");
   if (!/^:\d+$/.test(address.slice(colon))) throw new Error(`error parsing endpoint "${text}"`);
   const host = address.slice(0, colon).replace(/^\[|\]$/g, "");
-  return { address, host, port: Number(address.slice(colon + 1)), isDown: false };
+  return { address, host, port: Number(address.slice(colon + 1)) };
 }

@@ -78,7 +78,7 @@ async function startProxy(
 test("the gateway forwards connections and skips a member that is down", async () => {
   const port = await freePort();
   const gateway = new Gateway({
-    endpoints: [`127.0.0.1:${port}`, `http://${member.endpoint}`],
+    endpoints: [{ url: `127.0.0.1:${port}` }, { url: `http://${member.endpoint}` }],
     retryDelayMs: 20,
     log: silentLogger,
   });
@@ -89,7 +89,7 @@ test("the gateway forwards connections and skips a member that is down", async (
     client.close();
   }
   const second = new Gateway({
-    endpoints: [member.endpoint],
+    endpoints: [{ url: member.endpoint }],
     retryDelayMs: 1000,
     log: silentLogger,
   });
@@ -102,7 +102,7 @@ test("the gateway forwards connections and skips a member that is down", async (
   gateway.close();
   second.close();
   const loop = new Gateway({
-    endpoints: [`127.0.0.1:${port}`],
+    endpoints: [{ url: `127.0.0.1:${port}` }],
     retryDelayMs: 1000,
     log: silentLogger,
   });
@@ -418,8 +418,8 @@ test("a malformed request does not affect other requests", async () => {
 test("after a full outage, the gateway uses the first member that recovers", async () => {
   const port = await freePort();
   const options = { retryDelayMs: 3_600_000, log: silentLogger };
-  const gateway = new Gateway({ ...options, endpoints: [`127.0.0.1:${port}`] });
-  const recovered = new Gateway({ ...options, endpoints: [member.endpoint] });
+  const gateway = new Gateway({ ...options, endpoints: [{ url: `127.0.0.1:${port}` }] });
+  const recovered = new Gateway({ ...options, endpoints: [{ url: member.endpoint }] });
   after(() => gateway.close());
   after(() => recovered.close());
   const url = `http://127.0.0.1:${await gateway.listen("127.0.0.1:0")}/health`;

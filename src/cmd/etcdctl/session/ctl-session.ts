@@ -238,8 +238,9 @@ async function discover(console: Console, globals: CtlGlobals): Promise<readonly
   ).catch((error: Error) => {
     throw new Exit(ExitCode.Error, error.message);
   });
-  if (globals.insecureDiscovery.value) return found;
-  return found.filter((endpoint) => {
+  const urls = found.map(({ url }) => url);
+  if (globals.insecureDiscovery.value) return urls;
+  return urls.filter((endpoint) => {
     const isSecure = endpoint.startsWith("https:");
     if (!isSecure) console.err(`ignoring discovered insecure endpoint "${endpoint}"\n`);
     return isSecure;

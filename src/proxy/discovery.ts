@@ -1,0 +1,95 @@
+// Decides which of the endpoints in DNS SRV records a proxy uses. DNS responses can be forged, so
+// only TLS endpoints are accepted by default, and the gateway can also verify their certificates.
+// (The gRPC proxy verifies them anyway, on every connection.)
+
+import { X509Certificate } from "node:crypto";
+import { once } from "node:events";
+import { connect, type SecureContext } from "node:tls";
+import type { Logger } from "../base/log.ts";
+import { cachedSecureContext } from "../net/grpc/client-tls.ts";
+import { discoverEndpoints, type SrvEndpoint } from "../net/srv-endpoints.ts";
+import { sniOption, tcpOptions } from "../net/tcp.ts";
+import { hostnameError } from "../net/tls/certificate-checks.ts";
+import { readTlsFile } from "../net/tls/read-tls-file.ts";
+import { verificationError } from "../net/tls/tls-error-text.ts";
+
+/** How long an endpoint may take to complete the TLS handshake. etcd's dial timeout is the same. */
+const HANDSHAKE_TIMEOUT_MS = 5000;
+
+interface DiscoveryOptions {
+  readonly domain: string;
+  /** The suffix of the SRV service name, or "". */
+  readonly serviceName: string;
+  /** If true, every endpoint is accepted without a check. */
+  readonly isInsecure: boolean;
+  /** The CA bundle that must have signed the endpoints' certificates. "" skips the verification. */
+  readonly trustedCaFile: string;
+}
+
+/**
+ * Returns the acceptable endpoints, which may be none, and logs why the others were rejected.
+ * @throws Error (rejects) if the domain has no SRV records, or the CA bundle is unusable
+ */
+export async function discoverTrustedEndpoints(
+  { domain, serviceName, isInsecure, trustedCaFile }: DiscoveryOptions,
+  log: Logger,
+): Promise<SrvEndpoint[]> {
+  const found = await discoverEndpoints(domain, serviceName);
+  const fieldsOf = (endpoints: readonly SrvEndpoint[]) => ({
+    "srv-server": domain,
+    endpoints: endpoints.map(({ url }) => url),
+  });
+  log.info("discovered cluster from SRV", fieldsOf(found));
+  if (isInsecure) return found;
+  const context =
+    trustedCaFile === "" ? undefined : cachedSecureContext({ ca: readTlsFile(trustedCaFile) });
+  const problems = await Promise.all(
+    found.map(async ({ url }) => {
+      if (!url.startsWith("https:")) return `"${url}" is insecure`;
+      if (context === undefined) return undefined;
+      const describe = (error: Error): string => `"${url}" failed to dial (${error.message})`;
+      return verifyCertificate(url, domain, context).catch(describe);
+    }),
+  );
+  const trusted = found.filter((_, at) => problems[at] === undefined);
+  if (trusted.length < found.length) {
+    const error = problems.filter((problem) => problem !== undefined).join(",");
+    log.warn("failed to validate discovered endpoints", { ...fieldsOf(trusted), error });
+  } else log.info("using validated discovered SRV endpoints", fieldsOf(trusted));
+  return trusted;
+}
+
+/**
+ * Completes a TLS handshake. As between peers, the certificate may name either the host or the
+ * discovery domain.
+ *
+ * @throws Error (rejects) if the endpoint is unreachable or its certificate is not trusted
+ */
+async function verifyCertificate(
+  url: string,
+  domain: string,
+  secureContext: SecureContext,
+): Promise<void> {
+  // `URL` omits the default port.
+  const { hostname, port } = new URL(url);
+  const socket = connect({
+    ...tcpOptions(hostname, Number(port || 443)),
+    ...sniOption(hostname),
+    secureContext,
+    rejectUnauthorized: true,
+    checkServerIdentity: (_, { raw }) => {
+      const certificate = new X509Certificate(raw);
+      if (hostnameError(certificate, domain) === null) return undefined;
+      const reason = hostnameError(certificate, hostname);
+      return reason === null ? undefined : new Error(verificationError(reason));
+    },
+  });
+  const timer = setTimeout(() => socket.destroy(new Error("i/o timeout")), HANDSHAKE_TIMEOUT_MS);
+  try {
+    await once(socket, "secureConnect");
+  } finally {
+    clearTimeout(timer);
+    // A member that requires a client certificate rejects the connection after the handshake.
+    socket.on("error", () => {}).destroy();
+  }
+}
