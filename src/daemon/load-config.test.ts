@@ -913,6 +913,18 @@ test("a removed flag or variable names its replacement", async () => {
   assert.ok(JSON.stringify(lines).includes("was renamed to --corrupt-check-time"));
 });
 
+test("--root-password-file must hold a password that bcrypt can hash", async () => {
+  const file = join(root, "root-password");
+  const args = validArgs(`--root-password-file=${file}`);
+  assert.match(String(reason(await load(args))), /--root-password-file: open /);
+  for (const text of ["\n", "x".repeat(73)]) {
+    writeFileSync(file, text);
+    assert.match(String(reason(await load(args))), /must have 1 to 72 bytes/);
+  }
+  writeFileSync(file, " two words \n");
+  assert.equal((await load(args)).loaded?.rootPassword, " two words ");
+});
+
 test("--auto-join requires authenticated peers and an explicit initial cluster", async () => {
   const secretFile = join(root, "join-secret");
   const withSecret = ["--auto-join", `--auto-join-secret-file=${secretFile}`];

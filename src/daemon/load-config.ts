@@ -19,6 +19,7 @@ import { NodeDisk } from "../io/node-disk.ts";
 import { SystemClock } from "../io/system-clock.ts";
 import { lookupHost } from "../net/resolver.ts";
 import { isJwtMethod, JwtTokens } from "../server/auth/jwt.ts";
+import { MAX_PASSWORD_BYTES } from "../server/auth/passwords.ts";
 import type { AuthOptions, AutoJoinOptions, JwtOptions, MemberOptions } from "../server/options.ts";
 import { autoCompaction, parseRetention } from "./config/auto-compaction.ts";
 import { ADVERTISE_CLIENT_URLS_UNSET, checkConfig, checkListeners } from "./config/check-config.ts";
@@ -55,6 +56,8 @@ export interface LoadedConfig {
   readonly log: ProcessLogger;
   /** The auth token provider selected by --auth-token. */
   readonly tokens: AuthOptions["tokens"];
+  /** Undefined without --root-password-file. */
+  readonly rootPassword?: string | undefined;
   /** Undefined without --auto-join. */
   readonly autoJoin?: AutoJoinOptions | undefined;
   /** True if this member already has a WAL, in which case the initial cluster is ignored. */
@@ -124,12 +127,12 @@ export async function loadConfig(deps: ConfigDeps): Promise<LoadedConfig> {
   if (problem !== undefined || config === undefined) return abortStartup(problem ?? "", log);
   config = withDerivedDefaults(config, log);
   const memberInitialized = isMemberInitialized(config, deps.disk);
-  const { tokens, autoJoin } = checkStartupOptions(config, log);
+  const { tokens, rootPassword, autoJoin } = checkStartupOptions(config, log);
   inspectDataDirectory(config, deps.disk, log);
   const initialCluster = memberInitialized
     ? new Map()
     : await prepareCluster(config, deps.resolve, log);
-  const loaded = { config, log, tokens, autoJoin, memberInitialized, initialCluster };
+  const loaded = { config, log, tokens, rootPassword, autoJoin, memberInitialized, initialCluster };
   const aliasUrls = autoJoin && (await findAliasUrls(config, deps.resolve));
   return aliasUrls ? { ...loaded, autoJoin: { ...autoJoin, aliasUrls } } : loaded;
 }
@@ -317,21 +320,38 @@ function portToAdvertise(
 
 /**
  * Validates the options that etcd checks only when it starts the server. As in etcd, an error in
- * them is logged as a fatal "discovery failed", whatever its cause. Returns the auth token and
- * auto-join options, which involve reading key and secret files.
+ * them is logged as a fatal "discovery failed", whatever its cause. Returns the options that
+ * involve reading key and secret files.
  */
 function checkStartupOptions(
   config: EtcdConfig,
   log: ProcessLogger,
-): Pick<LoadedConfig, "tokens" | "autoJoin"> {
+): Pick<LoadedConfig, "tokens" | "rootPassword" | "autoJoin"> {
   try {
     checkListeners(config, log);
     // Called only to validate the retention.
     parseRetention(config.autoCompactionMode, config.autoCompactionRetention);
-    return { tokens: parseAuthToken(config.authToken, log), autoJoin: readAutoJoin(config) };
+    return {
+      tokens: parseAuthToken(config.authToken, log),
+      rootPassword: readRootPassword(config),
+      autoJoin: readAutoJoin(config),
+    };
   } catch (error) {
     if (!(error instanceof ParseError)) throw error;
     return log.fatal("discovery failed", { error: error.message });
+  }
+}
+
+/** Returns the content of --root-password-file without a final newline. @throws ParseError */
+function readRootPassword({ rootPasswordFile }: EtcdConfig): string | undefined {
+  if (rootPasswordFile === "") return undefined;
+  try {
+    const text = Buffer.from(readKeyFile(rootPasswordFile)!).toString();
+    const password = text.replace(/\r?\n$/, "");
+    if (password !== "" && Buffer.byteLength(password) <= MAX_PASSWORD_BYTES) return password;
+    throw new Error(`the password must have 1 to ${MAX_PASSWORD_BYTES} bytes`);
+  } catch (error) {
+    throw new ParseError(`--root-password-file: ${(error as Error).message}`);
   }
 }
 
@@ -593,7 +613,7 @@ function bcryptCostOrDefault(cost: number, log: Logger): number {
 
 /** `joined` is set only on the first start of a member that was added to an existing cluster. */
 export function memberOptions(
-  { config, tokens, autoJoin, log }: LoadedConfig,
+  { config, tokens, rootPassword, autoJoin, log }: LoadedConfig,
   { initialCluster, joined }: { initialCluster: ClusterUrls; joined: MemberOptions["joined"] },
 ): MemberOptions {
   return {
@@ -609,6 +629,7 @@ export function memberOptions(
       simpleTokenTtlMs: (config.authTokenTtlSeconds || DEFAULT_TOKEN_TTL_SECONDS) * 1000,
       clientCertAuth: config.tls.clientCertAuth,
       bcryptCost: bcryptCostOrDefault(config.bcryptCost, log),
+      rootPassword,
     },
     leaseCheckpoint: gateEnabled(config.featureGates, "LeaseCheckpoint"),
     compactHashCheckMs: gateEnabled(config.featureGates, "CompactHashCheck")

@@ -22,6 +22,8 @@ export interface AuthOptions {
   /** Accept the common name of a verified client certificate as the user name. */
   readonly clientCertAuth: boolean;
   readonly bcryptCost: number;
+  /** If set, the member is not ready until authentication is enabled. See root-password.ts. */
+  readonly rootPassword?: string | undefined;
 }
 
 export const DEFAULT_AUTH: AuthOptions = {

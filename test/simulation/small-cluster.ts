@@ -24,6 +24,7 @@ import { decodeWatchResponse } from "../../src/wire/generated/messages/rpc-watch
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { memberOptions } from "./member-options.ts";
+import { SimHasher } from "./sim-hasher.ts";
 import { urlOf } from "./sim-network.ts";
 import { FakeWatchSink } from "./watch-sink.ts";
 import { SimWorld } from "./world.ts";
@@ -116,6 +117,7 @@ export class SmallCluster {
       ...(this.memory === undefined ? {} : { memory: this.memory(at) }),
       backupStore: this.backupStore?.(io),
       io,
+      hasher: new SimHasher(io.clock),
       log: this.log,
       options: this.optionsOf(at, options),
       onFatal: (error) => this.onFatal(at, error),
@@ -216,8 +218,12 @@ export class SmallCluster {
       .filter((index) => index > 0);
   }
 
+  isReady(member: Member): boolean {
+    return this.#ready.has(member);
+  }
+
   awaitReady(): boolean {
-    return this.until(() => this.running.every((member) => this.#ready.has(member)));
+    return this.until(() => this.running.every((member) => this.isReady(member)));
   }
 
   awaitResponses(): boolean {

@@ -62,6 +62,8 @@ export interface EtcdConfig extends Required<Omit<MemberOptions, DerivedOption>>
   readonly autoJoin: boolean;
   /** "" means that only peer TLS authenticates join requests. */
   readonly autoJoinSecretFile: string;
+  /** "" means that authentication is left as it is. */
+  readonly rootPasswordFile: string;
   /** DNS domain whose SRV records list the members. "" disables DNS discovery. */
   readonly discoverySrv: string;
   readonly discoverySrvName: string;
@@ -664,6 +666,12 @@ const AUTH_FLAGS = {
     "bcrypt cost factor for password hashes. Each increment doubles the hashing time.",
   ),
   authTokenTtlSeconds: flag("auth-token-ttl", uint, 300, "Lifetime of a simple token in seconds."),
+  rootPasswordFile: flag(
+    "root-password-file",
+    text,
+    "",
+    "If authentication is disabled at startup, give root the password in this file and enable authentication before serving clients.",
+  ),
 };
 
 const SECURITY_FLAGS = {

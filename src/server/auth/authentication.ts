@@ -7,6 +7,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
+import { type Task, waitFor } from "../../io/task.ts";
 import { clientNetworkOf } from "../../net/remote-address.ts";
 import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
@@ -17,7 +18,7 @@ import { Errors } from "../../wire/errors.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Caller } from "../../wire/rpc.ts";
-import { RpcError } from "../../wire/status.ts";
+import { RpcError, RpcFailure } from "../../wire/status.ts";
 import { type AuthOptions, DEFAULT_AUTH } from "../options.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { JwtTokens } from "./jwt.ts";
@@ -187,6 +188,15 @@ export class Authentication implements AuthStoreListener {
     done: (result: string | RpcError) => void,
   ): void {
     this.#passwords.hash(password, callerNetworkOf(call), done);
+  }
+
+  /** Like `hashPassword`, for a password from the member's configuration. @throws RpcFailure */
+  hashOwnPassword(password: string): Task<string> {
+    return waitFor((resume) => {
+      this.#passwords.hash(password, /* host */ "", (result) =>
+        resume(result instanceof RpcError ? new RpcFailure(result) : result),
+      );
+    });
   }
 
   /**

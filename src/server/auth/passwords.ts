@@ -35,7 +35,7 @@ const MAX_COALESCED_CHECKS = 500;
 /** Maximum number of cached passwords. There is one 32-byte hash per user. */
 const MAX_CACHED_PASSWORDS = 10_000;
 /** Maximum length of a new password: bcrypt ignores all further bytes. */
-const MAX_PASSWORD_BYTES = 72;
+export const MAX_PASSWORD_BYTES = 72;
 
 const passwordTooLong = new RpcError(Code.Unknown, "bcrypt: password length exceeds 72 bytes");
 

@@ -411,7 +411,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // --- Membership
 
   const versionMonitor = new VersionMonitor({ ...env, network, state, admission, isLeader });
-  const publisher = new Publisher({ ...env, state, admission, onPublished: deps.onReady });
+  const publisher = new Publisher({ ...env, state, auth, admission, onPublished: deps.onReady });
   const peerStatus: PeerStatus = new PeerStatus({
     ...env,
     network,

@@ -1,5 +1,5 @@
 // Publishes a member's name and client URLs through Raft at startup. The member is not ready until
-// the entry is applied.
+// the entry is applied and, with --root-password-file, until authentication is enabled.
 //
 // Raft forwards a proposal to the leader only once, so it is lost if the connection breaks. A
 // member can also miss its own entry, if it receives a snapshot instead of the entries up to that
@@ -14,7 +14,9 @@ import type { State } from "../../state/state.ts";
 import { encodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { type InternalWriter, proposeInternal } from "../admission/internal-write.ts";
+import type { Authentication } from "../auth/authentication.ts";
 import type { MemberOptions } from "../options.ts";
+import { ensureAuthEnabled } from "./root-password.ts";
 
 interface PublisherDeps {
   readonly clock: Clock;
@@ -24,6 +26,7 @@ interface PublisherDeps {
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly state: State;
+  readonly auth: Pick<Authentication, "hashOwnPassword">;
   readonly admission: InternalWriter;
   /** Called when the name and client URLs are published and the member may serve requests. */
   readonly onPublished: () => void;
@@ -75,7 +78,7 @@ export class Publisher {
   }
 
   *#publish(): Task {
-    const { clock, tasks, clusterId, log, options, onPublished } = this.#deps;
+    const { clock, tasks, clusterId, log, options, state, onPublished } = this.#deps;
     const firstResendMs = options.electionMs * FIRST_RESEND_ELECTION_TIMEOUTS;
     let resendMs = firstResendMs;
     for (let count = 1; !this.#isPublished; count++) {
@@ -97,6 +100,10 @@ export class Publisher {
     }
     const fields = { ...this.#logFields(), "cluster-id": idText(clusterId) };
     log.info("published local member to cluster through raft", fields);
+    const rootPassword = options.auth?.rootPassword;
+    if (rootPassword !== undefined) {
+      yield* ensureAuthEnabled({ ...this.#deps, authStore: state.authStore }, rootPassword);
+    }
     onPublished();
   }
 

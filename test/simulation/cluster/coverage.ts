@@ -26,6 +26,7 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "removing a member that has lost its data": "member replaced",
   "removing a learner that has failed": "dead learner removed",
   "set aside the data of an evicted member": "rejoin after an eviction",
+  "setting the root password": "authentication enabled at startup",
   "saved a backup": "full backup",
   "backup failed": "full backup failed",
   "continuous backup failed": "archive failed",

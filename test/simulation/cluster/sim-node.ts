@@ -126,7 +126,10 @@ export class SimNode {
       const member = yield* openMember({
         io: { ...io, clock },
         log: this.#logger(),
-        options: { ...this.options, auth: AUTH },
+        options: {
+          ...this.options,
+          auth: { ...AUTH, rootPassword: this.options.auth?.rootPassword },
+        },
         hasher: new SimHasher(io.clock),
         backupStore: this.observer.backupStoreFor(io),
         onFatal: (error) => this.#exit(error),

@@ -3,7 +3,11 @@
 // their combinations more deeply than enabling everything. Limits are small, so that rare paths run
 // often.
 
-import type { BackupOptions, MemberOptions } from "../../../src/server/options.ts";
+import {
+  type BackupOptions,
+  DEFAULT_AUTH,
+  type MemberOptions,
+} from "../../../src/server/options.ts";
 import { type NetworkFaults, NO_FAULTS, RTT_20_MS } from "../sim-network.ts";
 import { SimRandom } from "../sim-random.ts";
 import type { Fate } from "../sim-tree.ts";
@@ -301,6 +305,9 @@ function drawFrom(root: SimRandom, seed: number, overrides: PlanOverrides): Plan
       archiveQueueBytes: root.fork("archive queue").pick([undefined, 2000]),
       walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),
       ...drawCatchUp(root.fork("catch-up")),
+      ...(operations.includes("auth") && root.fork("root password").oneIn(3)
+        ? { auth: { ...DEFAULT_AUTH, rootPassword: "root" } }
+        : {}),
       ...overrides.options,
     },
     network: drawNetwork(root.fork("network"), faults),
