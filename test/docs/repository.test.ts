@@ -36,13 +36,14 @@ function assertAbsent(targets: readonly TextFile[], pattern: RegExp, examples: s
 }
 
 test("files and symbols in the documentation exist", () => {
-  const deployment = ["deploy/alerts.yml", "deploy/values.yaml"];
+  const deployment = ["deploy/alerts.yml", "deploy/chart/values.yaml"];
   const configs = ["package.json", "biome.json", ...deployment].map(readTextFile);
   const tree = {
     paths: pathsAndFolders,
     words: new Set([...sources, ...configs].flatMap(({ text }) => text.match(/\w+/g) ?? [])),
   };
-  const pages = markdown.filter(({ path }) => !path.startsWith("bench/"));
+  // The Bitnami guide names the values of another project's chart.
+  const pages = markdown.filter(({ path }) => !/^(bench\/|docs\/guides\/bitnami)/.test(path));
   assert.notEqual(pages.length, 0);
   assertNone(pages.flatMap((page) => checkPage(page, tree)));
 });
@@ -78,7 +79,7 @@ test("both packages and the binaries have the same version", () => {
 });
 
 test("the Helm chart selects this version's image", () => {
-  const { text } = readTextFile("deploy/Chart.yaml");
+  const { text } = readTextFile("deploy/chart/Chart.yaml");
   assert.ok(text.includes(`\nappVersion: ${ETCD_VERSION}-quorate${PRODUCT_VERSION}\n`));
 });
 

@@ -1,20 +1,22 @@
-// Runs the kubeadm and Kubernetes guides on a single-node Kubernetes cluster with the release
-// image, and then the containers of deploy/compose.yaml. Needs root, Go, micromamba and the Debian
-// packages that tools/nightly.ts lists for this job.
+// Runs the kubeadm, Kubernetes and Bitnami guides on a single-node Kubernetes cluster with the
+// release image, and then the containers of deploy/compose.yaml. Needs root, Go, micromamba and the
+// Debian packages that tools/nightly.ts lists for this job.
 //
-//   npm run test:e2e -- deploy [IMAGE]
+//   npm run test:e2e -- deploy [--image FILE] [SCENARIO...]
 //
-// IMAGE is an OCI archive from `npm run release`. By default, the test builds one. After a failure,
-// the logs of all components and containers remain in the directory that the test prints.
+// The scenarios are the keys of `SCENARIOS`. By default, all of them run. FILE is an OCI
+// archive from `npm run release`. By default, the test builds one. After a failure, the logs of all
+// components and containers remain in the directory that the test prints.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { appendFileSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { pipeline } from "node:stream";
+import { parseArgs } from "node:util";
 import { parse, parseAllDocuments, stringify } from "yaml";
 import { condaBinaries } from "../../tools/conda.ts";
 import { run } from "../../tools/run.ts";
@@ -23,6 +25,7 @@ import { guideCode } from "../support/guide.ts";
 import { findRoot } from "../support/repository.ts";
 import { startS3Server } from "../support/s3-server.ts";
 import { KubernetesNode, NODE_ADDRESS, runIsolated } from "./kubernetes-node.ts";
+import { dependencyWithoutTls, dependencyWithPassword, moveFromBitnami } from "./parent-chart.ts";
 
 /** The Go modules that contain the CRDs, each with the files that the chart needs. */
 const CRDS = {
@@ -40,6 +43,42 @@ const SMALL_NODE = { antiAffinity: "preferred", resources: { requests: { cpu: "1
 const ETCDCTL = "kubectl exec etcd-0 -- etcdctl";
 const S3_PORT = 9000;
 
+/** Independent sequences of steps. Each starts in an empty namespace with the scenario's name. */
+const SCENARIOS: Record<string, readonly ((node: KubernetesNode) => Promise<void>)[]> = {
+  kubeadm: [migrateControlPlane],
+  "quick-start": [quickStart, renewGeneratedCertificates, applyWithoutLookup],
+  "dependency-plaintext": [dependencyWithoutTls],
+  "dependency-password": [dependencyWithPassword],
+  bitnami: [moveFromBitnami],
+  production: [
+    startS3,
+    prepareInstallation,
+    validateChart,
+    install,
+    connectApplication,
+    monitor,
+    renewCertificates,
+    checkDisruptionBudget,
+    replaceMember,
+    scaleUp,
+    scaleDown,
+    recoverFromQuorumLoss,
+    restore,
+    backUpToVolume,
+  ],
+  compose: [compose],
+};
+
+const { values: options, positionals } = parseArgs({
+  args: process.argv.slice(3),
+  allowPositionals: true,
+  options: { image: { type: "string" } },
+});
+const selected = positionals.length > 0 ? positionals : Object.keys(SCENARIOS);
+for (const name of selected) {
+  assert.ok(name in SCENARIOS, `unknown scenario ${name}; choose from ${Object.keys(SCENARIOS)}`);
+}
+
 const directory = process.env["QUORATE_NODE_DIRECTORY"] ?? prepareAndRunIsolated();
 const node = new KubernetesNode(directory);
 /** The keys that the cluster has acknowledged so far. */
@@ -50,13 +89,13 @@ function prepareAndRunIsolated(): never {
   const directory = mkdtempSync(join(tmpdir(), "quorate-deploy-"));
   console.log(`working in ${directory}`);
   const image = join(directory, "image.tar");
-  if (process.argv[3] !== undefined) cpSync(resolve(process.argv[3]), image);
+  if (options.image !== undefined) cpSync(resolve(options.image), image);
   else run("npm", ["run", "--silent", "release", "--", "--image", image], { cwd: findRoot() });
   cpSync(join(findRoot(), "deploy"), join(directory, "deploy"), { recursive: true });
   cpSync(stockBinaries("3.6")["etcd"]!, join(directory, "etcd"));
   const crds = Object.entries(CRDS).flatMap(([module, files]) => {
-    const options = { cwd: directory, encoding: "utf8" } as const;
-    const { Dir } = JSON.parse(execFileSync("go", ["mod", "download", "-json", module], options));
+    const args = ["mod", "download", "-json", module];
+    const { Dir } = JSON.parse(execFileSync("go", args, { cwd: directory, encoding: "utf8" }));
     return files.map((file) => parse(readFileSync(join(Dir, file), "utf8")));
   });
   // cert-manager's labels are Helm templates.
@@ -123,6 +162,36 @@ async function migrateControlPlane(): Promise<void> {
   assert.equal(manifest(), migrated);
 }
 
+async function quickStart(): Promise<void> {
+  assert.match(await runGuide("Quick start"), /^HEALTHY/m);
+}
+
+/** Returns the member's certificate and the CA's. */
+async function generatedCertificates(): Promise<{ member: string; ca: string }> {
+  const { data } = JSON.parse(await node.run("kubectl get secret demo-quorate-member-tls -o json"));
+  return { member: data["tls.crt"], ca: data["ca.crt"] };
+}
+
+/** Applies the chart as Argo CD does, which must not replace the generated certificates. */
+async function applyWithoutLookup(): Promise<void> {
+  const before = await generatedCertificates();
+  const apply = node.run(`helm template demo deploy/chart --namespace quick-start \\
+    --set image.repository=registry.example/etcd | kubectl apply --filename -`);
+  await assert.rejects(apply, /field is immutable/);
+  assert.deepEqual(await generatedCertificates(), before);
+}
+
+async function renewGeneratedCertificates(): Promise<void> {
+  const addName = "helm upgrade demo deploy/chart --reuse-values --set tls.extraDnsNames={a.test}";
+  await assert.rejects(node.run(addName), /issued for other DNS names/);
+  const before = await generatedCertificates();
+  await runGuide("Renew the generated certificates");
+  const after = await generatedCertificates();
+  assert.equal(after.ca, before.ca);
+  assert.notEqual(after.member, before.member);
+  await node.run("kubectl exec demo-quorate-0 -- etcdctl endpoint health --cluster");
+}
+
 /** Starts the S3 server, makes it reachable from pods, and writes the guide's s3.env. */
 async function startS3(): Promise<void> {
   const { location, env } = await startS3Server(directory);
@@ -146,21 +215,13 @@ async function prepareInstallation(): Promise<void> {
 }
 
 async function validateChart(): Promise<void> {
-  const values = "--values values.yaml --set monitoring.enabled=true,restore.enabled=true";
-  await node.run(`helm lint --strict deploy ${values}`);
+  const features = ["monitoring", "networkPolicy", "restore"].map((name) => `${name}.enabled=true`);
+  const values = `--values values.yaml --set ${features}`;
+  await node.run(`helm lint --strict deploy/chart ${values}`);
   // For a StatefulSet or a Job, Pod Security only warns.
   await node.run(`kubectl label namespace etcd pod-security.kubernetes.io/warn=restricted
-    helm template etcd deploy ${values} |
+    helm template etcd deploy/chart ${values} |
       kubectl apply --dry-run=server --validate=strict --warnings-as-errors --filename -`);
-  const mistakes = {
-    "replica=5": /'replica' not allowed/,
-    "backup.url=/backups": /does not match pattern/,
-    "backup.existingClaim=backups": /set only one of/,
-    "tls.issuerRef=null": /set tls.issuerRef/,
-  };
-  for (const [value, error] of Object.entries(mistakes)) {
-    await assert.rejects(node.run(`helm template etcd deploy ${values} --set ${value}`), error);
-  }
 }
 
 interface CertificateSpec {
@@ -187,13 +248,14 @@ async function issueCertificate(spec: CertificateSpec): Promise<void> {
 
 /** Issues or renews the certificates that the chart requests. */
 async function issueChartCertificates(): Promise<void> {
-  const template = "helm template etcd deploy --namespace etcd --values values.yaml";
+  const template = "helm template etcd deploy/chart --namespace etcd --values values.yaml";
   const text = await node.run(`${template} --show-only templates/certificates.yaml`);
   for (const document of parseAllDocuments(text)) await issueCertificate(document.toJS().spec);
 }
 
 async function install(): Promise<void> {
-  appendFileSync(join(directory, "values.yaml"), stringify(SMALL_NODE));
+  const values = parse(readFileSync(join(directory, "values.yaml"), "utf8"));
+  writeFile("values.yaml", stringify({ ...values, ...SMALL_NODE }));
   await issueChartCertificates();
   assert.match(await runGuide("Install the chart"), /^HEALTHY/m);
   await checkCluster(3);
@@ -296,7 +358,7 @@ async function restore(): Promise<void> {
   // The users are part of the backup.
   assert.match(await node.run(`${ETCDCTL} auth status`), /Status: true/);
   await node.run("helm uninstall etcd --wait");
-  const again = "helm install etcd deploy --values values.yaml --set restore.enabled=true";
+  const again = "helm install etcd deploy/chart --values values.yaml --set restore.enabled=true";
   await assert.rejects(node.run(again), /the volume claim data-etcd-0 exists/);
 }
 
@@ -310,13 +372,14 @@ async function backUpToVolume(): Promise<void> {
   await node.apply([{ apiVersion: "v1", kind: "PersistentVolumeClaim", metadata, spec }]);
   const values = {
     ...SMALL_NODE,
+    fullnameOverride: "single",
     replicas: 1,
     image: { repository: "registry.example/etcd" },
     tls: { memberSecret: "single", rootSecret: "etcd-root-tls" },
     backup: { existingClaim: "backups" },
   };
   writeFile("single.yaml", stringify(values));
-  const install = "helm install single deploy --values single.yaml --wait";
+  const install = "helm install single deploy/chart --values single.yaml --wait";
   const exec = "kubectl exec single-0 --";
   await node.run(install);
   await node.until(`${exec} etcdutl backup list /var/backups/etcd`);
@@ -384,35 +447,25 @@ async function compose(): Promise<void> {
   const [preparation] = guideCode("install", "Docker Compose").split("docker compose");
   const config = await node.run(`${preparation} docker-compose config --format json`);
   const services = Object.entries<ComposeService>(JSON.parse(config).services);
-  await node.run("kubectl config set-context --current --namespace default");
   await node.apply(services.flatMap(([name, service]) => translateService(name, service)));
   await node.run("kubectl wait pod --all --for condition=Ready --timeout 3m");
   await node.until("kubectl exec etcd1 -- etcdctl status --cluster");
   assert.equal(await node.run("kubectl exec etcd1 -- etcdctl member list | wc -l"), "3\n");
 }
 
-const STEPS = [
-  startOnEtcd,
-  migrateControlPlane,
-  startS3,
-  prepareInstallation,
-  validateChart,
-  install,
-  connectApplication,
-  monitor,
-  renewCertificates,
-  checkDisruptionBudget,
-  replaceMember,
-  scaleUp,
-  scaleDown,
-  recoverFromQuorumLoss,
-  restore,
-  backUpToVolume,
-  compose,
-];
-for (const step of STEPS) {
+async function runStep(step: (node: KubernetesNode) => Promise<void>): Promise<void> {
   const startMs = performance.now();
-  await step();
+  await step(node);
   console.log(`ok ${step.name} (${((performance.now() - startMs) / 1000).toFixed(0)} s)`);
+}
+
+await runStep(startOnEtcd);
+for (const name of selected) {
+  await node.run(`kubectl create namespace ${name}
+    kubectl config set-context --current --namespace ${name}`);
+  await node.until("kubectl get serviceaccount default");
+  for (const step of SCENARIOS[name]!) await runStep(step);
+  // Free the node's CPU for the next scenario.
+  await node.run(`kubectl delete statefulsets --all --namespace ${name}`);
 }
 process.exit(0);

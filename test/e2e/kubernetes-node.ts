@@ -21,7 +21,7 @@ const PAUSE_IMAGE = "registry.example/pause:1";
 const KUBECONFIG = "/etc/kubernetes/super-admin.conf";
 const COMMAND_TIMEOUT_MS = 400_000;
 /** Enough for every claim of a test run, because released volumes are not reused. */
-const VOLUME_COUNT = 20;
+const VOLUME_COUNT = 40;
 
 /** Runs this program again in new namespaces, with additional variables. Returns its exit code. */
 export function runIsolated(variables: Readonly<Record<string, string>>): number {

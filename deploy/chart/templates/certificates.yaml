@@ -1,32 +1,24 @@
-{{- if .Values.tls.issuerRef }}
-{{- $service := printf "%s.%s.svc" .Release.Name .Release.Namespace }}
-# All members share one certificate. Its wildcard name stays valid when the cluster is scaled.
+{{- if and .Values.tls.enabled .Values.tls.issuerRef }}
+{{- $fullname := include "quorate.fullname" . }}
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ .Release.Name }}-member
+  name: {{ $fullname }}-member
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
 spec:
   secretName: {{ include "quorate.memberSecret" . }}
-  commonName: {{ .Release.Name }}-member
+  commonName: {{ $fullname }}-member
   dnsNames:
-    - "*.{{ include "quorate.domain" . }}"
-    - {{ .Release.Name }}
-    - {{ .Release.Name }}.{{ .Release.Namespace }}
-    - {{ $service }}
-    - {{ $service }}.{{ .Values.clusterDomain }}
-    {{- range .Values.tls.extraDnsNames }}
-    - {{ . | quote }}
-    {{- end }}
+    {{- include "quorate.dnsNames" . | nindent 4 }}
   usages: [digital signature, server auth, client auth]
   {{- include "quorate.certificateSpec" . | nindent 2 }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ .Release.Name }}-root
+  name: {{ $fullname }}-root
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}

@@ -1,5 +1,11 @@
 # Values of the Helm chart. docs/guides/kubernetes.md explains how to install and operate it.
-# You must set image.repository, and either tls.issuerRef or both tls.memberSecret and tls.rootSecret.
+# Only image.repository is required.
+
+# Resources are named RELEASE-quorate, or RELEASE-ALIAS in a dependency. The comments below call this
+# name FULLNAME. nameOverride replaces its second part, and fullnameOverride all of it. The name cannot be
+# changed after installation.
+nameOverride: ""
+fullnameOverride: ""
 
 # Three members tolerate one failure, and five tolerate two. Before you lower this number, remove
 # the surplus members with `etcdctl member remove`.
@@ -13,16 +19,29 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Clients and peers always use TLS.
+# Unless you set issuerRef, or memberSecret and rootSecret, the chart generates a CA and certificates.
 tls:
+  # If false, clients and peers use plaintext. This cannot be changed after installation.
+  enabled: true
+  # If false, clients need no certificate. Set auth.rootPasswordSecret too, or any client has full access.
+  clientCertAuth: true
   # A cert-manager issuer, such as {name: etcd-ca}. If set, the chart requests both certificates.
   issuerRef: {}
-  # Additional names in the member certificate that the chart requests.
+  # Additional names in the member certificate that the chart requests or generates.
   extraDnsNames: []
-  # The Secret with the members' tls.crt, tls.key and ca.crt. Default: RELEASE-member-tls.
+  # The Secret with the members' tls.crt, tls.key and ca.crt. Default: FULLNAME-member-tls.
   memberSecret: ""
-  # The Secret with the client certificate that etcdctl uses in the pods. Default: RELEASE-root-tls.
+  # The Secret with the client certificate that etcdctl uses in the pods. Default: FULLNAME-root-tls.
   rootSecret: ""
+
+auth:
+  # A Secret with root's password, without a trailing newline. If set, the members enable authentication
+  # before they serve any client. Changing the Secret later does not change the password.
+  rootPasswordSecret: ""
+  rootPasswordKey: password
+  # Without TLS, members sign their join requests with the key "secret" of this Secret, which must have
+  # at least 16 bytes. Default: the chart generates FULLNAME-join.
+  joinSecret: ""
 
 # The volume of each member. Kubernetes does not allow you to change these values after installation.
 storage:
@@ -73,17 +92,33 @@ monitoring:
 
 # "required" runs at most one member per node. "preferred" also works with fewer nodes than members,
 # but the failure of one node can then cause quorum loss.
-antiAffinity: required
+antiAffinity: preferred
+# A podAntiAffinity here replaces the one that antiAffinity selects.
+affinity: {}
+# A constraint without a labelSelector applies to the members.
+topologySpreadConstraints: []
 podDisruptionBudget:
   enabled: true
+
+# Limits incoming connections. Only members can reach the peer port.
+networkPolicy:
+  enabled: false
+  # The NetworkPolicy peers that can reach the client port. Default: all pods in this namespace.
+  clientsFrom: [{ podSelector: {} }]
+  # The peers that can reach the metrics port. Default: all pods in all namespaces.
+  metricsFrom: [{ namespaceSelector: {} }]
 
 # Additional server flags, such as --quota-backend-bytes=4294967296, and environment variables.
 extraArgs: []
 extraEnv: []
+# Additional volumes of the members and the restore Job, for example with the CA of an S3 server.
+extraVolumes: []
+extraVolumeMounts: []
 
 clusterDomain: cluster.local
 nodeSelector: {}
 podAnnotations: {}
+podLabels: {}
 priorityClassName: ""
 # An existing service account, for example one that is bound to a cloud role for backups.
 serviceAccountName: ""

@@ -4,15 +4,16 @@ empty and join that member. Both resources are pre-install hooks, so the restore
 and finishes before any member starts.
 */}}
 {{- if and .Values.restore.enabled .Release.IsInstall }}
+{{- $fullname := include "quorate.fullname" . }}
 {{- range until (int .Values.replicas) }}
-{{- $claim := printf "data-%s-%d" $.Release.Name . }}
+{{- $claim := printf "data-%s-%d" $fullname . }}
 {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
 {{- fail (printf "cannot restore because the volume claim %s exists; use another release name, or delete the claim" $claim) }}
 {{- end }}
 {{- end }}
 {{- $location := include "quorate.backupLocation" . | required "a restore needs backup.url or backup.existingClaim" }}
-{{- $member := printf "%s-0" .Release.Name }}
-{{- $peerUrl := printf "https://%s.%s:2380" $member (include "quorate.domain" .) }}
+{{- $member := printf "%s-0" $fullname }}
+{{- $peerUrl := printf "%s://%s.%s:2380" (include "quorate.scheme" .) $member (include "quorate.domain" .) }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -31,7 +32,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .Release.Name }}-restore
+  name: {{ $fullname }}-restore
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
@@ -44,9 +45,17 @@ metadata:
 spec:
   backoffLimit: 0
   template:
+    metadata:
+      labels:
+        {{- include "quorate.podLabels" (dict "root" . "component" "restore") | nindent 8 }}
     spec:
       restartPolicy: Never
       {{- include "quorate.podSpec" . | nindent 6 }}
+      {{- with (.Values.affinity).nodeAffinity }}
+      # The volume may be bound to the node on which this pod runs.
+      affinity:
+        nodeAffinity: {{ toJson . }}
+      {{- end }}
       containers:
         - name: restore
           {{- include "quorate.container" . | nindent 10 }}
@@ -89,6 +98,9 @@ spec:
             {{- if .Values.backup.existingClaim }}
             - { name: backups, mountPath: /var/backups/etcd, readOnly: true }
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: data
           persistentVolumeClaim: { claimName: data-{{ $member }} }
@@ -97,6 +109,9 @@ spec:
         {{- with .Values.restore.ageIdentitySecret }}
         - name: age
           secret: { secretName: {{ . | quote }}, defaultMode: 288 } # 0440
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
         {{- with .Values.backup.existingClaim }}
         - name: backups

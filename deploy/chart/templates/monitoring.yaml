@@ -4,7 +4,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "quorate.fullname" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- toYaml $labels | nindent 4 }}
@@ -33,7 +33,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "quorate.fullname" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- toYaml $labels | nindent 4 }}

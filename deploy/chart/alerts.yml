@@ -1,0 +1,284 @@
+# Generated from deploy/alerts.yml by `npm run gen:docs`. Do not edit.
+
+# Prometheus alert rules for Quorate. The scrape job's name must contain "etcd".
+#
+# docs/guides/monitoring.md explains the alerts. Each runbook_url is a path in the source tree, and
+# `etcdctl runbook NAME` prints the same page. Prefix the paths with the URL of your own copy.
+#
+# For contributors: a number followed by "# threshold: NAME" is generated from
+# src/base/health-thresholds.ts, which `etcdctl status` and the console use too. Change it there and
+# run `REWRITE=1 npm test -- test/integration/operate/alerts`, then `promtool test rules deploy/alerts.test.yml`.
+groups:
+  - name: etcd
+    rules:
+      # Quorum and membership.
+      - alert: EtcdNoQuorum
+        expr: avg by (job) (up{job=~".*etcd.*"}) <= 0.5
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus cannot scrape a majority of the members, so quorum may be lost.
+          runbook_url: docs/runbooks/quorum-loss.md
+      - alert: EtcdNoLeader
+        expr: max by (job) (etcd_server_has_leader) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: No member that Prometheus can scrape has a leader.
+          runbook_url: docs/runbooks/no-leader.md
+      - alert: EtcdSplitBrain
+        expr: sum by (job) (etcd_server_is_leader) > 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} members are leaders at the same time."
+          runbook_url: docs/runbooks/split-brain.md
+      - alert: EtcdMembersDown
+        expr: count by (job) (up{job=~".*etcd.*"} == 0) > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus cannot scrape {{ $value }} of the members."
+          runbook_url: docs/runbooks/member-down.md
+      - alert: EtcdMemberWithoutLeader
+        expr: etcd_server_has_leader == 0 and on (job) max by (job) (etcd_server_has_leader) == 1
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no leader although other members do. It may be partitioned."
+          runbook_url: docs/runbooks/member-down.md
+      - alert: EtcdMemberLagging
+        expr: |
+          quorate_follower_lag_entries > 10000 # threshold: raftLagWarningEntries
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.member }} is {{ $value }} Raft entries behind the leader."
+          runbook_url: docs/runbooks/slow-disk.md
+      - alert: EtcdFrequentLeaderChanges
+        expr: |
+          max by (job) (increase(
+            etcd_server_leader_changes_seen_total[15m] # threshold: leaderChangesWindowMinutes
+          )) > 3 # threshold: leaderChangesWarningCount
+        labels: { severity: warning }
+        annotations:
+          summary: The leader has changed {{ $value | humanize }} times recently.
+          runbook_url: docs/runbooks/no-leader.md
+      - alert: EtcdMemberRestarting
+        expr: |
+          changes(
+            process_start_time_seconds{job=~".*etcd.*"}[15m] # threshold: restartsWindowMinutes
+          ) > 3 # threshold: restartsWarningCount
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times recently."
+          runbook_url: docs/runbooks/member-down.md
+      - alert: EtcdConfigDrift
+        expr: count by (job, flag) (count by (job, flag, value) (quorate_setting_info)) > 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: The members have different values of --{{ $labels.flag }}.
+          runbook_url: docs/runbooks/config-drift.md
+
+      # Data and capacity.
+      - alert: EtcdMemberDiverged
+        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: A member has diverged from the others, and writes are rejected.
+          runbook_url: docs/runbooks/corrupted-member.md
+      - alert: EtcdDataMismatch
+        expr: max by (job) (quorate_diverged_members) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Members have different data, and automatic repair has not resolved the mismatch.
+          runbook_url: docs/runbooks/corrupted-member.md
+      - alert: EtcdMemberQuarantined
+        expr: quorate_quarantined == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is out of service because its database is corrupted."
+          runbook_url: docs/runbooks/corrupted-member.md
+      - alert: EtcdDiskStalled
+        expr: quorate_disk_stalled == 1
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve requests because its disk is stalled."
+          runbook_url: docs/runbooks/stalled-disk.md
+      - alert: EtcdMemberRepaired
+        expr: |
+          time() - (quorate_last_repair_timestamp_seconds > 0) < 86400 # threshold: repairWarningSeconds
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has repaired its corrupted database. Check its disk and memory."
+          runbook_url: docs/runbooks/corrupted-member.md
+      - alert: EtcdNoSpace
+        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The backend quota is exhausted, and writes are rejected.
+          runbook_url: docs/runbooks/database-space.md
+      - alert: EtcdResourceExhaustionImminent
+        expr: |
+          quorate_resource_exhaustion_seconds{kind!="prefix-quota"} < 86400 # threshold: exhaustionCriticalSeconds
+          and quorate_resource_usage_ratio >= 0.5 # threshold: exhaustionCriticalMinRatio
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: &exhaustion >-
+            {{ $labels.kind }}{{ with $labels.scope }} {{ . }}{{ end }} on {{ $labels.instance }}
+            is projected to run out in {{ $value | humanizeDuration }}.
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdResourceExhaustionProjected
+        expr: |
+          quorate_resource_exhaustion_seconds < 345600 # threshold: exhaustionWarningSeconds
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: *exhaustion
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdResourceUsageHigh
+        expr: |
+          quorate_resource_usage_ratio >= 0.9 # threshold: usageWarningRatio
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.kind }}{{ with $labels.scope }} {{ . }}{{ end }} on {{ $labels.instance }}
+            is at {{ $value | humanizePercentage }} of its limit.
+          runbook_url: docs/runbooks/{{ $labels.runbook }}.md
+      - alert: EtcdMemoryExhausted
+        expr: quorate_memory_pressure == 2
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is low on memory and is rejecting new keys and leases."
+          runbook_url: docs/runbooks/memory.md
+      - alert: EtcdMemoryHigh
+        expr: quorate_memory_pressure == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is close to rejecting new keys and leases for lack of memory."
+          runbook_url: docs/runbooks/memory.md
+      - alert: EtcdThrottleLongLived
+        expr: max by (job) (quorate_throttles_active) > 0
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: A client has been throttled for more than two hours.
+          runbook_url: docs/runbooks/runaway-client.md
+      - alert: EtcdBackupFailing
+        expr: quorate_backup_failing == 1
+        labels: { severity: warning }
+        annotations:
+          summary: The last backup of {{ $labels.instance }} failed, is overdue or cannot be checked.
+          runbook_url: docs/runbooks/backup-failed.md
+      - alert: EtcdBackupLost
+        expr: quorate_backup_lost == 1
+        labels: { severity: warning }
+        annotations:
+          summary: Backups of {{ $labels.instance }} have disappeared from the destination.
+          runbook_url: docs/runbooks/backup-failed.md
+      - alert: EtcdContinuousBackupFailing
+        expr: quorate_backup_continuous_failing == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The continuous backup of {{ $labels.instance }} is behind.
+          runbook_url: docs/runbooks/backup-failed.md
+
+      # Certificates.
+      - alert: EtcdCertificateExpiryImminent
+        expr: |
+          quorate_certificate_expiry_timestamp_seconds - time() < 43200 # threshold: certificateCriticalSeconds
+        labels: { severity: critical }
+        annotations:
+          summary: &expiry >-
+            A certificate in {{ $labels.file }} on {{ $labels.instance }}
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired or is missing{{ end }}.
+          runbook_url: docs/runbooks/certificates.md
+      - alert: EtcdCertificateExpiring
+        expr: |
+          quorate_certificate_expiry_timestamp_seconds - time() < 2592000 # threshold: certificateWarningSeconds
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: *expiry
+          runbook_url: docs/runbooks/certificates.md
+      - alert: EtcdClientCertificateExpiring
+        expr: |
+          quorate_client_certificate_expiry_timestamp_seconds - time() < 2592000 # threshold: certificateWarningSeconds
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            The certificate of a client of {{ $labels.instance }} expires in
+            {{ $value | humanizeDuration }}. "etcdctl status" names the client.
+          runbook_url: docs/runbooks/certificates.md
+
+      # Requests. Reads and writes are separate, because successful reads would hide that every
+      # write is failing.
+      - record: job_code:quorate:requests:increase5m
+        expr: |
+          sum by (job, grpc_code) (increase(grpc_server_handled_total{job=~".*etcd.*",
+            grpc_method=~"Range|RangeStream"}[5m]))
+        labels: { type: read }
+      - record: job_code:quorate:requests:increase5m
+        expr: |
+          sum by (job, grpc_code) (increase(grpc_server_handled_total{job=~".*etcd.*",
+            grpc_method=~"Put|Txn|DeleteRange|LeaseGrant|LeaseRevoke"}[5m]))
+        labels: { type: write }
+      - record: job:quorate:failed_requests:ratio5m
+        expr: |
+          (
+            sum by (job, type) (job_code:quorate:requests:increase5m{
+              grpc_code=~"Unknown|DeadlineExceeded|ResourceExhausted|Internal|Unavailable|DataLoss"})
+            >= 10 # threshold: failedRequestsMinCount
+          )
+          / sum by (job, type) (job_code:quorate:requests:increase5m)
+      - alert: EtcdMostRequestsFailing
+        expr: |
+          job:quorate:failed_requests:ratio5m > 0.5 # threshold: failedRequestsCriticalRatio
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: &failing "{{ $value | humanizePercentage }} of {{ $labels.type }}s are failing."
+          runbook_url: docs/runbooks/failed-requests.md
+      - alert: EtcdRequestsFailing
+        expr: |
+          job:quorate:failed_requests:ratio5m > 0.05 # threshold: failedRequestsWarningRatio
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: *failing
+          runbook_url: docs/runbooks/failed-requests.md
+
+      # Latency.
+      - alert: EtcdSlowDisk
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (
+            rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])
+          )) > 0.1 # threshold: walFsyncWarningSeconds
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
+          runbook_url: docs/runbooks/slow-disk.md
+      - alert: EtcdLeaderLeftBadDisk
+        expr: increase(quorate_leadership_transfers_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has given up leadership ({{ $labels.reason }})."
+          runbook_url: docs/runbooks/slow-disk.md
+      - alert: EtcdEventLoopStalls
+        expr: |
+          quorate_event_loop_longest_task_seconds > 0.25 # threshold: stallWarningSeconds
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The event loop of {{ $labels.instance }} is stalling for {{ $value | humanizeDuration }} at a time.
+          runbook_url: docs/runbooks/runaway-client.md
