@@ -81,6 +81,55 @@ groups:
           summary: The members have different values of --{{ $labels.flag }}.
           runbook_url: docs/runbooks/config-drift.md
 
+      # The network and the hosts.
+      - alert: EtcdPeerLinkDown
+        expr: quorate_peer_silent == 1 and on (job, member) quorate_peer_silent == 0 unless quorate_peer_one_way == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.member }}, although another member can."
+          runbook_url: docs/runbooks/network.md
+      - alert: EtcdPeerLinkOneWay
+        expr: quorate_peer_one_way == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.member }}, but is receiving its requests."
+          runbook_url: docs/runbooks/network.md
+      - alert: EtcdPeerLinkLossy
+        expr: |
+          quorate_peer_disruptions > 2 # threshold: linkDisruptionsWarningCount
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: The network between {{ $labels.instance }} and {{ $labels.member }} is losing packets or flapping.
+          runbook_url: docs/runbooks/network.md
+      - alert: EtcdPeerLinkSlow
+        expr: |
+          quorate_peer_round_trip_seconds > 0.1 # threshold: roundTripWarningSeconds
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: A round trip from {{ $labels.instance }} to {{ $labels.member }} takes {{ $value | humanizeDuration }}.
+          runbook_url: docs/runbooks/network.md
+      - alert: EtcdCpuStarvation
+        expr: |
+          quorate_cpu_starvation_ratio > 0.15 # threshold: starvationWarningRatio
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is waiting for a CPU {{ $value | humanizePercentage }} of the time."
+          runbook_url: docs/runbooks/cpu-starvation.md
+      - alert: EtcdClockSkew
+        expr: |
+          min by (job, instance) (abs(quorate_peer_clock_offset_seconds) and quorate_peer_silent == 0)
+          > 1 # threshold: clockSkewWarningSeconds
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: The clock of {{ $labels.instance }} differs from its peers' clocks by {{ $value | humanizeDuration }}.
+          runbook_url: docs/runbooks/clock-skew.md
+
       # Data and capacity.
       - alert: EtcdMemberDiverged
         expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) > 0
