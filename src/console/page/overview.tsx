@@ -215,7 +215,7 @@ function BackupTile({ health }: { readonly health: HealthReport }) {
 
 function statusSeverity({ status }: MemberHealth): Severity {
   if (status === "healthy" || status === "reachable") return "healthy";
-  return status === "lagging" || status === "not started" ? "warning" : "critical";
+  return ["degraded", "lagging", "not started"].includes(status) ? "warning" : "critical";
 }
 
 const MEMBER_COLUMNS: readonly Column<MemberHealth>[] = [

@@ -19,6 +19,7 @@ export function starvationProblems({ reporting }: Cluster): Problem[] {
       details: [
         `${name} had work to do but was not running for at least ${starvedPercent}% of the last ${shortDurationText(STARVATION_WINDOW_MS)}.`,
         "The possible causes are a CPU limit, an overloaded host, swapping, or something that pauses the process.",
+        "vmstat shows neither a limit nor a pause. The runbook has checks for those.",
       ],
       checks: [onHost("vmstat 1 5", member)],
       runbook: "cpu-starvation",

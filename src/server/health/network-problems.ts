@@ -11,7 +11,7 @@ import { shellWord } from "../../base/printable.ts";
 import type { MemberHealth, PeerLink, Problem } from "../../wire/generated/messages/quorate.ts";
 import { displayName, newProblem } from "../../wire/health-report.ts";
 import { DISRUPTION_WINDOW_MS, SILENCE_LIMIT_MS } from "./link-history.ts";
-import { type Cluster, hostOf, namesOf, onHost } from "./observation.ts";
+import { type Cluster, namesOf, onHost } from "./observation.ts";
 
 /** If links differ, the first of these kinds names the problem. */
 const KINDS = ["one-way", "down", "lossy", "slow"] as const;
@@ -35,7 +35,8 @@ const CONDITIONS: Readonly<Record<Kind, string>> = {
 const CAUSES: Readonly<Record<Kind, string>> = {
   "one-way": "The members are running. The usual cause is a firewall rule or a route.",
   down: "The members are running. The usual cause is a firewall rule, a route or DNS.",
-  lossy: "The members were running normally during these delays, so the cause is the network.",
+  lossy:
+    "Probes are sent once a second. The members were running normally during these delays, so the cause is the network.",
   slow: "The members are running normally, so the cause is congestion, traffic shaping or distance.",
 };
 
@@ -48,17 +49,25 @@ export function linkProblems(cluster: Cluster): Problem[] {
   if (worst === undefined) return [];
   const { kind, from, to } = worst;
   const { memberId, subject } = locate(cluster, impairments);
-  const target = hostOf(to);
   return [
     newProblem(`link-${kind}`, {
       severity: "WARNING",
       memberId,
       summary: `${subject} ${CONDITIONS[kind]}`,
       details: [...impairments.slice(0, MAX_EVIDENCE_LINES).map(evidenceText), CAUSES[kind]],
-      checks: target === "" ? [] : [onHost(`ping -c 50 -i 0.2 ${shellWord(target)}`, from)],
+      checks: checkCommands(kind, to).map((command) => onHost(command, from)),
       runbook: "network",
     }),
   ];
+}
+
+/** Tests a blocked link at the peer port, because a firewall may let pings through. */
+function checkCommands(kind: Kind, { peerUrls: [url = ""] }: MemberHealth): string[] {
+  if (!URL.canParse(url)) return [];
+  const { hostname, port } = new URL(url);
+  const isBlocked = (kind === "one-way" || kind === "down") && port !== "";
+  const host = shellWord(hostname.replace(/^\[|\]$/g, ""));
+  return [isBlocked ? `nc -zv -w 3 ${host} ${port}` : `ping -c 50 -i 0.2 ${host}`];
 }
 
 /** Returns the impairments in the order of `KINDS`. */

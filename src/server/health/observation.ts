@@ -46,7 +46,7 @@ export function namesOf(members: readonly MemberHealth[]): string {
 }
 
 /** Returns the host of the member's first peer URL, or "" if it is redacted or invalid. */
-export function hostOf({ peerUrls: [url = ""] }: MemberHealth): string {
+function hostOf({ peerUrls: [url = ""] }: MemberHealth): string {
   return URL.canParse(url) ? new URL(url).hostname : "";
 }
 

@@ -49,7 +49,7 @@ import {
   type ReportingMember,
   serviceChecks,
 } from "./observation.ts";
-import { withoutSymptoms } from "./root-causes.ts";
+import { isHostFault, withoutSymptoms } from "./root-causes.ts";
 
 /** Problems of equal severity are listed in this order, which puts causes before symptoms. */
 const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
@@ -120,6 +120,10 @@ export function evaluateCluster(
     ),
   };
   const problems = withoutSymptoms(RULES.flatMap((rule) => rule(cluster)));
+  const degradedIds = new Set(problems.filter(isHostFault).map(({ memberId }) => memberId));
+  for (const member of members) {
+    if (member.status === "healthy" && degradedIds.has(member.id)) member.status = "degraded";
+  }
   return { ...summarize({ members, faultTolerance, problems }), members, faultTolerance };
 }
 
@@ -651,21 +655,26 @@ function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
 }
 
 function failedRequestProblems({ members }: Cluster): Problem[] {
-  const { reads, failedReads, writes, failedWrites } = requestTotals(members);
+  const totals = requestTotals(members);
   // Evaluated separately, because successful reads would hide that every write is failing.
   const kinds = [
-    ["write", failedWrites, writes],
-    ["read", failedReads, reads],
+    ["write", "failedWrites", totals.writes],
+    ["read", "failedReads", totals.reads],
   ] as const;
-  return kinds.flatMap(([noun, failed, total]) => {
+  return kinds.flatMap(([noun, field, total]) => {
+    const failed = totals[field];
     const ratio = failed / total;
     if (failed < THRESHOLDS.failedRequestsMinCount) return [];
     if (ratio <= THRESHOLDS.failedRequestsWarningRatio) return [];
+    const failing = members.filter((member) => requestTotals([member])[field] > 0);
     return newProblem("failed-requests", {
       severity: ratio > THRESHOLDS.failedRequestsCriticalRatio ? "CRITICAL" : "WARNING",
       summary: `${percentOf(failed, total)} of ${noun}s failed in the last minute`,
       details: [
         `${numberText(failed)} of ${countOf(total, noun)} were rejected by a limit, timed out or ended with a server error.`,
+        ...(failing.length < members.length
+          ? [`All of them were sent to ${namesOf(failing)}.`]
+          : []),
       ],
       checks: noun === "write" ? ["etcdctl top"] : [],
       runbook: "failed-requests",

@@ -20,14 +20,21 @@ const EXPLAINS: Readonly<Record<string, readonly string[]>> = {
   "link-down": SYMPTOMS,
   "link-lossy": SYMPTOMS,
   "link-slow": SYMPTOMS,
+  "clock-skew": [],
 };
+
+/** Reports whether a problem is a fault of a member's host: its CPU, disk, network or clock. */
+export function isHostFault({ code }: Problem): boolean {
+  return code in EXPLAINS;
+}
 
 export function withoutSymptoms(problems: readonly Problem[]): Problem[] {
   const explains = (cause: Problem, { code, memberId }: Problem): boolean => {
     const explained = EXPLAINS[cause.code];
     if (explained === undefined) return false;
-    // Each of the causes can make the cluster lose its leader.
-    return code === "leader-changes" || (memberId === cause.memberId && explained.includes(code));
+    // Whatever impairs a member can make the cluster lose its leader.
+    if (code === "leader-changes") return explained.length > 0;
+    return memberId === cause.memberId && explained.includes(code);
   };
   return problems.filter((problem) => !problems.some((cause) => explains(cause, problem)));
 }
