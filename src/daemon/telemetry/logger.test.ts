@@ -157,6 +157,18 @@ test("a fatal line is the last line written", () => {
   );
 });
 
+test("a fatal line reaches a file whose buffer has filled up during a slow write", () => {
+  const path = join(root, "fatal.log");
+  run(`
+    const file = createLogger({ level: "info", format: "json", outputs: [${JSON.stringify(path)}] });
+    file.info("in flight");
+    setImmediate(() => {
+      for (let n = 0; n < 50; n++) file.info("filler", { text: "x".repeat(100_000) });
+      file.fatal("last words");
+    });`);
+  assert.ok(readFileSync(path, "utf8").includes('"msg":"last words"'));
+});
+
 test("lines logged just before the process exits are flushed", () => {
   const { status, stderr } = run('log.warn("last words"); throw new Error("bug");');
   assert.notEqual(status, 0);

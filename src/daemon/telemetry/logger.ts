@@ -55,7 +55,7 @@ export function createLogger(options: LoggerOptions): ProcessLogger {
         fields:
           typeof stack === "string" ? { ...fields, stacktrace: mapStackTrace(stack) } : fields,
       });
-      for (const sink of sinks) sink.write(line);
+      for (const sink of sinks) sink.write(line, level === "fatal");
     },
     flush() {
       for (const sink of sinks) sink.flush();
@@ -245,7 +245,8 @@ const EXIT_RETRY_MS = 100;
 const IN_FLIGHT_WAIT_MS = 20;
 
 interface LogSink {
-  write(line: string): void;
+  /** A fatal line is kept even if the buffer is full. */
+  write(line: string, isFatal?: boolean): void;
   /** Writes all pending lines, as far as the operating system accepts them. */
   flush(): void;
 }
@@ -275,11 +276,12 @@ class FileSink implements LogSink {
     process.on("exit", () => this.flush());
   }
 
-  write(line: string): void {
+  write(line: string, isFatal = false): void {
     const isFile = this.#target.writeAsync !== undefined;
     // An idle file has not had a chance to accept the lines of this iteration yet.
     const mayBeStuck = !isFile || this.#isWriting;
-    if (mayBeStuck && this.#pendingBytes + this.#lineCharacters > MAX_PENDING_BYTES) {
+    const isFull = mayBeStuck && this.#pendingBytes + this.#lineCharacters > MAX_PENDING_BYTES;
+    if (isFull && !isFatal) {
       this.#droppedLineCount++;
       return;
     }
