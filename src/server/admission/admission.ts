@@ -109,6 +109,7 @@ interface Availability {
   readonly hasLeader: boolean;
   readonly isLearner: boolean;
   readonly isQuarantined: boolean;
+  readonly isDiskStalled: boolean;
   readonly isSheddingClients: boolean;
   readonly isJoining: boolean;
 }
@@ -212,8 +213,7 @@ export class Admission implements InternalWriter {
     // "messages" marks a bidirectional stream, whose handler checks each message instead.
     if (!auth.isEnabled || permission === "anyone" || permission === "messages") return null;
     // Admin.Status requires no login while clients cannot log in.
-    const canLogIn = availability.hasLeader && !availability.isSheddingClients;
-    if (method.isAdminStatus && !canLogIn) return null;
+    if (method.isAdminStatus && !canLogIn(availability)) return null;
     const authInfo = auth.identify(call);
     let denial: RpcError | null;
     if (authInfo instanceof RpcError) denial = authInfo;
@@ -428,6 +428,11 @@ export class Admission implements InternalWriter {
   recordRejection(call: Caller): void {
     this.#deps.writers.recordRejected(call.clientInfo);
   }
+}
+
+/** A login is a Raft entry, which this member has to store and apply. */
+function canLogIn(member: Availability): boolean {
+  return member.hasLeader && !member.isDiskStalled && !member.isSheddingClients;
 }
 
 /** Returns the per-client counter for a type of request, or undefined if it has none. */

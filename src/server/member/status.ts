@@ -39,6 +39,10 @@ export class MemberStatus {
     return this.#quarantine.phase !== undefined;
   }
 
+  get isDiskStalled(): boolean {
+    return this.#diskStall.isStalled;
+  }
+
   /** True while this member rejects clients because its disk is stalled. */
   get isSheddingClients(): boolean {
     return this.#diskStall.isSheddingClients;

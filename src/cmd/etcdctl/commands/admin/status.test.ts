@@ -66,6 +66,14 @@ test("a wrong password or a server that is not Quorate is UNKNOWN, not an outage
   assert.match(out, /^UNKNOWN: status requires a Quorate server\./);
 });
 
+test("status does not wait for a login that hangs", async () => {
+  const { code } = await run(["status", "--user=ann:secret"], {
+    respond: ({ path }) =>
+      path.endsWith("/Authenticate") ? new Promise(() => {}) : healthReport(7n, 1n, 1n, [1n]),
+  });
+  assert.equal(code, 0);
+});
+
 test("usage errors do not exit with the codes of DEGRADED or CRITICAL", async () => {
   for (const words of [["--bogus"], ["extra"], ["--cacert=/missing"], ["-w", "bogus"]]) {
     const { code, err } = await run(["status", ...words]);

@@ -31,25 +31,37 @@ const AUTH_CODES: readonly (Code | undefined)[] = [
   Code.Unauthenticated,
 ];
 
+/** How long a login may take before the report is also requested without one. */
+const LOGIN_HEDGE_MS = 1000;
+
 async function query(session: CtlSession, endpoint: string): Promise<EndpointResult> {
+  try {
+    return { endpoint, report: await requestReport(session, endpoint) };
+  } catch (error) {
+    return { endpoint, failure: await classify(session, endpoint, error) };
+  }
+}
+
+/**
+ * Logging in requires a leader and a working disk. A member that lacks either serves its report to
+ * unauthenticated clients, so this falls back on an empty username if the login is slow or fails.
+ */
+async function requestReport(session: CtlSession, endpoint: string): Promise<HealthReport> {
   const request = (login: { readonly username?: string }): Promise<HealthReport> =>
     new EndpointClient(session, endpoint, {
       ...login,
       // Without this PING payload, a member that is waiting for a quorum makes gRPC clients wait.
       initialPing: Buffer.from(STATUS_PING_PAYLOAD),
     }).call((admin) => admin.status(session.callOptions));
-  try {
-    const report = await request({}).catch((error: unknown) => {
-      // An `Exit` means that the login failed. Unless the credentials were the cause, retry without
-      // logging in (an empty username). Logging in requires a leader, so a member that has no
-      // leader serves its report to unauthenticated clients.
-      if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
-      return request({ username: "" });
-    });
-    return { endpoint, report };
-  } catch (error) {
-    return { endpoint, failure: await classify(session, endpoint, error) };
-  }
+  const { username = "" } = await session.config();
+  if (username === "") return request({});
+  const withLogin = request({}).catch((error: unknown) => {
+    // An `Exit` means that the login failed. Wrong credentials are reported.
+    if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
+    return request({ username: "" });
+  });
+  const report = await Promise.race([withLogin, session.deps.sleep(LOGIN_HEDGE_MS)]);
+  return report ?? Promise.race([withLogin, request({ username: "" }).catch(() => withLogin)]);
 }
 
 async function classify(
