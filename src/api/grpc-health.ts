@@ -1,6 +1,6 @@
 // The grpc.health.v1.Health service (github.com/grpc/grpc/blob/master/doc/health-checking.md). As
-// in etcd, only the empty service name is supported. A member that can respond is SERVING,
-// unless its disk is stalled.
+// in etcd, only the empty service name is supported. A member that can respond is SERVING, unless
+// its disk is stalled.
 
 import type { DiskStall } from "../server/health/disk-stall.ts";
 import type { MemberStatus } from "../server/member/status.ts";

@@ -6,13 +6,20 @@ import { Api } from "../../src/api/api.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import { RETRY_ELSEWHERE_ERROR } from "../../src/server/admission/admission.ts";
 import type { Member } from "../../src/server/member/member.ts";
+import type { MemberOptions } from "../../src/server/options.ts";
+import { Errors } from "../../src/wire/errors.ts";
 import {
   decodeHealthCheckResponse,
   ServingStatus,
 } from "../../src/wire/generated/messages/health.ts";
-import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
+import {
+  encodeAuthUserAddRequest,
+  encodeAuthUserGrantRoleRequest,
+} from "../../src/wire/generated/messages/rpc-auth.ts";
+import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { HttpRequest } from "../../src/wire/rpc.ts";
+import { flipBitIn } from "./corruption.ts";
 import type { SimDisk } from "./sim-disk.ts";
 import { SmallCluster } from "./small-cluster.ts";
 import { FakeStream, FakeUnary } from "./watch/fake-call.ts";
@@ -22,8 +29,8 @@ const SHED_WITHIN_MS = 4500;
 const WRITE_INTERVAL_MS = 250;
 
 class StallCluster extends SmallCluster {
-  constructor(size: number) {
-    super(1, size);
+  constructor(size: number, options: Partial<MemberOptions> = {}) {
+    super(1, size, options);
     this.startAll();
     assert.ok(this.awaitReady());
     this.world.runFor(1000);
@@ -192,6 +199,107 @@ test("a member waits longer if all the others have recently stalled too", () => 
   assert.equal(cluster.shedCount, 0);
   cluster.writeFor(2000, leader);
   assert.equal(cluster.shedCount, 1);
+});
+
+test("a stalled leader gives way even if its backlog has stopped all writes", () => {
+  // This much memory limits the unapplied entries to 32 MiB.
+  const cluster = new StallCluster(3, { memoryBytes: 256 << 20 });
+  const leader = cluster.leader!;
+  const [follower] = cluster.followers;
+  cluster.hang(leader);
+  for (let sizeBytes = 1 << 20; sizeBytes >= 1; sizeBytes /= 4) {
+    const value = "x".repeat(sizeBytes);
+    const count = sizeBytes === 1 << 20 ? 32 : 4;
+    for (let at = 0; at < count; at++) {
+      cluster.put(follower!, "key", value);
+      cluster.world.runFor(10);
+    }
+  }
+  cluster.world.runFor(SHED_WITHIN_MS);
+  assert.ok(leader.status.isSheddingClients && !leader.status.isLeader);
+});
+
+test("a stalled leader gives way even if the other disks are slow", () => {
+  const cluster = new StallCluster(3);
+  const leader = cluster.leader!;
+  const { followers } = cluster;
+  for (const follower of followers) cluster.diskOf(follower).syncMs = [800, 900];
+  cluster.hang(leader);
+  cluster.writeFor(10_000, followers[0]!);
+  assert.ok(leader.status.isSheddingClients);
+  assert.ok(cluster.until(() => followers.some(({ status }) => status.isLeader)));
+});
+
+test("a stalled leader gives way if a quarantined member completes the quorum", () => {
+  const cluster = new StallCluster(3);
+  const leader = cluster.leader!;
+  const [healthy, corrupted] = cluster.followers;
+  const node = cluster.numberOf(corrupted!);
+  cluster.put(leader, "corrupted", "<value>");
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
+  const disk = cluster.diskOf(corrupted!);
+  cluster.stop(node);
+  flipBitIn(disk, "<value>");
+  cluster.start(node);
+  // The member cannot fetch a snapshot, so it stays quarantined.
+  const network = cluster.world.network.networkOf(BigInt(node))!;
+  network.request = (_url, _request, done) => network.later(() => done(new Error("refused")));
+  cluster.world.runFor(3000);
+  assert.ok(cluster.member(node).status.isQuarantined);
+
+  cluster.hang(leader);
+  cluster.world.runFor(SHED_WITHIN_MS + 1000);
+  assert.ok(leader.status.isSheddingClients && healthy!.status.isLeader);
+  cluster.world.runFor(10_000);
+  assert.ok(leader.status.isSheddingClients);
+});
+
+test("long database commits do not keep a recovered member out of service", () => {
+  const cluster = new StallCluster(3);
+  const [member] = cluster.followers;
+  const disk = cluster.diskOf(member!);
+  cluster.hang(member!);
+  assert.ok(cluster.until(() => member!.status.isSheddingClients));
+  const { syncMs, countAndGetError } = disk;
+  disk.countAndGetError = (operation, path) => {
+    disk.syncMs = path.endsWith("/db") ? [2500, 3000] : syncMs;
+    return countAndGetError.call(disk, operation, path);
+  };
+  disk.resume();
+  cluster.writeFor(15_000, cluster.leader!);
+  assert.ok(!member!.status.isSheddingClients);
+});
+
+test("reads time out on a stalled member that keeps its clients", () => {
+  const cluster = new StallCluster(3);
+  const [member, other] = cluster.followers;
+  const api = new Api(member!, silentLogger);
+  cluster.hang(member!);
+  cluster.world.runFor(100);
+  cluster.kill(cluster.numberOf(other!));
+  const read = call(api, Paths.KV.Range, encodeRangeRequest({ key: Buffer.from("key") }));
+  cluster.world.runFor(11_000);
+  assert.ok(!member!.status.isSheddingClients);
+  assert.equal(read.error, Errors.Timeout);
+});
+
+test("a stalled member that keeps its clients reports its status without a login", () => {
+  const cluster = new StallCluster(1);
+  const member = cluster.leader!;
+  const api = new Api(member, silentLogger);
+  const finish = (path: string, request?: Uint8Array): FakeUnary => {
+    const unary = call(api, path, request);
+    assert.ok(cluster.until(() => unary.isDone));
+    return unary;
+  };
+  const root = { name: "root", options: { noPassword: true } };
+  finish(Paths.Auth.UserAdd, encodeAuthUserAddRequest(root));
+  finish(Paths.Auth.UserGrantRole, encodeAuthUserGrantRoleRequest({ user: "root", role: "root" }));
+  finish(Paths.Auth.AuthEnable);
+  assert.ok(finish(Paths.Admin.Status).error !== undefined);
+  cluster.hang(member);
+  assert.ok(cluster.until(() => member.diskStall.isStalled));
+  assert.equal(finish(Paths.Admin.Status).error, undefined);
 });
 
 test("a slow disk that keeps completing operations is not stalled", () => {

@@ -108,9 +108,7 @@ export class ClientServer {
   #admitsOnly: RegExp | undefined;
   /** Connections that wait for `admitAll`, with the function that serves each. */
   readonly #waiting = new Map<Socket, () => void>();
-  /**
-   * Set while shedding: matches the first bytes of the HTTP/2 connections that are still served.
-   */
+  /** Set while shedding. Matches the first bytes of the HTTP/2 connections to serve anyway. */
   #exemptFromShedding: RegExp | undefined;
   #isClosing = false;
   #timer: Timer | null = null;

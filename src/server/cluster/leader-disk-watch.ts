@@ -1,6 +1,5 @@
 // Moves leadership away from a member whose disk is stalled or persistently slow. Such a leader
-// keeps sending heartbeats, so Raft would never replace it, and every write would wait for its
-// disk.
+// keeps sending heartbeats, so Raft would never replace it, and writes would wait for its disk.
 //
 // A needless transfer pauses writes and makes the cluster look unstable. Both rules therefore need
 // evidence that a quorum *without the leader* is doing better at the same time. Otherwise the next
@@ -40,9 +39,7 @@ const COMPARED_SECONDS = 10;
 const EDGE_SECONDS = 3;
 /** A comparison needs at least this many measured seconds from each member. */
 const MIN_MEASURED_SECONDS = 3;
-/**
- * The fraction of the leader's best seconds, and of a follower's worst, that a comparison ignores.
- */
+/** A comparison ignores this fraction of the leader's best seconds and of a follower's worst. */
 const OUTLIER_RATIO = 0.2;
 /** The leader must be this many times slower than a follower, and slower by `SLOW_WRITE_MS`. */
 const MIN_SLOWDOWN_FACTOR = 5;
@@ -202,9 +199,7 @@ function sustainedLatencyMs(history: LatencyHistory): number {
   return latencies[Math.floor(OUTLIER_RATIO * latencies.length)]!;
 }
 
-/**
- * Returns the highest latency in the compared period apart from outliers, or Infinity if unknown.
- */
+/** Returns the compared period's highest latency apart from outliers, or Infinity if unknown. */
 function worstLatencyMs(history: LatencyHistory): number {
   const latencies = measuredLatencies(history.slice(0, COMPARED_SECONDS));
   if (latencies.length < MIN_MEASURED_SECONDS) return Number.POSITIVE_INFINITY;

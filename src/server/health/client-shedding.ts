@@ -8,9 +8,10 @@
 //
 // 1. A quorum of the other voters has been applying new entries for EVIDENCE_MS of this stall. A
 //    member applies an entry only once it is durable there, so this proves that their disks work.
+//    If this member's backlog has blocked new entries, it is enough that they are ahead of it.
 // 2. This stall is much longer than those that the best of them has had recently. If all disks
-// stall
-//    now and then, this one will probably recover too, and moving clients would only fail requests.
+//    stall now and then, this one will probably recover too, and moving clients would only fail
+//    requests.
 //
 // It takes its clients back when it has recovered and caught up, or when the others stop being a
 // healthy quorum.
@@ -35,10 +36,13 @@ const EVIDENCE_POLL_MS = 200;
 const RECOVERY_POLL_MS = 1000;
 /** How long the others must make progress. It fits between suspecting a stall and declaring it. */
 const EVIDENCE_MS = 1500;
-/** A peer is making progress if it has applied an entry within this time... */
-const MAX_PROGRESS_AGE_MS = 1000;
-/** ...and has not been waiting for its own disk for this long. */
-const MAX_PEER_WAIT_MS = 500;
+/**
+ * A peer counts as writing while it has waited for its own disk for less than this, or for less
+ * than `PEER_WAIT_RATIO` of this member's wait, because even a slow disk is better than a hung one.
+ * It is making progress if it has also applied an entry within twice that time.
+ */
+const PEER_WAIT_MS = 500;
+const PEER_WAIT_RATIO = 0.125;
 /** By which factor this stall must exceed the recent stalls of the best peer. */
 const OUTLIER_FACTOR = 3;
 /** Hysteresis: how long a reason to take the clients back must last. */
@@ -57,7 +61,10 @@ interface ClientSheddingDeps {
   readonly diskStall: DiskStall;
 }
 
-/** Another voter that responds and has nothing wrong with its data or disk. */
+/**
+ * Another voter that responds and whose disk is not stalled. It may be quarantined, because such a
+ * member still stores entries.
+ */
 interface HealthyPeer {
   readonly id: bigint;
   readonly appliedIndex: number;
@@ -97,20 +104,27 @@ export class ClientShedding {
 
   /** Returns true once the clients are better off elsewhere, or false if the disk recovers. */
   *#awaitEvidence(): Task<boolean> {
-    const { clock, diskStall } = this.#deps;
+    const { clock, backend, diskStall } = this.#deps;
     const progress = new PeerProgress();
     let quorumSinceMs: number | undefined;
+    let canPropose = true;
     while (diskStall.isSuspected) {
       const peers = yield* this.#pollHealthyPeers();
       const nowMs = clock.monotonicMs();
-      const writing = peers.filter(({ report }) => (report?.diskStallMs ?? 0) < MAX_PEER_WAIT_MS);
-      const progressing = writing.filter((peer) => progress.observe(peer, nowMs));
+      const maxWaitMs = Math.max(PEER_WAIT_MS, PEER_WAIT_RATIO * diskStall.waitMs);
+      const writing = peers.filter(({ report }) => (report?.diskStallMs ?? 0) < maxWaitMs);
+      const progressing = writing.filter((peer) => {
+        if (progress.observe(peer, nowMs) <= 2 * maxWaitMs) return true;
+        // A leader that applies nothing eventually rejects every proposal. The peers then have
+        // nothing to write until it gives up leadership, which waits for this evidence.
+        return !canPropose && hasLeader(peer) && peer.appliedIndex > backend.appliedIndex;
+      });
       quorumSinceMs = this.#isQuorum(progressing) ? (quorumSinceMs ?? nowMs) : undefined;
       const hasEvidence = quorumSinceMs !== undefined && nowMs - quorumSinceMs >= EVIDENCE_MS;
       if (hasEvidence && diskStall.isStalled && diskStall.waitMs >= outlierMs(progressing)) {
         return true;
       }
-      if (this.#isQuorum(writing)) this.#proposeNoOp();
+      if (this.#isQuorum(writing)) canPropose = this.#proposeNoOp();
       yield* sleep(clock, EVIDENCE_POLL_MS);
     }
     return false;
@@ -119,30 +133,34 @@ export class ClientShedding {
   /**
    * Gives the peers something to write, because an idle cluster would produce no evidence. Listing
    * the alarms changes nothing. An empty entry would, because a leader takes it for its election
-   * and resets all leases.
+   * and resets all leases. Returns false if this member rejects the proposal immediately.
    */
-  #proposeNoOp(): void {
+  #proposeNoOp(): boolean {
     const request = encodeAlarmRequest({ action: AlarmAction.GET });
-    this.#deps.admission.writeInternal(RequestField.Alarm, request, { settle() {}, fail() {} });
+    let isAccepted = true;
+    const fail = (): void => {
+      isAccepted = false;
+    };
+    this.#deps.admission.writeInternal(RequestField.Alarm, request, { settle() {}, fail });
+    return isAccepted;
   }
 
   *#awaitReasonToResume(): Task<string> {
     const { clock, backend, diskStall } = this.#deps;
     let lastQuorumMs = clock.monotonicMs();
-    let lastSuspectedMs = lastQuorumMs;
+    let lastUnresponsiveMs = lastQuorumMs;
     // How far the others got during the stall. A moving target might never be reached under load.
     let missedIndex = 0;
     for (;;) {
       yield* sleep(clock, RECOVERY_POLL_MS);
       const peers = yield* this.#pollHealthyPeers();
       const nowMs = clock.monotonicMs();
-      const serving = peers.filter(({ report }) => report?.leaderId !== 0n);
-      if (this.#isQuorum(serving)) lastQuorumMs = nowMs;
-      if (diskStall.isSuspected) {
-        lastSuspectedMs = nowMs;
+      if (this.#isQuorum(peers.filter(hasLeader))) lastQuorumMs = nowMs;
+      if (!diskStall.isResponsive) {
+        lastUnresponsiveMs = nowMs;
         for (const { appliedIndex } of peers) missedIndex = Math.max(missedIndex, appliedIndex);
       }
-      if (nowMs - lastSuspectedMs >= RESUME_AFTER_MS && backend.appliedIndex >= missedIndex) {
+      if (nowMs - lastUnresponsiveMs >= RESUME_AFTER_MS && backend.appliedIndex >= missedIndex) {
         return "the disk has recovered";
       }
       if (nowMs - lastQuorumMs >= RESUME_AFTER_MS)
@@ -157,15 +175,24 @@ export class ClientShedding {
       const response = responses.get(id);
       if (response === undefined || response instanceof Error) return [];
       const { report } = response;
-      if (report?.quarantined || report?.diskStalled || report?.sheddingClients) return [];
-      // etcd sends no report. The commit index advances only if a quorum is writing, too.
-      return { id, appliedIndex: report?.appliedIndex ?? raft.commit, report };
+      if (report?.diskStalled || report?.sheddingClients) return [];
+      // etcd sends no report, and a quarantined member applies only membership changes. The commit
+      // index stands in for them, because it also advances only if a quorum is writing.
+      const isApplying = report !== undefined && !report.quarantined;
+      return { id, appliedIndex: isApplying ? report.appliedIndex : raft.commit, report };
     });
   }
 
+  /** Reports whether these peers can commit entries, and at least one of them serves clients. */
   #isQuorum(peers: readonly HealthyPeer[]): boolean {
-    return peers.length >= quorumOf(this.#deps.members.confState().voters.length);
+    const quorum = quorumOf(this.#deps.members.confState().voters.length);
+    return peers.length >= quorum && peers.some(({ report }) => !report?.quarantined);
   }
+}
+
+/** A peer that runs etcd is assumed to have a leader. */
+function hasLeader({ report }: HealthyPeer): boolean {
+  return report?.leaderId !== 0n;
 }
 
 /** Returns the wait from which a stall stands out from the recent stalls of these peers. */
@@ -180,11 +207,11 @@ function outlierMs(peers: readonly HealthyPeer[]): number {
 class PeerProgress {
   readonly #peers = new Map<bigint, { appliedIndex: number; advancedAtMs: number }>();
 
-  /** Records a peer's response. Returns true if the peer is making progress. */
-  observe({ id, appliedIndex }: HealthyPeer, nowMs: number): boolean {
+  /** Records a peer's response. Returns the milliseconds since it last made progress. */
+  observe({ id, appliedIndex }: HealthyPeer, nowMs: number): number {
     const last = this.#peers.get(id) ?? { appliedIndex, advancedAtMs: Number.NEGATIVE_INFINITY };
     const advancedAtMs = appliedIndex > last.appliedIndex ? nowMs : last.advancedAtMs;
     this.#peers.set(id, { appliedIndex, advancedAtMs });
-    return nowMs - advancedAtMs <= MAX_PROGRESS_AGE_MS;
+    return nowMs - advancedAtMs;
   }
 }

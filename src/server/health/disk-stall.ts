@@ -27,6 +27,8 @@ const WAL_STALL_MS = 3500;
 export const DATABASE_STALL_MS = 20_000;
 /** A wait that is long enough to suspect a hang. etcd logs a slow fdatasync from here on. */
 const SUSPECT_MS = 1000;
+/** A responsive disk keeps each class of operations below this fraction of its limit. */
+const RESPONSIVE_RATIO = 0.3;
 /** A longer gap between two ticks means that this process was not running. */
 const MAX_GAP_TICKS = 2;
 /** `longestWaitMs` covers between one and two of these periods. */
@@ -82,6 +84,11 @@ export class DiskStall {
    */
   get isSuspected(): boolean {
     return this.#waitMs >= SUSPECT_MS;
+  }
+
+  /** True if no wait is anywhere near its limit. A large database commit may take seconds. */
+  get isResponsive(): boolean {
+    return this.#classes.every(({ waitMs, limitMs }) => waitMs < RESPONSIVE_RATIO * limitMs);
   }
 
   get isStalled(): boolean {

@@ -109,6 +109,7 @@ export class Reactions implements ApplyListener {
     memory.update();
     this.#deps.diskStall.tick();
     if (this.#isQuarantined) return;
+    if (this.#deps.diskStall.isStalled) reads.expireDuringStall();
     this.#deps.clientShedding.tick();
     this.#deps.leaderDiskWatch.tick();
     this.#deps.flowControl.tick();

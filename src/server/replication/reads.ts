@@ -84,7 +84,7 @@ export class Reads implements ReadBarrier {
    * `#postpone` adds a group with Raft index 0, for reads that wait only for a partially applied
    * entry to complete.
    */
-  #unapplied: { index: number; waiters: ReadWaiter[] }[] = [];
+  #unapplied: { index: number; sinceMs: number; waiters: ReadWaiter[] }[] = [];
   readonly #responses: ResponseQueue<ReadWaiter>;
 
   constructor(deps: {
@@ -208,7 +208,8 @@ export class Reads implements ReadBarrier {
     }
     // The index comes from a peer, so it may be lower than an earlier one. Waiting longer is safe.
     const last = this.#unapplied.at(-1);
-    this.#unapplied.push({ index: Math.max(index, last?.index ?? 0), waiters });
+    const sinceMs = this.#clock.monotonicMs();
+    this.#unapplied.push({ index: Math.max(index, last?.index ?? 0), sinceMs, waiters });
   }
 
   /** Serves the reads whose index has been applied. */
@@ -240,7 +241,8 @@ export class Reads implements ReadBarrier {
   #postpone(waiter: ReadWaiter): void {
     const first = this.#unapplied[0];
     if (first?.index === 0) first.waiters.push(waiter);
-    else this.#unapplied.unshift({ index: 0, waiters: [waiter] });
+    else
+      this.#unapplied.unshift({ index: 0, sinceMs: this.#clock.monotonicMs(), waiters: [waiter] });
   }
 
   #failAll(waiters: readonly ReadWaiter[], error: RpcError): void {
@@ -282,6 +284,19 @@ export class Reads implements ReadBarrier {
       });
       this.#requestReadIndex(round);
     }
+  }
+
+  /**
+   * Called on every tick while the disk is stalled, so that waiting reads do not pile up. On a
+   * working disk, a confirmed read waits for as long as its client does, as in etcd.
+   */
+  expireDuringStall(): void {
+    // No Ready cycle begins during a stall, and only reads that are part of a round time out.
+    this.maybeStartRound();
+    const expiredBeforeMs = this.#clock.monotonicMs() - this.#timeoutMs;
+    const expired = this.#unapplied.filter(({ sinceMs }) => sinceMs < expiredBeforeMs);
+    this.#unapplied = this.#unapplied.filter(({ sinceMs }) => sinceMs >= expiredBeforeMs);
+    for (const { waiters } of expired) this.#failAll(waiters, Errors.Timeout);
   }
 
   stop(): void {
