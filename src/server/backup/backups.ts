@@ -544,7 +544,9 @@ export class Backups {
       (name) => name.startsWith(this.#prefix) && name.endsWith(".db.age.part"),
     );
     yield* removeFiles(this.#store, [...expired.map(({ name }) => name), ...interruptedUploads]);
-    archiver?.prune(files.filter((file) => !expired.includes(file)));
+    // A listing that omits a retained backup would make its segments look unneeded. If a
+    // backup has expired, the listing had enough newer ones to span the whole retention period.
+    if (expired.length > 0) archiver?.prune(files.filter((file) => !expired.includes(file)));
   }
 
   #recordFailure(failure: string): void {
