@@ -5,6 +5,7 @@
 // entries that --backup-continuous has archived.
 
 import { dirname } from "node:path";
+import { shortDurationText } from "../../base/duration-text.ts";
 import { countOf } from "../../base/english.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import type { FlagSet } from "../../cli/flag-set.ts";
@@ -12,6 +13,7 @@ import { withArchive } from "../../daemon/backup/open-archive.ts";
 import { removeQuietly } from "../../io/io.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import {
+  describeEnd,
   formatRestorePoint,
   type RestoreTarget,
   readCatalog,
@@ -29,11 +31,15 @@ import { defineRestoreFlags, prepareRestore } from "./snapshot.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 const LOCATION_HELP = `LOCATION is the value of the server's --backup-dir: a directory, or
-s3://BUCKET/PREFIX[?endpoint=URL&region=REGION] with the standard AWS credentials.`;
+s3://BUCKET/PREFIX[?endpoint=URL&region=REGION] with the settings of the aws CLI.`;
 
 function locationOf(args: readonly string[]): string {
   if (args.length !== 1) throw badArguments("expected one argument: a directory or an s3:// URL");
   return args[0]!;
+}
+
+function warnAboutFile(session: UtlSession, path: string, error: Error): void {
+  session.deps.console.err(`Warning: cannot use ${path}: ${error.message}\n`);
 }
 
 /**
@@ -77,7 +83,7 @@ function defineArchiveFlags(flags: FlagSet) {
         onProgress: progress.update.bind(progress),
         onBadFile(path: string, error: Error): void {
           progress.end();
-          if (!badFiles.has(path)) console.err(`Warning: cannot use ${path}: ${error.message}\n`);
+          if (!badFiles.has(path)) warnAboutFile(session, path, error);
           badFiles.add(path);
         },
       };
@@ -138,7 +144,8 @@ ${LOCATION_HELP}`,
     const location = locationOf(args);
     session.checkOutputFormat();
     const { openDestination } = await import("../../daemon/backup/destination.ts");
-    const timelines = await readCatalog(await openDestination({ location }));
+    const source = await openDestination({ location });
+    const timelines = await readCatalog(source, warnAboutFile.bind(null, session));
     if (timelines.length === 0) throw new Error("found no backups at this location");
     session.show(rangesView(timelines));
     for (const { id, backups } of timelines) {
@@ -225,7 +232,7 @@ ${LOCATION_HELP}`,
       }
       const createDataDir = hasOutput ? undefined : await prepareRestore(session, dataDirFlags);
 
-      const summary = await archive.open(session, location, async (timelines, deps) => {
+      const { timeline, point } = await archive.open(session, location, async (timelines, deps) => {
         const timeline = selectTimeline(timelines, archive.timelineId(), target);
         const replayer = await recover(deps, timeline, target);
         const point = formatRestorePoint(replayer.revision, replayer.unixMs);
@@ -241,9 +248,22 @@ ${LOCATION_HELP}`,
         } finally {
           removeQuietly(disk, tempPath);
         }
-        return `Restored ${point} of timeline ${timeline.id}`;
+        return { timeline, point };
       });
-      session.print(`${summary} to ${output.value || dataDirFlags.dataDir.value}\n`);
+      const path = output.value || dataDirFlags.dataDir.value;
+      session.print(`Restored ${point} of timeline ${timeline.id} to ${path}\n`);
+      if (target === undefined) reportEnd(session, timeline);
     };
   },
 };
+
+/** Lets the operator check that the newest state at the location is as recent as expected. */
+function reportEnd(session: UtlSession, timeline: Timeline): void {
+  const { console, clock } = session.deps;
+  const { endMs, doubts } = describeEnd(timeline);
+  const age = shortDurationText(clock.wallMs() - endMs);
+  session.print(
+    `The backups end at ${isoTime(endMs)}, ${age} ago. Later changes are not included.\n`,
+  );
+  for (const doubt of doubts) console.err(`Warning: ${doubt}\n`);
+}

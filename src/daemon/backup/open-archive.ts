@@ -28,7 +28,7 @@ export async function withArchive<Result>(
 ): Promise<Result> {
   const { openDestination } = await import("./destination.ts");
   const source = await openDestination(options);
-  const timelines = await readCatalog(source);
+  const timelines = await readCatalog(source, options.onBadFile);
   const scratchDir = mkdtempSync(join(options.tempDir || tmpdir(), "quorate-restore-"));
   // The directory holds decrypted data, so it must not outlive an interrupted command.
   const cleanUp = (): void => rmSync(scratchDir, { recursive: true, force: true });

@@ -9,6 +9,9 @@
 // start from one member's full backup and continue with another member's segments. Files of
 // different timelines are never combined.
 
+import { assert } from "../../base/assert.ts";
+import { countOf } from "../../base/english.ts";
+import { maxOf } from "../../base/lists.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import { type BackupFile, parseBackupName } from "./backup-files.ts";
 import { ARCHIVE_DIRECTORY, parseSegmentName, type SegmentInfo } from "./segment.ts";
@@ -19,6 +22,8 @@ export interface ArchiveSource {
   list(directory: string): Promise<string[]>;
   read(path: string): AsyncIterable<Uint8Array>;
 }
+
+export type OnBadFile = (path: string, error: Error) => void;
 
 export type RestoreTarget = { readonly revision: number } | { readonly unixMs: number };
 
@@ -68,11 +73,21 @@ export interface RecoverableRange {
 
 /** Matches the `<cluster ID>-<member ID>` at the start of a file or directory name. */
 const OWNER_IDS = /^([0-9a-f]+)-([0-9a-f]+)(?:-|$)/;
+/** Matches what follows those IDs in the name of a full backup, whatever its format. */
+const BACKUP_TIME = /^\d{8}T\d{6}Z-/;
 /** The name of a full backup has its time rounded down to a second. */
 const NAME_RESOLUTION_MS = 1000;
 
-/** Lists a destination's backups and segments by timeline, ignoring unrelated files. */
-export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
+/**
+ * Lists a destination's backups and segments by timeline, ignoring unrelated files. Calls
+ * `onBadFile` for the first file that looks like a backup but has an unknown name format, because
+ * such files may hold the newest data.
+ */
+export async function readCatalog(
+  source: ArchiveSource,
+  onBadFile?: OnBadFile,
+): Promise<Timeline[]> {
+  const unrecognized: string[] = [];
   const timelines = new Map<string, Timeline>();
   const timelineOf = (id: string, clusterId: string): Timeline => {
     if (!timelines.has(id)) timelines.set(id, { id, clusterId, backups: [], segments: [] });
@@ -81,7 +96,10 @@ export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
   for (const name of await source.list("")) {
     const [prefix = "", clusterId = "", memberId = ""] = OWNER_IDS.exec(name) ?? [];
     const file = prefix === "" ? undefined : parseBackupName(prefix, name);
-    if (file === undefined) continue;
+    if (file === undefined) {
+      if (prefix !== "" && BACKUP_TIME.test(name.slice(prefix.length))) unrecognized.push(name);
+      continue;
+    }
     // `base` is the backup's position in the Raft log. It is absent without continuous backup.
     const { timeline = clusterId, index = 0 } = file.base ?? {};
     timelineOf(timeline, clusterId).backups.push({ ...file, memberId, index });
@@ -92,17 +110,27 @@ export async function readCatalog(source: ArchiveSource): Promise<Timeline[]> {
     const directory = `${ARCHIVE_DIRECTORY}/${owner}`;
     for (const name of await source.list(directory)) {
       const info = parseSegmentName(name);
-      if (info === undefined) continue;
-      const segment = { ...info, memberId, path: `${directory}/${name}` };
-      timelineOf(info.timeline, clusterId).segments.push(segment);
+      const path = `${directory}/${name}`;
+      if (info === undefined) unrecognized.push(path);
+      else timelineOf(info.timeline, clusterId).segments.push({ ...info, memberId, path });
     }
   }
+  reportUnrecognized(unrecognized, onBadFile);
   for (const { backups, segments } of timelines.values()) {
     backups.sort((a, b) => a.index - b.index || a.unixMs - b.unixMs);
     segments.sort((a, b) => a.fromIndex - b.fromIndex);
   }
   const startMs = ({ backups }: Timeline): number => backups[0]?.unixMs ?? Number.MAX_VALUE;
   return [...timelines.values()].sort((a, b) => startMs(a) - startMs(b));
+}
+
+function reportUnrecognized(paths: readonly string[], onBadFile: OnBadFile | undefined): void {
+  // A ".part" file is an unfinished upload to a directory.
+  const [first, ...others] = paths.filter((path) => !path.endsWith(".part"));
+  if (first === undefined) return;
+  const more = others.length > 0 ? ` (${countOf(others.length, "more such file")})` : "";
+  const reason = "the file was renamed, or was written by a newer version of Quorate";
+  onBadFile?.(first, new Error(`unknown name format: ${reason}${more}`));
 }
 
 /**
@@ -232,6 +260,34 @@ function spansTarget({ backups, segments }: Timeline, target: RestoreTarget | un
       ? [target.revision, [...backups, ...segments].map(({ revision }) => revision)]
       : [target.unixMs, segments.flatMap(({ fromMs, toMs }) => (toMs > 0 ? [fromMs, toMs] : []))];
   return values.some((value) => value <= wanted) && values.some((value) => value >= wanted);
+}
+
+/**
+ * Describes the newest state that a timeline's files hold. Files that are missing after that state
+ * leave no gap, so only the operator can confirm that it is the cluster's last state. `endMs` is
+ * the latest time that the files cover. `doubts` lists any evidence that there was a later state.
+ */
+export function describeEnd({ backups, segments }: Timeline): { endMs: number; doubts: string[] } {
+  const newest = backups.at(-1);
+  assert(newest !== undefined, "the timeline has no full backup");
+  const doubts: string[] = [];
+  if (newest.base !== undefined && !segments.some(({ toIndex }) => toIndex >= newest.index)) {
+    doubts.push(
+      `${newest.name} was taken with continuous backup, but no later segment is under ` +
+        `${ARCHIVE_DIRECTORY}/; this location may be incomplete`,
+    );
+  }
+  const highest = backups.reduce((best, backup) =>
+    backup.revision > best.revision ? backup : best,
+  );
+  if (highest.revision > newest.revision) {
+    doubts.push(
+      `${highest.name} is dated earlier but has a higher revision, so either the cluster was ` +
+        `recreated or a clock was wrong; to restore it, set --to-revision ${highest.revision}`,
+    );
+  }
+  const endTimes = segments.map(({ toMs }) => toMs);
+  return { endMs: maxOf(endTimes, newest.unixMs), doubts };
 }
 
 /** Returns "revision 21 (2026-01-31T13:01:02.000Z)", or only the revision if `unixMs` is 0. */

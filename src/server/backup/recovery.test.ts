@@ -4,13 +4,14 @@ import {
   ArchivedCluster,
   CONTINUOUS_BACKUP,
   keysOf,
+  SimBucket,
 } from "../../../test/simulation/archived-cluster.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../../test/simulation/restoring.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { readCatalog, recoverableRanges, type Segment } from "./archive-catalog.ts";
+import { describeEnd, readCatalog, recoverableRanges, type Segment } from "./archive-catalog.ts";
 import { recover, verifyTimeline } from "./recovery.ts";
 import { decodeSegment, SegmentWriter } from "./segment.ts";
 import { SegmentRecorder } from "./segment-recorder.ts";
@@ -359,6 +360,62 @@ test("retention deletes only segments that precede the oldest full backup", asyn
   assert.deepEqual(await verify(cluster), []);
   await cluster.restore({ revision: oldest!.revision + 1 });
   await assert.rejects(cluster.restore({ revision: 2 }), /the first recoverable point is revision/);
+});
+
+test("a listing that omits a retained full backup does not cost its segments", async () => {
+  const backup = { ...CONTINUOUS_BACKUP, intervalMs: 10_000, keepCount: 20 };
+  const cluster = new ArchivedCluster(1, 1, { backup });
+  for (let round = 0; round < 3; round++) writeRound(cluster);
+  const { files } = cluster.bucket;
+  const hidden = [...files].filter(([path]) => !path.startsWith("archive/"));
+  for (const [path] of hidden) files.delete(path);
+  cluster.world.runFor(30_000);
+  for (const [path, bytes] of hidden) files.set(path, bytes);
+  await cluster.restore({ revision: 3 });
+});
+
+test("files that look like backups but have an unknown name format are reported", async () => {
+  const cluster = archivedCluster(1);
+  const { files } = cluster.bucket;
+  const reported = async (): Promise<string> => {
+    const lines: string[] = [];
+    await readCatalog(cluster.bucket, (path, { message }) => lines.push(`${path}: ${message}`));
+    return lines.join("\n");
+  };
+  const { path } = await segmentAt(cluster, 21);
+  const { name } = (await readCatalog(cluster.bucket))[0]!.backups[0]!;
+  const add = (path: string) => files.set(path, new Uint8Array(0));
+  for (const unrelated of ["2026-01-31.db", "README", `${name}.part`, `${path}.part`])
+    add(unrelated);
+  assert.equal(await reported(), "");
+  add(`${path}.v2`);
+  assert.match(
+    await reported(),
+    /^archive.*\.v2: unknown name format: .*newer version of Quorate$/,
+  );
+  add(`${name}.v2`);
+  assert.match(await reported(), /\(1 more such file\)$/);
+});
+
+test("the end of a timeline is in doubt if its segments are missing", async () => {
+  const cluster = archivedCluster(1);
+  const end = async () => describeEnd((await readCatalog(cluster.bucket))[0]!);
+  const { endMs, doubts } = await end();
+  assert.deepEqual(doubts, []);
+  assert.ok(endMs >= cluster.history.get(21)!.unixMs - 1);
+  const { files } = cluster.bucket;
+  for (const path of files.keys()) if (path.startsWith("archive/")) files.delete(path);
+  assert.equal(await cluster.restore(), 1);
+  assert.match((await end()).doubts.join(), /this location may be incomplete/);
+});
+
+test("the end of a timeline is in doubt if an earlier backup has a higher revision", async () => {
+  const names = ["a-b-20260101T000000Z-r9-k1.db", "a-b-20260102T000000Z-r5-k1.db"];
+  const bucket = new SimBucket();
+  for (const name of names) bucket.files.set(name, new Uint8Array(0));
+  const { endMs, doubts } = describeEnd((await readCatalog(bucket))[0]!);
+  assert.equal(endMs, Date.UTC(2026, 0, 2));
+  assert.match(doubts.join(), /set --to-revision 9$/);
 });
 
 test("full backups after gaps do not displace the scheduled ones", async () => {

@@ -14,6 +14,7 @@ import {
   describeFork,
   type FullBackup,
   formatRestorePoint,
+  type OnBadFile,
   type RestoreTarget,
   recoverableRanges,
   type Segment,
@@ -29,7 +30,7 @@ const READ_AHEAD = 16;
 
 export interface RecoveryDeps extends ReplayDeps {
   /** Called for each file that is unusable. The recovery may still succeed without it. */
-  readonly onBadFile: (path: string, error: Error) => void;
+  readonly onBadFile: OnBadFile;
 }
 
 /** The replay stops as soon as the state has this index or this revision. */
