@@ -75,6 +75,9 @@ const ESM: BuildOptions = {
   // All other dependencies are bundled, so a running member never loads a file from node_modules
   // that an upgrade has replaced.
   external: ["koffi", "vitest"],
+  // The `debug` package tries to load this one, which a worker would look for in the working
+  // directory.
+  alias: { "supports-color": "./tools/bundle/empty-module.ts" },
   minifySyntax: true,
   minifyWhitespace: true,
   // Node.js prints the entire source line of an uncaught error.

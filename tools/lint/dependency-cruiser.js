@@ -34,13 +34,17 @@ const RESTRICTED = {
 
 /** The npm packages that production code may import, and from where. See docs/DEPENDENCIES.md. */
 const PACKAGES = {
-  "@aws-sdk": "daemon/backup/s3-files.ts",
+  "@aws-sdk": "daemon/backup/s3-",
   "@opentelemetry": "daemon/telemetry/tracing.ts",
   "@peculiar": "net/tls/self-cert.ts",
   "@preact": "console/page/",
+  "@smithy": "daemon/backup/s3-client.ts",
   "age-encryption": "daemon/backup/destination.ts",
+  "agent-base": "daemon/backup/s3-agent.ts",
   bcryptjs: "daemon/passwords/",
   diff: "console/",
+  "http-proxy-agent": "daemon/backup/s3-agent.ts",
+  "https-proxy-agent": "daemon/backup/s3-agent.ts",
   koffi: "io/",
   "pprof-format": "daemon/telemetry/pprof.ts",
   preact: "console/page/",

@@ -11,15 +11,22 @@ import { parseS3Location } from "./location.ts";
 
 const root = temporaryDirectory("destination");
 
-test("an S3 location has an optional prefix, endpoint and region", () => {
-  const plain = { bucket: "b", prefix: "", endpoint: undefined, region: undefined };
+test("an S3 location has an optional prefix, endpoint, region and encryption", () => {
+  const unencrypted = { sse: undefined, sseKmsKeyId: undefined };
+  const plain = { bucket: "b", prefix: "", endpoint: undefined, region: undefined, ...unencrypted };
   assert.deepEqual(parseS3Location("s3://b"), plain);
   assert.deepEqual(parseS3Location("s3://b/x//y?endpoint=http://host:9000&region=r"), {
     bucket: "b",
     prefix: "x/y/",
     endpoint: "http://host:9000",
     region: "r",
+    ...unencrypted,
   });
+  assert.throws(() => parseS3Location("s3://b?sse=yes"), /sse must be one of AES256, /);
+  assert.throws(
+    () => parseS3Location("s3://b?sse=AES256&sse-kms-key-id=k"),
+    /requires sse=aws:kms/,
+  );
 });
 
 test("an encrypted file is readable only intact and with its identity", async () => {

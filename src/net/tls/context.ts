@@ -106,9 +106,13 @@ function readPem(path: string): Buffer {
 }
 
 function trustedCas(trustedCaFile: string): Buffer | undefined {
-  if (trustedCaFile === "") return systemCas();
-  const bundle = readPem(trustedCaFile);
-  if (!hasCertificate(bundle)) throw new Error(`no certificate in ${trustedCaFile}`);
+  return trustedCaFile === "" ? systemCas() : readCaBundle(trustedCaFile);
+}
+
+/** @throws Error if the file is unreadable, is partially written or has no certificate */
+export function readCaBundle(path: string): Buffer {
+  const bundle = readPem(path);
+  if (!hasCertificate(bundle)) throw new Error(`no certificate in ${path}`);
   return bundle;
 }
 

@@ -1,0 +1,79 @@
+// Connects the AWS SDK to an object store, directly or through the proxy in HTTP_PROXY or
+// HTTPS_PROXY. Unlike the aws CLI, the SDK for JavaScript ignores those variables.
+
+import { type ClientRequest, Agent as HttpAgent } from "node:http";
+import { Agent as HttpsAgent } from "node:https";
+import { checkServerIdentity, type SecureContext } from "node:tls";
+import { Agent, type AgentConnectOpts } from "agent-base";
+import { HttpProxyAgent } from "http-proxy-agent";
+import { HttpsProxyAgent } from "https-proxy-agent";
+
+/**
+ * Chooses the route for each request, because the SDK also sends its requests for credentials
+ * through this agent, and NO_PROXY may list only one of the two hosts.
+ */
+export class S3Agent extends Agent {
+  readonly #secureContext: SecureContext;
+  /** The agents that hold the connections, by proxy URL. */
+  readonly #routes = new Map<string | undefined, HttpAgent>();
+
+  /** `secureContext` has the CAs that verify both the store and an HTTPS proxy. */
+  constructor(protocol: "http:" | "https:", secureContext: SecureContext) {
+    super({ keepAlive: true });
+    this.protocol = protocol;
+    this.#secureContext = secureContext;
+  }
+
+  /** The base class would guess this from a stack trace. */
+  override isSecureEndpoint(): boolean {
+    return this.protocol === "https:";
+  }
+
+  /** Returns the agent that sends the request. That agent receives `options`. */
+  override connect(request: ClientRequest, options: AgentConnectOpts): HttpAgent {
+    const proxy = proxyFor(new URL(`${this.protocol}//${request.getHeader("host")}`), process.env);
+    if (proxy !== undefined && options.secureEndpoint) {
+      // HttpsProxyAgent applies its own TLS options only to the proxy. And in a tunnel to an IP
+      // address, Node would check the certificate against the proxy's name.
+      options.secureContext = this.#secureContext;
+      options.checkServerIdentity = (_name, cert) => checkServerIdentity(request.host, cert);
+    }
+    if (!this.#routes.has(proxy)) this.#routes.set(proxy, this.#createRoute(proxy));
+    return this.#routes.get(proxy)!;
+  }
+
+  #createRoute(proxy: string | undefined): HttpAgent {
+    const options = { keepAlive: true, secureContext: this.#secureContext };
+    if (this.isSecureEndpoint()) {
+      return proxy === undefined ? new HttpsAgent(options) : new HttpsProxyAgent(proxy, options);
+    }
+    if (proxy === undefined) return new HttpAgent(options);
+    // This agent rewrites an already buffered request for the proxy only on a new connection.
+    return new HttpProxyAgent(proxy, { ...options, keepAlive: false });
+  }
+}
+
+/**
+ * Returns the URL of the proxy for `target`, or undefined for a direct connection. The rules are
+ * the aws CLI's: lowercase variables take precedence, and NO_PROXY is either "*" or a list of
+ * hosts, with optional ports, that also match their subdomains.
+ *
+ * @throws Error if the proxy's URL is invalid
+ */
+export function proxyFor(target: URL, env: NodeJS.ProcessEnv): string | undefined {
+  const variable = (name: string): string => env[name] ?? env[name.toUpperCase()] ?? "";
+  const name = `${target.protocol.slice(0, -1)}_proxy`;
+  const proxy = variable(name);
+  const exclusions = variable("no_proxy").toLowerCase().split(",");
+  const isExcluded = exclusions.some((entry) => {
+    const suffix = `.${entry.trim().replace(/^\./, "")}`;
+    return (
+      suffix === ".*" || [target.hostname, target.host].some((host) => `.${host}`.endsWith(suffix))
+    );
+  });
+  if (proxy === "" || isExcluded) return undefined;
+  const url = proxy.includes("://") ? proxy : `http://${proxy}`;
+  if (/^https?:/.test(url) && URL.canParse(url)) return url;
+  // The message omits the value, because it may contain a password.
+  throw new Error(`${name.toUpperCase()} is not a valid http:// or https:// URL`);
+}
