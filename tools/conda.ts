@@ -12,6 +12,7 @@ const VERSIONS = {
   "kubernetes-client": "1.34",
   "kubernetes-helm": "4.2.0",
   "kubernetes-server": "1.34",
+  "minio-server": "2025.01.20.14.49.07",
   seaweedfs: "4.18",
 };
 

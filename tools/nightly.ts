@@ -81,6 +81,11 @@ const JOBS: readonly Job[] = [
   { name: "outages", command: `${E2E} outages 10` },
   { name: "corruption", command: `${E2E} corruption 20` },
   { name: "continuous-backup", command: `${E2E} continuous-backup`, needs: { age: "age" } },
+  {
+    name: "object-stores",
+    command: `${E2E} object-stores`,
+    needs: { "age-keygen": "age", openssl: "openssl" },
+  },
   { name: "container", command: `${E2E} container` },
   { name: "package", command: `${E2E} package` },
   { name: "console-million", command: `${E2E} console --million`, needs: CHROMIUM },

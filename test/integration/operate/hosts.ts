@@ -25,6 +25,7 @@ export const HOST_NAMES = ["n1", "n2", "n3"] as const;
 export type MemberHost = (typeof HOST_NAMES)[number];
 /** "ca" holds the CA key and runs no member. */
 type HostName = MemberHost | "ca";
+type Directory = "guides" | "runbooks";
 
 const DIRECTORIES = ["/etc/default", "/etc/etcd", "/var/lib/etcd", "/var/backups/etcd"];
 /** An absolute path on a host. A prefix such as `10.0.0.12:` selects another host. */
@@ -185,6 +186,20 @@ export class Hosts {
     return this.#runBlocks(readDocument("guides", name), (host, block) => this.run(host, block));
   }
 
+  /** Runs one section of a guide, after replacing the keys of `placeholders` with their values. */
+  runGuideSection(
+    name: string,
+    heading: string,
+    placeholders: Readonly<Record<string, string>>,
+  ): Promise<string> {
+    let text = sectionOf(name, heading, "guides");
+    for (const [placeholder, value] of Object.entries(placeholders)) {
+      assert.ok(text.includes(placeholder), `"${heading}" does not contain ${placeholder}`);
+      text = text.replaceAll(placeholder, value);
+    }
+    return this.#runBlocks(text, (host, block) => this.run(host, block));
+  }
+
   /** Runs the named sections of a runbook, by default "Mitigation", and returns their output. */
   runRunbook(name: string, ...headings: string[]): Promise<string> {
     const sections = (headings.length > 0 ? headings : ["Mitigation"]).map((heading) =>
@@ -247,13 +262,13 @@ export function addressOf(host: MemberHost): string {
   return `10.0.0.1${host.slice(1)}`;
 }
 
-export function readDocument(directory: "guides" | "runbooks", name: string): string {
+export function readDocument(directory: Directory, name: string): string {
   return readFileSync(join(findRoot(), "docs", directory, `${name}.md`), "utf8");
 }
 
-/** Returns the text under a runbook's heading, including subsections. */
-function sectionOf(name: string, heading: string): string {
-  const text = readDocument("runbooks", name);
+/** Returns the text under a heading, including subsections. */
+function sectionOf(name: string, heading: string, directory: Directory = "runbooks"): string {
+  const text = readDocument(directory, name);
   const match = new RegExp(`^(##+) ${heading}$`, "m").exec(text);
   assert.ok(match !== null, `${name} has no section "${heading}"`);
   const rest = text.slice(match.index + match[0].length);
