@@ -378,6 +378,17 @@ test("deleted backups are reported for an hour, although they were replaced imme
   assert.deepEqual(problems(), []);
 });
 
+test("a loss is reported even if the next backup precedes the next check", () => {
+  const cluster = SmallCluster.started(1, 1, { backup: { ...backup, intervalMs: 10_000 } });
+  const backups = cluster.member(1).backups!;
+  cluster.world.runFor(15_000);
+  assert.equal(backups.lostAgoMs, 0);
+  cluster.world.machine(1n).disk.remove("/backups");
+  cluster.world.runFor(2 * MINUTE_MS);
+  assert.ok(backups.lostAgoMs > 0);
+  assert.equal(backups.lastFailure, null);
+});
+
 test("a loss is noticed while an attempt waits for a quorum", () => {
   const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 10_000 } });
   const backups = cluster.member(1).backups!;

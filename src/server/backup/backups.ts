@@ -388,7 +388,9 @@ export class Backups {
     const lagging = "this member has not caught up with a leader";
     yield* this.#reportIfStuck(source.awaitCaughtUp(), CATCH_UP_TIMEOUT_MS, lagging);
     // Do not copy the database unless the destination is accessible.
-    yield* this.#listFiles();
+    const names = yield* this.#listFiles();
+    // The periodic check would miss this loss, because it looks only for the newest backup.
+    if (this.latest && !names.includes(this.latest.name)) this.#onLatestLost(this.latest.name);
     this.#prepareDirectory();
     const timeline = archiver && (yield* this.#awaitDestination(archiver.awaitTimeline()));
     const unfinished = "the backup has not finished";
