@@ -413,7 +413,7 @@ export function precisionText(samples: RevisionSamples): string {
 }
 
 /** As for etcd's warning about clock drift between members. */
-const MAX_CLOCK_SKEW_MS = 1000;
+export const MAX_CLOCK_SKEW_MS = 1000;
 
 /** A member's time, which it read while a request was in flight. The others are the caller's. */
 interface ClockReading {

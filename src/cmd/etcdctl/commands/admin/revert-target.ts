@@ -7,7 +7,7 @@
 import { existsSync } from "node:fs";
 import { addChecksum, keyChecksum } from "../../../../base/key-checksum.ts";
 import { quote } from "../../../../cli/go-text.ts";
-import { clockSkewText, precisionText } from "../../../../client/revert.ts";
+import { clockSkewText, MAX_CLOCK_SKEW_MS, precisionText } from "../../../../client/revert.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
 import { isoTime } from "../../../../io/system-clock.ts";
@@ -233,7 +233,14 @@ async function findRevisionAtTime(
     const request = isDuration ? { ageMs: sentUnixMs - unixMs || 1 } : { unixMs };
     const sample = await admin.revisionAt(request, session.callOptions);
     const reading = { memberUnixMs: sample.nowUnixMs, sentUnixMs, receivedUnixMs: Date.now() };
-    return { sample, skew: isDuration ? undefined : clockSkewText(reading) };
+    const skew = isDuration ? undefined : clockSkewText(reading);
+    // The member counts an age back from when it handles the request, so a delay selects a later
+    // sample. A delay also hides a clock that is behind.
+    const latestSampleUnixMs = reading.receivedUnixMs - (sample.nowUnixMs - sample.sampleUnixMs);
+    if (skew === undefined && latestSampleUnixMs > unixMs + MAX_CLOCK_SKEW_MS) {
+      throw new Error("the member responded too slowly to find the revision at that time");
+    }
+    return { sample, skew };
   });
   const samples: RevisionAtResponse[] = [];
   for (const [{ endpoint }, { sample, skew }] of responses) {

@@ -126,3 +126,20 @@ test("a time is rejected if it depends on clocks that all differ from the client
   const fromBackups = await planWithSkews([60_000], "--to-time=2m", "--backup-dir=/backups");
   assert.match(fromBackups, /clock is \w+ ahead of this host's; use --to-revision/);
 });
+
+test("a delayed request does not select a revision from after the requested time", async (t) => {
+  t.mock.timers.enable({ apis: ["Date"], now: Date.now() });
+  const { err } = await run(["revert", "/", "--dry-run", "--to-time=2m"], {
+    respond({ path, message }) {
+      if (path === Paths.Admin.Status) return encodeHealthReport({ unixMs: Date.now() });
+      if (path !== Paths.Admin.RevisionAt)
+        return encodeRangeResponse({ header: { revision: CURRENT_REVISION } });
+      t.mock.timers.tick(4000);
+      const nowUnixMs = Date.now();
+      const sampleUnixMs = nowUnixMs - decodeRevisionAtRequest(message).ageMs;
+      return encodeRevisionAtResponse({ revision: TARGET_REVISION, sampleUnixMs, nowUnixMs });
+    },
+    *stream() {},
+  });
+  assert.match(err, /responded too slowly/);
+});
