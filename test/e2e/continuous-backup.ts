@@ -193,8 +193,9 @@ async function archiveUnderEtcdLeader(): Promise<void> {
   assert.deepEqual([...keys], ["/w/1"]);
 
   const files = readdirSync(location, { recursive: true, encoding: "utf8" }).sort();
-  const [first, ...later] = files.filter((name) => name.endsWith(".db.age"));
-  await run("age", "-d", "-i", "backup.key", "-o", "decrypted.db", join(location, first!));
+  const [first, ...later] = files.filter((name) => name.endsWith(".db.gz.age"));
+  await run("age", "-d", "-i", "backup.key", "-o", "decrypted.db.gz", join(location, first!));
+  await run("gunzip", "decrypted.db.gz");
   await run(stock.etcdutl, "snapshot", "status", "decrypted.db");
   const segments = files.filter((name) => /-r2-.*\.seg\.age$/.test(name));
   for (const name of [...later, ...segments]) truncateSync(join(location, name), 250);

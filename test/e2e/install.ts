@@ -148,7 +148,7 @@ async function testFreshInstall(system: string): Promise<void> {
   assert.match(upgraded, /\n100\nETCD_SNAPSHOT_COUNT=5000\n$/);
   machine.run(`(echo ETCD_BACKUP_DIR=/var/backups/etcd; cat /etc/default/etcd) >/srv/settings
     cp /srv/settings /etc/default/etcd; systemctl restart etcd
-    until ls /var/backups/etcd/*.db; do sleep 1; done`);
+    until ls /var/backups/etcd/*.db.gz; do sleep 1; done`);
   const removed = machine.run(`apt-get remove --yes etcd-server; ! systemctl is-active etcd
     apt-get install --yes ./newer.deb; etcdctl get greeting; tail -n 1 /etc/default/etcd`);
   assert.match(removed, /greeting\nhello\nETCD_SNAPSHOT_COUNT=5000\n$/);

@@ -36,6 +36,8 @@ export const CONTINUOUS_BACKUP = {
 export class SimBucket implements ArchiveSource {
   readonly files: Map<string, Uint8Array> = new Map();
   status: "up" | "down" | "lossy" | "hanging" = "up";
+  /** The requests that S3 would bill, if every file fits in one part. */
+  requestCounts = { list: 0, put: 0, remove: 0 };
 
   async list(directory: string): Promise<string[]> {
     return this.#names(directory);
@@ -55,8 +57,10 @@ export class SimBucket implements ArchiveSource {
         clock.after(latency.below(200), () => done(status === "up" ? null : new Error("outage")));
       });
     };
-    const put: BackupStore["put"] = (path, chunks, done) =>
+    const put: BackupStore["put"] = (path, chunks, done) => {
+      this.requestCounts.put++;
       request(() => this.files.set(path, Buffer.concat(chunks)), done);
+    };
     return {
       put,
       putFile(path, localPath, done) {
@@ -68,12 +72,14 @@ export class SimBucket implements ArchiveSource {
       },
       list: (directory, { after = "", limit }, done) => {
         let names: string[];
+        this.requestCounts.list++;
         request(
           () => (names = this.#names(directory).filter((name) => name > after)),
           (error) => done(error ?? names.slice(0, limit)),
         );
       },
       remove: (paths, done) => {
+        this.requestCounts.remove += paths.length;
         request(() => {
           for (const path of paths) this.files.delete(path);
         }, done);

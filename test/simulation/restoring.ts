@@ -2,8 +2,10 @@
 // `--force-new-cluster`.
 
 import assert from "node:assert/strict";
+import { gunzipSync } from "node:zlib";
 import { silentLogger } from "../../src/base/log.ts";
 import type { Disk } from "../../src/io/io.ts";
+import { MemoryDisk } from "../../src/io/memory-disk.ts";
 import { initialMembers } from "../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts";
 import { clusterIdOf } from "../../src/server/cluster/identity.ts";
@@ -58,12 +60,13 @@ export function backupOf(count: number, hasLease = false): Backup {
 /** Returns what a member would load from the backup at `path`. @throws Error if it is unusable */
 export function summarizeBackup(disk: Disk, path: string): ContentSummary {
   const target = "/restored.db";
-  const source = disk.open(path, { mode: "read" });
-  try {
-    copyBackup(disk, source, target, { skipHashCheck: false });
-  } finally {
-    source.close();
-  }
+  const stored = disk.open(path, { mode: "read" });
+  const bytes = new Uint8Array(stored.sizeBytes());
+  stored.read(bytes, 0);
+  stored.close();
+  const source = new MemoryDisk().open("/backup.db", { mode: "create" });
+  source.writeBlocking(path.endsWith(".gz") ? gunzipSync(bytes) : bytes, 0);
+  copyBackup(disk, source, target, { skipHashCheck: false });
   const store = openDatabase(disk.open(target, { mode: "read" }));
   try {
     assert.deepEqual(store.checkIntegrity(), []);

@@ -704,7 +704,7 @@ function backupMetrics(backups: Backups): Metric[] {
         () => backups.latest?.keyCount ?? Number.NaN,
       ],
       quorate_backup_size_bytes: [
-        "Size of the newest verified backup; NaN if the member has taken no backup since it started.",
+        "Size of the newest verified backup after compression; NaN if the member has taken no backup since it started.",
         () => backups.latestBytes,
       ],
     }),
@@ -735,7 +735,7 @@ function archiveMetrics(archiver: Archiver): Metric[] {
     }),
     ...counters({
       quorate_backup_continuous_uploaded_bytes_total: [
-        "Total size of the continuous backup files that have been uploaded.",
+        "Total size of the continuous backup files that have been uploaded, before compression.",
         archiver.uploadedBytes,
       ],
       quorate_backup_continuous_overflows_total: [

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { tmpdir } from "node:os";
 import { describe, it } from "node:test";
+import { gzipSync } from "node:zlib";
 import { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
@@ -235,5 +237,41 @@ describe("etcdutl", () => {
     assert.equal(await migrate("--target-version", "3.5", "--force"), 0);
     assert.equal(harness.storageVersion(), undefined);
     assert.match(harness.err, /forcefully cleared storage version/);
+  });
+});
+
+describe("a compressed snapshot", () => {
+  async function harnessWith(edit = (bytes: Uint8Array) => bytes): Promise<Harness> {
+    const harness = new Harness();
+    await harness.fill();
+    const { disk } = harness;
+    const database = disk.open("/d/member/snap/db", { mode: "read" });
+    const bytes = new Uint8Array(database.sizeBytes());
+    database.read(bytes, 0);
+    database.close();
+    const file = disk.open("/s.db.gz", { mode: "create" });
+    file.writeBlocking(edit(gzipSync(bytes)), 0);
+    file.close();
+    disk.makeDirectory(tmpdir());
+    return harness;
+  }
+
+  it("is read like an uncompressed one, and leaves no temporary file", async () => {
+    const harness = await harnessWith();
+    for (const command of [["snapshot", "status"], ["hashkv"]]) {
+      await harness.run(...command, "/d/member/snap/db");
+      const expected = harness.out;
+      assert.deepEqual([await harness.run(...command, "/s.db.gz"), harness.out], [0, expected]);
+    }
+    assert.equal(await harness.run("doctor", "/s.db.gz"), 0, harness.out);
+    const restore = ["snapshot", "restore", "/s.db.gz", "--data-dir=/r", "--skip-hash-check"];
+    assert.equal(await harness.run(...restore), 0, harness.err);
+    assert.deepEqual(harness.disk.list(tmpdir()), []);
+  });
+
+  it("is rejected if it is truncated", async () => {
+    const harness = await harnessWith((bytes) => bytes.subarray(0, -20));
+    assert.equal(await harness.run("snapshot", "status", "/s.db.gz"), 1);
+    assert.match(harness.err, /the file is truncated or corrupted/);
   });
 });

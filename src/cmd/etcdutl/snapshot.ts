@@ -19,6 +19,7 @@ import { type RestoredMember, restoreDataDir } from "../../storage/backup/restor
 import { badArguments, Exit, ExitCode, onlyArgument } from "../common/exit.ts";
 import { boxTable, field, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
+import { decompressIfNeeded } from "./decompress.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 /** The default of --initial-memory-map-size, which is accepted for compatibility but ignored. */
@@ -98,8 +99,10 @@ export async function prepareRestore(
     .map(([member, urls]) => toMember(member, ids.get(member)!, urlTexts(urls)))
     .sort((left, right) => (left.id < right.id ? -1 : 1));
   const progress = new ProgressLine(session.deps.console, () => session.deps.clock.monotonicMs());
-  return (path) => {
+  return async (path) => {
+    const source = await decompressIfNeeded(session.deps.disk, path);
     const task = restoreDataDir({
+      source,
       onCopied(bytes, totalBytes) {
         progress.update(bytes, totalBytes, `${humanSize(bytes)} of ${humanSize(totalBytes)}`);
         if (bytes === totalBytes) progress.end();
@@ -116,7 +119,7 @@ export async function prepareRestore(
       members,
       bumpRevision,
     });
-    return toPromise(task);
+    await toPromise(task).finally(() => source?.close());
   };
 }
 

@@ -11,6 +11,7 @@ import { DatabaseCorruptedError, DatabaseLockedError, type Store } from "../../s
 import type { Console } from "../common/console.ts";
 import { Exit } from "../common/exit.ts";
 import { parseFormat, render, type View } from "../common/printers.ts";
+import { decompressIfNeeded } from "./decompress.ts";
 
 export interface UtlDeps {
   readonly console: Console;
@@ -80,9 +81,11 @@ export class UtlSession {
     throw new Exit(1, `${path} is not a regular file; save the snapshot to a file first`);
   }
 
-  /** Opens a database read-only, under a shared lock. */
+  /** Opens a database or a snapshot, which may be compressed, read-only under a shared lock. */
   async openReadOnly(path: string): Promise<Store> {
-    const file = this.deps.disk.open(path, { mode: "read" });
+    const file =
+      (await decompressIfNeeded(this.deps.disk, path)) ??
+      this.deps.disk.open(path, { mode: "read" });
     try {
       await this.#waitForLock(path, () => file.tryLock("shared"));
       return openDatabase(file);

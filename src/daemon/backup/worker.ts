@@ -3,6 +3,7 @@
 import { workerData } from "node:worker_threads";
 import { serveRequests } from "../../io/worker-thread.ts";
 import type { ListOptions } from "../../server/backup/backup-store.ts";
+import { compressIfWorthwhile } from "../../storage/backup/compression.ts";
 import { type DestinationOptions, openDestination } from "./destination.ts";
 import { readLocalFile } from "./directory-files.ts";
 
@@ -44,7 +45,7 @@ async function execute(request: StoreRequest): Promise<string[]> {
       const chunks = [...(heldChunks.get(request.path) ?? []), ...request.chunks];
       heldChunks.delete(request.path);
       if (request.kind === "hold") heldChunks.set(request.path, chunks);
-      else await files.write(request.path, iterate(chunks));
+      else await files.write(request.path, iterate(compressIfWorthwhile(chunks)));
       return [];
     }
     case "putFile":
@@ -56,7 +57,7 @@ async function execute(request: StoreRequest): Promise<string[]> {
   }
 }
 
-async function* iterate(chunks: readonly Uint8Array[]): AsyncGenerator<Uint8Array> {
+async function* iterate(chunks: Iterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   yield* chunks;
 }
 

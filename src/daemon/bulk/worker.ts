@@ -4,6 +4,7 @@ import { FileReader } from "../../io/file-reader.ts";
 import { type LibcFunction, libcFunction } from "../../io/libc.ts";
 import { lowerThreadPriority, serveRequests } from "../../io/worker-thread.ts";
 import { keyValueHashJob } from "../../state/mvcc/hash.ts";
+import { compressJob, estimateCompressionJob } from "../../storage/backup/compression.ts";
 import type { PageSource } from "../../storage/bolt/page.ts";
 import { type Batch, type BatchRequest, type BulkJob, BulkRun } from "../../storage/bulk.ts";
 import { databaseHashJob } from "../../storage/database-hash.ts";
@@ -21,8 +22,10 @@ export interface BulkRequest {
 }
 
 const JOBS: readonly BulkJob<unknown, unknown, object, unknown>[] = [
+  compressJob,
   copyRecordsJob,
   databaseHashJob,
+  estimateCompressionJob,
   keyValueHashJob,
   listRangeJob,
   listRecordsJob,

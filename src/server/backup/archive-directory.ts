@@ -7,7 +7,8 @@
 import type { Task } from "../../io/task.ts";
 import type { BackupFile } from "./backup-files.ts";
 import { type BackupStore, listNames, removeFiles } from "./backup-store.ts";
-import { parseSegmentName, type SegmentInfo, segmentPrefix } from "./segment.ts";
+import type { FormerMemberCleanup } from "./former-members.ts";
+import { ARCHIVE_DIRECTORY, parseSegmentName, type SegmentInfo, segmentPrefix } from "./segment.ts";
 
 /** The number of names that one S3 request returns. Parsing them takes about 1 ms. */
 const PAGE_SIZE = 1000;
@@ -58,11 +59,13 @@ export function* followChain(
 /**
  * Deletes the segments that no restore can use, because they cannot be replayed on top of any of
  * the `retained` full backups. Partly written segments (`.part` files) follow the same rule.
+ * Segments that end at `keepFromMs` or later are kept in any case.
  */
 export function* pruneSegments(
   store: BackupStore,
   directory: string,
   retained: readonly BackupFile[],
+  keepFromMs: number = Infinity,
 ): Task {
   // For each timeline, the Raft index of its oldest retained backup. A backup's `base` is its
   // position in a timeline, if it has one.
@@ -78,7 +81,8 @@ export function* pruneSegments(
     for (const name of names) {
       const info = parseSegmentName(name.replace(/\.part$/, ""));
       if (info === undefined) continue;
-      if (info.toIndex >= (oldestIndexes.get(info.timeline) ?? Infinity)) {
+      const oldestIndex = oldestIndexes.get(info.timeline) ?? Infinity;
+      if (info.toIndex >= oldestIndex || info.toMs >= keepFromMs) {
         // This segment and the later ones of its timeline are still needed. Skip to the next
         // timeline: "~" sorts after all names of this one.
         after = `${info.timeline}~`;
@@ -87,5 +91,16 @@ export function* pruneSegments(
       expired.push(`${directory}/${name}`);
     }
     yield* removeFiles(store, expired);
+  }
+}
+
+/** Like `pruneSegments`, for the directories that removed members have left behind. */
+export function* pruneFormerSegments(
+  store: BackupStore,
+  { owners, retained, periodStartMs }: FormerMemberCleanup,
+): Task {
+  for (const owner of yield* listNames(store, ARCHIVE_DIRECTORY)) {
+    if (!owners.includes(owner)) continue;
+    yield* pruneSegments(store, `${ARCHIVE_DIRECTORY}/${owner}`, retained, periodStartMs);
   }
 }

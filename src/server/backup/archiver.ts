@@ -52,12 +52,14 @@ import {
   type ChainCursor,
   findLastSegment,
   followChain,
+  pruneFormerSegments,
   pruneSegments,
 } from "./archive-directory.ts";
-import type { BackupFile } from "./backup-files.ts";
+import { type BackupFile, ownerName } from "./backup-files.ts";
 import type { BackupSource, Comparison } from "./backup-source.ts";
 import {
   type BackupStore,
+  CHECK_INTERVAL_MS,
   catchError,
   fileSuffix,
   isS3Location,
@@ -65,6 +67,7 @@ import {
   removeFiles,
 } from "./backup-store.ts";
 import type { DiskReserve } from "./disk-reserve.ts";
+import type { FormerMemberCleanup } from "./former-members.ts";
 import { forgetLastBackup, loadLastBackup } from "./last-backup.ts";
 import { ARCHIVE_DIRECTORY, type SegmentInfo, segmentName } from "./segment.ts";
 import {
@@ -87,6 +90,13 @@ const SEGMENT_INTERVAL_MS = 4000;
  * older than this. The limit allows for a few failed uploads.
  */
 const MAX_RECOVERY_POINT_AGE_MS = 30_000;
+/**
+ * After this number of check intervals without an entry, the member uploads its empty segment only
+ * once per check interval. That segment only extends the times that a restore can name, but every 4
+ * seconds, it would cost 8 million PUT requests a year. The delay covers an operator who writes,
+ * notes the time, and tests a restore.
+ */
+const IDLE_AFTER_CHECKS = 5;
 /** How long the truncation of the WAL waits for an upload. */
 const MAX_TRUNCATION_DELAY_MS = 5000;
 
@@ -141,7 +151,11 @@ export class Archiver {
   #isComparing = false;
   /** True once other members have confirmed the data that this member started with. */
   #isConfirmedByPeers = false;
-  #lastUpload: { readonly info: SegmentInfo; readonly path: string } | undefined;
+  #lastUpload:
+    | { readonly info: SegmentInfo; readonly path: string; readonly atMs: number }
+    | undefined;
+  /** When a segment with entries was last uploaded, on the monotonic clock like `atMs`. */
+  #lastEntryUploadMs = Number.NEGATIVE_INFINITY;
   /** Where the next call of `findMissingSegment` continues, if `backup` is still the newest. */
   #search: { readonly backup: BackupFile; readonly cursor: ChainCursor } | undefined;
   /**
@@ -159,12 +173,13 @@ export class Archiver {
   /** True from a WAL truncation that timed out in `whenArchived` until the queue is empty. */
   #isTooSlowToAwait = false;
   #pruning: TaskHandle | undefined;
+  #formerPruning: TaskHandle | undefined;
   #startedMs: number | undefined;
 
   constructor(deps: ArchiverDeps) {
     const { disk, dataDir, raft, backend, mvcc, clusterId, memberId } = deps;
     this.#deps = deps;
-    this.#directory = `${ARCHIVE_DIRECTORY}/${clusterId.toString(16)}-${memberId.toString(16)}`;
+    this.#directory = `${ARCHIVE_DIRECTORY}/${ownerName(clusterId, memberId)}`;
     this.#timeline = loadTimeline(disk, dataDir);
     this.#mayContinueChain = loadLastBackup(disk, dataDir) !== undefined;
     this.#recorder = new SegmentRecorder(deps, (segment) => this.#enqueue(segment));
@@ -238,12 +253,22 @@ export class Archiver {
   /** Deletes, in the background, the segments that precede all of the `retained` full backups. */
   prune(retained: readonly BackupFile[]): void {
     this.#pruning?.cancel();
-    this.#pruning = this.#deps.tasks.spawn("archive pruning", this.#prune(retained));
+    this.#pruning = this.#spawnPruning(pruneSegments(this.#deps.store, this.#directory, retained));
   }
 
-  *#prune(retained: readonly BackupFile[]): Task {
-    const { store, log } = this.#deps;
-    const error = yield* attempt(pruneSegments(store, this.#directory, retained));
+  /** Like `prune`, for the segments of removed members. */
+  pruneFormerMembers(cleanup: FormerMemberCleanup): void {
+    this.#formerPruning?.cancel();
+    this.#formerPruning = this.#spawnPruning(pruneFormerSegments(this.#deps.store, cleanup));
+  }
+
+  #spawnPruning(pruning: Task): TaskHandle {
+    return this.#deps.tasks.spawn("archive pruning", this.#warnIfPruningFails(pruning));
+  }
+
+  *#warnIfPruningFails(pruning: Task): Task {
+    const { log } = this.#deps;
+    const error = yield* attempt(pruning);
     if (error instanceof Error) {
       log.warn("failed to delete old backup segments", { error: error.message });
     }
@@ -334,10 +359,12 @@ export class Archiver {
     // Without a confirmation, upload anyway. The cluster may have lost its quorum, and a restore
     // would then need the latest entries.
     const timeout = sleep(clock, SEGMENT_INTERVAL_MS);
+    const startedMs = clock.monotonicMs();
     this.#isCaughtUp = (yield* race<unknown>([this.#confirmCaughtUp(), timeout])) === true;
     this.#isComparing = true;
     // If earlier segments are still queued, let the current one grow, so that fewer files wait.
-    if (this.#queue.length === 0) this.#recorder.seal();
+    const isIdle = this.#isIdle();
+    if (this.#queue.length === 0 && !isIdle) this.#recorder.seal();
     const comparison = yield* source.compareWithPeers(/* minIndex */ 0);
     // When a suspicion ends, the entries since the previous comparison are still suspect.
     const wasSuspect = this.#comparison?.kind === "suspect";
@@ -346,7 +373,23 @@ export class Archiver {
       this.#isConfirmedByPeers = true;
     this.#comparison = comparison;
     this.#isComparing = false;
+    // The archive already has the state that the cluster was just confirmed to have.
+    if (isIdle && this.#isDataTrusted && this.#recoveryPoint !== undefined) {
+      this.#recoveryPoint = { ...this.#recoveryPoint, endMs: startedMs };
+    }
     this.#changed.notify();
+  }
+
+  /** True if the archive has every entry, and the next empty segment is not due yet. */
+  #isIdle(): boolean {
+    const { backend, clock, options } = this.#deps;
+    if (!this.#isCaughtUp || this.#recoveryPoint?.index !== backend.appliedIndex) return false;
+    const intervalMs = options.checkIntervalMs ?? CHECK_INTERVAL_MS;
+    const nowMs = clock.monotonicMs();
+    return (
+      nowMs - this.#lastEntryUploadMs > IDLE_AFTER_CHECKS * intervalMs &&
+      nowMs - this.#lastUpload!.atMs < intervalMs - SEGMENT_INTERVAL_MS
+    );
   }
 
   *#confirmCaughtUp(): Task<true> {
@@ -413,7 +456,7 @@ export class Archiver {
   }
 
   *#upload(segment: SealedSegment): Task {
-    const { store, options } = this.#deps;
+    const { clock, store, options } = this.#deps;
     const info = { ...segment.info, timeline: this.#timeline!, chainStart: segment.chain.start };
     const path = `${this.#directory}/${segmentName(info)}${fileSuffix(options)}`;
     yield* this.#checkDiskSpace(segment.sizeBytes);
@@ -424,7 +467,9 @@ export class Archiver {
     this.queuedBytes -= this.#queue.shift()!.sizeBytes;
     assert(this.queuedBytes >= 0, `the archive queue has ${this.queuedBytes} bytes`);
     const previous = this.#lastUpload;
-    this.#lastUpload = { info, path };
+    this.#lastUpload = { info, path, atMs: clock.monotonicMs() };
+    // `fromIndex` is exclusive, so a segment with `fromIndex === toIndex` has no entries.
+    if (info.toIndex > info.fromIndex) this.#lastEntryUploadMs = clock.monotonicMs();
     const isReliable = segment.chain === this.#recorder.chain && this.#isDataTrusted;
     if (segment.windowEndMs !== undefined && isReliable && this.#hasFullBackup(info)) {
       const { toIndex: index, revision } = info;

@@ -3,11 +3,12 @@
 //   <cluster ID>-<member ID>-<UTC time>-r<revision>-k<key count>.db
 //
 // With continuous backup, `-t<timeline>-i<Raft index>-c<checksum>` precedes ".db". A timeline is
-// one history of a cluster; a restore starts a new one (timeline.ts). A backup that is encrypted
-// in the age format has the additional suffix ".age".
+// one history of a cluster; a restore starts a new one (timeline.ts). A compressed backup has the
+// additional suffix ".gz", and one that is encrypted in the age format ends with ".age".
 //
 // The IDs let members and clusters share a directory, because each member manages only the files
-// with its own prefix. The revision and key count make an empty backup obvious in any listing.
+// with its own prefix or a removed member's (former-members.ts). The revision and key count make an
+// empty backup obvious in any listing.
 
 import { isoTime, unixMsOfIso } from "../../io/system-clock.ts";
 
@@ -31,7 +32,14 @@ interface ArchiveBase {
 }
 
 const NAME =
-  /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z-r(\d+)-k(\d+)(?:-t([0-9a-f]+)-i(\d+)-c([0-9a-f]+))?\.db(?:\.age)?$/;
+  /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z-r(\d+)-k(\d+)(?:-t([0-9a-f]+)-i(\d+)-c([0-9a-f]+))?\.db(?:\.gz)?(?:\.age)?$/;
+
+/**
+ * Returns the start of a member's backup names, which is also the name of its segment directory.
+ */
+export function ownerName(clusterId: bigint, memberId: bigint): string {
+  return `${clusterId.toString(16)}-${memberId.toString(16)}`;
+}
 
 /** `prefix` contains both IDs and ends with a dash. */
 export function backupName(prefix: string, file: Omit<BackupFile, "name">): string {
@@ -86,13 +94,19 @@ export function expiredBackups(
   spacingMs = 0,
 ): BackupFile[] {
   if (keepCount === 0) return [];
-  const spaced: BackupFile[] = [];
-  for (const file of files) {
-    if (Math.abs(file.unixMs - (spaced.at(-1)?.unixMs ?? Infinity)) >= spacingMs) spaced.push(file);
-  }
+  const spaced = spacedBackups(files, spacingMs);
   const highestRevision = files.reduce((max, { revision }) => Math.max(max, revision), 0);
   const newestWithKeys = files.findLast(({ keyCount }) => keyCount > 0);
   const newestAtHighestRevision = files.findLast(({ revision }) => revision === highestRevision);
   const kept = new Set([newestWithKeys, newestAtHighestRevision, ...spaced.slice(-keepCount)]);
   return files.slice(0, -keepCount).filter((file) => !kept.has(file));
+}
+
+/** Returns the oldest backup, and each later one that is `spacingMs` after the previous choice. */
+export function spacedBackups(files: readonly BackupFile[], spacingMs: number): BackupFile[] {
+  const spaced: BackupFile[] = [];
+  for (const file of files) {
+    if (Math.abs(file.unixMs - (spaced.at(-1)?.unixMs ?? Infinity)) >= spacingMs) spaced.push(file);
+  }
+  return spaced;
 }

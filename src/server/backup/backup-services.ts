@@ -70,6 +70,7 @@ export function createBackupServices(
     ...deps,
     options,
     mvcc: state.mvcc,
+    members: state.members,
     source,
     reserve,
     archiver,

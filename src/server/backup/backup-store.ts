@@ -25,6 +25,7 @@ export interface ListOptions {
 export interface BackupStore {
   /** Returns the sorted names in a directory ("" is the top level); none if it does not exist. */
   list(directory: string, options: ListOptions, done: (names: string[] | Error) => void): void;
+  /** Stores a segment, which the store may compress (segment.ts). */
   put(path: string, chunks: readonly Uint8Array[], done: Done): void;
   /**
    * Stores a local file, which must already be fsynced. The store may move the file instead of

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { test } from "node:test";
 import {
   backupOf,
@@ -68,6 +69,7 @@ class Harness {
       tasks: this.tasks,
       dataDir,
       mvcc,
+      members: state.members,
       reserve: new DiskReserve({ disk, dataDir, backend, maxWals: 5, quota: state.quota }),
       clock,
       disk,
@@ -136,7 +138,7 @@ test("the first backup is taken at startup, then one per interval, and old ones 
   assert.equal(backups.results.with("good").value, 6);
   assert.deepEqual(
     harness.names().map((name) => name.replace(/^c-a-\d{8}T\d{6}Z-/, "")),
-    ["r5-k1.db", "r6-k1.db", "r7-k1.db"],
+    ["r5-k1.db.gz", "r6-k1.db.gz", "r7-k1.db.gz"],
   );
   const restored = summarizeBackup(harness.disk, `/backups/${backups.latest!.name}`);
   assert.deepEqual(restored, summarize(harness.member.mvcc));
@@ -237,7 +239,7 @@ test("a member that was restored with a bumped revision takes valid backups", ()
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1), { bumpRevision: 1e9 });
   const backups = cluster.start(1).backups!;
   assert.ok(cluster.until(() => attemptsOf(backups) > 0));
-  assert.match(backups.latest?.name ?? backups.lastFailure!, /-r1000000021-k9\.db$/);
+  assert.match(backups.latest?.name ?? backups.lastFailure!, /-r1000000021-k9\.db\.gz$/);
 });
 
 test("after a restart, the last backup is known and the next is taken when it is due", () => {
@@ -329,14 +331,56 @@ test("a backup is rejected if its database lacks a key that the member serves", 
   assert.deepEqual(harness.names(), []);
 });
 
-test("verification builds no key index, and needs no second copy of the database", (t) => {
+test("verification builds no key index, and needs no second uncompressed copy", (t) => {
   const harness = new Harness();
   const restore = t.mock.method(KeyIndex.prototype, "restoreKey");
   const open = t.mock.method(harness.disk, "open");
   assert.equal(harness.attempt(harness.start()), null);
   assert.equal(restore.mock.callCount(), 0);
   const paths = open.mock.calls.map(({ arguments: [path] }) => path);
-  assert.equal(new Set(paths.filter((path) => path.startsWith("/backups/"))).size, 1);
+  assert.equal(new Set(paths.filter((path) => /^\/backups\/.*\.db\.part$/.test(path))).size, 1);
+});
+
+/** Returns deterministic text that compresses to three quarters of its size. */
+function randomText(seed: number, sizeBytes: number): string {
+  const hash = createHash("shake128", { outputLength: (3 * sizeBytes) / 4 });
+  return hash.update(`${seed}`).digest("base64");
+}
+
+for (const isCompressible of [true, false]) {
+  test(`a backup is compressed only if that halves its size (${isCompressible})`, () => {
+    const harness = new Harness();
+    // The compressed file takes more than one chunk, and the sample skips a part of the database.
+    for (let at = 0; at < 5; at++) {
+      const text = randomText(at, isCompressible ? 400_000 : 1_000_000);
+      harness.cluster.put(harness.member, `large${at}`, text.padEnd(1_000_000));
+    }
+    harness.write();
+    const backups = harness.start();
+    assert.equal(harness.attempt(backups), null);
+    const { name } = backups.latest!;
+    assert.deepEqual(harness.names(), [name]);
+    assert.match(name, isCompressible ? /\.db\.gz$/ : /\.db$/);
+    assert.equal(backups.latestBytes < 2_000_000, isCompressible);
+    const restored = summarizeBackup(harness.disk, `/backups/${name}`);
+    assert.deepEqual(restored, summarize(harness.member.mvcc));
+  });
+}
+
+test("if the compressed copy is corrupted, the verified backup is stored uncompressed", () => {
+  const harness = new Harness();
+  const open = harness.disk.open.bind(harness.disk);
+  harness.disk.open = (path, options) => {
+    const file = open(path, options);
+    const write = file.write.bind(file);
+    if (path.endsWith(".gz.part")) {
+      file.write = (bytes, at, done) => write(bytes.with(50, ~bytes[50]!), at, done);
+    }
+    return file;
+  };
+  const backups = harness.start();
+  assert.equal(harness.attempt(backups), null);
+  assert.match(harness.names().join(), /^[^,]*\.db$/);
 });
 
 test("a backup that has disappeared is no longer reported, and is replaced", () => {
@@ -545,17 +589,17 @@ test("partial files from a crash are deleted, but not files that the operator ha
   const harness = new Harness();
   harness.disk.makeDirectory("/backups");
   const name = "c-a-20200101T000000Z-r9-k1.db";
-  for (const suffix of [".part", ".gz"]) {
+  for (const suffix of [".part", ".gz.part", ".keep"]) {
     harness.disk.open(`/backups/${name}${suffix}`, { mode: "create" }).close();
   }
   const backups = harness.start();
   assert.equal(harness.attempt(backups), null);
-  assert.deepEqual(harness.names(), [`${name}.gz`, backups.latest!.name]);
+  assert.deepEqual(harness.names(), [`${name}.keep`, backups.latest!.name]);
   // The same happens at a restart after which no backup is due.
   harness.stop();
   harness.disk.open(`/backups/${name}.part`, { mode: "create" }).close();
   harness.start();
-  assert.deepEqual(harness.names(), [`${name}.gz`, backups.latest!.name]);
+  assert.deepEqual(harness.names(), [`${name}.keep`, backups.latest!.name]);
 });
 
 test("a directory that hangs is reported and not touched, and backups resume when it responds", () => {

@@ -9,7 +9,9 @@
 //      the snapshot's log index, because they have no checksum at exactly that index.
 //   3. Write and sync a temporary file.
 //   4. Read the file back and verify it (snapshot-file.ts).
-//   5. Rename the file. For S3 or encrypted backups, the file was written in the data directory
+//   5. Compress the file, unless it does not shrink enough. Verification needs random access, so it
+//      has to come first.
+//   6. Rename the file. For S3 or encrypted backups, the file was written in the data directory
 //      ("staged", see backup-store.ts), and is uploaded instead.
 //
 // Old backups are deleted only after a success. A step that hangs, for example on NFS, is reported
@@ -34,9 +36,11 @@ import {
   type TaskScope,
   waitFor,
 } from "../../io/task.ts";
+import type { Members } from "../../state/members.ts";
 import type { ContentSummary } from "../../state/mvcc/content-summary.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
+import { COMPRESSED_SUFFIX } from "../../storage/backup/compression.ts";
 import { type DataDir, makeDirectoryDurably } from "../../storage/data-dir.ts";
 import type { BackupOptions } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
@@ -46,6 +50,7 @@ import {
   backupName,
   expiredBackups,
   oldestFirst,
+  ownerName,
   parseBackupName,
 } from "./backup-files.ts";
 import type { BackupSource } from "./backup-source.ts";
@@ -62,8 +67,9 @@ import {
   removeFiles,
 } from "./backup-store.ts";
 import type { DiskReserve } from "./disk-reserve.ts";
+import { planFormerMemberCleanup } from "./former-members.ts";
 import { loadLastBackup, saveLastBackup } from "./last-backup.ts";
-import { verifySnapshot, writeSnapshot } from "./snapshot-file.ts";
+import { compressSnapshot, verifySnapshot, writeSnapshot } from "./snapshot-file.ts";
 
 export interface BackupsDeps {
   readonly clock: Clock;
@@ -75,6 +81,7 @@ export interface BackupsDeps {
   readonly memberId: bigint;
   readonly options: BackupOptions;
   readonly mvcc: Mvcc;
+  readonly members: Pick<Members, "removed">;
   readonly source: BackupSource;
   readonly reserve: DiskReserve;
   readonly listDirectory: ListDirectory;
@@ -82,7 +89,10 @@ export interface BackupsDeps {
   readonly staging?: { readonly directory: string; readonly store: FullBackupStore } | undefined;
   /** Set if continuous backup is enabled. It archives the Raft entries between full backups. */
   readonly archiver?:
-    | Pick<Archiver, "awaitTimeline" | "needsFullBackup" | "prune" | "findMissingSegment">
+    | Pick<
+        Archiver,
+        "awaitTimeline" | "needsFullBackup" | "prune" | "pruneFormerMembers" | "findMissingSegment"
+      >
     | undefined;
   readonly events?: Pick<EventLog, "record">;
 }
@@ -90,6 +100,7 @@ export interface BackupsDeps {
 /** A backup that has been written to its temporary file. */
 interface WrittenBackup {
   readonly file: BackupFile;
+  /** After compression, and before encryption. */
   readonly sizeBytes: number;
   /** When the snapshot was taken, on the monotonic clock. */
   readonly takenMs: number;
@@ -109,7 +120,7 @@ interface SavedBackup {
 
 /** The step that an attempt is in. */
 interface BackupProgress {
-  readonly step: "waiting" | "copying" | "verifying" | "storing";
+  readonly step: "waiting" | "copying" | "verifying" | "compressing" | "storing";
   /** Absent if the step's progress is not measured. */
   readonly doneBytes?: number;
   readonly totalBytes?: number;
@@ -180,7 +191,7 @@ export class Backups {
     this.#workDirectory = staging?.directory ?? options.directory;
     // Export both counters from the start. Prometheus misses an increase if it never scraped the 0.
     for (const result of ["good", "failed"]) this.results.with(result);
-    this.#prefix = `${deps.clusterId.toString(16)}-${deps.memberId.toString(16)}-`;
+    this.#prefix = `${ownerName(deps.clusterId, deps.memberId)}-`;
   }
 
   /** Age of `latest`; NaN if there is none. */
@@ -434,14 +445,14 @@ export class Backups {
     const { disk } = this.#deps;
     const directory = this.#workDirectory;
     for (const name of disk.exists(directory) ? disk.list(directory) : []) {
-      if (name.startsWith(this.#prefix) && name.endsWith(".db.part")) {
+      if (name.startsWith(this.#prefix) && /\.db(\.gz)?\.part$/.test(name)) {
         disk.remove(`${directory}/${name}`);
       }
     }
   }
 
   /**
-   * Runs steps 2 to 5. With continuous backup, `timeline` identifies the cluster history that the
+   * Runs steps 2 to 6. With continuous backup, `timeline` identifies the cluster history that the
    * backup belongs to (a restore starts a new one).
    */
   *#save(timeline: string | undefined): Task<WrittenBackup> {
@@ -451,11 +462,13 @@ export class Backups {
     const { snapshot, content } = yield* source.openSnapshot();
     const takenMs = clock.monotonicMs();
     const { appliedIndex } = snapshot;
-    const file = this.#describe(content, appliedIndex, timeline);
-    const path = `${this.#workDirectory}/${backupName(this.#prefix, file)}.part`;
+    const metadata = this.#describe(content, appliedIndex, timeline);
+    const name = backupName(this.#prefix, metadata);
+    const path = `${this.#workDirectory}/${name}.part`;
+    const compressedPath = `${this.#workDirectory}/${name}${COMPRESSED_SUFFIX}.part`;
     try {
       const { isConfirmed, peerCount } = yield* source.confirmWithPeers(appliedIndex);
-      const sizeBytes = yield* this.#write(snapshot, path);
+      const plainBytes = yield* this.#write(snapshot, path);
       // Let the database reuse the snapshot's pages during the remaining steps.
       snapshot.close();
       this.progress = { step: "verifying" };
@@ -465,6 +478,12 @@ export class Backups {
         throw new Error("a snapshot from the leader replaced the database during the backup");
       }
       if (error instanceof Error) throw new Error(`verification failed: ${error.message}`);
+      const compressedBytes = yield* this.#compress(path, compressedPath, plainBytes);
+      const isCompressed = compressedBytes !== undefined;
+      const sizeBytes = compressedBytes ?? plainBytes;
+      const suffix = (isCompressed ? COMPRESSED_SUFFIX : "") + fileSuffix(options);
+      const file = { ...metadata, name: name + suffix };
+      removeQuietly(disk, isCompressed ? path : compressedPath);
       this.progress = { step: "storing" };
       yield* this.#listFiles();
       if (source.suspicion !== undefined) throw new Error(source.suspicion);
@@ -473,12 +492,34 @@ export class Backups {
         disk.makeDirectory(options.directory);
         reserve.check(options.directory, "an encrypted backup", sizeBytes);
       }
-      yield* waitFor<null>((done) => this.#store.putFile(file.name, path, done));
+      const localPath = isCompressed ? compressedPath : path;
+      yield* waitFor<null>((done) => this.#store.putFile(file.name, localPath, done));
       return { file, sizeBytes, takenMs, isConfirmed, peerCount };
     } finally {
       snapshot.close();
       removeQuietly(disk, path);
+      removeQuietly(disk, compressedPath);
     }
+  }
+
+  /**
+   * Returns the size of the compressed copy, or undefined if there is none. A failure, such as a
+   * lack of space for the copy, is no reason to discard a verified backup.
+   */
+  *#compress(path: string, compressedPath: string, totalBytes: number): Task<number | undefined> {
+    const { log, reserve } = this.#deps;
+    const begin = (estimatedBytes: number) => {
+      const checkReserve = reserve.check(this.#workDirectory, "a compressed copy", estimatedBytes);
+      return (doneRatio: number): void => {
+        checkReserve((1 - doneRatio) * estimatedBytes);
+        const doneBytes = Math.round(doneRatio * totalBytes);
+        this.progress = { step: "compressing", doneBytes, totalBytes };
+      };
+    };
+    const result = yield* attempt(compressSnapshot(this.#deps, { path, compressedPath, begin }));
+    if (!(result instanceof Error)) return result;
+    log.warn("failed to compress the backup; storing it uncompressed", { error: result.message });
+    return undefined;
   }
 
   /**
@@ -515,16 +556,17 @@ export class Backups {
     this.#databaseGeneration++;
   }
 
-  #describe(content: ContentSummary, index: number, timeline: string | undefined): BackupFile {
-    const { clock, options } = this.#deps;
-    const { revision, keyCount, checksum } = content;
+  #describe(
+    { revision, keyCount, checksum }: ContentSummary,
+    index: number,
+    timeline: string | undefined,
+  ): Omit<BackupFile, "name"> {
     const base = timeline === undefined ? {} : { base: { timeline, index, checksum } };
-    const metadata = { unixMs: clock.wallMs(), revision, keyCount, ...base };
-    return { ...metadata, name: backupName(this.#prefix, metadata) + fileSuffix(options) };
+    return { unixMs: this.#deps.clock.wallMs(), revision, keyCount, ...base };
   }
 
   *#deleteExpired({ file: newest, isConfirmed }: WrittenBackup): Task {
-    const { options, archiver } = this.#deps;
+    const { options, archiver, clusterId, members } = this.#deps;
     const names = yield* this.#listFiles();
     // Sort as of the new backup's time, so that it is last even if the clock has jumped.
     const files = this.#ownBackups(names, newest.unixMs);
@@ -541,14 +583,25 @@ export class Backups {
     const expired = expiredBackups(files, keepCount, spacingMs).filter(
       ({ name }) => name !== newest.name,
     );
-    // An encrypted backup ends in ".db.age", and has the suffix ".part" while it is being stored.
+    // An encrypted backup has the suffix ".part" while it is being stored.
     const interruptedUploads = names.filter(
-      (name) => name.startsWith(this.#prefix) && name.endsWith(".db.age.part"),
+      (name) => name.startsWith(this.#prefix) && /\.db(\.gz)?\.age\.part$/.test(name),
     );
     yield* removeFiles(this.#store, [...expired.map(({ name }) => name), ...interruptedUploads]);
+    const own = files.filter((file) => !expired.includes(file));
     // A listing that omits a retained backup would make its segments look unneeded. If a
     // backup has expired, the listing had enough newer ones to span the whole retention period.
-    if (expired.length > 0) archiver?.prune(files.filter((file) => !expired.includes(file)));
+    if (expired.length > 0) archiver?.prune(own);
+    const owners = members.removed().map((id) => ownerName(clusterId, id));
+    const wallMs = newest.unixMs;
+    const former = planFormerMemberCleanup({ names, owners, own, keepCount, spacingMs, wallMs });
+    if (former === undefined) return;
+    archiver?.pruneFormerMembers(former);
+    if (former.expiredNames.length === 0) return;
+    yield* removeFiles(this.#store, former.expiredNames);
+    this.#deps.log.info("deleted expired backups of removed members", {
+      names: former.expiredNames,
+    });
   }
 
   #recordFailure(failure: string): void {

@@ -84,7 +84,7 @@ test("a restore falls back to another member's files, and verify still reports t
   const cluster = archivedCluster(3);
   const { files } = cluster.bucket;
   const { backups } = (await readCatalog(cluster.bucket))[0]!;
-  files.set(backups.at(-1)!.name, files.get(backups.at(-1)!.name)!.subarray(0, 8192 + 32));
+  files.set(backups.at(-1)!.name, files.get(backups.at(-1)!.name)!.subarray(0, -1));
   const [corrupted, missing] = [await segmentAt(cluster, 11), await segmentAt(cluster, 16)];
   files.set(corrupted.path, new Uint8Array(100));
   files.delete(missing.path);
@@ -526,7 +526,7 @@ for (const size of [1, 3]) {
 
 for (const [what, pattern] of [
   ["everything", /./],
-  ["the full backups", /\.db$/],
+  ["the full backups", /\.db\.gz$/],
   ["the segments", /\.seg$/],
   ["one segment", /-r11-.*\.seg$/],
 ] as const) {

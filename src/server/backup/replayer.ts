@@ -15,6 +15,7 @@ import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
 import { State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import { BackupError, copyBackup } from "../../storage/backup/backup.ts";
+import { COMPRESSED_SUFFIX, decompress } from "../../storage/backup/compression.ts";
 import { confChangeOf } from "../conf-change.ts";
 import type { ArchiveSource, FullBackup } from "./archive-catalog.ts";
 import type { ArchivedEntry } from "./segment.ts";
@@ -201,7 +202,8 @@ async function download(deps: ReplayDeps, { name }: FullBackup, path: string): P
   const file = disk.open(`${path}.download`, { mode: "create" });
   try {
     let sizeBytes = 0;
-    for await (const chunk of source.read(name)) {
+    const stored = source.read(name);
+    for await (const chunk of name.includes(COMPRESSED_SUFFIX) ? decompress(stored) : stored) {
       file.writeBlocking(chunk, sizeBytes);
       sizeBytes += chunk.length;
       onProgress?.(sizeBytes, 0, `downloading the full backup: ${humanSize(sizeBytes)}`);

@@ -8,12 +8,16 @@
 //   entry    type (uint8), term (float64), Unix ms (float64), checksum (uint32), length (uint32),
 //            data; all numbers are big-endian
 //
+// The store may gzip the whole file. The name does not show that, because only Quorate reads it.
+//
 // `SegmentInfo` describes the parts of the name. All metadata is in the name, so that a directory
 // listing is enough to plan a restore, even without the decryption key of an encrypted archive. The
 // digest covers the name, so that a renamed or swapped file is detected.
 
 import { createHash } from "node:crypto";
+import { gunzipSync } from "node:zlib";
 import type { Entry, EntryType } from "../../raft/ready.ts";
+import { isGzip } from "../../storage/backup/compression.ts";
 
 /** A subdirectory of the backup destination. It contains one directory of segments per member. */
 export const ARCHIVE_DIRECTORY = "archive";
@@ -149,7 +153,8 @@ function digestOf(bodyDigest: Uint8Array, info: SegmentInfo): Uint8Array {
 }
 
 /** @throws Error unless `bytes` is exactly the file that was written under this name */
-export function decodeSegment(info: SegmentInfo, bytes: Uint8Array): ArchivedEntry[] {
+export function decodeSegment(info: SegmentInfo, file: Uint8Array): ArchivedEntry[] {
+  const bytes = isGzip(file) ? gunzip(file) : file;
   const body = bytes.subarray(0, Math.max(0, bytes.length - DIGEST_BYTES));
   const digest = digestOf(createHash("sha256").update(body).digest(), info);
   if (Buffer.compare(digest, bytes.subarray(body.length)) !== 0) {
@@ -174,4 +179,14 @@ export function decodeSegment(info: SegmentInfo, bytes: Uint8Array): ArchivedEnt
     at = end;
   }
   return entries;
+}
+
+function gunzip(file: Uint8Array): Uint8Array {
+  try {
+    const { buffer, byteOffset, length } = gunzipSync(file);
+    // The state machine expects `slice` to copy, which it does not do for a Buffer.
+    return new Uint8Array(buffer, byteOffset, length);
+  } catch (error) {
+    throw new Error(`gzip: ${(error as Error).message}: the file is truncated or corrupted`);
+  }
 }

@@ -1,5 +1,5 @@
-// Writes and verifies the file of a full backup, in the format of `etcdctl snapshot save`: the
-// database followed by its SHA-256.
+// Writes, verifies and compresses the file of a full backup, in the format of `etcdctl snapshot
+// save`: the database followed by its SHA-256.
 //
 // Verification runs inside the member, as bulk jobs (storage/bulk.ts). Restoring the file in a
 // child process would be a more literal test, but a second runtime and a second key index count
@@ -11,6 +11,11 @@ import type { Clock, Disk, Done, File } from "../../io/io.ts";
 import { Condition, finish, runJob, type Task, waitFor, withCleanup } from "../../io/task.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
+import {
+  type CompressedChunk,
+  compressJob,
+  estimateCompressionJob,
+} from "../../storage/backup/compression.ts";
 import { runBulkJob } from "../../storage/bulk.ts";
 import { Prefetcher } from "../../storage/prefetcher.ts";
 import { readChunksJob } from "../../storage/read-chunks.ts";
@@ -24,6 +29,8 @@ const META_PREFETCH_BYTES = 1 << 20;
 /** Bounds the dirty pages, which count against a container's memory and delay the WAL's fsyncs. */
 const SYNC_EVERY_BYTES = 16 << 20;
 const HASH_BYTES = 32;
+/** Each write waits for the event loop, so smaller ones would starve on a saturated member. */
+const COMPRESSED_CHUNK_BYTES = 1 << 20;
 /** Checking this number of keys takes less than 0.5 ms. */
 const KEYS_PER_STEP = 4096;
 const JOB_LABEL = { operation: "backup verification", peer: null };
@@ -33,13 +40,29 @@ const JOB_LABEL = { operation: "backup verification", peer: null };
  * `beforeWrite` is called with the number of bytes left before each write, and may throw.
  * @throws an I/O error
  */
-export function* writeSnapshot(
+export function writeSnapshot(
   disk: Disk,
   snapshot: BackendSnapshot,
   { path, beforeWrite }: { readonly path: string; beforeWrite?(leftBytes: number): void },
 ): Task<number> {
-  const { sizeBytes } = snapshot;
+  return writeFile(disk, path, function* (append) {
+    const hash = yield* snapshot.readAll((chunk, at) => {
+      beforeWrite?.(snapshot.sizeBytes - at);
+      return append(chunk);
+    });
+    yield* append(hash);
+  });
+}
+
+/** Creates a file with the bytes that `produce` appends, syncs it, and returns its size. */
+function* writeFile(
+  disk: Disk,
+  path: string,
+  produce: (append: (bytes: Uint8Array) => Task) => Task,
+): Task<number> {
   const file = disk.open(path, { mode: "create" });
+  let sizeBytes = 0;
+  let syncedBytes = 0;
   // The destination may hang. Cancellation therefore abandons a write, which ends the read of the
   // snapshot and lets its pages be released. Only the closing of the file waits for the write.
   let isWriting = false;
@@ -55,13 +78,15 @@ export function* writeSnapshot(
       });
       isWriting = !hasEnded;
     });
+  function* append(bytes: Uint8Array): Task {
+    yield* write((done) => file.write(bytes, sizeBytes, done));
+    sizeBytes += bytes.length;
+    if (sizeBytes - syncedBytes < SYNC_EVERY_BYTES) return;
+    yield* write((done) => file.sync(done));
+    syncedBytes = sizeBytes;
+  }
   function* copy(): Task {
-    const hash = yield* snapshot.readAll(function* (chunk, at) {
-      beforeWrite?.(sizeBytes - at);
-      yield* write((done) => file.write(chunk, at, done));
-      if ((at + chunk.length) % SYNC_EVERY_BYTES === 0) yield* write((done) => file.sync(done));
-    });
-    yield* write((done) => file.write(hash, sizeBytes, done));
+    yield* produce(append);
     yield* write((done) => file.sync(done));
   }
   try {
@@ -73,7 +98,69 @@ export function* writeSnapshot(
     // This can throw too: a network file system may report that it is full only now.
     file.close();
   }
-  return sizeBytes + HASH_BYTES;
+  return sizeBytes;
+}
+
+interface CompressOptions {
+  readonly path: string;
+  readonly compressedPath: string;
+  /**
+   * Called before the compressed file is created, with its estimated size. Returns a function that
+   * is called before each write, with the share of the work that is done. Both may throw.
+   */
+  begin(estimatedBytes: number): (doneRatio: number) => void;
+}
+
+/**
+ * Writes and syncs a compressed copy of a file, reads it back, and returns its size in bytes.
+ * Returns undefined without creating the copy if the file does not compress well.
+ * @throws an I/O error, or an Error if the copy differs from what was written
+ */
+export function* compressSnapshot(
+  { clock, disk }: Pick<VerifyDeps, "clock" | "disk">,
+  { path, compressedPath, begin }: CompressOptions,
+): Task<number | undefined> {
+  const file = disk.open(path, { mode: "read" });
+  try {
+    const target = bulkTarget(clock, file);
+    const sizeBytes = file.sizeBytes();
+    const estimatedBytes = yield* runBulkJob(target, estimateCompressionJob, { sizeBytes });
+    if (estimatedBytes === undefined) return undefined;
+    const beforeWrite = begin(estimatedBytes);
+    // A smaller file has at least halved in size, so its output fits in one chunk.
+    const buffer = new Uint8Array(
+      new SharedArrayBuffer(Math.min(COMPRESSED_CHUNK_BYTES, sizeBytes)),
+    );
+    let hash: Uint8Array | undefined;
+    const compressedBytes = yield* writeFile(disk, compressedPath, function* (append) {
+      const onMessage = ({ lengthBytes, inputPosition }: CompressedChunk): Task => {
+        beforeWrite(inputPosition / sizeBytes);
+        return append(buffer.subarray(0, lengthBytes));
+      };
+      hash = yield* runBulkJob(target, compressJob, { sizeBytes, buffer }, { onMessage });
+    });
+    yield* verifyCopy(clock, disk.open(compressedPath, { mode: "read" }), hash!);
+    return compressedBytes;
+  } finally {
+    file.close();
+  }
+}
+
+/** Closes `file`. @throws Error unless it has this SHA-256 */
+function* verifyCopy(clock: Clock, file: File, expected: Uint8Array): Task {
+  try {
+    const args = { sizeBytes: file.sizeBytes() };
+    const hash = yield* runBulkJob(bulkTarget(clock, file), readChunksJob, args);
+    if (Buffer.compare(hash, expected) !== 0) {
+      throw new Error("the compressed file differs from what was written");
+    }
+  } finally {
+    file.close();
+  }
+}
+
+function bulkTarget({ jobs }: Clock, file: File) {
+  return { file, prefetcher: new Prefetcher(file, file.prefetch.bind(file)), queue: jobs.internal };
 }
 
 /** The state of the member when the snapshot was taken. */
@@ -112,11 +199,9 @@ export function* verifySnapshot(deps: VerifyDeps, path: string, expected: Expect
   yield* withCleanup(verifyContent(deps, store, expected), close);
 }
 
-function* verifyHash({ jobs }: Clock, file: File): Task {
+function* verifyHash(clock: Clock, file: File): Task {
   const sizeBytes = Math.max(0, file.sizeBytes() - HASH_BYTES);
-  const prefetcher = new Prefetcher(file, file.prefetch.bind(file));
-  const target = { file, prefetcher, queue: jobs.internal };
-  const hash = yield* runBulkJob(target, readChunksJob, { sizeBytes });
+  const hash = yield* runBulkJob(bulkTarget(clock, file), readChunksJob, { sizeBytes });
   const stored = Buffer.alloc(HASH_BYTES);
   yield* finish<void>((resume) => file.prefetch(sizeBytes, HASH_BYTES, resume));
   file.read(stored, sizeBytes);

@@ -11,7 +11,7 @@
 import { dirname } from "node:path/posix";
 import { latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Disk, Done } from "../../io/io.ts";
+import type { Clock, Disk, Done, File } from "../../io/io.ts";
 import { finish, type Task } from "../../io/task.ts";
 import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { ConfChangeType, EntryType, encodeConfChange } from "../../wire/generated/messages/raft.ts";
@@ -48,6 +48,8 @@ export interface RestoreOptions {
   readonly log: Logger;
   /** The backup. */
   readonly path: string;
+  /** The decompressed content, if the backup is compressed. The caller closes this file. */
+  readonly source?: File | undefined;
   readonly dataDir: string;
   readonly walDir: string | undefined;
   readonly skipHashCheck: boolean;
@@ -92,13 +94,13 @@ export function* restoreDataDir(options: RestoreOptions): Task {
 
 function copyDatabase(options: RestoreOptions, target: string): void {
   const { disk, path } = options;
-  const source = disk.open(path, { mode: "read" });
+  const source = options.source ?? disk.open(path, { mode: "read" });
   try {
     makeDirectoryDurably(disk, dirname(target));
     copyBackup(disk, source, target, options);
     disk.syncDirectory(dirname(target));
   } finally {
-    source.close();
+    if (source !== options.source) source.close();
   }
 }
 

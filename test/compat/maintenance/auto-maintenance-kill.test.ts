@@ -148,7 +148,7 @@ test(`${KILLS} kills during auto-maintenance lose no data`, { timeout: TIMEOUT_M
 
 /** Checks that every file named like a backup is complete and restorable. Returns their number. */
 async function checkBackups(): Promise<number> {
-  const names = readdirSync(backups).filter((name) => name.endsWith(".db"));
+  const names = readdirSync(backups).filter((name) => /\.db(\.gz)?$/.test(name));
   for (const name of names) {
     const dataDir = join(root, "restored");
     const target = ["--data-dir", dataDir];

@@ -144,7 +144,10 @@ export class LifecycleCluster {
 
   /** Returns the path of the newest backup on a host, as the documents would write it. */
   async newestBackup(host: MemberHost): Promise<string> {
-    const name = await this.hosts.run(host, "cd /var/backups/etcd; ls -t *.db | sed -n 1p");
+    const name = await this.hosts.run(
+      host,
+      "ls -t /var/backups/etcd | grep -E '[.]db([.]gz)?$' | sed -n 1p",
+    );
     return `/var/backups/etcd/${name.trim()}`;
   }
 

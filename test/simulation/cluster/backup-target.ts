@@ -6,6 +6,7 @@ import assert from "node:assert/strict";
 import { dirname } from "node:path/posix";
 import type { Disk, Done, Io } from "../../../src/io/io.ts";
 import { type BackupStore, catchError } from "../../../src/server/backup/backup-store.ts";
+import { compressIfWorthwhile } from "../../../src/storage/backup/compression.ts";
 import { WAL_RESERVE_BYTES } from "../../../src/storage/disk-space.ts";
 import { SimBucket } from "../archived-cluster.ts";
 import type { SimCluster } from "./cluster.ts";
@@ -84,7 +85,8 @@ function localStore({ disk, clock }: Io, report: (violation: Violation) => void)
       if (disk.freeBytes(LOCAL_BACKUP_DIRECTORY) < WAL_RESERVE_BYTES) {
         report(new Violation("backups leave space for the WAL", `${name} went to a full disk`));
       }
-      perform(() => writeDurably(disk, pathOf(name), new Uint8Array(Buffer.concat(chunks))), done);
+      const bytes = new Uint8Array(Buffer.concat([...compressIfWorthwhile(chunks)]));
+      perform(() => writeDurably(disk, pathOf(name), bytes), done);
     },
     putFile: () => assert.fail("a member writes full backups to a directory itself"),
     remove(names, done) {

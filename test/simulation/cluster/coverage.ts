@@ -28,6 +28,7 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "set aside the data of an evicted member": "rejoin after an eviction",
   "setting the root password": "authentication enabled at startup",
   "saved a backup": "full backup",
+  "deleted expired backups of removed members": "backups of a removed member deleted",
   "backup failed": "full backup failed",
   "continuous backup failed": "archive failed",
   "continuous backup has recovered": "archive resumed",
