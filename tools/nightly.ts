@@ -87,6 +87,14 @@ const JOBS: readonly Job[] = [
     needs: { "age-keygen": "age", openssl: "openssl" },
   },
   { name: "container", command: `${E2E} container` },
+  {
+    name: "arm64",
+    command: `${E2E} arm64`,
+    needs: {
+      "/usr/aarch64-linux-gnu/lib/libstdc++.so.6": "libstdc++6-arm64-cross",
+      "qemu-aarch64-static": "qemu-user-static",
+    },
+  },
   { name: "package", command: `${E2E} package` },
   { name: "console-million", command: `${E2E} console --million`, needs: CHROMIUM },
   {

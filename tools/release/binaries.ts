@@ -2,8 +2,8 @@
 // etcdctl and etcdutl. A restore therefore runs on the runtime that verified the backup.
 // package-lock.json in this folder pins Node.js, which is cached outside the checkout.
 //
-// There is no cross-compilation, because a code cache is valid only on the architecture that
-// produced it.
+// A code cache is valid only on the architecture that produced it, so the build has to run that
+// architecture's Node.js. Releases are built natively, and test/e2e/arm64.ts uses an emulator.
 
 import { execFileSync } from "node:child_process";
 import {
@@ -97,16 +97,25 @@ export function installBinaries(executable: string, outdir: string): void {
   for (const name of ["etcdctl", "etcdutl"]) linkSync(etcd, join(outdir, name));
 }
 
+interface BuildTarget {
+  readonly arch: Architecture;
+  /** The command that runs the architecture's programs on this host. Empty if none is needed. */
+  readonly emulator: readonly string[];
+}
+
 /**
- * Builds the executable for this host and returns its path. `bundleDir` holds the output of
- * `bundleStandalone`.
+ * Builds the executable, by default for this host, and returns its path. `bundleDir` holds the
+ * output of `bundleStandalone`.
  */
-export function buildExecutable(bundleDir: string): string {
-  const arch = hostArchitecture();
+export function buildExecutable(
+  bundleDir: string,
+  target: BuildTarget = { arch: hostArchitecture(), emulator: [] },
+): string {
+  const { arch } = target;
   const node = runtimeFile(arch, "node");
   writeFileSync(join(bundleDir, "runbooks.json"), JSON.stringify(readRunbookFiles()));
   const files = [
-    ...BINARIES.flatMap((name) => precompile(bundleDir, name)),
+    ...BINARIES.flatMap((name) => precompile(bundleDir, name, target)),
     ...ON_DEMAND_BUNDLES,
     "console.html",
     "runbooks.json",
@@ -125,33 +134,40 @@ export function buildExecutable(bundleDir: string): string {
     },
   };
   writeFileSync(join(bundleDir, "sea.json"), JSON.stringify(config));
-  run(node, ["--experimental-sea-config", "sea.json"], { cwd: bundleDir });
+  run(...commandOn(target, node, ["--experimental-sea-config", "sea.json"]), { cwd: bundleDir });
   const executable = join(bundleDir, "etcd");
   copyFileSync(node, executable);
   const postject = join(installRuntimes(arch), "postject/dist/cli.js");
   const blob = join(bundleDir, config.output);
   const fuse = "NODE_SEA_FUSE_fce680ab2cc467b6e072b8b5df1996b2";
   run(process.execPath, [postject, executable, "NODE_SEA_BLOB", blob, "--sentinel-fuse", fuse]);
-  checkExecutable(executable, bundleDir);
+  checkExecutable(executable, bundleDir, target);
   return executable;
 }
 
+/** Returns the file and the arguments that run a program of the target's architecture. */
+function commandOn({ emulator }: BuildTarget, program: string, args: string[]): [string, string[]] {
+  const [file, ...rest] = [...emulator, program, ...args];
+  return [file!, rest];
+}
+
 /** Writes a program's script and code cache for the loader, and returns their file names. */
-function precompile(bundleDir: string, name: string): string[] {
+function precompile(bundleDir: string, name: string, target: BuildTarget): string[] {
   const [script, cache] = [`${name}.js`, `${name}.cache`];
   // The loader calls this function. The prefix has no newline, so the line table stays valid.
   const bundle = readFileSync(join(bundleDir, `${name}.cjs`), "utf8");
   writeFileSync(join(bundleDir, script), `(function (require) {${bundle}\n})`);
-  const node = runtimeFile(hostArchitecture(), "node");
+  const node = runtimeFile(target.arch, "node");
   const program = join(ROOT, "tools", "release", "code-cache.ts");
   // --predictable makes the code cache reproducible, and so does an empty environment.
-  execFileSync(node, ["--predictable", program, "write", name], { cwd: bundleDir, env: {} });
-  execFileSync(node, [program, "check", name], { cwd: bundleDir, env: {} });
+  const options = { cwd: bundleDir, env: {} };
+  execFileSync(...commandOn(target, node, ["--predictable", program, "write", name]), options);
+  execFileSync(...commandOn(target, node, [program, "check", name]), options);
   return [script, cache];
 }
 
 /** @throws Error if the executable could load code from outside itself */
-function checkExecutable(executable: string, bundleDir: string): void {
+function checkExecutable(executable: string, bundleDir: string, target: BuildTarget): void {
   // An executable that contains the build path would resolve packages from there. On the host where
   // it runs, another user may own that path.
   if (readFileSync(executable).includes(bundleDir)) {
@@ -159,5 +175,5 @@ function checkExecutable(executable: string, bundleDir: string): void {
   }
   // Node.js would fail to find this module if it read the variable.
   const env = { NODE_OPTIONS: "--require=./must-not-be-loaded.js" };
-  execFileSync(executable, ["--version"], { env });
+  execFileSync(...commandOn(target, executable, ["--version"]), { env });
 }
