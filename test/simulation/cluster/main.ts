@@ -106,7 +106,7 @@ async function runSeeds(): Promise<void> {
         const isBrief = values.quiet === true || !isNew;
         print(isBrief ? `seed ${run.seed}: ${firstLine(run.failure)}` : run.failure.report);
       }
-      if (stats.runs % SEEDS_PER_LINE === 0) print(stats.text());
+      if (stats.runs % SEEDS_PER_LINE === 0) print(`${stats.diagnosisText()}\n${stats.text()}`);
     },
   });
   if (hasBudget || values.coverage === true) print(`\n${stats.coverageText()}\n`);
