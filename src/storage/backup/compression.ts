@@ -23,6 +23,8 @@ const MEMBER_BYTES = 128 << 10;
 /** The number of members, spread evenly over a file, from which its ratio is estimated. */
 const SAMPLE_COUNT = 32;
 const MIN_RATIO = 2;
+/** Holds any member, even of random data, so that zlib allocates only one buffer for it. */
+const MEMBER_BUFFER_BYTES = MEMBER_BYTES + (8 << 10);
 
 /** Reports whether `bytes` start with gzip's magic number. A database starts with zeros. */
 export function isGzip(bytes: Uint8Array): boolean {
@@ -86,6 +88,7 @@ export const compressJob: BulkJob<CompressArgs, Uint8Array, CompressedChunk> = {
       buffer.set(member, lengthBytes);
       lengthBytes += member.length;
       hash.update(member);
+      free(member);
     }
     yield { lengthBytes, inputPosition: sizeBytes };
     return Uint8Array.from(hash.digest());
@@ -101,10 +104,20 @@ function* compressAt(
   yield* whenCached(source, () => {
     if (source.read(input, position) < input.length) throw new Error("the file was truncated");
   });
-  const member = compress(input);
+  const member = gzipSync(input, { level: LEVEL, chunkSize: MEMBER_BUFFER_BYTES });
   // Count a whole step, so that a job that runs inline checks its time slice after every member.
   yield BULK_STEP_BYTES;
   return member;
+}
+
+/**
+ * Frees a result of `compressAt` immediately, because the garbage collector would let 64 MB of them
+ * accumulate. Node.js 20 has no `transfer`, but collects them sooner.
+ */
+function free({ buffer }: Uint8Array): void {
+  // A buffer of another size could be shared with other data.
+  if (buffer.byteLength !== MEMBER_BUFFER_BYTES) return;
+  (buffer as { transfer?(lengthBytes: number): unknown }).transfer?.(0);
 }
 
 /**
