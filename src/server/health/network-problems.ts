@@ -40,6 +40,9 @@ const CAUSES: Readonly<Record<Kind, string>> = {
   slow: "The members are running normally, so the cause is congestion, traffic shaping or distance.",
 };
 
+/** A CPU quota pauses a process for up to one period of its cgroup. */
+const UNNOTICED_PAUSE_MS = 100;
+
 /** Limits the evidence, because five members have 20 directions between them. */
 const MAX_EVIDENCE_LINES = 6;
 
@@ -75,20 +78,26 @@ function findImpairments(cluster: Cluster): Impairment[] {
   const impairments = cluster.reporting.flatMap((from) =>
     from.report.links.flatMap((link) => {
       const to = cluster.members.find(({ id }) => id === link.memberId);
-      const kind = to && classify(cluster, link, to);
+      const kind = to && classify(cluster, { from, to, link });
       return to === undefined || kind === undefined ? [] : { kind, from, to, link };
     }),
   );
   return impairments.sort((a, b) => KINDS.indexOf(a.kind) - KINDS.indexOf(b.kind));
 }
 
-function classify(cluster: Cluster, link: PeerLink, to: MemberHealth): Kind | undefined {
+function classify(
+  cluster: Cluster,
+  { from, to, link }: Omit<Impairment, "kind">,
+): Kind | undefined {
   if (link.oneWay) return "one-way";
   if (link.silentMs > 0 && respondsToAnyMember(cluster, to)) return "down";
   if (link.disruptions > THRESHOLDS.linkDisruptionsWarningCount) return "lossy";
   // An operator who has raised the heartbeat interval expects a distant peer.
   const slowMs = Math.max(1000 * THRESHOLDS.roundTripWarningSeconds, cluster.heartbeatMs);
-  return link.roundTripUs > 1000 * slowMs ? "slow" : undefined;
+  // The starvation meter misses some short pauses, and those add to the round trips.
+  const isStarving = [from, to].some(({ report }) => (report?.starvedPercent ?? 0) > 0);
+  const marginMs = isStarving ? UNNOTICED_PAUSE_MS : 0;
+  return link.roundTripUs > 1000 * (slowMs + marginMs) ? "slow" : undefined;
 }
 
 /** Reports whether `member` has been running for long enough that every peer should reach it. */
