@@ -146,6 +146,8 @@ export class Archiver {
   #queue: SealedSegment[] = [];
   /** False if the latest ReadIndex request did not confirm that this member is up to date. */
   #isCaughtUp = true;
+  /** When this member last failed to confirm that it has caught up. */
+  #behindAtMs: number = Number.NEGATIVE_INFINITY;
   /** The latest comparison with the peers; undefined before the first one. */
   #comparison: Comparison | undefined;
   #isComparing = false;
@@ -322,6 +324,10 @@ export class Archiver {
     if (!this.#isCaughtUp) return "this member has not caught up with a leader";
     if (!this.#isDataTrusted) return "this member's data could not be compared with its peers'";
     if (this.needsFullBackup) return "waiting for a full backup";
+    // The destination is not to blame before it has had the time to store a new recovery point.
+    if (this.#deps.clock.monotonicMs() - this.#behindAtMs < MAX_RECOVERY_POINT_AGE_MS) {
+      return "this member has only recently caught up with a leader";
+    }
     return "the destination is slow or is not responding";
   }
 
@@ -361,6 +367,7 @@ export class Archiver {
     const timeout = sleep(clock, SEGMENT_INTERVAL_MS);
     const startedMs = clock.monotonicMs();
     this.#isCaughtUp = (yield* race<unknown>([this.#confirmCaughtUp(), timeout])) === true;
+    if (!this.#isCaughtUp) this.#behindAtMs = this.#deps.clock.monotonicMs();
     this.#isComparing = true;
     // If earlier segments are still queued, let the current one grow, so that fewer files wait.
     const isIdle = this.#isIdle();
