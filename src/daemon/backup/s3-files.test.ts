@@ -178,6 +178,17 @@ test("a download does not resume with another version or from another position",
   await assert.rejects(read(files), /the server ignores Range/);
 });
 
+test("a download continues after a response with only a part of the requested range", async (t) => {
+  const { files } = await scripted(t, (response, request) => {
+    const start = Number(/\d+/.exec(request.headers.range ?? "")?.[0] ?? 0);
+    if (start === 0) return sendTwoBytes(response, request);
+    onChunkRead = () => {};
+    const range = `bytes ${start}-${start}/${CONTENT.length}`;
+    response.writeHead(206, { etag: '"v1"', "content-range": range }).end(CONTENT[start]);
+  });
+  assert.equal(await read(files), CONTENT);
+});
+
 test("a download without an ETag does not resume", async (t) => {
   const { files } = await scripted(t, (response, request) => sendTwoBytes(response, request, ""));
   await assert.rejects(read(files), /p\/a failed: connection lost after 2 bytes/);

@@ -135,7 +135,8 @@ async function* download(client: ClientProvider, object: S3Object): AsyncGenerat
         yield chunk;
       }
     }
-    if (interruption === undefined || offset === sizeBytes) return;
+    // A server may respond to a Range request with only a part of the range.
+    if (sizeBytes === undefined ? interruption === undefined : offset === sizeBytes) return;
     const error =
       interruption instanceof S3Error
         ? interruption
