@@ -146,7 +146,9 @@ export class Archiver {
   #queue: SealedSegment[] = [];
   /** False if the latest ReadIndex request did not confirm that this member is up to date. */
   #isCaughtUp = true;
-  /** When this member last failed to confirm that it has caught up. */
+  /** When the latest round of `#sealAndCompare` began. */
+  #roundStartedMs: number | undefined;
+  /** When this member last failed to confirm that it has caught up, or missed a round. */
   #behindAtMs: number = Number.NEGATIVE_INFINITY;
   /** The latest comparison with the peers; undefined before the first one. */
   #comparison: Comparison | undefined;
@@ -325,10 +327,17 @@ export class Archiver {
     if (!this.#isDataTrusted) return "this member's data could not be compared with its peers'";
     if (this.needsFullBackup) return "waiting for a full backup";
     // The destination is not to blame before it has had the time to store a new recovery point.
-    if (this.#deps.clock.monotonicMs() - this.#behindAtMs < MAX_RECOVERY_POINT_AGE_MS) {
+    const sinceBehindMs = this.#deps.clock.monotonicMs() - this.#behindAtMs;
+    if (this.#hasMissedRound || sinceBehindMs < MAX_RECOVERY_POINT_AGE_MS) {
       return "this member has only recently caught up with a leader";
     }
     return "the destination is slow or is not responding";
+  }
+
+  /** True if the rounds have stopped for a while, for example because the process was paused. */
+  get #hasMissedRound(): boolean {
+    const nowMs = this.#deps.clock.monotonicMs();
+    return nowMs - (this.#roundStartedMs ?? nowMs) > MAX_RECOVERY_POINT_AGE_MS / 2;
   }
 
   get #isInService(): boolean {
@@ -366,6 +375,8 @@ export class Archiver {
     // would then need the latest entries.
     const timeout = sleep(clock, SEGMENT_INTERVAL_MS);
     const startedMs = clock.monotonicMs();
+    if (this.#hasMissedRound) this.#behindAtMs = startedMs;
+    this.#roundStartedMs = startedMs;
     this.#isCaughtUp = (yield* race<unknown>([this.#confirmCaughtUp(), timeout])) === true;
     if (!this.#isCaughtUp) this.#behindAtMs = this.#deps.clock.monotonicMs();
     this.#isComparing = true;
