@@ -14,8 +14,8 @@ const SYMPTOMS: readonly string[] = [
 /** By the code of a cause, the problems that it explains if they concern the same member. */
 const EXPLAINS: Readonly<Record<string, readonly string[]>> = {
   "cpu-starvation": [...SYMPTOMS, "event-loop-stalls", "slow-disk"],
-  "disk-stalled": ["member-without-leader", "raft-lag"],
-  "slow-disk": ["raft-lag"],
+  "disk-stalled": ["member-without-leader", "raft-lag", "repeated-snapshots"],
+  "slow-disk": ["raft-lag", "repeated-snapshots"],
   "link-one-way": SYMPTOMS,
   "link-down": SYMPTOMS,
   "link-lossy": SYMPTOMS,
