@@ -63,7 +63,8 @@ const FAULTS = {
     const { clock } = node.machine;
     clock.starve({ runMs: 0, stopMs: 1000 });
     const end = (): void => clock.starve(undefined);
-    return { description: "", codes: UNREACHABLE, nodes: [node], end };
+    const earlyCodes = ["endpoint-connection"];
+    return { description: "", codes: UNREACHABLE, earlyCodes, nodes: [node], end };
   },
 
   starvation({ node, random }: Scene): Fault {
@@ -220,7 +221,9 @@ const ROUTINE_WORK = {
       peers[0]!.member!.members.all().find(({ peerUrls }) => peerUrls.includes(url));
     const change = (path: string, request: Uint8Array, isDone: () => boolean): void => {
       if (isDone()) return;
-      clientOf(scene, peers[0]!).send(path, path, request, () => {
+      // Only the leader accepts a promotion from a client that authenticates with a certificate.
+      const target = (path === Paths.Cluster.MemberPromote && cluster.leader) || peers[0]!;
+      clientOf(scene, target).send(path, path, request, () => {
         cluster.world.schedule.after(1000, () => change(path, request, isDone));
       });
     };

@@ -242,7 +242,12 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
   if (overrides.diagnosis !== true && !isDrawn) return drawFrom(root, seed, overrides);
   const without = [...(overrides.without ?? []), ...NOT_IN_DIAGNOSIS_RUNS];
   const members = overrides.members ?? root.fork("diagnosis members").pick([3, 3, 3, 5]);
-  const options = { quotaBackendBytes: DIAGNOSIS_QUOTA_BYTES, ...overrides.options };
+  const options = {
+    quotaBackendBytes: DIAGNOSIS_QUOTA_BYTES,
+    // A tiny budget would be a fault of its own, which keeps a new member from catching up.
+    walCatchupBytes: undefined,
+    ...overrides.options,
+  };
   const plan = drawFrom(root, seed, { diagnosis: true, without, members, options, faults: [] });
   return { ...plan, checksDiagnosis: true };
 }
