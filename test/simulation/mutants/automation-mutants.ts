@@ -15,6 +15,7 @@ import { ConsistencyCheck } from "../../../src/server/integrity/consistency-chec
 import { Provenance } from "../../../src/server/integrity/provenance.ts";
 import { Compactor } from "../../../src/server/maintenance/compactor.ts";
 import { Members } from "../../../src/state/members.ts";
+import { RevisionPins } from "../../../src/state/mvcc/pins.ts";
 import { Store } from "../../../src/storage/store.ts";
 import type { Mutant } from "./mutants.ts";
 import { combine, replace, replaceGetter } from "./replace.ts";
@@ -33,6 +34,16 @@ export const automationMutants: readonly Mutant[] = [
     name: "defragments before the compaction has finished",
     violates: /^a defragmentation after a compaction frees the space/,
     inject: () => replace(Compactor.prototype, "expedite", () => () => returning(undefined)),
+  },
+  {
+    name: "compacts the revision of a streamed response",
+    overrides: { members: 1, faults: [], without: ["long"] },
+    inject: () =>
+      replace(RevisionPins.prototype, "hasBelow", (hasBelow) => {
+        return function (this: RevisionPins, revision) {
+          return this.count > this.abortCallbacks.size && hasBelow.call(this, revision);
+        };
+      }),
   },
   {
     name: "keeps the compaction debt after the compaction has finished",

@@ -13,7 +13,6 @@ import { Members } from "../../../src/state/members.ts";
 import { Compaction } from "../../../src/state/mvcc/compaction.ts";
 import { KeyHistory } from "../../../src/state/mvcc/key-history.ts";
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
-import { RevisionPins } from "../../../src/state/mvcc/pins.ts";
 import { TombstoneJournal } from "../../../src/state/mvcc/tombstone-journal.ts";
 import { ApplyOutcome } from "../../../src/state/outcome.ts";
 import { FanOut } from "../../../src/state/watch/fan-out.ts";
@@ -194,16 +193,6 @@ export const mutants: readonly Mutant[] = [
         }),
       );
     },
-  },
-  {
-    name: "compacts the revision of a streamed response",
-    overrides: { members: 1, faults: [], without: ["long"] },
-    inject: () =>
-      replace(RevisionPins.prototype, "hasBelow", (hasBelow) => {
-        return function (this: RevisionPins, revision) {
-          return this.count > this.abortCallbacks.size && hasBelow.call(this, revision);
-        };
-      }),
   },
   {
     name: "sends a progress notification ahead of earlier events",

@@ -10,6 +10,7 @@ import { WatchFlag } from "../../../src/state/watch/watcher.ts";
 import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { SmallCluster } from "../small-cluster.ts";
 import { FakeWatchSink } from "../watch-sink.ts";
+import { SimWorld } from "../world.ts";
 
 const WRITERS = 100;
 const ITERATION_MS = 5;
@@ -138,15 +139,16 @@ test("a small write overtakes a flood of large ones on a follower", () => {
 });
 
 test("large writes wait during a slow commit, so that apply need not pause for small ones", (t) => {
-  const load = new Load(1, WRITERS, { memoryBytes: 512 << 20 });
-  const { backend } = load.leader;
-  const { world } = load.cluster;
-  // The WAL is written with O_DSYNC, so a slow `sync` affects only the database.
-  const probe = world.machine(1n).disk.open("/probe", { mode: "create" });
+  // The WAL is written with O_DSYNC, so a slow `sync` affects only the database. The mock is
+  // installed first, because a member looks up a file's methods when it opens the file.
+  const probe = new SimWorld(1).machine(1n).disk.open("/probe", { mode: "create" });
   const prototype = Object.getPrototypeOf(probe) as File;
   const { sync } = prototype;
-  t.mock.method(prototype, "sync", function (this: File, done: Done) {
-    world.schedule.after(300, () => sync.call(this, done));
+  const { mock } = t.mock.method(prototype, "sync");
+  const load = new Load(1, WRITERS, { memoryBytes: 512 << 20 });
+  const { backend } = load.leader;
+  mock.mockImplementation(function (this: File, done: Done) {
+    load.cluster.world.schedule.after(300, () => sync.call(this, done));
   });
   const tookMs = load.write(2000, () => assert.ok(!backend.isOverloaded));
   assert.ok(tookMs > 300, `no write waited for a commit in ${tookMs} ms`);
