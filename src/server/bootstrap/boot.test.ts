@@ -1,12 +1,14 @@
 import assert from "node:assert/strict";
+import { dirname } from "node:path/posix";
 import { test } from "node:test";
-import { DATABASE } from "../../../test/simulation/corruption.ts";
+import { DATABASE, zeroPagesWith } from "../../../test/simulation/corruption.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { Job } from "../../base/job.ts";
 import { type Fields, type Logger, silentLogger } from "../../base/log.ts";
 import { Backend } from "../../storage/backend.ts";
+import { snapshotDbFileName } from "../../storage/snapshot/snapshots.ts";
 import { boot, defragmentAtStart } from "./boot.ts";
 
 const defragmentSync = (...args: Parameters<typeof defragmentAtStart>): void =>
@@ -179,4 +181,17 @@ test("a bug while loading an intact database is not reported as corruption", (t)
     (error) => error === bug,
   );
   assert.ok(!cluster.world.machine(1n).disk.exists(`${DATABASE}.corrupted`));
+});
+
+test("a leftover received database does not keep a corrupted one from being quarantined", () => {
+  const cluster = SmallCluster.started(3, 3, { snapshotCount: 5 });
+  cluster.putMany(cluster.leader!, 20);
+  assert.ok(cluster.awaitApplied());
+  cluster.stop(1);
+  const { disk } = cluster.world.machine(1n);
+  for (let index = 1; index < 50; index++) {
+    disk.open(`${dirname(DATABASE)}/${snapshotDbFileName(index)}`, { mode: "create" }).close();
+  }
+  zeroPagesWith(disk, "members_removed");
+  assert.ok(cluster.start(1).status.isQuarantined);
 });

@@ -6,6 +6,7 @@
 //
 //   index of the newest snapshot record  ≤  the database's applied index  ≤  last index in the WAL
 
+import { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
@@ -15,7 +16,7 @@ import { Backend } from "../../storage/backend.ts";
 import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { readAppliedIndex } from "../../storage/store.ts";
+import { DatabaseCorruptedError, readAppliedIndex } from "../../storage/store.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
@@ -37,8 +38,13 @@ export function installReceivedDatabase(
   const index = snapshotRecords.at(-1)?.index ?? 0;
   if (index === 0 || !disk.exists(dataDir.receivedDatabasePath(index))) return false;
   const path = dataDir.databasePath;
-  const appliedIndex = dataDir.hadDatabase ? readAppliedIndex({ disk, path }) : 0;
-  if (appliedIndex >= index) return false;
+  try {
+    if (dataDir.hadDatabase && readAppliedIndex({ disk, path }) >= index) return false;
+  } catch (error) {
+    // Loading the database runs into the same corruption, and then quarantines the member.
+    if (error instanceof CorruptionError || error instanceof DatabaseCorruptedError) return false;
+    throw error;
+  }
   log.info("Recovering from snapshot backend", { path: dataDir.receivedDatabasePath(index) });
   return dataDir.useReceivedDatabase(index);
 }
