@@ -49,7 +49,7 @@ test("directories have mode 0700 and files 0600, including certificates, keys an
   }
   const modes = modesOf(dataDir);
   const wrong = [...modes].filter(
-    ([name, mode]) => mode !== (name.includes(".") || name.endsWith("db") ? "600" : "700"),
+    ([name, mode]) => mode !== (statSync(join(dataDir, name)).isFile() ? "600" : "700"),
   );
   assert.deepEqual(wrong, []);
   for (const file of ["fixtures/client/key.pem", "fixtures/peer/key.pem", "member/snap/db"]) {
