@@ -11,7 +11,10 @@ export function listFiles(directory: string, extensions: readonly string[]): str
   return ["files:", ...names.sort().map((name) => `| ${name}  ${mode(join(directory, name))}`)];
 }
 
-/** `$ tree r1`: lists everything under the directory. */
+/** Quorate's event log, which etcd does not have. See docs/internals/storage.md. */
+const EVENT_FILE = "quorate-events";
+
+/** `$ tree r1`: lists everything under the directory, except the event log. */
 export function listTree(directory: string): string[] {
   const lines: string[] = [];
   const visit = (path: string, label: string): void => {
@@ -20,7 +23,7 @@ export function listTree(directory: string): string[] {
     entries.sort((a, b) => (a.name < b.name ? -1 : 1));
     const prefix = label === "" ? "" : `${label}/`;
     for (const entry of entries) {
-      if (!entry.isFile()) continue;
+      if (!entry.isFile() || entry.name === EVENT_FILE) continue;
       lines.push(`| ${prefix}${entry.name}  ${mode(join(path, entry.name))}`);
     }
     for (const entry of entries) {
