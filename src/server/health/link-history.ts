@@ -23,8 +23,11 @@ const MAX_NORMAL_ROUND_TRIPS = 3.5;
 const SAMPLE_COUNT = 9;
 /** Covers the rounding of two wall clocks to milliseconds. */
 const CLOCK_ROUNDING_MS = 2;
-/** A peer whose probes arrive has sent one within this time, even if it gets no responses. */
-const HEARD_WITHIN_MS = 4000;
+/**
+ * A peer that gets no responses sends a probe every 4 s: the timeout plus the interval. The rest is
+ * a margin for late timers. It is below `SILENCE_LIMIT_MS`, so that a partition is never one-way.
+ */
+const HEARD_WITHIN_MS = 4500;
 /** A link or peer is considered down after this time without a response. */
 export const SILENCE_LIMIT_MS = 5000;
 /** A late response makes further delays plausible for this long. */

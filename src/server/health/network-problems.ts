@@ -43,6 +43,9 @@ const CAUSES: Readonly<Record<Kind, string>> = {
 /** A CPU quota pauses a process for up to one period of its cgroup. */
 const UNNOTICED_PAUSE_MS = 100;
 
+/** A delay of up to this multiple of the median round trip is jitter, not a retransmission. */
+const JITTER_RATIO = 1.5;
+
 /** Limits the evidence, because five members have 20 directions between them. */
 const MAX_EVIDENCE_LINES = 6;
 
@@ -91,7 +94,10 @@ function classify(
 ): Kind | undefined {
   if (link.oneWay) return "one-way";
   if (link.silentMs > 0 && respondsToAnyMember(cluster, to)) return "down";
-  if (link.disruptions > THRESHOLDS.linkDisruptionsWarningCount) return "lossy";
+  // The first probes of a link that has become slow are disruptions too, but no later than the
+  // rest.
+  const hasOutliers = 1000 * link.longestDisruptionMs > JITTER_RATIO * link.roundTripUs;
+  if (hasOutliers && link.disruptions > THRESHOLDS.linkDisruptionsWarningCount) return "lossy";
   // An operator who has raised the heartbeat interval expects a distant peer.
   const slowMs = Math.max(1000 * THRESHOLDS.roundTripWarningSeconds, cluster.heartbeatMs);
   // The starvation meter misses some short pauses, and those add to the round trips.

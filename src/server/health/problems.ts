@@ -119,7 +119,10 @@ export function evaluateCluster(
         candidate.reachable && candidate.report !== undefined,
     ),
   };
-  const problems = withoutSymptoms(RULES.flatMap((rule) => rule(cluster)));
+  const problems = withoutSymptoms(
+    RULES.flatMap((rule) => rule(cluster)),
+    cluster.leaderId,
+  );
   const degradedIds = new Set(problems.filter(isHostFault).map(({ memberId }) => memberId));
   for (const member of members) {
     if (member.status === "healthy" && degradedIds.has(member.id)) member.status = "degraded";

@@ -1,0 +1,36 @@
+// How `status` tells one network fault from another, and from its symptoms.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { StatusCluster } from "./status-cluster.ts";
+
+function problemCodes(cluster: StatusCluster): string[] {
+  return cluster.report(1).problems.map(({ code }) => code);
+}
+
+test("a slow link whose delay varies around the retransmission timeout is not lossy", () => {
+  const cluster = new StatusCluster(3);
+  const { world } = cluster;
+  world.runFor(12_000);
+  for (let step = 0; step < 100; step++) {
+    world.network.degrade(1n, 2n, { extraMs: step % 2 === 0 ? 195 : 150 });
+    world.runFor(300);
+  }
+  assert.deepEqual(problemCodes(cluster), ["link-slow"]);
+});
+
+test("a fault of the leader's network explains a follower's repeated snapshots", () => {
+  const cluster = new StatusCluster(3, { snapshotCount: 20, snapshotCatchupEntries: 5 });
+  const { world } = cluster;
+  cluster.kill(3);
+  cluster.putMany(cluster.member(1), 100);
+  assert.ok(cluster.awaitResponses());
+  world.machine(3n).disk.availableBytes = 0;
+  cluster.start(3);
+  assert.ok(cluster.until(() => cluster.member(1).metrics.repeatedSnapshots.value > 0));
+  assert.deepEqual(problemCodes(cluster), ["repeated-snapshots"]);
+
+  for (const to of [2n, 3n]) world.network.degrade(1n, to, { extraMs: 300 });
+  world.runFor(20_000);
+  assert.deepEqual(problemCodes(cluster), ["link-slow"]);
+});
