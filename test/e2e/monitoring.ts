@@ -31,10 +31,12 @@ const BASELINE_MS = 5000;
 const ALERT_TIMEOUT_MS = 20 * 60_000;
 /** Only promtool tests these rules, which need a cgroup, a particular fault or a long wait. */
 const NOT_INJECTED = [
+  "EtcdBackupLost",
   "EtcdClockSkew",
   "EtcdConfigDrift",
   "EtcdCpuStarvation",
   "EtcdDataMismatch",
+  "EtcdDiskStalled",
   "EtcdLeaderLeftBadDisk",
   "EtcdMemberQuarantined",
   "EtcdMemberRepaired",
