@@ -46,6 +46,11 @@ const UNNOTICED_PAUSE_MS = 100;
 /** A delay of up to this multiple of the median round trip is jitter, not a retransmission. */
 const JITTER_RATIO = 1.5;
 
+/**
+ * Heavy packet loss can make several probes in a row time out, although the link is not blocked.
+ */
+const MAX_LOSSY_SILENCE_MS = 15_000;
+
 /** Limits the evidence, because five members have 20 directions between them. */
 const MAX_EVIDENCE_LINES = 6;
 
@@ -92,12 +97,13 @@ function classify(
   cluster: Cluster,
   { from, to, link }: Omit<Impairment, "kind">,
 ): Kind | undefined {
-  if (link.oneWay) return "one-way";
-  if (link.silentMs > 0 && respondsToAnyMember(cluster, to)) return "down";
   // The first probes of a link that has become slow are disruptions too, but no later than the
   // rest.
   const hasOutliers = 1000 * link.longestDisruptionMs > JITTER_RATIO * link.roundTripUs;
-  if (hasOutliers && link.disruptions > THRESHOLDS.linkDisruptionsWarningCount) return "lossy";
+  const isLossy = hasOutliers && link.disruptions > THRESHOLDS.linkDisruptionsWarningCount;
+  if (isLossy && link.silentMs < MAX_LOSSY_SILENCE_MS) return "lossy";
+  if (link.oneWay) return "one-way";
+  if (link.silentMs > 0 && respondsToAnyMember(cluster, to)) return "down";
   // An operator who has raised the heartbeat interval expects a distant peer.
   const slowMs = Math.max(1000 * THRESHOLDS.roundTripWarningSeconds, cluster.heartbeatMs);
   // The starvation meter misses some short pauses, and those add to the round trips.

@@ -34,3 +34,16 @@ test("a fault of the leader's network explains a follower's repeated snapshots",
   world.runFor(20_000);
   assert.deepEqual(problemCodes(cluster), ["link-slow"]);
 });
+
+test("a lossy link that falls silent is reported as blocked only if that lasts", () => {
+  const cluster = new StatusCluster(3);
+  const { world } = cluster;
+  world.network.degrade(2n, 3n, { lossRatio: 0.2 });
+  world.network.degrade(3n, 2n, { lossRatio: 0.2 });
+  world.runFor(40_000);
+  world.network.cut(2n, 3n);
+  world.runFor(9000);
+  assert.deepEqual(problemCodes(cluster), ["link-lossy"]);
+  world.runFor(12_000);
+  assert.deepEqual(problemCodes(cluster), ["link-one-way"]);
+});
