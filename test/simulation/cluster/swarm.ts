@@ -171,9 +171,10 @@ const NOT_IN_DIAGNOSIS_RUNS = [
   "restore",
 ];
 /**
- * Several times the size of an import, and small enough for a wrong forecast to raise a warning.
+ * If nothing compacts, the clients' history grows by about 30 MB a day. This quota lasts longer
+ * than the four days that raise a warning, but not if an import is mistaken for growth.
  */
-const DIAGNOSIS_QUOTA_BYTES = 64_000_000;
+const DIAGNOSIS_QUOTA_BYTES = 160_000_000;
 
 /** About how long empty members with --auto-join wait before they form a cluster. */
 const AUTO_JOIN_BOOTSTRAP_MS = 6000;
