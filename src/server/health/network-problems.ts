@@ -97,8 +97,8 @@ function classify(
   cluster: Cluster,
   { from, to, link }: Omit<Impairment, "kind">,
 ): Kind | undefined {
-  // The first probes of a link that has become slow are disruptions too, but no later than the
-  // rest.
+  // The first probes of a link that has become slow are disruptions too, but they are no
+  // slower than later probes.
   const hasOutliers = 1000 * link.longestDisruptionMs > JITTER_RATIO * link.roundTripUs;
   const isLossy = hasOutliers && link.disruptions > THRESHOLDS.linkDisruptionsWarningCount;
   if (isLossy && link.silentMs < MAX_LOSSY_SILENCE_MS) return "lossy";
