@@ -127,6 +127,7 @@ async function followGuide(s3: S3Server, hosts: Hosts): Promise<void> {
     SECRET_KEY_FROM_PROVIDER: s3.env["AWS_SECRET_ACCESS_KEY"]!,
   });
   assert.equal(output.match(/found no backups at this location/g)?.length, 3, output);
+  assert.match(await hosts.runGuideSection("s3", "Verify", {}), /: OK$/m);
   await hosts.run("n1", "etcdctl put state good");
   // The times in the archive are those at which each member applied a change.
   await sleep(1000);

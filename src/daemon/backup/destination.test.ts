@@ -8,6 +8,7 @@ import { generateIdentity, identityToRecipient } from "age-encryption";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { openDestination } from "./destination.ts";
 import { parseS3Location } from "./location.ts";
+import { withArchive } from "./open-archive.ts";
 
 const root = temporaryDirectory("destination");
 
@@ -50,6 +51,17 @@ test("an encrypted file is readable only intact and with its identity", async ()
   await assert.rejects(read(otherKeyFile), /no identity matched/);
   writeFileSync(join(location, "a/b.age"), stored.subarray(0, -100));
   await assert.rejects(read(keyFile));
+});
+
+test("an encrypted archive without a key fails with one error", async (t) => {
+  const location = temporaryDirectory("archive");
+  writeFileSync(join(location, "1-2-20260131T125100Z-r1-k0.db.age"), "");
+  const options = { location, identityFiles: [], onBadFile: t.mock.fn() };
+  await assert.rejects(
+    withArchive(options, async () => {}),
+    /backups are encrypted; set --age-identity/,
+  );
+  assert.equal(options.onBadFile.mock.callCount(), 0);
 });
 
 test("a failed write leaves no file, and listings are sorted and paged", async () => {

@@ -8,6 +8,7 @@ import { NodeDisk } from "../../io/node-disk.ts";
 import { NodeRandom } from "../../io/node-random.ts";
 import { SystemClock } from "../../io/system-clock.ts";
 import { readCatalog, type Timeline } from "../../server/backup/archive-catalog.ts";
+import { ENCRYPTED_SUFFIX } from "../../server/backup/backup-store.ts";
 import type { RecoveryDeps } from "../../server/backup/recovery.ts";
 
 export interface ArchiveOptions extends Pick<RecoveryDeps, "onProgress" | "onBadFile"> {
@@ -21,6 +22,8 @@ export interface ArchiveOptions extends Pick<RecoveryDeps, "onProgress" | "onBad
 /**
  * Calls `use` with the timelines found at `options.location` and with a scratch directory. A
  * timeline is the backed-up history of one cluster. Deletes the scratch directory afterward.
+ *
+ * @throws Error if all full backups are encrypted and no identity file is given
  */
 export async function withArchive<Result>(
   options: ArchiveOptions,
@@ -29,6 +32,12 @@ export async function withArchive<Result>(
   const { openDestination } = await import("./destination.ts");
   const source = await openDestination(options);
   const timelines = await readCatalog(source, options.onBadFile);
+  const backups = timelines.flatMap((timeline) => timeline.backups);
+  const needsKey =
+    backups.length > 0 && backups.every(({ name }) => name.endsWith(ENCRYPTED_SUFFIX));
+  if (needsKey && options.identityFiles.length === 0) {
+    throw new Error("the backups are encrypted; set --age-identity to the private key file");
+  }
   const scratchDir = mkdtempSync(join(options.tempDir || tmpdir(), "quorate-restore-"));
   // The directory holds decrypted data, so it must not outlive an interrupted command.
   const cleanUp = (): void => rmSync(scratchDir, { recursive: true, force: true });

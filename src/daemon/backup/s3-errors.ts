@@ -59,11 +59,17 @@ function reasonOf(error: NodeJS.ErrnoException): string {
   return `${statusText}: the response is not in S3's format; check the endpoint and any proxy`;
 }
 
+/** Some hosts export AWS_CA_BUNDLE globally, which makes a correct `ca_bundle` seem to be wrong. */
+function caAdvice(): string {
+  const bundle = process.env["AWS_CA_BUNDLE"];
+  return bundle
+    ? `the server's CA is not in AWS_CA_BUNDLE (${bundle}), which overrides ca_bundle`
+    : "set AWS_CA_BUNDLE or ca_bundle to the certificate of the server's CA";
+}
+
 function connectionReasonOf({ message, code = "" }: NodeJS.ErrnoException): string {
   // Node.js appends advice about its own command line.
-  if (UNTRUSTED_CA.test(code)) {
-    return `${message.split(";")[0]}; set AWS_CA_BUNDLE to the certificate of the server's CA`;
-  }
+  if (UNTRUSTED_CA.test(code)) return `${message.split(";")[0]}; ${caAdvice()}`;
   // When connecting to several addresses fails, Node's error has a code but no message.
   return message.replace(/^@smithy\S+ - /, "") || code;
 }

@@ -257,7 +257,7 @@ test("each standard setting for a private CA is enough", async (t) => {
   const { endpoint } = await startServer(t, accept, "https");
   const connect = () => open(`endpoint=${endpoint}`).remove("a");
   const { env } = process;
-  await assert.rejects(connect(), /certificate; set AWS_CA_BUNDLE to the certificate of/);
+  await assert.rejects(connect(), /certificate; set AWS_CA_BUNDLE or ca_bundle to the/);
   for (const variables of [
     { SSL_CERT_FILE: ca.certFile },
     { SSL_CERT_FILE: otherCa.certFile, NODE_EXTRA_CA_CERTS: ca.certFile },
@@ -267,7 +267,7 @@ test("each standard setting for a private CA is enough", async (t) => {
     await connect();
   }
   process.env = { ...env, SSL_CERT_FILE: ca.certFile, AWS_CA_BUNDLE: otherCa.certFile };
-  await assert.rejects(connect(), /set AWS_CA_BUNDLE/);
+  await assert.rejects(connect(), /not in AWS_CA_BUNDLE \(\/.+\), which overrides ca_bundle/);
   process.env = { ...env, AWS_CA_BUNDLE: CREDENTIALS_FILE };
   await assert.rejects(connect(), /no certificate in .*credentials/);
 });

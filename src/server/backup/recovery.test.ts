@@ -95,6 +95,19 @@ test("a restore falls back to another member's files, and verify still reports t
   assert.equal(badFiles.length, 2);
 });
 
+test("unreadable files are not reported as missing, and verify stops after the full backups", async (t) => {
+  const cluster = archivedCluster(1);
+  const { toMs } = await segmentAt(cluster, 11);
+  t.mock.method(cluster.bucket, "read", () => {
+    throw new Error("HTTP 403");
+  });
+  await assert.rejects(cluster.restore(), /failed to read the full backups that precede it/);
+  await assert.rejects(cluster.restore({ unixMs: toMs - 1 }), /failed to read the segments/);
+  const [problem, ...badFiles] = await verify(cluster);
+  assert.equal(problem, "the timeline has no readable full backup");
+  assert.equal(badFiles.length, 1);
+});
+
 test("a full backup under another backup's name is rejected", async () => {
   const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, intervalMs: 3000 } });
   for (let round = 0; round < 3; round++) writeRound(cluster);

@@ -98,12 +98,17 @@ async function recoverTo(deps: RecoveryDeps, timeline: Timeline, goal: Goal): Pr
     next === undefined
       ? ""
       : `; the first recoverable point is ${formatRestorePoint(next.revision, next.unixMs)}`;
-  throw new Error(`cannot restore ${goal.text}: no usable full backup precedes it${advice}`);
+  const reason =
+    candidates.length === 0
+      ? "no full backup precedes it"
+      : "failed to read the full backups that precede it";
+  throw new Error(`cannot restore ${goal.text}: ${reason}${advice}`);
 }
 
 /**
  * Reads every file of a timeline, and replays every recoverable range from its oldest full backup.
- * Reports unusable files to `onBadFile`, and returns the other problems.
+ * Reports unusable files to `onBadFile`, and returns the other problems. Skips the segments if no
+ * full backup is usable.
  */
 export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Promise<string[]> {
   const backups: FullBackup[] = [];
@@ -112,6 +117,9 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
     if (replayer !== undefined) backups.push(backup);
     await replayer?.close();
   }
+  // Segments are useless without a full backup. The usual cause is a wrong key or a missing
+  // permission, for which every segment would be reported too.
+  if (backups.length === 0) return ["the timeline has no readable full backup"];
   const segments: Segment[] = [];
   let readCount = 0;
   for await (const { segment, entries } of readAhead(deps.source, timeline.segments)) {
@@ -130,9 +138,8 @@ export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Pr
     await replay(deps, replayer, segments, goal).catch((error) => problems.push(error.message));
     await replayer.close();
   }
-  const last = ranges.at(-1);
-  if (last === undefined) problems.push("the timeline has no usable full backup");
-  else if (last.toIndex < lastIndexOf(timeline)) {
+  const last = ranges.at(-1)!;
+  if (last.toIndex < lastIndexOf(timeline)) {
     const point = formatRestorePoint(last.toRevision, last.periods.at(-1)?.toMs ?? 0);
     problems.push(`the newest changes cannot be restored; the last recoverable point is ${point}`);
   }
@@ -201,7 +208,11 @@ async function goalOf(
   }
   const segments = timeline.segments.filter((segment) => !covering.includes(segment));
   const advice = nearestTimesText({ ...timeline, segments }, unixMs);
-  throw new Error(`cannot restore ${text}: the archive does not cover that time; ${advice}`);
+  const reason =
+    covering.length === 0
+      ? "the archive does not cover that time"
+      : "failed to read the segments that cover that time";
+  throw new Error(`cannot restore ${text}: ${reason}; ${advice}`);
 }
 
 /**
