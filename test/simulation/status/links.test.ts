@@ -47,3 +47,18 @@ test("a lossy link that falls silent is reported as blocked only if that lasts",
   world.runFor(12_000);
   assert.deepEqual(problemCodes(cluster), ["link-one-way"]);
 });
+
+test("a slow peer's last report does not show that it still has no leader", () => {
+  const cluster = new StatusCluster(3);
+  const { world } = cluster;
+  const statusOfThird = () => cluster.report(2).members.find(({ name }) => name === "m3")!.status;
+  world.network.cut(1n, 3n);
+  world.runFor(4000);
+  assert.equal(statusOfThird(), "no leader");
+
+  world.network.heal();
+  world.network.degrade(3n, 2n, { extraMs: 1200 });
+  world.runFor(5000);
+  assert.ok(cluster.member(3).status.hasLeader);
+  assert.match(statusOfThird(), /healthy|degraded/);
+});
