@@ -227,7 +227,7 @@ export class LifecycleCluster {
     let name: string | undefined;
     const findBackup = (): boolean => {
       for (const file of readdirSync(hosts.path(host, "var/backups/etcd"))) {
-        const [, backupRevision, keyCount] = /-r(\d+)-k(\d+)\.db$/.exec(file) ?? [];
+        const [, backupRevision, keyCount] = /-r(\d+)-k(\d+)\.db(?:\.gz)?$/.exec(file) ?? [];
         if (keyCount === undefined || this.#seenBackups.has(file)) continue;
         this.#seenBackups.add(file);
         assert.ok(Number(keyCount) >= this.#minKeyCount, `${file} on ${host} lacks keys`);

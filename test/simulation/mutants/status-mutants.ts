@@ -5,6 +5,7 @@ import { Elections } from "../../../src/server/health/elections.ts";
 import { LinkHistory } from "../../../src/server/health/link-history.ts";
 import { LinkMonitor } from "../../../src/server/health/link-monitor.ts";
 import { StarvationMeter } from "../../../src/server/health/starvation-meter.ts";
+import type { PeerLink } from "../../../src/wire/generated/messages/quorate.ts";
 import type { PlanOverrides } from "../cluster/swarm.ts";
 import type { Mutant } from "./mutants.ts";
 import { replace, replaceGetter } from "./replace.ts";
@@ -34,12 +35,13 @@ export const statusMutants: readonly Mutant[] = [
     overrides: during("lossyLink"),
     violates: /^status tells the truth \(not cleared in time\)/,
     inject: () => {
-      const peaks = new WeakMap<LinkHistory, number>();
+      const peaks = new WeakMap<LinkHistory, PeerLink>();
       return replace(LinkHistory.prototype, "report", (report) => {
         return function (this: LinkHistory, ...args) {
           const link = report.apply(this, args);
-          peaks.set(this, Math.max(peaks.get(this) ?? 0, link.disruptions));
-          return { ...link, disruptions: peaks.get(this)! };
+          if (link.disruptions >= (peaks.get(this)?.disruptions ?? 0)) peaks.set(this, link);
+          const { disruptions, longestDisruptionMs } = peaks.get(this)!;
+          return { ...link, disruptions, longestDisruptionMs };
         };
       });
     },
