@@ -82,6 +82,8 @@ export const automationMutants: readonly Mutant[] = [
   {
     name: "lets a copy and its source outvote the correct member",
     violates: /is intact, but was quarantined/,
+    // About one run in 20 injects a divergence, and few of those copy it to a majority.
+    overrides: { members: 3, faults: ["divergence"], without: ["long"] },
     inject: () =>
       combine(
         forgetCopies(),
