@@ -257,7 +257,10 @@ test("each standard setting for a private CA is enough", async (t) => {
   const { endpoint } = await startServer(t, accept, "https");
   const connect = () => open(`endpoint=${endpoint}`).remove("a");
   const { env } = process;
-  await assert.rejects(connect(), /certificate; set AWS_CA_BUNDLE or ca_bundle to the/);
+  await assert.rejects(
+    connect(),
+    /certificate; set AWS_CA_BUNDLE or ca_bundle to the certificate of/,
+  );
   for (const variables of [
     { SSL_CERT_FILE: ca.certFile },
     { SSL_CERT_FILE: otherCa.certFile, NODE_EXTRA_CA_CERTS: ca.certFile },

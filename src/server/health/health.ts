@@ -397,8 +397,8 @@ export class Health {
       const expectedIndex = isLocal ? newestIndex : commitIndex;
       const isStale = report === undefined || (last !== undefined && last.atMs < startedMs);
       const lag = isStale ? this.#matchLag(id) : expectedIndex - report.appliedIndex;
-      // A slow peer's last report may be from an election that has ended since.
-      const predatesLeader = reachable && isStale && report?.leaderId === 0n;
+      // A stale report without a leader may date from a past election, so use our own leader ID.
+      const hasStaleLeaderId = reachable && isStale && report?.leaderId === 0n;
       const sample = comparison.samples.get(id);
       const isDisputed = reachable && report !== undefined && report.disputedBy.length > 0;
       return {
@@ -419,7 +419,7 @@ export class Health {
         comparedIndex: sample?.index ?? 0,
         // A member's own report of a dispute may be older than a comparison that has decided it.
         diverged: comparison.suspects.has(id) || (isDisputed && !comparison.isDecided),
-        report: predatesLeader ? { ...report, leaderId: elections.leaderId } : report,
+        report: hasStaleLeaderId ? { ...report, leaderId: elections.leaderId } : report,
       };
     });
   }

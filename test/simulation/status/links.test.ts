@@ -48,7 +48,7 @@ test("a lossy link that falls silent is reported as blocked only if that lasts",
   assert.deepEqual(problemCodes(cluster), ["link-one-way"]);
 });
 
-test("a slow peer's last report does not show that it still has no leader", () => {
+test("a slow peer is not reported as leaderless because of a stale report", () => {
   const cluster = new StatusCluster(3);
   const { world } = cluster;
   const statusOfThird = () => cluster.report(2).members.find(({ name }) => name === "m3")!.status;
