@@ -229,6 +229,27 @@ test("messages arrive complete, however they are split into chunks", async () =>
   assert.equal(await stream.next(), undefined);
 });
 
+test("large messages count as progress, but a trickle of small ones does not", async () => {
+  // The server sends a message of the requested size, so that only one is in transit at a time.
+  const channel = await readyChannel((stream) => {
+    stream.respond(grpc);
+    stream.on("data", (request: Buffer) => {
+      stream.write(frame(Buffer.alloc(Number(request.subarray(5).toString()))));
+    });
+  });
+  const stream = channel.stream("/x", {});
+  const receive = async (sizeBytes: number): Promise<void> => {
+    stream.send(Buffer.from(String(sizeBytes)));
+    await stream.next();
+  };
+  await receive(1);
+  const before = channel.progress;
+  for (let i = 0; i < 200; i++) await receive(500);
+  assert.equal(channel.progress, before);
+  await receive(500_000);
+  assert.ok(channel.progress > before);
+});
+
 test("a refused stream is reported as unprocessed, but a reset stream is not", async () => {
   let reset: number = ErrorCode.RefusedStream;
   const channel = await readyChannel((stream) => stream.close(reset));

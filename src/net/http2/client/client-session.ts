@@ -102,7 +102,8 @@ export class ClientSession {
   #canceledCount = 0;
   #headerBlockCount = 0;
   #settingsAckCount = 0;
-  #receivedBytes = 0;
+  /** The total size of the reads that ended in the middle of a frame. See `progress`. */
+  #backlogBytes = 0;
   #unprobedBytes = 0;
   /** The server's SETTINGS_INITIAL_WINDOW_SIZE, which is the send window of a new stream. */
   #initialSendWindowBytes = DEFAULT_WINDOW_BYTES;
@@ -148,12 +149,16 @@ export class ClientSession {
 
   /**
    * A counter that increases with each response header block, each acknowledged probe and each full
-   * frame's worth of received bytes. Callers use it to recognize that a ping or health check is
-   * only queued behind data. A trickle of small messages on an open stream delays nothing, so it
-   * hardly counts.
+   * frame's worth of backlog. Callers use it to recognize that a ping or health check is only
+   * queued behind data.
+   *
+   * A read is part of a backlog if it ends in the middle of a frame, because more data is then in
+   * transit. Messages that arrive whole delay nothing. They must not count, because a server that
+   * no longer receives our requests may keep sending watch events. TLS delivers whole records, so
+   * it can hide a backlog of small messages. That costs a reconnect, after which watches resume.
    */
   get progress(): number {
-    const frames = Math.floor(this.#receivedBytes / DEFAULT_MAX_FRAME_BYTES);
+    const frames = Math.floor(this.#backlogBytes / DEFAULT_MAX_FRAME_BYTES);
     return this.#headerBlockCount + this.#settingsAckCount + frames;
   }
 
@@ -332,9 +337,9 @@ export class ClientSession {
 
   #onChunk(chunk: Buffer): void {
     if (this.#isClosed) return;
-    this.#receivedBytes += chunk.length;
     try {
       this.#frames.push(chunk);
+      if (this.#frames.bufferedBytes > 0) this.#backlogBytes += chunk.length;
     } catch (error) {
       if (!(error instanceof ConnectionError)) throw error;
       this.#listener.onProtocolError(
