@@ -15,6 +15,7 @@ import { findViolation } from "../../model/linearizability/linearizable.ts";
 import { findRevisionViolation } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
+import { variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
@@ -29,10 +30,12 @@ const FLAGS = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
 const root = temporaryDirectory("migration");
 
 /** A cluster cannot return to etcd 3.6, because the migration raises its cluster version. */
-for (const [version, rollsBack] of [
+const MIGRATIONS = [
   ["3.7", true],
   ["3.6", false],
-] as const) {
+] as const;
+
+for (const [version, rollsBack] of variants(MIGRATIONS, 1)) {
   test(`a rolling migration from etcd ${version}${rollsBack ? " and back" : ""} is linearizable`, async (context) => {
     const stock = stockBinaries(version)["etcd"]!;
     const directory = mkdtempSync(join(root, version));
