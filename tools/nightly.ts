@@ -16,7 +16,8 @@ import {
   WITH_NEWEST_NODE,
 } from "./jobs.ts";
 
-const FULL = "QUORATE_TEST_FULL=1 QUORATE_TEST_MINUTES=60";
+const LONG_TIMEOUT = "QUORATE_TEST_MINUTES=60";
+const FULL = `QUORATE_TEST_FULL=1 ${LONG_TIMEOUT}`;
 const E2E = "npm run test:e2e --";
 const CHROMIUM = { chromium: "chromium" };
 const IPROUTE = { ip: "iproute2" };
@@ -62,7 +63,7 @@ const JOBS: readonly Job[] = [
       umoci: "umoci",
     },
   },
-  { name: "coverage", command: "npm run coverage" },
+  { name: "coverage", command: `${LONG_TIMEOUT} npm run coverage` },
   {
     name: "newest-node-full",
     command: `${FULL} ${WITH_NEWEST_NODE} bash -c 'npm test && npm run test:integration'`,
