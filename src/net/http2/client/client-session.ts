@@ -154,8 +154,10 @@ export class ClientSession {
    *
    * A read is part of a backlog if it ends in the middle of a frame, because more data is then in
    * transit. Messages that arrive whole delay nothing. They must not count, because a server that
-   * no longer receives our requests may keep sending watch events. TLS delivers whole records, so
-   * it can hide a backlog of small messages. That costs a reconnect, after which watches resume.
+   * no longer receives our requests may keep sending watch events.
+   *
+   * TLS delivers whole records, so it can hide a backlog of small messages on a slow link. The
+   * client then reconnects. Watches resume, but non-retryable calls in flight may fail.
    */
   get progress(): number {
     const frames = Math.floor(this.#backlogBytes / DEFAULT_MAX_FRAME_BYTES);
