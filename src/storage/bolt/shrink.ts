@@ -24,8 +24,9 @@ const STEP_WORK = 32;
 /** Free pages to leave below the target size, because a transaction allocates before it frees. */
 const HEADROOM_PAGES = 16;
 const HEADROOM_RATIO = 1 / 32;
-/** The minimum gain, in pages and as a fraction of the file, that makes a sweep worthwhile. */
-const MIN_RECLAIM_PAGES = 16;
+/** Caps the headroom in a tiny database, whose quota may be smaller than `HEADROOM_PAGES`. */
+const MAX_HEADROOM_RATIO = 1 / 4;
+/** The minimum gain, as a fraction of the file, that makes a sweep worthwhile. */
 const MIN_RECLAIM_RATIO = 1 / 32;
 
 interface Sweep extends Relocation {
@@ -96,10 +97,12 @@ export class Shrinker {
     freelist.unreserve();
     const pageCount = freelist.endOfUsed(tx.output.pageCount);
     const usedCount = tx.output.pageCount - freelist.freePageCount;
-    const targetPageCount = Math.ceil(usedCount * (1 + HEADROOM_RATIO)) + HEADROOM_PAGES;
-    const isGainTooSmall =
-      pageCount - targetPageCount < Math.max(MIN_RECLAIM_PAGES, MIN_RECLAIM_RATIO * pageCount);
-    if (isGainTooSmall) {
+    const headroomPages = Math.min(
+      HEADROOM_PAGES + HEADROOM_RATIO * usedCount,
+      MAX_HEADROOM_RATIO * usedCount,
+    );
+    const targetPageCount = Math.ceil(usedCount + headroomPages);
+    if (pageCount - targetPageCount < MIN_RECLAIM_RATIO * pageCount) {
       this.stop();
       return undefined;
     }

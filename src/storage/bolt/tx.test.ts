@@ -464,6 +464,29 @@ test("shrinking evacuates a region for nodes larger than any free run", () => {
   assert.equal(content(store.db.view, "key").size, 753);
 });
 
+test("a tiny database shrinks below the 13-page quota of etcd's TestAlarm", () => {
+  for (let versions = 3; versions < 12; versions++) {
+    for (let perCommit = 1; perCommit <= versions; perCommit++) {
+      const store = new TestDb();
+      for (let first = 0; first < versions; first += perCommit) {
+        store.commit((tx) => {
+          for (let i = first; i < Math.min(versions, first + perCommit); i++)
+            put(tx, "key", `key-${100 + i}`, "x".repeat(4096));
+        });
+      }
+      store.commit((tx) => {
+        for (let i = 0; i < versions - 1; i++) remove(tx, "key", `key-${100 + i}`);
+      });
+      store.shrinkToEnd(100);
+      const { pageCount } = store.db.view.meta;
+      assert.ok(
+        pageCount < 13,
+        `${versions} versions, ${perCommit} per commit: ${pageCount} pages`,
+      );
+    }
+  }
+});
+
 test("the file does not shrink below a pinned state", () => {
   const store = new TestDb();
   store.commit((tx) => {
