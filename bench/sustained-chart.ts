@@ -80,9 +80,12 @@ export function renderSustainedChart(provenance: string): string | undefined {
   if (points.length === 0) return undefined;
   const { width, left, top, columnStep, rowStep } = LAYOUT;
   const height = top + PANELS.length * rowStep + 40;
-  const columns = COLUMNS.flatMap(({ scenario, title }, column) => {
+  const measured = COLUMNS.filter(({ scenario }) =>
+    points.some((point) => point.scenario === scenario),
+  );
+  const plotWidth = PLOT.width + (COLUMNS.length - measured.length) * columnStep;
+  const columns = measured.flatMap(({ scenario, title }, column) => {
     const own = points.filter((point) => point.scenario === scenario);
-    if (own.length === 0) return [];
     const x = left + column * columnStep;
     const [stock = 0, quorate = 0] = KINDS.map(
       (kind) => own.findLast((point) => point.kind === kind)?.seconds,
@@ -92,7 +95,9 @@ export function renderSustainedChart(provenance: string): string | undefined {
     return [
       text(x - 44, top - 56, title, ' font-size="14" font-weight="bold"'),
       stock === quorate ? "" : text(x - 44, top - 39, durations, SMALL),
-      ...PANELS.map((panel, row) => renderPanel(panel, own, x, top + row * rowStep)),
+      ...PANELS.map((panel, row) =>
+        renderPanel(panel, own, { left: x, top: top + row * rowStep, width: plotWidth }),
+      ),
     ];
   });
   const legend = (x: number, kind: ServerKind, label: string): string =>
@@ -116,8 +121,7 @@ ${text(20, height - 14, provenance, SMALL)}
 function renderPanel(
   { field, title, divisor = 1 }: (typeof PANELS)[number],
   points: readonly Point[],
-  left: number,
-  top: number,
+  { left, top, width }: Record<"left" | "top" | "width", number>,
 ): string {
   const valueStep = tickStep(largest(points.map((point) => point[field])) / divisor, 3);
   const valueTicks = ticks(
@@ -125,12 +129,12 @@ function renderPanel(
     largest(points.map((point) => point[field])) / divisor + 0.999 * valueStep,
   );
   const minutes = largest(points.map((point) => point.seconds)) / 60;
-  const xOf = (minute: number) => Math.round(10 * (left + (PLOT.width * minute) / minutes)) / 10;
+  const xOf = (minute: number) => Math.round(10 * (left + (width * minute) / minutes)) / 10;
   const yOf = (value: number) =>
     Math.round(10 * (top + PLOT.height * (1 - value / (valueTicks.at(-1) || 1)))) / 10;
   const grid = valueTicks.map(
     (value) =>
-      `<path d="M${left} ${yOf(value)}h${PLOT.width}" stroke="${value === 0 ? "#8c959f" : "#e6eaef"}"/>` +
+      `<path d="M${left} ${yOf(value)}h${width}" stroke="${value === 0 ? "#8c959f" : "#e6eaef"}"/>` +
       text(left - 6, yOf(value) + 4, value.toLocaleString("en"), `${SMALL} text-anchor="end"`),
   );
   const times = ticks(tickStep(minutes, 5), minutes).map((minute) =>
