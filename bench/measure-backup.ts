@@ -1,11 +1,12 @@
 // Measures what continuous backup costs a member under a full put load. The destination is a
 // directory on the same disk as the WAL, and the CPU time includes the worker thread.
 
-import { mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
 import { generateIdentity, identityToRecipient } from "age-encryption";
+import { listBackups } from "../test/support/backup-directory.ts";
+import { atIntervals, until } from "../test/support/until.ts";
 import { median, type Result, runLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { put } from "./scenarios.ts";
@@ -59,9 +60,7 @@ async function measurePuts({ binaries, tools }: Bench, flags: readonly string[])
   try {
     await load(WARM_UP_REQUESTS);
     // A new cluster takes another full backup once it has keys. Keep that out of the measurement.
-    // The number after "-k" in a backup's file name is its key count.
-    while (!readdirSync(directory).some((name) => /-k[1-9].*\.db(\.age)?$/.test(name)))
-      await sleep(100);
+    await until(() => listBackups(directory).some(({ keyCount }) => keyCount > 0), atIntervals);
     const result = await load(REQUESTS);
     const { requestsPerSecond, cpuMicros } = result;
     const summary = `${Math.round(requestsPerSecond)} puts/s, ${cpuMicros.toFixed(1)} µs each`;

@@ -2,11 +2,12 @@
 // authentication and automatic backups, a writer, and the checks that follow every step.
 
 import assert from "node:assert/strict";
-import { readdirSync, readFileSync, rmSync } from "node:fs";
+import { readFileSync, rmSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
+import { listBackups } from "../../support/backup-directory.ts";
 import { until } from "../../support/until.ts";
 import { HOST_NAMES, Hosts, type MemberHost } from "./hosts.ts";
 
@@ -226,12 +227,12 @@ export class LifecycleCluster {
     );
     let name: string | undefined;
     const findBackup = (): boolean => {
-      for (const file of readdirSync(hosts.path(host, "var/backups/etcd"))) {
-        const [, backupRevision, keyCount] = /-r(\d+)-k(\d+)\.db(?:\.gz)?$/.exec(file) ?? [];
-        if (keyCount === undefined || this.#seenBackups.has(file)) continue;
-        this.#seenBackups.add(file);
-        assert.ok(Number(keyCount) >= this.#minKeyCount, `${file} on ${host} lacks keys`);
-        if (ids.every((id) => file.includes(id)) && Number(backupRevision) >= revision) name = file;
+      for (const file of listBackups(hosts.path(host, "var/backups/etcd"))) {
+        if (this.#seenBackups.has(file.name)) continue;
+        this.#seenBackups.add(file.name);
+        assert.ok(file.keyCount >= this.#minKeyCount, `${file.name} on ${host} lacks keys`);
+        if (ids.every((id) => file.name.includes(id)) && file.revision >= revision)
+          name = file.name;
       }
       return name !== undefined;
     };
