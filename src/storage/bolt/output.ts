@@ -105,9 +105,18 @@ export class PageOutput {
     return runs;
   }
 
-  /** Reports whether `count` contiguous pages can be allocated below `page`. */
+  /**
+   * Reports whether `count` contiguous pages can be allocated below `page`. Releases the extent
+   * before giving up, because the extent may hold the only free run that is long enough.
+   */
   canAllocateBelow(page: number, count: number): boolean {
     if (count === 1 && this.#extentNext < this.#extentEnd) return this.#extentNext < page;
+    if (this.#hasRunBelow(page, count)) return true;
+    this.#releaseExtent();
+    return this.#hasRunBelow(page, count);
+  }
+
+  #hasRunBelow(page: number, count: number): boolean {
     const start = this.#freelist.lowestRun(count);
     return start !== 0 && start < page;
   }
@@ -119,11 +128,7 @@ export class PageOutput {
    */
   finish(): void {
     this.#isFinished = true;
-    if (this.#extentNext < this.#extentEnd) {
-      const count = this.#extentEnd - this.#extentNext;
-      this.#freelist.returnUnwritten({ start: this.#extentNext, count });
-      this.#extentNext = this.#extentEnd;
-    }
+    this.#releaseExtent();
     this.pageCount = this.#freelist.trimEnd(this.pageCount);
   }
 
@@ -139,6 +144,12 @@ export class PageOutput {
     const span = this.#freelist.allocateUpTo(maxCount);
     this.#extentNext = span === null ? this.#grow(maxCount) : span.start;
     this.#extentEnd = this.#extentNext + (span === null ? maxCount : span.count);
+  }
+
+  #releaseExtent(): void {
+    const count = this.#extentEnd - this.#extentNext;
+    if (count > 0) this.#freelist.returnUnwritten({ start: this.#extentNext, count });
+    this.#extentNext = this.#extentEnd;
   }
 
   #grow(count: number): number {

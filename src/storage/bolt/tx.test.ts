@@ -465,24 +465,34 @@ test("shrinking evacuates a region for nodes larger than any free run", () => {
 });
 
 test("a tiny database shrinks below the 13-page quota of etcd's TestAlarm", () => {
-  for (let versions = 3; versions < 12; versions++) {
-    for (let perCommit = 1; perCommit <= versions; perCommit++) {
-      const store = new TestDb();
-      for (let first = 0; first < versions; first += perCommit) {
-        store.commit((tx) => {
-          for (let i = first; i < Math.min(versions, first + perCommit); i++)
-            put(tx, "key", `key-${100 + i}`, "x".repeat(4096));
-        });
-      }
+  // The page layout depends on how the writes happen to be batched into commits.
+  // Try every sequence of commits with 0 to 3 puts each.
+  for (let batching = 0; batching < 4 ** scaled(3, 5); batching++) {
+    const counts = [...batching.toString(4)].map(Number);
+    const store = new TestDb();
+    // As in a member, every commit also updates the meta bucket.
+    const commit = (change: (tx: Tx) => void): void =>
       store.commit((tx) => {
-        for (let i = 0; i < versions - 1; i++) remove(tx, "key", `key-${100 + i}`);
+        change(tx);
+        put(tx, "meta", "index", String(tx.txid));
+      }, 100);
+    let versions = 0;
+    commit((tx) => put(tx, "key", "first", "x".repeat(64)));
+    for (const count of counts) {
+      commit((tx) => {
+        for (let i = 0; i < count; i++) put(tx, "key", `key-${100 + versions++}`, "x".repeat(4096));
       });
-      store.shrinkToEnd(100);
+    }
+    commit((tx) => {
+      for (let i = 0; i < versions - 1; i++) remove(tx, "key", `key-${100 + i}`);
+    });
+    store.shrink = new Shrinker(store.db);
+    while (!store.shrink.isDone) commit(() => {});
+    store.shrink = undefined;
+    for (let i = 0; i < 3; i++) {
+      commit(() => {});
       const { pageCount } = store.db.view.meta;
-      assert.ok(
-        pageCount < 13,
-        `${versions} versions, ${perCommit} per commit: ${pageCount} pages`,
-      );
+      assert.ok(pageCount < 13, `${pageCount} pages after commits of ${counts} puts`);
     }
   }
 });
