@@ -53,6 +53,14 @@ const injectTombstoneLoss = (): (() => void) =>
     };
   });
 
+/** Followers with a slow disk often fall behind and receive a snapshot. */
+const SNAPSHOT_TO_SLOW_FOLLOWER: PlanOverrides = {
+  members: 3,
+  without: ["members", "long"],
+  faults: ["isolate", "slowDisk", "laggard"],
+  faultEveryMs: 500,
+};
+
 /** Leaders change often, and every lagging follower is served from the WAL. */
 const WAL_CATCH_UP: PlanOverrides = {
   members: 5,
@@ -247,7 +255,8 @@ export const mutants: readonly Mutant[] = [
   {
     name: "serves reads without confirming leadership",
     issue: "#20418",
-    overrides: { members: 3 },
+    // The old leader must outlast an election, which CheckQuorum prevents unless it is paused.
+    overrides: { members: 3, without: ["members", "long"], faults: ["pauseIsolated"] },
     inject: () =>
       replaceGetter(Raft.prototype, "isOnlyVoterAndLeader", () => {
         return function (this: Raft) {
@@ -257,18 +266,13 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "records a local snapshot after a newer one from the leader",
-    overrides: { members: 3 },
+    overrides: SNAPSHOT_TO_SLOW_FOLLOWER,
     inject: () => replace(SnapshotRecords.prototype, "isOutdated", () => () => false),
   },
   {
     name: "records a snapshot with the commit index of later entries",
     // One Ready must hold a snapshot and later entries, which takes a follower with a slow WAL.
-    overrides: {
-      members: 3,
-      without: ["members", "long"],
-      faults: ["isolate", "slowDisk", "laggard"],
-      faultEveryMs: 500,
-    },
+    overrides: SNAPSHOT_TO_SLOW_FOLLOWER,
     inject: (cluster) => {
       cluster.events.on("opened", ({ member }) => {
         const { loopHooks, status } = member!;
