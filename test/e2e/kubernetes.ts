@@ -8,10 +8,12 @@
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { copyFileSync, cpSync, mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { freePort } from "../support/ports.ts";
 import { findRoot } from "../support/repository.ts";
 
 const PACKAGES = ["etcd3", "cacher", "storagebackend/factory"];
@@ -35,14 +37,27 @@ async function main(): Promise<void> {
   copyModule(folder);
   const packages = PACKAGES.map((name) => `./pkg/storage/${name}`);
   const pattern = process.argv[3] ?? ".";
+  // Each connection receives one free port, so that the Go tests share the other tests' allocator.
+  const allocatorPath = join(folder, "ports.sock");
+  const allocator = createServer(async (socket) => socket.end(String(await freePort())));
+  await once(allocator.listen(allocatorPath).unref(), "listening");
   const tests = spawn("go", ["test", "-mod=mod", "-v", "-run", pattern, ...packages], {
     cwd: folder,
-    env: { ...process.env, ETCD_PROGRAM: resolve(process.env["ETCD"] ?? OUR_ETCD) },
+    env: {
+      ...process.env,
+      ETCD_PROGRAM: resolve(process.env["ETCD"] ?? OUR_ETCD),
+      PORT_ALLOCATOR: allocatorPath,
+    },
     stdio: ["ignore", "pipe", "inherit"],
   });
   let passed = 0;
+  /** The output since the previous result. For a failed test, it includes the member's log. */
+  let output: string[] = [];
   for await (const line of createInterface({ input: tests.stdout })) {
     if (line.startsWith("--- PASS")) passed++;
+    if (line.startsWith("--- FAIL")) console.log(output.join("\n"));
+    if (line.startsWith("--- ")) output = [];
+    else output.push(line);
     if (/^(\s*--- FAIL|ok |FAIL|panic)/.test(line)) console.log(line);
   }
   const [code] = tests.exitCode === null ? await once(tests, "exit") : [tests.exitCode];

@@ -5,6 +5,7 @@ package testserver
 import (
 	"bytes"
 	"context"
+	"io"
 	"net"
 	"net/url"
 	"os"
@@ -109,11 +110,17 @@ func flags(config *embed.Config) []string {
 	return flags
 }
 
+// freeURL requests a port from the test runner. test/support/ports.ts explains why it does not bind
+// port 0.
 func freeURL(t testing.TB) []url.URL {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	allocator, err := net.Dial("unix", os.Getenv("PORT_ALLOCATOR"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer listener.Close()
-	return []url.URL{{Scheme: "http", Host: listener.Addr().String()}}
+	defer allocator.Close()
+	port, err := io.ReadAll(allocator)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return []url.URL{{Scheme: "http", Host: "127.0.0.1:" + string(port)}}
 }
