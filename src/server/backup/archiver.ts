@@ -148,8 +148,8 @@ export class Archiver {
   #isCaughtUp = true;
   /** When the latest round of `#sealAndCompare` began. */
   #roundStartedMs: number | undefined;
-  /** When this member last failed to confirm that it has caught up, or missed a round. */
-  #behindAtMs: number = Number.NEGATIVE_INFINITY;
+  /** The latest delay that the destination did not cause. */
+  #lastLocalDelay: { readonly reason: string; readonly atMs: number } | undefined;
   /** The latest comparison with the peers; undefined before the first one. */
   #comparison: Comparison | undefined;
   #isComparing = false;
@@ -322,16 +322,31 @@ export class Archiver {
   }
 
   #delayReason(): string {
+    const reason = this.#localDelayReason();
+    if (reason !== undefined) return reason;
+    // The destination is not to blame before it has had the time to store a new recovery point.
+    const last = this.#lastLocalDelay;
+    const nowMs = this.#deps.clock.monotonicMs();
+    if (last !== undefined && nowMs - last.atMs < MAX_RECOVERY_POINT_AGE_MS) {
+      return `recovering from an earlier delay (${last.reason})`;
+    }
+    return "the destination is slow or is not responding";
+  }
+
+  /** Returns what keeps the recovery point from advancing even if the destination is healthy. */
+  #localDelayReason(): string | undefined {
     if (!this.#isInService) return "this member is out of service";
     if (!this.#isCaughtUp) return "this member has not caught up with a leader";
     if (!this.#isDataTrusted) return "this member's data could not be compared with its peers'";
     if (this.needsFullBackup) return "waiting for a full backup";
-    // The destination is not to blame before it has had the time to store a new recovery point.
-    const sinceBehindMs = this.#deps.clock.monotonicMs() - this.#behindAtMs;
-    if (this.#hasMissedRound || sinceBehindMs < MAX_RECOVERY_POINT_AGE_MS) {
-      return "this member has only recently caught up with a leader";
-    }
-    return "the destination is slow or is not responding";
+    if (this.#hasMissedRound) return "this member has only recently caught up with a leader";
+    return undefined;
+  }
+
+  #recordLocalDelay(): void {
+    const reason = this.#localDelayReason();
+    if (reason === undefined) return;
+    this.#lastLocalDelay = { reason, atMs: this.#deps.clock.monotonicMs() };
   }
 
   /** True if the rounds have stopped for a while, for example because the process was paused. */
@@ -375,10 +390,9 @@ export class Archiver {
     // would then need the latest entries.
     const timeout = sleep(clock, SEGMENT_INTERVAL_MS);
     const startedMs = clock.monotonicMs();
-    if (this.#hasMissedRound) this.#behindAtMs = startedMs;
+    this.#recordLocalDelay();
     this.#roundStartedMs = startedMs;
     this.#isCaughtUp = (yield* race<unknown>([this.#confirmCaughtUp(), timeout])) === true;
-    if (!this.#isCaughtUp) this.#behindAtMs = this.#deps.clock.monotonicMs();
     this.#isComparing = true;
     // If earlier segments are still queued, let the current one grow, so that fewer files wait.
     const isIdle = this.#isIdle();
@@ -486,6 +500,7 @@ export class Archiver {
     assert(this.queuedBytes >= 0, `the archive queue has ${this.queuedBytes} bytes`);
     const previous = this.#lastUpload;
     this.#lastUpload = { info, path, atMs: clock.monotonicMs() };
+    this.#recordLocalDelay();
     // `fromIndex` is exclusive, so a segment with `fromIndex === toIndex` has no entries.
     if (info.toIndex > info.fromIndex) this.#lastEntryUploadMs = clock.monotonicMs();
     const isReliable = segment.chain === this.#recorder.chain && this.#isDataTrusted;

@@ -359,6 +359,27 @@ test("a hanging destination degrades the status, bounds the queue, and delays no
   );
 });
 
+test("a healthy destination is not blamed for the wait for a full backup", () => {
+  const cluster = new ArchivedCluster(1, 1, { archiveQueueBytes: 200 });
+  const archiver = cluster.member(1).archiver!;
+  cluster.bucket.status = "down";
+  for (let count = 0; count < 10; count++) cluster.put(cluster.leader!, "key", "value");
+  cluster.world.runFor(40_000);
+  cluster.put(cluster.leader!, "key", "value");
+  assert.ok(cluster.awaitResponses());
+  // This seals a second segment, which overflows the queue.
+  archiver.onSnapshotInstalled();
+  cluster.bucket.status = "up";
+  assert.ok(cluster.until(() => archiver.needsFullBackup));
+  assert.ok(cluster.until(() => !archiver.needsFullBackup));
+  assert.match(archiver.health().lastError, /^recovering .*waiting for a full backup/);
+  cluster.awaitArchived();
+  cluster.bucket.status = "hanging";
+  cluster.put(cluster.leader!, "key", "value");
+  cluster.world.runFor(35_000);
+  assert.match(archiver.health().lastError, /^the destination is slow/);
+});
+
 test("retention deletes only segments that precede the oldest full backup", async () => {
   const backup = { ...CONTINUOUS_BACKUP, intervalMs: 10_000, keepCount: 2 };
   const cluster = new ArchivedCluster(1, 1, { backup });
