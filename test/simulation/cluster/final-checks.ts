@@ -40,7 +40,12 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): boolean {
   const { world, plan } = cluster;
   const { network } = world;
   network.heal();
-  network.faults = { ...network.faults, lossOneIn: Infinity, snapshotCutOneIn: Infinity };
+  // Liveness needs a network that is fast relative to the election timeout. A learner, for example,
+  // is promoted only if a linearizable read, which takes four messages, completes within one.
+  const [minDelayMs, maxDelayMs] = network.faults.delayMs;
+  const { electionMs } = cluster.nodes[0]!.options;
+  const delayMs = [minDelayMs, Math.min(maxDelayMs, electionMs / 4)] as const;
+  network.faults = { ...network.faults, delayMs, lossOneIn: Infinity, snapshotCutOneIn: Infinity };
   cluster.backupTarget.bucket.status = "up";
   const areStopped = (): boolean => !cluster.nodes.some(({ isStopping }) => isStopping);
   require(cluster.runUntil(areStopped, RECOVERY_LIMIT_MS), "a member stops in time", () => {
