@@ -41,8 +41,21 @@ before(async () => {
   for (let i = 0; i < 40; i++) {
     await member.client.kv.put({ key: bytes(`k${i}`), value: bytes("x".repeat(600)) });
   }
+  await until(() => lastRecordedSnapFile() !== undefined, { ...atIntervals, what: "a snapshot" });
   await member.stop();
 });
+
+/**
+ * Returns the name of the newest `.snap` file that is known to have a record in the WAL. Shutdown
+ * can leave a newer file without a record, and startup tolerates corruption in such a file.
+ */
+function lastRecordedSnapFile(): string | undefined {
+  const log = readFileSync(`${original}.log`, "utf8");
+  const saved = [...log.matchAll(/"saved snapshot to disk","snapshot-index":(\d+)\}/g)].at(-1);
+  if (saved === undefined) return undefined;
+  const suffix = `-${Number(saved[1]).toString(16).padStart(16, "0")}.snap`;
+  return readdirSync(join(original, "member/snap")).find((name) => name.endsWith(suffix));
+}
 
 function modifiedCopy(change: (dataDir: string) => void): string {
   const copy = mkdtempSync(join(root, "copy-"));
@@ -70,7 +83,9 @@ test("a flipped bit in the WAL is reported", async () => {
 });
 
 test("a flipped bit in a .snap file is reported", async () => {
-  const dataDir = modifiedCopy((copy) => flipBit(lastFile(join(copy, "member/snap"), ".snap"), 60));
+  const dataDir = modifiedCopy((copy) =>
+    flipBit(join(copy, "member/snap", lastRecordedSnapFile()!), 60),
+  );
   const message = await assertStartupFails(dataDir, ports);
   assert.match(message, /member\/snap\/\w+-\w+\.snap\b.* (at byte|offset) \d+/);
   assert.match(message, /move the file away/);

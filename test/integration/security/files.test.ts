@@ -7,6 +7,7 @@ import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { freePorts } from "../../support/ports.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
+import { atIntervals, until } from "../../support/until.ts";
 import { InProcessMember } from "./in-process-member.ts";
 
 const root = temporaryDirectory("files");
@@ -42,6 +43,10 @@ test("directories have mode 0700 and files 0600, including certificates, keys an
     for (let count = 0; count < 20; count++) {
       await tlsClient.kv.put({ key: Buffer.from("k"), value: Buffer.from("v") });
     }
+    // Snapshots are saved in the background, and shutdown cancels one that is in progress.
+    const hasSnapFile = (): boolean =>
+      readdirSync(join(dataDir, "member/snap")).some((name) => /^\w{16}-\w{16}\.snap$/.test(name));
+    await until(hasSnapFile, { ...atIntervals, what: "a snapshot" });
   } finally {
     tlsClient.close();
     await member.stop();
