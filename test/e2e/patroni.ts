@@ -34,7 +34,10 @@ class Scenario {
     const directory = mkdtempSync(join(tmpdir(), "quorate-patroni-"));
     chmodSync(directory, 0o755);
     const spawnOptions: SpawnOptions = { ...databaseUser(), bin: patroniBin(directory) };
-    const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
+    // The guide's retry_timeout assumes the default election timeout.
+    const cluster = await ProcessCluster.create(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD], {
+      hasDefaultTimeouts: true,
+    });
     for (const member of cluster.members) member.start();
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
     return new Scenario(directory, cluster, spawnOptions);
