@@ -8,36 +8,33 @@
 // If no peer has one, the member with the lowest member ID creates it. Members left over from
 // before a restore or --force-new-cluster are not asked (cluster/incarnation.ts).
 //
-// This is not consensus: after a badly timed partition, one history can have two IDs. That is safe,
-// because each member's continuous backup is complete by itself. Agreeing through the Raft log is
-// not practical: etcd members would also have to apply the entry, and it would have to be stored in
-// state that etcd's own restore erases.
+// This is not consensus: if a partition outlasts the waits below, one history can have two IDs.
+// That is safe, because each member's continuous backup is complete by itself. Agreeing through the
+// Raft log is not practical: etcd members would also have to apply the entry, and it would have to
+// be stored in state that etcd's own restore erases.
 
 import { dirname } from "node:path/posix";
 import { type Clock, type Disk, type Random, readSmallFile, writeSmallFile } from "../../io/io.ts";
 import { sleep, type Task } from "../../io/task.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
+import type { PeerStatus } from "../cluster/peer-status.ts";
 
 const ID_BYTES = 6;
 const ID_PATTERN = /^[0-9a-f]{12}$/;
 const RETRY_MS = 500;
+/** How long a member waits for a peer that is not responding, and that may have a timeline. */
+const UNRESPONSIVE_PEER_WAIT_MS = 5000;
 /**
- * How many times a member polls its peers, waiting for one with a lower member ID to create the
- * timeline, before it creates one itself.
+ * How long a member waits for a peer with a lower member ID to create the timeline. That peer may
+ * itself be waiting for one that is not responding.
  */
-const MAX_ATTEMPTS = 10;
-
-/**
- * Maps member ID to timeline ID, for the peers that responded and have continuous backup enabled.
- * The timeline ID is "" if the peer has none yet.
- */
-type PeerTimelines = ReadonlyMap<bigint, string>;
+const CREATOR_WAIT_MS = 2 * UNRESPONSIVE_PEER_WAIT_MS;
 
 export interface TimelineDeps {
   readonly clock: Clock;
   readonly random: Random;
   readonly memberId: bigint;
-  readonly peerStatus: { fetchTimelines(): Task<PeerTimelines> };
+  readonly peerStatus: Pick<PeerStatus, "fetchTimelines">;
 }
 
 /**
@@ -45,12 +42,15 @@ export interface TimelineDeps {
  * giving up, if any. It is never adopted, even if a peer still reports it.
  */
 export function* chooseTimeline(deps: TimelineDeps, abandoned: string | undefined): Task<string> {
-  for (let attempt = 1; ; attempt++) {
-    const timelines = yield* deps.peerStatus.fetchTimelines();
+  const startMs = deps.clock.monotonicMs();
+  for (;;) {
+    const waitedMs = deps.clock.monotonicMs() - startMs;
+    const { timelines, isComplete } = yield* deps.peerStatus.fetchTimelines();
     const adopted = [...timelines.values()].find((id) => ID_PATTERN.test(id) && id !== abandoned);
     if (adopted !== undefined) return adopted;
     const isLowest = [...timelines.keys()].every((peerId) => peerId > deps.memberId);
-    if (isLowest || attempt === MAX_ATTEMPTS) {
+    const waitMs = isLowest ? UNRESPONSIVE_PEER_WAIT_MS : CREATOR_WAIT_MS;
+    if ((isLowest && isComplete) || waitedMs >= waitMs) {
       return Buffer.from(deps.random.bytes(ID_BYTES)).toString("hex");
     }
     yield* sleep(deps.clock, RETRY_MS);

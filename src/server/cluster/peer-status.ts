@@ -118,15 +118,18 @@ export class PeerStatus {
 
   /**
    * Returns the timeline of each peer that responds and has continuous backup enabled. A timeline
-   * is the ID of one history of the cluster (backup/timeline.ts).
+   * is the ID of one history of the cluster (backup/timeline.ts), or "" if the peer has none yet.
+   * `isComplete` is true if every peer has responded.
    */
-  *fetchTimelines(): Task<Map<bigint, string>> {
+  *fetchTimelines(): Task<{ timelines: Map<bigint, string>; isComplete: boolean }> {
     const timelines = new Map<bigint, string>();
-    for (const [id, response] of yield* this.poll()) {
+    const responses = yield* this.poll();
+    for (const [id, response] of responses) {
       const archive = response instanceof Error ? undefined : response.report?.backup?.archive;
       if (archive !== undefined) timelines.set(id, archive.timeline);
     }
-    return timelines;
+    const isComplete = ![...responses.values()].some((response) => response instanceof Error);
+    return { timelines, isComplete };
   }
 
   *#pollPeriodically(): Task {

@@ -1,0 +1,46 @@
+// The members of a new cluster must choose the same backup timeline. Otherwise a restore cannot
+// combine their files, and fails unless the operator selects a timeline.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { CONTINUOUS_BACKUP, SimBucket } from "../../simulation/archived-cluster.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
+
+const MEMBERS = [1, 2, 3];
+
+function startCluster(seed: number, members: readonly number[]): SmallCluster {
+  const cluster = new SmallCluster(seed, MEMBERS.length, { backup: CONTINUOUS_BACKUP });
+  const bucket = new SimBucket();
+  cluster.backupStore = (io) => bucket.storeFor(io);
+  for (const at of members) cluster.start(at);
+  assert.ok(cluster.awaitReady());
+  return cluster;
+}
+
+function assertOneTimeline(cluster: SmallCluster, context: string): void {
+  cluster.world.runFor(20_000);
+  const ids = new Set(cluster.running.map(({ archiver }) => archiver!.health().timeline));
+  assert.match([...ids].join(), /^[0-9a-f]{12}$/, `${context}: the timelines are ${[...ids]}`);
+}
+
+test("members agree on a timeline despite a short network outage after startup", () => {
+  for (let afterMs = 0; afterMs <= 1500; afterMs += 250) {
+    const cluster = startCluster(1 + afterMs, MEMBERS);
+    const { world } = cluster;
+    world.runFor(afterMs);
+    for (const at of MEMBERS) world.network.isolate(BigInt(at));
+    world.runFor(3000);
+    world.network.heal();
+    assertOneTimeline(cluster, `outage after ${afterMs} ms`);
+  }
+});
+
+test("members agree on a timeline while any one member is down, and it adopts theirs", () => {
+  for (const down of MEMBERS) {
+    const others = MEMBERS.filter((at) => at !== down);
+    const cluster = startCluster(down, others);
+    assertOneTimeline(cluster, `m${down} is down`);
+    cluster.start(down);
+    assertOneTimeline(cluster, `m${down} has started`);
+  }
+});
