@@ -4,6 +4,12 @@
 // `unshare` and `ip`, and runs in its own network namespace to avoid port conflicts.
 //
 //   npm run test:e2e -- robustness [PATTERN]      PATTERN selects tests: Regression/Issue15271
+//
+// Run it on an idle machine. "linearization: Timeout" means that etcd's checker reached no result.
+// One known cause is a timed-out transaction that was never committed: the checker counts it as
+// persisted if any entry in the WAL deletes one of the same keys (validate/patch_history.go). Six
+// such transactions are enough to exceed its 5 minutes. To rule out a real violation, remove them
+// from the saved report and validate that again.
 
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
