@@ -17,6 +17,7 @@ import { dirname, join } from "node:path";
 import { before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
+import { parseSnapName } from "../../src/storage/snapshot/snapshots.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
@@ -53,8 +54,8 @@ function lastRecordedSnapFile(): string | undefined {
   const log = readFileSync(`${original}.log`, "utf8");
   const saved = [...log.matchAll(/"saved snapshot to disk","snapshot-index":(\d+)\}/g)].at(-1);
   if (saved === undefined) return undefined;
-  const suffix = `-${Number(saved[1]).toString(16).padStart(16, "0")}.snap`;
-  return readdirSync(join(original, "member/snap")).find((name) => name.endsWith(suffix));
+  const names = readdirSync(join(original, "member/snap"));
+  return names.find((name) => parseSnapName(name)?.index === Number(saved[1]));
 }
 
 function modifiedCopy(change: (dataDir: string) => void): string {

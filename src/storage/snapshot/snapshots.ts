@@ -217,7 +217,7 @@ function snapName({ term, index }: { term: number; index: number }): string {
   return `${hex16(term)}-${hex16(index)}.snap`;
 }
 
-function parseSnapName(name: string): { term: number; index: number } | undefined {
+export function parseSnapName(name: string): { term: number; index: number } | undefined {
   const match = SNAP_NAME.exec(name);
   if (match === null) return undefined;
   return { term: Number.parseInt(match[1]!, 16), index: Number.parseInt(match[2]!, 16) };

@@ -5,6 +5,7 @@ import { chmodSync, mkdirSync, readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
+import { parseSnapName } from "../../../src/storage/snapshot/snapshots.ts";
 import { freePorts } from "../../support/ports.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
@@ -45,7 +46,7 @@ test("directories have mode 0700 and files 0600, including certificates, keys an
     }
     // Snapshots are saved in the background, and shutdown cancels one that is in progress.
     const hasSnapFile = (): boolean =>
-      readdirSync(join(dataDir, "member/snap")).some((name) => /^\w{16}-\w{16}\.snap$/.test(name));
+      readdirSync(join(dataDir, "member/snap")).some((name) => parseSnapName(name) !== undefined);
     await until(hasSnapFile, { ...atIntervals, what: "a snapshot" });
   } finally {
     tlsClient.close();

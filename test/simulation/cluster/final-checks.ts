@@ -41,7 +41,8 @@ export function recover(cluster: SimCluster, mayLoseMinority = true): boolean {
   const { network } = world;
   network.heal();
   // Liveness needs a network that is fast relative to the election timeout. A learner, for example,
-  // is promoted only if a linearizable read, which takes four messages, completes within one.
+  // is promoted only if a linearizable read, which takes four messages, completes within one
+  // election timeout.
   const [minDelayMs, maxDelayMs] = network.faults.delayMs;
   const { electionMs } = cluster.nodes[0]!.options;
   const delayMs = [minDelayMs, Math.min(maxDelayMs, electionMs / 4)] as const;
