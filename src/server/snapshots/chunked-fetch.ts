@@ -261,7 +261,8 @@ function* fetchChunk(
 }
 
 /**
- * Fetches the index checkpoint into its file, and returns its ID. Leaves no incomplete file.
+ * Fetches the index checkpoint into its file, and returns its ID. Leaves no file if it fails or is
+ * canceled.
  * @throws Error if there is no checkpoint, or after a network or I/O error
  */
 export function* fetchCheckpoint(deps: FetchDeps, source: FetchSource): Task<number> {
@@ -287,8 +288,14 @@ export function* fetchCheckpoint(deps: FetchDeps, source: FetchSource): Task<num
     file.close();
     removeQuietly(disk, partialPath);
   }
-  yield* finish((done) => disk.syncDirectory(dirname(path), done));
-  return checkpointId;
+  let isDurable = false;
+  try {
+    yield* finish((done) => disk.syncDirectory(dirname(path), done));
+    isDurable = true;
+    return checkpointId;
+  } finally {
+    if (!isDurable) removeQuietly(disk, path);
+  }
 }
 
 /**

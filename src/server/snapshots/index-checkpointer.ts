@@ -94,6 +94,8 @@ export class IndexCheckpointer {
   #tookMs = 0;
   /** The value of `backend.writtenBytes` when writing of the latest completed checkpoint began. */
   #writtenBytesAtCheckpoint: number;
+  /** The ID of the latest checkpoint that this object wrote, or 0 if there is none. */
+  #writtenId = 0;
   #isSaving = false;
   /** Set at shutdown, when encoding a checkpoint no longer has to yield after every few keys. */
   #isShuttingDown = false;
@@ -113,6 +115,8 @@ export class IndexCheckpointer {
 
   /** Called when the leader's database, possibly with a checkpoint, has replaced this member's. */
   onSnapshotInstalled(): void {
+    // The installer removes old checkpoints when it begins, but one may have been written since.
+    removeUnusedCheckpoint(this.#deps, this.#writtenId);
     this.#writtenBytesAtCheckpoint = this.#deps.backend.writtenBytes;
     this.#buildHashTable();
   }
@@ -215,7 +219,7 @@ export class IndexCheckpointer {
       else if (checkpoint.isValid) this.#adoptCheckpoint(id, writtenBytes, checkpoint.revision);
     } finally {
       this.#isSaving = false;
-      if (backend.checkpointId !== id) removeQuietly(disk, path);
+      removeUnusedCheckpoint(this.#deps, id);
     }
     this.#endedAtMs = clock.monotonicMs();
     this.#tookMs = this.#endedAtMs - beganMs;
@@ -246,6 +250,7 @@ export class IndexCheckpointer {
     const { backend, disk, dataDir, state } = this.#deps;
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
+    this.#writtenId = id;
     this.#writtenBytesAtCheckpoint = writtenBytes;
     state.mvcc.tombstoneJournal.checkpointRevision = revision;
     if (previousId === 0) return;
@@ -262,6 +267,14 @@ function hasDiskSpace(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): 
 
 export function checkpointPath({ snapDirectory }: DataDir, id: number): string {
   return `${dirname(snapDirectory)}/${PREFIX}${id.toString(16).padStart(12, "0")}`;
+}
+
+/** Removes the file of checkpoint `id`, unless the database refers to it or `id` is 0. */
+export function removeUnusedCheckpoint(
+  { backend, disk, dataDir }: Pick<IndexCheckpointerDeps, "backend" | "disk" | "dataDir">,
+  id: number,
+): void {
+  if (id !== 0 && id !== backend.checkpointId) removeQuietly(disk, checkpointPath(dataDir, id));
 }
 
 /** Stops using the index checkpoint and removes its file. */
@@ -302,7 +315,7 @@ export function* writePartialCheckpoint(
     log.warn("failed to write a partial index checkpoint", { error });
   } finally {
     writer?.close();
-    if (backend.checkpointId !== id) removeQuietly(disk, path);
+    removeUnusedCheckpoint(deps, id);
   }
 }
 

@@ -22,7 +22,7 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import { type Clock, type Disk, type Done, removeQuietly } from "../../io/io.ts";
+import type { Clock, Disk, Done } from "../../io/io.ts";
 import {
   attempt,
   Condition,
@@ -46,7 +46,12 @@ import type { Wal } from "../../storage/wal/wal.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
 import { MAX_STARTUP_READ_BYTES, type MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { checkpointPath, discardCheckpoint, openCheckpoint } from "./index-checkpointer.ts";
+import {
+  checkpointPath,
+  discardCheckpoint,
+  openCheckpoint,
+  removeUnusedCheckpoint,
+} from "./index-checkpointer.ts";
 import type { LogSnapshots } from "./log-snapshots.ts";
 import { correctMembersFromWal } from "./logged-members.ts";
 
@@ -121,7 +126,7 @@ export class SnapshotInstaller {
   onCheckpointReceived(checkpointId: number): void {
     const previousId = this.#preloaded?.checkpointId ?? checkpointId;
     this.#preloadTask?.cancel();
-    if (previousId !== checkpointId) this.#removeUnusedCheckpoint(previousId);
+    if (previousId !== checkpointId) removeUnusedCheckpoint(this.#deps, previousId);
     this.#hasTransferEnded = false;
     this.#preloadTask = this.#deps.tasks.spawn("index preload", this.#preload(checkpointId));
   }
@@ -145,19 +150,13 @@ export class SnapshotInstaller {
       yield* runJob(clock.jobs.internal, { step: () => keys.preloadCheckpoint() }, JOB_LABEL);
       yield* this.#transferEnded.until(() => this.#hasTransferEnded);
       yield* sleep(clock, PRELOAD_TTL_MS);
-      this.#removeUnusedCheckpoint(checkpointId);
+      removeUnusedCheckpoint(this.#deps, checkpointId);
     } catch {
       // `replace` loads the checkpoint again and logs the error.
     } finally {
       this.#preloaded?.close();
       this.#preloaded = undefined;
     }
-  }
-
-  #removeUnusedCheckpoint(checkpointId: number): void {
-    const { backend, disk, dataDir } = this.#deps;
-    if (checkpointId !== backend.checkpointId)
-      removeQuietly(disk, checkpointPath(dataDir, checkpointId));
   }
 
   /** Records the snapshot and resets the WAL to it. An error is fatal. */

@@ -264,6 +264,29 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
   assert.equal(cluster.read(member, "key399"), "value 399");
 });
 
+test("a checkpoint that is written during a snapshot installation is removed", () => {
+  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, maxStartupReadBytes: 1 });
+  const member = cluster.running.find((peer) => peer !== cluster.leader)!;
+  const machine = BigInt(cluster.numberOf(member));
+  cluster.world.network.isolate(machine);
+  cluster.putMany(cluster.leader!, 400);
+  assert.ok(cluster.awaitResponses());
+  const { backend } = member;
+  const replaceWith = backend.replaceWith.bind(backend);
+  let resumeInstallation: (() => void) | undefined;
+  backend.replaceWith = (...args) => {
+    resumeInstallation = () => replaceWith(...args);
+  };
+  cluster.world.network.heal();
+  assert.ok(cluster.until(() => resumeInstallation !== undefined));
+  const { checkpointId } = backend;
+  assert.ok(cluster.until(() => backend.checkpointId !== checkpointId));
+  resumeInstallation!();
+  assert.ok(cluster.awaitApplied());
+  const names = cluster.world.machine(machine).disk.list("/data/member");
+  assert.equal(names.filter((name) => name.startsWith("quorate-index-")).length, 1);
+});
+
 test("an interrupted snapshot transfer resumes instead of restarting", () => {
   const cluster = SmallCluster.started(4, 3, SHORT_LOG);
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
