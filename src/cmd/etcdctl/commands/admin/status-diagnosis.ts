@@ -40,7 +40,8 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
   const byReporter = new Map(
     results.flatMap(({ report }) => (report ? [[reporterKey(report), report]] : [])),
   );
-  const reports = [...byReporter.values()].sort((a, b) => rank(b) - rank(a));
+  const unranked = [...byReporter.values()];
+  const reports = unranked.toSorted((a, b) => rank(b, unranked) - rank(a, unranked));
   const failed = results.filter((result) => result.failure !== undefined);
   const endpoints = results.map((result) => endpointStatus(result, reports));
   const [best, ...others] = reports;
@@ -91,9 +92,19 @@ function hasQuorum(report: HealthReport): boolean {
 /**
  * Scores a report. The score favors a reporter that has a quorum, then a reporter that reaches more
  * members, and then the leader, because the leader knows every member's lag.
+ *
+ * A reporter that has just been cut off still lists a recently slow peer as reachable for a few
+ * seconds. A peer therefore does not count if its own report says that the link is down.
  */
-function rank(report: HealthReport): number {
-  const reachable = report.members.filter((member) => member.reachable).length;
+function rank(report: HealthReport, reports: readonly HealthReport[]): number {
+  const cutOffIds = reports
+    .filter(({ members }) =>
+      members.some(({ id, reachable }) => id === report.reporterId && !reachable),
+    )
+    .map(({ reporterId }) => reporterId);
+  const reachable = report.members.filter(
+    (member) => member.reachable && !cutOffIds.includes(member.id),
+  ).length;
   return (
     (hasQuorum(report) ? 1000 : 0) + 2 * reachable + Number(report.reporterId === report.leaderId)
   );

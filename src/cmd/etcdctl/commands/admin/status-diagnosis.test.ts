@@ -1,0 +1,23 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { newHealthReport, newMemberHealth } from "../../../../wire/generated/messages/quorate.ts";
+import { diagnose, type EndpointResult } from "./status-diagnosis.ts";
+
+/** Returns the response of a member of a three-member cluster whose leader is member 1. */
+function responseOf(reporterId: bigint, unreachableId: bigint): EndpointResult {
+  const members = [1n, 2n, 3n].map((id) => ({
+    ...newMemberHealth(),
+    id,
+    reachable: id !== unreachableId,
+  }));
+  const report = { ...newHealthReport(), reporterId, leaderId: 1n, members };
+  return { endpoint: `m${reporterId}:2379`, report };
+}
+
+test("a leader that has not yet noticed its isolation does not overrule its followers", () => {
+  const { members } = diagnose([responseOf(1n, 2n), responseOf(2n, 1n), responseOf(3n, 1n)]);
+  assert.deepEqual(
+    members.map(({ reachable }) => reachable),
+    [false, true, true],
+  );
+});
