@@ -1,12 +1,5 @@
 // Entry point of `npm run sim`. Runs seeds, and prints the trace and replay command of a failure.
 //
-//   npm run sim                        seeds 1 to 40, so that the result depends only on the code
-//   npm run sim -- --minutes 10        fresh seeds on every core, with a coverage report
-//   npm run sim -- --seeds 1000 [--from 1] [--jobs 2] [--quiet] [--coverage] [--faults wipe]
-//   npm run sim -- 42 [--log full] [--until EVENT] [--without crash,txn] [--shrink]
-//   npm run sim -- --diagnosis [--incidents lossyLink,import]     only runs that check `status`
-//   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]
-//
 // A long run prints its progress every hundred seeds, and continues after a failure.
 
 import { availableParallelism } from "node:os";
@@ -21,6 +14,13 @@ import { runSeedsInWorkers } from "./seed-workers.ts";
 import { shrink } from "./shrink.ts";
 import { type RunOptions, simulate } from "./simulation.ts";
 import type { FaultKind, PlanOverrides } from "./swarm.ts";
+
+const USAGE = `Usage:
+  npm run sim                        seeds 1 to 40, so that the result depends only on the code
+  npm run sim -- --minutes 10        fresh seeds on every core, with a coverage report
+  npm run sim -- --seeds 1000 [--from 1] [--jobs 2] [--quiet] [--coverage] [--faults wipe]
+  npm run sim -- 42 [--log full] [--until EVENT] [--without crash,txn] [--shrink]
+  npm run sim -- --diagnosis [--incidents lossyLink,import]     only runs that check status`;
 
 const DEFAULT_SEEDS = 40;
 /** The number of seeds between progress reports. */
@@ -45,6 +45,7 @@ const { values, positionals } = parseArgs({
     shrink: { type: "boolean" },
     quiet: { type: "boolean" },
     mutants: { type: "boolean" },
+    help: { type: "boolean" },
     only: { type: "string" },
   },
 });
@@ -135,7 +136,8 @@ async function runMutants(from: number, seeds: number): Promise<void> {
   }
 }
 
-if (values.mutants === true) {
+if (values.help === true) print(USAGE);
+else if (values.mutants === true) {
   await runMutants(Number(values.from ?? 1), Number(values.seeds ?? 1000));
 } else if (positionals.length > 0) {
   for (const seed of positionals) await runSeed(Number(seed));
