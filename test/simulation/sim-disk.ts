@@ -89,7 +89,7 @@ export class SimDisk implements Disk {
   /** Incremented on every crash or kill, which invalidates open files and pending operations. */
   epoch = 0;
   /** The files that the current process has open. */
-  readonly openFiles: Set<File> = new Set();
+  readonly openFiles: Set<SimFile> = new Set();
   /** The paths that the current process could not remove because of an injected fault. */
   readonly failedRemovals: Set<string> = new Set();
   /**
@@ -397,6 +397,11 @@ class SimFile implements File {
     this.#options = options;
     this.#epoch = disk.epoch;
     disk.openFiles.add(this);
+  }
+
+  /** True while an operation is in flight, during which the file cannot be closed. */
+  get isBusy(): boolean {
+    return this.#inFlight > 0;
   }
 
   sizeBytes(): number {

@@ -314,6 +314,11 @@ export class SimCluster implements NodeObserver {
       this.fail(new Violation(KEEPS_CORRECT_COPIES, detail));
     }
     if (node === this.corrupted && BACKUP_FAILED.test(message)) return;
+    if (message === "deleted expired backups of removed members") {
+      // A removed member that starts again rightly reports that its backup is gone.
+      for (const name of (fields as { names: string[] }).names)
+        this.errorLines.allowBackupFailure(new RegExp(`${name} has disappeared`));
+    }
     // Defer the throw to the end of the event, because production code might catch it here.
     this.#thrown ??= this.errorLines.check(
       level,
@@ -326,11 +331,14 @@ export class SimCluster implements NodeObserver {
 
   stopped(node: SimNode): void {
     this.events.emit("stopped", node);
-    // Shutdown gives up on a task whose disk operation takes longer than its timeout.
+    // Shutdown gives up on a task or file whose disk operation takes longer than its timeout.
     const { faults } = this.plan;
     const mayHang = faults.has("slowDisk") || faults.has("slowDisks") || faults.has("hungDisk");
-    const isStuck = node.member!.tasks.runningNames.length > 0;
-    if (mayHang && isStuck && node.machine.disk.inFlightCount > 0) return;
+    const { disk } = node.machine;
+    const isStuck =
+      node.member!.tasks.runningNames.length > 0 ||
+      [...disk.openFiles].every(({ isBusy }) => isBusy);
+    if (mayHang && isStuck && disk.inFlightCount > 0) return;
     const leaks = node.findLeaks();
     this.count("check leaks");
     if (leaks.length === 0) return;

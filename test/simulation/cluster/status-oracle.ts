@@ -208,7 +208,8 @@ function isCause(fault: Fault, problem: Problem): boolean {
 
 /** A member that is cut off really has no current backup, and the problem gives that reason. */
 function isBackupConsequence(fault: Fault, problem: Problem): boolean {
-  const reason = /caught up with a leader|could not be compared|waiting for a full backup/;
+  const reason =
+    /caught up with a leader|could not be compared|waiting for a full backup|snapshot from the leader/;
   return (
     /backup/.test(problem.code) && concerns(fault, problem) && reason.test(problem.details[0]!)
   );
