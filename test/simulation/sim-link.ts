@@ -137,10 +137,15 @@ export class SimLink {
     if (!fabric.faults.reorders) atMs = Math.max(atMs, this.#lastArrivalMs);
     this.#lastArrivalMs = atMs;
     this.#inFlight++;
+    const isRetransmitted = this.#blockedUntilMs > nowMs;
+    const connectedTo = fabric.networkOf(target);
     fabric.schedule.after(atMs - nowMs, () => {
       this.#inFlight--;
       if (!fabric.canReach(network.machine, target)) return;
       const receiver = fabric.networkOf(target);
+      // Retransmissions can take many seconds, but they end with the TCP connection. Otherwise, a
+      // message could reach a process that was restored from a backup in the meantime.
+      if (isRetransmitted && receiver !== connectedTo) return;
       receiver?.clock.whenAwake(() => receiver.deliver(network, this.memberId, bytes));
     });
   }
