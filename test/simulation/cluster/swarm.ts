@@ -247,6 +247,8 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
     quotaBackendBytes: DIAGNOSIS_QUOTA_BYTES,
     // A tiny budget would be a fault of its own, which keeps a new member from catching up.
     walCatchupBytes: undefined,
+    // So would a tiny queue, which overflows until continuous backup really is behind.
+    archiveQueueBytes: undefined,
     ...overrides.options,
   };
   const plan = drawFrom(root, seed, { diagnosis: true, without, members, options, faults: [] });
