@@ -307,7 +307,9 @@ export class SimDisk implements Disk {
     }
     const error = this.countAndGetError("syncDirectory", directory);
     const covered = node.unsynced();
+    this.inFlightCount++;
     this.complete(this.random.between(...this.syncMs), () => {
+      this.inFlightCount--;
       if (error === null) node.completeSync(covered);
       done(error);
     });

@@ -337,7 +337,7 @@ export class SimCluster implements NodeObserver {
     const { disk } = node.machine;
     const isStuck =
       node.member!.tasks.runningNames.length > 0 ||
-      [...disk.openFiles].every(({ isBusy }) => isBusy);
+      (disk.openFiles.size > 0 && [...disk.openFiles].every(({ isBusy }) => isBusy));
     if (mayHang && isStuck && disk.inFlightCount > 0) return;
     const leaks = node.findLeaks();
     this.count("check leaks");
