@@ -20,7 +20,8 @@ const USAGE = `Usage:
   npm run sim -- --minutes 10        fresh seeds on every core, with a coverage report
   npm run sim -- --seeds 1000 [--from 1] [--jobs 2] [--quiet] [--coverage] [--faults wipe]
   npm run sim -- 42 [--log full] [--until EVENT] [--without crash,txn] [--shrink]
-  npm run sim -- --diagnosis [--incidents lossyLink,import]     only runs that check status`;
+  npm run sim -- --diagnosis [--incidents lossyLink,import]     only runs that check status
+  npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]`;
 
 const DEFAULT_SEEDS = 40;
 /** The number of seeds between progress reports. */
