@@ -133,6 +133,11 @@ const list = (element: fc.Arbitrary<string>, maxLength: number): fc.Arbitrary<st
     15,
   );
 const txn: Fields = { compare: list(compare, 2), success: list(op, 2), failure: list(op, 2) };
+/**
+ * Always physical, because HashKV at the compacted revision returns a different result once the
+ * compaction has finished, in etcd as well.
+ */
+const compaction: Fields = { revision: number, physical: fc.constant("true") };
 
 const call = (path: string, fields: Fields, always: string[] = []): fc.Arbitrary<JsonCall> =>
   object(fields, always).map((body) => ({ path: `/v3/${path}`, body }));
@@ -142,7 +147,7 @@ const wellFormed = fc.oneof(
   { weight: 4, arbitrary: call("kv/put", put, ["key"]) },
   { weight: 1, arbitrary: call("kv/deleterange", deletion, ["key"]) },
   { weight: 3, arbitrary: call("kv/txn", txn) },
-  { weight: 1, arbitrary: call("kv/compaction", { revision: number }) },
+  { weight: 1, arbitrary: call("kv/compaction", compaction, ["physical"]) },
   { weight: 1, arbitrary: call("lease/revoke", { ID: number }) },
   { weight: 1, arbitrary: call("lease/timetolive", { ID: number, keys: bool }) },
   { weight: 1, arbitrary: call("maintenance/hashkv", { revision: number }) },
