@@ -247,14 +247,14 @@ export class IndexCheckpointer {
   }
 
   #adoptCheckpoint(id: number, writtenBytes: number, revision: number): void {
-    const { backend, disk, dataDir, state } = this.#deps;
+    const { backend, state } = this.#deps;
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
     this.#writtenId = id;
     this.#writtenBytesAtCheckpoint = writtenBytes;
     state.mvcc.tombstoneJournal.checkpointRevision = revision;
     if (previousId === 0) return;
-    backend.commit(() => removeQuietly(disk, checkpointPath(dataDir, previousId)));
+    backend.commit(() => removeUnusedCheckpoint(this.#deps, previousId));
   }
 }
 
@@ -308,9 +308,7 @@ export function* writePartialCheckpoint(
     writer.finishBlocking();
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);
-    backend.commit(() => {
-      if (previousId !== 0) removeQuietly(disk, checkpointPath(dataDir, previousId));
-    });
+    backend.commit(() => removeUnusedCheckpoint(deps, previousId));
   } catch (error) {
     log.warn("failed to write a partial index checkpoint", { error });
   } finally {
