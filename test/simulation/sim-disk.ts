@@ -139,11 +139,17 @@ export class SimDisk implements Disk {
   /** Completes an asynchronous operation after its latency, and not while the disk is hung. */
   complete(delayMs: number, finish: () => void): void {
     const { clock, epoch } = this;
-    clock.after(delayMs, () => {
+    const tryFinish = (): void => {
       if (epoch !== this.epoch || this.hasLostPower) return;
-      if (this.#held === undefined) finish();
-      else this.#held.push(() => epoch === this.epoch && this.complete(0, finish));
-    });
+      if (this.#held !== undefined) {
+        this.#held.push(() => epoch === this.epoch && clock.after(0, tryFinish));
+        return;
+      }
+      this.inFlightCount--;
+      finish();
+    };
+    this.inFlightCount++;
+    clock.after(delayMs, tryFinish);
   }
 
   /** Makes the nth and all later calls throw `PowerLoss`. The test should then call `crash`. */
@@ -307,9 +313,7 @@ export class SimDisk implements Disk {
     }
     const error = this.countAndGetError("syncDirectory", directory);
     const covered = node.unsynced();
-    this.inFlightCount++;
     this.complete(this.random.between(...this.syncMs), () => {
-      this.inFlightCount--;
       if (error === null) node.completeSync(covered);
       done(error);
     });
@@ -383,7 +387,7 @@ function pagesOf(position: number, lengthBytes: number): number[] {
   return Array.from({ length }, (_, at) => first + at);
 }
 
-class SimFile implements File {
+export class SimFile implements File {
   readonly path: string;
   readonly #disk: SimDisk;
   readonly #node: SimNode;
@@ -545,10 +549,8 @@ class SimFile implements File {
 
   #later(delayMs: number, finish: () => void): void {
     this.#inFlight++;
-    this.#disk.inFlightCount++;
     this.#disk.complete(delayMs, () => {
       this.#inFlight--;
-      this.#disk.inFlightCount--;
       finish();
     });
   }

@@ -335,11 +335,10 @@ export class SimCluster implements NodeObserver {
     const { faults } = this.plan;
     const mayHang = faults.has("slowDisk") || faults.has("slowDisks") || faults.has("hungDisk");
     const { disk } = node.machine;
-    const isStuck =
-      node.member!.tasks.runningNames.length > 0 ||
-      (disk.openFiles.size > 0 && [...disk.openFiles].every(({ isBusy }) => isBusy));
-    if (mayHang && isStuck && disk.inFlightCount > 0) return;
-    const leaks = node.findLeaks();
+    const hasStuckTask = node.member!.tasks.runningNames.length > 0 && disk.inFlightCount > 0;
+    // A stuck task may hold resources of any kind.
+    if (mayHang && hasStuckTask) return;
+    const leaks = node.findLeaks({ ignoresBusyFiles: mayHang });
     this.count("check leaks");
     if (leaks.length === 0) return;
     const detail = `m${node.number}: ${leaks.join("; ")}`;

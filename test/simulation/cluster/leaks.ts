@@ -5,7 +5,7 @@
 import type { Clock, Timer } from "../../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../../src/io/job-queue.ts";
 import type { Member } from "../../../src/server/member/member.ts";
-import type { SimDisk } from "../sim-disk.ts";
+import type { SimFile } from "../sim-disk.ts";
 
 /** A member's view of its process's clock, which tells its timers from the simulated devices'. */
 export class TrackingClock implements Clock {
@@ -46,11 +46,11 @@ export class TrackingClock implements Clock {
 }
 
 /** Describes each resource that a stopped member still holds. Locks belong to open files. */
-export function findLeaks(member: Member, disk: SimDisk, clock: TrackingClock): string[] {
+export function findLeaks(member: Member, openFiles: SimFile[], clock: TrackingClock): string[] {
   const { tasks, mvcc, backend } = member;
   const sourceOf = (task: () => void): string => `${task}`.replace(/\s+/g, " ").slice(0, 80);
   return [
-    ...[...disk.openFiles].map(({ path }) => `open file ${path}`),
+    ...openFiles.map(({ path }) => `open file ${path}`),
     ...tasks.runningNames.map((name) => `task "${name}"`),
     ...(mvcc.pins.count > 0 ? [`${mvcc.pins.count} pinned revisions`] : []),
     // Like etcd, the backend counts one transaction that is always open.

@@ -199,8 +199,10 @@ export class SimNode {
   }
 
   /** Describes the resources that the stopped member has not released. */
-  findLeaks(): string[] {
-    return findLeaks(this.member!, this.machine.disk, this.#clock!);
+  findLeaks({ ignoresBusyFiles }: { readonly ignoresBusyFiles: boolean }): string[] {
+    const { openFiles } = this.machine.disk;
+    const files = [...openFiles].filter(({ isBusy }) => !(ignoresBusyFiles && isBusy));
+    return findLeaks(this.member!, files, this.#clock!);
   }
 
   #disconnectClients(): void {
