@@ -9,7 +9,8 @@
 // Set ETCD, ETCDCTL or ETCDUTL to test other binaries. With an empty E2E_TEST_MINIMAL, the common
 // tests also run with every TLS configuration. Needs Go.
 //
-// Run it on an idle machine. Many tests have short deadlines.
+// Run it on an idle machine. Many tests have short deadlines, and TestV3MetricsSecure and
+// TestV3MetricsInsecure read the metrics without waiting for `etcdctl watch` to exit.
 
 import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
