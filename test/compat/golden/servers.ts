@@ -155,11 +155,12 @@ export class Servers {
     this.#running.set(number, member);
   }
 
-  /** Resolves when the cluster version is set and the member, unless a learner, is healthy. */
+  /** Resolves when both versions are set and the member, unless a learner, is healthy. */
   async #untilReady(number: number, isLearner = false): Promise<void> {
     const isReady = async (): Promise<boolean> => {
-      const { etcdcluster } = await this.#request(number, "GET", "/version");
-      if (!/^\d/.test(`${etcdcluster}`)) return false;
+      const { etcdcluster, storage } = await this.#request(number, "GET", "/version");
+      // etcd may update the storage version up to 4 s after the cluster version.
+      if (!/^\d/.test(`${etcdcluster}`) || storage !== etcdcluster) return false;
       return isLearner || (await this.#request(number, "GET", "/health"))["health"] === "true";
     };
     try {
