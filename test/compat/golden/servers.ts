@@ -155,7 +155,10 @@ export class Servers {
     this.#running.set(number, member);
   }
 
-  /** Resolves when both versions are set and the member, unless a learner, is healthy. */
+  /**
+   * Resolves when the cluster version is set, the storage version matches it, and the member,
+   * unless a learner, is healthy.
+   */
   async #untilReady(number: number, isLearner = false): Promise<void> {
     const isReady = async (): Promise<boolean> => {
       const { etcdcluster, storage } = await this.#request(number, "GET", "/version");
