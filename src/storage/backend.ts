@@ -84,6 +84,8 @@ export class Backend {
   readonly #bulkJobEnded = new Condition();
   /** The total size of the record values written since the backend was opened. */
   writtenBytes = 0;
+  /** How many times `replaceWith` has replaced the database. */
+  replacementCount = 0;
   readonly copier: BackgroundCopier;
 
   /**
@@ -538,7 +540,10 @@ export class Backend {
    * called, because the new database supersedes their changes. A failure is fatal.
    */
   replaceWith(from: Store, isUnused: () => boolean, done: () => void): void {
-    this.#queue.replaceWith(from, isUnused, done);
+    this.#queue.replaceWith(from, isUnused, () => {
+      this.replacementCount++;
+      done();
+    });
   }
 
   /** Withdraws a `replaceWith` that is still waiting. Its caller must close the new store. */

@@ -35,7 +35,7 @@ interface DefragmenterDeps {
   readonly raft: Pick<Raft, "commit">;
   readonly reads: Pick<ReadBarrier, "mayBeStale" | "readyOrWait">;
   readonly mvcc: Pick<Mvcc, "compactRevision" | "pins">;
-  readonly backend: Pick<Backend, "appliedIndex" | "defragment">;
+  readonly backend: Pick<Backend, "appliedIndex" | "replacementCount" | "defragment">;
   readonly compactor: Pick<Compactor, "expedite">;
   readonly scrubber: { pauseDuring(work: Task): Task };
 }
@@ -94,9 +94,14 @@ export class Defragmenter {
   *#compactAndShrink(requester: Requester): Task {
     const { mvcc, compactor, backend, pacer } = this.#deps;
     const revision = mvcc.compactRevision;
-    yield* race([compactor.expedite(revision), this.#timeOutReaders(revision, requester)]);
-    const pace = pacer.begin(/* isUrgent */ () => requester === "client");
-    yield* waitFor<null>((resume) => backend.defragment(resume, pace));
+    for (;;) {
+      yield* race([compactor.expedite(revision), this.#timeOutReaders(revision, requester)]);
+      const { replacementCount } = backend;
+      const pace = pacer.begin(/* isUrgent */ () => requester === "client");
+      yield* waitFor<null>((resume) => backend.defragment(resume, pace));
+      // A snapshot brings the garbage back if the leader had not finished the compaction.
+      if (backend.replacementCount === replacementCount) return;
+    }
   }
 
   /** Returns if readers of the history before `revision` have blocked its compaction too long. */
