@@ -49,6 +49,9 @@ const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHand
 const NEEDS_STOCK_ETCDCTL =
   /^(TestEtcdHealthyWithTinySnapshotCatchupEntries|TestCtlV3AuthCertCNWithWithConcurrentOperation)$/;
 
+/** Tests that saturate two cores and assert a latency limit, so nothing may run beside them. */
+const NEEDS_IDLE_HOST = /^TestWatchDelay/;
+
 /** A few tests need a non-loopback address. No packet leaves the namespace. */
 const NETWORK_SETUP = `ip link set lo up
 ip link add outer type veth peer name inner
@@ -154,8 +157,7 @@ async function main(): Promise<void> {
     return reason === undefined;
   });
   const failed: Test[] = [];
-  const waiting = [...tests];
-  const work = async (): Promise<void> => {
+  const work = async (waiting: Test[]): Promise<void> => {
     for (let test = waiting.shift(); test !== undefined; test = waiting.shift()) {
       const output = await runner.run(test);
       if (output === "") continue;
@@ -165,7 +167,9 @@ async function main(): Promise<void> {
       console.log(`failed    ${test.suite} ${test.name}: ${path}`);
     }
   };
-  await Promise.all(Array.from({ length: runner.concurrency }, work));
+  await work(tests.filter(({ name }) => NEEDS_IDLE_HOST.test(name)));
+  const concurrent = tests.filter(({ name }) => !NEEDS_IDLE_HOST.test(name));
+  await Promise.all(Array.from({ length: runner.concurrency }, () => work(concurrent)));
   console.log(`${tests.length - failed.length} passed, ${failed.length} failed`);
   process.exitCode = failed.length === 0 ? 0 : 1;
 }
