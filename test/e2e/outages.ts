@@ -7,6 +7,10 @@
 // timeouts. A slow election extends that limit. If no member is reachable, the limit applies to the
 // disconnect report instead. "stall" is this process's longest pause, which reveals a busy host.
 //
+// A write that is dropped between a healthy follower and the leader waits for the request timeout,
+// as in etcd. If a fault can cause that, the calls in progress when it starts get that much extra
+// time, and the table covers the calls after them.
+//
 //   npm run test:e2e -- outages [SECONDS] [NAME] [ETCD]
 //
 // SECONDS is the duration of each fault (default: 60). NAME selects faults by substring. ETCD is
@@ -25,6 +29,8 @@ const SECONDS = Number(process.argv[3] ?? 60);
 const SELECTED = process.argv[4] ?? "";
 /** etcd's defaults. */
 const FLAGS = ["--heartbeat-interval=100", "--election-timeout=1000"];
+/** The members' request timeout with these flags. */
+const REQUEST_TIMEOUT_MS = 7_000;
 const RECOVERY_MS = 30_000;
 const SILENCE_MS = 2_000;
 /** Writes that were lost with the old leader return an error 0.6 s after the election. */
@@ -50,13 +56,19 @@ for (const [i, outage] of OUTAGES.filter(({ name }) => name.includes(SELECTED)).
     reportedMs = performance.now() - startMs;
   });
   await outage.inject(fixture);
+  const violations: string[] = [];
+  if (outage.dropsForwardedWrites) {
+    const stuck = await unrecoveredWorkloads(fixture, REQUEST_TIMEOUT_MS + SILENCE_MS);
+    violations.push(...stuck.map(({ name }) => `${name} (stuck)`));
+    for (const workload of fixture.workloads) workload.reset();
+  }
   await sleep(SECONDS * 1000);
   unsubscribe();
   const cells = names.map((name) => cell(workloadsNamed(name)));
   const limitMs = Math.max(SILENCE_MS, worstMs(workloadsNamed(DIRECT_PUT)) + AFTER_ELECTION_MS);
-  const violations = outage.leavesNoMember
-    ? ["disconnect report"].filter(() => reportedMs > SILENCE_MS)
-    : names.filter((name) => worstMs(workloadsNamed(name)) > limitMs);
+  if (!outage.leavesNoMember)
+    violations.push(...names.filter((name) => worstMs(workloadsNamed(name)) > limitMs));
+  else if (reportedMs > SILENCE_MS) violations.push("disconnect report");
   fixture.heal();
   const healedMs = performance.now();
   for (const { name } of await unrecoveredWorkloads(fixture)) violations.push(`${name} (dead)`);
@@ -86,12 +98,15 @@ function cell(workloads: readonly WorkloadStats[]): string {
   );
 }
 
-/** Waits for recovery after the network heals, and returns the workloads that do not recover. */
-async function unrecoveredWorkloads(fixture: OutageFixture): Promise<WorkloadStats[]> {
+/** Waits for every workload to make progress, and returns those that make none in time. */
+async function unrecoveredWorkloads(
+  fixture: OutageFixture,
+  timeoutMs = RECOVERY_MS,
+): Promise<WorkloadStats[]> {
   const startMs = performance.now();
   const counts = fixture.workloads.map(({ count }) => count);
   const late = () => fixture.workloads.filter(({ count }, i) => count < counts[i]! + 2);
-  while (late().length > 0 && performance.now() - startMs < RECOVERY_MS) await sleep(50);
+  while (late().length > 0 && performance.now() - startMs < timeoutMs) await sleep(50);
   return late();
 }
 

@@ -34,6 +34,8 @@ interface Outage {
   readonly name: string;
   /** True if not even a new connection reaches a member. */
   readonly leavesNoMember?: boolean;
+  /** True if the start of the fault can drop writes that a healthy follower has forwarded. */
+  readonly dropsForwardedWrites?: boolean;
   readonly inject: (fixture: OutageFixture) => Promise<void> | void;
 }
 
@@ -62,6 +64,7 @@ export const OUTAGES: readonly Outage[] = [
   },
   {
     name: "a follower hears the leader, which does not hear it",
+    dropsForwardedWrites: true,
     inject: async ({ cluster }) => {
       const leaderIndex = await leaderIndexOf(cluster);
       const leader = cluster.members[leaderIndex]!;
