@@ -153,9 +153,12 @@ const wellFormed = fc.oneof(
   { weight: 1, arbitrary: call("maintenance/hashkv", { revision: number }) },
 );
 
+/** Excludes compactions, because a misspelled `physical` field is ignored. */
+const corruptible = wellFormed.filter(({ path }) => path !== "/v3/kv/compaction");
+
 /** Truncated, followed by extra text, or with one character replaced. */
 const corrupted = fc
-  .tuple(wellFormed, fc.nat(), fc.constantFrom(...'cut tail { } [ , : " \\ \0 x'.split(" ")))
+  .tuple(corruptible, fc.nat(), fc.constantFrom(...'cut tail { } [ , : " \\ \0 x'.split(" ")))
   .map(([{ path, body }, where, how]): JsonCall => {
     const at = where % (body.length + 1);
     if (how === "cut") return { path, body: body.slice(0, at) };
