@@ -251,3 +251,15 @@ test("a follower withholds its acknowledgment until it has applied enough entrie
   }
   assert.deepEqual(acknowledgments, [[6, 4]]);
 });
+
+test("a leader recognizes its transfer when a third member reports the new term first", () => {
+  const transferTermAfter = (term: number, transferee?: bigint): number => {
+    const raft = leaderOf(1n, 2n, 3n);
+    if (transferee !== undefined) raft.transferLeadership(transferee);
+    raft.step(message({ type: MessageType.MsgAppResp, from: 3n, term }));
+    return raft.transferTerm;
+  };
+  assert.equal(transferTermAfter(2, 2n), 2);
+  assert.equal(transferTermAfter(3, 2n), -1, "a later term began with another election");
+  assert.equal(transferTermAfter(2), -1, "no transfer was in progress");
+});

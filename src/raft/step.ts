@@ -80,8 +80,10 @@ function handleHigherTerm(core: Core, message: Message): boolean {
     type === MessageType.MsgApp ||
     type === MessageType.MsgHeartbeat ||
     type === MessageType.MsgSnap;
+  // A response from a member that has already voted can overtake the transferee's vote request.
+  const isOwnTransfer = core.leadTransferee !== 0n && message.term === core.term + 1;
   becomeFollower(core, message.term, isFromLeader ? message.from : 0n);
-  if (isVote && isTransfer(message)) core.transferTerm = core.term;
+  if (isOwnTransfer || (isVote && isTransfer(message))) core.transferTerm = core.term;
   return true;
 }
 
