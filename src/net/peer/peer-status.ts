@@ -17,6 +17,7 @@ export class PeerStatus {
   readonly #deps: PeerStatusDeps;
   readonly #peerId: string;
   #activeSinceMs: number | undefined;
+  #lastFailureMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: PeerStatusDeps, id: string) {
     this.#deps = deps;
@@ -32,6 +33,11 @@ export class PeerStatus {
     return this.#activeSinceMs;
   }
 
+  /** The time since the last call of `deactivate`, or infinity if there has been none. */
+  get sinceFailureMs(): number {
+    return this.#deps.clock.monotonicMs() - this.#lastFailureMs;
+  }
+
   activate(): void {
     if (this.#activeSinceMs !== undefined) return;
     const { clock, log, metrics, localId } = this.#deps;
@@ -45,7 +51,8 @@ export class PeerStatus {
    * such as "stream Message", and `action` is what failed, such as "dial".
    */
   deactivate(source: string, action: string, reason: string): void {
-    const { log, metrics, localId } = this.#deps;
+    const { clock, log, metrics, localId } = this.#deps;
+    this.#lastFailureMs = clock.monotonicMs();
     const error = `failed to ${action} ${this.#peerId} on ${source} (${reason})`;
     if (this.#activeSinceMs === undefined) {
       log.debug("peer deactivated again", { "peer-id": this.#peerId, error });

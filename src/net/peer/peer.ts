@@ -33,6 +33,7 @@ export class Peer {
   readonly #picker: UrlPicker;
   readonly #pipeline: Pipeline;
   readonly #writers: Readonly<Record<StreamKind, StreamWriter>>;
+  readonly #readers: readonly StreamReader[];
   readonly #tasks = new TaskScope();
   readonly #probers: readonly Prober[];
   readonly #snapshots = new Set<SnapshotUpload>();
@@ -51,9 +52,11 @@ export class Peer {
       msgapp: new StreamWriter({ ...common, kind: "msgapp" }),
       message: new StreamWriter({ ...common, kind: "message" }),
     };
-    for (const kind of ["msgapp", "message"] as const) {
-      this.#tasks.spawn("peer stream reader", new StreamReader({ ...common, kind }).run());
-    }
+    this.#readers = [
+      new StreamReader({ ...common, kind: "msgapp" }),
+      new StreamReader({ ...common, kind: "message" }),
+    ];
+    for (const reader of this.#readers) this.#tasks.spawn("peer stream reader", reader.run());
     this.#probers = [
       new Prober(context, "ROUND_TRIPPER_SNAPSHOT", peerId, urls),
       new Prober(context, "ROUND_TRIPPER_RAFT_MESSAGE", peerId, urls),
@@ -113,6 +116,22 @@ export class Peer {
   tick(): void {
     this.#writers.msgapp.tick();
     this.#writers.message.tick();
+    if (this.#hasRecovered()) this.status.activate();
+  }
+
+  /**
+   * Reports whether all streams have outlived the last failure by a read timeout, which shows that
+   * the peer is still sending. A failed stream reconnects and thereby reactivates the peer, but a
+   * failed POST or snapshot may never be repeated, and would leave it inactive indefinitely. While
+   * a snapshot is being retried, its outcome decides.
+   */
+  #hasRecovered(): boolean {
+    return (
+      this.status.sinceFailureMs > this.#context.timeouts.readMs &&
+      this.#snapshots.size === 0 &&
+      this.#readers.every((reader) => reader.isConnected) &&
+      Object.values(this.#writers).every((writer) => writer.isAttached)
+    );
   }
 
   stop(): void {

@@ -7,10 +7,12 @@ import {
   introduce,
   type Node,
   peerHeaders,
+  RecordingLog,
   rawRequest,
   sendBytes,
   startNode,
 } from "../../../test/support/net/peers.ts";
+import { atIntervals, until } from "../../../test/support/until.ts";
 import type { SnapshotSource } from "../../io/io.ts";
 import {
   type Message,
@@ -111,6 +113,20 @@ test("a database is streamed in chunks and arrives intact", async () => {
   assert.equal(database.closedCount, 1);
   assert.ok(database.largestRead.bytes <= 1 << 20);
   assert.deepEqual(b.handlers.messages, []);
+});
+
+test("a peer becomes active again if a failed snapshot is not retried", async () => {
+  const log = new RecordingLog();
+  const timeouts = { readMs: 1000 };
+  const [a, b] = [await startNode(A, { timeouts, log }), await startNode(B, { timeouts })];
+  introduce(a, b);
+  const streams = () => log.lines.filter(({ message }) => message.startsWith("established TCP"));
+  await until(() => streams().length >= 4);
+  b.handlers.sink.endError = new Error("no space left on device");
+  a.transport.sendSnapshot(snapshot(A, B), new Database(10), a.handlers.onSent);
+  await a.handlers.until(() => a.handlers.sent.length > 0);
+  assert.equal(a.transport.activeSinceMs(B), undefined);
+  await until(() => a.transport.activeSinceMs(B) !== undefined, atIntervals);
 });
 
 test("an empty database arrives", async () => {

@@ -54,6 +54,7 @@ export class StreamReader {
   readonly #deps: StreamReaderDeps;
   readonly #fields: Readonly<Record<string, string>>;
   readonly #receivedBytes: Counter;
+  #isConnected = false;
 
   constructor(deps: StreamReaderDeps) {
     const { context, kind, peerId } = deps;
@@ -65,6 +66,10 @@ export class StreamReader {
       "local-member-id": context.localId,
       "remote-peer-id": id,
     };
+  }
+
+  get isConnected(): boolean {
+    return this.#isConnected;
   }
 
   /** Reads from the peer, and reconnects, until the task is canceled. */
@@ -97,6 +102,7 @@ export class StreamReader {
 
   #onUp(): void {
     const { context, status } = this.#deps;
+    this.#isConnected = true;
     status.activate();
     const message = "established TCP streaming connection with remote peer";
     context.log.info(message, this.#fields);
@@ -105,6 +111,7 @@ export class StreamReader {
   #onClosed(failure: Failure): void {
     const { context, kind, peerId, picker, status } = this.#deps;
     const { wasUp, error } = failure;
+    this.#isConnected = false;
     if (wasUp) {
       const fields = { ...this.#fields, error };
       context.log.warn("lost TCP streaming connection with remote peer", fields);

@@ -12,6 +12,7 @@ import {
   startNode,
 } from "../../../test/support/net/peers.ts";
 import { freePort } from "../../../test/support/ports.ts";
+import { atIntervals, until } from "../../../test/support/until.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 
 const A = 0xan;
@@ -315,4 +316,22 @@ test("a removed peer's connections are closed, and it can be added again", async
   send();
   await b.handlers.until(seen);
   assert.ok(!b.handlers.messages.some(({ commit }) => commit === 2));
+});
+
+test("a peer with working streams becomes active again after a POST fails late", async () => {
+  const timeouts = { readMs: 1000 };
+  const [a, b] = [await startNode(A, { timeouts }), await startNode(B, { timeouts })];
+  const proxyUrl = await fakePeer((socket) =>
+    socket.once("data", (head: Buffer) => {
+      // The POST gets no response, so it times out after the streams have been established.
+      if (head.toString("latin1").startsWith("POST")) return;
+      const upstream = connect(portOf(b), "127.0.0.1").on("error", () => socket.destroy());
+      upstream.write(head);
+      socket.pipe(upstream).pipe(socket);
+    }),
+  );
+  introduce(a, { ...b, url: proxyUrl });
+  a.transport.send([message(a, B)]);
+  await a.handlers.until(() => a.handlers.unreachableIds.length > 0);
+  await until(() => a.transport.activeSinceMs(B) !== undefined, atIntervals);
 });
