@@ -9,8 +9,7 @@
 // Set ETCD, ETCDCTL or ETCDUTL to test other binaries. With an empty E2E_TEST_MINIMAL, the common
 // tests also run with every TLS configuration. Needs Go.
 //
-// Run it on an idle machine. Many tests have short deadlines, and TestV3MetricsSecure and
-// TestV3MetricsInsecure read the metrics without waiting for `etcdctl watch` to exit.
+// Run it on an idle machine. Many tests have short deadlines.
 
 import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
@@ -49,8 +48,11 @@ const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPHealthHandler|TestHTTPLivezReadyzHand
 const NEEDS_STOCK_ETCDCTL =
   /^(TestEtcdHealthyWithTinySnapshotCatchupEntries|TestCtlV3AuthCertCNWithWithConcurrentOperation)$/;
 
-/** Tests that saturate two cores and assert a latency limit, so nothing may run beside them. */
-const NEEDS_IDLE_HOST = /^TestWatchDelay/;
+/**
+ * Tests that run one at a time, as they do in etcd. TestWatchDelay* saturate two cores and assert a
+ * latency limit. TestV3Metrics* read the metrics without waiting for `etcdctl watch` to exit.
+ */
+const NEEDS_IDLE_HOST = /^(TestWatchDelay|TestV3MetricsSecure|TestV3MetricsInsecure)/;
 
 /** A few tests need a non-loopback address. No packet leaves the namespace. */
 const NETWORK_SETUP = `ip link set lo up
