@@ -8,7 +8,7 @@ import {
   type ClusterMember,
   type MemberConfig,
   ProcessCluster,
-} from "../test/integration/cluster/process-cluster.ts";
+} from "../test/support/process-cluster.ts";
 import { MemoryCgroup } from "./memory-cgroups.ts";
 import {
   type Binaries,

@@ -10,8 +10,8 @@ import { test } from "node:test";
 import { connect } from "../../packages/client/src/index.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { checkLargeTransactions } from "../integration/client/large-transactions.ts";
-import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { ProcessCluster } from "../support/process-cluster.ts";
 
 const HEALTHY_WITHIN_MS = 120_000;
 

@@ -10,10 +10,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
-import { ClusterCertificates } from "../integration/cluster/cluster-certificates.ts";
-import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
+import { ClusterCertificates } from "../support/cluster-certificates.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { CertificateAuthority } from "../support/net/authority.ts";
+import { type ClusterMember, ProcessCluster } from "../support/process-cluster.ts";
 import { until } from "../support/until.ts";
 
 const CALL = { timeoutMs: 5000 };

@@ -11,8 +11,8 @@ import { basename, join } from "node:path";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
 import { memoryExhausted } from "../../src/server/admission/memory-admission.ts";
-import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { ProcessCluster } from "../support/process-cluster.ts";
 
 const LIMIT_BYTES = 256 << 20;
 const LARGE_VALUES = 50_000;

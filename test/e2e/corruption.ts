@@ -18,10 +18,10 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
 import { readNewestMeta } from "../../src/storage/bolt/meta.ts";
-import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { PAGE_BYTES } from "../simulation/corruption.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { type ClusterMember, ProcessCluster } from "../support/process-cluster.ts";
 import { SEED } from "../support/seed.ts";
 import { atIntervals, until } from "../support/until.ts";
 

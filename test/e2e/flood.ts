@@ -16,9 +16,9 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { Client } from "../../src/client/rpc/client.ts";
-import { type MemberConfig, ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { killOnExit } from "../support/kill-on-exit.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { type MemberConfig, ProcessCluster } from "../support/process-cluster.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const KB = 1000;

@@ -12,9 +12,9 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../tools/stock.ts";
-import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { ProcessCluster } from "../support/process-cluster.ts";
 import { SEED } from "../support/seed.ts";
 
 const [minutes = 60, seed = SEED] = process.argv.slice(3).map(Number);

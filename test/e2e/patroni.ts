@@ -11,9 +11,9 @@ import { tmpdir, userInfo } from "node:os";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
-import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { guideCode } from "../support/guide.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { ProcessCluster } from "../support/process-cluster.ts";
 import { Postgres, type SpawnOptions } from "./patroni-node.ts";
 
 const PATRONI = "patroni[etcd3,psycopg2-binary]==4.1.5";

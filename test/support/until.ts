@@ -5,6 +5,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 /** Long enough for a heavily loaded host, but shorter than the runner's timeout per file. */
 export const WAIT_MS = 180_000;
+/** Covers several elections. */
+const RETRY_WAIT_MS = 60_000;
+const RETRY_INTERVAL_MS = 50;
 
 const nextIteration = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
@@ -34,6 +37,22 @@ export async function until(
     await within(check(), what, waitMs);
   } finally {
     isLate = true;
+  }
+}
+
+/** Calls `attempt` until it resolves, and returns its result. Throws its error after `waitMs`. */
+export async function eventually<Result>(
+  attempt: (attemptIndex: number) => Promise<Result>,
+  waitMs: number = RETRY_WAIT_MS,
+): Promise<Result> {
+  const deadline = performance.now() + waitMs;
+  for (let index = 0; ; index++) {
+    try {
+      return await attempt(index);
+    } catch (error) {
+      if (performance.now() > deadline) throw error;
+    }
+    await sleep(RETRY_INTERVAL_MS);
   }
 }
 

@@ -17,13 +17,14 @@ import { Errors } from "../../../src/wire/errors.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
+import type { ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { scaled, variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { authCalls, USERS } from "../differential/auth-requests.ts";
 import { wellFormed } from "../differential/requests.ts";
 import { describeCall, hex } from "../differential/responses.ts";
-import { type Flavor, type MixedCluster, type MixedMember, withCluster } from "./mixed-cluster.ts";
+import { type Flavor, withCluster } from "./mixed-cluster.ts";
 
 const CALLS = scaled(300, 1500);
 const PASSWORD = "secret";
@@ -41,7 +42,7 @@ class Users {
   readonly #clients: Client[] = [];
   readonly #byUser = new Map<string, Client[]>();
 
-  async logIn(members: readonly MixedMember[]): Promise<void> {
+  async logIn(members: readonly ClusterMember[]): Promise<void> {
     for (const [index, name] of USERS.entries()) {
       const issuer = members[index % members.length]!;
       const { token } = await issuer.client.auth.authenticate({ name, password: PASSWORD });
@@ -67,13 +68,16 @@ class Users {
  * because Quorate waits until it has applied the login. etcd waits only for the entry before the
  * login, so it might briefly reject the token.
  */
-async function useToken(client: Client, { flavor }: MixedMember): Promise<void> {
+async function useToken(client: Client, { config }: ClusterMember): Promise<void> {
   const isAccepted = async (): Promise<boolean> => {
     try {
       await client.cluster.memberList({});
       return true;
     } catch (error) {
-      if (flavor === "ours" || (error as Error).message !== Errors.InvalidAuthToken.message) {
+      if (
+        config.program === OUR_ETCD ||
+        (error as Error).message !== Errors.InvalidAuthToken.message
+      ) {
         throw error;
       }
       return false;
@@ -101,7 +105,7 @@ function authBucketsIn(dataDir: string): string[] {
   return lines;
 }
 
-async function runAuthWorkload(cluster: MixedCluster): Promise<void> {
+async function runAuthWorkload(cluster: ProcessCluster): Promise<void> {
   for (const [seed, member] of cluster.members.entries()) {
     await cluster.makeLeader(member);
     await member.client.auth.authEnable();
@@ -137,8 +141,8 @@ for (const flavors of variants(compositions, 1)) {
       await addUsers(cluster.members[0]!.client);
       await runAuthWorkload(cluster);
       for (const member of cluster.members) {
-        await member.stop();
-        directories.push(member.dataDir);
+        await member.stop("SIGTERM");
+        directories.push(member.config.dataDir);
       }
     });
     const [first, ...others] = directories.map(authBucketsIn);

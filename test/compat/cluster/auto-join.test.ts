@@ -13,8 +13,8 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
-import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
+import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { programPath } from "../../support/programs.ts";
 import { atIntervals, until } from "../../support/until.ts";
 

@@ -9,8 +9,8 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
-import { ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
+import { ProcessCluster } from "../../support/process-cluster.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;

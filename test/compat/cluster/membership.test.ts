@@ -7,7 +7,7 @@ import { strict as assert } from "node:assert";
 import { test } from "node:test";
 import { variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import { type Flavor, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
+import { type Flavor, load, programOf, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const root = temporaryDirectory("changes");
 
@@ -31,21 +31,21 @@ for (const [old, added] of variants(pairs, 2)) {
   }, async () => {
     await withCluster(root, old, SHORT_LOG, async (cluster) => {
       const [first] = cluster.members;
-      await cluster.load(1, OPERATIONS);
-      await cluster.add(added);
-      await cluster.load(2, OPERATIONS);
+      await load(cluster, 1, OPERATIONS);
+      await cluster.add(programOf(added));
+      await load(cluster, 2, OPERATIONS);
       await cluster.assertEqual();
-      const last = await cluster.add(added, /* isLearner */ true);
-      await cluster.load(3, OPERATIONS);
+      const last = await cluster.add(programOf(added), { isLearner: true });
+      await load(cluster, 3, OPERATIONS);
       await cluster.assertEqual();
       assert.equal((await last.status()).isLearner, true);
       await cluster.promote(last);
-      await cluster.load(4, OPERATIONS);
+      await load(cluster, 4, OPERATIONS);
       await cluster.assertEqual();
       await cluster.makeLeader(last);
       await cluster.remove(first!);
-      await first!.exited();
-      await cluster.load(5, OPERATIONS);
+      await first!.untilExited();
+      await load(cluster, 5, OPERATIONS);
       await cluster.assertEqual();
     });
   });
@@ -58,11 +58,11 @@ for (const version of variants(["3.7", "3.6"] as const, 1)) {
     await withCluster(root, ["ours", version, version], [], async (cluster) => {
       const [ours] = cluster.members;
       await cluster.makeLeader(ours!);
-      await cluster.load(1, OPERATIONS);
+      await load(cluster, 1, OPERATIONS);
       await cluster.remove(ours!);
-      await ours!.exited();
+      await ours!.untilExited();
       await cluster.leader();
-      await cluster.load(2, OPERATIONS);
+      await load(cluster, 2, OPERATIONS);
       await cluster.assertEqual();
     });
   });

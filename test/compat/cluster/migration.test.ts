@@ -7,14 +7,13 @@ import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { stockBinaries } from "../../../tools/stock.ts";
-import { compareMembers } from "../../integration/cluster/compare-members.ts";
-import { ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { Workload } from "../../integration/cluster/workload.ts";
 import { describe } from "../../model/linearizability/history.ts";
 import { findViolation } from "../../model/linearizability/linearizable.ts";
 import { findRevisionViolation } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
+import { ProcessCluster } from "../../support/process-cluster.ts";
 import { variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
@@ -63,7 +62,7 @@ for (const [version, rollsBack] of variants(MIGRATIONS, 1)) {
       await until(isEnough, { ...atIntervals, what: `${OPERATIONS} operations` });
       await workload.stop();
       await workload.readAll(cluster.endpoints[0]!);
-      await compareMembers(cluster);
+      await cluster.assertEqual();
     } finally {
       await cluster.close();
     }

@@ -3,15 +3,10 @@
 
 import { strict as assert } from "node:assert";
 import { test } from "node:test";
+import type { ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { scaled, variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import {
-  type Flavor,
-  type MixedCluster,
-  type MixedMember,
-  SHORT_LOG,
-  withCluster,
-} from "./mixed-cluster.ts";
+import { type Flavor, load, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const OPERATIONS = scaled(400, 1000);
 const root = temporaryDirectory("mixed");
@@ -33,7 +28,7 @@ for (const flavors of variants(compositions, 1)) {
       let seed = 1;
       for (const member of cluster.members) {
         await cluster.makeLeader(member);
-        await cluster.load(seed++, OPERATIONS);
+        await load(cluster, seed++, OPERATIONS);
         await cluster.assertEqual();
       }
     });
@@ -45,17 +40,19 @@ for (const flavors of variants(compositions, 1)) {
  * catches up from a snapshot.
  */
 async function assertCatchesUpBySnapshot(
-  cluster: MixedCluster,
-  leader: MixedMember,
-  absent: MixedMember,
+  cluster: ProcessCluster,
+  leader: ClusterMember,
+  absent: ClusterMember,
 ): Promise<void> {
   await cluster.makeLeader(leader);
-  await absent.stop();
-  await cluster.load(7, 500);
-  await cluster.restart(absent);
+  await absent.stop("SIGTERM");
+  await load(cluster, 7, 500);
+  absent.start();
+  await absent.untilHealthy();
   await cluster.assertEqual();
-  assert.ok(await absent.metric("etcd_network_snapshot_receive_success"), "no snapshot");
-  await cluster.load(8, 100);
+  const { body } = await absent.probe("/metrics");
+  assert.match(body, /^etcd_network_snapshot_receive_success\S* [1-9]/m, "no snapshot");
+  await load(cluster, 8, 100);
   await cluster.assertEqual();
 }
 
@@ -64,8 +61,12 @@ for (const version of variants(["3.7", "3.6"] as const, 1)) {
     timeout: 600_000,
   }, async () => {
     await withCluster(root, ["ours", version, "ours"], SHORT_LOG, async (cluster) => {
-      const [first, second, third] = cluster.members as [MixedMember, MixedMember, MixedMember];
-      await cluster.load(6, 500);
+      const [first, second, third] = cluster.members as [
+        ClusterMember,
+        ClusterMember,
+        ClusterMember,
+      ];
+      await load(cluster, 6, 500);
       await assertCatchesUpBySnapshot(cluster, first, second);
       await assertCatchesUpBySnapshot(cluster, second, first);
       await assertCatchesUpBySnapshot(cluster, first, third);
@@ -78,8 +79,9 @@ test("each member survives kill -9 under load", { timeout: 600_000 }, async () =
     for (const [index, member] of cluster.members.entries()) {
       await member.stop("SIGKILL");
       await cluster.leader();
-      await cluster.load(index, 200);
-      await cluster.restart(member);
+      await load(cluster, index, 200);
+      member.start();
+      await member.untilHealthy();
       await cluster.assertEqual();
     }
   });

@@ -8,9 +8,8 @@ import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
-import { compareMembers } from "../../integration/cluster/compare-members.ts";
-import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
+import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
@@ -53,7 +52,7 @@ test("Quorate enforces prefix quotas in a mixed cluster, and the members do not 
     // etcd does not check quotas, so it accepts this put, and our members apply it.
     await put(etcd, "/jobs/3");
     await awaitApplied(clients);
-    await compareMembers(cluster);
+    await cluster.assertEqual();
 
     // The quotas still apply after a restart, whichever member leads.
     for (const index of [0, 1]) {
@@ -72,7 +71,7 @@ test("Quorate enforces prefix quotas in a mixed cluster, and the members do not 
     await awaitApplied(clients);
     for (const key of ["/jobs/5", "/jobs/6", "/jobs/7"]) await put(second, key);
     await awaitApplied(clients);
-    await compareMembers(cluster);
+    await cluster.assertEqual();
   } finally {
     for (const client of clients) client.close();
     await cluster.close();

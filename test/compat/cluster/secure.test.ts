@@ -4,14 +4,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { stockBinaries } from "../../../tools/stock.ts";
-import { ClusterCertificates } from "../../integration/cluster/cluster-certificates.ts";
-import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
+import { ClusterCertificates } from "../../support/cluster-certificates.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { runMixedLoad } from "../../support/mixed-load.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { CertificateAuthority, type Identity } from "../../support/net/authority.ts";
+import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import { eventually } from "./mixed-cluster.ts";
 
 const OPERATIONS = 200;
 
@@ -40,47 +39,15 @@ async function admissions({ config }: ClusterMember): Promise<string[]> {
   return found;
 }
 
-async function makeLeader(cluster: ProcessCluster, member: ClusterMember): Promise<void> {
-  const [target, ...others] = [member, ...cluster.members].map((peer) => peer.connect());
-  try {
-    const id = (await target!.maintenance.status()).header!.memberId;
-    await eventually(async () => {
-      for (const client of others) {
-        const { leader, header } = await client.maintenance.status();
-        if (leader !== header!.memberId || leader === id) continue;
-        await client.maintenance.moveLeader({ targetID: id });
-      }
-      return (await target!.maintenance.status()).leader === id;
-    });
-  } finally {
-    for (const client of [target!, ...others]) client.close();
-  }
-}
-
-async function hashes(cluster: ProcessCluster): Promise<Set<number>> {
-  const all = cluster.members.map((member) => member.connect());
-  try {
-    // A linearizable read makes each member apply everything that was written.
-    const responses = await Promise.all(all.map(({ kv }) => kv.range({ key: Buffer.from("x") })));
-    const revision = responses[0]!.header!.revision;
-    const found = await Promise.all(all.map((client) => client.maintenance.hashKV({ revision })));
-    return new Set(found.map(({ hash }) => hash));
-  } finally {
-    for (const client of all) client.close();
-  }
-}
-
 test("TLS on all ports: each member leads once, and all reject the same clients", async () => {
   const [stock, older] = [stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
   const tls = new ClusterCertificates(root, ca);
   const cluster = await ProcessCluster.start(root, [OUR_ETCD, stock, older], { tls });
   try {
     for (const [seed, member] of cluster.members.entries()) {
-      await makeLeader(cluster, member);
-      const client = member.connect();
-      await runMixedLoad(client, seed, OPERATIONS);
-      client.close();
-      assert.equal((await hashes(cluster)).size, 1);
+      await cluster.makeLeader(member);
+      await runMixedLoad(member.client, seed, OPERATIONS);
+      await cluster.assertEqual();
     }
     const [ours, ...theirs] = await Promise.all(cluster.members.map(admissions));
     for (const stockResult of theirs) assert.deepEqual(ours, stockResult);

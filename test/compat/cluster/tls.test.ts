@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { generateCert } from "../../../src/net/tls/self-cert.ts";
 import { variants } from "../../support/scale.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import { SHORT_LOG, withCluster } from "./mixed-cluster.ts";
+import { load, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
 
@@ -49,9 +49,10 @@ for (const [name, flags] of variants(settings, 1)) {
       for (const [index, member] of cluster.members.entries()) {
         await cluster.makeLeader(member);
         const absent = cluster.members[(index + 1) % flavors.length]!;
-        await absent.stop();
-        await cluster.load(index, 400);
-        await cluster.restart(absent);
+        await absent.stop("SIGTERM");
+        await load(cluster, index, 400);
+        absent.start();
+        await absent.untilHealthy();
         await cluster.assertEqual();
       }
     });

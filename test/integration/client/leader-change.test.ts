@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { connect, type Etcd, isEtcdError } from "../../../packages/client/src/index.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
-import { type ClusterMember, ProcessCluster } from "../cluster/process-cluster.ts";
+import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 
 const FAST_ELECTIONS = ["--heartbeat-interval=50", "--election-timeout=500"];
 const HEALTHY_MS = 60_000;

@@ -16,9 +16,9 @@ import {
 } from "../../../packages/client/src/index.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
+import { ProcessCluster } from "../../support/process-cluster.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { type LinkFault, LinkProxy } from "../cluster/link-proxy.ts";
-import { ProcessCluster } from "../cluster/process-cluster.ts";
 
 const MEMBERS = 3;
 /**

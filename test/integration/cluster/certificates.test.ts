@@ -6,13 +6,13 @@ import { writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Client } from "../../../src/client/rpc/client.ts";
+import { ClusterCertificates } from "../../support/cluster-certificates.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
+import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { ClusterCertificates } from "./cluster-certificates.ts";
-import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 
 /** How many new connections to make to each member between two steps. */
 const NEW_CONNECTIONS = 5;

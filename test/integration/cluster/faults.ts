@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Lcg } from "../../support/mixed-load.ts";
-import type { ProcessCluster } from "./process-cluster.ts";
+import type { ProcessCluster } from "../../support/process-cluster.ts";
 
 /** Fault durations range from one heartbeat interval to several election timeouts. */
 const PAUSE_MS = [50, 2500] as const;

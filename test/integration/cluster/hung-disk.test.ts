@@ -11,10 +11,10 @@ import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { RawClient } from "../../support/net/raw-client.ts";
+import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { programPath } from "../../support/programs.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until, within } from "../../support/until.ts";
-import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 
 /** Generous, because members wait for up to 20 s if the host's own disk has been stalling. */
 const REACTION_MS = 40_000;

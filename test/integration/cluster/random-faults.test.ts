@@ -9,11 +9,10 @@ import { findViolation } from "../../model/linearizability/linearizable.ts";
 import { findRevisionViolation } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
+import { ProcessCluster } from "../../support/process-cluster.ts";
 import { SEED } from "../../support/seed.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import { compareMembers } from "./compare-members.ts";
 import { FAULTS, restore } from "./faults.ts";
-import { ProcessCluster } from "./process-cluster.ts";
 import { Workload } from "./workload.ts";
 
 const ROUNDS = Number(process.env["QUORATE_FAULT_ROUNDS"] ?? 9);
@@ -59,7 +58,7 @@ test(`the history stays linearizable across ${ROUNDS} faults (seed ${SEED})`, as
       assert.equal(violation, undefined, `${where}: not linearizable:\n${unexplained}`);
       assert.equal(findRevisionViolation(workload.history), undefined, where);
     }
-    await compareMembers(cluster);
+    await cluster.assertEqual();
     context.diagnostic(`${operations} operations completed`);
     assert.ok(operations > ROUNDS * 20, `only ${operations} operations completed`);
   } finally {

@@ -10,9 +10,9 @@ import { Client } from "../../../src/client/rpc/client.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
+import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
 import { changeDatabase } from "../../support/startup-failures.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 const POLL_MS = 50;

@@ -8,13 +8,13 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { STATUS_PING_PAYLOAD } from "../../../src/wire/rpc.ts";
+import { ClusterCertificates } from "../../support/cluster-certificates.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
+import { ProcessCluster } from "../../support/process-cluster.ts";
 import { programPath } from "../../support/programs.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { ClusterCertificates } from "../cluster/cluster-certificates.ts";
-import { ProcessCluster } from "../cluster/process-cluster.ts";
 
 const root = temporaryDirectory("no-majority");
 

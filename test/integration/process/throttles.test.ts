@@ -4,10 +4,10 @@ import { request } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
+import { ClusterCertificates } from "../../support/cluster-certificates.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
-import { ClusterCertificates } from "../cluster/cluster-certificates.ts";
-import { ProcessCluster } from "../cluster/process-cluster.ts";
+import { ProcessCluster } from "../../support/process-cluster.ts";
 
 test("a throttle on a certificate name also covers the JSON gateway", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "quorate-throttles-"));

@@ -2,7 +2,7 @@
 
 import { copyFileSync } from "node:fs";
 import { join } from "node:path";
-import type { CertificateAuthority } from "../../support/net/authority.ts";
+import type { CertificateAuthority } from "./net/authority.ts";
 import { type CertFiles, CLIENT_NAME, type ClusterTls } from "./process-cluster.ts";
 
 export class ClusterCertificates implements ClusterTls {
