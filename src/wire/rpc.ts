@@ -6,6 +6,9 @@
 //   const at = call.reserve(sizePutResponse(m));
 //   writePutResponse(m, call.buffer, at);
 //   call.send();
+//
+// An exception in a transport cancels the call instead of reaching the code that uses it
+// (net/grpc/error-boundary.ts).
 
 import type { RpcError } from "./status.ts";
 

@@ -21,7 +21,7 @@ import {
   writeRangeResponse,
   writeRangeResponseTail,
 } from "../../wire/kv-responses.ts";
-import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
+import type { ResponseSource, ResponseStream, UnaryCall } from "../../wire/rpc.ts";
 import { runJobForCall } from "../common/run-for-call.ts";
 import { MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
@@ -158,7 +158,8 @@ class StreamedRange implements ResponseSource {
   readonly #call: UnaryCall;
   readonly #range: SizedRange;
   readonly #done: OnRangeRead;
-  #abortStream: (() => void) | undefined;
+  #stream: ResponseStream | undefined;
+  #isClosed = false;
   #head: Uint8Array | undefined;
   #sizeBytes = 0;
   #readMs: number;
@@ -215,7 +216,7 @@ class StreamedRange implements ResponseSource {
     header.write(head, 0, headerRevision, term);
     this.#head = head;
     this.#sizeBytes = head.length + sizeBytes + sizeRangeResponseTail(more, total);
-    this.#abortStream = this.#call.sendFrom!(this.#sizeBytes, this).abort;
+    this.#stream = this.#call.sendFrom!(this.#sizeBytes, this);
   }
 
   /**
@@ -226,11 +227,13 @@ class StreamedRange implements ResponseSource {
     this.close();
     // While the size is still being computed, nothing has been sent, so the call can fail with an
     // error that makes clients retry.
-    if (this.#abortStream === undefined) this.#call.fail(Errors.Timeout);
-    else this.#abortStream();
+    if (this.#stream === undefined) this.#call.fail(Errors.Timeout);
+    else this.#stream.abort();
   }
 
   next(maxBytes: number): Uint8Array {
+    // The revision is no longer pinned, but a transport that has failed to abort may still ask.
+    if (this.#isClosed) return EMPTY;
     const head = this.#head;
     if (head !== undefined) {
       this.#head = undefined;
@@ -259,6 +262,7 @@ class StreamedRange implements ResponseSource {
   }
 
   close(): void {
+    this.#isClosed = true;
     this.#range.close();
   }
 

@@ -21,6 +21,7 @@ import {
   type UnaryCall,
 } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import { closeAfterError, containErrors } from "../grpc/error-boundary.ts";
 import type { GatewayCallMetrics } from "../grpc/metrics.ts";
 import { messageTooLarge, tooLargeToSend, unmarshalError } from "../grpc/text.ts";
 import type { GatewayOutput } from "./http-output.ts";
@@ -30,7 +31,6 @@ import {
   GatewayMessages,
   LargeMessageConverter,
   MAX_UNCHUNKED_BYTES,
-  printJson,
 } from "./messages.ts";
 
 export interface GatewayPeer {
@@ -43,7 +43,16 @@ export interface GatewayPeer {
   metadata(name: string): string | undefined;
 }
 
+const malformedResponse = new RpcError(
+  Code.Internal,
+  "etcdserver: malformed response; see the member's log",
+);
+
 export class GatewayCall implements UnaryCall, StreamCall, Evictable {
+  static {
+    containErrors(GatewayCall.prototype, ["reserve", "sendFrom"]);
+  }
+
   readonly transport = "gateway";
   readonly metrics: GatewayCallMetrics;
   readonly memoryAccount: MemoryAccount;
@@ -55,6 +64,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   readonly #onDone: (endedByMethod: boolean) => void;
   #buffer: Uint8Array = new Uint8Array(0);
   #isDone = false;
+  #hasThrown = false;
   /** Converts a stream's messages to JSON and sends them. */
   readonly #messages: GatewayMessages;
   /** A large unary response that is still being converted to JSON. */
@@ -81,7 +91,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.#isUnary = options.isUnary;
     this.#onDone = options.onDone;
     this.memoryAccount = options.context.budget.open(options.peer.network, this);
-    this.#messages = new GatewayMessages({ ...options, account: this.memoryAccount });
+    this.#messages = new GatewayMessages({ ...options, account: this.memoryAccount, call: this });
   }
 
   get remoteAddress(): string {
@@ -120,13 +130,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     if (message.length > MAX_UNCHUNKED_BYTES) {
       this.sendChunks([message], message.length);
     } else if (!this.#isDone) {
-      const json = printJson(this.#context.log, () => toJson(this.#responseDescriptor, message));
-      if (json === undefined) {
-        this.fail(
-          new RpcError(Code.Internal, "etcdserver: malformed response; see the member's log"),
-        );
-        return;
-      }
+      const json = toJson(this.#responseDescriptor, message);
       this.metrics.sent(message.length);
       this.#finish(/* endedByMethod */ true, Code.OK);
       this.#output.respond(json);
@@ -154,6 +158,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     // Released when the call is closed.
     this.memoryAccount.charge(source.heldBytes ?? 0);
     this.#largeResponse = new LargeMessageConverter({
+      call: this,
       context: this.#context,
       output: this.#output,
       printer: new JsonMessagePrinter(this.#responseDescriptor, sizeBytes, "spaced"),
@@ -207,6 +212,23 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.#output.abort();
   }
 
+  /**
+   * Converting to JSON can throw even without a bug: a response may include bytes from a peer or
+   * from the disk that no one has parsed, and a 400 MB value exceeds the maximum string length.
+   */
+  onError(error: unknown): void {
+    const wasRunning = !this.#isDone;
+    const steps = [
+      () => wasRunning && this.#finish(/* endedByMethod */ false, Code.Internal),
+      () => this.close(),
+      () =>
+        wasRunning && this.#isUnary ? this.#output.fail(malformedResponse) : this.#output.abort(),
+    ];
+    // The steps can throw too, and must not be repeated forever.
+    closeAfterError(this.#context, error, this.#hasThrown ? [] : steps);
+    this.#isDone = this.#hasThrown = true;
+  }
+
   #fail(error: RpcError, endedByMethod: boolean): void {
     this.#finish(endedByMethod, error.code);
     if (this.#isUnary) this.#output.fail(error);
@@ -242,6 +264,10 @@ interface RequestLimits {
 }
 
 export class GatewayRequest {
+  static {
+    containErrors(GatewayRequest.prototype);
+  }
+
   readonly #call: GatewayCall;
   readonly #method: Method;
   readonly #limits: RequestLimits;
@@ -259,6 +285,7 @@ export class GatewayRequest {
   #bytesSinceMessage = 0;
   #chargedBytes = 0;
   #ignoresInput = false;
+  #isDone = false;
 
   /** `isEager` delivers the first value without waiting for the body to end. */
   constructor(options: {
@@ -273,10 +300,14 @@ export class GatewayRequest {
     this.#limits = options.limits;
     this.#reader = new JsonMessageReader(options.route.request);
     this.#isEager = options.isEager || options.method.kind === "bidi-stream";
-    if (options.method.kind !== "bidi-stream") return;
+  }
+
+  /** Invokes the handler of a bidirectional stream before the first message arrives. */
+  open(): void {
+    if (this.#method.kind !== "bidi-stream") return;
     // For other methods, `metrics.received` records the start when the request is delivered.
-    options.call.metrics.begin();
-    this.#setHandler(options.method.open(options.call));
+    this.#call.metrics.begin();
+    this.#setHandler(this.#method.open(this.#call));
   }
 
   push(bytes: Uint8Array): void {
@@ -307,10 +338,16 @@ export class GatewayRequest {
    * Handles the end of the call, and cancels the handler unless the method ended the call itself.
    */
   onDone(endedByMethod: boolean): void {
+    this.#isDone = true;
     this.#stopReadingInput();
     const handler = this.#handler;
     this.#handler = null;
     if (!endedByMethod) handler?.onCancel();
+  }
+
+  onError(error: unknown): void {
+    this.#ignoresInput = true;
+    this.#call.onError(error);
   }
 
   #readValues(bytes: Uint8Array): void {
@@ -376,8 +413,7 @@ export class GatewayRequest {
 
   /** Stores the handler, unless the method has already ended the call. */
   #setHandler(handler: { onCancel(): void }): void {
-    if (this.#call.isCanceled) this.#ignoresInput = true;
-    else this.#handler = handler;
+    if (!this.#isDone) this.#handler = handler;
   }
 
   #onParseError(error: JsonError): void {

@@ -171,6 +171,7 @@ export class JsonGateway {
       return undefined;
     }
     incoming = new GatewayRequest({ call, method, route, limits, isEager });
+    incoming.open();
     if (timeout !== 0 && !call.isCanceled) {
       timer = clock.after(Math.max(timeout, 0), () => call.abort(deadlineExceeded));
     }

@@ -10,6 +10,7 @@ import { JsonMessagePrinter, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
 import type { ResponseSource, ResponseStream } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
+import { containErrors, type ErrorBoundary } from "../grpc/error-boundary.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import type { GatewayOutput } from "./http-output.ts";
 
@@ -19,22 +20,8 @@ import type { GatewayOutput } from "./http-output.ts";
  */
 export const MAX_UNCHUNKED_BYTES: number = 256 * 1024;
 
-/**
- * Runs a conversion to JSON, and returns undefined if it fails. It can fail because a response
- * includes bytes from a peer or from the disk that no one has parsed, or because a 400 MB value
- * exceeds the maximum string length.
- */
-export function printJson(log: Logger, print: () => string): string | undefined {
-  try {
-    return print();
-  } catch (error) {
-    const { message, stack } = error as Error;
-    log.error("failed to encode response as JSON", { error: message, stacktrace: stack });
-    return undefined;
-  }
-}
-
 export class GatewayMessages {
+  readonly #call: ErrorBoundary;
   readonly #context: GatewayContext;
   readonly #account: MemoryAccount;
   readonly #output: GatewayOutput;
@@ -45,12 +32,14 @@ export class GatewayMessages {
   #converter: LargeMessageConverter | null = null;
 
   constructor(options: {
+    call: ErrorBoundary;
     context: GatewayContext;
     account: MemoryAccount;
     output: GatewayOutput;
     /** The message type of the responses. */
     response: MessageDescriptor;
   }) {
+    this.#call = options.call;
     this.#context = options.context;
     this.#account = options.account;
     this.#output = options.output;
@@ -88,14 +77,8 @@ export class GatewayMessages {
       else if (next.length > MAX_UNCHUNKED_BYTES) this.#convertLarge(next);
       else {
         this.#release(next);
-        const json = printJson(this.#context.log, () =>
-          toJson(this.#descriptor, next, 0, next.length, "compact"),
-        );
-        if (json === undefined) {
-          // Sending the later messages would hide the gap from the client.
-          this.close();
-          this.#output.abort();
-        } else this.#output.sendMessage([Buffer.from(json)]);
+        const json = toJson(this.#descriptor, next, 0, next.length, "compact");
+        this.#output.sendMessage([Buffer.from(json)]);
       }
     }
   }
@@ -110,6 +93,7 @@ export class GatewayMessages {
       this.#sendQueued();
     });
     this.#converter = new LargeMessageConverter({
+      call: this.#call,
       context: this.#context,
       output: this.#output,
       printer: new JsonMessagePrinter(this.#descriptor, message.length, "compact"),
@@ -159,6 +143,11 @@ export interface GatewayContext {
 type ChunkWriter = (text: string, isLast: boolean) => void;
 
 export class LargeMessageConverter implements ResponseStream {
+  static {
+    containErrors(LargeMessageConverter.prototype);
+  }
+
+  readonly #call: ErrorBoundary;
   readonly #context: GatewayContext;
   readonly #output: GatewayOutput;
   readonly #printer: JsonMessagePrinter;
@@ -168,12 +157,14 @@ export class LargeMessageConverter implements ResponseStream {
   #isClosed = false;
 
   constructor(options: {
+    call: ErrorBoundary;
     context: GatewayContext;
     output: GatewayOutput;
     printer: JsonMessagePrinter;
     source: ResponseSource;
     write: ChunkWriter;
   }) {
+    this.#call = options.call;
     this.#context = options.context;
     this.#output = options.output;
     this.#printer = options.printer;
@@ -187,8 +178,9 @@ export class LargeMessageConverter implements ResponseStream {
   /** Aborts the response because its source failed or the client stopped reading. */
   abort(): void {
     if (this.#isClosed) return;
-    this.close();
+    // In this order, because closing the source sends the stream's next message.
     this.#output.abort();
+    this.close();
   }
 
   /** Called when the client disconnects or the message is complete. */
@@ -198,7 +190,12 @@ export class LargeMessageConverter implements ResponseStream {
     this.#source.close();
   }
 
-  readonly #convertNextChunk = (): void => {
+  onError(error: unknown): void {
+    this.#call.onError(error);
+  }
+
+  /** Public only so that `containErrors` covers it. */
+  convertNextChunk(): void {
     if (this.#isClosed) return;
     this.#lastChunkMs = this.#context.clock.monotonicMs();
     const chunk = this.#source.next(CHUNK_BYTES);
@@ -208,18 +205,15 @@ export class LargeMessageConverter implements ResponseStream {
       this.#source.whenReady(this.#schedule);
       return;
     }
-    const text = printJson(this.#context.log, () => this.#printer.push(chunk));
-    if (text === undefined) {
-      this.abort();
-      return;
-    }
+    const text = this.#printer.push(chunk);
     const isLast = this.#printer.isDone;
     if (text !== "" || isLast) this.#write(text, isLast);
     if (isLast) this.close();
     else this.#output.whenDrained(MAX_QUEUED_BYTES, this.#schedule);
-  };
+  }
 
-  readonly #schedule = (): void => this.#context.clock.jobs.clients.enqueue(this.#convertNextChunk);
+  readonly #schedule = (): void =>
+    this.#context.clock.jobs.clients.enqueue(() => this.convertNextChunk());
 
   /**
    * Aborts the response if the client stops reading, because an unfinished response keeps its

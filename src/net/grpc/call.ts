@@ -5,6 +5,8 @@
 //      └──────────── canceled, deadline, connection lost ───────────▲
 
 import { readUint32, writeUint32 } from "../../base/big-endian.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import {
   type ClientInfo,
@@ -17,11 +19,12 @@ import {
   type UnaryCall,
 } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { ErrorCode, MESSAGE_PREFIX_BYTES } from "../http2/frames.ts";
+import { ConnectionError, ErrorCode, MESSAGE_PREFIX_BYTES } from "../http2/frames.ts";
 import type { HeaderField } from "../http2/headers.ts";
 import type { PartialMessage } from "../http2/request-memory.ts";
 import { grpcOk, type HeaderFields, type Http2Stream, type StreamSink } from "../http2/stream.ts";
 import { nodeZlib } from "../lazy-node.ts";
+import { closeAfterError, containErrors } from "./error-boundary.ts";
 import { CODE_COUNT, type GrpcMetrics } from "./metrics.ts";
 import {
   compressedWithoutEncoding,
@@ -53,6 +56,8 @@ export class Route {
 
 /** State shared by all calls of a server. */
 export interface GrpcCallContext {
+  readonly clock: Clock;
+  readonly log: Logger;
   readonly metrics: GrpcMetrics;
   readonly maxMessageBytes: number;
 }
@@ -62,7 +67,11 @@ const GRPC_HEAD: HeaderFields = [
   ["content-type", "application/grpc"],
 ];
 
-export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink {
+export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSink, MessageSink {
+  static {
+    containErrors(GrpcCall.prototype, ["reserve", "sendFrom", "trySendParts"]);
+  }
+
   readonly #stream: Http2Stream;
   readonly #route: Route;
   readonly #context: GrpcCallContext;
@@ -163,22 +172,25 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   }
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
-    // gRPC clients report REFUSED_STREAM as Unavailable.
-    const abandon = (): void => this.#stream.reset(ErrorCode.RefusedStream);
     if (this.#isDone) {
       source.close();
-      return { abort: abandon };
+      return this;
     }
     if (sizeBytes > MAX_MESSAGE_BYTES) {
       source.close();
       this.fail(tooLargeToSend(sizeBytes, MAX_MESSAGE_BYTES));
-      return { abort: abandon };
+      return this;
     }
     this.#isDone = true;
     const prefix = messagePrefix(sizeBytes);
     this.#stream.sender.sendFrom(this.#stream, prefix, sizeBytes, source, grpcOk);
     this.#countResponse(sizeBytes);
-    return { abort: abandon };
+    return this;
+  }
+
+  abort(): void {
+    // gRPC clients report REFUSED_STREAM as Unavailable.
+    this.#stream.reset(ErrorCode.RefusedStream);
   }
 
   /** Records the metrics for a successful unary response. */
@@ -281,6 +293,18 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#handler?.onCancel();
   }
 
+  onError(error: unknown): void {
+    // The connection handles the client's protocol violations.
+    if (error instanceof ConnectionError) throw error;
+    const wasRunning = !this.#isDone;
+    this.#isDone = true;
+    if (wasRunning) this.#countCall(Code.Internal);
+    closeAfterError(this.#context, error, [
+      () => this.#stream.reset(ErrorCode.InternalError),
+      () => wasRunning && this.#handler?.onCancel(),
+    ]);
+  }
+
   onReadError(error: RpcError): void {
     if (!this.#isDone) this.#cancel(error);
   }
@@ -340,8 +364,7 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
   /** Fails the call from the transport side. The handler sees a cancellation. */
   #cancel(error: RpcError): void {
     if (this.#isDone) return;
-    this.#isDone = true;
-    this.#sendErrorStatus(error);
+    this.fail(error);
     this.#handler?.onCancel();
   }
 

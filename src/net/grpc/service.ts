@@ -12,7 +12,6 @@ import type { RequestHead } from "../http2/request-head.ts";
 import { discardSink, type Http2Stream, type StreamSink } from "../http2/stream.ts";
 import { MAX_USER_AGENT_BYTES } from "../limits.ts";
 import { GrpcCall, type GrpcCallContext, Route } from "./call.ts";
-import type { GrpcMetrics } from "./metrics.ts";
 import {
   deadlineExceeded,
   isGrpcContentType,
@@ -35,14 +34,14 @@ export class GrpcService {
   readonly #services = new Set<string>();
   readonly #context: GrpcCallContext;
 
-  constructor(methods: MethodTable, maxMessageBytes: number, metrics: GrpcMetrics) {
+  constructor(methods: MethodTable, context: GrpcCallContext) {
     // The metrics number the methods in the order of `methods`, as `#routes` does.
-    this.#routeByPath = metrics.indexByPath;
+    this.#routeByPath = context.metrics.indexByPath;
     for (const [path, method] of methods) {
       this.#services.add(path.slice(1, path.lastIndexOf("/")));
       this.#routes.push(new Route(this.#routes.length, method));
     }
-    this.#context = { metrics, maxMessageBytes };
+    this.#context = context;
   }
 
   /**

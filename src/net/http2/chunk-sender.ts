@@ -6,7 +6,7 @@
 import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import type { FrameWriter } from "./frame-writer.ts";
-import { DEFAULT_MAX_FRAME_BYTES } from "./frames.ts";
+import { DEFAULT_MAX_FRAME_BYTES, ErrorCode } from "./frames.ts";
 import type { ResponseFeeder, ResponseScheduler } from "./response-scheduler.ts";
 import type { SendQueue } from "./send-queue.ts";
 import type { Http2Stream } from "./stream.ts";
@@ -66,6 +66,19 @@ export class ChunkSender implements ResponseFeeder {
 
   /** Sends the next chunk of the stream's response. Returns its size, or -1 if none was sent. */
   sendChunk(stream: Http2Stream, maxBytes: number): number {
+    const { sink } = stream;
+    try {
+      return this.#sendChunk(stream, maxBytes);
+    } catch (error) {
+      if (sink.onError === undefined) throw error;
+      sink.onError(error);
+      // A later chunk would follow a gap.
+      stream.reset(ErrorCode.InternalError);
+      return -1;
+    }
+  }
+
+  #sendChunk(stream: Http2Stream, maxBytes: number): number {
     const response = stream.unsentResponse;
     if (response === null || this.#waitIfBacklogged(stream)) return -1;
     if (stream.sendWindowBytes <= 0) {

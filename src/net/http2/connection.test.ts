@@ -80,7 +80,12 @@ class Harness {
 
   constructor(isSecure = false) {
     if (isSecure) Object.assign(this.socket, { encrypted: true });
-    const grpc = new GrpcService(methods, 100_000, new GrpcMetrics(methods));
+    const grpc = new GrpcService(methods, {
+      clock: this.clock,
+      log: silentLogger,
+      maxMessageBytes: 100_000,
+      metrics: new GrpcMetrics(methods),
+    });
     this.context = {
       clock: this.clock,
       log: silentLogger,

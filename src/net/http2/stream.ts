@@ -23,6 +23,8 @@ export interface StreamSink {
   onDeadline(): void;
   /** The stream is closed: nothing can be sent any more. */
   onClosed(): void;
+  /** Sending a streamed response has thrown `error`. Required for sinks that use `sendFrom`. */
+  onError?(error: unknown): void;
 }
 
 /** What a stream needs from its connection's receiving half. */

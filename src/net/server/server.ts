@@ -122,7 +122,12 @@ export class ClientServer {
     this.#limits = limits;
     this.#admitsOnly = options.admitsOnly;
     const grpcMetrics = options.grpcMetrics ?? new GrpcMetrics(options.methods);
-    this.#grpc = new GrpcService(options.methods, limits.maxMessageBytes, grpcMetrics);
+    this.#grpc = new GrpcService(options.methods, {
+      clock: options.clock,
+      log: options.log,
+      maxMessageBytes: limits.maxMessageBytes,
+      metrics: grpcMetrics,
+    });
     this.#outbox = new Outbox(clock);
     this.#web = new WebRequests({
       clock,
