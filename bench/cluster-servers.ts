@@ -4,12 +4,12 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { MemoryCgroup } from "../test/support/memory-cgroups.ts";
 import {
   type ClusterMember,
   type MemberConfig,
   ProcessCluster,
 } from "../test/support/process-cluster.ts";
-import { MemoryCgroup } from "./memory-cgroups.ts";
 import {
   type Binaries,
   binaryOf,
@@ -123,10 +123,8 @@ export class BenchCluster {
   /** Starts a member that is not running, in its cgroup if it has one. */
   startMember(index: number, flags: readonly string[] = []): void {
     const member = this.members[index]!;
-    const { dataDir, program } = member.config;
-    const cgroup = this.#cgroups[index];
-    cgroup?.writeLauncher(`${dataDir}.sh`, program);
-    member.start(flags, cgroup === undefined ? program : `${dataDir}.sh`);
+    member.launcher = this.#cgroups[index]?.launcher ?? [];
+    member.start(flags);
   }
 
   /** Returns a member's metrics in Prometheus' text format. See `sumMetric`. */

@@ -151,48 +151,6 @@ export function capture(
   });
 }
 
-/** A load generator that runs until `end` is called. */
-export interface BackgroundLoad {
-  /** The first line of its output. */
-  readonly firstLine: string;
-  /** Stops the load. Returns its output after the first line. */
-  end(): Promise<string>;
-}
-
-/** Starts a load generator, and resolves once it has printed its first line. */
-export function startBackgroundLoad(
-  binary: string,
-  args: readonly string[],
-): Promise<BackgroundLoad> {
-  return new Promise((resolve, reject) => {
-    const child = spawn(binary, args, { stdio: ["pipe", "pipe", "inherit"] });
-    const timer = setTimeout(() => child.kill("SIGKILL"), LOAD_TIMEOUT_MS);
-    let output = "";
-    const exited = new Promise<string>((resolveEnd, rejectEnd) => {
-      child.once("error", reject);
-      child.once("close", (status) => {
-        clearTimeout(timer);
-        const error = new Error(`${binary} ${args.join(" ")} exited with ${status}`);
-        if (status === 0) resolveEnd(output.slice(output.indexOf("\n") + 1));
-        else rejectEnd(error);
-        // Has an effect only if the generator exited before it printed its first line.
-        reject(error);
-      });
-    });
-    exited.catch(() => {});
-    child.stdout.on("data", (chunk: Buffer) => {
-      output += chunk.toString();
-      const line = output.indexOf("\n");
-      if (line < 0) return;
-      const end = (): Promise<string> => {
-        child.stdin.end("\n");
-        return exited;
-      };
-      resolve({ firstLine: output.slice(0, line), end });
-    });
-  });
-}
-
 export function median(values: readonly number[]): number {
   const sorted = [...values].sort((a, b) => a - b);
   const middle = sorted.length >> 1;

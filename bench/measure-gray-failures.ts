@@ -7,24 +7,30 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { maxOf } from "../src/base/lists.ts";
-import type { BenchCluster } from "./cluster-servers.ts";
+import { startBackgroundProcess } from "../test/support/background-process.ts";
 import {
   checkFaultTools,
   type Fault,
-  FaultyCluster,
   hungDisk,
-  LOSS_PERCENT,
   lossyLink,
   oneWayPartition,
   pausedProcess,
-  SLOW_SYNC_MS,
   slowDisk,
-} from "./gray-faults.ts";
-import { median, startBackgroundLoad } from "./loads.ts";
+} from "../test/support/host-faults.ts";
+import type { BenchCluster } from "./cluster-servers.ts";
+import { FaultyCluster } from "./gray-faults.ts";
+import { median } from "./loads.ts";
 import { BASELINE_MS, evaluateRecovery, type Put, type Recovery } from "./recovery.ts";
 import { type Bench, formatValue, type Row, rowsFor } from "./rows.ts";
 import { KINDS, type ServerKind, withBothServers } from "./servers.ts";
 
+const SLOW_SYNC_MS = 300;
+/**
+ * At 20%, TCP's exponential backoff stalls a connection for seconds about once a minute, so chance
+ * decides which server fails requests.
+ */
+const LOSS_PERCENT = 10;
+const PACKET_LOSS = lossyLink(LOSS_PERCENT);
 const PUTS_PER_SECOND = 100;
 /** The longest election timeout, so that a request fails only if it is lost or stuck. */
 const DEADLINE_SECONDS = 2;
@@ -93,14 +99,14 @@ const CASES: readonly GrayFailure[] = [
     leader: { ...HUNG_DISK, rounds: ELECTION_ROUNDS },
     follower: HUNG_DISK,
   }),
-  ...onBothRoles("slow-disk", `${SLOW_SYNC_MS} ms per WAL sync`, slowDisk, {
+  ...onBothRoles("slow-disk", `${SLOW_SYNC_MS} ms per WAL sync`, slowDisk(SLOW_SYNC_MS), {
     leader: { seconds: 20, limit: ["latencyNormalSeconds", 15] },
     follower: { seconds: 15 },
   }),
   ...onBothRoles("paused", "Paused process", pausedProcess, {
     leader: { rounds: ELECTION_ROUNDS },
   }),
-  ...onBothRoles("lossy", `${LOSS_PERCENT}% packet loss`, lossyLink, {
+  ...onBothRoles("lossy", `${LOSS_PERCENT}% packet loss`, PACKET_LOSS, {
     leader: { rounds: ELECTION_ROUNDS },
   }),
   ...onBothRoles("one-way", "One-way partition", oneWayPartition, {
@@ -165,7 +171,7 @@ async function runRound(
   const { cluster } = faulty;
   const leader = role === "leader" ? 0 : 1;
   await moveLeader(cluster, leader);
-  const load = await startBackgroundLoad(tools.load, [
+  const load = await startBackgroundProcess(tools.load, [
     "paced",
     `--endpoint=${cluster.endpoints.join()}`,
     `--rate=${PUTS_PER_SECOND}`,
@@ -220,7 +226,7 @@ function toRows({ workload, fault, seconds, limit }: GrayFailure, rounds: Rounds
   const rows = FIELDS.map((field) => {
     const [metric, unit] = METRICS[field];
     // Under constant loss, latency crosses the threshold at random, which is not a recovery.
-    const isRandom = fault === lossyLink && field === "latencyNormalSeconds";
+    const isRandom = fault === PACKET_LOSS && field === "latencyNormalSeconds";
     const target = isRandom ? {} : { maxExcess: TOLERANCES[field] };
     return row(metric, unit, (kind) => median(column(kind, field)), target);
   });

@@ -3,7 +3,8 @@
 // CPU priority.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { capture, type Load, runLoad, startBackgroundLoad } from "./loads.ts";
+import { startBackgroundProcess } from "../test/support/background-process.ts";
+import { capture, type Load, runLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
 import { enableAuth, USER } from "./scenarios.ts";
 import { type Certificate, type ServerKind, startServer } from "./servers.ts";
@@ -74,7 +75,7 @@ async function measureFlood(bench: Bench, flood: Flood, tls: Certificate): Promi
     const measured = runLoad(server, puts(SECONDS));
     await sleep(HEAD_START_MS);
     const floodCommand = [bench.tools.load, ...flood.load(endpoint, tlsFlags)];
-    const background = await startBackgroundLoad("nice", ["-n", "19", ...floodCommand]);
+    const background = await startBackgroundProcess("nice", ["-n", "19", ...floodCommand]);
     busy[kind] = (await measured).p99Ms;
     process.stderr.write(`${await background.end()}`);
     await server.stop();

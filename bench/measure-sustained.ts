@@ -8,8 +8,8 @@
 import { mkdtempSync, statfsSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { MemoryCgroup } from "../test/support/memory-cgroups.ts";
 import { BenchCluster } from "./cluster-servers.ts";
-import { MemoryCgroup } from "./memory-cgroups.ts";
 import { type Bench, formatValue, type Row, rowsFor } from "./rows.ts";
 import { type Certificate, KINDS, type ServerKind, untilIdle } from "./servers.ts";
 import { durationText, savePeriods } from "./sustained-chart.ts";

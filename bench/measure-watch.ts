@@ -2,7 +2,11 @@
 // 100,000 idle watchers on keys that are never written.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { type BackgroundLoad, median, runLoad, startBackgroundLoad } from "./loads.ts";
+import {
+  type BackgroundProcess,
+  startBackgroundProcess,
+} from "../test/support/background-process.ts";
+import { median, runLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { put } from "./scenarios.ts";
 import { type Server, type ServerKind, startServer } from "./servers.ts";
@@ -37,7 +41,7 @@ async function measureBehind(bench: Bench): Promise<Row[]> {
     const rate = async (): Promise<number> => (await runLoad(server, puts)).requestsPerSecond;
     for (let round = 0; round < bench.rounds; round++) {
       rates.without.push(await rate());
-      const watcher = await startBackgroundLoad(bench.tools.load, [
+      const watcher = await startBackgroundProcess(bench.tools.load, [
         "behind",
         `--endpoint=${server.endpoint}`,
         "--conns=1",
@@ -73,10 +77,10 @@ async function measureIdle(bench: Bench): Promise<Row[]> {
   return [row("RSS", "MB", (kind) => resident[kind] / 1e6, { maxRatio: 1 })];
 }
 
-function openIdle(bench: Bench, server: Server): Promise<BackgroundLoad> {
+function openIdle(bench: Bench, server: Server): Promise<BackgroundProcess> {
   // Each of the ten connections carries 100 streams.
   const loadFlags = [`--streams=${STREAMS}`, `--total=${IDLE}`, "--conns=10"];
-  return startBackgroundLoad(bench.tools.load, [
+  return startBackgroundProcess(bench.tools.load, [
     "idle",
     `--endpoint=${server.endpoint}`,
     ...loadFlags,

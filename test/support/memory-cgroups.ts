@@ -23,7 +23,7 @@ export class MemoryCgroup {
     const v1Group = /^\d+:memory:(.*)$/m.exec(readFileSync("/proc/self/cgroup", "utf8"))?.[1];
     // In v2, only the root may have both processes and children with limits.
     const parent = v1Group === undefined ? "/sys/fs/cgroup" : `/sys/fs/cgroup/memory${v1Group}`;
-    this.#path = join(parent, `quorate-bench-${process.pid}-${createdCount++}`);
+    this.#path = join(parent, `quorate-test-${process.pid}-${createdCount++}`);
     mkdirSync(this.#path);
     const file = join(this.#path, v1Group === undefined ? "memory.max" : "memory.limit_in_bytes");
     if (!existsSync(file)) {
@@ -34,12 +34,11 @@ export class MemoryCgroup {
   }
 
   /**
-   * Writes a script to `scriptPath` that joins the cgroup and then executes `program`. Moving a
-   * running process would leave the memory that it already has outside the limit.
+   * A command prefix that joins the cgroup first. Moving a running process would leave the memory
+   * that it already has outside the limit.
    */
-  writeLauncher(scriptPath: string, program: string): void {
-    const script = `#!/bin/sh\necho $$ >'${this.#path}/cgroup.procs' && exec '${program}' "$@"\n`;
-    writeFileSync(scriptPath, script, { mode: 0o755 });
+  get launcher(): string[] {
+    return ["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', this.#path];
   }
 
   /** Call this after its processes have exited. */
