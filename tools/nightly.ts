@@ -24,6 +24,11 @@ const IPROUTE = { ip: "iproute2" };
 
 /** Longest first, so that a parallel run does not end with one long job. */
 const JOBS: readonly Job[] = [
+  {
+    name: "parity",
+    command: `${E2E} parity --seeds 20`,
+    needs: { nft: "nftables", strace: "strace" },
+  },
   { name: "compat-full", command: `${FULL} npm run test:compat` },
   { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
   { name: "etcd-robustness", command: `${E2E} robustness`, needs: IPROUTE },

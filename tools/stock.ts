@@ -27,6 +27,7 @@ type StockSet =
   | "3.5"
   | "h2spec"
   | "clients"
+  | "parity-clients"
   | "benchmark"
   | "control-plane"
   | "kwok"
@@ -59,6 +60,10 @@ const SETS: Readonly<Record<StockSet, SetDefinition>> = {
   3.5: { folder: "stock/v35", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
   h2spec: { folder: "h2spec", packages: { h2spec: "github.com/summerwind/h2spec/cmd/h2spec" } },
   clients: { folder: "go", packages: { go: "quorate/test/compat/go" } },
+  "parity-clients": {
+    folder: "parity-clients",
+    packages: { clients: "quorate/test/compat/parity-clients" },
+  },
   benchmark: {
     folder: "stock/benchmark",
     packages: { benchmark: "go.etcd.io/etcd/v3/tools/benchmark" },

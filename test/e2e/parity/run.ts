@@ -1,0 +1,318 @@
+// Runs a parity schedule against one cluster, and records what its clients and operator saw.
+
+import { execFile } from "node:child_process";
+import { mkdirSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import type { Client } from "../../../src/client/rpc/client.ts";
+import { errorText } from "../../../src/client/rpc/error-text.ts";
+import { startBackgroundProcess } from "../../support/background-process.ts";
+import { ClusterCertificates } from "../../support/cluster-certificates.ts";
+import {
+  type FaultyMember,
+  type Fault as HostFault,
+  hold,
+  hungDisk,
+  mountDisk,
+  newGroupId,
+  partitionFrom,
+  pausedProcess,
+  slowDisk,
+} from "../../support/host-faults.ts";
+import { MemoryCgroup } from "../../support/memory-cgroups.ts";
+import { CertificateAuthority } from "../../support/net/authority.ts";
+import { CLIENT_NAME, type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
+import {
+  type Action,
+  type Episode,
+  type Fault,
+  MEMBERS,
+  type Schedule,
+  WARM_UP_MS,
+} from "./schedule.ts";
+import type { Experience, Experiences } from "./verdict.ts";
+
+const SLOW_SYNC_MS = 600;
+/** The operator acts after a failover would have ended, but well before the faults do. */
+const ACTION_DELAY_MS = 3000;
+/** A member that takes longer to serve after the faults have ended is considered frozen. */
+const RECOVERY_TIMEOUT_MS = 60_000;
+/** How long the clients continue after the recovery. */
+const COOL_DOWN_MS = 1500;
+const CALL_OPTIONS = { timeoutMs: 20_000 };
+
+/** Together, these are more than the socket buffers of a slow reader can hold. */
+const LARGE_KEYS = { prefix: "/large/", count: 40, valueBytes: 100_000, batchSize: 10 };
+const SMALL_KEYS = { prefix: "/small/", count: 1000, valueBytes: 50, batchSize: 125 };
+const CHURN_KEYS = { prefix: "/churn/", count: 16, valueBytes: 150_000, batchSize: 1 };
+const CHURN_ROUNDS = 12;
+const CHURN_ROUND_MS = 500;
+
+export interface RunOptions {
+  readonly schedule: Schedule;
+  /** Each member's etcd binary. */
+  readonly programs: readonly string[];
+  /** Receives the members' logs. */
+  readonly directory: string;
+  /** The paths of stock etcdctl and of test/compat/parity-clients. */
+  readonly tools: { readonly etcdctl: string; readonly clients: string };
+}
+
+export interface Outcome {
+  readonly experiences: Experiences;
+  /** What ended the run early and is wrong whatever etcd does, such as a crash or lost data. */
+  readonly failure?: string;
+}
+
+interface ClientReport extends Experience {
+  readonly violations: readonly string[];
+}
+
+export async function runSchedule(options: RunOptions): Promise<Outcome> {
+  const { schedule, programs, directory } = options;
+  const { hasTls, hasShortLog, quotaBytes, rttMs } = schedule;
+  mkdirSync(directory, { recursive: true });
+  const tls = hasTls
+    ? new ClusterCertificates(directory, new CertificateAuthority(directory))
+    : undefined;
+  const cluster = await ProcessCluster.create(directory, programs, {
+    tls,
+    hasDefaultTimeouts: true,
+    peerLinks: rttMs === 0 ? "direct" : { rttMs },
+    flags: [
+      ...(hasShortLog ? ["--snapshot-count=100", "--snapshot-catchup-entries=50"] : []),
+      ...(quotaBytes === undefined ? [] : [`--quota-backend-bytes=${quotaBytes}`]),
+    ],
+  });
+  const run = new Run(options, cluster, tls);
+  const experiences: Record<string, Experience>[] = [];
+  try {
+    await run.start();
+    for (const [at, episode] of schedule.episodes.entries()) {
+      experiences.push(await run.runEpisode(episode, `/episode${at}/`));
+    }
+    return { experiences };
+  } catch (error) {
+    return {
+      experiences,
+      failure: `episode ${experiences.length + 1}: ${run.unexpectedExit() ?? errorText(error)}`,
+    };
+  } finally {
+    await run.close();
+  }
+}
+
+class Run {
+  readonly #options: RunOptions;
+  readonly #cluster: ProcessCluster;
+  readonly #clientTls: { trustedFile: string; certFile: string; keyFile: string } | undefined;
+  readonly #groupIds = MEMBERS.map(newGroupId);
+  /** Faults and clients, which must end before the members can be killed. */
+  readonly #active: { end(): Promise<unknown> }[] = [];
+  /** Releases the members' disks and cgroups. */
+  readonly #releases: (() => unknown)[] = [];
+
+  constructor(options: RunOptions, cluster: ProcessCluster, tls: ClusterCertificates | undefined) {
+    this.#options = options;
+    this.#cluster = cluster;
+    this.#clientTls = tls && { trustedFile: tls.trustedFile, ...tls.filesOf(CLIENT_NAME) };
+  }
+
+  async start(): Promise<void> {
+    const { memoryLimitBytes, episodes } = this.#options.schedule;
+    const faults = episodes.flatMap((episode) => episode.faults);
+    const { members } = this.#cluster;
+    for (const [at, member] of members.entries()) {
+      if (faults.some((fault) => fault.kind === "hung disk" && fault.member === at)) {
+        const disk = await hold(mountDisk(member.config.dataDir));
+        this.#releases.push(() => disk.end());
+      }
+      this.#releases.push(() => rmSync(member.config.dataDir, { recursive: true, force: true }));
+      member.launcher = ["setpriv", `--regid=${this.#groupIds[at]}`, "--clear-groups"];
+      if (memoryLimitBytes === undefined) continue;
+      const cgroup = new MemoryCgroup(memoryLimitBytes);
+      this.#releases.push(() => cgroup.remove());
+      member.launcher = [...cgroup.launcher, ...member.launcher];
+    }
+    for (const member of members) member.start();
+    await this.#cluster.untilHealthy();
+    for (const keys of [LARGE_KEYS, SMALL_KEYS]) await fill(members[0]!.client, keys);
+  }
+
+  /** @throws Error if a member exits or freezes, or the cluster violates a guarantee */
+  async runEpisode(episode: Episode, prefix: string): Promise<Record<string, Experience>> {
+    const cluster = this.#cluster;
+    await cluster.makeLeader(cluster.members[episode.leader]!);
+    const endpoints = cluster.endpoints.map((endpoint) =>
+      this.#clientTls ? endpoint : `http://${endpoint}`,
+    );
+    const plan = { endpoints, tls: this.#clientTls, prefix, clients: episode.clients };
+    const clients = await startBackgroundProcess(this.#options.tools.clients, [
+      JSON.stringify(plan),
+    ]);
+    this.#active.push(clients);
+    await sleep(WARM_UP_MS);
+
+    const faultsEnd = sleep(episode.faultMs);
+    const repairs = await Promise.all(episode.faults.map((fault) => this.#inject(fault)));
+    const actions = sleep(ACTION_DELAY_MS).then(() => this.#operate(episode));
+    await faultsEnd;
+    const repairStartMs = performance.now();
+    for (const repair of repairs) await repair();
+    await cluster.untilHealthy(RECOVERY_TIMEOUT_MS);
+    const recoveryMs = Math.round(performance.now() - repairStartMs);
+    const [operations] = await Promise.all([actions, sleep(COOL_DOWN_MS)]);
+
+    const reports = JSON.parse(await clients.end()) as Record<string, ClientReport>;
+    for (const [name, { violations }] of Object.entries(reports)) {
+      if (violations.length > 0) throw new Error(`${name}: ${violations[0]}`);
+    }
+    await cluster.untilHealthy(RECOVERY_TIMEOUT_MS);
+    await cluster.assertEqual();
+    // The logs also show the alarms that Quorate has already disarmed.
+    const alarms = Number(cluster.members.some(({ log }) => log.includes('"alarm raised"')));
+    return { ...reports, ...operations, cluster: { metrics: { recoveryMs, alarms } } };
+  }
+
+  /** Describes a member that has exited although no fault stopped it. */
+  unexpectedExit(): string | undefined {
+    const member = this.#cluster.members.find(
+      (member) => member.exitStatus !== undefined && !member.isStopped,
+    );
+    return member && `${member.config.name} exited (${member.exitStatus})`;
+  }
+
+  async close(): Promise<void> {
+    await Promise.allSettled(this.#active.map((process) => process.end()));
+    await this.#cluster.close();
+    for (const release of this.#releases) await release();
+  }
+
+  /** Returns the function that ends the fault. */
+  async #inject({ kind, member: index }: Fault): Promise<() => Promise<unknown>> {
+    const member = this.#cluster.members[index]!;
+    const [host, next, last] = MEMBERS.map((offset) =>
+      this.#hostOf((index + offset) % MEMBERS.length),
+    );
+    const change = async (fault: HostFault) => {
+      // Not verified, because a second fault can keep this one from having an effect.
+      const { apply, undo } = fault(host!);
+      const held = await hold({ apply, undo });
+      this.#active.push(held);
+      return () => held.end();
+    };
+    const stop = async (signal: NodeJS.Signals, restart: () => unknown) => {
+      if (!member.isRunning) throw new Error(`${member.config.name} is not running`);
+      const exited = member.stop(signal);
+      return async () => {
+        await exited;
+        await restart();
+      };
+    };
+    switch (kind) {
+      case "kill":
+        return stop("SIGKILL", () => member.start());
+      case "graceful stop":
+        return stop("SIGTERM", () => member.start());
+      case "lost disk":
+        return stop("SIGKILL", () => this.#cluster.replace(member));
+      case "pause":
+        return change(pausedProcess);
+      case "slow disk":
+        return change(slowDisk(SLOW_SYNC_MS));
+      case "hung disk":
+        return change(hungDisk);
+      case "partition":
+        return change(partitionFrom([next!, last!]));
+      case "broken link":
+        return change(partitionFrom([next!]));
+    }
+  }
+
+  #hostOf(index: number): FaultyMember {
+    const { pid, config } = this.#cluster.members[index]!;
+    const ports = this.#cluster.members.map((member) => member.config.proxyPort);
+    return {
+      pid,
+      groupId: this.#groupIds[index]!,
+      dataDir: config.dataDir,
+      peerPort: config.proxyPort,
+      otherPeerPorts: ports.filter((port) => port !== config.proxyPort),
+    };
+  }
+
+  async #operate(episode: Episode): Promise<Record<string, Experience>> {
+    const experiences: Record<string, Experience> = {};
+    for (const action of episode.actions) {
+      experiences[action] = await this.#perform(
+        action,
+        this.#cluster.members[episode.bystander]!,
+      ).then(
+        () => ({ metrics: {} }),
+        (error) => ({
+          metrics: { failedOperations: 1 },
+          errors: { [errorText(error).trim().split("\n").at(-1)!]: 1 },
+        }),
+      );
+    }
+    return experiences;
+  }
+
+  async #perform(action: Action, member: ClusterMember): Promise<unknown> {
+    switch (action) {
+      case "compact": {
+        const { header } = await member.status();
+        return this.#etcdctl(member, "compact", "--physical", `${header!.revision}`);
+      }
+      case "defrag":
+        return this.#etcdctl(member, "defrag");
+      case "snapshot": {
+        const path = join(this.#options.directory, "snapshot.db");
+        await this.#etcdctl(member, "snapshot", "save", path);
+        return rmSync(path);
+      }
+      case "move-leader": {
+        const { leader } = await member.status();
+        const from = this.#cluster.members.find(({ config }) => config.id === leader) ?? member;
+        return this.#etcdctl(from, "move-leader", member.config.id.toString(16));
+      }
+      case "churn":
+        for (let round = 0; round < CHURN_ROUNDS; round++) {
+          const roundEnd = sleep(CHURN_ROUND_MS);
+          const revision = await fill(member.client, CHURN_KEYS);
+          await member.client.kv.compact({ revision, physical: true }, CALL_OPTIONS);
+          await roundEnd;
+        }
+        return undefined;
+    }
+  }
+
+  /** Runs stock etcdctl with its default timeouts. */
+  #etcdctl({ endpoint }: ClusterMember, ...args: readonly string[]): Promise<unknown> {
+    const tls = this.#clientTls;
+    const flags = tls
+      ? [`--cacert=${tls.trustedFile}`, `--cert=${tls.certFile}`, `--key=${tls.keyFile}`]
+      : [];
+    // `snapshot save` has no timeout of its own.
+    const options = { timeout: CALL_OPTIONS.timeoutMs };
+    return promisify(execFile)(
+      this.#options.tools.etcdctl,
+      [`--endpoints=${endpoint}`, ...flags, ...args],
+      options,
+    );
+  }
+}
+
+/** Writes a set of keys in concurrent transactions, and returns the last revision. */
+async function fill(client: Client, keys: typeof LARGE_KEYS): Promise<number> {
+  const { prefix, count, valueBytes, batchSize } = keys;
+  const value = Buffer.alloc(valueBytes, "v");
+  const writes = Array.from({ length: count / batchSize }, async (_, batch) => {
+    const success = Array.from({ length: batchSize }, (_, at) => ({
+      requestPut: { key: Buffer.from(`${prefix}${batch * batchSize + at}`), value },
+    }));
+    return (await client.kv.txn({ success }, CALL_OPTIONS)).header!.revision;
+  });
+  return Math.max(...(await Promise.all(writes)));
+}
