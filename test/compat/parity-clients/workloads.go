@@ -25,7 +25,7 @@ const (
 	leasesPerClient = 8
 	// Longer than any run, so that two holders of a lock are always a violation.
 	lockTTLSeconds = 600
-	lockHoldTime   = 200 * time.Millisecond
+	lockHoldTime   = 600 * time.Millisecond
 )
 
 // writeLog holds the acknowledged puts that the watchers must see.

@@ -81,7 +81,7 @@ export async function runSchedule(options: RunOptions): Promise<Outcome> {
     hasDefaultTimeouts: true,
     peerLinks: rttMs === 0 ? "direct" : { rttMs },
     flags: [
-      ...(hasShortLog ? ["--snapshot-count=100", "--snapshot-catchup-entries=50"] : []),
+      ...(hasShortLog ? ["--snapshot-count=60", "--snapshot-catchup-entries=30"] : []),
       ...(quotaBytes === undefined ? [] : [`--quota-backend-bytes=${quotaBytes}`]),
     ],
   });

@@ -159,7 +159,7 @@ function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): 
     clients.push({ name: `${kind}:${transport}:${target}`, kind, transport, members, ...options });
   };
   const bystander = [episode.bystander];
-  const steady = { perSecond: 4, timeoutMs: random.pick([1000, 3000]) };
+  const steady = { perSecond: 3, timeoutMs: random.pick([1000, 3000]) };
   for (const transport of ["grpc", "json"] as const) {
     add("put", MEMBERS, { ...steady, transport, valueBytes: random.pick([100, 10_000]) });
     add("lease", bystander, {
@@ -173,7 +173,7 @@ function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): 
   add("watch", bystander, { transport: "grpc" });
   if (random.oneIn(2)) add("lock", bystander, { transport: "grpc", timeoutMs: steady.timeoutMs });
   for (const member of MEMBERS) {
-    add("probe", [member], { transport: "json", perSecond: 2, timeoutMs: 3000 });
+    add("probe", [member], { transport: "json", perSecond: 1, timeoutMs: 3000 });
     add("watch", [member], { transport: "json" });
   }
   if (!random.oneIn(3) && !episode.actions.includes("churn")) {

@@ -12,11 +12,11 @@ interface Tolerance {
 
 const EXACT: Tolerance = { factor: 1, slack: 0 };
 /** The slack covers the random part of an election timeout, and a client's request interval. */
-const DURATION: Tolerance = { factor: 1.2, slack: 1500 };
+const DURATION: Tolerance = { factor: 1.2, slack: 2000 };
 
 const TOLERANCES: Readonly<Record<string, Tolerance>> = {
-  /** Of a steady client, which sends two to four requests per second. */
-  failedRequests: { factor: 1.2, slack: 5 },
+  /** Of a steady client, which sends one to three requests per second. */
+  failedRequests: { factor: 1.2, slack: 4 },
   /** Of an operator's command, or of a client that sends a single request. */
   failedOperations: EXACT,
   /** The longest time between two of a client's successes. */
