@@ -32,13 +32,14 @@ class SteppedClock implements Clock {
   }
 }
 
-/** Applies entries whose data is their number of slices. Each slice takes one millisecond. */
+/** Applies entries whose data is their number of slices. Each slice takes `stepMs`. */
 class Fixture {
   readonly clock = new SteppedClock();
   readonly applied: number[] = [];
   /** The applied indexes, with " | " between event-loop iterations: "3 4 | 5". */
   trace = "";
   drained = 0;
+  stepMs = 1;
   readonly queue: ApplyQueue;
   #slicesLeft = 0;
   #index = 0;
@@ -51,7 +52,7 @@ class Fixture {
         return hooks.applyNextPart();
       },
       applyNextPart: () => {
-        this.clock.nowMs += 1;
+        this.clock.nowMs += this.stepMs;
         if (--this.#slicesLeft > 0) return false;
         this.applied.push(this.#index);
         this.trace += ` ${this.#index}`;
@@ -93,7 +94,7 @@ test("a large entry is applied over several iterations, and later entries wait i
   fixture.clock.runIteration();
   assert.deepEqual(fixture.applied, [1], "the queue yields before it continues");
   while (fixture.queue.isBehind) fixture.clock.runIteration();
-  assert.equal(fixture.trace, " 1 | | 2 3 | 4 |");
+  assert.equal(fixture.trace, " 1 | | 2 3 4 |");
   assert.equal(fixture.drained, 1);
   fixture.add(5, 1);
   assert.deepEqual(fixture.applied, [1, 2, 3, 4, 5]);
@@ -124,4 +125,15 @@ test("stop waits only for the partially applied entry", () => {
   assert.ok(!isStopped, "stops immediately if no entry is in progress");
   idle.add(1, 20);
   assert.equal(idle.trace, "", "entries added after stop are ignored");
+});
+
+test("a backlog shrinks although the thread is preempted during every entry", () => {
+  const fixture = new Fixture();
+  fixture.stepMs = 30;
+  fixture.add(1, ...Array<number>(10).fill(1));
+  for (let next = 11; next < 100; next += 4) {
+    fixture.add(next, 1, 1, 1, 1);
+    fixture.clock.runIteration();
+  }
+  assert.ok(!fixture.queue.isBehind, `only ${fixture.applied.length} entries were applied`);
 });

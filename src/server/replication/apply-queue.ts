@@ -23,6 +23,14 @@ import { type MemberOptions, scaleToMemory } from "../options.ts";
  */
 const MAX_QUEUED_ENTRIES = 5000;
 const MAX_QUEUED_BYTES = 64 << 20;
+/**
+ * A slice of small entries applies at least this many, however long they take. On a busy host, the
+ * clock also counts the time for which the thread was preempted. A slice would then apply a single
+ * entry while the rest of the iteration accepts several, and the backlog would never shrink.
+ */
+const MIN_ENTRIES_PER_SLICE = MAX_STEPS_PER_SLICE;
+/** Copying an entry up to this size takes less than a step. */
+const SMALL_ENTRY_BYTES = 128 << 10;
 /** Applied entries are removed from the front of the array in batches of this size. */
 const TRIM_BATCH_SIZE = 1000;
 
@@ -151,12 +159,16 @@ export class ApplyQueue {
     if (this.#onStopped !== undefined && !this.#isPartial) return;
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
     let stepsLeft = MAX_STEPS_PER_SLICE;
+    let entryCount = 0;
     while (this.#isPartial || this.#next < this.#queued.length) {
       if (this.#isPartial) {
         this.#isPartial = !this.#hooks.applyNextPart();
         if (--stepsLeft === 0) break;
       } else if (this.#onStopped === undefined && !this.#hooks.isOverloaded) {
-        this.#isPartial = !this.#hooks.apply(this.#takeNext());
+        const entry = this.#takeNext();
+        this.#isPartial = !this.#hooks.apply(entry);
+        const isSmall = !this.#isPartial && entry.data.length <= SMALL_ENTRY_BYTES;
+        if (++entryCount < MIN_ENTRIES_PER_SLICE && isSmall) continue;
       } else break;
       if (this.#clock.monotonicMs() >= untilMs) break;
     }
