@@ -1,6 +1,15 @@
 // Access to files embedded in a single-executable release binary (tools/release.ts).
 
-import { closeSync, openSync, readFileSync, unlinkSync, writeFileSync } from "node:fs";
+import {
+  closeSync,
+  constants,
+  fstatSync,
+  openSync,
+  readFileSync,
+  statSync,
+  unlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
@@ -27,46 +36,66 @@ export function embeddedFile(name: string): Uint8Array | undefined {
  * directory of the binary, because a hardened host may have no directory that is both writable and
  * executable. If there is no such copy, this function writes the addon to a temporary file, using
  * `fallbackDir` as a last resort.
+ *
+ * Another user may control any of these directories, and replace a file at any time. Each file is
+ * therefore opened once, and loaded through its descriptor.
  * @throws Error if the addon cannot be loaded from any of these locations
  */
 export function loadAddon(name: string, content: Uint8Array, fallbackDir?: string): unknown {
-  const module = { exports: {} };
+  let lastError: unknown;
   try {
-    const installed = join(process.execPath, "../../lib/quorate", name);
-    // Compare the content, because the installed copy may belong to another release, for example
-    // during an upgrade.
-    if (readFileSync(installed).equals(content)) {
-      process.dlopen(module, installed);
-      return module.exports;
-    }
+    return loadInstalledCopy(join(process.execPath, "../../lib/quorate", name), content);
   } catch {
     // Fall back to a temporary file.
   }
-  let lastError: unknown;
-  for (const directory of [
-    tmpdir(),
-    "/dev/shm",
-    ...(fallbackDir === undefined ? [] : [fallbackDir]),
-  ]) {
-    const path = join(directory, `quorate-${process.pid}.node`);
+  for (const directory of [tmpdir(), "/dev/shm", fallbackDir]) {
     try {
-      // "wx" fails instead of following a symlink planted by another user.
-      writeFileSync(path, content, { flag: "wx", mode: 0o600 });
+      if (directory !== undefined) return loadTemporaryCopy(directory, content);
     } catch (error) {
       lastError = error;
-      continue;
-    }
-    // Delete the file now and load it through its descriptor, so that no file is left behind.
-    const descriptor = openSync(path, "r");
-    unlinkSync(path);
-    try {
-      process.dlopen(module, `/proc/self/fd/${descriptor}`);
-      return module.exports;
-    } catch (error) {
-      lastError = error;
-    } finally {
-      closeSync(descriptor);
     }
   }
   throw lastError;
+}
+
+function loadInstalledCopy(path: string, content: Uint8Array): unknown {
+  // A FIFO must not block us, and a symlink must not make us open a device.
+  const descriptor = openSync(
+    path,
+    constants.O_RDONLY | constants.O_NONBLOCK | constants.O_NOFOLLOW,
+  );
+  try {
+    const file = fstatSync(descriptor);
+    // The owner of the executable already decides which code we run.
+    const trustedOwners = [0, process.geteuid!(), statSync("/proc/self/exe").uid];
+    const isShared = (file.mode & (constants.S_IWGRP | constants.S_IWOTH)) !== 0;
+    if (!file.isFile() || isShared || !trustedOwners.includes(file.uid)) {
+      throw new Error(`another user could change ${path}`);
+    }
+    if (file.size !== content.length || !readFileSync(descriptor).equals(content)) {
+      throw new Error(`${path} belongs to another release`);
+    }
+    return loadDescriptor(descriptor);
+  } finally {
+    closeSync(descriptor);
+  }
+}
+
+function loadTemporaryCopy(directory: string, content: Uint8Array): unknown {
+  // The name is random, so that another user cannot occupy it.
+  const path = join(directory, `quorate-${crypto.randomUUID()}.node`);
+  const descriptor = openSync(path, "wx", 0o600);
+  try {
+    unlinkSync(path);
+    writeFileSync(descriptor, content);
+    return loadDescriptor(descriptor);
+  } finally {
+    closeSync(descriptor);
+  }
+}
+
+function loadDescriptor(descriptor: number): unknown {
+  const module = { exports: {} };
+  process.dlopen(module, `/proc/self/fd/${descriptor}`);
+  return module.exports;
 }
