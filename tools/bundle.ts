@@ -10,6 +10,7 @@
 
 import { createHash } from "node:crypto";
 import { copyFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { isBuiltin } from "node:module";
 import { basename, join } from "node:path";
 import { type BuildOptions, build, type Metafile, type Plugin } from "esbuild";
 import { copyDeclarations, emitDeclarations } from "./bundle/declarations.ts";
@@ -66,6 +67,12 @@ const SERVER_PACKAGE: EntryPoints = {
 
 const CLIENT_INDEX = "packages/client/src/index.ts";
 
+/**
+ * Our dependencies try to load these. Node.js would search all parents of the bundle's folder, or
+ * in a worker, of the working directory, and another user may be able to write to one of them.
+ */
+const UNUSED_OPTIONAL_PACKAGES = ["bufferutil", "kerberos", "supports-color", "utf-8-validate"];
+
 const ESM: BuildOptions = {
   absWorkingDir: ROOT,
   bundle: true,
@@ -75,9 +82,9 @@ const ESM: BuildOptions = {
   // All other dependencies are bundled, so a running member never loads a file from node_modules
   // that an upgrade has replaced.
   external: ["koffi", "vitest"],
-  // The `debug` package tries to load this one, which a worker would look for in the working
-  // directory.
-  alias: { "supports-color": "./tools/bundle/empty-module.ts" },
+  alias: Object.fromEntries(
+    UNUSED_OPTIONAL_PACKAGES.map((name) => [name, "./tools/bundle/missing-module.cjs"]),
+  ),
   minifySyntax: true,
   minifyWhitespace: true,
   // Node.js prints the entire source line of an uncaught error.
@@ -150,7 +157,7 @@ async function bundleBinaries(outdir: string): Promise<void> {
 }
 
 /**
- * Writes each bundle, followed by its line table (unless `sourcemap` is false) and a digest.
+ * Writes each bundle with its line table (unless `sourcemap` is false) and a digest.
  * bin/load.cjs uses the digest to detect a stale code cache, because V8 accepts cached code for any
  * source of equal length.
  */
@@ -164,10 +171,16 @@ async function bundleScripts(options: BuildOptions): Promise<Metafile> {
     metafile: true,
     write: false,
   });
+  for (const { path } of Object.values(metafile.outputs).flatMap(({ imports }) => imports)) {
+    if (isBuiltin(path) || path.startsWith("./")) continue;
+    throw new Error(`a bundle would search for ${path}: add it to UNUSED_OPTIONAL_PACKAGES`);
+  }
   mkdirSync(options.outdir!, { recursive: true });
   for (const { path, text } of outputFiles.filter((file) => file.path.endsWith(".cjs"))) {
     const sourceMap = outputFiles.find((file) => file.path === `${path}.map`)?.text;
-    const script = sourceMap === undefined ? text : text + lineTableStatement(path, sourceMap);
+    // The table comes first, because a bundle may log while it is being evaluated. It shares the
+    // banner's line, so no position changes.
+    const script = sourceMap === undefined ? text : lineTableStatement(path, sourceMap) + text;
     const digest = createHash("sha256").update(script).digest("hex").slice(0, 16);
     writeFileSync(path, `${script}\n//${digest}`);
   }

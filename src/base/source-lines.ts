@@ -2,7 +2,7 @@
 //
 // Node's `--enable-source-maps` decodes a bundle's entire map before the first lookup, and the
 // logger needs a lookup for every log line from startup on. The flag is also unavailable in an
-// embedded server. So the bundles end with a line table (tools/bundle/line-table.ts): a source map
+// embedded server. So the bundles contain a line table (tools/bundle/line-table.ts): a source map
 // reduced to lines, in which every row can be decoded on its own.
 
 interface LineTable {

@@ -8,7 +8,7 @@ import { ROOT } from "../paths.ts";
 /** Frames in dependencies and generated code name only the file, to keep the npm package small. */
 const FILE_ONLY = /(^|\/)(node_modules|generated)\//;
 
-/** Returns a statement, to be appended to the bundle, that registers the bundle's line table. */
+/** Returns a one-line statement that registers the bundle's line table. */
 export function lineTableStatement(bundlePath: string, sourceMap: string): string {
   const { sources, mappings } = JSON.parse(sourceMap) as { sources: string[]; mappings: string };
   const files = sources.map((source) => relative(ROOT, resolve(dirname(bundlePath), source)));

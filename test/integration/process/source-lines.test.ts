@@ -5,13 +5,16 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { ROOT } from "../../../tools/paths.ts";
-import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
+import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
+import { writeWrapperScript } from "./wrapper-script.ts";
 
 test("the caller field names the source line of the logging call", async (t) => {
   const root = temporaryDirectory("source-lines", t);
-  const member = await MemberProcess.start(OUR_ETCD, join(root, "m"), await freePorts());
+  // The warning about this variable is logged before the event loop first runs.
+  const program = writeWrapperScript(join(root, "etcd"), "export ETCD_UNKNOWN=1");
+  const member = await MemberProcess.start(program, join(root, "m"), await freePorts());
   await member.stop();
 
   const sources = readdirSync(join(ROOT, "src"), { recursive: true, encoding: "utf8" });

@@ -1,3 +1,0 @@
-// Stands in for an optional dependency of a bundled package (see `alias` in tools/bundle.ts).
-
-export {};
