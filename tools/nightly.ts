@@ -19,6 +19,8 @@ import {
 const LONG_TIMEOUT = "QUORATE_TEST_MINUTES=60";
 const FULL = `QUORATE_TEST_FULL=1 ${LONG_TIMEOUT}`;
 const E2E = "npm run test:e2e --";
+const PROGRAMS = "dist/nightly-programs";
+const RELEASE_E2E = `QUORATE_PROGRAMS=$PWD/${PROGRAMS} ${E2E}`;
 const CHROMIUM = { chromium: "chromium" };
 const IPROUTE = { ip: "iproute2" };
 
@@ -30,8 +32,8 @@ const JOBS: readonly Job[] = [
     needs: { nft: "nftables", strace: "strace" },
   },
   { name: "compat-full", command: `${FULL} npm run test:compat` },
-  { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
-  { name: "etcd-robustness", command: `${E2E} robustness`, needs: IPROUTE },
+  { name: "etcd-tests", command: `${RELEASE_E2E} etcd-tests`, needs: IPROUTE },
+  { name: "etcd-robustness", command: `${RELEASE_E2E} robustness`, needs: IPROUTE },
   {
     name: "monitoring",
     command: `${E2E} monitoring`,
@@ -39,18 +41,24 @@ const JOBS: readonly Job[] = [
   },
   { name: "lifecycle", command: `${E2E} lifecycle`, needs: { curl: "curl", openssl: "openssl" } },
   { name: "kubernetes", command: `${E2E} kubernetes` },
-  { name: "etcd-tests-proxied", command: `${E2E} etcd-tests TestCtlV3 proxied`, needs: IPROUTE },
+  {
+    name: "etcd-tests-proxied",
+    command: `${RELEASE_E2E} etcd-tests TestCtlV3 proxied`,
+    needs: IPROUTE,
+  },
   { name: "flood", command: `${E2E} flood` },
   {
     name: "install",
     // The release workflow sets RELEASE_FLAGS, so that this job tests what is then published.
     command: `npm run release -- $RELEASE_FLAGS && ${E2E} install`,
     needs: {
+      ar: "binutils",
       debootstrap: "debootstrap",
       runc: "runc",
       skopeo: "skopeo",
       "systemd-nspawn": "systemd-container",
       umoci: "umoci",
+      xz: "xz-utils",
     },
   },
   {
@@ -149,6 +157,12 @@ async function runJobs(): Promise<void> {
   const runner = new JobRunner("nightly");
   // Build up front, so that parallel jobs do not replace each other's binaries.
   await runner.run({ name: "build", command: "npm run build" });
+  if (jobs.some(({ command }) => command.startsWith(RELEASE_E2E))) {
+    await runner.run({
+      name: "build-release",
+      command: `npm run release -- --programs ${PROGRAMS}`,
+    });
+  }
   const worker = async (): Promise<void> => {
     for (let job = jobs.shift(); job !== undefined; job = jobs.shift()) await runner.run(job);
   };
