@@ -1,8 +1,8 @@
 // Installs the programs from conda-forge that tests and benchmarks need. Requires micromamba.
 
 import { existsSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { cacheDirectory } from "./paths.ts";
 import { run } from "./run.ts";
 
 const VERSIONS = {
@@ -22,7 +22,7 @@ const VERSIONS = {
  * @throws Error if micromamba is missing or fails
  */
 export function condaBinaries(name: keyof typeof VERSIONS): string {
-  const cache = process.env["QUORATE_STOCK_DIR"] || join(tmpdir(), "quorate-stock");
+  const cache = process.env["QUORATE_STOCK_DIR"] || cacheDirectory("stock");
   const prefix = join(cache, `${name}-${VERSIONS[name]}`);
   if (!existsSync(join(prefix, "bin"))) {
     const packages = ["--channel", "conda-forge", `${name}=${VERSIONS[name]}`];

@@ -1,5 +1,7 @@
 // Locations that several tools share.
 
+import { lstatSync, mkdirSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 
@@ -8,3 +10,16 @@ export const ROOT: string = dirname(dirname(fileURLToPath(import.meta.url)));
 
 /** Arguments that make a child `node` process able to import TypeScript. */
 export const TYPESCRIPT_ARGS: readonly string[] = ["--import", join(ROOT, "tools", "register.js")];
+
+/**
+ * Returns a folder in the temporary directory that keeps programs between runs, creating it if
+ * necessary.
+ * @throws Error if another user has created it, and could therefore choose what we run or release
+ */
+export function cacheDirectory(name: string): string {
+  const path = join(tmpdir(), `quorate-${name}`);
+  mkdirSync(path, { recursive: true, mode: 0o755 });
+  const trustedOwners = [0, process.geteuid!(), Number(process.env["SUDO_UID"])];
+  if (trustedOwners.includes(lstatSync(path).uid)) return path;
+  throw new Error(`${path} belongs to another user: remove it, or set TMPDIR`);
+}

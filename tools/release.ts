@@ -1,6 +1,6 @@
 // `npm run release`: builds the release artifacts in dist/release/, for this host's architecture.
 //
-//   quorate-v0.1.0-linux-amd64.tar.gz          etcd, etcdctl and etcdutl
+//   quorate-v0.1.0-linux-amd64.tar.xz          etcd, etcdctl and etcdutl
 //   etcd-server_3.7.5+quorate0.1.0_amd64.deb   the same with a systemd unit, for Debian and Ubuntu
 //   quorate-v0.1.0-oci.tar                     a container image
 //   sbom.json, SHA256SUMS                      the software bill of materials and checksums
@@ -11,7 +11,7 @@
 //   --image FILE           builds only the container image
 //   --add EXECUTABLE       adds the other architecture, from the `etcd` that --programs built there
 
-import { cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { chmodSync, cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { PRODUCT_VERSION } from "../src/base/etcd-version.ts";
@@ -68,7 +68,7 @@ async function buildRelease(outdir: string): Promise<void> {
     const name = `quorate-v${PRODUCT_VERSION}-linux-${arch}`;
     const staging = join(outdir, name);
     stageRelease(executable, staging);
-    createArchive(`${staging}.tar.gz`, outdir, name);
+    createArchive(`${staging}.tar.xz`, outdir, name);
     buildDebianPackage(arch, staging, outdir);
     await image.add(arch, staging);
     rmSync(staging, { recursive: true });
@@ -86,7 +86,10 @@ function stageRelease(executable: string, staging: string): void {
   installBinaries(executable, staging);
   for (const path of DOCUMENTS) cpSync(join(ROOT, path), join(staging, path), { recursive: true });
   cpSync(join(ROOT, "tools/release/README.md"), join(staging, "README.md"));
-  cpSync(runtimeFile(architectureOf(executable), "koffi"), join(staging, "lib/quorate/koffi.node"));
+  const addon = join(staging, "lib/quorate/koffi.node");
+  cpSync(runtimeFile(architectureOf(executable), "koffi"), addon);
+  // The binaries do not load an addon that other users can write.
+  chmodSync(addon, 0o644);
   writeFileSync(join(staging, "LICENSES.txt"), formatLicenses(packages));
 }
 

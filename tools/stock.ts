@@ -11,12 +11,11 @@
 
 import { createHash } from "node:crypto";
 import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { ETCD_VERSION } from "../src/base/etcd-version.ts";
-import { ROOT } from "./paths.ts";
+import { cacheDirectory, ROOT } from "./paths.ts";
 import { run } from "./run.ts";
 
 const MODULES = join(ROOT, "test", "compat");
@@ -114,7 +113,7 @@ function stockPaths(set: StockSet): Record<string, string> {
   const hash = createHash("sha256");
   const sources = readdirSync(join(MODULES, folder)).filter((name) => /\.(go|mod|sum)$/.test(name));
   for (const name of sources.sort()) hash.update(readFileSync(join(MODULES, folder, name)));
-  const cache = process.env["QUORATE_STOCK_DIR"] || join(tmpdir(), "quorate-stock");
+  const cache = process.env["QUORATE_STOCK_DIR"] || cacheDirectory("stock");
   const outdir = join(cache, `${set}-${hash.digest("hex").slice(0, 12)}`);
   return Object.fromEntries(Object.keys(packages).map((name) => [name, join(outdir, name)]));
 }

@@ -46,7 +46,7 @@ const S3_PORT = 9000;
 /** Independent sequences of steps. Each starts in an empty namespace with the scenario's name. */
 const SCENARIOS: Record<string, readonly ((node: KubernetesNode) => Promise<void>)[]> = {
   kubeadm: [migrateControlPlane],
-  "quick-start": [quickStart, renewGeneratedCertificates, applyWithoutLookup],
+  "quick-start": [quickStart, restartFrozenMember, renewGeneratedCertificates, applyWithoutLookup],
   "dependency-plaintext": [dependencyWithoutTls],
   "dependency-password": [dependencyWithPassword],
   bitnami: [moveFromBitnami],
@@ -164,6 +164,15 @@ async function migrateControlPlane(): Promise<void> {
 
 async function quickStart(): Promise<void> {
   assert.match(await runGuide("Quick start"), /^HEALTHY/m);
+}
+
+async function restartFrozenMember(): Promise<void> {
+  await node.run(`for pid in $(pgrep -x etcd); do
+      if grep -qzx HOSTNAME=demo-quorate-0 /proc/$pid/environ; then kill -STOP $pid; fi
+    done
+    kubectl wait pod/demo-quorate-0 --timeout 4m \\
+      --for 'jsonpath={.status.containerStatuses[0].restartCount}=1'`);
+  await node.until("kubectl exec demo-quorate-0 -- etcdctl endpoint health --cluster");
 }
 
 /** Returns the member's certificate and the CA's. */

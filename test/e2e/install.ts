@@ -1,11 +1,11 @@
 // Installs the output of `npm run release` by following docs/guides/install.md on clean Debian
 // systems, each running systemd in a container. Covers a fresh install, replacing Debian's etcd and
-// keeping its data, an upgrade under write load, and removal. Also runs the OCI image with a
-// read-only root, as kubeadm's static pod does.
+// keeping its data, an upgrade under write load, the watchdog, rollbacks and removal. Also runs the
+// OCI image with a read-only root, as kubeadm's static pod does.
 //
 //   apt-get install debootstrap systemd-container skopeo umoci runc
 //   npm run release
-//   npm run test:e2e -- install [bookworm]      (as root; the default is trixie)
+//   npm run test:e2e -- install [bookworm]      (as root, with Go; the default is trixie)
 
 import assert from "node:assert/strict";
 import { type ChildProcess, execFileSync, spawn, spawnSync } from "node:child_process";
@@ -18,10 +18,13 @@ import {
   readFileSync,
   renameSync,
   rmSync,
+  statSync,
   writeFileSync,
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { cacheDirectory } from "../../tools/paths.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { guideCode } from "../support/guide.ts";
 import { findRoot } from "../support/repository.ts";
 import { atIntervals, until } from "../support/until.ts";
@@ -37,11 +40,11 @@ function run(program: string, ...args: readonly string[]): string {
 
 /** Returns a directory with a clean Debian system, which is cached between runs. */
 function cachedDebianRoot(): string {
-  const folder = join(tmpdir(), `quorate-debian-${suite}`);
+  const folder = join(cacheDirectory("debian"), suite);
   if (existsSync(folder)) return folder;
   const partial = `${folder}.${process.pid}`;
   console.log(`installing Debian ${suite} …`);
-  run("debootstrap", "--variant=minbase", "--include=systemd,dbus", suite, partial);
+  run("debootstrap", "--variant=minbase", "--include=systemd,dbus,xz-utils", suite, partial);
   writeFileSync(join(partial, "etc/hosts"), "127.0.0.1 localhost\n");
   // The machines have no network.
   const packages = "cd /srv && apt-get update && apt-get download etcd-server etcd-client";
@@ -136,10 +139,58 @@ function buildNewerPackage(machine: Machine): void {
   rmSync(folder, { recursive: true });
 }
 
+/** Shortens the unit's watchdog to 4 s, and checks that it restarts only a frozen member. */
+function checkWatchdog(machine: Machine): void {
+  const output = machine.run(`show() { systemctl show --value --property "$1" etcd; }
+    sed -i s/WATCHDOG_USEC=60000000/WATCHDOG_USEC=4000000/ "$(show FragmentPath)"
+    systemctl daemon-reload; systemctl restart etcd; systemctl daemon-reload
+    kill -STOP "$(show MainPID)"
+    timeout 60 sh -c 'until etcdctl get greeting 2>/dev/null; do sleep 1; done'
+    journalctl -u etcd | grep -c "Watchdog timeout"; show NRestarts`);
+  assert.match(output, /hello\n1\n1\n$/);
+}
+
+/** Only elapsed time can show that the shortened watchdog does not fire. */
+const OUTLAST_WATCHDOG = "sleep 6; systemctl show --property NRestarts --property ActiveState etcd";
+
+async function testWatchdogAndRollback(system: string): Promise<void> {
+  const machine = await Machine.start("rollback", system);
+  machine.run(guideCode("install", "Any other Linux"));
+  checkWatchdog(machine);
+  const assertState = (state: string, commands: string): void => {
+    const lines = machine.run(`${commands}\n${OUTLAST_WATCHDOG}`).trim().split("\n");
+    assert.deepEqual(lines.slice(-2).sort(), [`ActiveState=${state}`, "NRestarts=0"]);
+  };
+  mkdirSync(join(machine.folder, "srv/stock"));
+  for (const [name, path] of Object.entries(stockBinaries("3.7"))) {
+    copyFileSync(path, join(machine.folder, "srv/stock", name));
+  }
+  const switchTo = (folder: string): string => `systemctl stop etcd
+    cp ${folder}/etcd* /usr/local/bin/
+    for name in etcd etcdctl etcdutl; do cmp ${folder}/$name /usr/local/bin/$name; done
+    systemctl start etcd; etcdctl get greeting | grep hello`;
+  assertState("active", switchTo("stock"));
+  machine.run(switchTo("quorate-*"));
+  // A second member that never starts takes the quorum away, and then delays startup.
+  assertState("active", "etcdctl member add absent --peer-urls=http://127.0.0.1:1");
+  assertState("activating", "systemctl stop etcd; systemctl start --no-block etcd");
+  machine.run(`mkdir alone; tar xf quorate-*.tar.xz -C alone --strip-components=1 --wildcards '*/etcdutl'
+    alone/etcdutl version`);
+  machine.stop();
+}
+
+function checkDownloadSizes(): void {
+  for (const file of readdirSync(release).filter((name) => name.includes(architecture))) {
+    const { size } = statSync(join(release, file));
+    assert.ok(size < 60e6, `${file} has ${size} bytes, so it stores the executable repeatedly`);
+  }
+}
+
 async function testFreshInstall(system: string): Promise<void> {
   const machine = await Machine.start("new", system);
   assert.match(machine.run(guideCode("install", "Debian and Ubuntu")), /greeting\nhello/);
   machine.run("systemd-analyze verify etcd.service; systemctl is-enabled etcd");
+  checkWatchdog(machine);
   buildNewerPackage(machine);
   const upgraded = machine.run(`echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/default/etcd
     (for at in $(seq 100); do etcdctl put /busy/$at 1 --command-timeout=30s; done) >/srv/puts &
@@ -222,9 +273,11 @@ async function testImage(): Promise<void> {
   console.log("\nthe image runs with a read-only root and a noexec volume, and stops on SIGTERM");
 }
 
+checkDownloadSizes();
 const system = cachedDebianRoot();
 await testFreshInstall(system);
 await testReplaceDebianPackage(system);
 await testTarball(system);
+await testWatchdogAndRollback(system);
 await testImage();
 rmSync(root, { recursive: true });

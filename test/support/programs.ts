@@ -8,6 +8,8 @@ export type ProgramName = "etcd" | "etcdctl" | "etcdutl";
 
 const released = process.env["QUORATE_PROGRAMS"];
 
+export const IS_RELEASE: boolean = released !== undefined;
+
 /** Returns the path of an executable file. */
 export function programPath(name: ProgramName): string {
   return released === undefined ? join(findRoot(), "bin", name) : join(released, name);

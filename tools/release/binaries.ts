@@ -10,19 +10,17 @@ import {
   chmodSync,
   copyFileSync,
   existsSync,
-  linkSync,
   mkdirSync,
   readFileSync,
   renameSync,
   rmSync,
   writeFileSync,
 } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { readRunbookFiles } from "../../src/cmd/etcdctl/commands/runbook.ts";
 import { type PackageInfo, readPackageInfo } from "../bundle/licenses.ts";
 import { ON_DEMAND_BUNDLES } from "../bundle.ts";
-import { ROOT } from "../paths.ts";
+import { cacheDirectory, ROOT } from "../paths.ts";
 import { run } from "../run.ts";
 import { type Architecture, BINARIES, sha256 } from "./common.ts";
 
@@ -66,7 +64,7 @@ function installRuntimes(arch: Architecture): string {
   const { cpu } = TARGETS[arch];
   const manifests = join(ROOT, "tools", "release");
   const digest = sha256(readFileSync(join(manifests, "package-lock.json"))).slice(0, 12);
-  const cache = join(tmpdir(), `quorate-runtimes-${digest}-${cpu}`);
+  const cache = join(cacheDirectory("runtimes"), `${digest}-${cpu}`);
   if (!existsSync(cache)) {
     const partial = `${cache}.${process.pid}`;
     mkdirSync(partial, { recursive: true });
@@ -86,15 +84,19 @@ export function runtimePackages(): PackageInfo[] {
   return [{ ...node, name: "node" }, readPackageInfo(join(ROOT, "node_modules", "koffi"))];
 }
 
-/** Copies the executable to `outdir`, as one file with a hard link for each program. */
+/**
+ * Copies the executable to `outdir`, once for each program. With links, copying etcd's three
+ * binaries over ours would write all of them into one file.
+ */
 export function installBinaries(executable: string, outdir: string): void {
   mkdirSync(outdir, { recursive: true });
-  for (const name of BINARIES) rmSync(join(outdir, name), { force: true });
-  const etcd = join(outdir, "etcd");
-  copyFileSync(executable, etcd);
-  // An executable from another host may have lost its mode on the way.
-  chmodSync(etcd, 0o755);
-  for (const name of ["etcdctl", "etcdutl"]) linkSync(etcd, join(outdir, name));
+  for (const name of BINARIES) {
+    const path = join(outdir, name);
+    rmSync(path, { force: true });
+    copyFileSync(executable, path);
+    // An executable from another host may have lost its mode on the way.
+    chmodSync(path, 0o755);
+  }
 }
 
 interface BuildTarget {

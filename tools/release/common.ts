@@ -19,9 +19,16 @@ export function sha256(content: Uint8Array): string {
   return createHash("sha256").update(content).digest("hex");
 }
 
+/**
+ * xz stores the three copies of the executable once, provided that its dictionary is larger than
+ * the executable, and that it does not split the input between threads. Unpacking needs as much
+ * memory as the dictionary. test/e2e/install.ts checks the size.
+ */
+const XZ_OPT = "--threads=1 --lzma2=preset=1,dict=192MiB";
+
 /** Writes a reproducible tar archive of `path` in `folder`. The suffix selects the compression. */
 export function createArchive(file: string, folder: string, path = "."): void {
   const reproducible = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner"];
   const args = [...reproducible, `--mtime=@${SOURCE_DATE_EPOCH}`, "--auto-compress"];
-  run("tar", [...args, "-cf", file, path], { cwd: folder });
+  run("tar", [...args, "-cf", file, path], { cwd: folder, env: { ...process.env, XZ_OPT } });
 }

@@ -16,7 +16,7 @@ import { join } from "node:path";
 import { gzipSync } from "node:zlib";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
 import { run } from "../run.ts";
-import { type Architecture, BINARIES, SOURCE_DATE_EPOCH } from "./common.ts";
+import { type Architecture, BINARIES, createArchive, SOURCE_DATE_EPOCH } from "./common.ts";
 
 /** etcd's version comes first, because dpkg compares it with the versions of Debian's packages. */
 const VERSION = `${ETCD_VERSION}+quorate${PRODUCT_VERSION}`;
@@ -37,6 +37,8 @@ EnvironmentFile=-/etc/default/%p
 ExecStart=/usr/bin/etcd $DAEMON_ARGS
 Restart=on-failure
 RestartSec=1
+# Restart a member that is frozen for 60 s. Unlike WatchdogSec, this does not kill stock etcd.
+Environment=WATCHDOG_USEC=60000000
 LimitNOFILE=65536
 # MemoryDenyWriteExecute=yes is not supported, because V8's JIT compiler needs executable memory.
 
@@ -158,8 +160,7 @@ export function buildDebianPackage(arch: Architecture, staging: string, outdir: 
     mkdirSync(join(folder, path, ".."), { recursive: true });
     writeFileSync(join(folder, path), content, { mode });
   };
-  // etcdctl and etcdutl are hard links and take no space.
-  const sizeBytes = statSync(join(staging, "etcd")).size;
+  const sizeBytes = BINARIES.length * statSync(join(staging, "etcd")).size;
   write("DEBIAN/control", control(arch, Math.ceil(sizeBytes / 1024)));
   for (const [name, text] of Object.entries(MAINTAINER_SCRIPTS))
     write(`DEBIAN/${name}`, text, 0o755);
@@ -178,7 +179,13 @@ export function buildDebianPackage(arch: Architecture, staging: string, outdir: 
   mkdirSync(bin, { recursive: true });
   for (const name of BINARIES) linkSync(join(staging, name), join(bin, name));
   const file = join(outdir, `etcd-server_${VERSION}_${arch}.deb`);
-  const env = { ...process.env, SOURCE_DATE_EPOCH: `${SOURCE_DATE_EPOCH}` };
-  run("dpkg-deb", ["--root-owner-group", "-Zgzip", "-z6", "--build", folder, file], { env });
+  // dpkg-deb cannot compress with a large dictionary, so assemble the package as in deb(5).
+  const members = ["debian-binary", "control.tar.gz", "data.tar.xz"] as const;
+  writeFileSync(join(outdir, members[0]), "2.0\n");
+  createArchive(join(outdir, members[1]), join(folder, "DEBIAN"));
+  rmSync(join(folder, "DEBIAN"), { recursive: true });
+  createArchive(join(outdir, members[2]), folder);
+  run("ar", ["rcD", file, ...members], { cwd: outdir });
+  for (const name of members) rmSync(join(outdir, name));
   rmSync(folder, { recursive: true });
 }

@@ -151,9 +151,8 @@ export class ImageBuilder {
     const bin = join(folder, "usr/local/bin");
     mkdirSync(bin, { recursive: true });
     mkdirSync(join(folder, "var/lib/etcd"), { recursive: true });
-    for (const name of BINARIES) {
-      linkSync(join(staging, name), join(bin, name));
-    }
+    // Hard links keep the layer small. They are safe here, because layers are copy-on-write.
+    for (const name of BINARIES) linkSync(join(staging, "etcd"), join(bin, name));
     cpSync(join(staging, "lib"), join(folder, "usr/local/lib"), { recursive: true });
     const documents = join(folder, "usr/share/doc/quorate");
     mkdirSync(documents, { recursive: true });

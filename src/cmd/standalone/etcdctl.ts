@@ -1,10 +1,10 @@
 // The entry point of `etcdctl` in the release executable.
 
-import { main, recoverNonUtf8Arguments, redactSecrets } from "../etcdctl/main.ts";
-import { crash, prepareRuntime, setTitle } from "./runtime.ts";
+import { main, recoverNonUtf8Arguments } from "../etcdctl/main.ts";
+import { crash, prepareRuntime, redactCommandLine } from "./runtime.ts";
 
 prepareRuntime();
 recoverNonUtf8Arguments();
-setTitle("etcdctl", redactSecrets(process.argv.slice(2)));
+redactCommandLine();
 process.on("uncaughtException", crash);
 main().catch(crash);

@@ -1,9 +1,9 @@
 // The entry point of `etcdutl` in the release executable.
 
-import { main, redactSecrets } from "../etcdutl/main.ts";
-import { crash, prepareRuntime, setTitle } from "./runtime.ts";
+import { main } from "../etcdutl/main.ts";
+import { crash, prepareRuntime, redactCommandLine } from "./runtime.ts";
 
 prepareRuntime();
-setTitle("etcdutl", redactSecrets(process.argv.slice(2)));
+redactCommandLine();
 process.on("uncaughtException", crash);
 main().catch(crash);

@@ -2,8 +2,10 @@
 // equivalent for an installed Node.js.
 
 import { readFileSync, writeFileSync } from "node:fs";
+import { basename } from "node:path";
 import { isatty } from "node:tty";
 import { mapStackTrace } from "../../base/source-lines.ts";
+import { redactSecrets } from "../../cli/redact.ts";
 
 /** Go binaries ignore these signals, some of which would terminate us by default. */
 const IGNORED_SIGNALS = "USR1 USR2 ALRM VTALRM PROF XCPU IO PWR".split(" ");
@@ -34,14 +36,21 @@ function isNohup(): boolean {
   }
 }
 
-/** Sets the process title. It is visible to all local users, so `args` must be redacted. */
-export function setTitle(program: string, args: readonly string[]): void {
-  process.title = [program, ...args].join(" ");
+/**
+ * Hides passwords from other local users. A command line without any stays as it is, because
+ * supervisors such as k0s recognize their processes by it, and a title is a single string.
+ */
+export function redactCommandLine(): void {
+  const args = process.argv.slice(2);
+  const redacted = redactSecrets(args);
+  if (redacted.some((word, at) => word !== args[at])) {
+    process.title = [process.argv0, ...redacted].join(" ");
+  }
   try {
-    // Setting the title also overwrites Linux's short command name, so restore that.
-    writeFileSync("/proc/self/comm", program);
+    // Node.js overwrites the short name that pgrep matches, so restore it.
+    writeFileSync("/proc/self/comm", basename(process.argv0));
   } catch {
-    // The file exists only on Linux.
+    // /proc is not mounted.
   }
 }
 

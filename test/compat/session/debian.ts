@@ -2,18 +2,15 @@
 
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, readdirSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { cacheDirectory } from "../../../tools/paths.ts";
 
 /**
  * Returns the path of the binary.
  * @throws Error if the package is not available
  */
 export function debianEtcdctl(): string {
-  const folder = join(
-    process.env["QUORATE_STOCK_DIR"] ?? join(tmpdir(), "quorate-stock"),
-    "debian",
-  );
+  const folder = join(process.env["QUORATE_STOCK_DIR"] ?? cacheDirectory("stock"), "debian");
   const program = join(folder, "usr", "bin", "etcdctl");
   if (existsSync(program)) return program;
   mkdirSync(folder, { recursive: true });

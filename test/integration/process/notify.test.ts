@@ -29,7 +29,13 @@ for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
     await systemd.until(/^STOPPING=1$/);
     systemd.close();
     const states = systemd.received.flatMap(({ lines }) => lines);
-    const order = [/^EXTEND_TIMEOUT_USEC=\d+$/, /^READY=1$/, /^WATCHDOG=1$/, /^STOPPING=1$/];
+    const order = [
+      /^EXTEND_TIMEOUT_USEC=\d+$/,
+      /^READY=1$/,
+      /^WATCHDOG_USEC=200000$/,
+      /^WATCHDOG=1$/,
+      /^STOPPING=1$/,
+    ];
     const positions = order.map((line) => states.findIndex((state) => line.test(state)));
     assert.deepEqual(
       positions,
