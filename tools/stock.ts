@@ -23,6 +23,7 @@ const MODULES = join(ROOT, "test", "compat");
 type StockSet =
   | "3.7"
   | "3.6"
+  | "3.6.0"
   | "3.5"
   | "h2spec"
   | "clients"
@@ -55,6 +56,8 @@ const SETS: Readonly<Record<StockSet, SetDefinition>> = {
     },
   },
   3.6: { folder: "stock/v36", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
+  // The oldest release that can share a cluster with Quorate. Only full test runs build it.
+  "3.6.0": { folder: "stock/v360", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
   // Only for test/integration/old-data/record.ts.
   3.5: { folder: "stock/v35", packages: { etcd: "go.etcd.io/etcd/server/v3" } },
   h2spec: { folder: "h2spec", packages: { h2spec: "github.com/summerwind/h2spec/cmd/h2spec" } },

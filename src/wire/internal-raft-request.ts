@@ -1,5 +1,5 @@
 // Zero-copy codec for InternalRaftRequest, the payload of a raft log entry. The embedded request is
-// never decoded or re-encoded: the client's bytes are copied verbatim into the matching field.
+// copied verbatim into the matching field, so it must be canonical (protobuf/canonical.ts).
 //
 //   field < 100 (put, txn, …)        │tag│length│ client's request │ a2 06 │length│ header │
 //   field > 100 (auth, versions)     │ a2 06 │length│ header │tag│length│     request      │

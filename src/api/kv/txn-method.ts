@@ -1,5 +1,5 @@
-// The KV.Txn method. Common transactions take a fast path that validates them in place and proposes
-// the client's bytes unmodified. All others are decoded:
+// The KV.Txn method. Common transactions take a fast path that validates them in place. All others
+// are decoded:
 //
 //   decode ─► validate ─► admission control ─► propose
 //                    └─► read-only: serve locally
@@ -314,7 +314,7 @@ export function fastPathTxnCost(
       compares++;
     } else if (!isFastPathOp(cursor.part === TxnPart.Success ? success : failure)) return -1;
   }
-  // The client's bytes go into the log unmodified, so they must contain nothing else.
+  // Decoding merges a repeated request, so it could yield something that was not validated here.
   if (cursor.hasSkippedFields) return -1;
   if (success.puts + failure.puts === 0) return -1;
   if (Math.max(compares, success.ops, failure.ops) > maxOps) return -1;

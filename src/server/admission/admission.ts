@@ -14,7 +14,7 @@
 // cluster/membership.ts checks and proposes.
 //
 // All of this runs before an entry is proposed and never at apply time, because it depends on
-// per-member settings and load. Admitting a request allocates nothing unless caller limits
+// per-member settings and load. Admitting a canonical request allocates nothing unless caller limits
 // (--connection-limits, --user-limits) or prefix quotas are configured.
 
 import type { TaskScope } from "../../io/task.ts";
@@ -22,7 +22,9 @@ import { requestCostBytes } from "../../state/apply.ts";
 import { type AuthInfo, LeaseCheckJob, NO_USER } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
+import { InternalRaftRequest_DESCRIPTOR } from "../../wire/generated/descriptors/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import { CanonicalForm } from "../../wire/protobuf/canonical.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
@@ -265,6 +267,8 @@ export class Admission implements InternalWriter {
    * Proposes the request `bytes[start, end)` on behalf of the call's user, or fails `waiter`. The
    * request must be valid, and its bytes may be reused after this returns. `field` is the request's
    * field in InternalRaftRequest, and `costBytes` is how much it may add to the database.
+   *
+   * The log gets the canonical encoding, because etcd members may read any other differently.
    */
   write(
     call: Caller,
@@ -276,9 +280,15 @@ export class Admission implements InternalWriter {
     waiter: Waiter,
   ): void {
     const { state, spaceAlarm } = this.#deps;
+    const form = canonicalFormOf(field);
     this.recordWrite(call, field, end - start);
     if (!state.quota.isAvailable(costBytes)) spaceAlarm.raise(waiter);
-    else this.#authorize(call, field, bytes, start, end, waiter, /* hasCaughtUp */ false);
+    else if (form.matches(bytes, start, end)) {
+      this.#authorize(call, field, bytes, start, end, waiter, /* hasCaughtUp */ false);
+    } else {
+      const request = form.convert(bytes, start, end);
+      this.#authorize(call, field, request, 0, request.length, waiter, /* hasCaughtUp */ false);
+    }
   }
 
   /** Like `write`, for a request that fills its array and whose cost is not known yet. */
@@ -428,6 +438,18 @@ export class Admission implements InternalWriter {
   recordRejection(call: Caller): void {
     this.#deps.writers.recordRejected(call.clientInfo);
   }
+}
+
+const canonicalForms = new Map<number, CanonicalForm>();
+
+/** `field` is the request's field in InternalRaftRequest. */
+function canonicalFormOf(field: number): CanonicalForm {
+  if (canonicalForms.size === 0) {
+    for (const { number, message } of InternalRaftRequest_DESCRIPTOR.fields) {
+      if (message !== undefined) canonicalForms.set(number, CanonicalForm.of(message()));
+    }
+  }
+  return canonicalForms.get(field)!;
 }
 
 /** A login is a Raft entry, which this member has to store and apply. */
