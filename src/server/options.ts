@@ -96,6 +96,8 @@ export const MAX_STARTUP_READ_BYTES: number = 64 << 20;
 
 /** Limits that have no flag, but that tests can lower. */
 export interface TestOptions {
+  /** The time between two rounds of lease checkpoints. Default: 5 minutes. */
+  readonly leaseCheckpointIntervalMs?: number | undefined;
   /** The WAL growth that triggers a snapshot of the Raft log. Default: 256 MiB. */
   readonly snapshotBytes?: number | undefined;
   /** The maximum size of the applied log entries that stay in memory. Default: 16 MiB. */

@@ -235,6 +235,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
   /** The TTL in seconds or an error; undefined while the renewal is in flight. */
   result: number | RpcError | undefined;
   isStarted = false;
+  skipsApply = false;
   completedAtMs = 0;
   /** The revision for the response header: the store's revision before the renewal. */
   revision = 0;
@@ -265,12 +266,13 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
 
   start(): void {
     const { member } = this.#stream;
-    if (member.leaseClock.isPrimary) this.#requestReadIndex();
+    if (member.leaseClock.isPrimary) this.#requestReadIndex(/* skipsApply */ true);
     else this.#forward(/* isRejectionFinal */ !member.reads.mayBeStale);
   }
 
-  #requestReadIndex(): void {
+  #requestReadIndex(skipsApply: boolean): void {
     const { member } = this.#stream;
+    this.skipsApply = skipsApply;
     this.#confirmationRequestedAtMs = member.clock.monotonicMs();
     // `readyOrWait` returns true if no round trip is needed. Otherwise it calls `ready` or `fail`.
     if (member.reads.readyOrWait(this)) this.ready();
@@ -284,14 +286,17 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
   ready(): void {
     const { member } = this.#stream;
     if (!member.leaseClock.isPrimary) {
-      this.#forward(/* isRejectionFinal */ true);
+      this.#forward(/* isRejectionFinal */ !this.skipsApply);
     } else if (hasElectionTimeoutElapsed(member, this.#confirmationRequestedAtMs)) {
       // Infinity disables the check above, so leadership is confirmed only once more.
       this.#confirmationRequestedAtMs = Number.POSITIVE_INFINITY;
       member.reads.wait(this);
     } else {
       const rejection = this.#authorize();
-      if (rejection === null) member.leaseClock.renew(this.id, this);
+      // Unapplied entries may grant the missing permission, or grant or revoke the lease.
+      if (this.skipsApply && (rejection !== null || member.leaseClock.mustAwaitApply(this.id))) {
+        this.#requestReadIndex(/* skipsApply */ false);
+      } else if (rejection === null) member.leaseClock.renew(this.id, this);
       else this.fail(rejection);
     }
   }
@@ -306,7 +311,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
     const rejection = this.#authorize();
     if (rejection === null) member.leaseForwarding.renew(this.id, call.remoteAddress, this);
     else if (isRejectionFinal || isClosed) this.fail(rejection);
-    else this.#requestReadIndex();
+    else this.#requestReadIndex(/* skipsApply */ false);
   }
 
   /**

@@ -59,6 +59,7 @@ import { Scrubber } from "../integrity/scrubber.ts";
 import { LeaseClock } from "../leases/clock.ts";
 import { LeaseForwarding } from "../leases/forwarding.ts";
 import { LeaseIds } from "../leases/lease-ids.ts";
+import { PendingRevokes } from "../leases/pending-revokes.ts";
 import { Compactor } from "../maintenance/compactor.ts";
 import { Defragmenter } from "../maintenance/defragmenter.ts";
 import { MaintenanceScheduler } from "../maintenance/scheduler.ts";
@@ -295,6 +296,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const leaseClock = new LeaseClock({
     ...env,
     leases: state.leases,
+    pendingRevokes: new PendingRevokes(raft, state),
     electionMs: options.electionMs,
     retryMs: requestTimeoutMs(options),
     // With this feature gate, lease checkpoints use the format that etcd members also apply.

@@ -33,12 +33,13 @@ function newLeaseClock(
     clock,
     log: silentLogger,
     leases: state.leases,
+    pendingRevokes: new Set(),
     electionMs: 1000,
     retryMs: RETRY_MS,
     term: () => 2,
     sharesCheckpoints: false,
     memberId: 1n,
-    options: { name: "m1", clientUrls: [] },
+    options: { name: "m1", clientUrls: [], leaseCheckpointIntervalMs: 30_000 },
     readyOrWait: () => true,
     isLeader,
     systemUser: () => NO_USER,
@@ -181,7 +182,7 @@ test("after a checkpoint, a renewal is acknowledged only once the checkpoint's r
   const remaining = checkpoints.map(
     ({ quorateCheckpoints }) => quorateCheckpoints[0]?.remainingTTL,
   );
-  assert.deepEqual(remaining, [30]);
+  assert.deepEqual(remaining, [20]);
   // The checkpoint has not been applied yet, but another leader may still commit it.
   leases.renew(ID, renewal);
   assert.equal(checkpoints[1]?.quorateCheckpoints[0]?.remainingTTL, 0);

@@ -40,8 +40,10 @@ import {
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
+import type { MemberOptions } from "../options.ts";
 import { mayStillApply, type Waiter } from "../replication/proposals.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
+import type { PendingRevokes } from "./pending-revokes.ts";
 
 /** Maximum number of revokes per second, as in etcd. */
 const REVOKES_PER_SECOND = 1000;
@@ -78,6 +80,7 @@ interface LeaseClockDeps extends CheckpointDeps {
   readonly tasks: TaskScope;
   readonly log: Logger;
   readonly leases: Leases;
+  readonly pendingRevokes: Pick<PendingRevokes, "has">;
   readonly electionMs: number;
   /** Delay before a rejected revoke is retried. */
   readonly retryMs: number;
@@ -86,11 +89,6 @@ interface LeaseClockDeps extends CheckpointDeps {
    * immediately, and otherwise notifies `waiter` later.
    */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
-  /**
-   * Reports whether Raft considers this member the leader. When leadership is lost, this returns
-   * false even before `demote` is called.
-   */
-  readonly isLeader: () => boolean;
   readonly admission: InternalWriter;
   /** Returns the member's own identity, which may revoke any lease. */
   readonly systemUser: () => AuthInfo;
@@ -107,7 +105,8 @@ export class LeaseClock implements LeaseListener {
   readonly #expiredWithRenewals = new Set<LeaseTimer>();
   /** Starts the timers after a promotion. Undefined once all have been started. */
   #starter: LeaseTimerStarter | undefined;
-  #starterTask: TaskHandle | undefined;
+  /** Runs the starter, and then writes checkpoints until the demotion. */
+  #leaderTask: TaskHandle | undefined;
   /** True between `promote` and `demote`. */
   #isPromoted = false;
   /** The revokes in flight, with the number of keys that each deletes. */
@@ -142,15 +141,18 @@ export class LeaseClock implements LeaseListener {
     // Entries are still applied for a moment after the member has begun to stop.
     if (tasks.isCanceled) return;
     this.#isPromoted = true;
-    if (this.#leases.count > 0) this.#checkpoints.announceResetSupport();
     const earliestExpiryMs = this.#clock.monotonicMs() + this.#deps.electionMs;
-    const starter = new LeaseTimerStarter(this.#leases, this.#timers, earliestExpiryMs, (timer) =>
-      this.#add(timer),
-    );
-    this.#starterTask = tasks.spawn("lease timer startup", this.#startTimers(starter));
+    let hasAnnounced = false;
+    const starter = new LeaseTimerStarter(this.#leases, this.#timers, earliestExpiryMs, (timer) => {
+      this.#timers.add(timer);
+      if (hasAnnounced || !timer.isCheckpointed) return;
+      hasAnnounced = true;
+      this.#checkpoints.announceResetSupport();
+    });
+    this.#leaderTask = tasks.spawn("lease timers", this.#lead(starter));
   }
 
-  *#startTimers(starter: LeaseTimerStarter): Task {
+  *#lead(starter: LeaseTimerStarter): Task {
     this.#starter = starter;
     yield* runJob(this.#clock.jobs.internal, starter, {
       operation: "lease timer startup",
@@ -158,6 +160,7 @@ export class LeaseClock implements LeaseListener {
     });
     this.#starter = undefined;
     this.#armWakeup();
+    yield* this.#checkpoints.writePeriodically(this.#timers);
   }
 
   /** Called when this member has lost leadership. */
@@ -166,19 +169,26 @@ export class LeaseClock implements LeaseListener {
     this.#isPromoted = false;
     this.#wakeup?.cancel();
     this.#wakeupAtMs = Number.POSITIVE_INFINITY;
-    this.#starterTask?.cancel();
+    this.#leaderTask?.cancel();
     this.#starter = undefined;
     const waitingRenewals = Array.from(this.#expiredWithRenewals, (timer) =>
       timer.waitingRenewals.splice(0),
     ).flat();
     this.#expiredWithRenewals.clear();
     this.#timers.clear();
-    this.#checkpoints.clear();
     for (const renewal of waitingRenewals) renewal.notPrimary();
   }
 
   stop(): void {
     this.demote();
+  }
+
+  /**
+   * Reports whether a renewal must wait until the committed entries are applied, because they may
+   * grant or revoke the lease (etcd: FastLeaseKeepAlive).
+   */
+  mustAwaitApply(id: bigint): boolean {
+    return !this.isPrimary || !this.#leases.exists(id) || this.#deps.pendingRevokes.has(id);
   }
 
   /** Resets the lease to its full TTL. The caller must have confirmed leadership with a quorum. */
@@ -197,7 +207,7 @@ export class LeaseClock implements LeaseListener {
     } else if (timer.isCheckpointed) {
       // The renewal arrived in time, so the lease must not expire while the entry that clears its
       // checkpoint is being committed.
-      timer.expiryMs = this.#clock.monotonicMs() + timer.lease.ttl * 1000;
+      timer.restart(this.#clock.monotonicMs());
       this.#checkpoints.reset(timer, (isCommitted) => {
         if (isCommitted) this.#renewNow(timer, renewal);
         else if (this.#deps.tasks.isCanceled) renewal.notPrimary();
@@ -235,7 +245,8 @@ export class LeaseClock implements LeaseListener {
     this.metrics.granted.add();
     this.metrics.ttlSeconds.observe(lease.ttl);
     if (!this.#isPromoted) return;
-    this.#add(new LeaseTimer(lease, this.#clock.monotonicMs() + lease.ttl * 1000));
+    const nowMs = this.#clock.monotonicMs();
+    this.#timers.add(new LeaseTimer(lease, nowMs + lease.ttl * 1000, nowMs));
     this.#armWakeup();
   }
 
@@ -261,11 +272,6 @@ export class LeaseClock implements LeaseListener {
     return lease === undefined ? undefined : this.#starter.start(lease);
   }
 
-  #add(timer: LeaseTimer): void {
-    this.#timers.add(timer);
-    this.#checkpoints.schedule(timer, this.#clock.monotonicMs());
-  }
-
   #renewNow(timer: LeaseTimer, renewal: Renewal): void {
     const nowMs = this.#clock.monotonicMs();
     if (!this.isPrimary) {
@@ -273,9 +279,7 @@ export class LeaseClock implements LeaseListener {
     } else if (this.#timers.find(timer.lease.id) !== timer) {
       renewal.renewed(0);
     } else {
-      timer.expiryMs = nowMs + timer.lease.ttl * 1000;
-      timer.maxCheckpointDelayMs = Number.POSITIVE_INFINITY;
-      this.#checkpoints.schedule(timer, nowMs);
+      timer.restart(nowMs);
       this.metrics.renewed.add();
       renewal.renewed(timer.lease.ttl);
     }
@@ -283,8 +287,7 @@ export class LeaseClock implements LeaseListener {
 
   #armWakeup(): void {
     if (!this.#isPromoted) return;
-    const dueAtMs = Math.min(this.#timers.nextDueAtMs, this.#checkpoints.nextDueAtMs);
-    const atMs = Math.max(dueAtMs, this.#lastBatchMs + REVOKE_BATCH_INTERVAL_MS);
+    const atMs = Math.max(this.#timers.nextDueAtMs, this.#lastBatchMs + REVOKE_BATCH_INTERVAL_MS);
     if (atMs >= this.#wakeupAtMs) return;
     this.#wakeup?.cancel();
     this.#wakeupAtMs = atMs;
@@ -296,7 +299,6 @@ export class LeaseClock implements LeaseListener {
     this.#wakeupAtMs = Number.POSITIVE_INFINITY;
     const nowMs = this.#clock.monotonicMs();
     this.#lastBatchMs = nowMs;
-    if (this.isPrimary) this.#checkpoints.run(nowMs);
     const expired: LeaseTimer[] = [];
     while (expired.length < MAX_REVOKES_PER_BATCH && this.#hasRevokeCapacity) {
       const [timer] = this.#timers.takeExpired(nowMs, /* limit */ 1);
@@ -397,16 +399,6 @@ function leaseIdText(id: bigint): string {
 
 /** Leases per step, which takes about 0.5 ms. */
 const LEASES_PER_STEP = 250;
-/**
- * Delay of a lease's first checkpoint after this member becomes the leader. The delay doubles with
- * each further checkpoint. This lets a lease expire even if leaders change frequently.
- */
-const FIRST_CHECKPOINT_DELAY_MS = 2000;
-/**
- * Minimum delay of the first checkpoint, per existing lease, so that the checkpoints of a million
- * leases do not flood the log.
- */
-const CHECKPOINT_DELAY_MS_PER_LEASE = 2;
 /** Maximum number of leases that may expire per second after a promotion. */
 const EXPIRIES_PER_SECOND = 750;
 
@@ -453,10 +445,6 @@ export class LeaseTimerStarter implements Job {
   start(lease: Lease): LeaseTimer {
     const expiryMs = this.#earliestExpiryMs + this.#leases.remainingSeconds(lease) * 1000;
     const timer = new LeaseTimer(lease, this.#staggerExpiry(expiryMs));
-    timer.maxCheckpointDelayMs = Math.max(
-      FIRST_CHECKPOINT_DELAY_MS,
-      CHECKPOINT_DELAY_MS_PER_LEASE * this.#leases.count,
-    );
     this.#add(timer);
     return timer;
   }
@@ -486,10 +474,11 @@ export class LeaseTimerStarter implements Job {
 // between leader changes is shorter than its TTL. A renewal must clear ("reset") the checkpoint
 // with another log entry.
 //
-//   granted or renewed ─► half of the TTL elapses ─► checkpoint ─► half of the remainder …
+//   every 5 minutes ─► checkpoint the leases that were not granted or renewed in that time
 //   renewed after a checkpoint ─► a reset of the checkpoint is committed ─► renewal acknowledged
 //
-// Clients renew after a third of the TTL, so healthy leases are never checkpointed.
+// As in etcd, a lease whose TTL is at most the interval is never checkpointed, so its renewals
+// never need the disk.
 //
 // In etcd, checkpoints require the LeaseCheckpoint feature gate. An etcd leader without it never
 // resets a checkpoint. If it had applied one of ours, each renewal would grant only the
@@ -501,49 +490,35 @@ export class LeaseTimerStarter implements Job {
 // LeaseCheckpoint entry because tools that parse the WAL, such as etcd's robustness suite, abort on
 // entry types that etcd does not write with default flags.
 
-/** Maximum interval between shared checkpoints, which etcd members also apply. */
-const MAX_SHARED_CHECKPOINT_INTERVAL_MS = 300_000;
-/** Minimum interval between checkpoints. Leases with less time left are not checkpointed. */
-const MIN_CHECKPOINT_INTERVAL_MS = 2000;
-const MAX_CHECKPOINTS_PER_ENTRY = 1000;
-/** Minimum time between two batches, so that several checkpoints go into one log entry. */
-const CHECKPOINT_BATCH_INTERVAL_MS = 500;
-
-interface ScheduledCheckpoint {
-  readonly atMs: number;
-  readonly timer: LeaseTimer;
-}
+/** The time between two rounds of checkpoints (etcd: defaultLeaseCheckpointInterval). */
+const CHECKPOINT_INTERVAL_MS = 300_000;
+/** The leases that are examined together. Their checkpoints share one log entry. */
+const LEASES_PER_BATCH = 1000;
+/** The pause between two batches, so that a million leases do not flood the log. */
+const CHECKPOINT_BATCH_INTERVAL_MS = 100;
 
 interface CheckpointDeps {
   readonly clock: Clock;
   readonly admission: InternalWriter;
   readonly term: () => number;
   /**
+   * Reports whether Raft considers this member the leader. When leadership is lost, this returns
+   * false even before `demote` is called.
+   */
+  readonly isLeader: () => boolean;
+  /**
    * True with the LeaseCheckpoint feature gate, in which case etcd members apply checkpoints too.
    */
   readonly sharesCheckpoints: boolean;
   readonly memberId: bigint;
-  /** The attributes that this member publishes. */
-  readonly options: { readonly name: string; readonly clientUrls: readonly string[] };
+  readonly options: Pick<MemberOptions, "name" | "clientUrls" | "leaseCheckpointIntervalMs">;
 }
 
 class LeaseCheckpoints {
   readonly #deps: CheckpointDeps;
-  /**
-   * One item per lease that needs checkpoints. An item whose time is outdated after a renewal is
-   * corrected when it is popped.
-   */
-  readonly #heap = new Heap<ScheduledCheckpoint>((a, b) => a.atMs < b.atMs);
-  #lastRunMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: CheckpointDeps) {
     this.#deps = deps;
-  }
-
-  get nextDueAtMs(): number {
-    const due = this.#heap.peek();
-    if (due === undefined) return Number.POSITIVE_INFINITY;
-    return Math.max(due.atMs, this.#lastRunMs + CHECKPOINT_BATCH_INTERVAL_MS);
   }
 
   /**
@@ -555,37 +530,28 @@ class LeaseCheckpoints {
     this.#write({}, () => {});
   }
 
-  /** Schedules the next checkpoint of a lease that was just granted, renewed or checkpointed. */
-  schedule(timer: LeaseTimer, nowMs: number): void {
-    const isScheduled = timer.checkpointDueAtMs > 0;
-    const leftMs = timer.expiryMs - nowMs;
-    const longestMs = this.#deps.sharesCheckpoints
-      ? MAX_SHARED_CHECKPOINT_INTERVAL_MS
-      : Number.POSITIVE_INFINITY;
-    const gapMs = Math.max(leftMs / 2, MIN_CHECKPOINT_INTERVAL_MS);
-    const atMs = nowMs + Math.min(gapMs, timer.maxCheckpointDelayMs, longestMs);
-    timer.checkpointDueAtMs = atMs < timer.expiryMs ? atMs : 0;
-    // An existing heap item is usually due earlier, and is moved to the new time when it is popped.
-    if (timer.checkpointDueAtMs > 0 && !isScheduled) this.#heap.push({ atMs, timer });
+  *writePeriodically(timers: LeaseTimers): Task {
+    const { clock, options } = this.#deps;
+    const intervalMs = options.leaseCheckpointIntervalMs ?? CHECKPOINT_INTERVAL_MS;
+    for (;;) {
+      yield* sleep(clock, intervalMs);
+      const batch: LeaseTimer[] = [];
+      for (const timer of timers.all()) {
+        if (batch.push(timer) < LEASES_PER_BATCH) continue;
+        this.#writeBatch(batch.splice(0), intervalMs);
+        yield* sleep(clock, CHECKPOINT_BATCH_INTERVAL_MS);
+      }
+      this.#writeBatch(batch.splice(0), intervalMs);
+    }
   }
 
-  run(nowMs: number): void {
-    if (this.nextDueAtMs > nowMs) return;
-    this.#lastRunMs = nowMs;
+  #writeBatch(timers: readonly LeaseTimer[], intervalMs: number): void {
+    if (!this.#deps.isLeader()) return;
+    const nowMs = this.#deps.clock.monotonicMs();
     const checkpoints: { id: bigint; remainingTTL: number }[] = [];
-    while (
-      checkpoints.length < MAX_CHECKPOINTS_PER_ENTRY &&
-      (this.#heap.peek()?.atMs ?? Infinity) <= nowMs
-    ) {
-      const { timer } = this.#heap.pop()!;
-      if (timer.isRemoved || timer.checkpointDueAtMs === 0) continue;
-      if (timer.checkpointDueAtMs > nowMs) {
-        this.#heap.push({ atMs: timer.checkpointDueAtMs, timer });
-        continue;
-      }
-      timer.checkpointDueAtMs = 0;
-      timer.maxCheckpointDelayMs *= 2;
-      this.schedule(timer, nowMs);
+    for (const timer of timers) {
+      const isShort = timer.lease.ttl * 1000 <= intervalMs;
+      if (timer.isRemoved || isShort || nowMs - timer.renewedAtMs < intervalMs) continue;
       const remainingTTL = Math.ceil((timer.expiryMs - nowMs) / 1000);
       if (remainingTTL <= 0 || remainingTTL >= timer.lease.ttl) continue;
       timer.checkpointCount++;
@@ -618,10 +584,6 @@ class LeaseCheckpoints {
       if (isCommitted && timer.isCheckpointed) this.reset(timer, done);
       else done(isCommitted);
     });
-  }
-
-  clear(): void {
-    this.#heap.clear();
   }
 
   #write(request: LeaseCheckpointRequestInit, done: (isCommitted: boolean) => void): void {
@@ -658,10 +620,8 @@ export class LeaseTimer {
   expiryMs: number;
   /** The timer's key in the heap. It is never after `expiryMs`, unless a revoke has failed. */
   dueAtMs: number;
-  /** When the lease's next checkpoint is due; 0 if it needs none. */
-  checkpointDueAtMs = 0;
-  /** The maximum delay until the next checkpoint. */
-  maxCheckpointDelayMs: number = Number.POSITIVE_INFINITY;
+  /** When this leader granted or last renewed the lease; -Infinity if it has done neither. */
+  renewedAtMs: number;
   /**
    * The number of this lease's checkpoints that this leader has proposed or inherited from earlier
    * leaders.
@@ -673,11 +633,18 @@ export class LeaseTimer {
   /** Renewals that arrived after the expiry and are waiting for the revoke to be applied. */
   readonly waitingRenewals: Renewal[] = [];
 
-  constructor(lease: Lease, expiryMs: number) {
+  constructor(lease: Lease, expiryMs: number, renewedAtMs: number = Number.NEGATIVE_INFINITY) {
     this.lease = lease;
+    this.renewedAtMs = renewedAtMs;
     this.expiryMs = expiryMs;
     this.dueAtMs = expiryMs;
     this.checkpointCount = lease.remainingTtl > 0 ? 1 : 0;
+  }
+
+  /** Gives the lease its full TTL. */
+  restart(nowMs: number): void {
+    this.renewedAtMs = nowMs;
+    this.expiryMs = nowMs + this.lease.ttl * 1000;
   }
 
   /** True if the log may contain a checkpoint that has not been reset. */
@@ -704,6 +671,11 @@ export class LeaseTimers {
 
   find(id: bigint): LeaseTimer | undefined {
     return this.#byId.get(id);
+  }
+
+  /** May include timers that are removed during the iteration. */
+  all(): Iterable<LeaseTimer> {
+    return this.#byId.values();
   }
 
   add(timer: LeaseTimer): void {

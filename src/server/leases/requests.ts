@@ -1,6 +1,6 @@
 // Handles the lease renewals and time-to-live requests that followers forward to the leader. The
 // leader first applies everything that is committed, so that it finds a lease that was just granted
-// through another member.
+// through another member. A renewal skips that wait if those entries cannot affect its lease.
 
 import type { Clock, PeerResponse } from "../../io/io.ts";
 import { LeaseKeysEncoder } from "../../state/lease/lease-keys.ts";
@@ -51,7 +51,7 @@ export function handleLeaseRenewal(
   const request = decodeOrReject(body, decodeLeaseKeepAliveRequest, respond);
   if (request === undefined) return;
   const { id } = request;
-  deps.applied.wait((isApplied) => {
+  const renew = (isApplied: boolean): void => {
     if (!isApplied) {
       respond(textResponse(408, APPLY_TIMEOUT_TEXT));
       return;
@@ -63,7 +63,9 @@ export function handleLeaseRenewal(
       },
       notPrimary: () => respond(textResponse(400, NOT_PRIMARY)),
     });
-  });
+  };
+  if (deps.leaseClock.mustAwaitApply(id)) deps.applied.wait(renew);
+  else renew(true);
 }
 
 /** Handles POST /quorate/leases; see renewal-batch.ts. */
@@ -77,31 +79,34 @@ export function handleRenewalBatch(
     respond(textResponse(400, "error unmarshalling request"));
     return;
   }
-  deps.applied.wait((isApplied) => {
-    if (!isApplied) {
-      respond(textResponse(408, APPLY_TIMEOUT_TEXT));
-      return;
-    }
-    const ttls = ids.map(() => RETRY_SENTINEL);
-    let pendingCount = ids.length;
-    const finish = (): void => {
-      // A renewal that completes later makes the count negative, so it cannot respond again.
-      pendingCount = 0;
-      timer.cancel();
-      const headers = { "content-type": "application/octet-stream" };
-      respond({ status: 200, headers, body: encodeRenewalBatch(ttls) });
+  const ttls = ids.map(() => RETRY_SENTINEL);
+  let pendingCount = ids.length;
+  const finish = (): void => {
+    // A renewal that completes later makes the count negative, so it cannot respond again.
+    pendingCount = 0;
+    timer.cancel();
+    const headers = { "content-type": "application/octet-stream" };
+    respond({ status: 200, headers, body: encodeRenewalBatch(ttls) });
+  };
+  const timer = deps.clock.after(BATCH_WAIT_MS, finish);
+  const renew = (at: number): void => {
+    const settle = (ttl: bigint): void => {
+      ttls[at] = ttl;
+      if (--pendingCount === 0) finish();
     };
-    const timer = deps.clock.after(BATCH_WAIT_MS, finish);
-    for (const [at, id] of ids.entries()) {
-      const settle = (ttl: bigint): void => {
-        ttls[at] = ttl;
-        if (--pendingCount === 0) finish();
-      };
-      deps.leaseClock.renew(id, {
-        renewed: (ttl) => settle(BigInt(ttl)),
-        notPrimary: () => settle(RETRY_SENTINEL),
-      });
-    }
+    deps.leaseClock.renew(ids[at]!, {
+      renewed: (ttl) => settle(BigInt(ttl)),
+      notPrimary: () => settle(RETRY_SENTINEL),
+    });
+  };
+  const waiting: number[] = [];
+  for (const [at, id] of ids.entries()) {
+    if (deps.leaseClock.mustAwaitApply(id)) waiting.push(at);
+    else renew(at);
+  }
+  if (waiting.length === 0) return;
+  deps.applied.wait((isApplied) => {
+    if (isApplied) for (const at of waiting) renew(at);
   });
 }
 

@@ -52,6 +52,7 @@ class Peer {
       clock,
       log: silentLogger,
       leases: state.leases,
+      pendingRevokes: new Set(),
       readyOrWait,
       electionMs: 1000,
       retryMs: 500,

@@ -115,7 +115,6 @@ test("no renewed lease expires when the leader fails", () => {
   for (let round = 0; round < rounds; round++) {
     for (const [i, { renew }] of streams.entries()) renew(ids.slice(500 * i, 500 * (i + 1)));
     if (round === 1) cluster.crash(cluster.numberOf(leader));
-    // Renewing after more than half the TTL makes each renewal reset the lease's TTL checkpoint.
     cluster.world.runFor(round === 3 ? 6000 : 3333);
   }
   for (const { call, responses } of streams) {

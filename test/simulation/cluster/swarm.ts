@@ -299,6 +299,7 @@ function drawFrom(root: SimRandom, seed: number, overrides: PlanOverrides): Plan
         !operations.includes("edgeCases") ||
         operations.includes("members") ||
         reliesOnMembership(faults),
+      leaseCheckpointIntervalMs: root.fork("lease checkpoints").pick([undefined, 1000, 3000]),
       keysPerStep: root.fork("slices").pick([1, 2, 512]),
       ...(quotaBytes > 0 ? { autoMaintenance: "on", quotaBackendBytes: quotaBytes } : {}),
       consistencyCheckMs: root.fork("agreement").pick(isLong ? [10_000] : [50, 1000, 10_000]),

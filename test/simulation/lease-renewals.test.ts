@@ -1,0 +1,100 @@
+// Renewals must depend neither on the disk nor on apply, and a revoked lease must use no memory.
+// @isolate
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+import { Api } from "../../src/api/api.ts";
+import { silentLogger } from "../../src/base/log.ts";
+import type { Member } from "../../src/server/member/member.ts";
+import {
+  decodeLeaseKeepAliveResponse,
+  encodeLeaseKeepAliveRequest,
+  encodeLeaseRevokeRequest,
+} from "../../src/wire/generated/messages/rpc-lease.ts";
+import { Paths } from "../../src/wire/generated/services.ts";
+import { RequestField } from "../../src/wire/internal-raft-request.ts";
+import { SmallCluster } from "./small-cluster.ts";
+import { FakeStream } from "./watch/fake-call.ts";
+
+const TTL_SECONDS = 10;
+
+function clusterWithLeases(size: number): SmallCluster {
+  const cluster = SmallCluster.started(1, size);
+  for (const id of [1n, 2n]) cluster.grant(cluster.leader!, id, TTL_SECONDS);
+  assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
+  return cluster;
+}
+
+/** Starts a renewal, and runs for 40 ms. Returns a live array of the TTLs in the responses. */
+function renew(cluster: SmallCluster, member: Member, id: bigint): number[] {
+  const ttls: number[] = [];
+  const method = new Api(member, silentLogger).methods.get(Paths.Lease.LeaseKeepAlive);
+  assert.ok(method?.kind === "bidi-stream");
+  const call = new FakeStream((bytes) => ttls.push(decodeLeaseKeepAliveResponse(bytes).ttl));
+  const request = encodeLeaseKeepAliveRequest({ id });
+  method.open(call).onMessage(request, 0, request.length);
+  cluster.world.runFor(40);
+  return ttls;
+}
+
+function revoke(member: Member, id: bigint): void {
+  const waiter = { settle() {}, fail: assert.ifError };
+  member.admission.writeInternal(
+    RequestField.LeaseRevoke,
+    encodeLeaseRevokeRequest({ id }),
+    waiter,
+  );
+}
+
+test("late renewals write nothing to the log", () => {
+  const cluster = clusterWithLeases(1);
+  const leader = cluster.leader!;
+  cluster.world.runFor(500);
+  const { commitIndex } = leader.status;
+  for (let round = 0; round < 40; round++) {
+    cluster.world.runFor(9000);
+    for (const id of [1n, 2n]) assert.deepEqual(renew(cluster, leader, id), [TTL_SECONDS]);
+  }
+  assert.equal(leader.status.commitIndex, commitIndex);
+});
+
+for (const role of ["leader", "follower"] as const) {
+  test(`a renewal at the ${role} waits for the leader's disk only if the lease was revoked`, () => {
+    const cluster = clusterWithLeases(3);
+    const leader = cluster.leader!;
+    const follower = cluster.running.find((member) => member !== leader)!;
+    const member = { leader, follower }[role];
+    const { disk } = cluster.world.machine(BigInt(cluster.numberOf(leader)));
+    disk.hang();
+    revoke(follower, 2n);
+    assert.ok(cluster.until(() => leader.status.commitIndex > leader.status.appliedIndex));
+    assert.deepEqual(renew(cluster, member, 1n), [TTL_SECONDS]);
+    const ttls = renew(cluster, member, 2n);
+    assert.deepEqual(ttls, []);
+    disk.resume();
+    cluster.world.runFor(500);
+    assert.deepEqual(ttls, [0]);
+  });
+}
+
+test("the leader does not keep revoked leases in memory", async () => {
+  const cluster = SmallCluster.started(1, 1);
+  const leader = cluster.leader!;
+  const ids = Array.from({ length: 4000 }, (_, at) => BigInt(at + 1));
+  for (const id of ids) cluster.grant(leader, id, 86_400);
+  assert.ok(cluster.awaitResponses());
+  const references = Array.from(leader.state.leases.all(), (lease) => new WeakRef(lease));
+  for (const id of ids) revoke(leader, id);
+  assert.ok(cluster.until(() => leader.state.leases.count === 0));
+  // A WeakRef keeps its target until the end of the event-loop iteration that created it.
+  await setImmediate();
+  setFlagsFromString("--expose-gc");
+  runInNewContext("gc")();
+  const keptCount = references.filter((reference) => reference.deref() !== undefined).length;
+  // Timers are purged in batches of 1,000.
+  assert.ok(keptCount <= 1000, `${keptCount} revoked leases are still in memory`);
+  assert.ok(leader.leaseClock.isPrimary);
+});
