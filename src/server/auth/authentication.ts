@@ -178,7 +178,10 @@ export class Authentication implements AuthStoreListener {
     const { leases, permissions } = this.#deps.state;
     const authInfo = this.identify(call);
     if (authInfo instanceof RpcError) return authInfo;
-    return this.checkUser(authInfo) ?? permissions.checkLease(authInfo, leases.find(lease));
+    if (authInfo.username === "") return Errors.UserEmpty;
+    // Not `checkUser`: a stream cannot replace its JWT, so any change to another user would end
+    // renewals that etcd continues to accept.
+    return permissions.checkLease(authInfo, leases.find(lease));
   }
 
   /** Hashes a new password. The result is base64, as requests carry it. */

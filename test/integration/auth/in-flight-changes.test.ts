@@ -83,6 +83,21 @@ test("any change to the auth store invalidates the JWTs that were issued before 
   assert.equal(fixture.put("ann", "a"), INVALID);
 });
 
+test("as in etcd, root's renewals continue with a JWT from before another user changed", () => {
+  const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
+  const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, tokens } });
+  fixture.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: 7n, ttl: 500 }));
+  assert.equal(fixture.put("root", "a", { lease: 7n }), "");
+  const calls = ["root", "ann"].map((user) => new FakeStream(() => {}, fixture.metadata(user)));
+  fixture.mustCall("root", Auth.UserChangePassword, changePassword("ann", "other"));
+  for (const call of calls) {
+    fixture.served.open(Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, 7), 0, 2);
+  }
+  fixture.run(100);
+  const errors = calls.map(({ error }) => error?.message);
+  assert.deepEqual(errors, [undefined, "etcdserver: revision of auth store is old"]);
+});
+
 test("a JWT with a newer auth revision than the restored cluster's must be renewed", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
   const options = { auth: { ...DEFAULT_AUTH, tokens } };
