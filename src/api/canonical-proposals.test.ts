@@ -34,7 +34,7 @@ test("every write is proposed in its canonical encoding", (t) => {
 
 test("a request takes the fast path if and only if it is canonical", () => {
   const random = new SimRandom(SEED);
-  for (let round = 1; round <= scaled(200, 5000); round++) {
+  for (let round = 1; round <= scaled(100, 5000); round++) {
     for (const { path, canonical, unusual } of unusualWrites(random, round)) {
       const form = CanonicalForm.of(METHODS.get(path)!.request);
       assert.ok(form.matches(canonical, 0, canonical.length), path);

@@ -14,8 +14,8 @@
 // cluster/membership.ts checks and proposes.
 //
 // All of this runs before an entry is proposed and never at apply time, because it depends on
-// per-member settings and load. Admitting a canonical request allocates nothing unless caller limits
-// (--connection-limits, --user-limits) or prefix quotas are configured.
+// per-member settings and load. Admitting a canonical request allocates nothing unless caller
+// limits (--connection-limits, --user-limits) or prefix quotas are configured.
 
 import type { TaskScope } from "../../io/task.ts";
 import { requestCostBytes } from "../../state/apply.ts";

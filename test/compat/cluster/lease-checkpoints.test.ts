@@ -9,7 +9,8 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
-import { OUR_ETCD } from "../../support/member-process.ts";
+import { InProcessMember } from "../../integration/security/in-process-member.ts";
+import { identityFlags, OUR_ETCD } from "../../support/member-process.ts";
 import { ProcessCluster } from "../../support/process-cluster.ts";
 import { atIntervals, until } from "../../support/until.ts";
 
@@ -18,11 +19,19 @@ const HEALTHY_WITHIN_MS = 60_000;
 test("etcd 3.7 and 3.6 apply our leader's lease checkpoints as no-ops", async () => {
   const root = mkdtempSync(join(tmpdir(), "quorate-checkpoints-"));
   const programs = [OUR_ETCD, stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
-  const cluster = await ProcessCluster.create(root, programs);
+  const cluster = await ProcessCluster.create(root, programs, { peerLinks: "direct" });
   const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));
+  let inProcess: InProcessMember | undefined;
   try {
     for (const member of cluster.members) member.start(["--election-timeout=3000"]);
     await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+    // The interval has no flag, so our member continues in this process.
+    const first = cluster.members[0]!;
+    await first.stop("SIGTERM");
+    const flags = identityFlags({ ...first.config, clientUrl: `http://${first.endpoint}` });
+    inProcess = await InProcessMember.start([...flags, "--election-timeout=3000"], {
+      leaseCheckpointIntervalMs: 1000,
+    });
     const [ours, ...others] = clients as [Client, Client, Client];
     const ourId = (await ours.maintenance.status({})).header!.memberId;
     for (const { maintenance } of others) {
@@ -31,12 +40,12 @@ test("etcd 3.7 and 3.6 apply our leader's lease checkpoints as no-ops", async ()
     }
     const { members } = await ours.cluster.memberList({ linearizable: true });
 
-    // After half of the TTL without a renewal, the leader checkpoints the remaining TTL. The next
+    // Within two intervals without a renewal, the leader checkpoints the remaining TTL. The next
     // renewal must then append a raft entry that resets the checkpoint.
     const { id } = await ours.lease.leaseGrant({ ttl: 16 });
-    const isPastHalf = async (): Promise<boolean> =>
-      (await ours.lease.leaseTimeToLive({ id })).ttl < 7;
-    await until(isPastHalf, { ...atIntervals, what: "half of the TTL to pass" });
+    const isCheckpointed = async (): Promise<boolean> =>
+      (await ours.lease.leaseTimeToLive({ id })).ttl < 13;
+    await until(isCheckpointed, { ...atIntervals, what: "three intervals to pass" });
     const { raftIndex } = await ours.maintenance.status({});
     assert.equal((await ours.lease.leaseKeepAliveOnce(id)).ttl, 16);
     assert.ok(
@@ -50,6 +59,7 @@ test("etcd 3.7 and 3.6 apply our leader's lease checkpoints as no-ops", async ()
     }
   } finally {
     for (const client of clients) client.close();
+    await inProcess?.stop();
     await cluster.close();
     rmSync(root, { recursive: true, force: true });
   }

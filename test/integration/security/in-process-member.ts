@@ -5,6 +5,7 @@ import { type LoadedConfig, loadConfig, StartupAborted } from "../../../src/daem
 import { type RunningMember, start } from "../../../src/daemon/start.ts";
 import type { Disk } from "../../../src/io/io.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
+import type { TestOptions } from "../../../src/server/options.ts";
 import { type LogLine, recordingLogger } from "../../support/recording-logger.ts";
 
 export class InProcessMember {
@@ -20,18 +21,24 @@ export class InProcessMember {
    * Resolves when the member serves clients.
    * @throws Error with the last log line if startup fails
    */
-  static async start(args: readonly string[]): Promise<InProcessMember> {
+  static async start(
+    args: readonly string[],
+    overrides: TestOptions = {},
+  ): Promise<InProcessMember> {
     const lines: LogLine[] = [];
     const disk = new NodeDisk();
     const loaded = await load(args, disk, lines);
-    const running = await start(loaded, {
-      disk,
-      onLoading() {},
-      onAwaitingQuorum() {},
-      onReady() {},
-      onRemoved() {},
-      onFailed() {},
-    });
+    const running = await start(
+      { ...loaded, config: { ...loaded.config, ...overrides } },
+      {
+        disk,
+        onLoading() {},
+        onAwaitingQuorum() {},
+        onReady() {},
+        onRemoved() {},
+        onFailed() {},
+      },
+    );
     return new InProcessMember(lines, running);
   }
 
