@@ -130,13 +130,15 @@ test("an invalid compare is rejected with the part that was parsed", async () =>
   }
 });
 
-test("an invalid operator exits like etcdctl's panic", async () => {
+test("an unknown operator is rejected", async () => {
   const equal = await txn('value("k") == "v"\n\n\n\n');
-  assert.deepEqual([equal.code, equal.calls.length], [2, 0]);
-  assert.match(equal.err, /^panic: Unknown result op\n\ngoroutine 1 \[running\]:\n/);
-  const lease = await txn('lease("k") = "0"\n\n\n\n');
-  assert.equal(lease.code, 2);
-  assert.match(lease.err, /^panic: bad value\n/);
+  assert.deepEqual([equal.code, equal.calls.length], [3, 0]);
+  assert.match(equal.err, /^Error: malformed comparison: .*unknown operator ==/);
+});
+
+test("a lease comparison takes a hexadecimal ID", async () => {
+  const [compare] = (await requestOf('lease("k") = "694d7a1b2c3d4e5f"\n\n\n\n')).compare;
+  assert.deepEqual([compare?.target, compare?.lease], [CompareTarget.LEASE, 0x694d7a1b2c3d4e5fn]);
 });
 
 test("invalid requests in a transaction are rejected", async () => {

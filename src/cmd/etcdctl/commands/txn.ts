@@ -51,7 +51,7 @@ async function readTxn(deps: CtlDeps, isInteractive: boolean): Promise<TxnReques
     if (isInteractive) deps.console.out(`${text}\n`);
   };
   prompt("compares:");
-  const compare = await readBlock(deps, (line) => parseCompare(deps, line));
+  const compare = await readBlock(deps, parseCompare);
   prompt("success requests (get, put, del):");
   const success = await readBlock(deps, (line) => parseOperation(deps, line));
   prompt("failure requests (get, put, del):");
@@ -138,15 +138,6 @@ function invalid(text: string): Exit {
   return new Exit(ExitCode.InvalidInput, text);
 }
 
-/**
- * Some invalid comparisons pass validation in etcd's etcdctl and then make it panic. This
- * reproduces the panic's output and Go's exit code for a panic, 2.
- */
-function panic(deps: CtlDeps, text: string): Exit {
-  deps.console.err(`panic: ${text}\n\ngoroutine 1 [running]:\n`);
-  return new Exit(2);
-}
-
 const RESULT_BY_OPERATOR: Readonly<Record<string, CompareResult>> = {
   "=": CompareResult.EQUAL,
   "!=": CompareResult.NOT_EQUAL,
@@ -199,7 +190,7 @@ function scanCompare(text: string): ScannedCompare {
 }
 
 /** @throws Exit */
-function parseCompare(deps: CtlDeps, line: string): CompareInit {
+function parseCompare(line: string): CompareInit {
   const open = line.indexOf("(");
   if (open < 0) throw invalid(`malformed comparison: ${line}`);
   const name = line.slice(0, open);
@@ -213,15 +204,19 @@ function parseCompare(deps: CtlDeps, line: string): CompareInit {
     throw invalid(`malformed comparison: ${line} (unknown target ${name})`);
   }
   const result = RESULT_BY_OPERATOR[operator];
-  const parseNumber = (): number => Number(parseInt64(Buffer.from(value).toString()));
-  const number =
-    target === CompareTarget.VALUE || target === CompareTarget.LEASE
-      ? 0
-      : parseOrExit(parseNumber, () => invalid(`invalid txn compare request: ${line}`));
-  if (result === undefined) throw panic(deps, "Unknown result op");
-  // etcd's client library accepts only a number in a lease comparison, but etcd's etcdctl always
-  // passes it a string, so every lease comparison panics.
-  if (target === CompareTarget.LEASE) throw panic(deps, "bad value");
+  // Lease IDs are hexadecimal, as in all other commands (etcd #21422).
+  const base = target === CompareTarget.LEASE ? 16 : 10;
+  const parseInteger = (): bigint => parseInt64(Buffer.from(value).toString(), base);
+  const integer =
+    target === CompareTarget.VALUE
+      ? 0n
+      : parseOrExit(parseInteger, () => invalid(`invalid txn compare request: ${line}`));
+  if (result === undefined) {
+    throw invalid(
+      `malformed comparison: ${line} (unknown operator ${operator}; use =, !=, < or >)`,
+    );
+  }
+  const number = Number(integer);
   return {
     key,
     result,
@@ -230,6 +225,7 @@ function parseCompare(deps: CtlDeps, line: string): CompareInit {
     createRevision: target === CompareTarget.CREATE ? number : undefined,
     modRevision: target === CompareTarget.MOD ? number : undefined,
     value: target === CompareTarget.VALUE ? value : undefined,
+    lease: target === CompareTarget.LEASE ? integer : undefined,
   };
 }
 
