@@ -116,6 +116,10 @@ export class MemoryConsole implements Console {
     this.#parts.push(Buffer.from(toBytes(output)));
   }
 
+  async outAsync(output: readonly OutputChunk[]): Promise<void> {
+    this.out(output);
+  }
+
   err(text: string): void {
     this.errors += Buffer.from(toBytes(text)).toString();
   }

@@ -252,7 +252,8 @@ class SharedStream {
   }
 }
 
-function estimateResponseBytes({ events }: WatchResponse): number {
+/** Returns the memory that a decoded response retains. */
+export function estimateResponseBytes({ events }: WatchResponse): number {
   let bytes = RESPONSE_OVERHEAD_BYTES;
   for (const { kv, prevKv } of events) {
     bytes += EVENT_OVERHEAD_BYTES + (kv?.key.length ?? 0) + (kv?.value.length ?? 0);

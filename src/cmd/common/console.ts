@@ -1,7 +1,7 @@
-// Standard input, output and error for commands. Output is synchronous, and we use file descriptors
-// directly because loading Node's stream classes would slow down startup.
+// Standard input, output and error for commands. Most output is synchronous. We use file
+// descriptors directly because loading Node's stream classes would slow down startup.
 
-import { writeSync } from "node:fs";
+import { write, writeSync } from "node:fs";
 import { bytesOf, byteText } from "../../cli/byte-text.ts";
 
 /**
@@ -32,6 +32,8 @@ function escapeControls(text: string): string {
 
 export interface Console {
   out(output: OutputChunk | readonly OutputChunk[]): void;
+  /** Like `out`, but a full pipe does not block the event loop. Calls are written in order. */
+  outAsync(output: readonly OutputChunk[]): Promise<void>;
   err(text: string): void;
   /** Returns the next line, including its newline. At EOF, returns any remaining text, then "". */
   readLine(): Promise<string>;
@@ -65,6 +67,19 @@ function writeAll(descriptor: number, bytes: Uint8Array): void {
       if (code !== "EAGAIN") throw error;
       sleepBeforeRetry();
     }
+  }
+}
+
+async function writeAllAsync(descriptor: number, bytes: Uint8Array): Promise<void> {
+  for (let at = 0; at < bytes.length; ) {
+    at += await new Promise<number>((resolve, reject) => {
+      write(descriptor, bytes, at, (error, count) => {
+        if (error === null) resolve(count);
+        else if (error.code === "EPIPE") process.exit(BROKEN_PIPE_EXIT_CODE);
+        else if (error.code === "EAGAIN") setTimeout(resolve, RETRY_MS, 0);
+        else reject(error);
+      });
+    });
   }
 }
 
@@ -135,8 +150,13 @@ function isTerminal(descriptor: number): boolean {
 
 export function processConsole(): Console {
   const input = new Input();
+  let written = Promise.resolve();
   return {
     out: (output) => writeAll(1, toBytes(output)),
+    outAsync(output) {
+      written = written.then(() => writeAllAsync(1, toBytes(output)));
+      return written;
+    },
     err: (text) => writeAll(2, toBytes(text)),
     readLine: () => input.line(),
     readAll: () => input.rest(),

@@ -13,6 +13,7 @@ function terminal(isStderrTerminal: boolean): { console: Console; text: () => st
     readLine: async () => "",
     readAll: async () => new Uint8Array(0),
     isInputTerminal: false,
+    outAsync: async () => {},
     isOutputTerminal: true,
     isStderrTerminal,
   };

@@ -3,9 +3,14 @@
 //   initial sync   paginated range at revision R ─► one put per key
 //   updates        watch from R + 1              ─► one transaction per revision
 //
+// The pages and the watch are both read from the beginning, as fast as the source sends them,
+// because the source may be compacted long before a slow destination has caught up.
+//
 // A revision with more than --max-txn-ops changes is split into several transactions, so it is not
 // applied atomically.
 
+import { CONTROL_PREFIX } from "../../../base/control-prefix.ts";
+import { latin1 } from "../../../base/latin1.ts";
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
@@ -14,15 +19,22 @@ import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { keyAfter, prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
+import { estimateResponseBytes } from "../../../client/rpc/shared-watch.ts";
 import { Watcher } from "../../../client/rpc/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
 import { type Event, EventType } from "../../../wire/generated/messages/kv.ts";
+import type { RangeResponse } from "../../../wire/generated/messages/rpc-kv.ts";
 import type { RequestOpInit } from "../../../wire/generated/messages/rpc-txn.ts";
+import type { WatchResponse } from "../../../wire/generated/messages/rpc-watch.ts";
 import { badArguments, Exit, ExitCode, onlyArgument } from "../../common/exit.ts";
+import { readAhead } from "../../common/read-ahead.ts";
 import { type CtlSession, logLine, tlsOptions, userAndPassword } from "../session/ctl-session.ts";
 
 /** Keys per request. */
 const PAGE_KEYS = 1000;
+
+/** The estimated memory of a decoded key-value pair, without its bytes. */
+const PAIR_OVERHEAD_BYTES = 256;
 
 /** Interval between progress reports. */
 const REPORT_MS = 30_000;
@@ -96,6 +108,17 @@ function renamer(flags: MirrorFlags): (key: Uint8Array) => Uint8Array {
   return (key) => Buffer.concat([to, key.subarray(from.length)]);
 }
 
+function estimatePageBytes({ kvs }: RangeResponse): number {
+  return kvs.reduce(
+    (sum, { key, value }) => sum + PAIR_OVERHEAD_BYTES + key.length + value.length,
+    0,
+  );
+}
+
+function isControlKey(key: Uint8Array): boolean {
+  return latin1(key.subarray(0, CONTROL_PREFIX.length)) === CONTROL_PREFIX;
+}
+
 class Mirror {
   copiedKeyCount = 0;
   isStopped = false;
@@ -117,29 +140,56 @@ class Mirror {
     this.#maxTxnOps = Math.max(1, Number(flags.maxTxnOps.value));
   }
 
-  /** Copies the existing keys. Returns the revision at which they were read. */
-  async copy(): Promise<number> {
-    const kv = new Kv(this.#source);
-    let { key } = this.#range;
-    let revision = 0;
-    for (;;) {
-      const request = { ...this.#range, key, limit: PAGE_KEYS, revision };
-      const page = await kv.range(request);
-      revision ||= page.header?.revision ?? 0;
-      for (const pair of page.kvs) {
-        await this.#destination.put({ key: this.#rename(pair.key), value: pair.value });
+  /** Copies the existing keys, then replicates their changes. @throws Exit when the watch ends */
+  async copyAndFollow(): Promise<never> {
+    const first = await new Kv(this.#source).range({ ...this.#range, limit: PAGE_KEYS });
+    const revision = first.header?.revision ?? 0;
+    const changes = this.#watch(revision + 1);
+    for await (const page of readAhead(this.#pages(first, revision), estimatePageBytes)) {
+      for (const { key, value } of page.kvs) {
+        if (!this.#isMirrored(key)) continue;
+        await this.#destination.put({ key: this.#rename(key), value });
         this.copiedKeyCount++;
       }
-      const last = page.kvs.at(-1);
-      if (!page.more || last === undefined) return revision;
-      key = keyAfter(last.key);
     }
+    return this.#replicate(changes);
   }
 
   /** Replicates all changes starting at `startRevision`. @throws Exit when the watch ends */
-  async follow(startRevision: number): Promise<never> {
+  follow(startRevision: number): Promise<never> {
+    return this.#replicate(this.#watch(startRevision));
+  }
+
+  async *#pages(first: RangeResponse, revision: number): AsyncGenerator<RangeResponse> {
+    const kv = new Kv(this.#source);
+    for (let page = first; ; ) {
+      yield page;
+      const last = page.kvs.at(-1);
+      if (!page.more || last === undefined) return;
+      page = await kv.range({
+        ...this.#range,
+        key: keyAfter(last.key),
+        limit: PAGE_KEYS,
+        revision,
+      });
+    }
+  }
+
+  #watch(startRevision: number): AsyncIterable<WatchResponse> {
     const watcher = new Watcher(this.#source, { ...this.#range, startRevision });
-    for await (const response of watcher) {
+    return readAhead(watcher, estimateResponseBytes);
+  }
+
+  /**
+   * The source's quotas and throttles are copied only if --prefix selects them, because they could
+   * reject the mirror's own writes, and only root may write them.
+   */
+  #isMirrored(key: Uint8Array): boolean {
+    return !isControlKey(key) || isControlKey(this.#range.key);
+  }
+
+  async #replicate(changes: AsyncIterable<WatchResponse>): Promise<never> {
+    for await (const response of changes) {
       if (response.canceled) {
         const text =
           response.compactRevision > 0 ? Errors.Compacted.message : response.cancelReason;
@@ -151,7 +201,9 @@ class Mirror {
         let end = at + 1;
         while (response.events[end]?.kv?.modRevision === revision && end < response.events.length)
           end++;
-        await this.#apply(response.events.slice(at, end));
+        await this.#apply(
+          response.events.slice(at, end).filter(({ kv }) => kv && this.#isMirrored(kv.key)),
+        );
         at = end;
       }
     }
@@ -201,8 +253,8 @@ The number of keys copied so far is printed every 30 seconds.`,
       const mirror = new Mirror(await session.client(), destination, flags);
       reportPeriodically(session, mirror);
       try {
-        const skipsSync = skipsInitialSync(flags);
-        await mirror.follow(skipsSync ? Number(flags.rev.value) : (await mirror.copy()) + 1);
+        if (skipsInitialSync(flags)) await mirror.follow(Number(flags.rev.value));
+        else await mirror.copyAndFollow();
       } catch (error) {
         throw error instanceof Exit ? error : new Exit(ExitCode.Error, errorText(error));
       } finally {

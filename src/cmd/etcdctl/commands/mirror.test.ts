@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type FakeSetup, type RunResult, run } from "../../../../test/support/fake-etcdctl.ts";
+import { until } from "../../../../test/support/until.ts";
 import { bytes, text } from "../../../client/rpc/bytes.ts";
 import {
   decodePutRequest,
@@ -98,4 +99,37 @@ test("the destination may be a list of endpoints", async () => {
   const ran = await run(["make-mirror", "--prefix=src/", "b:1,c:2"], source);
   assert.deepEqual(ran.options[0]?.endpoints, ["b:1", "c:2"]);
   assert.deepEqual(keysPut(ran), ["src/1", "src/2"]);
+});
+
+test("the mirror reads all pages and changes while the destination is blocked", async () => {
+  let pageCount = 0;
+  let hasReadChanges = false;
+  const ran = await run(["make-mirror", "b:1"], {
+    async respond(call) {
+      if (call.path.endsWith("/Range")) pageCount++;
+      else await until(() => pageCount === 2 && hasReadChanges);
+      return source.respond!(call);
+    },
+    *stream() {
+      yield encodeWatchResponse({ created: true });
+      yield encodeWatchResponse({ events: changes });
+      hasReadChanges = true;
+      yield encodeWatchResponse({ canceled: true });
+    },
+  });
+  assert.deepEqual(keysPut(ran), ["src/1", "src/2"]);
+  assert.equal(transactions(ran).length, 2);
+});
+
+test("quotas and throttles are mirrored only if --prefix selects them", async () => {
+  const kv = { key: bytes("quorate.io/x"), value: bytes("1"), modRevision: 2 };
+  const setup: FakeSetup = {
+    respond: ({ path }) => encodeRangeResponse(path.endsWith("/Range") ? { kvs: [kv] } : {}),
+    stream: () => [{ events: [{ kv }] }, { canceled: true }].map(encodeWatchResponse),
+  };
+  const all = await run(["make-mirror", "b:1"], setup);
+  assert.deepEqual([keysPut(all), transactions(all)], [[], []]);
+  const selected = await run(["make-mirror", "--prefix=quorate.io/", "b:1"], setup);
+  assert.deepEqual(keysPut(selected), ["quorate.io/x"]);
+  assert.deepEqual(transactions(selected), [["put quorate.io/x 1"]]);
 });

@@ -1,6 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, type RunResult, run } from "../../../../test/support/fake-etcdctl.ts";
+import {
+  type FakeSetup,
+  MemoryConsole,
+  type RunResult,
+  run,
+} from "../../../../test/support/fake-etcdctl.ts";
+import { until } from "../../../../test/support/until.ts";
 import { bytes, text } from "../../../client/rpc/bytes.ts";
 import {
   decodeWatchRequest,
@@ -144,4 +150,20 @@ test("interactive: invalid lines are reported, and the input can end", async () 
   }
   const flag = await run(["watch", "-i"], { stdin: "watch --nosuch w1\n" });
   assert.deepEqual([flag.code, flag.err], [128, "Error: unknown flag: --nosuch\n"]);
+});
+
+test("watch keeps receiving events while its output is blocked", async (t) => {
+  let hasReadAll = false;
+  const { mock } = t.mock.method(MemoryConsole.prototype, "outAsync", () =>
+    until(() => hasReadAll),
+  );
+  await run(["watch", "k"], {
+    *stream() {
+      for (const modRevision of [2, 3])
+        yield encodeWatchResponse({ events: [{ kv: { modRevision } }] });
+      hasReadAll = true;
+      yield encodeWatchResponse({ canceled: true });
+    },
+  });
+  assert.equal(mock.callCount(), 3);
 });

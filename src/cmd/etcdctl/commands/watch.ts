@@ -8,6 +8,7 @@ import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import { prefixEnd, SMALLEST_KEY } from "../../../client/rpc/key-range.ts";
+import { estimateResponseBytes } from "../../../client/rpc/shared-watch.ts";
 import type { WatchCreate } from "../../../client/rpc/watch.ts";
 import { Watcher } from "../../../client/rpc/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
@@ -29,9 +30,11 @@ import {
   keyValueFields,
   keyValueLines,
   messageJson,
+  render,
   type Style,
   type View,
 } from "../../common/printers.ts";
+import { readAhead } from "../../common/read-ahead.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
 import { splitWords } from "./txn.ts";
 
@@ -68,11 +71,11 @@ async function follow(
   watcher: Watcher,
   program: readonly string[],
 ): Promise<void> {
-  for (let next = await watcher.next(); next !== undefined; next = await watcher.next()) {
+  for await (const next of readAhead(watcher, estimateResponseBytes)) {
     if (next.canceled) session.console.err(`watch was canceled (${cancelText(next)})\n`);
     // etcd prints this line in every output format.
-    if (isProgress(next)) session.print(`progress notify: ${next.header?.revision ?? 0}\n`);
-    session.show(watchView(next));
+    const progress = isProgress(next) ? `progress notify: ${next.header?.revision ?? 0}\n` : "";
+    await session.console.outAsync([progress, ...render(watchView(next), session.style())]);
     if (program.length > 0) await runForEvents(session, next, program);
   }
 }
