@@ -21,8 +21,6 @@ import {
 } from "./servers.ts";
 
 interface Status {
-  readonly leader: string;
-  readonly memberId: string;
   readonly appliedIndex: number;
   readonly term: number;
 }
@@ -129,10 +127,7 @@ export class BenchCluster {
 
   /** Returns a member's metrics in Prometheus' text format. See `sumMetric`. */
   async metrics(index: number): Promise<string> {
-    const member = this.members[index]!;
-    if (member.endpoint.startsWith("https:")) return (await member.probe("/metrics")).body;
-    const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
-    return (await fetch(`http://${member.endpoint}/metrics`, { signal })).text();
+    return (await this.members[index]!.probe("/metrics")).body;
   }
 
   /** Returns the cumulative user and system CPU time of all running members. */
@@ -156,23 +151,19 @@ export class BenchCluster {
       body: "{}",
       signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
     });
-    const status = (await response.json()) as Record<string, string> & {
-      header: Record<string, string>;
-    };
+    const status = (await response.json()) as Record<string, string>;
     return {
-      leader: status["leader"] ?? "0",
-      memberId: status.header["member_id"]!,
       appliedIndex: Number(status["raftAppliedIndex"] ?? 0),
       term: Number(status["raftTerm"] ?? 0),
     };
   }
 
   async leaderIndex(): Promise<number> {
-    for (const index of this.members.keys()) {
-      const { leader, memberId } = await this.status(index);
-      if (leader === memberId) return index;
-    }
-    throw new Error("the cluster has no leader");
+    return this.members.indexOf(await this.#cluster.leader());
+  }
+
+  makeLeader(index: number): Promise<void> {
+    return this.#cluster.makeLeader(this.members[index]!);
   }
 
   async stop(): Promise<void> {

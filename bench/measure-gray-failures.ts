@@ -17,7 +17,6 @@ import {
   pausedProcess,
   slowDisk,
 } from "../test/support/host-faults.ts";
-import type { BenchCluster } from "./cluster-servers.ts";
 import { FaultyCluster } from "./gray-faults.ts";
 import { median } from "./loads.ts";
 import { BASELINE_MS, evaluateRecovery, type Put, type Recovery } from "./recovery.ts";
@@ -170,7 +169,7 @@ async function runRound(
 ): Promise<Recovery> {
   const { cluster } = faulty;
   const leader = role === "leader" ? 0 : 1;
-  await moveLeader(cluster, leader);
+  await cluster.makeLeader(leader);
   const load = await startBackgroundProcess(tools.load, [
     "paced",
     `--endpoint=${cluster.endpoints.join()}`,
@@ -196,14 +195,6 @@ async function runRound(
   const recovery = evaluateRecovery(puts, period);
   printRound(cluster.kind, recovery, puts);
   return recovery;
-}
-
-async function moveLeader(cluster: BenchCluster, to: number): Promise<void> {
-  const from = await cluster.leaderIndex();
-  if (from === to) return;
-  const client = cluster.members[from]!.connect();
-  const targetID = cluster.members[to]!.config.id;
-  await client.maintenance.moveLeader({ targetID }).finally(() => client.close());
 }
 
 const FIELDS = Object.keys(METRICS) as (keyof Recovery)[];

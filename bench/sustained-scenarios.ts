@@ -3,6 +3,7 @@
 
 import { rmSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
+import { eventually } from "../test/support/until.ts";
 import { type BenchCluster, sumMetric } from "./cluster-servers.ts";
 import { median } from "./loads.ts";
 import { round, type Target } from "./rows.ts";
@@ -419,9 +420,6 @@ async function measureReplacement(loaded: LoadedCluster, settings: Settings): Pr
 type Replacement = Record<"tookSeconds" | "snapshots" | "rate", number>;
 
 const POLL_MS = 500;
-/** Membership changes are rejected until the members have been connected for five seconds. */
-const MEMBERSHIP_TIMEOUT_MS = 30_000;
-
 async function replaceMember(
   cluster: BenchCluster,
   index: number,
@@ -434,9 +432,10 @@ async function replaceMember(
   rmSync(dataDir, { recursive: true });
   const client = cluster.members[others[0]!]!.connect();
   try {
-    await retry(() => client.cluster.memberRemove({ id }));
+    // Membership changes are rejected until the members have been connected for five seconds.
+    await eventually(() => client.cluster.memberRemove({ id }));
     const peerURLs = [`http://127.0.0.1:${proxyPort}`];
-    await retry(() => client.cluster.memberAdd({ peerURLs, isLearner: true }));
+    await eventually(() => client.cluster.memberAdd({ peerURLs, isLearner: true }));
   } finally {
     client.close();
   }
@@ -466,17 +465,6 @@ async function replaceMember(
     snapshots: after.snapshots - before.snapshots,
     rate: (after.updates - before.updates) / seconds,
   };
-}
-
-async function retry(request: () => Promise<unknown>): Promise<void> {
-  for (const endMs = performance.now() + MEMBERSHIP_TIMEOUT_MS; ; await sleep(POLL_MS)) {
-    try {
-      await request();
-      return;
-    } catch (error) {
-      if (performance.now() > endMs) throw error;
-    }
-  }
 }
 
 async function measureLarge(loaded: LoadedCluster, settings: Settings): Promise<Outcome> {

@@ -73,9 +73,8 @@ async function untilHealed(): Promise<Map<string, bigint>> {
 }
 
 async function checkData(): Promise<void> {
-  const { header } = await clients[0]!.kv.put({ key: bytes("barrier") });
-  const hashes = new Set<number>();
-  for (const { kv, maintenance } of clients) {
+  await clients[0]!.kv.put({ key: bytes("barrier") });
+  for (const { kv } of clients) {
     const { kvs } = await kv.range({
       key: bytes("load/"),
       rangeEnd: bytes("load0"),
@@ -86,9 +85,8 @@ async function checkData(): Promise<void> {
       acknowledged.filter((key) => !keys.has(key)),
       [],
     );
-    hashes.add((await maintenance.hashKV({ revision: header!.revision })).hash);
   }
-  assert.equal(hashes.size, 1);
+  await cluster.assertEqual();
   console.log(`all members have the ${acknowledged.length} acknowledged writes and equal HashKVs`);
 }
 

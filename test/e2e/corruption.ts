@@ -99,9 +99,7 @@ function corrupt(): string {
 async function injectFault(): Promise<void> {
   if (random.oneIn(4)) {
     await victim.untilHealthy(TIMEOUT_MS);
-    // Only the leader accepts this request.
-    const request = { targetID: victim.config.id };
-    await Promise.allSettled(clients.map(({ maintenance }) => maintenance.moveLeader(request)));
+    await cluster.makeLeader(victim);
   }
   const whileRunning = random.oneIn(2);
   if (!whileRunning) await victim.stop("SIGTERM");

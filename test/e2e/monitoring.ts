@@ -133,9 +133,8 @@ async function fillStore(): Promise<void> {
 
 /** Returns the members with the leader first. */
 async function leaderFirst(): Promise<ClusterMember[]> {
-  const { leader } = await client.maintenance.status({});
-  const rank = ({ config }: ClusterMember): number => Number(config.id !== leader);
-  return [...cluster.members].sort((a, b) => rank(a) - rank(b));
+  const leader = await cluster.leader();
+  return [leader, ...cluster.members.filter((member) => member !== leader)];
 }
 
 /** Writes new keys until `stop`, at a rate that would fill the quota in a few hours. */
@@ -193,11 +192,8 @@ async function slowRequests(member: ClusterMember): Promise<void> {
 
 async function changeLeaders(): Promise<void> {
   await untilFiring("EtcdFrequentLeaderChanges", "the leader changes repeatedly", async () => {
-    const [leader, next] = await leaderFirst();
-    const direct = new Client({ endpoints: [leader!.endpoint] });
-    await direct.maintenance
-      .moveLeader({ targetID: next!.config.id })
-      .finally(() => direct.close());
+    const [, next] = await leaderFirst();
+    await cluster.makeLeader(next!);
     await sleep(1000);
   });
 }

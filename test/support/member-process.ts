@@ -58,7 +58,7 @@ export function memberFlags(dataDir: string, ports: Ports, usesDiscovery = false
   ];
 }
 
-interface ProcessOptions {
+export interface ProcessOptions {
   /** The binary and its arguments. */
   readonly command: readonly string[];
   /** Where the member serves clients. */
@@ -68,6 +68,8 @@ interface ProcessOptions {
   /** Default: `BARE_ENVIRONMENT`. */
   readonly env?: typeof BARE_ENVIRONMENT;
   readonly cwd?: string;
+  /** Starts the process in its own session, which a terminal's signals do not reach. */
+  readonly detached?: boolean;
 }
 
 /** The member is still running, but did not become ready in time. */
@@ -104,13 +106,20 @@ export class MemberProcess {
   }
 
   /** Spawns the process without waiting for it. It is killed when this process exits. */
-  constructor({ command, endpoint, logPath, env = BARE_ENVIRONMENT, cwd }: ProcessOptions) {
+  constructor({
+    command,
+    endpoint,
+    logPath,
+    env = BARE_ENVIRONMENT,
+    cwd,
+    detached,
+  }: ProcessOptions) {
     const [program = "", ...args] = command;
     const log = openSync(logPath, "a");
     this.endpoint = endpoint;
     this.#logPath = logPath;
     this.#logStartBytes = fstatSync(log).size;
-    this.child = spawn(program, args, { stdio: ["ignore", log, log], env, cwd });
+    this.child = spawn(program, args, { stdio: ["ignore", log, log], env, cwd, detached });
     closeSync(log);
     killOnExit(this.child);
     this.#exited = new Promise((resolve) => this.child.once("exit", resolve));

@@ -14,9 +14,14 @@ import type {
   HashKVResponse,
   StatusResponse,
 } from "../../src/wire/generated/messages/rpc-maintenance.ts";
-import { BARE_ENVIRONMENT, identityFlags, MemberProcess } from "./member-process.ts";
+import {
+  BARE_ENVIRONMENT,
+  identityFlags,
+  MemberProcess,
+  type ProcessOptions,
+} from "./member-process.ts";
 import { listenDelaying, PeerProxy } from "./peer-proxy.ts";
-import { freePort } from "./ports.ts";
+import { freePort, freePorts, type Ports } from "./ports.ts";
 import { eventually } from "./until.ts";
 
 const TOKEN = "test-cluster";
@@ -60,6 +65,10 @@ interface ClusterOptions {
   readonly peerLinks?: "partitionable" | "direct" | { readonly rttMs: number };
   /** Keeps etcd's heartbeat interval and election timeout, instead of longer ones. */
   readonly hasDefaultTimeouts?: boolean;
+  /** The cluster token, which together with the peer URLs determines the IDs. */
+  readonly token?: string;
+  /** Returns the ports of the member at `index`. Default: free ports. */
+  readonly portsOf?: (index: number) => Ports;
 }
 
 export interface MemberConfig {
@@ -72,7 +81,7 @@ export interface MemberConfig {
   readonly proxyPort: number;
   /** The advertised URL, on `proxyPort`. */
   readonly peerUrl: string;
-  /** In use only with TLS. */
+  /** 0 without TLS. */
   readonly metricsPort: number;
   readonly program: string;
 }
@@ -267,26 +276,27 @@ export class ProcessCluster {
   }
 
   async #createMember(program: string): Promise<ClusterMember> {
-    const { tls, hasPeerTlsFlags, hasDefaultTimeouts, flags = [] } = this.#options;
+    const { tls, hasPeerTlsFlags, hasDefaultTimeouts, flags = [], token = TOKEN } = this.#options;
     const hasPeerTls = tls !== undefined || hasPeerTlsFlags;
     const { peerLinks = hasPeerTls ? "direct" : "partitionable" } = this.#options;
     const name = `m${this.#created.length + 1}`;
-    const peerPort = await freePort();
+    const { client: clientPort, peer: peerPort } =
+      this.#options.portsOf?.(this.#created.length) ?? (await freePorts());
     const proxyPort = peerLinks === "direct" ? peerPort : await freePort();
     const peerUrl = `${hasPeerTls ? "https" : "http"}://127.0.0.1:${proxyPort}`;
     const config = {
       name,
-      id: memberIdOf([peerUrl], TOKEN),
+      id: memberIdOf([peerUrl], token),
       dataDir: join(this.#directory, name),
       program,
-      clientPort: await freePort(),
+      clientPort,
       peerPort,
       proxyPort,
       peerUrl,
-      metricsPort: await freePort(),
+      metricsPort: tls === undefined ? 0 : await freePort(),
     };
     const clusterFlags = [
-      `--initial-cluster-token=${TOKEN}`,
+      `--initial-cluster-token=${token}`,
       ...(hasDefaultTimeouts ? [] : RELAXED_TIMEOUT_FLAGS),
       ...flags,
     ];
@@ -365,6 +375,7 @@ export class ClusterMember {
   env: typeof BARE_ENVIRONMENT = BARE_ENVIRONMENT;
   /** A command prefix for later starts, such as `setpriv`. It must exec the member. */
   launcher: readonly string[] = [];
+  spawnOptions: Pick<ProcessOptions, "cwd" | "detached"> = {};
   readonly #clusterFlags: readonly string[];
   readonly #tls: ClusterTls | undefined;
   readonly #relay: Relay | undefined;
@@ -466,6 +477,7 @@ export class ClusterMember {
       endpoint: this.endpoint,
       logPath: `${dataDir}.log`,
       env: this.env,
+      ...this.spawnOptions,
     });
   }
 
@@ -482,9 +494,20 @@ export class ClusterMember {
     await this.#process?.stop(signal);
   }
 
-  /** Resolves when the process has exited by itself. */
-  async untilExited(): Promise<void> {
-    await this.#process?.waitForExit();
+  /** Sends SIGTERM, and SIGKILL if the process is still running after `graceMs`. */
+  async stopOrKill(graceMs: number): Promise<void> {
+    const timer = setTimeout(() => this.signal("SIGKILL"), graceMs);
+    await this.stop("SIGTERM").finally(() => clearTimeout(timer));
+  }
+
+  /** Resolves when the process has exited by itself. Rejects after `timeoutMs`. */
+  async untilExited(timeoutMs?: number): Promise<void> {
+    await this.#process?.waitForExit(timeoutMs);
+  }
+
+  /** See `MemberProcess.untilReady`. */
+  untilReady(probe: () => unknown, timeoutMs?: number): Promise<void> {
+    return this.#process!.untilReady(probe, timeoutMs);
   }
 
   /** Returns a new client of this member. With TLS, it uses the current certificate files. */
@@ -527,7 +550,7 @@ export class ClusterMember {
         { timeoutMs: HEALTH_READ_TIMEOUT_MS },
       );
     try {
-      await this.#process!.untilReady(read, timeoutMs);
+      await this.untilReady(read, timeoutMs);
     } finally {
       client.close();
     }

@@ -33,11 +33,7 @@ test("etcd 3.7 and 3.6 apply our leader's lease checkpoints as no-ops", async ()
       leaseCheckpointIntervalMs: 1000,
     });
     const [ours, ...others] = clients as [Client, Client, Client];
-    const ourId = (await ours.maintenance.status({})).header!.memberId;
-    for (const { maintenance } of others) {
-      const { header, leader } = await maintenance.status({});
-      if (leader === header!.memberId) await maintenance.moveLeader({ targetID: ourId });
-    }
+    await cluster.makeLeader(cluster.members[0]!);
     const { members } = await ours.cluster.memberList({ linearizable: true });
 
     // Within two intervals without a renewal, the leader checkpoints the remaining TTL. The next

@@ -48,7 +48,7 @@ class TranscriptRunner {
   readonly #directory: string = realpathSync(mkdtempSync(join(tmpdir(), "golden-")));
   readonly #context: StepContext;
   readonly #normalizer: Normalizer;
-  readonly #servers: Servers;
+  readonly #servers: Promise<Servers>;
   readonly #leases: Leases;
   readonly #background = new Background();
   readonly #token: string;
@@ -78,26 +78,27 @@ class TranscriptRunner {
       peerPort: peerPorts[0]!,
     };
     this.#leases = new Leases(clientPorts[0]!);
-    this.#servers = new Servers({
+    this.#servers = Servers.create({
       directory,
       environment,
       clientPorts,
       peerPorts,
-      identity,
+      token: identity.token,
       program: programs.etcd,
     });
   }
 
   async prepare(text: string): Promise<void> {
+    const servers = await this.#servers;
     const [verb = "", ...words] = splitWords(this.#normalizer.expand(text));
-    if (verb === "server") await this.#servers.start(1, { flags: words });
-    else if (verb === "restart") await this.#servers.start(1, { directory: words[0] ?? "" });
-    else if (verb === "another") await this.#servers.start(Number(words[0]), {});
-    else if (verb === "cluster") await this.#servers.startCluster();
-    else if (verb === "join") await this.#servers.join(Number(words[0]));
-    else if (verb === "version") await this.#servers.untilVersion(words[0] ?? "");
-    else if (verb === "lead") await this.#servers.makeLeader(Number(words[0]));
-    else if (verb === "stop") await this.#servers.stop(Number(words[0] ?? 1));
+    if (verb === "server") await servers.start(1, { flags: words });
+    else if (verb === "restart") await servers.start(1, { directory: words[0] ?? "" });
+    else if (verb === "another") await servers.start(Number(words[0]), {});
+    else if (verb === "cluster") await servers.startCluster();
+    else if (verb === "join") await servers.join(Number(words[0]));
+    else if (verb === "version") await servers.untilVersion(words[0] ?? "");
+    else if (verb === "lead") await servers.makeLeader(Number(words[0]));
+    else if (verb === "stop") await servers.stop(Number(words[0] ?? 1));
     else if (verb === "wait") await sleep(Number(words[0]) * 1000);
     else if (verb === "interrupt") await this.#background.end(words[0] ?? "", "SIGINT");
     else if (verb === "await") await this.#background.end(words[0] ?? "");
@@ -133,12 +134,13 @@ class TranscriptRunner {
   }
 
   async #execute(step: Step): Promise<string[]> {
+    const servers = await this.#servers;
     const [verb = "", ...words] = splitWords(step.command);
     if (verb === "files") return listFiles(this.#directory, words);
     if (verb === "tree") return listTree(join(this.#directory, words[0] ?? ""));
-    if (verb === "exited") return [`exit: ${await this.#servers.exited(Number(words[0]))}`];
+    if (verb === "exited") return [`exit: ${await servers.exited(Number(words[0]))}`];
     if (/^[A-Z]+$/.test(verb)) {
-      const clientPort = this.#servers.clientPort(Number(option(step, "member") ?? 1));
+      const clientPort = servers.clientPort(Number(option(step, "member") ?? 1));
       return performHttp(step, { ...this.#context, clientPort }, this.#normalizer);
     }
     const name = option(step, "adds");
@@ -186,17 +188,18 @@ class TranscriptRunner {
    * just reconnected.
    */
   async #add(step: Step, name: string): Promise<string[]> {
+    const servers = await this.#servers;
     const peerUrls = this.#normalizer.expand(step.command).match(/http:[^, ]+/g) ?? [];
     let output: string[] = [];
     for (let attempt = 0; attempt < ADD_ATTEMPTS; attempt++) {
-      const before = await this.#servers.memberIds();
+      const before = await servers.memberIds();
       const isGood = (id: bigint): boolean =>
         hasStandardWidth(id) && before.every((memberId) => memberId < id);
       await untilSecond((second) => isGood(addedMemberId(peerUrls, this.#token, second)));
       let id: bigint | undefined;
       output = await this.#run(step, {
         onExited: async () => {
-          id = (await this.#servers.memberIds()).find((memberId) => !before.includes(memberId));
+          id = (await servers.memberIds()).find((memberId) => !before.includes(memberId));
           if (id !== undefined) this.#normalizer.register(id, name);
         },
       });
@@ -209,7 +212,7 @@ class TranscriptRunner {
 
   async close(): Promise<void> {
     await this.#background.close();
-    await this.#servers.stopAll();
+    await (await this.#servers).stopAll();
     rmSync(this.#directory, { recursive: true, force: true });
   }
 

@@ -7,19 +7,10 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { connect, type Etcd, isEtcdError } from "../../../packages/client/src/index.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
-import { type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
+import { ProcessCluster } from "../../support/process-cluster.ts";
 
 const FAST_ELECTIONS = ["--heartbeat-interval=50", "--election-timeout=500"];
 const HEALTHY_MS = 60_000;
-
-async function leaderOf({ members }: ProcessCluster): Promise<ClusterMember> {
-  for (const member of members) {
-    await using etcd = await connect(member.endpoint);
-    const { leader, header } = await etcd.raw.maintenance.status();
-    if (leader === header!.memberId) return member;
-  }
-  throw new Error("the cluster has no leader");
-}
 
 /** Writes until `isOver`; returns the number of writes. */
 async function write(etcd: Etcd, name: string, isOver: () => boolean): Promise<number> {
@@ -53,7 +44,7 @@ test("idempotent writes survive a leader failure, and creates apply at most once
     }
   })();
   for (let round = 0; round < 2; round++) {
-    const leader = await leaderOf(cluster);
+    const leader = await cluster.leader();
     await leader.stop("SIGKILL");
     await etcd.put("a", "1", { retry: "idempotent", timeoutMs: 60_000 });
     leader.start(FAST_ELECTIONS);

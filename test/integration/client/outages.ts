@@ -48,7 +48,7 @@ const linkOutage = (name: string, fault: LinkFault, count: number): Outage => ({
 });
 
 const isolate = async ({ cluster }: OutageFixture, isLeader: boolean): Promise<void> => {
-  const leader = await leaderIndexOf(cluster);
+  const leader = cluster.members.indexOf(await cluster.leader());
   const isolated = cluster.members.find((_, index) => (index === leader) === isLeader)!;
   for (const other of cluster.members) if (other !== isolated) cluster.cut(isolated, other);
 };
@@ -66,7 +66,7 @@ export const OUTAGES: readonly Outage[] = [
     name: "a follower hears the leader, which does not hear it",
     dropsForwardedWrites: true,
     inject: async ({ cluster }) => {
-      const leaderIndex = await leaderIndexOf(cluster);
+      const leaderIndex = cluster.members.indexOf(await cluster.leader());
       const leader = cluster.members[leaderIndex]!;
       // A raft stream is dialed by its receiver, so this blocks only the follower's messages.
       const follower = cluster.members[(leaderIndex + 1) % MEMBERS]!;
@@ -82,22 +82,6 @@ export const OUTAGES: readonly Outage[] = [
   linkOutage("to all members", "black hole", MEMBERS),
   linkOutage("to all members", "half-open", MEMBERS),
 ];
-
-async function leaderIndexOf({ members }: ProcessCluster): Promise<number> {
-  let found = -1;
-  await until(async () => {
-    const responses = await Promise.all(
-      members.map(async ({ endpoint }) => {
-        await using item = await connect(endpoint);
-        const { leader, header } = await item.raw.maintenance.status();
-        return leader === header?.memberId;
-      }),
-    );
-    found = responses.indexOf(true);
-    return found >= 0;
-  }, atIntervals);
-  return found;
-}
 
 /** Progress statistics for one workload. */
 export class WorkloadStats {
