@@ -160,6 +160,8 @@ export class Core {
    */
   defersCommitUpdates = false;
   heartbeatPending = false;
+  /** See `Raft.isWriteOverdue`. */
+  isWriteOverdue = false;
   /** The state reported in the last Ready. */
   softState: SoftState;
   hardState: HardState;

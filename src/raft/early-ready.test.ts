@@ -184,3 +184,20 @@ test("a leader that has lost its leadership sends nothing early", () => {
   assert.equal(raft.role, "follower");
   assert.equal(raft.earlyReady(2), undefined);
 });
+
+test("a follower whose write is overdue responds only afterward, to the newest heartbeat", () => {
+  const raft = followerOf(2n);
+  const ready = raft.ready();
+  raft.isWriteOverdue = true;
+  for (const position of [1, 2, 3]) {
+    const context = Uint8Array.of(position);
+    raft.step(message({ type: MessageType.MsgHeartbeat, from: 2n, to: 1n, term: 1, context }));
+    assert.equal(raft.earlyReady(1), undefined);
+  }
+  raft.isWriteOverdue = false;
+  raft.advance(ready);
+  assert.deepEqual(
+    raft.ready().messages.map(({ context }) => context[0]),
+    [3],
+  );
+});

@@ -91,6 +91,20 @@ export class Raft {
     else if (this.#outstanding === undefined) tickElection(this.#core);
   }
 
+  /**
+   * The server sets this flag while the write of the outstanding Ready takes longer than a tick.
+   * The member then sends nothing that its peers take as a sign of life, and a leader's timers
+   * pause. As in etcd, a leader that cannot write is therefore replaced, a leader whose followers
+   * cannot write steps down, and a stall of all disks changes nothing.
+   */
+  set isWriteOverdue(value: boolean) {
+    this.#core.isWriteOverdue = value;
+  }
+
+  get isWriteOverdue(): boolean {
+    return this.#core.isWriteOverdue;
+  }
+
   /** Starts an election now, as if the election timeout had passed. */
   campaign(): void {
     startCampaign(this.#core, this.#core.options.preVote ? "pre-election" : "election");
@@ -269,11 +283,10 @@ export class Raft {
    * Returns the new work that the server can do before it calls `advance` for the outstanding
    * Ready. The caller guarantees that entries up to `durableIndex` are durable and that it has
    * applied all entries returned so far. Pass 0 as `durableIndex` to receive no committed entries.
-   * If `isWriteOverdue`, a leader stops holding new entries back for its next Ready.
    */
-  earlyReady(durableIndex: number, isWriteOverdue = false): EarlyReady | undefined {
+  earlyReady(durableIndex: number): EarlyReady | undefined {
     assert(this.#outstanding !== undefined, "EarlyReady taken without an outstanding Ready");
-    return takeEarlyReady(this.#core, this.#outstanding, durableIndex, isWriteOverdue);
+    return takeEarlyReady(this.#core, this.#outstanding, durableIndex);
   }
 
   advance(ready: Ready): void {

@@ -122,24 +122,33 @@ export function advance(core: Core, outstanding: OutstandingReady): void {
  * to disk: a leader's messages, forwarded requests, heartbeat responses, and committed entries up
  * to `durableIndex`. The leader sends appends here only if it has a new commit index to announce.
  * New entries alone are not a reason to send, because the followers are still writing the previous
- * batch, unless `isWriteOverdue`. The followers can then commit them without the leader.
+ * batch.
  */
 export function takeEarlyReady(
   core: Core,
   outstanding: OutstandingReady,
   durableIndex: number,
-  isWriteOverdue: boolean,
 ): EarlyReady | undefined {
   const isLeader = outstanding.isLeader && core.role === "leader" && core.term === outstanding.term;
-  if (isLeader && core.heartbeatPending) flushHeartbeat(core);
-  if (isLeader && core.appendsPending && (isWriteOverdue || hasAnyCommitToSend(core)))
-    flushAppends(core);
+  const messages = takeMessagesEarly(core, isLeader);
   const committed = takeCommittedEarly(core, durableIndex);
   const { readStates } = core;
   core.readStates = [];
-  const messages = takeMessagesIf(core, isLeader ? () => true : canSendBeforeDurable);
   if (committed.length === 0 && readStates.length === 0 && messages.length === 0) return undefined;
   return { readStates, messages, committed };
+}
+
+function takeMessagesEarly(core: Core, isLeader: boolean): Message[] {
+  if (core.isWriteOverdue) {
+    // A disk can hang for hours, and the newest response confirms all earlier reads too.
+    const newest = takeMessagesIf(core, isHeartbeatResponse).at(-1);
+    if (newest !== undefined) core.messages.push(newest);
+    return takeMessagesIf(core, isForClient);
+  }
+  if (!isLeader) return takeMessagesIf(core, canSendBeforeDurable);
+  if (core.heartbeatPending) flushHeartbeat(core);
+  if (core.appendsPending && hasAnyCommitToSend(core)) flushAppends(core);
+  return takeMessagesIf(core, () => true);
 }
 
 function hasAnyCommitToSend(core: Core): boolean {
@@ -152,11 +161,20 @@ function hasAnyCommitToSend(core: Core): boolean {
  * forwarded requests and for heartbeat responses. A heartbeat response stays valid even if this
  * member crashes and forgets the term, because the votes that elected the leader are durable.
  */
-function canSendBeforeDurable({ type }: Message): boolean {
+function canSendBeforeDurable(message: Message): boolean {
+  return isForClient(message) || isHeartbeatResponse(message);
+}
+
+function isHeartbeatResponse({ type }: Message): boolean {
+  return type === MessageType.MsgHeartbeatResp;
+}
+
+/** Forwarded requests and their responses neither reset an election timer nor count as activity. */
+function isForClient({ type }: Message): boolean {
   return (
     type === MessageType.MsgProp ||
     type === MessageType.MsgReadIndex ||
-    type === MessageType.MsgHeartbeatResp
+    type === MessageType.MsgReadIndexResp
   );
 }
 

@@ -67,6 +67,8 @@ function handleHigherTerm(core: Core, message: Message): boolean {
   const { type } = message;
   const isVote = type === MessageType.MsgVote;
   const isPreVote = type === MessageType.MsgPreVote;
+  // The election timer is paused during a write, so only this shows that the leader stepped down.
+  if (core.isWriteOverdue && message.from === core.lead) core.lead = 0n;
   if ((isVote || isPreVote) && isInLease(core) && !isTransfer(message)) {
     core.logger.info(
       `${core.idHex} ignored ${isVote ? "MsgVote" : "MsgPreVote"} from ` +
@@ -457,10 +459,12 @@ function reset(core: Core, term: number): void {
 // handler below tolerates stale and duplicate responses.
 
 export function tickLeader(core: Core): void {
-  core.heartbeatElapsed++;
-  core.electionElapsed++;
   for (const member of core.tracker.members)
     if (member !== core.tracker.self) member.inactiveTicks++;
+  // The followers have nothing to respond to, so the quorum check would fail.
+  if (core.isWriteOverdue) return;
+  core.heartbeatElapsed++;
+  core.electionElapsed++;
   if (core.electionElapsed >= core.options.electionTicks) {
     core.electionElapsed = 0;
     if (core.options.checkQuorum) checkQuorum(core);

@@ -54,6 +54,16 @@ class StallCluster extends SmallCluster {
     this.put(this.leader!, "key", "value");
   }
 
+  slowDownDatabase(member: Member, databaseSyncMs: number): void {
+    const disk = this.diskOf(member);
+    const { syncMs } = disk;
+    const countAndGetError = disk.countAndGetError.bind(disk);
+    disk.countAndGetError = (operation, path) => {
+      disk.syncMs = path.endsWith("/db") ? [databaseSyncMs, databaseSyncMs] : syncMs;
+      return countAndGetError(operation, path);
+    };
+  }
+
   writeFor(durationMs: number, through: Member): void {
     for (let ms = 0; ms < durationMs; ms += WRITE_INTERVAL_MS) {
       this.put(through, `key${ms}`, "x".repeat(1000));
@@ -135,16 +145,57 @@ test("a stalled member fails its health checks, stays live, and still reports it
   ]);
 });
 
-test("the followers of a leader with a hung disk commit without waiting for heartbeats", () => {
+test("a leader with a hung disk is replaced within two election timeouts, even after a shared stall", () => {
   const cluster = new StallCluster(3);
-  const [follower] = cluster.followers;
-  cluster.hang(cluster.leader!);
-  cluster.world.runFor(300);
-  let count = 0;
-  const putNext = (): void => cluster.put(follower!, "key", `${count++}`, putNext);
-  putNext();
-  cluster.world.runFor(500);
-  assert.ok(count > 20, `${count} writes in five heartbeat intervals`);
+  const { leader, followers } = cluster;
+  const { term } = leader!.status;
+  for (const member of cluster.running) cluster.hang(member);
+  cluster.world.runFor(5000);
+  for (const member of cluster.running) cluster.diskOf(member).resume();
+  cluster.world.runFor(3000);
+  assert.equal(leader!.status.term, term, "the shared stall caused an election");
+  cluster.hang(leader!);
+  cluster.writeFor(2250, followers[0]!);
+  assert.ok(followers.some(({ status }) => status.isLeader));
+  assert.ok(!leader!.leaseClock.isPrimary);
+});
+
+for (const role of ["follower", "leader"]) {
+  test(`there is no leader if one member is down and the ${role}'s disk hangs`, () => {
+    const cluster = new StallCluster(3);
+    const { leader, followers } = cluster;
+    const [hung, healthy] = role === "leader" ? [leader, followers[0]] : [followers[0], leader];
+    cluster.kill(cluster.numberOf(followers[1]!));
+    cluster.hang(hung!);
+    cluster.world.runFor(2300);
+    assert.ok(!cluster.world.runUntil(() => healthy!.status.hasLeader, 10_000));
+    cluster.diskOf(hung!).resume();
+    assert.ok(cluster.world.runUntil(() => healthy!.status.hasLeader, 3000));
+  });
+}
+
+test("uniformly slow disks cause no election, and no failed request", () => {
+  for (const syncMs of [300, 900, 1500]) {
+    const cluster = new StallCluster(3);
+    const leader = cluster.leader!;
+    const { term } = leader.status;
+    const api = new Api(leader, silentLogger);
+    for (const member of cluster.running) cluster.diskOf(member).syncMs = [syncMs, 1.2 * syncMs];
+    for (const member of cluster.running) {
+      const read = call(api, Paths.KV.Range, encodeRangeRequest({ key: Buffer.from("key") }));
+      cluster.writeFor(8000, member);
+      assert.ok(read.response !== undefined, `${syncMs} ms`);
+    }
+    assert.deepEqual([leader.status.term, cluster.failures], [term, []], `${syncMs} ms`);
+  }
+});
+
+test("a leader whose database hangs gives way, although its WAL works", () => {
+  const cluster = new StallCluster(3);
+  const leader = cluster.leader!;
+  cluster.slowDownDatabase(leader, 600_000);
+  cluster.writeFor(28_000, cluster.followers[0]!);
+  assert.ok(leader.status.isSheddingClients && !leader.status.isLeader);
 });
 
 test("a member keeps its clients if the others are no quorum", () => {
@@ -260,11 +311,7 @@ test("long database commits do not keep a recovered member out of service", () =
   const disk = cluster.diskOf(member!);
   cluster.hang(member!);
   assert.ok(cluster.until(() => member!.status.isSheddingClients));
-  const { syncMs, countAndGetError } = disk;
-  disk.countAndGetError = (operation, path) => {
-    disk.syncMs = path.endsWith("/db") ? [2500, 3000] : syncMs;
-    return countAndGetError.call(disk, operation, path);
-  };
+  cluster.slowDownDatabase(member!, 2800);
   disk.resume();
   cluster.writeFor(15_000, cluster.leader!);
   assert.ok(!member!.status.isSheddingClients);

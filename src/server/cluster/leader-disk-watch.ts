@@ -1,14 +1,11 @@
-// Moves leadership away from a member whose disk is stalled or persistently slow. Such a leader
-// keeps sending heartbeats, so Raft would never replace it, and writes would wait for its disk.
+// Moves leadership away from a member whose disk is bad, but which still sends heartbeats. A leader
+// whose WAL is stalled sends none, so Raft replaces it without help.
 //
-// A needless transfer pauses writes and makes the cluster look unstable. Both rules therefore need
-// evidence that a quorum *without the leader* is doing better at the same time. Otherwise the next
-// leader would have to wait for a bad disk too, and might not even be elected.
-//
-//   stalled   The leader's disk has stopped, and the other members keep applying entries. That is
-//             the evidence on which the leader sheds its clients (health/client-shedding.ts).
-//   slow      For 10 seconds, the leader's WAL writes have been several times slower than the other
-//             members' (disk-latency.ts).
+//   stalled   The leader's database has stopped, although its WAL works (health/disk-stall.ts). Its
+//             apply queue would fill up, and then block the whole cluster's writes.
+//   slow      For 10 seconds, the leader's WAL writes have been several times slower than those of
+//             a quorum *without the leader* (disk-latency.ts). If there is no such quorum, the next
+//             leader would have to wait for a slow disk too.
 //
 // Hysteresis: a member that has given up leadership is not offered it again for an hour, unless the
 // leader is stalled. If leading is what makes a disk slow, leadership therefore visits each member
@@ -62,7 +59,7 @@ interface LeaderDiskWatchDeps {
   readonly metrics: Pick<ServerMetrics, "leadershipTransfers">;
   readonly memberId: bigint;
   readonly raft: Raft;
-  readonly diskStall: { readonly isStalled: boolean; readonly isSheddingClients: boolean };
+  readonly diskStall: { readonly isStalled: boolean };
   readonly diskLatency: Pick<DiskLatency, "history">;
   readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastContact">;
   readonly leadership: Pick<Leadership, "handOver">;
@@ -111,8 +108,7 @@ export class LeaderDiskWatch {
   }
 
   get #isStalled(): boolean {
-    const { isStalled, isSheddingClients } = this.#deps.diskStall;
-    return isStalled && isSheddingClients;
+    return this.#deps.diskStall.isStalled && !this.#deps.raft.isWriteOverdue;
   }
 
   /** Transfers leadership if a follower can do better. */
@@ -159,11 +155,10 @@ export class LeaderDiskWatch {
     });
   }
 
-  /** Any follower that stores entries is better than a stalled leader, even one that runs etcd. */
+  /** Any follower that is not stalled is better than this leader, even one that runs etcd. */
   #chooseIfStalled(followers: readonly Follower[]): bigint | undefined {
     if (!this.#isStalled) return undefined;
-    const good = followers.find(({ report }) => report !== undefined && !hasBadDisk(report));
-    return (good ?? followers.find(({ report }) => !hasBadDisk(report)) ?? followers[0])?.id;
+    return followers.find(({ report }) => !report?.diskStalled)?.id;
   }
 
   #chooseIfSlow(followers: readonly Follower[]): bigint | undefined {

@@ -8,7 +8,6 @@
 //
 // 1. A quorum of the other voters has been applying new entries for EVIDENCE_MS of this stall. A
 //    member applies an entry only once it is durable there, so this proves that their disks work.
-//    If this member's backlog has blocked new entries, it is enough that they are ahead of it.
 // 2. This stall is much longer than those that the best of them has had recently. If all disks
 //    stall now and then, this one will probably recover too, and moving clients would only fail
 //    requests.
@@ -104,27 +103,21 @@ export class ClientShedding {
 
   /** Returns true once the clients are better off elsewhere, or false if the disk recovers. */
   *#awaitEvidence(): Task<boolean> {
-    const { clock, backend, diskStall } = this.#deps;
+    const { clock, diskStall } = this.#deps;
     const progress = new PeerProgress();
     let quorumSinceMs: number | undefined;
-    let canPropose = true;
     while (diskStall.isSuspected) {
       const peers = yield* this.#pollHealthyPeers();
       const nowMs = clock.monotonicMs();
       const maxWaitMs = Math.max(PEER_WAIT_MS, PEER_WAIT_RATIO * diskStall.waitMs);
       const writing = peers.filter(({ report }) => (report?.diskStallMs ?? 0) < maxWaitMs);
-      const progressing = writing.filter((peer) => {
-        if (progress.observe(peer, nowMs) <= 2 * maxWaitMs) return true;
-        // A leader that applies nothing eventually rejects every proposal. The peers then have
-        // nothing to write until it gives up leadership, which waits for this evidence.
-        return !canPropose && hasLeader(peer) && peer.appliedIndex > backend.appliedIndex;
-      });
+      const progressing = writing.filter((peer) => progress.observe(peer, nowMs) <= 2 * maxWaitMs);
       quorumSinceMs = this.#isQuorum(progressing) ? (quorumSinceMs ?? nowMs) : undefined;
       const hasEvidence = quorumSinceMs !== undefined && nowMs - quorumSinceMs >= EVIDENCE_MS;
       if (hasEvidence && diskStall.isStalled && diskStall.waitMs >= outlierMs(progressing)) {
         return true;
       }
-      if (this.#isQuorum(writing)) canPropose = this.#proposeNoOp();
+      if (this.#isQuorum(writing)) this.#proposeNoOp();
       yield* sleep(clock, EVIDENCE_POLL_MS);
     }
     return false;
@@ -133,16 +126,11 @@ export class ClientShedding {
   /**
    * Gives the peers something to write, because an idle cluster would produce no evidence. Listing
    * the alarms changes nothing. An empty entry would, because a leader takes it for its election
-   * and resets all leases. Returns false if this member rejects the proposal immediately.
+   * and resets all leases.
    */
-  #proposeNoOp(): boolean {
+  #proposeNoOp(): void {
     const request = encodeAlarmRequest({ action: AlarmAction.GET });
-    let isAccepted = true;
-    const fail = (): void => {
-      isAccepted = false;
-    };
-    this.#deps.admission.writeInternal(RequestField.Alarm, request, { settle() {}, fail });
-    return isAccepted;
+    this.#deps.admission.writeInternal(RequestField.Alarm, request, { settle() {}, fail() {} });
   }
 
   *#awaitReasonToResume(): Task<string> {
@@ -171,6 +159,11 @@ export class ClientShedding {
   *#pollHealthyPeers(): Task<HealthyPeer[]> {
     const { raft, members, peerStatus } = this.#deps;
     const responses = yield* peerStatus.poll();
+    // A stalled member soon stops learning the commit index from Raft.
+    let { commit } = raft;
+    for (const response of responses.values()) {
+      if (!(response instanceof Error)) commit = Math.max(commit, response.report?.appliedIndex ?? 0);
+    }
     return members.confState().voters.flatMap((id) => {
       const response = responses.get(id);
       if (response === undefined || response instanceof Error) return [];
@@ -179,7 +172,7 @@ export class ClientShedding {
       // etcd sends no report, and a quarantined member applies only membership changes. The commit
       // index stands in for them, because it also advances only if a quorum is writing.
       const isApplying = report !== undefined && !report.quarantined;
-      return { id, appliedIndex: isApplying ? report.appliedIndex : raft.commit, report };
+      return { id, appliedIndex: isApplying ? report.appliedIndex : commit, report };
     });
   }
 

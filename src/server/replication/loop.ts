@@ -11,8 +11,8 @@
 //
 // Some peer messages need not wait for the write in progress: acknowledgments that commit
 // previously written entries, heartbeats and forwarded requests. They are handled during the write
-// (`Raft.earlyReady`). A slow disk therefore does not cause an election. Instead, a leader with a
-// bad disk transfers its leadership (cluster/leader-disk-watch.ts).
+// (`Raft.earlyReady`). Heartbeats and their responses stop once the write has taken a whole tick
+// (`Raft.isWriteOverdue`), so that a member with a stalled disk counts as failed.
 //
 // Entries that are slow to apply wait in a queue (apply-queue.ts) while the loop continues. The
 // loop waits for that queue to drain in three cases: when the queue is full, after a conf change
@@ -87,8 +87,8 @@ export class Loop {
   #isOnlyVoter = false;
   /** False while the current Ready is waiting to be written to the WAL. */
   #isWritten = true;
-  /** The number of ticks since the current Ready was taken. */
-  #ticksInCycle = 0;
+  /** The number of ticks for which the current Ready has waited for the disk. */
+  #ticksInWrite = 0;
   /** True during the call to `wal.append`, which may invoke its callback synchronously. */
   #isInAppend = false;
   /** True while a recorded snapshot is being installed. */
@@ -128,7 +128,9 @@ export class Loop {
 
   /** Called on every tick. Most ticks produce no Ready. */
   onTick(): void {
-    this.#ticksInCycle++;
+    const isWriting = !this.#isWritten && this.#pausedCycle === undefined;
+    // The first tick may come right after the write began.
+    if (isWriting && ++this.#ticksInWrite > 1) this.#raft.isWriteOverdue = true;
     if (this.#currentReady !== undefined || this.#raft.hasReady()) this.wake();
   }
 
@@ -186,10 +188,8 @@ export class Loop {
     const isAllEnqueued = this.#enqueuedCount === ready.committed.length;
     const canApply = isAllEnqueued && this.#hooks.canApplyEarly && !this.#queue.isFull;
     this.#commitDeferral.updateDeferral();
-    // The first tick may come right after the write began.
-    const isWriteOverdue = !this.#isWritten && this.#ticksInCycle > 1;
     // A durable index of 0 makes Raft return no committed entries.
-    const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0, isWriteOverdue);
+    const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
     if (this.#isLeader) this.#commitDeferral.onMessagesTaken(/* hadEntries */ false);
     if (early === undefined) return;
     const { readStates, messages, committed } = early;
@@ -213,7 +213,7 @@ export class Loop {
       this.#isLeader = this.#raft.isLeader;
       this.#isOnlyVoter = this.#raft.isOnlyVoterAndLeader;
       this.#enqueuedCount = 0;
-      this.#ticksInCycle = 0;
+      this.#ticksInWrite = 0;
       if (this.#isLeader) this.#commitDeferral.onMessagesTaken(ready.entries.length > 0);
       if (ready.hardState !== undefined) this.#submittedCommit = ready.hardState.commit;
       if (ready.softState !== undefined || ready.readStates.length > 0)
@@ -254,6 +254,7 @@ export class Loop {
     const last = ready.entries.at(-1);
     if (last !== undefined) this.#durableIndex = last.index;
     this.#isWritten = true;
+    this.#raft.isWriteOverdue = false;
     if (this.#isInAppend) return;
     if (this.#finish(ready)) this.#processReadys();
   };
