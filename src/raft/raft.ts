@@ -358,6 +358,11 @@ export class Raft {
     return this.#core.log.applied;
   }
 
+  /** The index that the last `advance` reported as durable. */
+  get stableIndex(): number {
+    return this.#core.log.stable;
+  }
+
   get firstIndex(): number {
     return this.#core.log.first;
   }

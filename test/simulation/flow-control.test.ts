@@ -114,15 +114,37 @@ test("writes settle at the rate that compaction sustains, while small writes do 
   assert.ok(cluster.world.runUntil(() => isWritten, 20));
 });
 
-test("a follower in debt slows down the leader's clients, but cannot stall them", () => {
-  const load = new Load(3);
-  const [follower] = load.followers;
-  load.run(2);
-  load.limitDeletions(follower!, 1);
-  const helpingRate = load.run(1);
-  assert.ok(helpingRate > 55 && helpingRate < 90, `${helpingRate} writes per second`);
-  load.run(1);
-  assert.ok(load.run(1) > 85, "it is ignored, because slowing down has not helped");
+const FOLLOWER_FAULTS: Readonly<Record<string, (load: Load, follower: Member) => void>> = {
+  "in debt": (load, follower) => load.limitDeletions(follower, 1),
+  "whose apply lags": (_, { backend, clock }) => {
+    Object.defineProperty(backend, "isOverloaded", { get: () => true });
+    backend.afterOverload = (task) => void clock.after(10, task);
+  },
+};
+
+for (const [condition, inject] of Object.entries(FOLLOWER_FAULTS)) {
+  test(`a follower ${condition} slows down only its own clients`, () => {
+    const load = new Load(3);
+    const [follower] = load.followers;
+    load.run(2);
+    inject(load, follower!);
+    load.run(1);
+    assert.ok(follower!.flowControl.slowdown > 0);
+    assert.equal(load.leader.writeQueue.waitedSeconds.value, 0);
+  });
+}
+
+test("a slow WAL is not apply lag", () => {
+  const { cluster, followers } = new Load(3);
+  cluster.world.machine(BigInt(cluster.numberOf(followers[0]!))).disk.syncMs = [600, 600];
+  assert.ok(!cluster.world.runUntil(() => followers[0]!.flowControl.slowdown > 0, PERIOD_MS));
+});
+
+test("slight pressure costs little, even if it began while the member was idle", () => {
+  const load = new Load(1);
+  Object.assign(load.leader.flowControl, { slowdown: 0.2, tick() {} });
+  const rate = load.run(1);
+  assert.ok(rate > 75, `${rate} writes per second`);
 });
 
 test("the clients slow down as much as necessary if every quorum has a member in debt", () => {
@@ -132,17 +154,6 @@ test("the clients slow down as much as necessary if every quorum has a member in
   load.run(2);
   const rate = load.run(2);
   assert.ok(rate > 20 && rate < 55, `${rate} writes per second`);
-});
-
-test("a follower whose apply lags slows down the leader's clients", () => {
-  const load = new Load(3);
-  const [follower] = load.followers;
-  load.run(1);
-  const { backend } = follower!;
-  Object.defineProperty(backend, "isOverloaded", { get: () => true });
-  backend.afterOverload = (task) => void follower!.clock.after(10, task);
-  const rate = load.run(1);
-  assert.ok(rate > 55 && rate < 85, `${rate} writes per second`);
 });
 
 test("a stalled reader blocks compaction only until it holds back the allowance", () => {

@@ -144,7 +144,7 @@ function compactionMetrics({ compactor, flowControl, writeQueue, backend }: Memb
         () => compactor.measureDebt(),
       ],
       quorate_write_slowdown_ratio: [
-        "Fraction of their write rate that this member's clients lose, because a member is falling behind.",
+        "Strength of flow control, from 0 to 1. Its cube is the delay of a write in seconds.",
         () => flowControl.slowdown,
       ],
       quorate_backend_pinned_bytes: [

@@ -8,15 +8,14 @@
 //   compaction debt   up to the allowance     twice the allowance
 //   apply lag         up to 250 ms            1.5 s
 //
-// The write rate falls linearly with the pressure, so it settles at what the member can sustain.
+// Each write's delay grows with the pressure, so the rate settles at what the member can sustain.
 // Every member applies every write, wherever its client is connected. A member under pressure
 // therefore reports it to its peers, and nothing is sent otherwise:
 //
 //   POST /quorate/pressure   the pressure as decimal text, with the sender's IDs in headers
 //
-// A member's own pressure, and the pressure that a quorum cannot avoid, apply in full. A minority
-// must not be able to stall the cluster, so its effect is capped, and a member that keeps falling
-// behind nevertheless is ignored. So are learners, and members that run etcd.
+// A member delays its clients for its own pressure, and for the pressure that no quorum can avoid.
+// A minority therefore slows down only its own clients. Members that run etcd report no pressure.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
@@ -33,15 +32,13 @@ const MAX_NORMAL_LAG_MS = 250;
 const FULL_PRESSURE_LAG_MS = 1500;
 /** Bounds the memory for measuring the apply lag. */
 const MAX_LAG_SAMPLES = 100;
-/** A minority of the members can take away at most this fraction of the write rate. */
-const MAX_MINORITY_SLOWDOWN = 0.4;
-/** At this pressure, slowing down has evidently not helped a minority member. */
-const HOPELESS_PRESSURE = 4;
 const REPORT_INTERVAL_MS = 200;
 /** A report is valid for this long, because its sender may have failed. */
 const REPORT_TTL_MS = 1000;
-/** Writes are never limited to less than this, which is enough for 1,000 small writes a second. */
+/** Writes up to this rate are never delayed. It is enough for 1,000 small writes a second. */
 const MIN_BYTES_PER_MS = 1024;
+/** Lower pressure delays writes too little to be worth a log message. */
+const MIN_LOGGED_PRESSURE = 0.4;
 /** The minimum time between two log messages, because the pressure can hover around 0. */
 const LOG_INTERVAL_MS = 60_000;
 
@@ -53,7 +50,7 @@ interface FlowControlDeps {
   readonly clusterId: bigint;
   readonly network: Pick<Network, "request">;
   readonly members: Pick<Members, "all" | "find">;
-  readonly raft: Pick<Raft, "commit">;
+  readonly raft: Pick<Raft, "commit" | "stableIndex">;
   readonly backend: Pick<Backend, "appliedIndex">;
   /** See `Compactor.measureDebt`. */
   readonly compactionDebtBytes: () => number;
@@ -61,9 +58,9 @@ interface FlowControlDeps {
 }
 
 export class FlowControl {
-  /** The fraction of their rate that this member's clients lose, from 0 to 1. */
+  /** The pressure that this member's clients are delayed for, from 0 to 1. */
   slowdown = 0;
-  /** The lowest rate limit. It is scaled down only for the tiny allowances of simulations. */
+  /** The undelayed rate. It is scaled down only for the tiny allowances of simulations. */
   readonly minBytesPerMs: number;
   readonly #deps: FlowControlDeps;
   #pressure = 0;
@@ -92,8 +89,7 @@ export class FlowControl {
     );
     this.slowdown = Math.min(1, Math.max(this.#pressure, this.#slowdownForPeers(nowMs)));
     if (this.#pressure > 0) this.#startReporting();
-    if (this.#pressure < MAX_MINORITY_SLOWDOWN || nowMs - this.#loggedAtMs < LOG_INTERVAL_MS)
-      return;
+    if (this.#pressure < MIN_LOGGED_PRESSURE || nowMs - this.#loggedAtMs < LOG_INTERVAL_MS) return;
     this.#loggedAtMs = nowMs;
     log.info("slowing down writes, because this member is falling behind", {
       "compaction-debt-bytes": Math.round(debtBytes),
@@ -113,15 +109,17 @@ export class FlowControl {
     return textResponse(200, "ok");
   }
 
-  /** Returns for how long the oldest entry that is not applied has been committed. */
+  /** Returns for how long the oldest entry that is not applied has been committed and durable. */
   #measureApplyLag(nowMs: number): number {
     const { raft, backend } = this.#deps;
     const samples = this.#unapplied;
     while (samples.length > 0 && samples[0]!.index <= backend.appliedIndex) samples.shift();
     const newest = samples.at(-1);
-    if (raft.commit > (newest?.index ?? backend.appliedIndex)) {
-      if (samples.length < MAX_LAG_SAMPLES) samples.push({ atMs: nowMs, index: raft.commit });
-      else newest!.index = raft.commit;
+    // Fewer writes would not shorten the wait for a slow WAL sync.
+    const index = Math.min(raft.commit, raft.stableIndex);
+    if (index > (newest?.index ?? backend.appliedIndex)) {
+      if (samples.length < MAX_LAG_SAMPLES) samples.push({ atMs: nowMs, index });
+      else newest!.index = index;
     }
     return nowMs - (samples[0]?.atMs ?? nowMs);
   }
@@ -138,9 +136,7 @@ export class FlowControl {
       .map(({ id }) => (id === memberId ? this.#pressure : (this.#reports.get(id)?.pressure ?? 0)))
       .sort((left, right) => left - right);
     // The highest pressure within the least affected quorum.
-    const ofQuorum = pressures[Math.floor(pressures.length / 2)] ?? 0;
-    const ofMinority = pressures.findLast((pressure) => pressure < HOPELESS_PRESSURE) ?? 0;
-    return Math.max(ofQuorum, Math.min(ofMinority, MAX_MINORITY_SLOWDOWN));
+    return pressures[Math.floor(pressures.length / 2)] ?? 0;
   }
 
   #startReporting(): void {

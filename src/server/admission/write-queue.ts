@@ -2,9 +2,9 @@
 //
 //   no space       The write does not fit into the backend quota until a compaction has freed space
 //                  (quota-admission.ts). After `MAX_SPACE_WAIT_MS`, it is rejected with NOSPACE.
-//   flow control   A member is falling behind (flow-control.ts), so a token bucket limits the write
-//                  rate. This never fails a write. It is proposed after `MAX_FLOW_WAIT_MS` at the
-//                  latest, or immediately if the queue is full.
+//   flow control   A member is falling behind (flow-control.ts), so writes beyond a minimum rate
+//                  are delayed. This never fails a write. It is proposed after `MAX_FLOW_WAIT_MS` at
+//                  the latest, or immediately if the queue is full.
 //   bulk window    A large write would delay small ones or watch delivery (bulk-window.ts). The
 //                  same limits apply as for flow control.
 //
@@ -41,8 +41,6 @@ const MAX_SPACE_WAIT_MS = 4000;
 const MAX_FLOW_WAIT_MS = 1000;
 /** The capacity of a token bucket, as time at its rate. It covers a long event-loop iteration. */
 const BURST_MS = 50;
-/** The time constant of the moving average of a lane's rate. */
-const RATE_WINDOW_MS = 2000;
 
 interface WaitingWrite {
   readonly field: number;
@@ -71,39 +69,16 @@ interface WriteQueueDeps {
   readonly maxDelayedBytes: number;
 }
 
-/** The waiting writes of one size class, and their token bucket. */
+/** The waiting writes of one size class, and the token bucket for their minimum rate. */
 class Lane {
   readonly writes: WaitingWrite[] = [];
-  /** The size of the writes that have arrived since the last `setLimit`. */
-  arrivedBytes = 0;
-  /** Infinity while flow control is inactive. */
-  limitBytesPerMs = Number.POSITIVE_INFINITY;
-  /** The average rate before flow control became active. */
-  #unlimitedBytesPerMs = 0;
   /** When the bucket has tokens again. */
   #readyAtMs = Number.NEGATIVE_INFINITY;
 
-  /**
-   * The limit is relative to the lane's own earlier rate, so it starts without a jump, and needs no
-   * knowledge of the hardware.
-   */
-  setLimit({ slowdown, minBytesPerMs }: WriteQueueDeps["flowControl"], elapsedMs: number): void {
-    if (slowdown === 0) {
-      const weight = Math.min(1, elapsedMs / RATE_WINDOW_MS);
-      const bytesPerMs = this.arrivedBytes / elapsedMs;
-      this.#unlimitedBytesPerMs += weight * (bytesPerMs - this.#unlimitedBytesPerMs);
-      this.limitBytesPerMs = Number.POSITIVE_INFINITY;
-      this.#readyAtMs = Number.NEGATIVE_INFINITY;
-    } else {
-      this.limitBytesPerMs = Math.max(minBytesPerMs, (1 - slowdown) * this.#unlimitedBytesPerMs);
-    }
-    this.arrivedBytes = 0;
-  }
-
   /** Takes the tokens for a write, unless the bucket is empty. A write may overdraw it. */
-  tryTake(bytes: number, nowMs: number): boolean {
+  tryTake(bytes: number, bytesPerMs: number, nowMs: number): boolean {
     if (nowMs < this.#readyAtMs) return false;
-    const costMs = Math.min(bytes / this.limitBytesPerMs, MAX_FLOW_WAIT_MS);
+    const costMs = Math.min(bytes / bytesPerMs, MAX_FLOW_WAIT_MS);
     this.#readyAtMs = Math.max(this.#readyAtMs, nowMs - BURST_MS) + costMs;
     return true;
   }
@@ -118,11 +93,9 @@ export class WriteQueue {
   readonly #bulk = new Lane();
   #sizeBytes = 0;
   #isDraining = false;
-  #lastTickMs: number;
 
   constructor(deps: WriteQueueDeps) {
     this.#deps = deps;
-    this.#lastTickMs = deps.clock.monotonicMs();
   }
 
   get isFull(): boolean {
@@ -138,17 +111,6 @@ export class WriteQueue {
     return this.#needsSpace(this.#bulk) || this.#needsSpace(this.#small);
   }
 
-  /** Updates the rate limits. Call it after `FlowControl.tick`. */
-  tick(): void {
-    const { clock, flowControl } = this.#deps;
-    const nowMs = clock.monotonicMs();
-    const elapsedMs = nowMs - this.#lastTickMs;
-    if (elapsedMs <= 0) return;
-    this.#lastTickMs = nowMs;
-    this.#small.setLimit(flowControl, elapsedMs);
-    this.#bulk.setLimit(flowControl, elapsedMs);
-  }
-
   /** Reports whether the request has to go through `add`. Call it once for each request. */
   mustWait(
     field: number,
@@ -157,17 +119,15 @@ export class WriteQueue {
     end: number,
     entryBytes: number,
   ): boolean {
-    const { clock, maxDelayedBytes } = this.#deps;
+    const { flowControl, maxDelayedBytes } = this.#deps;
     const lane = this.#laneOf(entryBytes);
-    lane.arrivedBytes += entryBytes;
     const fits = this.#fits(entryBytes, /* waitedMs */ 0);
     const isFirst = lane.writes.length === 0;
-    const isUnlimited = lane.limitBytesPerMs === Number.POSITIVE_INFINITY;
-    if (fits && isFirst && isUnlimited && this.#isOpen(lane)) return false;
+    if (fits && isFirst && flowControl.slowdown === 0 && this.#isOpen(lane)) return false;
     if (requestCostBytes(field, bytes, start, end) === 0) return false;
     if (!fits || this.#needsSpace(lane)) return true;
     if (this.isFull || this.#sizeBytes + entryBytes > maxDelayedBytes) return false;
-    return !isFirst || !this.#isOpen(lane) || !lane.tryTake(entryBytes, clock.monotonicMs());
+    return !isFirst || !this.#tryPass(lane, entryBytes, /* waitedMs */ 0);
   }
 
   add(write: Omit<WaitingWrite, "arrivedAtMs">): void {
@@ -189,6 +149,19 @@ export class WriteQueue {
 
   #isOpen(lane: Lane): boolean {
     return lane === this.#small || this.#deps.bulkWindow.isOpen();
+  }
+
+  /**
+   * Reports whether the bulk window and flow control let a lane's first write pass. Like ZFS's
+   * write throttle, flow control sets a delay instead of a rate, because a delay needs no estimate
+   * of what the clients want or the hardware can do. The curve is cubic, because a few clients need
+   * milliseconds, and a thousand need most of a second.
+   */
+  #tryPass(lane: Lane, entryBytes: number, waitedMs: number): boolean {
+    const { clock, flowControl } = this.#deps;
+    if (!this.#isOpen(lane)) return false;
+    if (waitedMs >= MAX_FLOW_WAIT_MS * flowControl.slowdown ** 3) return true;
+    return lane.tryTake(entryBytes, flowControl.minBytesPerMs, clock.monotonicMs());
   }
 
   #fits(entryBytes: number, waitedMs: number): boolean {
@@ -233,8 +206,7 @@ export class WriteQueue {
     // A write may exceed the quota after some time, but only if a leader can start a compaction.
     const hasSpace = this.#fits(first.entryBytes, status.hasLeader ? waitedMs : 0);
     const isDue = hasSpace
-      ? (this.#isOpen(lane) && lane.tryTake(first.entryBytes, nowMs)) ||
-        waitedMs >= MAX_FLOW_WAIT_MS
+      ? this.#tryPass(lane, first.entryBytes, waitedMs) || waitedMs >= MAX_FLOW_WAIT_MS
       : waitedMs >= MAX_SPACE_WAIT_MS;
     if (!isDue) return false;
     this.waitedSeconds.add(waitedMs / 1000);

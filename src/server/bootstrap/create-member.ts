@@ -663,7 +663,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     leaseClock,
     memory,
     flowControl,
-    writeQueue,
     spaceAlarm,
     prefixQuotas,
     throttles,

@@ -162,7 +162,8 @@ export class ClientShedding {
     // A stalled member soon stops learning the commit index from Raft.
     let { commit } = raft;
     for (const response of responses.values()) {
-      if (!(response instanceof Error)) commit = Math.max(commit, response.report?.appliedIndex ?? 0);
+      if (!(response instanceof Error))
+        commit = Math.max(commit, response.report?.appliedIndex ?? 0);
     }
     return members.confState().voters.flatMap((id) => {
       const response = responses.get(id);

@@ -12,7 +12,6 @@ import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { SpaceAlarm } from "../admission/space-alarm.ts";
 import type { Throttles } from "../admission/throttles.ts";
-import type { WriteQueue } from "../admission/write-queue.ts";
 import type { Archiver } from "../backup/archiver.ts";
 import type { Backups } from "../backup/backups.ts";
 import type { DiskLatency } from "../cluster/disk-latency.ts";
@@ -64,7 +63,6 @@ interface ReactionDeps {
 
   readonly memory: MemoryAdmission;
   readonly flowControl: FlowControl;
-  readonly writeQueue: WriteQueue;
   readonly spaceAlarm: SpaceAlarm;
   readonly prefixQuotas: PrefixQuotas;
   readonly throttles: Throttles;
@@ -113,7 +111,6 @@ export class Reactions implements ApplyListener {
     this.#deps.clientShedding.tick();
     this.#deps.leaderDiskWatch.tick();
     this.#deps.flowControl.tick();
-    this.#deps.writeQueue.tick();
   }
 
   // --- Leadership

@@ -157,7 +157,7 @@ function flowControlLines({ members }: HealthReport): string[] {
       (member.reachable && member.report) || {};
     const parts = [
       ...(compactionDebt > 0 ? [`${humanSize(compactionDebt)} of compaction debt`] : []),
-      ...(writeSlowdownPercent > 0 ? [`slowed down by ${writeSlowdownPercent}%`] : []),
+      ...(writeSlowdownPercent > 0 ? [`flow control at ${writeSlowdownPercent}%`] : []),
     ];
     return parts.length === 0 ? [] : `${displayName(member)}: ${parts.join("; ")}`;
   });

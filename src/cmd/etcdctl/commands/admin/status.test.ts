@@ -136,8 +136,8 @@ test("the Writes line names each reachable member that has debt or is slowing do
   assert.equal(await writesLines({}, {}), undefined);
   assert.equal(
     await writesLines({}, { ...debt, ...slowdown }, debt, slowdown, /* unreachable */ debt),
-    "Writes:     n2: 310 MB of compaction debt; slowed down by 24%\n" +
+    "Writes:     n2: 310 MB of compaction debt; flow control at 24%\n" +
       "            n3: 310 MB of compaction debt\n" +
-      "            n4: slowed down by 24%\n",
+      "            n4: flow control at 24%\n",
   );
 });
