@@ -65,7 +65,7 @@ test("if the leader's disk hangs, another member becomes the leader", () => {
       rest.some((member) => member.status.raftStatus().role === "leader");
     const sinceMs = cluster.world.schedule.nowMs;
     assert.ok(cluster.until(hasLeader), `seed ${seed}: no new leader`);
-    assert.ok(cluster.world.schedule.nowMs - sinceMs < 5000);
+    assert.ok(cluster.world.schedule.nowMs - sinceMs < 2300);
     cluster.put(rest[0]!, "k", "new leader");
     assert.ok(cluster.until(() => cluster.read(rest[1]!, "k") === "new leader"));
     disk.syncMs = syncMs;
@@ -79,7 +79,8 @@ test("if all disks are slow, the leader stays and writes succeed", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
     const { term } = cluster.leader!.status;
-    for (const node of [1n, 2n, 3n]) cluster.world.machine(node).disk.syncMs = [500, 2500];
+    // As in etcd, a disk that lags the others by an election timeout can cause an election.
+    for (const node of [1n, 2n, 3n]) cluster.world.machine(node).disk.syncMs = [1600, 2400];
     let completedCount = 0;
     const next = (): void => {
       completedCount++;

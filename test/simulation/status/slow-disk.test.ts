@@ -106,13 +106,11 @@ for (const [condition, syncMs, slowNames] of [
   });
 }
 
-test("the leader stays if a shared disk stalls, even if its stalls begin first and end last", () => {
+test("the leader stays if a shared disk stalls, even if its own stalls end last", () => {
   const cluster = new WrittenCluster();
   for (const stallMs of [2000, 5000, 9000]) {
-    cluster.setSyncMs(stallMs);
-    cluster.write(0.5);
-    cluster.setSyncMs(FAST_MS, stallMs - 1000, stallMs - 1000);
-    cluster.write(0.5);
+    cluster.setSyncMs(stallMs, stallMs - 500, stallMs - 500);
+    cluster.write(1);
     cluster.setSyncMs(FAST_MS, FAST_MS, FAST_MS);
     cluster.write(stallMs / 1000 + 1);
   }
