@@ -89,7 +89,6 @@ class Fixture {
   pass(ms: number): void {
     for (let passed = 0; passed < ms; passed += 5) {
       this.clock.advance(5);
-      this.writeQueue.tick();
     }
   }
 }
@@ -154,24 +153,20 @@ test("a write that waits for space fails after four seconds, or when the member 
   assert.deepEqual(fixture.entries, []);
 });
 
-test("flow control reduces the write rate in proportion to the slowdown", () => {
-  const fixture = new Fixture();
-  /** Sends a write every 10 ms, with at most ten waiting. Returns how many were proposed. */
-  const writeFor = (ms: number): number => {
-    const before = fixture.entries.length;
-    for (let passed = 0; passed < ms; passed += 10) {
-      if (fixture.writeQueue.sizeBytes < 50_000) fixture.write(Put, "v".repeat(5000));
-      fixture.pass(10);
-    }
-    return fixture.entries.length - before;
-  };
-  assert.equal(writeFor(10_000), 1000);
-  for (const slowdown of [0.1, 0.5, 0.8, 0]) {
+test("flow control delays the writes beyond the minimum rate by the cube of the slowdown", () => {
+  for (const [slowdown, delayMs] of [
+    [0.2, 8],
+    [0.5, 125],
+    [0.9, 729],
+  ] as const) {
+    const fixture = new Fixture();
     fixture.flowControl.slowdown = slowdown;
-    const count = writeFor(5000);
-    assert.ok(Math.abs(count - 500 * (1 - slowdown)) <= 15, `${count} writes at ${slowdown}`);
+    for (let n = 0; n < 10; n++) fixture.write(Put, "v".repeat(5000));
+    fixture.pass(delayMs - 5);
+    assert.equal(fixture.entries.length, 1);
+    fixture.pass(5);
+    assert.deepEqual([fixture.entries.length, fixture.errors], [10, []]);
   }
-  assert.deepEqual(fixture.errors, []);
 });
 
 test("flow control fails no write, and small writes overtake the delayed ones", () => {

@@ -3,8 +3,8 @@
 //   no space       The write does not fit into the backend quota until a compaction has freed space
 //                  (quota-admission.ts). After `MAX_SPACE_WAIT_MS`, it is rejected with NOSPACE.
 //   flow control   A member is falling behind (flow-control.ts), so writes beyond a minimum rate
-//                  are delayed. This never fails a write. It is proposed after `MAX_FLOW_WAIT_MS` at
-//                  the latest, or immediately if the queue is full.
+//                  are delayed. This never fails a write. It is proposed after `MAX_FLOW_WAIT_MS`
+//                  at the latest, or immediately if the queue is full.
 //   bulk window    A large write would delay small ones or watch delivery (bulk-window.ts). The
 //                  same limits apply as for flow control.
 //
