@@ -98,6 +98,8 @@ export class Reactions implements ApplyListener {
   tick(): void {
     const { raft, proposals, peers, reads, membership, memory } = this.#deps;
     raft.tick();
+    // No Ready reports a leader change while the disk is stalled.
+    this.#deps.elections.update();
     proposals.expire();
     peers.tick();
     reads.tick();
