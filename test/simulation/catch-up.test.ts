@@ -6,6 +6,7 @@ import { silentLogger } from "../../src/base/log.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { listSegments } from "../../src/storage/wal/segment.ts";
+import { restartAsEtcd } from "./roles.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
 const WAL = "/data/member/wal";
@@ -18,7 +19,7 @@ const OPTIONS = {
   maxWals: 2,
   backendBatchIntervalMs: 5,
 };
-const LARGE_DATABASE = { largeDatabaseBytes: 0 };
+const LARGE_DATABASE = { largeDatabaseBytes: 0, autoMaintenance: "on" } as const;
 
 class CatchUpCluster extends SmallCluster {
   readonly messages: string[] = [];
@@ -117,6 +118,29 @@ test("a corrupted WAL is not sent", () => {
   const disk = cluster.diskOf(cluster.leader!);
   disk.flipBit(`${WAL}/${listSegments(disk, WAL)[3]!.name}`, 8 * 600);
   cluster.assertCatchesUp(1);
+});
+
+for (const options of [LARGE_DATABASE, { snapshotCatchupEntries: 5000 }]) {
+  test(`entries that might exceed the quota are not replayed: ${JSON.stringify(options)}`, () => {
+    const cluster = new CatchUpCluster({ ...options, maxWals: 0, quotaBackendBytes: 700_000 });
+    cluster.crash(cluster.laggard);
+    cluster.write(20);
+    cluster.assertCatchesUp(0);
+    cluster.crash(cluster.laggard);
+    cluster.write(220);
+    cluster.assertCatchesUp(1);
+  });
+}
+
+test("a follower whose quota counts the whole file gets a snapshot, as from etcd", () => {
+  for (const autoMaintenance of ["on", "off"] as const) {
+    const cluster = new CatchUpCluster({ ...LARGE_DATABASE, autoMaintenance });
+    if (autoMaintenance === "on") restartAsEtcd(cluster, cluster.laggard);
+    cluster.world.runFor(11_000);
+    cluster.crash(cluster.laggard);
+    cluster.write(30);
+    cluster.assertCatchesUp(1);
+  }
 });
 
 const LIMITS: Readonly<Record<string, (cluster: CatchUpCluster) => void>> = {

@@ -356,6 +356,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     raft,
     wal,
     backend,
+    quotaBytes: state.quota.quotaBytes,
+    hasEtcdPeer: () => peerStatus.hasEtcdPeer,
     neededByPeers: () => peerStatus.neededWalIndexes(),
     wake,
   });

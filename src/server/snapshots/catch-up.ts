@@ -11,6 +11,9 @@
 // index from the leader's status report and keep the same segments, so that a new leader can
 // continue.
 //
+// A follower applies puts faster than it runs the compactions between them, so a replay can grow
+// its database far beyond the leader's. If that could raise NOSPACE, it gets a snapshot instead.
+//
 // A follower that is slower than the cluster's writes exceeds any budget. It then needs another
 // snapshot, which is logged, counted and reported in `status`.
 
@@ -39,6 +42,8 @@ const LARGE_DATABASE_BYTES = 64 << 20;
  */
 const BUDGET_DATABASE_RATIO = 2;
 const MIN_BUDGET_BYTES = 2 ** 30;
+/** The database growth to expect per byte of WAL, because pages can be half empty. */
+const REPLAY_GROWTH_RATIO = 2;
 /**
  * No WAL is kept for followers while less than this is free, or less than the following fraction of
  * the database's size. The member needs that space for its own growth.
@@ -64,6 +69,8 @@ interface CatchUpDeps {
   readonly raft: Raft;
   readonly wal: Wal;
   readonly backend: Pick<Backend, "sizeBytes">;
+  readonly quotaBytes: number;
+  readonly hasEtcdPeer: () => boolean;
   /** Returns the `neededIndex` of each peer that has reported one recently. */
   readonly neededByPeers: () => number[];
   /** Notifies the Ready loop that Raft has work. */
@@ -115,11 +122,17 @@ export class CatchUp implements CompactedLog {
 
   /** Reports whether the follower should get the entries from `next` on, and not a snapshot. */
   #prefersWal({ next, isCatchingUpFromSnapshot }: LaggingFollower): boolean {
-    const { raft, backend, options } = this.#deps;
+    const { raft, wal, backend, options, quotaBytes, hasEtcdPeer } = this.#deps;
     // An empty log always gets a snapshot, because a restored cluster's data is not in its log.
     if (next <= 1 || next <= this.#unreadableIndex || !this.#isWithinBudget(next - 1)) return false;
+    // Another snapshot would be followed by as many entries.
     if (isCatchingUpFromSnapshot) return true;
-    if (backend.sizeBytes >= (options.largeDatabaseBytes ?? LARGE_DATABASE_BYTES)) return true;
+    const growthBytes = REPLAY_GROWTH_RATIO * wal.sizeBytesFrom(next - 1);
+    if (backend.sizeBytes + growthBytes > quotaBytes) return false;
+    // After a long absence, the follower's file may be larger than this one. That is harmless only
+    // if its quota counts live data.
+    const isLarge = backend.sizeBytes >= (options.largeDatabaseBytes ?? LARGE_DATABASE_BYTES);
+    if (isLarge && options.autoMaintenance === "on" && !hasEtcdPeer()) return true;
     return raft.commit - next < options.snapshotCatchupEntries && next > raft.compactedTerms.first;
   }
 

@@ -71,7 +71,8 @@ const WAL_CATCH_UP: PlanOverrides = {
     electionMs: 50,
     snapshotCount: 5,
     catchupBytes: 1,
-    largeDatabaseBytes: 0,
+    snapshotCatchupEntries: 5000,
+    quotaBackendBytes: 0,
     walCatchupBytes: undefined,
   },
 };
