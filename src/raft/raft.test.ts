@@ -263,3 +263,18 @@ test("a leader recognizes its transfer when a third member reports the new term 
   assert.equal(transferTermAfter(3, 2n), -1, "a later term began with another election");
   assert.equal(transferTermAfter(2), -1, "no transfer was in progress");
 });
+
+test("after the leader has exited, a member with a longer election timeout campaigns later", () => {
+  const ticksUntilCampaign = (id: bigint, electionTicks: number): number => {
+    const raft = raftOf(
+      { confState: confStateOf(1n, 2n, 3n) },
+      { id, electionTicks, preVote: true },
+    );
+    raft.step(message({ type: MessageType.MsgHeartbeat, from: 3n, to: id, term: 1 }));
+    raft.reportGone(3n);
+    let ticks = 0;
+    for (; raft.role === "follower"; ticks++) raft.tick();
+    return ticks;
+  };
+  assert.deepEqual([ticksUntilCampaign(1n, 50), ticksUntilCampaign(2n, 10)], [5, 3]);
+});
