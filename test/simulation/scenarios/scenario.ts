@@ -28,6 +28,8 @@
 //   elected                         wait for a leader
 //   await 1 applying snapshot       wait until member 1 next logs this message
 //   campaign 1                      start an election immediately, as on MsgTimeoutNow
+//   respond 3 MS                    advance time while the leader receives delayed heartbeat
+//                                   responses from member 3, which a stalled disk has silenced
 //   watch 1 a [from=5] [progress]   create a watcher, whose events are checked at the end
 //   defrag 1                        start a defragmentation
 //   shrink 1                        the same, but as if it had already caught up with the leader
@@ -170,6 +172,9 @@ export class Scenario {
       case "run":
         this.cluster.runFor(Number(parsed.args[0]));
         break;
+      case "respond":
+        this.#respond(this.#node(parsed.args[0]), Number(parsed.args[1]));
+        break;
       case "watch":
         this.#watch(parsed);
         break;
@@ -272,6 +277,17 @@ export class Scenario {
     this.#until(() => text !== "", "no response");
     const isExpected = text === (options["expect"] ?? "ok");
     require(isExpected, "scenario expectation", () => `the response is ${text}`);
+  }
+
+  #respond(node: SimNode, durationMs: number): void {
+    const leader = this.#node(undefined);
+    const { id: to, status, options } = leader.member!;
+    const { handlers } = this.cluster.world.network.networkOf(BigInt(leader.number))!;
+    const type = MessageType.MsgHeartbeatResp;
+    for (let ms = 0; ms < durationMs; ms += options.tickMs) {
+      handlers!.onMessage({ ...newMessage(), type, from: node.memberId!, to, term: status.term });
+      this.cluster.runFor(options.tickMs);
+    }
   }
 
   #awaitLog(node: SimNode, expected: string): void {
