@@ -40,7 +40,10 @@ async function runOtherRuntimes(): Promise<void> {
       "npm test -- test/integration/process && " +
       "npm test -- test/integration/operate/pages -t backups",
   );
-  await foreground("embedded-node", `${WITH_EMBEDDED_NODE} npm test -- src/storage`);
+  await foreground(
+    "embedded-node",
+    `${WITH_EMBEDDED_NODE} npm test -- src/storage src/daemon/telemetry/process-memory.test.ts`,
+  );
   await foreground(
     "newest-node",
     `${WITH_NEWEST_NODE} npm test -- src/io src/net src/client packages`,

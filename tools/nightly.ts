@@ -100,7 +100,7 @@ const JOBS: readonly Job[] = [
     command: `${E2E} object-stores`,
     needs: { "age-keygen": "age", openssl: "openssl" },
   },
-  { name: "container", command: `${E2E} container` },
+  { name: "container", command: `${RELEASE_E2E} container` },
   {
     name: "arm64",
     command: `${E2E} arm64`,

@@ -1,6 +1,5 @@
 // Pools large buffers, because allocating them repeatedly triggers frequent full garbage
-// collections. The pools are cleared when the process is idle, so that memory usage does not stay
-// at its peak.
+// collections. The pools are cleared when memory is short.
 
 import { allocUninitialized } from "./alloc.ts";
 

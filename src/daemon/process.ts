@@ -197,7 +197,7 @@ class SystemdNotifier {
     this.#log.info("successfully notified init daemon");
     if (this.#watchdogMs === 0 || this.#send === undefined) return;
     // Enable the watchdog if the unit only sets the variable. Our units do that instead of setting
-    // WatchdogSec, which would keep killing etcd after a rollback, because etcd sends no WATCHDOG=1.
+    // WatchdogSec, which would kill etcd after a rollback, because etcd sends no WATCHDOG=1.
     this.#notify(`WATCHDOG_USEC=${Math.round(this.#watchdogMs * 1000)}`);
     // Sent from the main thread, so that systemd detects a hung event loop.
     this.#watchdog ??= setInterval(() => this.#notify("WATCHDOG=1"), this.#watchdogMs / 2).unref();

@@ -9,6 +9,7 @@ import { runInNewContext } from "node:vm";
 import type { ProcessInfo } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/http/exposition.ts";
 import { counters, gauges } from "../../api/http/exposition.ts";
+import { BufferPool } from "../../base/buffer-pool.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { trimMemory } from "../../io/libc.ts";
 import { memoryLimitBytes } from "../../io/memory-limit.ts";
@@ -18,6 +19,10 @@ import type { ProcessStats } from "../../server/health/resources.ts";
 
 const CLOCK_TICKS_PER_SECOND = 100;
 const PAGE_BYTES = 4096;
+/** The unaccounted memory of a process that retains no garbage, with some margin. */
+const USUAL_UNACCOUNTED_BYTES = 32 << 20;
+/** The V8 of Node.js 20 lacks it, but releases empty pages in the next regular collection. */
+const HAS_LAST_RESORT_GC = Number.parseInt(process.versions.v8, 10) >= 12;
 
 export function processInfo(): ProcessInfo {
   return {
@@ -44,13 +49,34 @@ export const processMemory: ProcessMemory = {
     return { usedBytes, limitBytes: memoryLimitBytes(), heapUsedBytes, heapLimitBytes };
   },
   collectGarbage: () => {
+    BufferPool.clearAll();
     garbageCollector()();
-    // Unreachable buffers are freed on background threads. A second, minor collection waits for
-    // those threads.
-    collectYoungGeneration();
-    trimMemory();
+    releaseBuffers();
+    // V8 keeps the pages that it has just emptied, which can be half of a small container. Only a
+    // last-resort collection releases them. It marks the heap at least twice more, so it runs only
+    // if there is more to release than to mark.
+    const heapUsedBytes = getHeapStatistics().used_heap_size;
+    if (unaccountedMemoryBytes() < Math.max(USUAL_UNACCOUNTED_BYTES, heapUsedBytes)) return;
+    if (HAS_LAST_RESORT_GC) garbageCollector()({ type: "major", flavor: "last-resort" });
+    else garbageCollector()();
+    releaseBuffers();
   },
 };
+
+/** Dead buffers are freed on background threads, for which a minor collection waits. */
+function releaseBuffers(): void {
+  collectYoungGeneration();
+  trimMemory();
+}
+
+/**
+ * Returns the memory that is in neither V8's heap nor a buffer. It includes what V8 and malloc have
+ * freed but not returned to the kernel.
+ */
+export function unaccountedMemoryBytes(): number {
+  const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
+  return process.memoryUsage.rss() - fileBackedRssBytes() - heapBytes - bufferBytes;
+}
 
 /** Runs a minor collection, which takes a millisecond or two. */
 export function collectYoungGeneration(): void {
@@ -65,7 +91,10 @@ function garbageCollector(): GcFunction {
   return cachedGc;
 }
 
-type GcFunction = (options?: { readonly type: "minor" }) => void;
+type GcFunction = (options?: {
+  readonly type: "minor" | "major";
+  readonly flavor?: "last-resort";
+}) => void;
 let cachedGc: GcFunction | undefined;
 
 /**
