@@ -55,7 +55,7 @@ interface AdminDeps extends ServiceContext {
   readonly autoMaintenance: AutoMaintenance;
   readonly prefixQuotas: Pick<PrefixQuotas, "states">;
   /** False while the member's users and roles may be stale or corrupted. */
-  canAuthenticate(): boolean;
+  readonly canAuthenticate: () => boolean;
 }
 
 const DEFAULT_WRITER_LIMIT = 20;

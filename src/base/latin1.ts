@@ -3,8 +3,8 @@
 // character.
 
 interface Latin1Methods {
-  latin1Slice(this: Uint8Array, start: number, end: number): string;
-  latin1Write(this: Uint8Array, text: string, offset: number, length: number): number;
+  readonly latin1Slice: (this: Uint8Array, start: number, end: number) => string;
+  readonly latin1Write: (this: Uint8Array, text: string, offset: number, length: number) => number;
 }
 
 /** The native methods behind `toString("latin1")`. Unlike `toString`, they do not need a Buffer. */

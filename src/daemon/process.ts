@@ -24,7 +24,7 @@ export interface Host {
   /** Called when the member starts serving clients. */
   onReady(): void;
   /** Called when the cluster has removed the member and it has stopped. */
-  onRemoved(): void;
+  readonly onRemoved: () => void;
   /**
    * Called when a fatal error has stopped the member but the embedding application keeps running.
    * The member's files are still open.
@@ -35,7 +35,7 @@ export interface Host {
    * (the mode in which a member with corrupted data runs), or to join again after an eviction. If
    * the host does not implement this method, the member stops with a fatal error instead.
    */
-  restart?(): void;
+  readonly restart?: () => void;
 }
 
 /**

@@ -32,8 +32,7 @@ export function useEtcd(options: StartOptions = {}): TestStore {
     testCount++;
   });
   afterAll(async () => {
-    etcd?.close();
-    await cluster?.stop();
+    await Promise.all([etcd?.close(), cluster?.stop()]);
   });
   return forwardingStore(
     () => {

@@ -101,6 +101,7 @@ export class TrackedDisk implements Disk {
 
 /** An operation counts as started only after its call returns, because the call may throw. */
 function countOperations(file: File, { writes, reads }: DirectoryActivity): void {
+  // oxlint-disable-next-line typescript/unbound-method -- each is called with `file` below
   const { write, sync, truncateGradually, prefetch } = file;
   file.write = (bytes, position, done) => {
     write.call(file, bytes, position, counting(writes, done));

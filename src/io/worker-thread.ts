@@ -84,9 +84,11 @@ export class WorkerThread<Request, Reply> {
 export function serveRequests<Request, Reply>(
   handle: (request: Request) => Reply | Promise<Reply>,
 ): void {
-  parentPort!.on("message", async ({ id, body }: Envelope<Request>) => {
+  const respond = async ({ id, body }: Envelope<Request>): Promise<void> => {
     parentPort!.postMessage({ id, body: await handle(body) } satisfies Envelope<Reply>);
-  });
+  };
+  // An unhandled rejection ends the worker, which fails its requests.
+  parentPort!.on("message", (request: Envelope<Request>) => void respond(request));
 }
 
 /**

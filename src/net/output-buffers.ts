@@ -17,7 +17,7 @@ const standardBuffers = new BufferPool({
   // Caps the pool at 4 MiB. More than 64 connections rarely have unsent output at the same time.
   maxBuffers: 64,
   // A socket would wrap a plain Uint8Array in a new Buffer on every write.
-  allocate: Buffer.allocUnsafeSlow,
+  allocate: (sizeBytes) => Buffer.allocUnsafeSlow(sizeBytes),
 });
 const bulkBuffers = new BufferPool();
 

@@ -9,7 +9,7 @@ import { Code, RpcError } from "../wire/status.ts";
 
 /** Rewrites a method's requests and responses. */
 export interface Translation {
-  request(bytes: Uint8Array): Uint8Array;
+  readonly request: (bytes: Uint8Array) => Uint8Array;
   response(bytes: Uint8Array): Uint8Array;
 }
 

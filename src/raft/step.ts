@@ -149,6 +149,9 @@ function stepCandidate(core: Core, message: Message): void {
     case MessageType.MsgPreVoteResp:
       if (isPreCandidate) countVote(core, message);
       return;
+    default:
+      // This role ignores all other messages.
+      return;
   }
 }
 
@@ -181,6 +184,9 @@ function stepFollower(core: Core, message: Message): void {
       return;
     case MessageType.MsgForgetLeader:
       core.lead = 0n;
+      return;
+    default:
+      // This role ignores all other messages.
       return;
   }
 }

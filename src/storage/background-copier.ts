@@ -22,7 +22,7 @@ interface BackgroundCopierDeps {
   /** Runs the batches that have no worker. */
   readonly queue: JobQueue;
   /** Runs a read of `store`, and reports any corruption that it finds. */
-  reportingCorruption(store: Store, read: Task): Task;
+  readonly reportingCorruption: (store: Store, read: Task) => Task;
 }
 
 export class BackgroundCopier {

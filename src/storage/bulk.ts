@@ -61,13 +61,13 @@ export function* whenCached(source: PageSource, read: () => void): Generator<0, 
 
 export interface BulkOptions<Message = never, Reply = void> {
   /** Runs between two batches, to slow the job down. The argument is the size of the last batch. */
-  pace?(bytes: number): Task;
+  readonly pace?: (bytes: number) => Task;
   /** Handles a message and returns the reply. */
-  reply?(message: Message): Reply;
+  readonly reply?: (message: Message) => Reply;
   /**
    * Like `reply`, for a handler that has to wait. A job that sends messages needs one of the two.
    */
-  onMessage?(message: Message): Task<Reply>;
+  readonly onMessage?: (message: Message) => Task<Reply>;
 }
 
 /** The file to read, which the caller keeps open, and the queue to use if the job runs inline. */

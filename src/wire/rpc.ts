@@ -168,9 +168,14 @@ export type Method =
        * Handles the call. The transport calls `onCancel` on the returned object if the client
        * disconnects before the call ends.
        */
-      handle(call: StreamCall, bytes: Uint8Array, start: number, end: number): { onCancel(): void };
+      readonly handle: (
+        call: StreamCall,
+        bytes: Uint8Array,
+        start: number,
+        end: number,
+      ) => { onCancel(): void };
     }
-  | { readonly kind: "bidi-stream"; open(call: StreamCall): StreamHandler };
+  | { readonly kind: "bidi-stream"; readonly open: (call: StreamCall) => StreamHandler };
 
 export function unary(handle: UnaryHandler): UnaryMethod {
   return { kind: "unary", handle };

@@ -195,3 +195,28 @@ test("a task that never runs, and a wait in a finally block, are rejected", (t) 
   const rejected = lines.flatMap((line, at) => (line.endsWith("rejected") ? [`${at + 1}`] : []));
   assert.deepEqual([stdout.match(/(?<=a\.ts:)\d+/g), status], [rejected, 1]);
 });
+
+test("oxlint's type-aware rules", (t) => {
+  const lines = [
+    "interface Stream { abort(): void }",
+    "declare function later(callback: () => void): void;",
+    "declare function load(): Promise<void>;",
+    'export function run(stream: Stream, kind: "a" | "b"): void {',
+    "  later(stream.abort); // rejected",
+    "  later(() => stream.abort());",
+    "  load(); // rejected",
+    "  later(load); // rejected",
+    '  switch (kind) { case "a": } // rejected',
+    '  switch (kind) { case "a": default: }',
+    "}",
+  ];
+  const cwd = createProject(t, {
+    "tsconfig.json": JSON.stringify({ compilerOptions: { types: [], lib: ["es2023"] } }),
+    "src/a.ts": lines.join("\n"),
+  });
+  const PATH = `${join(ROOT, "tools/lint/node_modules/.bin")}:${process.env["PATH"]}`;
+  const args = ["--type-aware", "-c", join(ROOT, "tools/lint/oxlint.json"), "-f", "unix", "src"];
+  const { stdout, status } = spawnSync("oxlint", args, { cwd, env: { PATH }, encoding: "utf8" });
+  const rejected = lines.flatMap((line, at) => (line.endsWith("rejected") ? [`${at + 1}`] : []));
+  assert.deepEqual([stdout.match(/(?<=a\.ts:)\d+/g)?.sort(), status], [rejected, 1]);
+});

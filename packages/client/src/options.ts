@@ -7,7 +7,7 @@
 interface OptionType {
   /** Describes the accepted values. In an error message, this text follows "must be". */
   readonly expected: string;
-  accepts(value: unknown): boolean;
+  readonly accepts: (value: unknown) => boolean;
 }
 
 /** Requires an entry for every option, so that the compiler catches a missing validator. */

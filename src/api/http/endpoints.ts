@@ -208,10 +208,10 @@ class MetricsPage {
       scrapers.shift()?.resolve(response!);
       return scrapers.length === 0;
     };
-    const { step } = Job.fromPhases([render, send]);
+    const phases = Job.fromPhases([render, send]);
     const safeStep = (): boolean => {
       try {
-        return step();
+        return phases.step();
       } catch (error) {
         for (const scraper of scrapers) scraper.reject(error);
         return true;

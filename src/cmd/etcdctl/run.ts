@@ -20,7 +20,7 @@ export async function runEtcdctl(
       // The command starts synchronously after this callback returns, so this microtask calls
       // `onStarted` when the command reaches its first `await`. We avoid `queueMicrotask` because
       // it loads Node's async_hooks.
-      Promise.resolve().then(deps.onStarted);
+      void Promise.resolve().then(deps.onStarted);
       return session;
     });
   } catch (error) {

@@ -83,7 +83,7 @@ function usePolling<T>(
       isLoading = false;
       timer = window.setTimeout(poll, delayMs);
     };
-    document.addEventListener("visibilitychange", poll, { signal: controller.signal });
+    document.addEventListener("visibilitychange", () => void poll(), { signal: controller.signal });
     void poll();
     return () => {
       controller.abort();

@@ -25,7 +25,7 @@ export interface ArchivedRangeOptions extends Omit<ArchiveOptions, "onBadFile"> 
 export interface ArchivedRange {
   readonly revision: number;
   /** Iterates over the keys in order, in bounded memory. It can be called repeatedly. */
-  read(): Iterable<KeyValue>;
+  readonly read: () => Iterable<KeyValue>;
 }
 
 /** The number of keys that are read into memory at a time. */

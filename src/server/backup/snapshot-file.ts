@@ -43,7 +43,10 @@ const JOB_LABEL = { operation: "backup verification", peer: null };
 export function writeSnapshot(
   disk: Disk,
   snapshot: BackendSnapshot,
-  { path, beforeWrite }: { readonly path: string; beforeWrite?(leftBytes: number): void },
+  {
+    path,
+    beforeWrite,
+  }: { readonly path: string; readonly beforeWrite?: (leftBytes: number) => void },
 ): Task<number> {
   return writeFile(disk, path, function* (append) {
     const hash = yield* snapshot.readAll((chunk, at) => {
@@ -108,7 +111,7 @@ interface CompressOptions {
    * Called before the compressed file is created, with its estimated size. Returns a function that
    * is called before each write, with the share of the work that is done. Both may throw.
    */
-  begin(estimatedBytes: number): (doneRatio: number) => void;
+  readonly begin: (estimatedBytes: number) => (doneRatio: number) => void;
 }
 
 /**

@@ -303,8 +303,7 @@ export function* writePartialCheckpoint(
   try {
     if (!hasDiskSpace(disk, dataDir, loader.state)) throw new Error("not enough disk space");
     writer = new PartsWriter(disk, path);
-    const { writeBlocking } = writer;
-    yield* loader.writeCheckpoint(writeBlocking.bind(writer));
+    yield* loader.writeCheckpoint(writer.writeBlocking.bind(writer));
     writer.finishBlocking();
     const previousId = backend.checkpointId;
     backend.setCheckpointId(id);

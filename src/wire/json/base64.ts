@@ -4,7 +4,7 @@
 
 /** The method behind `toString("base64")`, which works on any Uint8Array. */
 const { base64Slice } = Buffer.prototype as unknown as {
-  base64Slice(this: Uint8Array, start: number, end: number): string;
+  readonly base64Slice: (this: Uint8Array, start: number, end: number) => string;
 };
 
 export function encodeBase64(bytes: Uint8Array, start = 0, end: number = bytes.length): string {

@@ -380,6 +380,8 @@ function writeScalar(
       const number = field.enum?.numberOf.get(text);
       return number === undefined ? "unknown" : writeInteger(output, BigInt(number));
     }
+    default:
+      break;
   }
   const [min, max] = RANGES[field.type as keyof typeof RANGES];
   return writeInteger(output, parseInteger(text ?? rawText(token), min, max));

@@ -218,7 +218,7 @@ interface LoadFlags {
   readonly compact: Flag<boolean>;
   readonly defrag: Flag<boolean>;
   /** Returns the workload selected by `--load`. @throws Exit */
-  selectWorkload<Load>(loads: Readonly<Record<string, Load>>): Load;
+  readonly selectWorkload: <Load>(loads: Readonly<Record<string, Load>>) => Load;
 }
 
 /** Defines the flags that both checks share. */

@@ -89,7 +89,7 @@ interface GetFlags {
   readonly printValueOnly: { readonly value: boolean };
   readonly stream: { readonly value: boolean };
   /** @throws Exit */
-  request(args: readonly string[]): RangeRequestInit;
+  readonly request: (args: readonly string[]) => RangeRequestInit;
 }
 
 /** Defines the flags of `get`, which `txn` also accepts. */

@@ -57,7 +57,7 @@ async function observe(session: CtlSession, name: string): Promise<void> {
   const controller = new AbortController();
   const { signal } = controller;
   const interrupted = session.deps.interrupted();
-  interrupted.then(() => controller.abort());
+  void interrupted.then(() => controller.abort());
   const engine = await connect(session, interrupted);
   for await (const { header, kv } of observeElection({ engine }, bytesOf(name), { signal })) {
     session.show(rangeView({ ...newRangeResponse(), header, kvs: [kv] }));
@@ -133,7 +133,7 @@ async function acquire(
   const interrupted = session.deps.interrupted();
   const controller = new AbortController();
   const { signal } = controller;
-  interrupted.then(() => controller.abort());
+  void interrupted.then(() => controller.abort());
   const engine = await connect(session, interrupted);
   let lease: LeaseSession | undefined;
   try {

@@ -251,7 +251,7 @@ The number of keys copied so far is printed every 30 seconds.`,
       const options = await destinationOptions(session, flags, endpoint);
       const destination = await session.openClient(options, /* loggerName */ "etcd-client");
       const mirror = new Mirror(await session.client(), destination, flags);
-      reportPeriodically(session, mirror);
+      void reportPeriodically(session, mirror);
       try {
         if (skipsInitialSync(flags)) await mirror.follow(Number(flags.rev.value));
         else await mirror.copyAndFollow();

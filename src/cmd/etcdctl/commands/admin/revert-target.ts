@@ -71,7 +71,7 @@ export interface RevertTarget {
   /** Yields the keys under the prefix in ascending order. May be called repeatedly. */
   read(): AsyncIterable<KeyValue> | Iterable<KeyValue>;
   /** See `RevertStore.targetChecksum`. */
-  checksum(): Promise<number | undefined>;
+  readonly checksum: () => Promise<number | undefined>;
 }
 
 /**
