@@ -3,10 +3,11 @@
 // Unimplemented for methods that are not in the table.
 
 import type { Logger } from "../base/log.ts";
+import { ADMIN_READS } from "../server/admission/method-policy.ts";
 import { hashKv } from "../server/integrity/hash-kv.ts";
 import type { Member } from "../server/member/member.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
-import type { Method, MethodTable } from "../wire/rpc.ts";
+import type { Caller, Method, MethodTable } from "../wire/rpc.ts";
 import { adminMethods } from "./admin.ts";
 import { authMethods } from "./auth/auth-service.ts";
 import { backupMethod } from "./backup.ts";
@@ -36,8 +37,33 @@ export class Api {
     this.health = new HealthChecks({ status, reads, diskStall }, log);
     this.guard = new Guard({ clock, log: member.log, options, status, reads, admission });
     this.methods = new Map(
-      serviceMethods(member).map(([path, method]) => [path, this.guard.wrap(path, method)]),
+      serviceMethods(member).map(([path, method]) => [
+        path,
+        this.guard.wrap(path, ADMIN_READS.has(path) ? countAsRead(member, method) : method),
+      ]),
     );
+  }
+}
+
+/** Attributes each call to its client, for `etcdctl top`. */
+function countAsRead({ usage, auth }: Member, method: Method): Method {
+  const counted = <Call extends Caller>(call: Call): Call => {
+    usage.activity.beginRead(call.clientInfo, auth.authInfoOf(call).username);
+    return call;
+  };
+  switch (method.kind) {
+    case "unary":
+      return {
+        kind: "unary",
+        handle: (call, ...request) => method.handle(counted(call), ...request),
+      };
+    case "server-stream":
+      return {
+        kind: "server-stream",
+        handle: (call, ...request) => method.handle(counted(call), ...request),
+      };
+    case "bidi-stream":
+      return { kind: "bidi-stream", open: (call) => method.open(counted(call)) };
   }
 }
 
@@ -139,7 +165,7 @@ function serviceMethods(member: Member): [string, Method][] {
       prefixQuotas: member.prefixQuotas,
       canAuthenticate: () => !status.isJoining && !status.isQuarantined,
     }),
-    rangeChecksumMethod({ ...context, reads, auth, backend, tasks: member.tasks }),
+    rangeChecksumMethod({ ...context, reads, auth, backend, activity, tasks: member.tasks }),
     backupMethod({ ...context, backups: member.backups, tasks: member.tasks }),
     ...diagnosticsMethods(context, member.diagnostics),
     ...throttleMethods({

@@ -69,7 +69,11 @@ test("one member reports another member's readers, watchers and expensive ranges
     costlyRequests.map(({ method, key, count, maxKeys }) => [method, latin1(key), count, maxKeys]),
     [["Range", "k", 2, 1001]],
   );
-  assert.deepEqual(activityOf(0n).readers, []);
+  // The responding member has served only the two Activity calls.
+  assert.deepEqual(
+    activityOf(0n).readers.map(({ reads, keys }) => [reads, keys]),
+    [[2, 0]],
+  );
   stream.onCancel();
   assert.deepEqual(activityOf(cluster.member(2).id).watchers, []);
 });

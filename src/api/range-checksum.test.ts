@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { flipBitIn } from "../../test/simulation/corruption.ts";
 import { memberOptions } from "../../test/simulation/member-options.ts";
+import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { ServedMember } from "../../test/simulation/watch/served-member.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
 import { addChecksum, keyChecksum } from "../base/key-checksum.ts";
@@ -9,6 +10,7 @@ import { latin1Bytes } from "../base/latin1.ts";
 import {
   decodeRangeChecksumResponse,
   encodeRangeChecksumRequest,
+  encodeThrottleAddRequest,
 } from "../wire/generated/messages/quorate.ts";
 import {
   decodeRangeResponse,
@@ -85,11 +87,35 @@ test("a member with a corrupted old value returns no checksum", () => {
   assert.match(call.error!.message, /quarantined/);
 });
 
-test("only a few requests read the database at a time", () => {
+test("a client that floods the member delays another by at most two scans", () => {
   const { world, served, put } = start();
   for (let i = 0; i < 40; i++) put(`key-${i}`, "v".repeat(100_000));
-  const calls = Array.from({ length: 5 }, () => served.call(PATH, ALL_AT_2));
-  assert.ok(world.runUntil(() => calls.every((call) => call.isDone), 10_000));
-  assert.equal(calls[0]!.error, undefined);
-  assert.match(calls.at(-1)!.error?.message ?? "", /too many/);
+  const flood = Array.from({ length: 30 }, () => served.call(PATH, ALL_AT_2));
+  const other = new FakeUnary();
+  Object.assign(other, { remoteAddress: "10.0.0.2:1" });
+  served.call(PATH, ALL_AT_2, other);
+  assert.ok(world.runUntil(() => other.isDone, 10_000));
+  assert.equal(other.error, undefined);
+  assert.equal(flood.filter((call) => call.response !== undefined).length, 2);
+  assert.match(flood.at(-1)!.error?.message ?? "", /too many/);
+  // Canceled requests must not block the queue.
+  for (const call of flood) call.isCanceled = true;
+  served.invoke(PATH, ALL_AT_2, () => {});
+});
+
+test("Admin methods count as reads, in the client's statistics and in throttles", () => {
+  const { served, send, put } = start();
+  put("key", "v".repeat(1_200_000));
+  send(PATH, ALL_AT_2);
+  send(Paths.Admin.Forecast, new Uint8Array(0));
+  const { activity } = served.member.usage;
+  assert.equal(activity.readers()[0]?.reads, 2);
+  assert.equal(activity.costlyRequests()[0]?.method, "RangeChecksum");
+  const throttle = { selector: { address: "127.0.0.1" }, blockReads: true, durationMs: 60_000 };
+  send(Paths.Admin.ThrottleAdd, encodeThrottleAddRequest(throttle));
+  for (const path of [PATH, Paths.Admin.Forecast, Paths.Admin.Usage, Paths.Admin.TimeSeries]) {
+    assert.match(served.invokeForError(path, new Uint8Array(0)), /too many/);
+  }
+  send(Paths.Admin.Status, new Uint8Array(0));
+  send(Paths.Admin.ThrottleList, new Uint8Array(0));
 });

@@ -6,11 +6,14 @@
 // database, as a scrub does, and computes the range's checksum from the same bytes. If the sum is
 // correct, so is the range's checksum, whichever member the client has read the keys from.
 
+import { FairQueue } from "../base/fair-queue.ts";
 import { addChecksum } from "../base/key-checksum.ts";
 import { latin1 } from "../base/latin1.ts";
-import type { Task, TaskScope } from "../io/task.ts";
+import { type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
+import type { ClientActivity } from "../server/usage/client-activity.ts";
+import { hostOf } from "../server/usage/writers.ts";
 import { KeepSet } from "../state/mvcc/hash.ts";
 import { decodeRangeEnd } from "../state/mvcc/mvcc.ts";
 import type { Backend } from "../storage/backend.ts";
@@ -21,7 +24,7 @@ import type { RangeChecksumRequest } from "../wire/generated/messages/quorate.ts
 import { encodeRangeRequest } from "../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
-import type { Method } from "../wire/rpc.ts";
+import type { Method, UnaryCall } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
 import { type CallPacing, runBulkForCall } from "./common/run-for-call.ts";
@@ -29,13 +32,17 @@ import { afterReadBarrier, unaryRpc } from "./common/send.ts";
 
 interface RangeChecksumDeps extends ServiceContext {
   readonly reads: ReadBarrier;
-  readonly auth: Pick<Authentication, "checkRequest">;
-  readonly backend: Pick<Backend, "commit" | "runBulk">;
+  readonly auth: Pick<Authentication, "authInfoOf" | "checkRequest">;
+  readonly backend: Pick<Backend, "commit" | "runBulk" | "sizeInUseBytes">;
+  readonly activity: Pick<ClientActivity, "finishRead">;
   readonly tasks: TaskScope;
 }
 
-/** Each request reads the whole database and keeps its pages from being reused. */
-const MAX_CONCURRENT_REQUESTS = 2;
+/**
+ * Each request reads the whole database, so they run one at a time, round-robin by user or host.
+ * Beyond this limit, the user with the most waiting requests has one rejected.
+ */
+const MAX_WAITING_REQUESTS = 16;
 
 const NO_REVISION = new RpcError(Code.InvalidArgument, "etcdserver: revision must be positive");
 const NO_CHECKSUMS = new RpcError(
@@ -43,39 +50,60 @@ const NO_CHECKSUMS = new RpcError(
   "etcdserver: the database has no checksums yet, because etcd wrote it last",
 );
 
+interface WaitingRequest {
+  readonly call: UnaryCall;
+  readonly serve: (pacing: CallPacing) => Task;
+}
+
 export function rangeChecksumMethod(member: RangeChecksumDeps): [string, Method] {
-  const { mvcc, auth, backend } = member;
-  let runningCount = 0;
-  return unaryRpc(Paths.Admin.RangeChecksum, (call, request, respond) => {
+  const { clock, mvcc, auth, backend, activity } = member;
+  const method = Paths.Admin.RangeChecksum;
+  const waiting = new FairQueue<WaitingRequest>();
+  let isRunning = false;
+
+  function runNext(): void {
+    const next = waiting.popOldest();
+    isRunning = next !== undefined;
+    if (next !== undefined) runBulkForCall(member, next.call, method, next.serve, runNext);
+  }
+
+  return unaryRpc(method, (call, request, respond) => {
     const range = encodeRangeRequest(request);
     const bounds = boundsOf(request);
     const rejection = (): RpcError | null =>
       auth.checkRequest(call, RequestField.Range, range, 0, range.length) ??
-      mvcc.revisionError(bounds.revision) ??
-      (runningCount >= MAX_CONCURRENT_REQUESTS ? Errors.RequestTooManyRequests : null);
-    const verify = (): void => {
-      // The revision may have been compacted during the commit.
-      const error = rejection();
+      mvcc.revisionError(bounds.revision);
+    function* serve(pacing: CallPacing): Task {
+      const beganMs = clock.monotonicMs();
+      // Only committed records are verified.
+      yield* waitFor((resume) => backend.commit(resume));
+      // The revision may have been compacted meanwhile.
+      const checksum =
+        rejection() ?? (yield* rangeChecksum(member, bounds, pacing)) ?? NO_CHECKSUMS;
+      if (checksum instanceof RpcError) {
+        call.fail(checksum);
+        return;
+      }
+      const durationMs = clock.monotonicMs() - beganMs;
+      activity.finishRead(call.clientInfo, {
+        method,
+        keys: 0,
+        bytes: backend.sizeInUseBytes,
+        durationMs,
+      });
+      respond({ header: member.headers.encode(), checksum });
+    }
+    afterReadBarrier(member, call, () => {
+      const error = bounds.revision > 0 ? rejection() : NO_REVISION;
       if (error !== null) {
         call.fail(error);
         return;
       }
-      runBulkForCall(member, call, Paths.Admin.RangeChecksum, function* (pacing) {
-        runningCount++;
-        try {
-          const checksum = yield* rangeChecksum(member, bounds, pacing);
-          if (checksum === undefined) call.fail(NO_CHECKSUMS);
-          else respond({ header: member.headers.encode(), checksum });
-        } finally {
-          runningCount--;
-        }
-      });
-    };
-    afterReadBarrier(member, call, () => {
-      const error = bounds.revision > 0 ? rejection() : NO_REVISION;
-      if (error !== null) call.fail(error);
-      // Only committed records are verified.
-      else backend.commit(verify);
+      const owner = auth.authInfoOf(call).username || hostOf(call.remoteAddress);
+      waiting.add(owner, { call, serve });
+      if (waiting.size > MAX_WAITING_REQUESTS)
+        waiting.evictNewest(owner)!.call.fail(Errors.RequestTooManyRequests);
+      if (!isRunning) runNext();
     });
   });
 }

@@ -94,13 +94,14 @@ export type CallPacing = Pick<BulkOptions, "pace">;
 /**
  * Runs a task that responds to the call, and fails the call if the task throws or the member stops.
  * The task must pass `pacing` to its bulk job (storage/bulk.ts), which then ends between two
- * batches if the client has canceled the call.
+ * batches if the client has canceled the call. `onEnded` is called once in every case.
  */
 export function runBulkForCall(
   member: ServiceContext & { readonly tasks: TaskScope },
   call: FailableCall,
   method: string,
   start: (pacing: CallPacing) => Task,
+  onEnded?: () => void,
 ): void {
   const canceled = new Condition();
   const pace = (): Task =>
@@ -111,6 +112,7 @@ export function runBulkForCall(
   const work = race([start({ pace }), canceled.until(() => call.isCanceled)]);
   const end = (error: unknown): void => {
     if (error !== undefined) failWith(member, method, call, error);
+    onEnded?.();
   };
   member.tasks.serve(method, attempt(work), end, Errors.Stopped);
 }

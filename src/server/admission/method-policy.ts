@@ -39,8 +39,22 @@ export function policyOf(path: string): MethodPolicy {
   };
 }
 
+/** An operator whose own client is throttled needs these to find and remove the throttle. */
+const UNTHROTTLED_ADMIN_METHODS: readonly string[] = [
+  Paths.Admin.Status,
+  Paths.Admin.ThrottleAdd,
+  Paths.Admin.ThrottleList,
+  Paths.Admin.ThrottleRemove,
+];
+
+/** The Admin methods that count as reads, in throttles and in the client's statistics. */
+export const ADMIN_READS: ReadonlySet<string> = new Set(
+  Object.values(Paths.Admin).filter((path) => !UNTHROTTLED_ADMIN_METHODS.includes(path)),
+);
+
 function throttledKindOf(path: string): RequestKind | undefined {
-  if (path === Paths.KV.Range || path === Paths.KV.RangeStream) return "read";
+  if (path === Paths.KV.Range || path === Paths.KV.RangeStream || ADMIN_READS.has(path))
+    return "read";
   return THROTTLED_METHODS.has(path) ? "write" : undefined;
 }
 
