@@ -89,7 +89,7 @@ function serviceMethods(member: Member): [string, Method][] {
     recordRead: (revision) => member.maintenance.recordRead(revision),
     leaseExists: state.leases.exists,
     isLearner: () => status.isLearner,
-    commitBackend: (done) => backend.commit(done),
+    awaitCompaction: (done) => member.compactor.awaitDurable(done),
   });
   const lockBackend: LockBackend = {
     ...context,

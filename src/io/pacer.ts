@@ -97,6 +97,10 @@ export class Pace {
     return this.#pacer.isIdle;
   }
 
+  get isUrgent(): boolean {
+    return this.#isUrgent();
+  }
+
   get isBehind(): boolean {
     const writtenBytes = this.#pacer.load.writtenBytes() - this.#initialWrittenBytes;
     return this.#processedBytes < WRITE_RATE_MULTIPLE * writtenBytes;

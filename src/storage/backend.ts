@@ -76,6 +76,11 @@ function scanWaitPolicy(options: BackendOptions): (progress: number) => boolean 
   };
 }
 
+export interface RetainedFile extends Pick<Backend, "sizeBytes" | "copyRecords" | "afterPrefetch"> {
+  /** Must be called once. */
+  close(): void;
+}
+
 export class Backend {
   readonly #options: BackendOptions;
   readonly #queue: CommitQueue;
@@ -544,6 +549,18 @@ export class Backend {
       this.replacementCount++;
       done();
     });
+  }
+
+  /** Keeps the committed records of the current file readable after `replaceWith`. */
+  retainFile(): RetainedFile {
+    const { store } = this.#queue;
+    const view = store.pin();
+    return {
+      sizeBytes: store.db.sizeBytes,
+      copyRecords: (copies) => copyRecords(store.db.view, /* batches */ [], copies),
+      afterPrefetch: (task) => store.prefetcher.afterPrefetch(task, /* isUrgent */ false),
+      close: () => store.unpin(view),
+    };
   }
 
   /** Withdraws a `replaceWith` that is still waiting. Its caller must close the new store. */

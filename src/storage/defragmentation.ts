@@ -48,6 +48,11 @@ const POSTPONE_POLL_MS = 500;
  * not to be copying it.
  */
 const MAX_POSTPONE_MS = 3600_000;
+/**
+ * The same while a client waits. The other process may only be waiting for the file's lock, which
+ * does not delay etcd, and etcdctl's default timeout is 5 s.
+ */
+const MAX_URGENT_POSTPONE_MS = 2000;
 
 /** Reported if the database is closed during defragmentation. This does not indicate a problem. */
 class InterruptedError extends Error {
@@ -90,6 +95,7 @@ export class Defragmentation {
   /** Set while shrinking is postponed. */
   #pollTimer: Timer | undefined;
   #postponedSinceMs: number | undefined;
+  #maxPostponeMs = MAX_POSTPONE_MS;
   #isClosed = false;
 
   constructor(deps: DefragmentationDeps) {
@@ -99,6 +105,7 @@ export class Defragmentation {
   /** See `Backend.defragment`. */
   start(done: (error: Error | null) => void, pace: Pace | undefined): void {
     this.#pace = this.#isDiskNearlyFull ? undefined : pace;
+    if (pace?.isUrgent) this.#maxPostponeMs = MAX_URGENT_POSTPONE_MS;
     this.#pendingRequests.push(done);
     // Commit first, so that pending deletions free their pages.
     this.#deps.commit(() => this.#begin());
@@ -154,13 +161,13 @@ export class Defragmentation {
     }
     if (this.#postponedSinceMs === undefined) {
       this.#postponedSinceMs = clock.monotonicMs();
-      const limit = formatDurationMs(MAX_POSTPONE_MS);
+      const limit = formatDurationMs(this.#maxPostponeMs);
       log.warn("defragmentation is postponed while another process has the database open", {
         path,
         limit,
       });
     }
-    if (clock.monotonicMs() - this.#postponedSinceMs >= MAX_POSTPONE_MS) return true;
+    if (clock.monotonicMs() - this.#postponedSinceMs >= this.#maxPostponeMs) return true;
     if (this.#isClosed) return false;
     this.#pollTimer = clock.after(POSTPONE_POLL_MS, () => {
       this.#pollTimer = undefined;
@@ -240,6 +247,7 @@ export class Defragmentation {
       error === null ? this.#activeRequests : [...this.#activeRequests, ...this.#pendingRequests];
     if (error !== null) this.#pendingRequests = [];
     this.#activeRequests = [];
+    if (this.#pendingRequests.length === 0) this.#maxPostponeMs = MAX_POSTPONE_MS;
     this.#store = this.#shrinker = this.#postponedSinceMs = undefined;
     this.#isTailUnreferenced = false;
     const tookMs = clock.monotonicMs() - this.#startedMs;

@@ -6,10 +6,16 @@ import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { ALL_REVISIONS } from "../../src/state/mvcc/pins.ts";
 import { Errors } from "../../src/wire/errors.ts";
+import {
+  AlarmAction,
+  AlarmType,
+  encodeAlarmRequest,
+} from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import type { RpcError } from "../../src/wire/status.ts";
 import { SEED } from "../support/seed.ts";
+import { SimFile } from "./sim-disk.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
 const VALUE = "x".repeat(20_000);
@@ -72,10 +78,45 @@ test("a member without a quorum defragments within etcdctl's timeout", () => {
   assert.ok(leader.backend.sizeBytes < SMALL_FILE_BYTES);
 });
 
-test("a defragmentation aborts only the stalled readers that block the compaction", () => {
-  const cluster = clusterWithHistory(1, SLOW_COMPACTION);
+test("maintenance neither aborts nor awaits a slow reader, and reclaims the older history", () => {
+  const cluster = clusterWithHistory(1, {});
   const member = cluster.member(1);
   const { pins, currentRevision } = member.mvcc;
+  const revision = currentRevision - 3;
+  pins.add(revision);
+  pins.abortCallbacks.set(() => assert.fail("the reader was aborted"), revision);
+  compact(cluster);
+  const results: (RpcError | null)[] = [];
+  member.compactor.awaitDurable((error) => results.push(error));
+  cluster.world.runFor(3000);
+  assert.deepEqual(results, [null]);
+  assert.ok(defragment(cluster, member) < 3000);
+  assert.ok(member.backend.sizeBytes < SMALL_FILE_BYTES);
+  cluster.world.runFor(6 * 60_000);
+  assert.ok(member.backend.findRecord(revision, 0));
+  pins.remove(revision);
+  assert.ok(cluster.until(() => member.state.compaction.current === undefined));
+  assert.ok(!member.backend.findRecord(revision, 0));
+});
+
+test("a process that keeps the file open delays a requested defragmentation only briefly", (t) => {
+  const cluster = clusterWithHistory(1, {});
+  t.mock.method(SimFile.prototype, "isOpenElsewhere", () => true);
+  compact(cluster);
+  assert.ok(defragment(cluster, cluster.member(1)) < 3000);
+  assert.ok(cluster.member(1).backend.sizeBytes < SMALL_FILE_BYTES);
+});
+
+test("recovering from NOSPACE aborts only the readers that block the compaction", () => {
+  const cluster = clusterWithHistory(1, { ...SLOW_COMPACTION, autoMaintenance: "off" });
+  const member = cluster.member(1);
+  const { pins, currentRevision } = member.mvcc;
+  const alarm = encodeAlarmRequest({
+    action: AlarmAction.ACTIVATE,
+    alarm: AlarmType.NOSPACE,
+    memberID: member.id,
+  });
+  member.admission.writeInternal(RequestField.Alarm, alarm, { settle() {}, fail() {} });
   const aborted: number[] = [];
   for (const revision of [2, currentRevision]) {
     pins.add(revision);

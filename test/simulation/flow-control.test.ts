@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { Api } from "../../src/api/api.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import type { Member } from "../../src/server/member/member.ts";
+import type { MemberOptions } from "../../src/server/options.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
@@ -31,8 +32,9 @@ class Load {
   #writeCount = 0;
   #previousRevision = 1;
 
-  constructor(size: number) {
+  constructor(size: number, overrides: Partial<MemberOptions> = {}) {
     const options = {
+      ...overrides,
       debtAllowanceBytes: ALLOWANCE_BYTES,
       compactionBatchLimit: 1,
       compactionSleepMs: 0,
@@ -156,8 +158,8 @@ test("the clients slow down as much as necessary if every quorum has a member in
   assert.ok(rate > 20 && rate < 55, `${rate} writes per second`);
 });
 
-test("a stalled reader blocks compaction only until it holds back the allowance", () => {
-  const load = new Load(1);
+test("a stalled reader blocks compaction only until space is short", () => {
+  const load = new Load(1, { quotaBackendBytes: 12e6, autoMaintenance: "off" });
   const { mvcc, backend } = load.leader;
   const abort = (): void => {
     mvcc.pins.remove(1);
@@ -165,9 +167,9 @@ test("a stalled reader blocks compaction only until it holds back the allowance"
   };
   mvcc.pins.add(1);
   mvcc.pins.abortCallbacks.set(abort, 1);
-  load.run(2);
-  assert.equal(mvcc.pins.count, 1, "there is nothing to delete yet");
-  assert.ok(load.run(2) > 90, "slowing down writes would not help");
+  load.run(4);
+  assert.equal(mvcc.pins.count, 1, "space is plentiful");
+  assert.ok(load.run(6) > 90, "slowing down writes would not help");
   assert.equal(mvcc.pins.count, 0);
   assert.ok(backend.sizeInUseBytes < 3 * (PERIOD_MS / 10) * 4096);
 });

@@ -34,8 +34,8 @@ export interface KvBackend extends ServiceContext {
   recordRead(revision: number): void;
   readonly leaseExists: Leases["exists"];
   isLearner(): boolean;
-  /** Calls `done` when all applied changes are in the database file. */
-  commitBackend(done: () => void): void;
+  /** See `Compactor.awaitDurable`. */
+  awaitCompaction(done: (error: RpcError | null) => void): void;
 }
 
 /** Fails a write. A NOSPACE error is recorded as a rejection in the client's statistics. */

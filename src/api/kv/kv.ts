@@ -140,7 +140,11 @@ export class KvService {
     // A single key is read synchronously, unless that would wait for the disk. In that case, and
     // for a range of keys, a RangeResponder serves the request.
     if (view.rangeEndStart !== view.rangeEndEnd || !mvcc.records.tryNonBlocking(readKey)) {
-      new RangeResponder(member, call).start(bytes, view);
+      if (!mvcc.pins.isDraining) new RangeResponder(member, call).start(bytes, view);
+      else
+        member.reads.postpone(
+          new RangeWaiter(this, call, new Uint8Array(bytes.subarray(start, end))),
+        );
       return;
     }
     if (error !== null) call.fail(error);
@@ -200,7 +204,7 @@ export class KvService {
         const respond = error === null ? () => finish(revision) : () => call.fail(error);
         // With `physical`, respond only when the compaction has finished and is on disk.
         if (!physical || job === null) respond();
-        else job.whenDone(() => member.commitBackend(respond));
+        else member.awaitCompaction((stopped) => (stopped ? call.fail(stopped) : respond()));
       },
       fail: (error) => call.fail(error),
     };

@@ -10,7 +10,6 @@ import { toInternalError } from "../../server/replication/internal-error.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
 import { openRange, RangeJob, type RangeReader, RangeResult } from "../../state/range/range.ts";
 import { SizedRange } from "../../state/range/sized-range.ts";
-import { Errors } from "../../wire/errors.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import {
@@ -69,7 +68,7 @@ export class RangeResponder {
   #tryStream(bytes: Uint8Array, view: RangeView): boolean {
     // Only transports that can stream a response have `sendFrom`.
     if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
-    // The callback runs later, if a Raft snapshot or a defragmentation cannot wait for the client.
+    // The callback runs later, if the client holds back space that is needed.
     const sizedRange = new SizedRange(this.#member.mvcc, bytes, view, () => streamedRange.abort());
     const isMeasured = sizedRange.measure(FIRST_STEP_MEASURED_KEYS);
     const maxInPlaceBytes = this.#member.options.maxInPlaceRangeBytes ?? MAX_IN_PLACE_BYTES;
@@ -216,19 +215,17 @@ class StreamedRange implements ResponseSource {
     header.write(head, 0, headerRevision, term);
     this.#head = head;
     this.#sizeBytes = head.length + sizeBytes + sizeRangeResponseTail(more, total);
+    this.#range.beginStreaming();
     this.#stream = this.#call.sendFrom!(this.#sizeBytes, this);
   }
 
   /**
-   * Aborts the response. Called when a snapshot or a defragmentation cannot wait for it, and when a
+   * Aborts the response. Called when it holds back space that is needed, and when a
    * read fails after the response has begun.
    */
   abort(): void {
     this.close();
-    // While the size is still being computed, nothing has been sent, so the call can fail with an
-    // error that makes clients retry.
-    if (this.#stream === undefined) this.#call.fail(Errors.Timeout);
-    else this.#stream.abort();
+    this.#stream?.abort();
   }
 
   next(maxBytes: number): Uint8Array {

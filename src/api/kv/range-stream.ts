@@ -145,6 +145,10 @@ class RangeStream {
 
   readonly start = (): void => {
     const { mvcc, clock } = this.#member;
+    if (mvcc.pins.isDraining) {
+      this.#member.reads.postpone({ ready: this.start, fail: (error) => this.#call.fail(error) });
+      return;
+    }
     const request = this.#request;
     const rejection = this.#member.authorizeRead(
       this.#call,

@@ -348,6 +348,13 @@ const READ_ONLY_OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
 /** Runs the transaction if the caller may read its keys. `bytes` must not change meanwhile. */
 function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
+  if (member.mvcc.pins.isDraining) {
+    member.reads.postpone({
+      ready: () => readTxn(member, call, bytes),
+      fail: (reason) => call.fail(reason),
+    });
+    return;
+  }
   const rejection = member.authorizeRead(call, RequestField.Txn, bytes, 0, bytes.length);
   if (rejection === null) read(member, call, bytes);
   else call.fail(rejection);

@@ -10,6 +10,7 @@ import type { Io } from "../../io/io.ts";
 import { Pacer } from "../../io/pacer.ts";
 import { TaskScope } from "../../io/task.ts";
 import { WatchableStore } from "../../state/watch/watchable-store.ts";
+import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import { Admission, maxUncommittedBytes } from "../admission/admission.ts";
 import { BulkWindow } from "../admission/bulk-window.ts";
@@ -389,6 +390,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     checkpointer,
     wake,
   });
+  const spareDiskBytes = (): number => disk.freeBytes(dataDir.snapDirectory) - WAL_RESERVE_BYTES;
   const installer = new SnapshotInstaller({
     ...env,
     disk,
@@ -398,6 +400,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     state,
     watch,
     snapshots,
+    // The next snapshot must fit too. History is limited only while memory is short.
+    canRetain: (sizeBytes): boolean =>
+      sizeBytes < spareDiskBytes() && !Number.isFinite(memory.maxHistoryRecords),
     onReplaced: (index) => reactions.snapshotInstalled(index),
   });
   const receiver = new SnapshotReceiver({
@@ -492,6 +497,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     state,
     backend,
     debtAllowanceBytes: allowanceBytes,
+    spareDiskBytes,
+    maxHistoryRecords: () => memory.maxHistoryRecords,
     hasWaitingWrites: () => writeQueue.isWaitingForSpace || memory.needsCompaction,
   });
   const scrubber = new Scrubber({

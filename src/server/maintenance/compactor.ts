@@ -10,7 +10,7 @@
 //
 // Slowing down writes would not help a compaction that waits for readers of the old revisions, so
 // that wait adds no debt, and a long one cuts earlier debt to the allowance. Instead, the reads are
-// aborted once they hold back more than the allowance.
+// aborted, but only once space is short.
 
 import { assert } from "../../base/assert.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
@@ -27,12 +27,15 @@ import {
   type TaskScope,
   waitFor,
 } from "../../io/task.ts";
+import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { dbSizeLogFields } from "../../storage/defragmentation.ts";
+import { Errors } from "../../wire/errors.ts";
+import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import type { RpcError } from "../../wire/status.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
-import { HISTORY_WINDOW_MS } from "./policy.ts";
 
 /**
  * The debt that deleting one byte pays off. It is below 1, so that the database shrinks instead of
@@ -71,9 +74,13 @@ interface CompactorDeps {
   readonly log: Logger;
   readonly options: Pick<MemberOptions, "compactionSleepMs" | "memoryBytes">;
   readonly pacer: Pacer;
-  readonly state: Pick<State, "compaction" | "mvcc">;
+  readonly state: Pick<State, "alarms" | "compaction" | "mvcc" | "quota">;
   readonly backend: Backend;
   readonly debtAllowanceBytes: number;
+  /** Returns by how much the database file can grow before the disk is full. */
+  readonly spareDiskBytes: () => number;
+  /** Returns how many old revisions fit in memory. */
+  readonly maxHistoryRecords: () => number;
   /** Reports whether writes are waiting for the space that compaction frees. */
   readonly hasWaitingWrites: () => boolean;
 }
@@ -89,6 +96,8 @@ export class Compactor {
   #commitAtBytes = 0;
   /** `Backend.writtenBytes` when the last commit that the compactor requested had ended. */
   #writtenAtCommitBytes = 0;
+  /** `Backend.writtenBytes` when the current job began. */
+  #writtenAtJobBytes = 0;
   #debtBytes = 0;
   /** The running totals as of which `#debtBytes` is up to date. */
   readonly #measured = { writtenBytes: 0, deletedBytes: 0 };
@@ -110,20 +119,76 @@ export class Compactor {
   }
 
   /**
-   * Runs the compactions up to `revision` at full speed, and waits until they have finished. Their
+   * Runs the compactions up to `revision` at full speed, and waits as `#awaitFinished` does. Their
    * deletions reach the disk with the next commit.
    */
   *expedite(revision: number): Task {
-    const { compaction } = this.#deps.state;
     this.#expediteCount++;
     try {
       this.#changed.notify();
-      yield* this.#changed.until(
-        () => compaction.current === undefined || compaction.finishedRevision >= revision,
-      );
+      yield* this.#awaitFinished(revision);
     } finally {
       this.#expediteCount--;
     }
+  }
+
+  /**
+   * Calls `done` when the scheduled compactions are on disk, except for history that is still being
+   * read. It receives an error only if the member stops first.
+   */
+  awaitDurable(done: (error: RpcError | null) => void): void {
+    this.#deps.tasks.serve("physical compaction", this.#awaitDurable(), done, Errors.Stopped);
+  }
+
+  *#awaitDurable(): Task<null> {
+    const { state, backend } = this.#deps;
+    const revision = state.mvcc.compactRevision;
+    for (;;) {
+      yield* this.#awaitFinished(revision);
+      const { replacementCount } = backend;
+      yield* waitFor((resume) => backend.commit(resume));
+      // A snapshot brings the garbage back if the leader had not finished the compaction.
+      if (backend.replacementCount === replacementCount) return null;
+    }
+  }
+
+  /**
+   * Waits until the compactions up to `revision` have finished, or are left waiting for a reader.
+   * etcd buffers responses, so its operators do not expect maintenance to wait for a slow client.
+   */
+  #awaitFinished(revision: number): Task {
+    const { compaction } = this.#deps.state;
+    const isFinished = (): boolean =>
+      compaction.current === undefined || compaction.finishedRevision >= revision;
+    return race([this.#changed.until(isFinished), this.#timeOutReaders(revision)]);
+  }
+
+  *#timeOutReaders(revision: number): Task {
+    const { clock, log, state } = this.#deps;
+    // If space is short, `#awaitReaders` is about to abort the slow readers.
+    do yield* sleep(clock, READER_GRACE_MS);
+    while (!state.compaction.isBlockedByReader || this.#isSpaceShort);
+    log.warn("a compaction will finish later, because its history is still being read", {
+      "compact-revision": revision,
+      "read-revision": state.mvcc.pins.oldest(),
+    });
+  }
+
+  /**
+   * True if writes lack space or memory, or if the history that has accumulated during this job is
+   * larger than the space that is left. That leaves as much time again to delete it.
+   */
+  get #isSpaceShort(): boolean {
+    const { state, backend, hasWaitingWrites, spareDiskBytes, maxHistoryRecords } = this.#deps;
+    const { spaceUsage } = state.mvcc;
+    if (hasWaitingWrites() || state.alarms.isActive(AlarmType.NOSPACE)) return true;
+    if (spaceUsage.total(Column.HistoryRecords) > maxHistoryRecords()) return true;
+    const addedBytes = Math.min(
+      spaceUsage.total(Column.HistoryBytes),
+      backend.writtenBytes - this.#writtenAtJobBytes,
+    );
+    const maxBytes = Math.min(state.quota.quotaBytes, backend.sizeBytes + spareDiskBytes());
+    return addedBytes > maxBytes - backend.sizeInUseBytes - backend.uncommittedBytes;
   }
 
   /** Returns the compaction debt in bytes. It is 0 while no compaction is scheduled. */
@@ -176,6 +241,7 @@ export class Compactor {
     const { compaction } = state;
     const beganMs = clock.monotonicMs();
     const { deletedTotal } = compaction;
+    this.#writtenAtJobBytes = backend.writtenBytes;
     while (!job.isDone) {
       assert(compaction.current === job, "compactions run out of order", job.revision);
       // The hash deletes nothing, so it counts as falling behind only if the next compaction is
@@ -205,37 +271,29 @@ export class Compactor {
 
   /**
    * Waits until no reader needs the revisions that `job` deletes. Aborts the reads that a client
-   * can stall if they hold back too much space, or are still open when the next compaction would be
-   * due.
+   * can stall if space is short.
    */
   *#awaitReaders(job: CompactionJob): Task {
-    const { clock, log, backend, state, debtAllowanceBytes, hasWaitingWrites } = this.#deps;
+    const { clock, log, state, debtAllowanceBytes } = this.#deps;
     const { pins } = state.mvcc;
     const beganMs = clock.monotonicMs();
-    const { writtenBytes } = backend;
     this.#setAccruesDebt(false);
     // A partially applied transaction blocks the job too, so wait at least once.
     do {
       yield* sleep(clock, BLOCKED_RETRY_MS);
       const waitedMs = clock.monotonicMs() - beganMs;
-      const heldBytes = Math.min(
-        state.compaction.backlogBytes,
-        backend.writtenBytes - writtenBytes,
-      );
-      const isNeeded =
-        heldBytes > debtAllowanceBytes || waitedMs >= HISTORY_WINDOW_MS || hasWaitingWrites();
       if (job.isDone || waitedMs < READER_GRACE_MS) continue;
       // Nothing repays the debt during this wait, so it would keep writes slow for minutes.
       this.#debtBytes = Math.min(this.#debtBytes, debtAllowanceBytes);
-      if (!isNeeded) continue;
+      if (!this.#isSpaceShort) continue;
       const count = pins.abortReaders(job.revision);
       if (count === 0) continue;
-      log.warn("aborted reads that were blocking a compaction", {
+      log.warn("aborted reads that were blocking a compaction, because space is short", {
         "compact-revision": job.revision,
         count,
         waited: formatDurationMs(waitedMs),
       });
-    } while (!job.isDone && pins.hasBelow(job.revision));
+    } while (!job.isDone && state.compaction.isBlockedByReader);
   }
 
   /**

@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
-import { silentLogger } from "../../base/log.ts";
 import { Pacer } from "../../io/pacer.ts";
 import { sleep, TaskScope } from "../../io/task.ts";
-import { RevisionPins } from "../../state/mvcc/pins.ts";
 import { Defragmenter } from "./defragmenter.ts";
 
 const STEP_MS = 10;
@@ -25,11 +23,10 @@ test("a snapshot that arrives during a defragmentation is compacted before the r
     clock,
     backend,
     tasks: new TaskScope(),
-    log: silentLogger,
     pacer: new Pacer(clock, noLoad),
     raft: { commit: 1 },
     reads: { mayBeStale: false, readyOrWait: () => true },
-    mvcc: { compactRevision: 5, pins: new RevisionPins() },
+    mvcc: { compactRevision: 5 },
     compactor: {
       expedite(revision) {
         steps.push(`compact ${revision}`);

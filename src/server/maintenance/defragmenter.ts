@@ -8,7 +8,6 @@
 // No step waits indefinitely for a peer or a client, because defragmenting must also work without
 // a quorum.
 
-import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Pacer } from "../../io/pacer.ts";
 import { attempt, race, sleep, type Task, type TaskScope, waitFor } from "../../io/task.ts";
@@ -18,29 +17,26 @@ import type { Backend } from "../../storage/backend.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { awaitReadBarrier, type ReadBarrier } from "../replication/reads.ts";
-import { type Compactor, READER_GRACE_MS } from "./compactor.ts";
+import type { Compactor } from "./compactor.ts";
 
 /** How long to wait for the leader's commit index. etcdctl's default timeout is 5 s. */
 const LEADER_TIMEOUT_MS = 2000;
 /** How often to check whether the committed entries have been applied. */
 const APPLY_POLL_MS = 10;
-/** How long the readers that are not aborted, such as HashKV, may delay a defragmentation. */
-const READER_TIMEOUT_MS = 30_000;
 
 interface DefragmenterDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
-  readonly log: Logger;
   readonly pacer: Pacer;
   readonly raft: Pick<Raft, "commit">;
   readonly reads: Pick<ReadBarrier, "mayBeStale" | "readyOrWait">;
-  readonly mvcc: Pick<Mvcc, "compactRevision" | "pins">;
+  readonly mvcc: Pick<Mvcc, "compactRevision">;
   readonly backend: Pick<Backend, "appliedIndex" | "replacementCount" | "defragment">;
   readonly compactor: Pick<Compactor, "expedite">;
   readonly scrubber: { pauseDuring(work: Task): Task };
 }
 
-/** Only a defragmentation that a client has requested is a reason to abort other clients' reads. */
+/** Only a defragmentation that a client has requested is urgent. */
 type Requester = "client" | "auto-maintenance";
 
 export class Defragmenter {
@@ -95,24 +91,12 @@ export class Defragmenter {
     const { mvcc, compactor, backend, pacer } = this.#deps;
     const revision = mvcc.compactRevision;
     for (;;) {
-      yield* race([compactor.expedite(revision), this.#timeOutReaders(revision, requester)]);
+      yield* compactor.expedite(revision);
       const { replacementCount } = backend;
       const pace = pacer.begin(/* isUrgent */ () => requester === "client");
       yield* waitFor<null>((resume) => backend.defragment(resume, pace));
       // A snapshot brings the garbage back if the leader had not finished the compaction.
       if (backend.replacementCount === replacementCount) return;
     }
-  }
-
-  /** Returns if readers of the history before `revision` have blocked its compaction too long. */
-  *#timeOutReaders(revision: number, requester: Requester): Task {
-    const { clock, log, mvcc } = this.#deps;
-    yield* sleep(clock, READER_GRACE_MS);
-    if (requester === "client") mvcc.pins.abortReaders(revision);
-    do yield* sleep(clock, READER_TIMEOUT_MS);
-    while (!mvcc.pins.hasBelow(revision));
-    log.warn("defragmenting before the compaction has finished, because a read is blocking it", {
-      "compact-revision": revision,
-    });
   }
 }

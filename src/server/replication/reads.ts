@@ -40,6 +40,7 @@ export interface ReadBarrier {
   readonly mayBeStale: boolean;
   readyOrWait(waiter: ReadWaiter): boolean;
   wait(waiter: ReadWaiter): void;
+  postpone(waiter: ReadWaiter): void;
 }
 
 /**
@@ -89,7 +90,7 @@ export class Reads implements ReadBarrier {
   #isStartScheduled = false;
   /**
    * Confirmed reads whose Raft index has not been applied yet, in ascending order of that index.
-   * `#postpone` adds a group with Raft index 0, for reads that wait only for a partially applied
+   * `postpone` adds a group with Raft index 0, for reads that wait only for a partially applied
    * entry to complete.
    */
   #unapplied: { index: number; sinceMs: number; waiters: ReadWaiter[] }[] = [];
@@ -246,7 +247,7 @@ export class Reads implements ReadBarrier {
 
   readonly #serveRead = (waiter: ReadWaiter): void => {
     if (this.#state.readableIndex < 0 && !waiter.skipsApply) {
-      this.#postpone(waiter);
+      this.postpone(waiter);
       return;
     }
     try {
@@ -258,9 +259,10 @@ export class Reads implements ReadBarrier {
 
   /**
    * Postpones a read while an entry is partially applied. A large entry is applied in several
-   * steps, and `readableIndex` is -1 between them.
+   * steps, and `readableIndex` is -1 between them. Also used while a snapshot installation waits
+   * for readers.
    */
-  #postpone(waiter: ReadWaiter): void {
+  postpone(waiter: ReadWaiter): void {
     const first = this.#unapplied[0];
     if (first?.index === 0) first.waiters.push(waiter);
     else

@@ -14,8 +14,11 @@
 // a saved copy of its key index. The checkpoint arrives long before a large database does, so it is
 // loaded in advance (preloaded).
 //
-// Reads that run in time slices finish before the replacement, and synced watchers catch up from
-// the new history. The `Backend` and `State` objects and their components are reused, and only
+// Reads that run in time slices finish before the replacement, and new ones wait for it. A range
+// that is being streamed to a client continues on the old file and key index, which no longer
+// change. Synced watchers catch up from the new history.
+//
+// The `Backend` and `State` objects and their components are reused, and only
 // their data is replaced. Code that holds that data across event-loop iterations therefore needs to
 // register as a reader with a pin (`mvcc.pins`), and any component of `State` that caches data
 // needs a method to clear the cache, which `State.replace` must call.
@@ -35,9 +38,10 @@ import {
 } from "../../io/task.ts";
 import type { HardState } from "../../raft/ready.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
+import { RevisionPins } from "../../state/mvcc/pins.ts";
 import type { KeySpaceLoader, State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
-import type { Backend } from "../../storage/backend.ts";
+import type { Backend, RetainedFile } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { PartsReader } from "../../storage/parts-file.ts";
 import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
@@ -59,6 +63,8 @@ import { correctMembersFromWal } from "./logged-members.ts";
 const RECORDS_PER_STEP = 250;
 /** How long a preloaded index is kept after the transfer has ended, waiting to be installed. */
 const PRELOAD_TTL_MS = 60_000;
+/** How often to check whether the replaced database is still being read. */
+const OLD_READERS_POLL_MS = 1000;
 const JOB_LABEL = { operation: "snapshot installation", peer: null };
 
 interface SnapshotInstallerDeps {
@@ -74,6 +80,8 @@ interface SnapshotInstallerDeps {
   readonly state: State;
   readonly watch: WatchableStore;
   readonly snapshots: LogSnapshots;
+  /** Reports whether the member can afford to keep a replaced file of this size, and its index. */
+  readonly canRetain: (sizeBytes: number) => boolean;
   /**
    * Called right after the state is replaced, so that other components can refresh their caches.
    */
@@ -219,19 +227,30 @@ export class SnapshotInstaller {
   *#install(index: number): Task {
     const { dataDir, backend, state, watch } = this.#deps;
     const store = yield* this.#open(dataDir.receivedDatabasePath(index));
+    const { pins } = state.mvcc;
     let isInUse = false;
+    let oldFile: RetainedFile | undefined;
     try {
       const incoming = yield* this.#loadIndex(store);
+      pins.isDraining = true;
+      if (pins.count > 0) {
+        yield* waitFor((resume) => backend.commit(resume));
+        oldFile = backend.retainFile();
+      }
       watch.flush();
-      state.mvcc.pins.abortReaders();
-      // The backend waits until all readers have released their pins. The state is replaced inside
+      // The backend waits for the readers that finish on their own. The state is replaced inside
       // the callback, because the backend then runs callbacks that read it.
       yield* waitFor((resume) => {
         backend.replaceWith(
           store,
-          () => state.mvcc.pins.count === 0,
+          () => pins.isDrained,
           () => {
             isInUse = true;
+            pins.isDraining = false;
+            if (oldFile !== undefined)
+              this.#deps.tasks.spawn("old readers", this.#serveOldReaders(oldFile));
+            // The remaining readers, RangeStreams and watchers, continue on the new state.
+            pins.abortReaders();
             this.#replaceState(index, incoming);
             resume();
           },
@@ -239,7 +258,32 @@ export class SnapshotInstaller {
         return () => backend.cancelReplacement();
       });
     } finally {
-      if (!isInUse) store.closeWhenUnused();
+      if (!isInUse) {
+        pins.isDraining = false;
+        oldFile?.close();
+        store.closeWhenUnused();
+      }
+    }
+  }
+
+  /** Moves the streamed ranges to the state that is being replaced, and keeps it until they end. */
+  *#serveOldReaders(records: RetainedFile): Task {
+    const { clock, log, state, canRetain } = this.#deps;
+    const { index, spaceUsage, checksums, verifiesRangeReads } = state.mvcc;
+    const pins = new RevisionPins();
+    const source = { index, spaceUsage, checksums, verifiesRangeReads, records, pins };
+    try {
+      for (const move of state.mvcc.pins.moveCallbacks) move(source);
+      while (pins.count > 0 && canRetain(records.sizeBytes))
+        yield* sleep(clock, OLD_READERS_POLL_MS);
+      const { count } = pins;
+      if (count > 0)
+        log.warn("aborted reads of a replaced database, because disk space or memory is short", {
+          count,
+        });
+    } finally {
+      pins.abortReaders();
+      records.close();
     }
   }
 

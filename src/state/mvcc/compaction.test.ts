@@ -198,7 +198,7 @@ test("an incremental hash blocks compaction and ignores later writes", () => {
   assert.ok(job instanceof KeyValueHashJob);
   job.step(1);
   s.compact(20);
-  assert.equal(s.state.compaction.step(), "blocked");
+  while (s.state.compaction.step() !== "blocked") assert.ok(s.state.compaction.current);
   for (let n = 0; n < 5; n++) s.put("new", `${n}`);
   while (!job.step(3));
   assert.deepEqual(job.result(), expected);

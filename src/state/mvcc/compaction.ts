@@ -10,7 +10,8 @@
 //   trim      remove the deleted revisions from the index
 //   finished  write meta/finishedCompactRev
 //
-// To bound its memory, a very large job repeats collect, delete and trim in several rounds.
+// To bound its memory, a very large job repeats collect, delete and trim in several rounds. A
+// round stops at the oldest pinned revision, so a reader holds back only the history after its own.
 //
 // Two invariants make a crash at any point safe:
 //
@@ -140,6 +141,8 @@ export class Compaction {
   /** The records of the current round that are not deleted yet. A tombstone has size 0. */
   #obsolete = new RevisionHeap("records");
   #dueKey: DueKey | undefined;
+  /** The revision that the current round compacts to. Undefined if no key is partly processed. */
+  #roundRevision: number | undefined;
   #requestedHashCount = 0;
   /** Reports whether this cluster is known to compare compaction hashes. The server sets it. */
   areHashesCompared: () => boolean = () => false;
@@ -218,7 +221,7 @@ export class Compaction {
 
   /** Drops all jobs because the store is being replaced. Their `whenDone` callbacks still run. */
   clear(): void {
-    this.#hashJob = this.#dueKey = undefined;
+    this.#hashJob = this.#dueKey = this.#roundRevision = undefined;
     this.#keys = new RevisionHeap("keys");
     this.#obsolete = new RevisionHeap("records");
     this.#obsoleteBytes = this.backlogRecords = this.backlogBytes = 0;
@@ -230,24 +233,42 @@ export class Compaction {
     const job = this.#jobs[0];
     this.#stepRecordCount = 0;
     if (job === undefined) return "idle";
-    if (this.#mvcc.isTxnPaused || this.#mvcc.pins.hasBelow(job.revision)) return "blocked";
+    if (this.#mvcc.isTxnPaused || this.isBlockedByReader) return "blocked";
+    if (job.phase === "hash") {
+      if (this.#hash(job)) job.phase = "collect";
+      return "records";
+    }
+    const revision = (this.#roundRevision ??= this.#nextRoundRevision(job));
     switch (job.phase) {
-      case "hash":
-        if (this.#hash(job)) job.phase = "collect";
-        return "records";
       case "collect":
-        if (this.#collect(job)) job.phase = "delete";
+        if (this.#collect(revision)) job.phase = "delete";
         return "index";
       case "delete":
         if (this.#delete(job)) job.phase = "trim";
         return "records";
       case "trim":
-        if (!this.#trim(job)) return "index";
+        if (!this.#trim(revision)) return "index";
         job.phase = "collect";
-        if (this.#hasUncollectedKeys(job)) return "index";
+        if (this.#hasUncollectedKeys(revision)) return "index";
+        this.#roundRevision = undefined;
+        if (revision < job.revision) return "index";
         this.#finish(job);
         return "finished";
     }
+  }
+
+  /** True if the current job cannot continue until a reader has released its pin. */
+  get isBlockedByReader(): boolean {
+    const job = this.#jobs[0];
+    if (job === undefined || job.phase === "hash") return false;
+    return this.#mvcc.pins.oldest() < (this.#roundRevision ?? this.#nextRoundRevision(job));
+  }
+
+  #nextRoundRevision({ revision, records }: CompactionJob): number {
+    const pinned = this.#mvcc.pins.oldest();
+    // A resumed job precedes all readers of the history that it deletes.
+    const hasUnpinnedWork = records === "present" && this.#hasUncollectedKeys(pinned);
+    return hasUnpinnedWork ? Math.min(pinned, revision) : revision;
   }
 
   /** The highest compact revision that a client has requested, or -1. */
@@ -335,12 +356,12 @@ export class Compaction {
     return true;
   }
 
-  #hasUncollectedKeys({ revision }: CompactionJob): boolean {
+  #hasUncollectedKeys(revision: number): boolean {
     return this.#dueKey !== undefined || this.#mvcc.index.dueKeys.firstMain <= revision;
   }
 
   /** Collects the obsolete records of some keys. Returns true when the round is complete. */
-  #collect(job: CompactionJob): boolean {
+  #collect(revision: number): boolean {
     const { index, keysPerStep } = this.#mvcc;
     const { history } = index;
     const runRecords = keysPerStep ** 2;
@@ -356,20 +377,20 @@ export class Compaction {
         this.#addObsolete(main, sub, key.slot, history.foundSizeBytes, history.foundChecksum);
         remaining--;
       } else if (
-        !this.#hasUncollectedKeys(job) ||
+        !this.#hasUncollectedKeys(revision) ||
         this.#obsolete.count >= ROUND_RUNS * runRecords
       ) {
         this.#estimateBacklog();
         return true;
       } else if (key === undefined) {
-        this.#dueKey = this.#popDueKey(job);
+        this.#dueKey = this.#popDueKey(revision);
         remaining -= 1 + history.visitedNodeCount / NODES_PER_KEY;
       } else this.#startNextRun(key);
     }
     return false;
   }
 
-  #popDueKey({ revision }: CompactionJob): DueKey {
+  #popDueKey(revision: number): DueKey {
     const { history, dueKeys } = this.#mvcc.index;
     dueKeys.pop();
     const { slot } = dueKeys;
@@ -448,7 +469,7 @@ export class Compaction {
   }
 
   /** Removes the deleted revisions of some keys from the index. Returns true when none remain. */
-  #trim({ revision }: CompactionJob): boolean {
+  #trim(revision: number): boolean {
     const { index, keysPerStep } = this.#mvcc;
     const keys = this.#keys;
     // After an index checkpoint is loaded, keys cannot be removed until all of them have been added

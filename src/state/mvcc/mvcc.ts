@@ -59,6 +59,12 @@ class MvccMetrics {
   readonly putBytes: Counter = new Counter();
 }
 
+/** What a streamed range reads: the current store, or one that a snapshot has replaced. */
+export interface RangeSource
+  extends Pick<Mvcc, "index" | "spaceUsage" | "checksums" | "verifiesRangeReads" | "pins"> {
+  readonly records: Pick<RecordStore, "copyRecords" | "afterPrefetch" | "copier">;
+}
+
 export class Mvcc {
   readonly records: RecordStore;
   readonly metrics: MvccMetrics = new MvccMetrics();

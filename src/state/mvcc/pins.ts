@@ -1,9 +1,11 @@
 // Reference counts for the revisions that are in use by readers that run over several event-loop
 // iterations. Such a reader pins its revision, so that a compaction does not delete the records
 // that it needs. A compaction deletes nothing that is visible at or above its own revision, so it
-// waits only for pins of older revisions, and new readers cannot starve it.
+// waits only for pins of older revisions, and new readers cannot starve it. A snapshot installation
+// waits for pins of any revision, so it holds back new readers with `isDraining`.
 
 import { assert } from "../../base/assert.ts";
+import type { RangeSource } from "./mvcc.ts";
 
 /** Pinning this value blocks every compaction, because it is below all revisions. */
 export const ALL_REVISIONS = -1;
@@ -13,6 +15,10 @@ export class RevisionPins {
   count = 0;
   /** Callbacks that abort long-running readers, with the revision that each reader has pinned. */
   readonly abortCallbacks: Map<() => void, number> = new Map();
+  /** Callbacks that move streamed ranges, with their pins, to the data that a snapshot replaces. */
+  readonly moveCallbacks: Set<(to: RangeSource) => void> = new Set();
+  /** True while a snapshot installation waits for readers. Requests that may pin must not start. */
+  isDraining = false;
 
   add(revision: number): void {
     this.#counts.set(revision, (this.#counts.get(revision) ?? 0) + 1);
@@ -38,10 +44,15 @@ export class RevisionPins {
     return readers.length;
   }
 
-  /** Reports whether a reader needs a revision below `revision`. */
-  hasBelow(revision: number): boolean {
-    if (this.count === 0) return false;
-    for (const pinned of this.#counts.keys()) if (pinned < revision) return true;
-    return false;
+  /** True if every remaining reader is one that `abortReaders` would abort. */
+  get isDrained(): boolean {
+    return this.count === this.abortCallbacks.size;
+  }
+
+  /** Returns the oldest pinned revision, or Infinity. */
+  oldest(): number {
+    let oldest = Number.POSITIVE_INFINITY;
+    for (const pinned of this.#counts.keys()) oldest = Math.min(oldest, pinned);
+    return oldest;
   }
 }

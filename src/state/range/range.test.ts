@@ -127,7 +127,7 @@ test("an incremental range keeps its revision and blocks compaction", () => {
   s.put("f", "new");
   s.delete("e");
   s.compact(s.state.mvcc.currentRevision);
-  assert.equal(s.state.compaction.step(), "blocked");
+  while (s.state.compaction.step() !== "blocked") assert.ok(s.state.compaction.current);
   while (!cursor.step(2));
   assert.deepEqual([result.kvs.count, result.total, result.revision], [5, 5, 6]);
   assert.equal(Buffer.from(result.kvs.at(0)).toString("latin1").includes("of a"), true);

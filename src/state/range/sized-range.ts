@@ -25,7 +25,7 @@ import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import { KVS_TAG } from "../../wire/kv-responses.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
-import { decodeRangeEnd, type Mvcc } from "../mvcc/mvcc.ts";
+import { decodeRangeEnd, type Mvcc, type RangeSource } from "../mvcc/mvcc.ts";
 import { rememberCount, rememberedCount } from "./page-counts.ts";
 import { RangeResult } from "./range.ts";
 import { isKeyOrder, passesFilters } from "./range-cursor.ts";
@@ -56,7 +56,7 @@ export class SizedRange {
   readonly headerRevision: number;
   /** Undefined for key order. A caller that does not call `next` may read the range from it. */
   readonly sorted: SortedCursor | undefined;
-  readonly #mvcc: Mvcc;
+  #mvcc: RangeSource;
   readonly #request: RangeView;
   readonly #revision: number;
   readonly #startKey: string;
@@ -88,7 +88,7 @@ export class SizedRange {
 
   /**
    * The caller must have checked the revision with `Mvcc.revisionError`. `onAbort` is called when
-   * a Raft snapshot is about to replace the store. That callback must call `close`.
+   * the range is being streamed and holds back space that is needed. That callback must call `close`.
    */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, onAbort: () => void) {
     this.#mvcc = mvcc;
@@ -111,7 +111,22 @@ export class SizedRange {
     this.#planned = { key: this.#startKey, count: 0 };
     this.#onAbort = onAbort;
     mvcc.pins.add(this.#revision);
-    mvcc.pins.abortCallbacks.set(onAbort, this.#revision);
+  }
+
+  readonly #moveTo = (source: RangeSource): void => {
+    this.close();
+    this.#readAhead = undefined;
+    this.#mvcc = source;
+    this.#isOpen = true;
+    source.pins.add(this.#revision);
+    source.pins.abortCallbacks.set(this.#onAbort, this.#revision);
+  };
+
+  /** Call it when the range is measured, and its progress begins to depend on a client. */
+  beginStreaming(): void {
+    const { pins } = this.#mvcc;
+    pins.abortCallbacks.set(this.#onAbort, this.#revision);
+    pins.moveCallbacks.add(this.#moveTo);
   }
 
   #rangeFrom(startKey: string) {
@@ -271,6 +286,7 @@ export class SizedRange {
     this.#isOpen = false;
     this.#mvcc.pins.remove(this.#revision);
     this.#mvcc.pins.abortCallbacks.delete(this.#onAbort);
+    this.#mvcc.pins.moveCallbacks.delete(this.#moveTo);
   }
 
   /**

@@ -253,16 +253,17 @@ test("a compaction waits for a transaction that will read an old revision", () =
   assert.equal(txn.decodeTxnResponse(call.response!).responses[1]!.responseRange!.count, 40);
 });
 
-test("a range fails if a snapshot install aborts it while its response size is computed", () => {
+test("a snapshot install waits for a range only while its response size is computed", () => {
   const fixture = new Fixture(40, largeBytes);
   fixture.restart(/* isCold */ true);
   // A sort by value has to wait for the disk before the size is known.
   const sortTarget = kv.SortTarget.VALUE;
   const request = kv.encodeRangeRequest({ ...all, sortTarget, serializable: true });
   const call = fixture.served.call(Paths.KV.Range, request, new PullCall());
-  fixture.served.member.mvcc.pins.abortReaders();
-  fixture.until(() => call.isDone);
-  assert.ok(call.error !== undefined);
+  const { pins } = fixture.served.member.mvcc;
+  assert.ok(!pins.isDrained);
+  fixture.until(() => pins.isDrained);
+  assert.equal(call.error, undefined);
 });
 
 test("a put does not wait behind the page fetches of earlier reads", () => {

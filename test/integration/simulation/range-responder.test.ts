@@ -304,7 +304,7 @@ for (const [when, readable] of [
   });
 }
 
-test("a snapshot install aborts a slow reader's response instead of waiting for it", () => {
+test("aborting a slow reader ends its response and releases its pin", () => {
   const member = filledMember(3000, [300]);
   const call = new PullCall();
   startRange(member, all, call);

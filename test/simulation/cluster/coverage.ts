@@ -18,7 +18,7 @@ const RECOVERY_MESSAGES: Readonly<Record<string, string>> = {
   "sending another snapshot": "repeated snapshot",
   "auto-maintenance": "auto-maintenance",
   "database scrub found no corruption": "scrub",
-  "aborted reads that were blocking a compaction": "slow readers aborted",
+  "aborted reads that were blocking a compaction, because space is short": "slow readers aborted",
   "transferring leadership because of": "leadership moved off a bad disk",
   "slowing down writes": "flow control",
   "shedding clients": "clients shed",

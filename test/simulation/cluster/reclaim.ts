@@ -1,6 +1,8 @@
 // The standard NOSPACE recovery, "compact" directly followed by "defrag". Property: once the
-// defragmentation has finished, the database contains no record that the compaction made obsolete.
+// defragmentation has finished, the database contains no record that the compaction made obsolete,
+// unless a reader has held that record back.
 
+import { READER_GRACE_MS } from "../../../src/server/maintenance/compactor.ts";
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { SimCluster } from "./cluster.ts";
@@ -16,10 +18,14 @@ export function reclaim(client: SimClient, done: (result: Result) => void): void
   client.send(`compact ${revision}`, Paths.KV.Compact, request, (compacted) => {
     if (!(compacted instanceof Uint8Array)) return done(compacted);
     const { member } = node;
+    const beganMs = cluster.world.nowMs;
+    const pinned = member?.mvcc.pins.oldest() ?? revision;
     operator.send("defragment", Paths.Maintenance.Defragment, new Uint8Array(0), (result) => {
       // Reading a corrupted database here would make the member notice the corruption.
       const isReadable = node.member === member && !node.isStopping && node !== cluster.corrupted;
-      if (result instanceof Uint8Array && isReadable) checkReclaimed(cluster, node, revision);
+      const isHeldBack = pinned < revision && cluster.world.nowMs - beganMs >= READER_GRACE_MS;
+      if (result instanceof Uint8Array && isReadable && !isHeldBack)
+        checkReclaimed(cluster, node, revision);
       done(result);
     });
   });

@@ -39,9 +39,9 @@ export const automationMutants: readonly Mutant[] = [
     name: "compacts the revision of a streamed response",
     overrides: { members: 1, faults: [], without: ["long"] },
     inject: () =>
-      replace(RevisionPins.prototype, "hasBelow", (hasBelow) => {
-        return function (this: RevisionPins, revision) {
-          return this.count > this.abortCallbacks.size && hasBelow.call(this, revision);
+      replace(RevisionPins.prototype, "oldest", (oldest) => {
+        return function (this: RevisionPins) {
+          return this.isDrained ? Number.POSITIVE_INFINITY : oldest.call(this);
         };
       }),
   },
