@@ -113,6 +113,7 @@ func main() {
 	_, err := bufio.NewReader(os.Stdin).ReadString('\n')
 	check(err)
 	stop()
+	isStopping.Store(true)
 	running.Wait()
 	for _, w := range workloads {
 		if w.verify != nil {

@@ -257,6 +257,9 @@ func (s spec) dial(ctx context.Context, network, address string) (net.Conn, erro
 	return slowConnection{connection, s.BytesPerSecond}, nil
 }
 
+// Lets slow readers finish at full speed once the run has ended.
+var isStopping atomic.Bool
+
 type slowConnection struct {
 	net.Conn
 	bytesPerSecond int
@@ -264,6 +267,8 @@ type slowConnection struct {
 
 func (c slowConnection) Read(buffer []byte) (int, error) {
 	count, err := c.Conn.Read(buffer[:min(len(buffer), slowReadBufferBytes)])
-	time.Sleep(time.Duration(count) * time.Second / time.Duration(c.bytesPerSecond))
+	if !isStopping.Load() {
+		time.Sleep(time.Duration(count) * time.Second / time.Duration(c.bytesPerSecond))
+	}
 	return count, err
 }

@@ -174,7 +174,11 @@ function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): 
   if (random.oneIn(2)) add("lock", bystander, { transport: "grpc", timeoutMs: steady.timeoutMs });
   for (const member of MEMBERS) {
     add("probe", [member], { transport: "json", perSecond: 1, timeoutMs: 3000 });
-    add("watch", [member], { transport: "json" });
+    // The watchers of a stopping member would only measure how long its shutdown takes.
+    const isStopping = episode.faults.some(
+      (fault) => fault.member === member && fault.kind === "graceful stop",
+    );
+    if (!isStopping) add("watch", [member], { transport: "json" });
   }
   if (!random.oneIn(3) && !episode.actions.includes("churn")) {
     const load = random.oneIn(4)
@@ -185,7 +189,7 @@ function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): 
   }
   if (!random.oneIn(3)) {
     const member = random.oneIn(3) ? random.pick(MEMBERS) : episode.bystander;
-    const bytesPerSecond = random.oneIn(4) ? 0 : 350_000;
+    const bytesPerSecond = random.oneIn(4) ? 0 : 150_000;
     add("dump", [member], { startMs: WARM_UP_MS - 1000, bytesPerSecond, timeoutMs: 60_000 });
   }
   if (random.oneIn(3)) add("abandon", MEMBERS, { perSecond: 2, timeoutMs: random.pick([3, 20]) });
