@@ -101,9 +101,7 @@ for (const role of ["follower", "leader"]) {
     assert.deepEqual(cluster.diskOf(member).callsWhileHung, [], "these calls would have blocked");
 
     cluster.diskOf(member).resume();
-    cluster.world.runFor(3000);
-    assert.ok(member.status.isSheddingClients, "returned without hysteresis");
-    cluster.world.runFor(4000);
+    cluster.world.runFor(1500);
     assert.ok(!member.diskStall.failsHealthChecks);
     assert.equal(cluster.shedCount, 1);
     assert.equal(member.events.timesOf("disk-stall").length, 2);

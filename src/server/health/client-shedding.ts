@@ -32,7 +32,7 @@ import { DATABASE_STALL_MS, type DiskStall } from "./disk-stall.ts";
 
 /** The pause between two polls of the peers, before and while this member sheds its clients. */
 const EVIDENCE_POLL_MS = 200;
-const RECOVERY_POLL_MS = 1000;
+const RECOVERY_POLL_MS = 500;
 /** How long the others must make progress. It fits between suspecting a stall and declaring it. */
 const EVIDENCE_MS = 1500;
 /**
@@ -44,8 +44,8 @@ const PEER_WAIT_MS = 500;
 const PEER_WAIT_RATIO = 0.125;
 /** By which factor this stall must exceed the recent stalls of the best peer. */
 const OUTLIER_FACTOR = 3;
-/** Hysteresis: how long a reason to take the clients back must last. */
-const RESUME_AFTER_MS = 5000;
+/** The others may lack a healthy quorum for this long, which covers an election. */
+const QUORUM_LOSS_MS = 5000;
 
 interface ClientSheddingDeps {
   readonly clock: Clock;
@@ -136,7 +136,6 @@ export class ClientShedding {
   *#awaitReasonToResume(): Task<string> {
     const { clock, backend, diskStall } = this.#deps;
     let lastQuorumMs = clock.monotonicMs();
-    let lastUnresponsiveMs = lastQuorumMs;
     // How far the others got during the stall. A moving target might never be reached under load.
     let missedIndex = 0;
     for (;;) {
@@ -145,13 +144,11 @@ export class ClientShedding {
       const nowMs = clock.monotonicMs();
       if (this.#isQuorum(peers.filter(hasLeader))) lastQuorumMs = nowMs;
       if (!diskStall.isResponsive) {
-        lastUnresponsiveMs = nowMs;
         for (const { appliedIndex } of peers) missedIndex = Math.max(missedIndex, appliedIndex);
-      }
-      if (nowMs - lastUnresponsiveMs >= RESUME_AFTER_MS && backend.appliedIndex >= missedIndex) {
+      } else if (backend.appliedIndex >= missedIndex) {
         return "the disk has recovered";
       }
-      if (nowMs - lastQuorumMs >= RESUME_AFTER_MS)
+      if (nowMs - lastQuorumMs >= QUORUM_LOSS_MS)
         return "the other members have no healthy quorum";
     }
   }

@@ -95,7 +95,7 @@ export class DiskStall {
     return this.#isStalled;
   }
 
-  /** True while this member rejects clients. That lasts a few seconds longer than the stall. */
+  /** True while this member rejects clients. After a stall, it first has to catch up. */
   get isSheddingClients(): boolean {
     return this.#isSheddingClients;
   }
