@@ -164,7 +164,7 @@ function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): 
     add("put", MEMBERS, { ...steady, transport, valueBytes: random.pick([100, 10_000]) });
     add("lease", bystander, {
       transport,
-      ttlSeconds: random.pick([5, 5, 10]),
+      ttlSeconds: random.pick(transport === "grpc" ? [4, 5] : [5, 10, 10]),
       durationMs: WARM_UP_MS - 1000,
     });
   }
