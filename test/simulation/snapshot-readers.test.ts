@@ -51,7 +51,9 @@ function start() {
     method.handle(call, request, 0, request.length);
     return call;
   };
-  /** Deletes and compacts all keys while the follower is away. Returns when it begins to install. */
+  /**
+   * Deletes and compacts all keys while the follower is away. Returns when it begins to install.
+   */
   const beginInstall = (): void => {
     world.network.isolate(machine);
     cluster.delete(leader, "\0", "\0");

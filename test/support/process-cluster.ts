@@ -257,8 +257,8 @@ export class ProcessCluster {
   }
 
   /**
-   * Removes a stopped member, erases its data, adds it again and waits until it is healthy. It keeps
-   * its name, its ports and its index in `members`, and gets a new `config.id`.
+   * Removes a stopped member, erases its data, adds it again and waits until it is healthy. It
+   * keeps its name, its ports and its index in `members`, and gets a new `config.id`.
    */
   async replace(member: ClusterMember): Promise<void> {
     assert.ok(!member.isRunning, `${member.config.name} must be stopped before it is replaced`);

@@ -1,11 +1,11 @@
-// Keeps an exception in one call's transport from reaching the code that uses the call. That code is
-// often not a request handler, but the apply loop, the watch fan-out or a compaction, where an
+// Keeps an exception in one call's transport from reaching the code that uses the call. That code
+// is often not a request handler, but the apply loop, the watch fan-out or a compaction, where an
 // exception stops the process.
 //
 // The rule is the same for gRPC and the JSON gateway: the methods of a call do not throw. After an
-// exception, the call counts as canceled, so it sends nothing more. Its stream is closed in the next
-// event-loop iteration, because a handler does not expect `onCancel` while it is sending. A broken
-// invariant still stops the process.
+// exception, the call counts as canceled, so it sends nothing more. Its stream is closed in the
+// next event-loop iteration, because a handler does not expect `onCancel` while it is sending. A
+// broken invariant still stops the process.
 
 import { InvariantError } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
@@ -20,8 +20,8 @@ export interface ErrorBoundary {
 type CallMethod = (this: ErrorBoundary, a: unknown, b: unknown, c: unknown, d: unknown) => unknown;
 
 /**
- * Makes every public method of a class pass its exceptions to `onError`. The methods in `withResult`
- * are then called again, and return what they do for any call that has ended.
+ * Makes every public method of a class pass its exceptions to `onError`. The methods in
+ * `withResult` are then called again, and return what they do for any call that has ended.
  */
 export function containErrors<Call extends ErrorBoundary>(
   prototype: Call,

@@ -88,7 +88,8 @@ export class SizedRange {
 
   /**
    * The caller must have checked the revision with `Mvcc.revisionError`. `onAbort` is called when
-   * the range is being streamed and holds back space that is needed. That callback must call `close`.
+   * the range is being streamed and holds back space that is needed. That callback must call
+   * `close`.
    */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, onAbort: () => void) {
     this.#mvcc = mvcc;

@@ -196,7 +196,7 @@ function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): 
   const absent = episode.faults.find(({ kind }) => ABSENCES.includes(kind));
   if (absent !== undefined && random.oneIn(4)) {
     const timing = { startMs: WARM_UP_MS + episode.faultMs - 1000, timeoutMs: 5000 };
-    add("scan", [absent.member], { ...timing, transport: "json", perSecond: 10, concurrency: 16 });
+    add("scan", [absent.member], { ...timing, transport: "json", perSecond: 4, concurrency: 16 });
   }
   return clients;
 }
