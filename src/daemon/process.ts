@@ -5,7 +5,7 @@ import { createRequire } from "node:module";
 import type { Logger } from "../base/log.ts";
 import type { Disk } from "../io/io.ts";
 import { NodeDisk } from "../io/node-disk.ts";
-import { hasUnixDatagrams, sendUnixDatagram } from "../io/unix-datagram.ts";
+import { hasUnixDatagrams, unixDatagramSender } from "../io/unix-datagram.ts";
 import type { bindAll } from "../net/server/listener.ts";
 import { BulkThreads } from "./bulk/threads.ts";
 import type { Environment } from "./config/environment.ts";
@@ -233,7 +233,8 @@ export function watchdogMs(environment: Environment, pid: number): number {
 
 function createSender(address: string, log: Logger): Send | undefined {
   const isUnix = address.startsWith("/") || address.startsWith("@");
-  if (isUnix && hasUnixDatagrams()) return (message) => sendUnixDatagram(address, message);
+  // One lost WATCHDOG=1 gets the member killed, so sending must not need a free file descriptor.
+  if (isUnix && hasUnixDatagrams()) return unixDatagramSender(address);
   const reason = isUnix
     ? "the optional package koffi is missing; install it, or use Type=exec"
     : "only Unix domain sockets are supported";

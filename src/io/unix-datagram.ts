@@ -34,17 +34,38 @@ export function hasUnixDatagrams(): boolean {
  * @throws Error with a `code`: EAGAIN when the receiver's queue is full
  */
 export function sendUnixDatagram(to: string, text: string): void {
-  const descriptor = socket!(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-  if (descriptor < 0) throw lastError("socket");
+  const descriptor = openSocket();
   try {
-    const data = Buffer.from(text);
-    const address = unixAddress(to);
-    const flags = MSG_DONTWAIT | MSG_NOSIGNAL;
-    const sent = sendto!(descriptor, data, data.length, flags, address, address.length);
-    if (sent < 0) throw lastError(`sendto ${to}`);
+    send(descriptor, to, text);
   } finally {
     closeSync(descriptor);
   }
+}
+
+/**
+ * Like `sendUnixDatagram`, but the returned function keeps its socket for the lifetime of the
+ * process. After its first call, it therefore works even if no file descriptor is free.
+ */
+export function unixDatagramSender(to: string): (text: string) => void {
+  let descriptor: number | undefined;
+  return (text) => {
+    descriptor ??= openSocket();
+    send(descriptor, to, text);
+  };
+}
+
+function openSocket(): number {
+  const descriptor = socket!(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+  if (descriptor < 0) throw lastError("socket");
+  return descriptor;
+}
+
+function send(descriptor: number, to: string, text: string): void {
+  const data = Buffer.from(text);
+  const address = unixAddress(to);
+  const flags = MSG_DONTWAIT | MSG_NOSIGNAL;
+  const sent = sendto!(descriptor, data, data.length, flags, address, address.length);
+  if (sent < 0) throw lastError(`sendto ${to}`);
 }
 
 /** Returns the bytes of a sockaddr_un. @throws RangeError */
