@@ -52,7 +52,7 @@ const ROOT_PERMISSION = encodePermission({
   rangeEnd: new Uint8Array(1), // "\0": no upper bound.
 });
 
-/** The methods whose requests are proposed unmodified, with their field in the log entry. */
+/** The methods whose requests need no preparation, with their field in the log entry. */
 const PASSTHROUGH_METHODS: ReadonlyMap<string, number> = new Map([
   [Paths.Auth.AuthEnable, RequestField.AuthEnable],
   [Paths.Auth.AuthDisable, RequestField.AuthDisable],
