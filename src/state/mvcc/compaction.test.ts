@@ -343,3 +343,40 @@ test("a key that one transaction deleted and recreated survives a compaction to 
   s.finishCompaction();
   assert.equal(s.store.recordCount, 2);
 });
+
+test("pausing at a reader's revision changes neither the read nor the result, even after a crash", () => {
+  const put = { requestPut: { key: bytes("a") } };
+  const remove = { requestDeleteRange: { key: bytes("a") } };
+  const txns = [[put], [put], [remove, put], [remove, put, remove], [put], [remove], [put], [put]];
+  const compactRevision = 10;
+  const scheduled = (): AppliedState => {
+    const s = new AppliedState({ compactionBatchLimit: 1 });
+    s.put("b");
+    for (const success of txns) s.txn({ success });
+    assert.equal(s.compact(compactRevision).error, null);
+    return s;
+  };
+  const finish = (s: AppliedState): unknown => {
+    s.finishCompaction();
+    return [s.store.recordCount, hashOf(s.state), s.kvs("a", "c")];
+  };
+  const expected = finish(scheduled());
+  for (let pinned = 4; pinned < compactRevision; pinned++) {
+    const s = scheduled();
+    const { pins, index } = s.state.mvcc;
+    const { history } = index;
+    const read = (): boolean =>
+      history.find(index.find(bytes("a"), 0, 1), pinned) &&
+      s.store.findRecord(history.foundMainRevision, history.foundSubRevision);
+    const existed = read();
+    pins.add(pinned);
+    while (s.state.compaction.step() !== "blocked") {
+      assert.notEqual(s.state.compaction.current, undefined);
+      assert.equal(read(), existed);
+      assert.deepEqual(finish(s.restarted()), expected);
+    }
+    assert.ok(s.state.compaction.deletedTotal > 0);
+    pins.remove(pinned);
+    assert.deepEqual(finish(s), expected);
+  }
+});
