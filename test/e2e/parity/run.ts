@@ -36,6 +36,12 @@ import type { Experience, Experiences } from "./verdict.ts";
 const SLOW_SYNC_MS = 600;
 /** The operator acts after a failover would have ended, but well before the faults do. */
 const ACTION_DELAY_MS = 3000;
+/**
+ * The "compact" action keeps the history from this long before the faults. It passes the slow
+ * readers, but not a watcher that a member with a hung disk disconnects. That watcher could not
+ * resume, which docs/COMPATIBILITY.md lists as a cost of moving clients.
+ */
+const RETENTION_MS = 400;
 /** A member that takes longer to serve after the faults have ended is considered frozen. */
 const RECOVERY_TIMEOUT_MS = 60_000;
 /** How long the clients continue after the recovery. */
@@ -112,6 +118,7 @@ class Run {
   readonly #active: { end(): Promise<unknown> }[] = [];
   /** Releases the members' disks and cgroups. */
   readonly #releases: (() => unknown)[] = [];
+  #compactRevision = 0;
 
   constructor(options: RunOptions, cluster: ProcessCluster, tls: ClusterCertificates | undefined) {
     this.#options = options;
@@ -152,7 +159,9 @@ class Run {
       JSON.stringify(plan),
     ]);
     this.#active.push(clients);
-    await sleep(WARM_UP_MS);
+    await sleep(WARM_UP_MS - RETENTION_MS);
+    this.#compactRevision = (await cluster.members[episode.leader]!.status()).header!.revision;
+    await sleep(RETENTION_MS);
 
     const faultsEnd = sleep(episode.faultMs);
     const repairs = await Promise.all(episode.faults.map((fault) => this.#inject(fault)));
@@ -261,10 +270,8 @@ class Run {
 
   async #perform(action: Action, member: ClusterMember): Promise<unknown> {
     switch (action) {
-      case "compact": {
-        const { header } = await member.status();
-        return this.#etcdctl(member, "compact", "--physical", `${header!.revision}`);
-      }
+      case "compact":
+        return this.#etcdctl(member, "compact", "--physical", `${this.#compactRevision}`);
       case "defrag":
         return this.#etcdctl(member, "defrag");
       case "snapshot": {

@@ -173,12 +173,12 @@ function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): 
   add("watch", bystander, { transport: "grpc" });
   if (random.oneIn(2)) add("lock", bystander, { transport: "grpc", timeoutMs: steady.timeoutMs });
   for (const member of MEMBERS) {
-    add("probe", [member], { transport: "json", perSecond: 1, timeoutMs: 3000 });
+    const fault = episode.faults.find((fault) => fault.member === member)?.kind;
+    // A probe that waits for a hung disk to recover would count the member as ready meanwhile.
+    const timeoutMs = fault === "hung disk" ? 1000 : 3000;
+    add("probe", [member], { transport: "json", perSecond: 1, timeoutMs });
     // The watchers of a stopping member would only measure how long its shutdown takes.
-    const isStopping = episode.faults.some(
-      (fault) => fault.member === member && fault.kind === "graceful stop",
-    );
-    if (!isStopping) add("watch", [member], { transport: "json" });
+    if (fault !== "graceful stop") add("watch", [member], { transport: "json" });
   }
   if (!random.oneIn(3) && !episode.actions.includes("churn")) {
     const load = random.oneIn(4)
