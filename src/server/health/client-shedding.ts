@@ -148,8 +148,7 @@ export class ClientShedding {
       } else if (backend.appliedIndex >= missedIndex) {
         return "the disk has recovered";
       }
-      if (nowMs - lastQuorumMs >= QUORUM_LOSS_MS)
-        return "the other members have no healthy quorum";
+      if (nowMs - lastQuorumMs >= QUORUM_LOSS_MS) return "the other members have no healthy quorum";
     }
   }
 
