@@ -16,6 +16,7 @@ import {
 } from "../../src/wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
+import type { SimDisk } from "./sim-disk.ts";
 import { SmallCluster } from "./small-cluster.ts";
 import { FakeStream } from "./watch/fake-call.ts";
 
@@ -38,6 +39,11 @@ function renew(cluster: SmallCluster, member: Member, id: bigint): number[] {
   method.open(call).onMessage(request, 0, request.length);
   cluster.world.runFor(40);
   return ttls;
+}
+
+function followerDisks(cluster: SmallCluster): SimDisk[] {
+  const followers = cluster.running.filter((member) => member !== cluster.leader);
+  return followers.map((member) => cluster.world.machine(BigInt(cluster.numberOf(member))).disk);
 }
 
 function revoke(member: Member, id: bigint): void {
@@ -79,6 +85,22 @@ for (const role of ["leader", "follower"] as const) {
     assert.deepEqual(ttls, [0]);
   });
 }
+
+test("a lease does not expire while its renewal waits for the followers' disks", () => {
+  const cluster = clusterWithLeases(3);
+  const leader = cluster.leader!;
+  cluster.world.runFor(
+    1000 * leader.leaseClock.remainingSeconds(leader.state.leases.find(1n)!) - 500,
+  );
+  for (const disk of followerDisks(cluster)) disk.hang();
+  cluster.put(leader, "key", "value");
+  cluster.world.runFor(300);
+  const ttls = renew(cluster, leader, 1n);
+  cluster.world.runFor(400);
+  for (const disk of followerDisks(cluster)) disk.resume();
+  cluster.world.runFor(500);
+  assert.deepEqual(ttls, [TTL_SECONDS]);
+});
 
 test("the leader does not keep revoked leases in memory", async () => {
   const cluster = SmallCluster.started(1, 1);

@@ -276,6 +276,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
     this.#confirmationRequestedAtMs = member.clock.monotonicMs();
     // `readyOrWait` returns true if no round trip is needed. Otherwise it calls `ready` or `fail`.
     if (member.reads.readyOrWait(this)) this.ready();
+    else if (this.#authorize() === null) member.leaseClock.postponeExpiry(this.id);
   }
 
   /**

@@ -191,6 +191,16 @@ export class LeaseClock implements LeaseListener {
     return !this.isPrimary || !this.#leases.exists(id) || this.#deps.pendingRevokes.has(id);
   }
 
+  /**
+   * Keeps a lease from expiring while its renewal waits for a leadership confirmation. That is safe
+   * even on a deposed leader, because no client learns of the new deadline.
+   */
+  postponeExpiry(id: bigint): void {
+    const timer = this.#timers.find(id);
+    const nowMs = this.#clock.monotonicMs();
+    if (timer !== undefined && timer.expiryMs > nowMs) timer.restart(nowMs);
+  }
+
   /** Resets the lease to its full TTL. The caller must have confirmed leadership with a quorum. */
   renew(id: bigint, renewal: Renewal): void {
     if (!this.isPrimary) {
