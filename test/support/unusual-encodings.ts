@@ -15,7 +15,7 @@ const UNKNOWN_FIELD = 77;
  * Returns an encoding that decodes to `init`. It may have explicit defaults, overwritten values,
  * split messages, unknown fields, wrong wire types, overlong varints and fields out of order.
  */
-export function encodeUnusually(
+function encodeUnusually(
   descriptor: MessageDescriptor,
   init: unknown,
   random: SimRandom,

@@ -75,7 +75,7 @@ export interface Fault {
 export type Action = "compact" | "defrag" | "snapshot" | "move-leader" | "churn";
 
 /** test/compat/parity-clients implements the kinds. */
-export interface ClientSpec {
+interface ClientSpec {
   readonly name: string;
   readonly kind:
     | "put"
