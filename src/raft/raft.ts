@@ -322,6 +322,13 @@ export class Raft {
     return canPropose(this.#core);
   }
 
+  /** Reports whether this member leads, and is sending or may be about to send `id` a snapshot. */
+  awaitsSnapshot(id: bigint): boolean {
+    const { tracker, log } = this.#core;
+    const member = this.isLeader ? tracker.get(id) : undefined;
+    return member?.state === "snapshot" || (member?.state === "probe" && member.next <= log.offset);
+  }
+
   /** See `hasActiveLeader` in proposals.ts. */
   get hasActiveLeader(): boolean {
     return hasActiveLeader(this.#core);

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../src/base/log.ts";
+import { sleep } from "../../src/io/task.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { listSegments } from "../../src/storage/wal/segment.ts";
@@ -164,3 +165,25 @@ for (const [condition, reach] of Object.entries(LIMITS)) {
     cluster.assertCatchesUp(1);
   });
 }
+
+test("a follower's proposal is not lost in the snapshot that it is about to receive", () => {
+  const cluster = new CatchUpCluster();
+  cluster.crash(cluster.laggard);
+  cluster.write(30);
+  const member = cluster.start(cluster.laggard);
+  // In a real cluster, the comparison with the peers and the index checkpoint take this time.
+  const { backend } = cluster.leader!;
+  const { clock } = cluster.world.machine(BigInt(cluster.numberOf(cluster.leader!)));
+  const openSnapshot = backend.openSnapshot.bind(backend);
+  let isPreparing = false;
+  backend.openSnapshot = function* () {
+    isPreparing = true;
+    yield* sleep(clock, 500);
+    return yield* openSnapshot();
+  };
+  assert.ok(cluster.until(() => isPreparing));
+  cluster.put(member, "key", "value");
+  assert.ok(cluster.awaitResponses());
+  assert.equal(cluster.snapshotCount, 1);
+  assert.deepEqual(cluster.failures, []);
+});

@@ -168,7 +168,11 @@ describe("Peers", () => {
 
 test("forwarded proposals wait in order for a leader, and expire", () => {
   const stepped: Message[] = [];
-  const raft = { acceptsProposals: true, step: (message: Message) => void stepped.push(message) };
+  const raft = {
+    acceptsProposals: true,
+    awaitsSnapshot: () => false,
+    step: (message: Message) => void stepped.push(message),
+  };
   const held = new HeldProposals(raft, 1000);
   const [a, b, c, d, e] = Array.from({ length: 5 }, () => ({
     ...newMessage(),

@@ -265,7 +265,7 @@ export class Peers implements PeerHandlers {
     this.#deps.wake();
   }
 
-  /** Passes to Raft the forwarded proposals that were held while there was no leader. */
+  /** Passes to Raft the forwarded proposals that no longer have to be held. */
   tick(): void {
     this.#heldProposals.release(this.#deps.clock.monotonicMs());
   }
@@ -355,6 +355,9 @@ function isAcknowledgment({ type, reject }: Message): boolean {
 // silently and their clients would time out, so every planned leader restart would fail some
 // writes.
 //
+// It also holds those of a follower that awaits a snapshot. If the snapshot included them, the
+// follower would never see their results. An etcd member would then take 7 s longer to start.
+//
 // Followers never resend a forwarded proposal, so holding one cannot duplicate it.
 
 /**
@@ -363,13 +366,15 @@ function isAcknowledgment({ type, reject }: Message): boolean {
  */
 const MAX_HELD_MESSAGES = 1000;
 
+type ProposalSink = Pick<Raft, "acceptsProposals" | "awaitsSnapshot" | "step">;
+
 interface HeldMessage {
   readonly message: Message;
   readonly sinceMs: number;
 }
 
 export class HeldProposals {
-  readonly #raft: Pick<Raft, "acceptsProposals" | "step">;
+  readonly #raft: ProposalSink;
   /**
    * Proposals are dropped after this time, because the client has already timed out and must not
    * see the write take effect much later.
@@ -377,25 +382,32 @@ export class HeldProposals {
   readonly #holdMs: number;
   #heldMessages: HeldMessage[] = [];
 
-  constructor(raft: Pick<Raft, "acceptsProposals" | "step">, holdMs: number) {
+  constructor(raft: ProposalSink, holdMs: number) {
     this.#raft = raft;
     this.#holdMs = holdMs;
   }
 
   /** Passes a forwarded proposal to Raft, now or later. */
   offer(message: Message, nowMs: number): void {
-    this.release(nowMs);
-    if (this.#raft.acceptsProposals) this.#raft.step(message);
+    const oldest = this.#heldMessages[0];
+    if (oldest !== undefined && this.#canStep(oldest.message)) this.release(nowMs);
+    if (this.#canStep(message)) this.#raft.step(message);
     else if (this.#heldMessages.length < MAX_HELD_MESSAGES)
       this.#heldMessages.push({ message, sinceMs: nowMs });
   }
 
-  /** Passes the held proposals to Raft in order, if it accepts proposals now. */
+  /** Passes the held proposals to Raft in order, except those that must still wait. */
   release(nowMs: number): void {
     if (this.#heldMessages.length === 0) return;
     const unexpired = this.#heldMessages.filter(({ sinceMs }) => nowMs - sinceMs <= this.#holdMs);
-    const acceptsProposals = this.#raft.acceptsProposals;
-    this.#heldMessages = acceptsProposals ? [] : unexpired;
-    if (acceptsProposals) for (const { message } of unexpired) this.#raft.step(message);
+    this.#heldMessages = [];
+    for (const held of unexpired) {
+      if (this.#canStep(held.message)) this.#raft.step(held.message);
+      else this.#heldMessages.push(held);
+    }
+  }
+
+  #canStep({ from }: Message): boolean {
+    return this.#raft.acceptsProposals && !this.#raft.awaitsSnapshot(from);
   }
 }
