@@ -118,11 +118,13 @@ export function generateSchedule(seed: number): Schedule {
     // etcd keeps its whole log in memory, and must fit too.
     memoryLimitBytes: random.oneIn(3) ? (hasShortLog ? 256 : 512) * MIB : undefined,
     migrated: random.oneIn(2) ? [odd] : MEMBERS.filter((member) => member !== odd),
-    episodes: Array.from({ length: EPISODES }, (_, at) => generateEpisode(random.fork(`${at}`))),
+    episodes: Array.from({ length: EPISODES }, (_, at) =>
+      generateEpisode(random.fork(`${at}`), hasShortLog),
+    ),
   };
 }
 
-function generateEpisode(random: SimRandom): Episode {
+function generateEpisode(random: SimRandom, hasShortLog: boolean): Episode {
   const faults: Fault[] = [];
   let bystanders = MEMBERS;
   for (let count = random.pick([0, 1, 1, 1, 1, 1, 2, 2, 2]); count > 0; count--) {
@@ -144,10 +146,14 @@ function generateEpisode(random: SimRandom): Episode {
     // Without a quorum, each action would only wait for its timeout.
     actions: faults.length === 2 ? actions.slice(-1) : actions,
   };
-  return { ...episode, clients: generateClients(random, episode) };
+  return { ...episode, clients: generateClients(random, episode, hasShortLog) };
 }
 
-function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): ClientSpec[] {
+function generateClients(
+  random: SimRandom,
+  episode: Omit<Episode, "clients">,
+  hasShortLog: boolean,
+): ClientSpec[] {
   const clients: ClientSpec[] = [];
   const add = (
     kind: ClientSpec["kind"],
@@ -178,7 +184,11 @@ function generateClients(random: SimRandom, episode: Omit<Episode, "clients">): 
     const timeoutMs = fault === "hung disk" ? 1000 : 3000;
     add("probe", [member], { transport: "json", perSecond: 1, timeoutMs });
     // The watchers of a stopping member would only measure how long its shutdown takes.
-    if (fault !== "graceful stop") add("watch", [member], { transport: "json" });
+    if (fault === "graceful stop") continue;
+    // Both servers then send a compacted snapshot, which cancels the watch. etcd avoids that only
+    // by chance, because it keeps its log for 30 s after an earlier snapshot.
+    if (fault !== undefined && hasShortLog && episode.actions.includes("churn")) continue;
+    add("watch", [member], { transport: "json" });
   }
   if (!random.oneIn(3) && !episode.actions.includes("churn")) {
     const load = random.oneIn(4)
