@@ -12,7 +12,7 @@ import { stockBinaries } from "../../../tools/stock.ts";
 import { InProcessMember } from "../../integration/security/in-process-member.ts";
 import { identityFlags, OUR_ETCD } from "../../support/member-process.ts";
 import { ProcessCluster } from "../../support/process-cluster.ts";
-import { atIntervals, until } from "../../support/until.ts";
+import { atIntervals, eventually, until } from "../../support/until.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 
@@ -33,7 +33,15 @@ test("etcd 3.7 and 3.6 apply our leader's lease checkpoints as no-ops", async ()
       leaseCheckpointIntervalMs: 1000,
     });
     const [ours, ...others] = clients as [Client, Client, Client];
-    await cluster.makeLeader(cluster.members[0]!);
+    // `cluster.makeLeader` sees only the members that run as processes.
+    const targetID = first.config.id;
+    await eventually(async () => {
+      for (const { maintenance } of others) {
+        const { header, leader } = await maintenance.status({});
+        if (leader === header!.memberId) await maintenance.moveLeader({ targetID });
+      }
+      assert.equal((await ours.maintenance.status({})).leader, targetID);
+    });
     const { members } = await ours.cluster.memberList({ linearizable: true });
 
     // Within two intervals without a renewal, the leader checkpoints the remaining TTL. The next
