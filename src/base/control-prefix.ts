@@ -1,2 +1,11 @@
 /** The prefix of the control keys, which hold cluster-wide settings such as throttles. */
 export const CONTROL_PREFIX = "quorate.io/";
+
+/** Reports whether the key in `bytes[start, end)` is under `CONTROL_PREFIX`. */
+export function isControlKey(bytes: Uint8Array, start = 0, end: number = bytes.length): boolean {
+  if (end - start < CONTROL_PREFIX.length) return false;
+  for (let at = 0; at < CONTROL_PREFIX.length; at++) {
+    if (bytes[start + at] !== CONTROL_PREFIX.charCodeAt(at)) return false;
+  }
+  return true;
+}

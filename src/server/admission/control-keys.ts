@@ -6,8 +6,8 @@
 // entry anyway. It therefore cannot cover writes that are sent to an etcd member. The second rule
 // makes up for that: deleting control keys is never throttled, so any setting can be undone.
 
-import { CONTROL_PREFIX } from "../../base/control-prefix.ts";
-import { latin1, latin1Bytes } from "../../base/latin1.ts";
+import { CONTROL_PREFIX, isControlKey } from "../../base/control-prefix.ts";
+import { latin1 } from "../../base/latin1.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { decodeRangeEnd } from "../../state/mvcc/mvcc.ts";
 import type { State } from "../../state/state.ts";
@@ -20,7 +20,6 @@ import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
 
 /** The first key after all control keys. "0" is the character after "/". */
 const CONTROL_END = "quorate.io0";
-const CONTROL_PREFIX_BYTES = latin1Bytes(CONTROL_PREFIX);
 /**
  * The most keys to examine when a lease is revoked, which takes less than a millisecond. It exceeds
  * the number of settings that a member reads.
@@ -180,12 +179,4 @@ function isControlRange(bytes: Uint8Array, start: number, end: number): boolean 
   // The end of a single key is "", which passes too.
   const to = decodeRangeEnd(bytes, rangeEndStart, rangeEndEnd);
   return to !== undefined && to <= CONTROL_END;
-}
-
-function isControlKey(bytes: Uint8Array, start: number, end: number): boolean {
-  if (end - start < CONTROL_PREFIX_BYTES.length) return false;
-  for (let at = 0; at < CONTROL_PREFIX_BYTES.length; at++) {
-    if (bytes[start + at] !== CONTROL_PREFIX_BYTES[at]) return false;
-  }
-  return true;
 }

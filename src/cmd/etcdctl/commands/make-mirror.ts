@@ -9,8 +9,7 @@
 // A revision with more than --max-txn-ops changes is split into several transactions, so it is not
 // applied atomically.
 
-import { CONTROL_PREFIX } from "../../../base/control-prefix.ts";
-import { latin1 } from "../../../base/latin1.ts";
+import { isControlKey } from "../../../base/control-prefix.ts";
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
@@ -113,10 +112,6 @@ function estimatePageBytes({ kvs }: RangeResponse): number {
     (sum, { key, value }) => sum + PAIR_OVERHEAD_BYTES + key.length + value.length,
     0,
   );
-}
-
-function isControlKey(key: Uint8Array): boolean {
-  return latin1(key.subarray(0, CONTROL_PREFIX.length)) === CONTROL_PREFIX;
 }
 
 class Mirror {
