@@ -2,7 +2,7 @@
 
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { cacheDirectory } from "./paths.ts";
+import { stockDirectory } from "./paths.ts";
 import { run } from "./run.ts";
 
 const VERSIONS = {
@@ -22,8 +22,7 @@ const VERSIONS = {
  * @throws Error if micromamba is missing or fails
  */
 export function condaBinaries(name: keyof typeof VERSIONS): string {
-  const cache = process.env["QUORATE_STOCK_DIR"] || cacheDirectory("stock");
-  const prefix = join(cache, `${name}-${VERSIONS[name]}`);
+  const prefix = join(stockDirectory(), `${name}-${VERSIONS[name]}`);
   if (!existsSync(join(prefix, "bin"))) {
     const packages = ["--channel", "conda-forge", `${name}=${VERSIONS[name]}`];
     run("micromamba", ["create", "--yes", "--quiet", "--prefix", prefix, ...packages]);

@@ -23,3 +23,8 @@ export function cacheDirectory(name: string): string {
   if (trustedOwners.includes(lstatSync(path).uid)) return path;
   throw new Error(`${path} belongs to another user: remove it, or set TMPDIR`);
 }
+
+/** Returns the folder that caches the third-party binaries that we test against. */
+export function stockDirectory(): string {
+  return process.env["QUORATE_STOCK_DIR"] || cacheDirectory("stock");
+}

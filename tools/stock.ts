@@ -15,7 +15,7 @@ import { basename, dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { ETCD_VERSION } from "../src/base/etcd-version.ts";
-import { cacheDirectory, ROOT } from "./paths.ts";
+import { ROOT, stockDirectory } from "./paths.ts";
 import { run } from "./run.ts";
 
 const MODULES = join(ROOT, "test", "compat");
@@ -116,8 +116,7 @@ function stockPaths(set: StockSet): Record<string, string> {
   const hash = createHash("sha256");
   const sources = readdirSync(join(MODULES, folder)).filter((name) => /\.(go|mod|sum)$/.test(name));
   for (const name of sources.sort()) hash.update(readFileSync(join(MODULES, folder, name)));
-  const cache = process.env["QUORATE_STOCK_DIR"] || cacheDirectory("stock");
-  const outdir = join(cache, `${set}-${hash.digest("hex").slice(0, 12)}`);
+  const outdir = join(stockDirectory(), `${set}-${hash.digest("hex").slice(0, 12)}`);
   return Object.fromEntries(Object.keys(packages).map((name) => [name, join(outdir, name)]));
 }
 

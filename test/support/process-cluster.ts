@@ -487,17 +487,14 @@ export class ClusterMember {
 
   /** Sends `signal` (default: `kill -9`) and resolves when the process has exited. */
   async stop(signal: NodeJS.Signals = "SIGKILL"): Promise<void> {
-    this.#disconnect();
-    this.#isStopped = true;
-    // A paused process would not handle the signal.
-    this.signal("SIGCONT");
+    this.#prepareToStop();
     await this.#process?.stop(signal);
   }
 
   /** Sends SIGTERM, and SIGKILL if the process is still running after `graceMs`. */
   async stopOrKill(graceMs: number): Promise<void> {
-    const timer = setTimeout(() => this.signal("SIGKILL"), graceMs);
-    await this.stop("SIGTERM").finally(() => clearTimeout(timer));
+    this.#prepareToStop();
+    await this.#process?.stopOrKill(graceMs);
   }
 
   /** Resolves when the process has exited by itself. Rejects after `timeoutMs`. */
@@ -559,6 +556,13 @@ export class ClusterMember {
   async close(): Promise<void> {
     await this.stop("SIGKILL");
     this.#relay?.close();
+  }
+
+  #prepareToStop(): void {
+    this.#disconnect();
+    this.#isStopped = true;
+    // A paused process would not handle the signal.
+    this.signal("SIGCONT");
   }
 
   #disconnect(): void {

@@ -3,14 +3,14 @@
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, readdirSync } from "node:fs";
 import { join } from "node:path";
-import { cacheDirectory } from "../../../tools/paths.ts";
+import { stockDirectory } from "../../../tools/paths.ts";
 
 /**
  * Returns the path of the binary.
  * @throws Error if the package is not available
  */
 export function debianEtcdctl(): string {
-  const folder = join(process.env["QUORATE_STOCK_DIR"] ?? cacheDirectory("stock"), "debian");
+  const folder = join(stockDirectory(), "debian");
   const program = join(folder, "usr", "bin", "etcdctl");
   if (existsSync(program)) return program;
   mkdirSync(folder, { recursive: true });
