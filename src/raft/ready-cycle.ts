@@ -140,7 +140,8 @@ export function takeEarlyReady(
 
 function takeMessagesEarly(core: Core, isLeader: boolean): Message[] {
   if (core.isWriteOverdue) {
-    // A disk can hang for hours, and the newest response confirms all earlier reads too.
+    // Keep only the newest heartbeat response, so that the queue does not grow during a long stall.
+    // It confirms all earlier reads too.
     const newest = takeMessagesIf(core, isHeartbeatResponse).at(-1);
     if (newest !== undefined) core.messages.push(newest);
     return takeMessagesIf(core, isForClient);

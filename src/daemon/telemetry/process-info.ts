@@ -21,7 +21,7 @@ const CLOCK_TICKS_PER_SECOND = 100;
 const PAGE_BYTES = 4096;
 /** The unaccounted memory of a process that retains no garbage, with some margin. */
 const USUAL_UNACCOUNTED_BYTES = 32 << 20;
-/** The V8 of Node.js 20 lacks it, but releases empty pages in the next regular collection. */
+/** Node.js 20 has no last-resort collection, but its next regular one releases empty pages. */
 const HAS_LAST_RESORT_GC = Number.parseInt(process.versions.v8, 10) >= 12;
 
 export function processInfo(): ProcessInfo {

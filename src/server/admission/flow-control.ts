@@ -14,7 +14,7 @@
 //
 //   POST /quorate/pressure   the pressure as decimal text, with the sender's IDs in headers
 //
-// A member delays its clients for its own pressure, and for the pressure that no quorum can avoid.
+// A member delays its clients for its own pressure, and for that of the least affected quorum.
 // A minority therefore slows down only its own clients. Members that run etcd report no pressure.
 
 import type { Logger } from "../../base/log.ts";

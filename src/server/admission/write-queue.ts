@@ -154,8 +154,8 @@ export class WriteQueue {
   /**
    * Reports whether the bulk window and flow control let a lane's first write pass. Like ZFS's
    * write throttle, flow control sets a delay instead of a rate, because a delay needs no estimate
-   * of what the clients want or the hardware can do. The curve is cubic, because a few clients need
-   * milliseconds, and a thousand need most of a second.
+   * of what the clients want or the hardware can do. The curve is cubic, because throttling a few
+   * clients takes a delay of milliseconds, and throttling a thousand takes most of a second.
    */
   #tryPass(lane: Lane, entryBytes: number, waitedMs: number): boolean {
     const { clock, flowControl } = this.#deps;

@@ -160,10 +160,10 @@ export class Compactor {
     const { compaction } = this.#deps.state;
     const isFinished = (): boolean =>
       compaction.current === undefined || compaction.finishedRevision >= revision;
-    return race([this.#changed.until(isFinished), this.#timeOutReaders(revision)]);
+    return race([this.#changed.until(isFinished), this.#awaitBlockedByReader(revision)]);
   }
 
-  *#timeOutReaders(revision: number): Task {
+  *#awaitBlockedByReader(revision: number): Task {
     const { clock, log, state } = this.#deps;
     // If space is short, `#awaitReaders` is about to abort the slow readers.
     do yield* sleep(clock, READER_GRACE_MS);
@@ -176,7 +176,8 @@ export class Compactor {
 
   /**
    * True if writes lack space or memory, or if the history that has accumulated during this job is
-   * larger than the space that is left. That leaves as much time again to delete it.
+   * larger than the space that is left. In the second case, the job has
+   * used up half of the free space that it began with.
    */
   get #isSpaceShort(): boolean {
     const { state, backend, hasWaitingWrites, spareDiskBytes, maxHistoryRecords } = this.#deps;

@@ -355,8 +355,9 @@ function isAcknowledgment({ type, reject }: Message): boolean {
 // silently and their clients would time out, so every planned leader restart would fail some
 // writes.
 //
-// It also holds those of a follower that awaits a snapshot. If the snapshot included them, the
-// follower would never see their results. An etcd member would then take 7 s longer to start.
+// A follower's proposals are also held while it waits for a snapshot. If the snapshot included
+// them, the follower would never see their results. An etcd member would then take 7 s longer to
+// start.
 //
 // Followers never resend a forwarded proposal, so holding one cannot duplicate it.
 

@@ -125,7 +125,7 @@ export class CatchUp implements CompactedLog {
     const { raft, wal, backend, options, quotaBytes, hasEtcdPeer } = this.#deps;
     // An empty log always gets a snapshot, because a restored cluster's data is not in its log.
     if (next <= 1 || next <= this.#unreadableIndex || !this.#isWithinBudget(next - 1)) return false;
-    // Another snapshot would be followed by as many entries.
+    // A second snapshot would not help, because as many entries would arrive during its transfer.
     if (isCatchingUpFromSnapshot) return true;
     const growthBytes = REPLAY_GROWTH_RATIO * wal.sizeBytesFrom(next - 1);
     if (backend.sizeBytes + growthBytes > quotaBytes) return false;

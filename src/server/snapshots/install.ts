@@ -249,7 +249,8 @@ export class SnapshotInstaller {
             pins.isDraining = false;
             if (oldFile !== undefined)
               this.#deps.tasks.spawn("old readers", this.#serveOldReaders(oldFile));
-            // The remaining readers, RangeStreams and watchers, continue on the new state.
+            // Only RangeStreams and watchers are left. They release their pins, and resume on the
+            // new state if they can.
             pins.abortReaders();
             this.#replaceState(index, incoming);
             resume();

@@ -37,9 +37,9 @@ const SLOW_SYNC_MS = 600;
 /** The operator acts after a failover would have ended, but well before the faults do. */
 const ACTION_DELAY_MS = 3000;
 /**
- * The "compact" action keeps the history from this long before the faults. It passes the slow
- * readers, but not a watcher that a member with a hung disk disconnects. That watcher could not
- * resume, which docs/COMPATIBILITY.md lists as a cost of moving clients.
+ * The "compact" action keeps the history from this long before the faults. That compacts a slow
+ * reader's revision, but not that of a watcher which a hung member disconnects. Such a watcher
+ * could not resume, which docs/COMPATIBILITY.md lists as a known difference.
  */
 const RETENTION_MS = 400;
 /** A member that takes longer to serve after the faults have ended is considered frozen. */

@@ -185,8 +185,8 @@ function generateClients(
     add("probe", [member], { transport: "json", perSecond: 1, timeoutMs });
     // The watchers of a stopping member would only measure how long its shutdown takes.
     if (fault === "graceful stop") continue;
-    // Both servers then send a compacted snapshot, which cancels the watch. etcd avoids that only
-    // by chance, because it keeps its log for 30 s after an earlier snapshot.
+    // An absent member that misses the churn needs a snapshot, which cancels its watches. etcd
+    // avoids that only by chance, because it keeps its log for 30 s after an earlier snapshot.
     if (fault !== undefined && hasShortLog && episode.actions.includes("churn")) continue;
     add("watch", [member], { transport: "json" });
   }
