@@ -6,6 +6,7 @@ import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Network } from "../../io/io.ts";
+import { EntryType } from "../../raft/ready.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { NO_NETWORK } from "../peer-http.ts";
@@ -189,4 +190,28 @@ test("forwarded proposals wait in order for a leader, and expire", () => {
   raft.acceptsProposals = true;
   held.offer(e!, 1200);
   assert.deepEqual(stepped, [c, d, e]);
+});
+
+test("a follower that awaits a snapshot cannot fill the leader's memory with proposals", () => {
+  const stepped: Message[] = [];
+  const raft = {
+    acceptsProposals: true,
+    awaitsSnapshot: () => true,
+    step: (message: Message) => void stepped.push(message),
+  };
+  const held = new HeldProposals(raft, 1000);
+  const entries = [{ term: 0, index: 0, type: EntryType.Normal, data: new Uint8Array(1 << 20) }];
+  const propose = (count: number, nowMs: number): Message[] =>
+    Array.from({ length: count }, (_, index) => {
+      const message = messageOf(MessageType.MsgProp, { entries, index });
+      held.offer(message, nowMs);
+      return message;
+    });
+  const indexesOf = (messages: Message[]) => messages.map(({ index }) => index);
+  const offered = propose(20, 0);
+  assert.deepEqual(indexesOf(stepped.splice(0)), indexesOf(offered.slice(0, 4)));
+  // Expired proposals no longer count toward the limit.
+  held.release(2000);
+  propose(16, 2000);
+  assert.equal(stepped.length, 0);
 });

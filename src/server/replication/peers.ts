@@ -359,19 +359,23 @@ function isAcknowledgment({ type, reject }: Message): boolean {
 // them, the follower would never see their results. An etcd member would then take 7 s longer to
 // start.
 //
-// Followers never resend a forwarded proposal, so holding one cannot duplicate it.
+// Followers never resend a forwarded proposal, so holding one cannot duplicate it. Beyond the limits
+// below, the oldest proposals go to Raft immediately, which accepts or drops them as in etcd.
 
 /**
  * Maximum number of held messages. An election normally ends before this limit is reached, because
  * each follower forwards only one message per Ready cycle.
  */
 const MAX_HELD_MESSAGES = 1000;
+/** Maximum size of the held entries. Admission control on the leader does not count them. */
+const MAX_HELD_BYTES = 16 << 20;
 
 type ProposalSink = Pick<Raft, "acceptsProposals" | "awaitsSnapshot" | "step">;
 
 interface HeldMessage {
   readonly message: Message;
   readonly sinceMs: number;
+  readonly sizeBytes: number;
 }
 
 export class HeldProposals {
@@ -382,6 +386,7 @@ export class HeldProposals {
    */
   readonly #holdMs: number;
   #heldMessages: HeldMessage[] = [];
+  #heldBytes = 0;
 
   constructor(raft: ProposalSink, holdMs: number) {
     this.#raft = raft;
@@ -392,9 +397,12 @@ export class HeldProposals {
   offer(message: Message, nowMs: number): void {
     const oldest = this.#heldMessages[0];
     if (oldest !== undefined && this.#canStep(oldest.message)) this.release(nowMs);
-    if (this.#canStep(message)) this.#raft.step(message);
-    else if (this.#heldMessages.length < MAX_HELD_MESSAGES)
-      this.#heldMessages.push({ message, sinceMs: nowMs });
+    if (this.#canStep(message)) {
+      this.#raft.step(message);
+      return;
+    }
+    const sizeBytes = message.entries.reduce((sum, { data }) => sum + data.length, 0);
+    this.#hold({ message, sinceMs: nowMs, sizeBytes });
   }
 
   /** Passes the held proposals to Raft in order, except those that must still wait. */
@@ -402,9 +410,20 @@ export class HeldProposals {
     if (this.#heldMessages.length === 0) return;
     const unexpired = this.#heldMessages.filter(({ sinceMs }) => nowMs - sinceMs <= this.#holdMs);
     this.#heldMessages = [];
+    this.#heldBytes = 0;
     for (const held of unexpired) {
       if (this.#canStep(held.message)) this.#raft.step(held.message);
-      else this.#heldMessages.push(held);
+      else this.#hold(held);
+    }
+  }
+
+  #hold(held: HeldMessage): void {
+    this.#heldMessages.push(held);
+    this.#heldBytes += held.sizeBytes;
+    while (this.#heldMessages.length > MAX_HELD_MESSAGES || this.#heldBytes > MAX_HELD_BYTES) {
+      const oldest = this.#heldMessages.shift()!;
+      this.#heldBytes -= oldest.sizeBytes;
+      this.#raft.step(oldest.message);
     }
   }
 
