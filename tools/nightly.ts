@@ -28,7 +28,7 @@ const IPROUTE = { ip: "iproute2" };
 const JOBS: readonly Job[] = [
   {
     name: "parity",
-    command: `${E2E} parity --seeds 20`,
+    command: `${RELEASE_E2E} parity --seeds 20`,
     needs: { nft: "nftables", strace: "strace" },
   },
   { name: "compat-full", command: `${FULL} npm run test:compat` },
