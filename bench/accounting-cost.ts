@@ -1,7 +1,7 @@
 // In-process microbenchmark of the CPU time that usage accounting adds to a put. Runs the same puts
 // alternately with and without accounting, and reports the median difference.
 
-import { WriteKind, Writers } from "../src/server/usage/writers.ts";
+import { ClientTable, WriteKind } from "../src/server/usage/client-table.ts";
 import { KeyIndex } from "../src/state/mvcc/key-index.ts";
 import { Mvcc } from "../src/state/mvcc/mvcc.ts";
 import { SpaceUsage } from "../src/state/mvcc/space-usage.ts";
@@ -23,7 +23,7 @@ class NoopSpaceUsage extends SpaceUsage {
 export function accountingMicros(): number {
   const measure = (isEnabled: boolean): number =>
     isEnabled
-      ? putMicros(new SpaceUsage(), new Writers())
+      ? putMicros(new SpaceUsage(), new ClientTable())
       : putMicros(new NoopSpaceUsage(), undefined);
   // Warm up both variants, or JIT compilation would penalize whichever runs first.
   for (const isEnabled of [true, false]) measure(isEnabled);
@@ -35,7 +35,7 @@ export function accountingMicros(): number {
   return median(differences);
 }
 
-function putMicros(space: SpaceUsage, writers: Writers | undefined): number {
+function putMicros(space: SpaceUsage, clients: ClientTable | undefined): number {
   const leases = { isAnyAttached: false, attach() {}, detach() {} };
   const index = new KeyIndex({ low: 1, high: 0 });
   const mvcc = new Mvcc({ records: new MemoryStore(), leases, index, onChanges() {} });
@@ -49,7 +49,7 @@ function putMicros(space: SpaceUsage, writers: Writers | undefined): number {
     for (let i = 0; i < count; i++) {
       // A prime stride visits every key in scattered order.
       const key = keys[(i * 7919) % KEYS]!;
-      writers?.record(origin, /* user */ "", WriteKind.Put, /* bytes */ 300, /* nowMs */ i);
+      clients?.recordWrite(origin, /* user */ "", WriteKind.Put, /* bytes */ 300, /* nowMs */ i);
       mvcc.begin();
       mvcc.put(key, 0, key.length, value, 0, value.length, 0n);
       mvcc.end();

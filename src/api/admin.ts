@@ -167,7 +167,7 @@ function findings(member: AdminDeps, mostWritten: readonly ScannedKey[]): Findin
 function writersResponse(member: AdminDeps, limit: number): WritersResponseInit {
   const { usage, state } = member;
   const nowMs = member.clock.monotonicMs();
-  const rows = usage.writers.top(limit > 0 ? limit : DEFAULT_WRITER_LIMIT);
+  const rows = usage.clients.topWriters(limit > 0 ? limit : DEFAULT_WRITER_LIMIT);
   return {
     header: member.headers.encode(),
     uptimeMs: Math.round(usage.uptimeMs),
@@ -175,10 +175,10 @@ function writersResponse(member: AdminDeps, limit: number): WritersResponseInit 
       // `row.counts` is indexed by `WriteKind`.
       const [puts = 0, txns = 0, deletes = 0, leaseWrites = 0] = row.counts;
       const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
-      return { ...row, puts, txns, deletes, leases: leaseWrites, idleMs };
+      return { ...row.client, ...row, puts, txns, deletes, leases: leaseWrites, idleMs };
     }),
-    writes: usage.writers.totalWrites,
-    bytes: usage.writers.bytes,
+    writes: usage.clients.totalWrites,
+    bytes: usage.clients.writtenBytes,
     leaseCount: state.leases.count,
     emptyLeaseCount: state.leases.emptyCount,
   };

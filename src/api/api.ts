@@ -48,7 +48,7 @@ export class Api {
 /** Attributes each call to its client, for `etcdctl top`. */
 function countAsRead({ usage, auth }: Member, method: Method): Method {
   const counted = <Call extends Caller>(call: Call): Call => {
-    usage.activity.beginRead(call.clientInfo, auth.authInfoOf(call).username);
+    usage.clients.beginRead(call.clientInfo, auth.authInfoOf(call).username);
     return call;
   };
   switch (method.kind) {
@@ -73,7 +73,7 @@ function serviceMethods(member: Member): [string, Method][] {
   const headers = new ResponseHeaders(member.headerTemplate, status);
   const context: ServiceContext = { clock, log, options, mvcc, headers };
 
-  const { activity } = member.usage;
+  const { activity, clients } = member.usage;
 
   const kv = new KvService({
     ...context,
@@ -82,9 +82,10 @@ function serviceMethods(member: Member): [string, Method][] {
     reads,
     admission,
     authorizeRead: (call, field, bytes, start, end) => {
-      activity.beginRead(call.clientInfo, auth.authInfoOf(call).username);
+      clients.beginRead(call.clientInfo, auth.authInfoOf(call).username);
       return auth.checkRequest(call, field, bytes, start, end);
     },
+    clients,
     activity,
     recordRead: (revision) => member.maintenance.recordRead(revision),
     leaseExists: state.leases.exists,

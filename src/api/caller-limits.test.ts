@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
@@ -8,44 +9,48 @@ import { JsonGateway } from "../net/gateway/gateway.ts";
 import { GrpcMetrics } from "../net/grpc/metrics.ts";
 import { ignoreBody } from "../net/http1/exchange.ts";
 import { Admission } from "../server/admission/admission.ts";
-import { CallerLimiter } from "../server/admission/caller-limits.ts";
+import { RateLimiter } from "../server/admission/rate-limiter.ts";
 import type { CallerLimits } from "../server/options.ts";
-import { Writers } from "../server/usage/writers.ts";
+import { ClientTable } from "../server/usage/client-table.ts";
+import { decodeWritersResponse } from "../wire/generated/messages/quorate.ts";
+import { encodePutRequest, encodeRangeRequest } from "../wire/generated/messages/rpc-kv.ts";
+import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../wire/generated/services.ts";
-import { ClientInfo, type Method, type UnaryCall } from "../wire/rpc.ts";
+import { type Caller, ClientInfo, type Method, type UnaryCall } from "../wire/rpc.ts";
 import { Guard } from "./guard.ts";
 
 const NONE: CallerLimits = { requests: 0, bytes: 0, rate: 0 };
 const TOO_MANY = "etcdserver: too many requests";
+const AUTH = {
+  isEnabled: false,
+  authInfoOf: (call: Caller) => ({ username: call.metadata("token") ?? "", authRevision: 1 }),
+};
 
 /** Rate-limited methods that never respond on their own. A call's token is its user name. */
 class Harness {
   nowMs = 0;
   readonly calls: UnaryCall[] = [];
-  readonly limiter: CallerLimiter;
+  readonly limiter: RateLimiter;
   readonly methods: ReadonlyMap<string, Method>;
 
   constructor(perConnection: Partial<CallerLimits> = {}, perUser: Partial<CallerLimits> = {}) {
     const handle = (call: UnaryCall): void => void this.calls.push(call);
     const method = { kind: "unary", handle } as const;
-    this.limiter = new CallerLimiter({
+    this.limiter = new RateLimiter({
       options: {
         connectionLimits: { ...NONE, ...perConnection },
         userLimits: { ...NONE, ...perUser },
       },
-      auth: {
-        identify: (call) => ({ username: call.metadata("token") ?? "", authRevision: 1 }),
-      },
-      clock: { monotonicMs: () => this.nowMs },
+      auth: AUTH,
+      clock: { monotonicMs: () => this.nowMs, wallMs: () => this.nowMs },
     });
     // All other checks pass.
     const admission = new Admission({
       options: { maxRequestBytes: 1024 },
-      callerLimiter: this.limiter,
-      writers: new Writers(),
+      rateLimiter: this.limiter,
+      clients: new ClientTable(),
       availability: { hasLeader: true },
-      auth: { isEnabled: false },
-      throttles: { limits: () => false },
+      auth: AUTH,
     } as never);
     const guard = new Guard({ admission } as never);
     const paths = [Paths.KV.Put, Paths.KV.Range, Paths.KV.DeleteRange];
@@ -95,6 +100,46 @@ test("a rate limit allows a one-second burst and refills over time", () => {
   assert.deepEqual(burst(), ["", TOO_MANY, TOO_MANY, TOO_MANY]);
   harness.nowMs = 5000;
   assert.deepEqual(burst(), ["", "", "", TOO_MANY]);
+});
+
+test("a user's limit is not reset by more users than the limiter or the statistics track", () => {
+  const harness = new Harness({}, { rate: 1 });
+  const put = (user: string): string => harness.call(user, newConnection());
+  assert.deepEqual([put("ann"), put("ann")], ["", TOO_MANY]);
+  for (let i = 0; i < 2000; i++) assert.deepEqual([put(`u${i}`), put(`u${i}`)], ["", TOO_MANY]);
+  assert.equal(put("ann"), TOO_MANY);
+});
+
+test("of the requests that a limit rejects, only writes count as rejected writes", () => {
+  const served = startServedMember({ connectionLimits: { ...NONE, rate: 1 } });
+  const clientInfo = new ClientInfo("10.0.0.7:1");
+  const send = (path: string, request: Uint8Array): FakeUnary =>
+    served.call(path, request, Object.assign(new FakeUnary(), { clientInfo }));
+  const rejectedAfter = (path: string, request: Uint8Array): number | undefined => {
+    assert.equal(send(path, request).error?.message, TOO_MANY);
+    const { writers } = served.invoke(
+      Paths.Admin.Writers,
+      new Uint8Array(0),
+      decodeWritersResponse,
+    );
+    return writers[0]?.rejected;
+  };
+  const key = Buffer.from("k");
+  const compare = [{ key }];
+  const get = { requestRange: { key } };
+  const put = { requestPut: { key } };
+  assert.equal(send(Paths.KV.Put, encodePutRequest({ key })).error, undefined);
+
+  assert.equal(rejectedAfter(Paths.KV.Range, encodeRangeRequest({ key })), 0);
+  assert.equal(rejectedAfter(Paths.KV.Txn, encodeTxnRequest({ compare, success: [get] })), 0);
+  assert.equal(rejectedAfter(Paths.Cluster.MemberList, new Uint8Array(0)), 0);
+  const malformed = Uint8Array.of(0x12, 0x7f);
+  assert.equal(rejectedAfter(Paths.KV.Txn, malformed), 0);
+
+  assert.equal(rejectedAfter(Paths.KV.Put, encodePutRequest({ key })), 1);
+  const update = encodeTxnRequest({ compare, success: [get], failure: [put] });
+  assert.equal(rejectedAfter(Paths.KV.Txn, update), 2);
+  assert.equal(served.member.usage.clients.rejectedWrites, 2);
 });
 
 test("JSON gateway requests share their connection's limit, even with different user agents", () => {

@@ -33,7 +33,7 @@ class Harness extends ManualClock {
       status: this.status,
       reads: { wait() {} },
       admission: {
-        newPermit: () => undefined,
+        checkCallerLimits: () => undefined,
         checkCall: () => "admitted",
         recheckCall: () => "admitted",
       },

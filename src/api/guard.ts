@@ -8,8 +8,8 @@ import { Counter, Family } from "../base/metrics.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { Admission, CallDecision } from "../server/admission/admission.ts";
-import type { Permit } from "../server/admission/caller-limits.ts";
 import { errorForMethod, type MethodPolicy, policyOf } from "../server/admission/method-policy.ts";
+import type { Permit } from "../server/admission/rate-limiter.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import type { MemberOptions } from "../server/options.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
@@ -23,6 +23,7 @@ import type {
   UnaryCall,
   UnaryHandler,
 } from "../wire/rpc.ts";
+import { RpcError } from "../wire/status.ts";
 import { failWith } from "./common/send.ts";
 import { ObservedUnaryCall } from "./observed-calls.ts";
 
@@ -32,7 +33,7 @@ interface GuardDeps {
   readonly options: Pick<MemberOptions, "electionMs">;
   readonly status: Pick<MemberStatus, "hasLeader">;
   readonly reads: Pick<ReadBarrier, "wait">;
-  readonly admission: Pick<Admission, "newPermit" | "checkCall" | "recheckCall">;
+  readonly admission: Pick<Admission, "checkCallerLimits" | "checkCall" | "recheckCall">;
 }
 
 /** The metric label for clients that do not send their API version. */
@@ -109,10 +110,15 @@ export class Guard {
     end: number,
   ): void {
     stallMeter.label(policy.path, original.clientInfo);
-    const permit = this.#deps.admission.newPermit(policy, end - start);
-    const call = permit === undefined ? original : releaseOnCompletion(original, permit);
+    let call = original;
     try {
-      const decision = this.#admit(policy, call, "unary", permit);
+      const permit = this.#deps.admission.checkCallerLimits(policy, call, bytes, start, end);
+      if (permit instanceof RpcError) {
+        call.fail(permit);
+        return;
+      }
+      if (permit !== undefined) call = releaseOnCompletion(original, permit);
+      const decision = this.#admit(policy, call, "unary");
       if (decision === "admitted") handle(call, bytes, start, end);
       else if (decision !== "needsReadBarrier") call.fail(decision);
       else this.#afterReadBarrier(policy, call, bytes.slice(start, end), handle);
@@ -233,19 +239,10 @@ export class Guard {
     failWith(this.#deps, path, call, error);
   }
 
-  /**
-   * Applies admission control. The call is
-   * counted in `clientRequests` unless it needs a permit and did not get one.
-   */
-  #admit(
-    policy: MethodPolicy,
-    call: Caller,
-    type: "unary" | "stream",
-    permit?: Permit,
-  ): CallDecision {
-    const decision = this.#deps.admission.checkCall(policy, call, permit);
-    if (permit === undefined || permit.isGranted) this.#count(call, type);
-    return decision;
+  /** Counts the call in `clientRequests`, and applies admission control. */
+  #admit(policy: MethodPolicy, call: Caller, type: "unary" | "stream"): CallDecision {
+    this.#count(call, type);
+    return this.#deps.admission.checkCall(policy, call);
   }
 
   #count(call: Caller, type: "unary" | "stream"): void {

@@ -108,8 +108,8 @@ test("Admin methods count as reads, in the client's statistics and in throttles"
   put("key", "v".repeat(1_200_000));
   send(PATH, ALL_AT_2);
   send(Paths.Admin.Forecast, new Uint8Array(0));
-  const { activity } = served.member.usage;
-  assert.equal(activity.readers()[0]?.reads, 2);
+  const { activity, clients } = served.member.usage;
+  assert.equal(clients.readers()[0]?.reads, 2);
   assert.equal(activity.costlyRequests()[0]?.method, "RangeChecksum");
   const throttle = { selector: { address: "127.0.0.1" }, blockReads: true, durationMs: 60_000 };
   send(Paths.Admin.ThrottleAdd, encodeThrottleAddRequest(throttle));

@@ -13,7 +13,7 @@ import { type Task, type TaskScope, waitFor } from "../io/task.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { ClientActivity } from "../server/usage/client-activity.ts";
-import { hostOf } from "../server/usage/writers.ts";
+import { userOrHost } from "../server/usage/client-identity.ts";
 import { KeepSet } from "../state/mvcc/hash.ts";
 import { decodeRangeEnd } from "../state/mvcc/mvcc.ts";
 import type { Backend } from "../storage/backend.ts";
@@ -99,7 +99,7 @@ export function rangeChecksumMethod(member: RangeChecksumDeps): [string, Method]
         call.fail(error);
         return;
       }
-      const owner = auth.authInfoOf(call).username || hostOf(call.remoteAddress);
+      const owner = userOrHost(call, auth.authInfoOf(call).username);
       waiting.add(owner, { call, serve });
       if (waiting.size > MAX_WAITING_REQUESTS)
         waiting.evictNewest(owner)!.call.fail(Errors.RequestTooManyRequests);

@@ -234,7 +234,9 @@ test("a throttle selects an authenticated user, and expires while authentication
   assert.equal(call(Paths.Admin.ThrottleAdd, add, root).error, undefined);
   assert.equal(call(Paths.KV.Put, PUT, alice).error?.message, TOO_MANY);
   assert.equal(call(Paths.KV.Put, PUT, root).error, undefined);
-  assert.ok(server.world.runUntil(() => !server.member.throttles.limits("write"), MINUTE_MS));
+  assert.ok(
+    server.world.runUntil(() => !server.member.rateLimiter.hasThrottleRules("write"), MINUTE_MS),
+  );
 });
 
 test("removing a throttle that does not exist is an error that lists the active ones", () => {

@@ -189,7 +189,7 @@ export class ClientPorts {
       ...memoryMetrics(member.mvcc, this.bufferBudget),
       ...peerNetworkMetrics(peerMetrics),
       ...grpcServerMetrics(grpcMetrics),
-      ...clientLimitMetrics(member.callerLimiter),
+      ...clientLimitMetrics(member.rateLimiter),
     ]);
     // The metrics port omits key and client names if auth is enabled, or if the client port
     // requires a certificate but the metrics port does not. A member that is joining may not

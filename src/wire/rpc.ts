@@ -29,8 +29,12 @@ export class ClientInfo {
   readonly commonName: string;
   /** The `user-agent` of the first request. */
   agent: string;
-  /** Caches this client's row in the usage statistics (server/usage/). */
-  usageRow: object | null = null;
+  /**
+   * Cache the rows of the latest write and the latest read in server/usage/client-table.ts. They
+   * are the same row, unless the requests came from different users.
+   */
+  lastWriteRow: object | null = null;
+  lastReadRow: object | null = null;
   /**
    * The instance that represents the whole connection. Use it as the key for per-connection state.
    */

@@ -2,6 +2,7 @@ import type { WriteAdmission } from "../../server/admission/admission.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import type { ServerMetrics } from "../../server/server-metrics.ts";
 import type { ClientActivity } from "../../server/usage/client-activity.ts";
+import type { ClientTable } from "../../server/usage/client-table.ts";
 import type { Leases } from "../../state/lease/leases.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { Caller, UnaryCall } from "../../wire/rpc.ts";
@@ -13,6 +14,7 @@ import type { SlowRequests } from "./slow-requests.ts";
 export interface KvBackend extends ServiceContext {
   readonly metrics: ServerMetrics;
   readonly slowRequests: SlowRequests;
+  readonly clients: Pick<ClientTable, "addResponse">;
   readonly activity: ClientActivity;
   readonly reads: ReadBarrier;
   readonly admission: WriteAdmission;
@@ -40,6 +42,6 @@ export interface KvBackend extends ServiceContext {
 
 /** Fails a write. A NOSPACE error is recorded as a rejection in the client's statistics. */
 export function failWrite(member: KvBackend, call: UnaryCall, error: RpcError): void {
-  if (error === Errors.NoSpace) member.admission.recordRejection(call);
+  if (error === Errors.NoSpace) member.admission.recordRejectedWrite(call);
   call.fail(error);
 }

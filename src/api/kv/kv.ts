@@ -77,7 +77,7 @@ export class KvService {
     const { admission } = member;
     if (error !== null) {
       admission.recordWrite(call, RequestField.Put, end - start);
-      admission.recordRejection(call);
+      admission.recordRejectedWrite(call);
       call.fail(error);
       return;
     }
@@ -149,7 +149,7 @@ export class KvService {
     }
     if (error !== null) call.fail(error);
     else
-      member.activity.addResponse(
+      member.clients.addResponse(
         call.clientInfo,
         result.kvs.count,
         sendRange(member, call, result),

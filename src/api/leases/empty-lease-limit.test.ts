@@ -72,9 +72,9 @@ test("the leases that Lock and Campaign grant count like any others", () => {
   const authMember = new AuthMember();
   const { member } = authMember.served;
   member.memory.maxEmptyLeases = 0;
-  const before = member.usage.writers.totalWrites;
+  const before = member.usage.clients.totalWrites;
   authMember.mustCall("ann", Paths.Lock.Lock, encodeLockRequest({ name: bytes("a") }));
-  assert.equal(member.usage.writers.totalWrites - before, 2, "one grant and one transaction");
+  assert.equal(member.usage.clients.totalWrites - before, 2, "one grant and one transaction");
   for (let id = 1; id <= EMPTY_LEASE_ALLOWANCE; id++)
     authMember.mustCall("ann", LeaseGrant, grantOf(id));
   for (const path of [Paths.Lock.Lock, Paths.Election.Campaign]) {

@@ -101,7 +101,7 @@ class GrantWaiter extends ProposalWaiter {
   }
 
   override fail(error: RpcError): void {
-    if (error === Errors.NoSpace) this.#member.admission.recordRejection(this.#call);
+    if (error === Errors.NoSpace) this.#member.admission.recordRejectedWrite(this.#call);
     super.fail(error);
   }
 }

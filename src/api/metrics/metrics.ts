@@ -533,7 +533,7 @@ const OTHER = "(other)";
 const HIDDEN = "(names hidden)";
 
 export function usageMetrics(member: Member): Metric[] {
-  const { backups, archiver, throttles, maintenance } = member;
+  const { backups, archiver, throttles, rateLimiter, maintenance } = member;
   return [
     ...(backups === undefined ? [] : backupMetrics(backups)),
     ...(archiver === undefined ? [] : archiveMetrics(archiver)),
@@ -561,7 +561,10 @@ export function usageMetrics(member: Member): Metric[] {
         "Total write requests, by client.",
         (includeNames) => writerSamples(member, includeNames),
       ],
-      quorate_throttled_requests_total: ["Requests rejected by a throttle.", throttles.rejected],
+      quorate_throttled_requests_total: [
+        "Requests rejected by a throttle.",
+        rateLimiter.rejectedByThrottles,
+      ],
       quorate_auto_maintenance_actions_total: [
         "Total auto-maintenance actions, such as compactions, by action and result.",
         maintenance.auto.actions,
@@ -772,11 +775,11 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
 }
 
 function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Sample> {
-  const { writers } = usage;
+  const { clients } = usage;
   let shown = 0;
-  for (const row of writers.top(includeNames ? MAX_CLIENT_SERIES : 0)) {
+  for (const row of clients.topWriters(includeNames ? MAX_CLIENT_SERIES : 0)) {
     shown += row.writes;
-    const { user, certificateName, address, agent, writes } = row;
+    const { user, certificateName, address, agent } = row.client;
     yield {
       labels: {
         user: printable(user),
@@ -784,11 +787,11 @@ function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Samp
         address,
         agent: printable(agent),
       },
-      value: writes,
+      value: row.writes,
     };
   }
   const labels = { user: "", certificate: "", address: includeNames ? OTHER : HIDDEN, agent: "" };
-  yield { labels, value: writers.totalWrites - shown };
+  yield { labels, value: clients.totalWrites - shown };
 }
 
 /** Replaces non-printable bytes, because keys are binary and labels must be text. */

@@ -15,7 +15,7 @@ import type { ResponseScheduler } from "../../net/http2/response-scheduler.ts";
 import type { PeerMetrics } from "../../net/peer/peer-metrics.ts";
 import type { CertificateExpiry, ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
-import type { CallerLimiter } from "../../server/admission/caller-limits.ts";
+import type { RateLimiter } from "../../server/admission/rate-limiter.ts";
 import { CODE_NAMES } from "../../wire/status-text.ts";
 import type { AuditFile } from "./audit-file.ts";
 import { fileBackedRssBytes } from "./process-info.ts";
@@ -123,11 +123,11 @@ export function streamedResponseMetrics(responses: ResponseScheduler): Metric[] 
   });
 }
 
-export function clientLimitMetrics({ rejected }: CallerLimiter): Metric[] {
+export function clientLimitMetrics({ rejectedByFlags }: RateLimiter): Metric[] {
   return counters({
     quorate_limit_rejected_requests_total: [
       "Total requests rejected by --connection-limits or --user-limits.",
-      rejected,
+      rejectedByFlags,
     ],
   });
 }

@@ -7,6 +7,8 @@
 //   2. write       every client write, once it is validated    called by handlers and lock-queue.ts
 //   3. #propose    every log entry, even an internal one       called by write and writeInternal
 //
+// For a unary call, stage 1 begins with `checkCallerLimits`.
+//
 //   write ─────────┬─► backpressure, size, memory ─► write queue ─► Proposals.propose ─► Raft
 //   writeInternal ─┘
 //
@@ -23,10 +25,13 @@ import { type AuthInfo, LeaseCheckJob, NO_USER } from "../../state/auth/permissi
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { InternalRaftRequest_DESCRIPTOR } from "../../wire/generated/descriptors/raft-internal.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { CanonicalForm } from "../../wire/protobuf/canonical.ts";
+import { ProtoError } from "../../wire/protobuf/reader.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
 import type { CachedTime } from "../replication/applier.ts";
@@ -34,17 +39,16 @@ import { QUARANTINED_ERROR } from "../replication/internal-error.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
 import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { WriteKind, type Writers } from "../usage/writers.ts";
-import { type CallerLimiter, Permit } from "./caller-limits.ts";
+import { type ClientTable, WriteKind } from "../usage/client-table.ts";
 import { type ControlKeys, onlyDeletesControlKeys } from "./control-keys.ts";
 import { type EmptyLeaseLimit, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import type { InternalWriter } from "./internal-write.ts";
 import type { MemoryAdmission } from "./memory-admission.ts";
 import { errorForMethod, type MethodPolicy } from "./method-policy.ts";
 import type { PrefixQuotas } from "./prefix-quotas.ts";
+import type { Permit, RateLimiter } from "./rate-limiter.ts";
 import type { SpaceAlarm } from "./space-alarm.ts";
 import type { RequestKind } from "./throttle-keys.ts";
-import type { Throttles } from "./throttles.ts";
 import type { WriteQueue } from "./write-queue.ts";
 
 /** Maximum number of committed but unapplied entries (etcd: maxGapBetweenApplyAndCommitIndex). */
@@ -124,7 +128,7 @@ export type WriteAdmission = Pick<
   | "throttleAndWrite"
   | "checkThrottles"
   | "recordWrite"
-  | "recordRejection"
+  | "recordRejectedWrite"
 >;
 
 interface AdmissionDeps {
@@ -141,10 +145,9 @@ interface AdmissionDeps {
     Proposals,
     "propose" | "entryBytesOf" | "applyBacklog" | "uncommittedBytes"
   >;
-  readonly writers: Writers;
-  readonly callerLimiter: CallerLimiter;
+  readonly clients: ClientTable;
+  readonly rateLimiter: RateLimiter;
   readonly controlKeys: ControlKeys;
-  readonly throttles: Throttles;
   readonly prefixQuotas: PrefixQuotas;
   readonly spaceAlarm: SpaceAlarm;
   readonly writeQueue: WriteQueue;
@@ -163,10 +166,33 @@ export class Admission implements InternalWriter {
 
   // --- Stage 1: calls
 
+  /**
+   * Begins stage 1 for a unary call with the request `bytes[start, end)`, by counting it against
+   * --connection-limits and --user-limits. Returns the error for the client, a permit to release
+   * when the call ends, or undefined if no limit applies.
+   */
+  checkCallerLimits(
+    method: MethodPolicy,
+    call: Caller,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): Permit | RpcError | undefined {
+    const { rateLimiter } = this.#deps;
+    if (!method.hasCallerLimits || !rateLimiter.hasFlagRules) return undefined;
+    const permit = rateLimiter.acquirePermit(call, end - start);
+    if (permit !== undefined) return permit;
+    const isWrite =
+      method.path === Paths.KV.Txn
+        ? isWritingTxn(bytes, start, end)
+        : method.throttledAs === "write";
+    if (isWrite) this.recordRejectedWrite(call);
+    return Errors.RequestTooManyRequests;
+  }
+
   /** Checks a call before its request is decoded. */
-  checkCall(method: MethodPolicy, call: Caller, permit?: Permit): CallDecision {
-    const rejection =
-      this.#checkCallerLimits(call, permit) ?? this.#checkAvailability(method, call);
+  checkCall(method: MethodPolicy, call: Caller): CallDecision {
+    const rejection = this.#checkAvailability(method, call);
     if (rejection !== null) return rejection;
     const denial = this.#checkPermission(method, call);
     if (denial !== null && this.#deps.reads.mayBeStale) return "needsReadBarrier";
@@ -178,21 +204,6 @@ export class Admission implements InternalWriter {
     return (
       this.#checkPermission(method, call) ?? this.#checkMethodThrottles(method, call) ?? "admitted"
     );
-  }
-
-  /**
-   * If per-connection or per-user limits apply, returns a permit to pass to `checkCall`, which
-   * counts the call against those limits. Release the permit when the call ends.
-   */
-  newPermit(method: MethodPolicy, requestBytes: number): Permit | undefined {
-    const isLimited = method.hasCallerLimits && this.#deps.callerLimiter.isEnabled;
-    return isLimited ? new Permit(requestBytes) : undefined;
-  }
-
-  #checkCallerLimits(call: Caller, permit: Permit | undefined): RpcError | null {
-    if (permit === undefined || this.#deps.callerLimiter.acquire(call, permit)) return null;
-    this.recordRejection(call);
-    return Errors.RequestTooManyRequests;
   }
 
   #checkAvailability(method: MethodPolicy, call: Caller): RpcError | null {
@@ -233,11 +244,11 @@ export class Admission implements InternalWriter {
    * recognize.
    */
   checkThrottles(kind: RequestKind, call: Caller): RpcError | null {
-    const { auth, throttles, writers } = this.#deps;
-    if (!throttles.limits(kind)) return null;
+    const { auth, rateLimiter, clients } = this.#deps;
+    if (!rateLimiter.hasThrottleRules(kind)) return null;
     const { username } = auth.authInfoOf(call);
-    if (throttles.admit(kind, username, call.clientInfo)) return null;
-    if (kind === "write") writers.recordThrottled(call.clientInfo, username);
+    if (rateLimiter.passesThrottles(kind, call.clientInfo, username)) return null;
+    if (kind === "write") clients.recordRejectedWrite(call.clientInfo, username);
     return Errors.RequestTooManyRequests;
   }
 
@@ -255,7 +266,8 @@ export class Admission implements InternalWriter {
     waiter: Waiter,
   ): void {
     const isExempt =
-      !this.#deps.throttles.limits("write") || onlyDeletesControlKeys(field, bytes, start, end);
+      !this.#deps.rateLimiter.hasThrottleRules("write") ||
+      onlyDeletesControlKeys(field, bytes, start, end);
     const rejection = isExempt ? null : this.checkThrottles("write", call);
     if (rejection === null) this.write(call, field, bytes, start, end, costBytes, waiter);
     else waiter.fail(rejection);
@@ -325,7 +337,7 @@ export class Admission implements InternalWriter {
     }
     const admitted = this.#applyPolicies(call, field, bytes, start, end, waiter);
     if (admitted instanceof RpcError) {
-      this.recordRejection(call);
+      this.recordRejectedWrite(call);
       waiter.fail(admitted);
     } else this.#propose(field, bytes, start, end, admitted, authInfo, call);
   }
@@ -431,12 +443,14 @@ export class Admission implements InternalWriter {
   recordWrite(call: Caller, field: number, requestBytes: number): void {
     const kind = writeKindOf(field);
     if (kind === undefined) return;
-    const { auth, time, writers } = this.#deps;
-    writers.record(call.clientInfo, auth.authInfoOf(call).username, kind, requestBytes, time.nowMs);
+    const { auth, time, clients } = this.#deps;
+    const { username } = auth.authInfoOf(call);
+    clients.recordWrite(call.clientInfo, username, kind, requestBytes, time.nowMs);
   }
 
-  recordRejection(call: Caller): void {
-    this.#deps.writers.recordRejected(call.clientInfo);
+  recordRejectedWrite(call: Caller): void {
+    const { auth, clients } = this.#deps;
+    clients.recordRejectedWrite(call.clientInfo, auth.authInfoOf(call).username);
   }
 }
 
@@ -450,6 +464,28 @@ function canonicalFormOf(field: number): CanonicalForm {
     }
   }
   return canonicalForms.get(field)!;
+}
+
+/** Keeps a rejection cheap. With the default --max-txn-ops, a Txn has at most 384 elements. */
+const MAX_INSPECTED_TXN_ELEMENTS = 1000;
+const txnCursor = new TxnCursor();
+
+/**
+ * Reports whether a TxnRequest that has not been validated counts as a write in the statistics. As
+ * in `TxnCheck`, every operation except a range does. A malformed request does not.
+ */
+function isWritingTxn(bytes: Uint8Array, start: number, end: number): boolean {
+  txnCursor.reset(bytes, start, end);
+  try {
+    for (let count = 0; count < MAX_INSPECTED_TXN_ELEMENTS; count++) {
+      const part = txnCursor.next();
+      if (part === TxnPart.End) break;
+      if (part !== TxnPart.Compare && txnCursor.readOp() !== OpField.Range) return true;
+    }
+  } catch (error) {
+    if (!(error instanceof ProtoError)) throw error;
+  }
+  return false;
 }
 
 /** A login is a Raft entry, which this member has to store and apply. */

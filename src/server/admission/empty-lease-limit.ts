@@ -16,7 +16,7 @@ import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { Waiter } from "../replication/proposals.ts";
-import { hostOf } from "../usage/writers.ts";
+import { userOrHost } from "../usage/client-identity.ts";
 import type { MemoryAdmission } from "./memory-admission.ts";
 
 /**
@@ -88,14 +88,14 @@ export class EmptyLeaseLimit {
       if (this.#grants.size > 0) this.#grants.clear();
       return waiter;
     }
-    const userOrHost = auth.authInfoOf(call).username || hostOf(call.remoteAddress);
-    let grants = this.#grants.get(userOrHost) ?? [];
+    const owner = userOrHost(call, auth.authInfoOf(call).username);
+    let grants = this.#grants.get(owner) ?? [];
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) {
       grants = grants.filter(
         (earlier) => earlier.isPending || leases.find(earlier.id)?.keySlots.size === 0,
       );
     }
-    this.#grants.set(userOrHost, grants);
+    this.#grants.set(owner, grants);
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) return undefined;
     const grant = new CountedGrant(decodeLeaseGrantRequest(bytes, start, end).id, waiter);
     grants.push(grant);

@@ -3,8 +3,9 @@
 // from a Kubernetes API server that has to list everything.
 //
 // Throttles are replicated as keys (throttle-keys.ts), so they apply on every member and survive
-// restarts. They are enforced before a write is proposed, never at apply time, because apply must
-// be deterministic. Each member therefore has its own token buckets, and a client that spreads its
+// restarts. This module turns those keys into rules for the rate limiter (rate-limiter.ts). They
+// are enforced before a write is proposed, never at apply time, because apply must be
+// deterministic. Each member therefore has its own token buckets, and a client that spreads its
 // requests over three members gets up to three times the rate.
 //
 // Expiry is an absolute wall-clock time. A lease would be immune to clock skew, but it has two
@@ -13,8 +14,6 @@
 
 import { latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
-import { Counter } from "../../base/metrics.ts";
-import { TokenBucket } from "../../base/token-bucket.ts";
 import type { Clock } from "../../io/io.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
@@ -25,9 +24,9 @@ import {
   encodeTxnRequest,
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import type { ClientInfo } from "../../wire/rpc.ts";
-import { hostOf, truncateName } from "../usage/writers.ts";
+import { truncateName } from "../usage/client-identity.ts";
 import type { InternalWriter } from "./internal-write.ts";
+import { Allowance, type RateLimiter } from "./rate-limiter.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 import {
   decodeLimit,
@@ -44,6 +43,7 @@ interface ThrottlesDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly state: Pick<State, "mvcc">;
+  readonly rateLimiter: Pick<RateLimiter, "setThrottleRules">;
   /** The identity of the member's own requests. */
   readonly systemUser: () => AuthInfo;
   readonly admission: InternalWriter;
@@ -53,19 +53,14 @@ interface ThrottleState extends ThrottleLimit {
   readonly setting: Setting;
   readonly selector: ClientSelector;
   /** Has an entry for each kind of request that the throttle limits. */
-  readonly buckets: ReadonlyMap<RequestKind, TokenBucket>;
-  rejected: number;
+  readonly allowances: ReadonlyMap<RequestKind, Allowance>;
 }
 
 export class Throttles {
-  /** Requests that this member has rejected. */
-  readonly rejected: Counter = new Counter();
   readonly #deps: ThrottlesDeps;
   readonly #keys: SettingKeys;
   /** Includes expired throttles until their keys are deleted. */
   #throttles: ThrottleState[] = [];
-  /** `#throttles`, by what they limit, so that a limit on writes does not slow down reads. */
-  readonly #byKind: Record<RequestKind, ThrottleState[]> = { write: [], read: [] };
 
   constructor(deps: ThrottlesDeps) {
     this.#deps = deps;
@@ -73,11 +68,6 @@ export class Throttles {
     // additions on different members can exceed the limit.
     this.#keys = new SettingKeys(deps.state.mvcc, THROTTLE_PREFIX, 2 * MAX_THROTTLES);
     this.refresh();
-  }
-
-  /** Reports whether any throttle limits this kind of request. If not, callers can skip `admit`. */
-  limits(kind: RequestKind): boolean {
-    return this.#byKind[kind].length > 0;
   }
 
   /**
@@ -88,7 +78,9 @@ export class Throttles {
     const wallMs = this.#deps.clock.wallMs();
     return this.#throttles
       .filter(({ expiresUnixMs }) => expiresUnixMs > wallMs)
-      .map(({ selector, writesPerSecond, readsPerSecond, expiresUnixMs, rejected }) => {
+      .map((throttle) => {
+        const { selector, writesPerSecond, readsPerSecond, expiresUnixMs } = throttle;
+        const rejected = rejectedBy(throttle);
         const expiresInMs = Number.isFinite(expiresUnixMs) ? Math.ceil(expiresUnixMs - wallMs) : -1;
         return { selector, writesPerSecond, readsPerSecond, expiresInMs, rejected };
       });
@@ -105,10 +97,17 @@ export class Throttles {
       return known?.setting.modRevision === setting.modRevision ? known : this.#load(setting);
     });
     for (const kind of ["write", "read"] as const) {
-      this.#byKind[kind] = this.#throttles.filter(({ buckets }) => buckets.has(kind));
+      const rules = this.#throttles.flatMap(({ selector, expiresUnixMs, allowances }) => {
+        const allowance = allowances.get(kind);
+        return allowance === undefined ? [] : { selector, expiresUnixMs, allowance };
+      });
+      this.#deps.rateLimiter.setThrottleRules(kind, rules);
     }
-    for (const { selector, rejected } of previous.values()) {
-      this.#deps.log.info("throttle removed", { client: selectorText(selector), rejected });
+    for (const throttle of previous.values()) {
+      this.#deps.log.info("throttle removed", {
+        client: selectorText(throttle.selector),
+        rejected: rejectedBy(throttle),
+      });
     }
   }
 
@@ -125,34 +124,11 @@ export class Throttles {
     if (limit.expiresUnixMs > clock.wallMs()) {
       log.warn("throttle active", { client: selectorText(selector), limit: setting.value });
     }
-    const buckets = new Map(
-      ratesOf(limit).map(([kind, rate]) => [kind, new TokenBucket(rate, clock.monotonicMs())]),
-    );
-    return [{ ...limit, setting, selector, buckets, rejected: 0 }];
-  }
-
-  /** Reports whether a request may proceed. If so, it is charged to every throttle that matches. */
-  admit(kind: RequestKind, user: string, clientInfo: ClientInfo): boolean {
-    const { clock } = this.#deps;
-    const wallMs = clock.wallMs();
     const nowMs = clock.monotonicMs();
-    const address = hostOf(clientInfo.remoteAddress);
-    const matching = this.#byKind[kind].filter(
-      ({ selector, expiresUnixMs }) =>
-        expiresUnixMs > wallMs &&
-        matches(selector.user, user) &&
-        matches(selector.certificateName, clientInfo.commonName) &&
-        matches(selector.address, address) &&
-        matches(selector.agent, clientInfo.agent),
+    const allowances = new Map(
+      ratesOf(limit).map(([kind, rate]) => [kind, new Allowance({ ratePerSecond: rate }, nowMs)]),
     );
-    const exhausted = matching.find(({ buckets }) => !buckets.get(kind)!.hasToken(nowMs));
-    if (exhausted !== undefined) {
-      exhausted.rejected++;
-      this.rejected.add();
-      return false;
-    }
-    for (const { buckets } of matching) buckets.get(kind)!.take();
-    return true;
+    return [{ ...limit, setting, selector, allowances }];
   }
 
   /**
@@ -176,11 +152,7 @@ export class Throttles {
   }
 }
 
-/**
- * Reports whether a selector field matches the client's value. An empty field matches any value.
- * The truncated form of the value matches too, because `etcdctl top` shows long values in that
- * form.
- */
-function matches(wanted: string, actual: string): boolean {
-  return wanted === "" || wanted === actual || wanted === truncateName(actual);
+/** Returns the number of reads and writes that this member has rejected because of a throttle. */
+function rejectedBy({ allowances }: ThrottleState): number {
+  return [...allowances.values()].reduce((sum, { rejected }) => sum + rejected, 0);
 }

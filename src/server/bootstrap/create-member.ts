@@ -14,7 +14,6 @@ import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
 import { Admission, maxUncommittedBytes } from "../admission/admission.ts";
 import { BulkWindow } from "../admission/bulk-window.ts";
-import { CallerLimiter } from "../admission/caller-limits.ts";
 import { ControlKeys } from "../admission/control-keys.ts";
 import { EmptyLeaseLimit } from "../admission/empty-lease-limit.ts";
 import { FlowControl } from "../admission/flow-control.ts";
@@ -22,6 +21,7 @@ import type { InternalWriter } from "../admission/internal-write.ts";
 import { MemoryAdmission, type ProcessMemory } from "../admission/memory-admission.ts";
 import { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import { QuotaAdmission } from "../admission/quota-admission.ts";
+import { RateLimiter } from "../admission/rate-limiter.ts";
 import { SpaceAlarm } from "../admission/space-alarm.ts";
 import { Throttles } from "../admission/throttles.ts";
 import { WriteQueue } from "../admission/write-queue.ts";
@@ -266,13 +266,14 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   });
   const prefixQuotas = new PrefixQuotas(mvcc, log, clock);
   prefixQuotas.refresh();
+  const rateLimiter = new RateLimiter({ ...env, auth });
   const throttles = new Throttles({
     ...env,
     state,
+    rateLimiter,
     admission: internalWriter,
     systemUser: () => auth.systemUser,
   });
-  const callerLimiter = new CallerLimiter({ ...env, auth });
   const admission: Admission = new Admission({
     ...env,
     time,
@@ -281,9 +282,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     auth,
     reads,
     proposals,
-    writers: usage.writers,
-    callerLimiter,
-    throttles,
+    clients: usage.clients,
+    rateLimiter,
     prefixQuotas,
     spaceAlarm,
     writeQueue,
@@ -816,7 +816,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     admission,
     flowControl,
     writeQueue,
-    callerLimiter,
+    rateLimiter,
     throttles,
     prefixQuotas,
     memory,

@@ -26,7 +26,8 @@ import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { MemberOptions } from "../options.ts";
 import { errorTextOf, queryPeer, textResponse } from "../peer-http.ts";
-import { EXPENSIVE_BYTES, EXPENSIVE_KEYS, MAX_CLIENTS } from "../usage/client-activity.ts";
+import { EXPENSIVE_BYTES, EXPENSIVE_KEYS } from "../usage/client-activity.ts";
+import { MAX_CLIENTS } from "../usage/client-table.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 
@@ -137,19 +138,14 @@ export class Diagnostics {
 
   *#encodeActivity(): Task<Uint8Array> {
     const { clock, usage, options } = this.#deps;
-    const { activity } = usage;
+    const { activity, clients } = usage;
     const watchers = new Map<string, ClientWatches>();
     const label = { operation: "count of watchers per client", peer: null };
     yield* runJob(clock.jobs.clients, activity.countWatchers(watchers), label);
-    const writers = usage.writers.top(MAX_CLIENTS).map((row) => {
-      const { user, certificateName, address, agent, writes, bytes } = row;
-      const client = { user, certificateName, address, agent };
-      return { client, writes, bytes, rejected: row.rejected };
-    });
     return encodeActivityResponse({
       uptimeMs: Math.round(usage.uptimeMs),
-      readers: activity.readers(),
-      writers,
+      readers: clients.readers(),
+      writers: clients.topWriters(MAX_CLIENTS),
       watchers: [...watchers.values()],
       costlyRequests: activity.costlyRequests(),
       slowThresholdMs: Math.round(options.warningUnaryRequestMs),

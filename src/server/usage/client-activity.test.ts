@@ -2,26 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { latin1 } from "../../base/latin1.ts";
 import { ClientInfo } from "../../wire/rpc.ts";
-import { ClientActivity, MAX_CLIENTS, MAX_COSTLY_REQUESTS } from "./client-activity.ts";
+import { ClientActivity, MAX_COSTLY_REQUESTS } from "./client-activity.ts";
+import { ClientTable } from "./client-table.ts";
 
 const SLOW_MS = 300;
-const newActivity = (): ClientActivity => new ClientActivity({ wallMs: () => 0 }, SLOW_MS);
-
-test("clients beyond the limit share a row until idle clients are evicted", () => {
-  const activity = newActivity();
-  for (let i = 0; i < MAX_CLIENTS; i++) activity.beginRead(new ClientInfo(`idle-${i}:1`, ""), "");
-  const late = new ClientInfo("late:1", "");
-  activity.beginRead(late, "");
-  assert.equal(activity.readers().length, MAX_CLIENTS + 1);
-  activity.evictIdle();
-  assert.equal(activity.readers().length, MAX_CLIENTS + 1);
-  activity.evictIdle();
-  activity.beginRead(late, "");
-  assert.deepEqual(
-    activity.readers().map(({ client }) => client?.address),
-    ["late", undefined],
-  );
-});
+const newActivity = (): ClientActivity =>
+  new ClientActivity(new ClientTable(), { wallMs: () => 0 }, SLOW_MS);
 
 test("the pages of a list form one group, and only the most recent groups are kept", () => {
   const activity = newActivity();

@@ -1,11 +1,4 @@
-// Tracks which clients read and watch, and which of their requests were slow or expensive. A client
-// is identified as in writers.ts: by user, certificate, address and user agent.
-//
-// A read costs two WeakMap lookups and a few additions, and allocates only for the first read on a
-// connection. The statistics are kept in a table with one row per client, up to MAX_CLIENTS. In
-// contrast to writers.ts, a new client never evicts another client, because with more clients than
-// rows, eviction would cost a table scan on most reads. Clients beyond the limit share one overflow
-// row until `evictIdle` frees some rows.
+// Tracks which requests of each client were slow or expensive, and which clients watch.
 //
 // Slow and expensive requests are aggregated by client, method and key range, so that one client
 // that repeats a request cannot push all other entries out of the list. Watchers are counted only
@@ -15,17 +8,12 @@ import type { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Clock } from "../../io/io.ts";
 import type { WatchStream } from "../../state/watch/watcher.ts";
-import type {
-  ClientReads,
-  ClientSelector,
-  ClientWatches,
-  CostlyRequest,
-} from "../../wire/generated/messages/quorate.ts";
+import type { ClientWatches, CostlyRequest } from "../../wire/generated/messages/quorate.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import { hostOf, lastWriteUser, truncateName } from "./writers.ts";
+import { clientIdOf, identify } from "./client-identity.ts";
+import { type ClientTable, lastReadUser, lastWriteUser, MAX_CLIENTS } from "./client-table.ts";
 
-export const MAX_CLIENTS = 256;
 export const MAX_COSTLY_REQUESTS = 100;
 /** A read is expensive if its response exceeds either of these limits. */
 export const EXPENSIVE_KEYS = 1000;
@@ -69,77 +57,32 @@ export interface WatchingCall {
   readonly stream: Pick<WatchStream, "watchers" | "unsyncedCount">;
 }
 
-interface ConnectionEntry {
-  /** The user of the connection's latest read. One connection can carry several users. */
-  readonly user: string;
-  readonly row: ClientReads;
-}
-
 export class ClientActivity {
   readonly watchCalls: Set<WatchingCall> = new Set();
+  readonly #clients: ClientTable;
   readonly #clock: Pick<Clock, "wallMs">;
   readonly #slowMs: number;
-  readonly #readers = new Map<string, ClientReads>();
-  readonly #overflow: ClientReads = { client: undefined, reads: 0, keys: 0, bytes: 0 };
-  #byConnection = new WeakMap<ClientInfo, ConnectionEntry>();
-  /** Each row's read count at the last `evictIdle`. */
-  readonly #previousReads = new WeakMap<ClientReads, number>();
   /** In LRU order, least recent first. */
   readonly #costly = new Map<string, CostlyRequest>();
 
   /** A request is slow if it takes longer than `slowMs`. */
-  constructor(clock: Pick<Clock, "wallMs">, slowMs: number) {
+  constructor(clients: ClientTable, clock: Pick<Clock, "wallMs">, slowMs: number) {
+    this.#clients = clients;
     this.#clock = clock;
     this.#slowMs = slowMs;
   }
 
-  /** Counts a read request, whether or not it succeeds. */
-  beginRead(clientInfo: ClientInfo, user: string): void {
-    let entry = this.#byConnection.get(clientInfo);
-    if (entry === undefined || entry.user !== user) {
-      entry = { user, row: this.#rowFor(identify(clientInfo, user)) };
-      this.#byConnection.set(clientInfo, entry);
-    }
-    entry.row.reads++;
-  }
-
-  /** Adds a response to the totals of the client from this connection's last `beginRead`. */
-  addResponse(clientInfo: ClientInfo, keys: number, bytes: number): void {
-    const row = this.#byConnection.get(clientInfo)?.row;
-    if (row === undefined) return;
-    row.keys += keys;
-    row.bytes += bytes;
-  }
-
-  /** Like `addResponse`, but also records the read if it was slow or expensive. */
+  /** Calls `ClientTable.addResponse`, and also records the read if it was slow or expensive. */
   finishRead(clientInfo: ClientInfo, read: CompletedRequest): void {
     const { keys, bytes, durationMs } = read;
-    this.addResponse(clientInfo, keys, bytes);
+    this.#clients.addResponse(clientInfo, keys, bytes);
     if (keys > EXPENSIVE_KEYS || bytes > EXPENSIVE_BYTES || durationMs > this.#slowMs) {
-      this.#recordCostly(
-        identify(clientInfo, this.#byConnection.get(clientInfo)?.user ?? ""),
-        read,
-      );
+      this.#recordCostly(clientInfo, lastReadUser(clientInfo), read);
     }
   }
 
   recordSlowWrite(clientInfo: ClientInfo, write: CompletedRequest): void {
-    this.#recordCostly(identify(clientInfo, lastWriteUser(clientInfo)), write);
-  }
-
-  /** If the table is full, removes the clients that have not read since the previous call. */
-  evictIdle(): void {
-    const isFull = this.#readers.size >= MAX_CLIENTS;
-    for (const [id, row] of this.#readers) {
-      if (isFull && this.#previousReads.get(row) === row.reads) this.#readers.delete(id);
-      else this.#previousReads.set(row, row.reads);
-    }
-    // Drop the per-connection cache, which may point to evicted rows or to the overflow row.
-    if (isFull && this.#readers.size < MAX_CLIENTS) this.#byConnection = new WeakMap();
-  }
-
-  readers(): ClientReads[] {
-    return [...this.#readers.values(), this.#overflow].filter(({ reads }) => reads > 0);
+    this.#recordCostly(clientInfo, lastWriteUser(clientInfo), write);
   }
 
   /** Returns the slow and expensive requests, most recent first. */
@@ -154,12 +97,11 @@ export class ClientActivity {
       for (let i = 0; i < STREAMS_PER_STEP; i++) {
         const { value: call, done } = calls.next();
         if (done === true) return true;
-        const client = identify(call.clientInfo, call.username);
-        const clientId = idOf(client);
+        const clientId = clientIdOf(call.clientInfo, call.username);
         // Clients beyond the limit share the overflow row, whose ID is "".
         const id = rows.has(clientId) || rows.size < MAX_CLIENTS ? clientId : "";
         const row = rows.get(id) ?? {
-          client: id === "" ? undefined : client,
+          client: id === "" ? undefined : identify(call.clientInfo, call.username),
           streams: 0,
           watchers: 0,
           unsyncedWatchers: 0,
@@ -174,27 +116,17 @@ export class ClientActivity {
     return { step };
   }
 
-  #rowFor(client: ClientSelector): ClientReads {
-    const id = idOf(client);
-    let row = this.#readers.get(id);
-    if (row !== undefined) return row;
-    if (this.#readers.size >= MAX_CLIENTS) return this.#overflow;
-    row = { client, reads: 0, keys: 0, bytes: 0 };
-    this.#readers.set(id, row);
-    return row;
-  }
-
-  #recordCostly(client: ClientSelector, request: CompletedRequest): void {
+  #recordCostly(clientInfo: ClientInfo, user: string, request: CompletedRequest): void {
     const { method, bounds: { key, rangeEnd } = { key: "", rangeEnd: "" } } = request;
     // A paginated list starts each page at another key, but all pages have the same range end.
     // Grouping by range end therefore combines the pages into one entry.
-    const id = `${idOf(client)}\n${method}\n${rangeEnd || key}`;
+    const id = `${clientIdOf(clientInfo, user)}\n${method}\n${rangeEnd || key}`;
     const previous = this.#costly.get(id);
     this.#costly.delete(id);
     // The entry shows the lowest start key of all its requests.
     const [firstKey = key] = previous === undefined ? [] : [key, latin1(previous.key)].sort();
     this.#costly.set(id, {
-      client,
+      client: identify(clientInfo, user),
       method: method.slice(method.lastIndexOf("/") + 1),
       key: latin1Bytes(firstKey),
       rangeEnd: latin1Bytes(rangeEnd),
@@ -208,17 +140,4 @@ export class ClientActivity {
       this.#costly.delete(this.#costly.keys().next().value!);
     }
   }
-}
-
-function identify({ commonName, remoteAddress, agent }: ClientInfo, user: string): ClientSelector {
-  return {
-    user,
-    certificateName: truncateName(commonName),
-    address: hostOf(remoteAddress),
-    agent: truncateName(agent),
-  };
-}
-
-function idOf({ user, certificateName, address, agent }: ClientSelector): string {
-  return `${user}\n${certificateName}\n${address}\n${agent}`;
 }

@@ -1,4 +1,4 @@
-// Collects a member's usage statistics: which clients write, how fast the store grows, and the time
+// Collects a member's usage statistics: what clients do, how fast the store grows, and the time
 // series for forecasts and charts. Sizes per prefix are tracked by the state machine
 // (state/accounting). This module adds everything that depends on a clock.
 
@@ -14,10 +14,10 @@ import type { Wal } from "../../storage/wal/wal.ts";
 import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { ClientActivity } from "./client-activity.ts";
+import { ClientTable } from "./client-table.ts";
 import { NO_REQUESTS, type RequestTotals } from "./request-window.ts";
 import { type SizeSample, TimeSeries } from "./time-series.ts";
 import { TopKeysScan } from "./usage.ts";
-import { Writers } from "./writers.ts";
 
 /** The interval between two samples of the time series. */
 const SAMPLE_INTERVAL_MS = 10_000;
@@ -66,7 +66,7 @@ interface UsageMonitorDeps {
 }
 
 export class UsageMonitor {
-  readonly writers: Writers = new Writers();
+  readonly clients: ClientTable = new ClientTable();
   readonly timeSeries: TimeSeries = new TimeSeries();
   readonly activity: ClientActivity;
   readonly #deps: UsageMonitorDeps;
@@ -79,7 +79,11 @@ export class UsageMonitor {
 
   constructor(deps: UsageMonitorDeps) {
     this.#deps = deps;
-    this.activity = new ClientActivity(deps.clock, deps.options.warningUnaryRequestMs);
+    this.activity = new ClientActivity(
+      this.clients,
+      deps.clock,
+      deps.options.warningUnaryRequestMs,
+    );
     this.#startedMs = deps.clock.monotonicMs();
   }
 
@@ -167,7 +171,7 @@ export class UsageMonitor {
       puts: puts.value,
       reads: ranges.value,
       watch_events: watch.eventsSent,
-      rejected: this.writers.rejectedCount,
+      rejected: this.clients.rejectedWrites,
       revision,
       connections,
       db_size_bytes: fileBytes,
@@ -193,7 +197,7 @@ export class UsageMonitor {
     if (atMs - this.#lastGrowthCheckMs >= GROWTH_CHECK_INTERVAL_MS) {
       this.#lastGrowthCheckMs = atMs;
       this.#updateGrowthMinutes();
-      this.activity.evictIdle();
+      this.clients.evictIdleReaders();
     }
   }
 

@@ -447,8 +447,8 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       const expires = Math.round(cluster.wallMs) + 45.5 * MINUTE_MS;
       throttle(cluster, "cn=kube-apiserver", `rate=0&expires=${expires}`);
       const origin = new ClientInfo("10.0.0.1:1", "kube-apiserver");
-      for (const { throttles } of cluster.running) {
-        for (let n = 0; n < 400; n++) assert.ok(!throttles.admit("write", "", origin));
+      for (const { rateLimiter } of cluster.running) {
+        for (let n = 0; n < 400; n++) assert.ok(!rateLimiter.passesThrottles("write", origin, ""));
       }
       cluster.setStats({
         requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },
