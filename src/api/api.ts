@@ -3,10 +3,10 @@
 // Unimplemented for methods that are not in the table.
 
 import type { Logger } from "../base/log.ts";
-import { ADMIN_READS } from "../server/admission/method-policy.ts";
 import { hashKv } from "../server/integrity/hash-kv.ts";
 import type { Member } from "../server/member/member.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
+import { policyOf } from "../wire/method-policy.ts";
 import type { Caller, Method, MethodTable } from "../wire/rpc.ts";
 import { adminMethods } from "./admin.ts";
 import { authMethods } from "./auth/auth-service.ts";
@@ -39,7 +39,7 @@ export class Api {
     this.methods = new Map(
       serviceMethods(member).map(([path, method]) => [
         path,
-        this.guard.wrap(path, ADMIN_READS.has(path) ? countAsRead(member, method) : method),
+        this.guard.wrap(path, policyOf(path).isAdminRead ? countAsRead(member, method) : method),
       ]),
     );
   }

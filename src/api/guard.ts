@@ -8,12 +8,13 @@ import { Counter, Family } from "../base/metrics.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { Admission, CallDecision } from "../server/admission/admission.ts";
-import { errorForMethod, type MethodPolicy, policyOf } from "../server/admission/method-policy.ts";
+import { errorForMethod } from "../server/admission/lock-errors.ts";
 import type { Permit } from "../server/admission/rate-limiter.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import type { MemberOptions } from "../server/options.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
 import { Errors } from "../wire/errors.ts";
+import { type MethodPolicy, policyOf } from "../wire/method-policy.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
 import type {
   Caller,

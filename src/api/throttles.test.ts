@@ -4,8 +4,6 @@ import { SmallCluster } from "../../test/simulation/small-cluster.ts";
 import { FakeStream, FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { silentLogger } from "../base/log.ts";
-import { METHOD_PERMISSIONS } from "../server/admission/method-permissions.ts";
-import { THROTTLED_METHODS } from "../server/admission/method-policy.ts";
 import { THROTTLE_PREFIX } from "../server/admission/throttle-keys.ts";
 import {
   type ClientSelectorInit,
@@ -27,7 +25,8 @@ import {
   encodeAlarmRequest,
 } from "../wire/generated/messages/rpc-maintenance.ts";
 import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
-import { Paths } from "../wire/generated/services.ts";
+import { METHODS, Paths } from "../wire/generated/services.ts";
+import { policyOf } from "../wire/method-policy.ts";
 import { ClientInfo } from "../wire/rpc.ts";
 import { Api } from "./api.ts";
 
@@ -38,6 +37,9 @@ const key = Buffer.from("k");
 const PUT = encodePutRequest({ key });
 const RUNAWAY = new ClientInfo("10.0.0.7:1", "batch", "loop/1");
 const OPERATOR = new ClientInfo("10.0.0.1:1", "admin", "etcdctl");
+const THROTTLED_METHODS = new Set(
+  [...METHODS.keys()].filter((path) => policyOf(path).throttledAs === "write"),
+);
 
 class Harness {
   readonly cluster: SmallCluster;
@@ -159,7 +161,7 @@ test("a write limit covers every way of writing, and no read", () => {
   // A new method must be throttled, or be added to this list deliberately.
   const exempt =
     /\.(Watch|Cluster|Maintenance|Admin|Health)\/|\/(Txn|DeleteRange|Range|RangeStream|LeaseKeepAlive|LeaseTimeToLive|LeaseLeases|Leader|Observe|AuthStatus|Authenticate|(User|Role)(Get|List|Delete|Revoke\w+))$/;
-  for (const path of METHOD_PERMISSIONS.keys()) {
+  for (const path of METHODS.keys()) {
     assert.notEqual(THROTTLED_METHODS.has(path), exempt.test(path), path);
   }
 });

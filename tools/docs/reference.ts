@@ -10,7 +10,7 @@ import { commandTree as etcdutl } from "../../src/cmd/etcdutl/root.ts";
 import { FLAG_SECTIONS } from "../../src/daemon/config/flags.ts";
 import { gatewayRoutes } from "../../src/net/gateway/gateway.ts";
 import { proxyCommands } from "../../src/proxy/commands.ts";
-import { policyOf } from "../../src/server/admission/method-policy.ts";
+import { policyOf } from "../../src/wire/method-policy.ts";
 import { FLAG_CASES } from "../../test/compat/flags/table.ts";
 import { ROOT } from "../paths.ts";
 

@@ -2,13 +2,13 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
 import { FakeStream } from "../../../test/simulation/watch/fake-call.ts";
-import { METHOD_PERMISSIONS } from "../../server/admission/method-permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import { METHODS, Paths } from "../../wire/generated/services.ts";
+import { METHOD_DECLARATIONS } from "../../wire/method-policy.ts";
 import type { RpcError } from "../../wire/status.ts";
 
-test("every method has a row in method-permissions.ts", () => {
-  const missing = [...METHODS.keys()].filter((path) => !METHOD_PERMISSIONS.has(path));
+test("every method has a row in method-policy.ts", () => {
+  const missing = [...METHODS.keys()].filter((path) => !(path in METHOD_DECLARATIONS));
   assert.deepEqual(missing, []);
 });
 
@@ -32,7 +32,7 @@ function callForError(authMember: AuthMember, user: string, path: string): RpcEr
 
 test("anonymous callers cannot call user methods, and users cannot call admin methods", () => {
   const authMember = new AuthMember();
-  for (const [path, permission] of METHOD_PERMISSIONS) {
+  for (const [path, { permission }] of Object.entries(METHOD_DECLARATIONS)) {
     // These streams are authorized per message, which the last test covers.
     if (permission === "messages") continue;
     const [anonymous, user] = ["", "ann"].map((name) => callForError(authMember, name, path));
@@ -48,7 +48,7 @@ test("anonymous callers cannot call user methods, and users cannot call admin me
 test("an invalid token is rejected by all methods that require authentication", () => {
   const authMember = new AuthMember();
   authMember.metadata = () => ({ authorization: "Bearer abcdefghijklmnop.12" });
-  for (const [path, permission] of METHOD_PERMISSIONS) {
+  for (const [path, { permission }] of Object.entries(METHOD_DECLARATIONS)) {
     if (permission === "messages") continue;
     const error = callForError(authMember, "", path);
     assert.equal(error?.message === Errors.InvalidAuthToken.message, permission !== "anyone", path);

@@ -4,7 +4,7 @@
 // value that it set with Campaign or Proclaim.
 
 import { latin1Bytes } from "../../base/latin1.ts";
-import { withUnknownCode } from "../../server/admission/method-policy.ts";
+import { withUnknownCode } from "../../server/admission/lock-errors.ts";
 import {
   decodeLeaderRequest,
   type LeaderResponseInit,

@@ -11,7 +11,7 @@
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { WriteAdmission } from "../../server/admission/admission.ts";
-import { withUnknownCode } from "../../server/admission/method-policy.ts";
+import { withUnknownCode } from "../../server/admission/lock-errors.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
 import type {
   AuthorizedCall,

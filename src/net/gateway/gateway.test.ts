@@ -323,7 +323,7 @@ function chunks(...lines: string[]): string {
   return `${parts.join("")}0\r\n\r\n`;
 }
 
-test("every method has a route in gateway.ts, except those that etcd's gateway lacks", () => {
+test("every method has a route in method-policy.ts, except those that etcd's gateway lacks", () => {
   const routed = new Set([...gatewayRoutes.values()].map(({ path }) => path));
   const withoutRoute = [...METHODS.keys()].filter((path) => !routed.has(path));
   assert.deepEqual(withoutRoute, [Paths.Health.Check, Paths.Health.Watch, Paths.KV.RangeStream]);

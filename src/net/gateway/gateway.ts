@@ -11,7 +11,8 @@
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
-import { METHODS, Paths, type ServiceMethod } from "../../wire/generated/services.ts";
+import { METHODS, type ServiceMethod } from "../../wire/generated/services.ts";
+import { METHOD_DECLARATIONS } from "../../wire/method-policy.ts";
 import { ClientInfo, type MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { GatewayCallMetrics, type GrpcMetrics } from "../grpc/metrics.ts";
@@ -215,77 +216,9 @@ function requestClientInfo({ clientInfo, headers }: HttpExchange): ClientInfo {
   return info;
 }
 
-// Gateway routes. Three lease methods also have a legacy path under /v3/kv/.
-
-const ROUTES: readonly (readonly [path: string, method: string])[] = [
-  ["/v3/kv/range", Paths.KV.Range],
-  ["/v3/kv/put", Paths.KV.Put],
-  ["/v3/kv/deleterange", Paths.KV.DeleteRange],
-  ["/v3/kv/txn", Paths.KV.Txn],
-  ["/v3/kv/compaction", Paths.KV.Compact],
-  ["/v3/watch", Paths.Watch.Watch],
-  ["/v3/lease/grant", Paths.Lease.LeaseGrant],
-  ["/v3/lease/revoke", Paths.Lease.LeaseRevoke],
-  ["/v3/kv/lease/revoke", Paths.Lease.LeaseRevoke],
-  ["/v3/lease/keepalive", Paths.Lease.LeaseKeepAlive],
-  ["/v3/lease/timetolive", Paths.Lease.LeaseTimeToLive],
-  ["/v3/kv/lease/timetolive", Paths.Lease.LeaseTimeToLive],
-  ["/v3/lease/leases", Paths.Lease.LeaseLeases],
-  ["/v3/kv/lease/leases", Paths.Lease.LeaseLeases],
-  ["/v3/cluster/member/add", Paths.Cluster.MemberAdd],
-  ["/v3/cluster/member/remove", Paths.Cluster.MemberRemove],
-  ["/v3/cluster/member/update", Paths.Cluster.MemberUpdate],
-  ["/v3/cluster/member/list", Paths.Cluster.MemberList],
-  ["/v3/cluster/member/promote", Paths.Cluster.MemberPromote],
-  ["/v3/maintenance/alarm", Paths.Maintenance.Alarm],
-  ["/v3/maintenance/status", Paths.Maintenance.Status],
-  ["/v3/maintenance/defragment", Paths.Maintenance.Defragment],
-  ["/v3/maintenance/hash", Paths.Maintenance.Hash],
-  ["/v3/maintenance/hashkv", Paths.Maintenance.HashKV],
-  ["/v3/maintenance/snapshot", Paths.Maintenance.Snapshot],
-  ["/v3/maintenance/transfer-leadership", Paths.Maintenance.MoveLeader],
-  ["/v3/maintenance/downgrade", Paths.Maintenance.Downgrade],
-  ["/v3/auth/enable", Paths.Auth.AuthEnable],
-  ["/v3/auth/disable", Paths.Auth.AuthDisable],
-  ["/v3/auth/status", Paths.Auth.AuthStatus],
-  ["/v3/auth/authenticate", Paths.Auth.Authenticate],
-  ["/v3/auth/user/add", Paths.Auth.UserAdd],
-  ["/v3/auth/user/get", Paths.Auth.UserGet],
-  ["/v3/auth/user/list", Paths.Auth.UserList],
-  ["/v3/auth/user/delete", Paths.Auth.UserDelete],
-  ["/v3/auth/user/changepw", Paths.Auth.UserChangePassword],
-  ["/v3/auth/user/grant", Paths.Auth.UserGrantRole],
-  ["/v3/auth/user/revoke", Paths.Auth.UserRevokeRole],
-  ["/v3/auth/role/add", Paths.Auth.RoleAdd],
-  ["/v3/auth/role/get", Paths.Auth.RoleGet],
-  ["/v3/auth/role/list", Paths.Auth.RoleList],
-  ["/v3/auth/role/delete", Paths.Auth.RoleDelete],
-  ["/v3/auth/role/grant", Paths.Auth.RoleGrantPermission],
-  ["/v3/auth/role/revoke", Paths.Auth.RoleRevokePermission],
-  ["/v3/admin/usage", Paths.Admin.Usage],
-  ["/v3/admin/writers", Paths.Admin.Writers],
-  ["/v3/admin/forecast", Paths.Admin.Forecast],
-  ["/v3/admin/maintenance-log", Paths.Admin.MaintenanceLog],
-  ["/v3/admin/quotas", Paths.Admin.Quotas],
-  ["/v3/admin/status", Paths.Admin.Status],
-  ["/v3/admin/timeseries", Paths.Admin.TimeSeries],
-  ["/v3/admin/revision-at", Paths.Admin.RevisionAt],
-  ["/v3/admin/range-checksum", Paths.Admin.RangeChecksum],
-  ["/v3/admin/events", Paths.Admin.Events],
-  ["/v3/admin/activity", Paths.Admin.Activity],
-  ["/v3/admin/backup", Paths.Admin.Backup],
-  ["/v3/admin/throttle/add", Paths.Admin.ThrottleAdd],
-  ["/v3/admin/throttle/remove", Paths.Admin.ThrottleRemove],
-  ["/v3/admin/throttle/list", Paths.Admin.ThrottleList],
-  ["/v3/lock/lock", Paths.Lock.Lock],
-  ["/v3/lock/unlock", Paths.Lock.Unlock],
-  ["/v3/election/campaign", Paths.Election.Campaign],
-  ["/v3/election/proclaim", Paths.Election.Proclaim],
-  ["/v3/election/leader", Paths.Election.Leader],
-  ["/v3/election/observe", Paths.Election.Observe],
-  ["/v3/election/resign", Paths.Election.Resign],
-];
-
+/** The methods by HTTP path. */
 export const gatewayRoutes: ReadonlyMap<string, ServiceMethod> = new Map(
-  ROUTES.map(([path, method]) => [path, METHODS.get(method)!]),
+  Object.entries(METHOD_DECLARATIONS).flatMap(([path, { routes }]) =>
+    routes.map((route) => [route, METHODS.get(path)!]),
+  ),
 );

@@ -27,6 +27,7 @@ import { Errors } from "../../wire/errors.ts";
 import { InternalRaftRequest_DESCRIPTOR } from "../../wire/generated/descriptors/raft-internal.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { MethodPolicy } from "../../wire/method-policy.ts";
 import { CanonicalForm } from "../../wire/protobuf/canonical.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import type { Caller } from "../../wire/rpc.ts";
@@ -43,8 +44,8 @@ import { type ClientTable, WriteKind } from "../usage/client-table.ts";
 import { type ControlKeys, onlyDeletesControlKeys } from "./control-keys.ts";
 import { type EmptyLeaseLimit, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import type { InternalWriter } from "./internal-write.ts";
+import { errorForMethod } from "./lock-errors.ts";
 import type { MemoryAdmission } from "./memory-admission.ts";
-import { errorForMethod, type MethodPolicy } from "./method-policy.ts";
 import type { PrefixQuotas } from "./prefix-quotas.ts";
 import type { Permit, RateLimiter } from "./rate-limiter.ts";
 import type { SpaceAlarm } from "./space-alarm.ts";
@@ -235,7 +236,8 @@ export class Admission implements InternalWriter {
   }
 
   #checkMethodThrottles(method: MethodPolicy, call: Caller): RpcError | null {
-    return method.throttledAs === undefined ? null : this.checkThrottles(method.throttledAs, call);
+    const kind = method.throttledAs;
+    return kind === "read" || kind === "write" ? this.checkThrottles(kind, call) : null;
   }
 
   /**

@@ -4,10 +4,6 @@
 
 import assert from "node:assert/strict";
 import type { Logger } from "../../../src/base/log.ts";
-import {
-  METHOD_PERMISSIONS,
-  type MethodPermission,
-} from "../../../src/server/admission/method-permissions.ts";
 import { Authentication } from "../../../src/server/auth/authentication.ts";
 import { Passwords } from "../../../src/server/auth/passwords.ts";
 import { Authorizer } from "../../../src/state/auth/authorizer.ts";
@@ -25,6 +21,7 @@ import {
   type RequestOpInit,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
+import { METHOD_DECLARATIONS } from "../../../src/wire/method-policy.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import { OpField, TxnCursor, TxnPart } from "../../../src/wire/txn-cursor.ts";
 import { replace } from "../../simulation/mutants/replace.ts";
@@ -52,10 +49,10 @@ const nested = (op: RequestOpInit): RequestOpInit => ({ requestTxn: { failure: [
 /** Injects a bug that lets anyone call the method. */
 function unprotect(path: string): () => () => void {
   return () => {
-    const table = METHOD_PERMISSIONS as Map<string, MethodPermission>;
-    const original = table.get(path)!;
-    table.set(path, "anyone");
-    return () => void table.set(path, original);
+    const declaration = METHOD_DECLARATIONS[path]!;
+    const { permission } = declaration;
+    Object.assign(declaration, { permission: "anyone" });
+    return () => void Object.assign(declaration, { permission });
   };
 }
 

@@ -3,7 +3,6 @@
 import { latin1 } from "../../../base/latin1.ts";
 import type { CommandBody } from "../../../cli/command.ts";
 import { Auth } from "../../../client/rpc/generated/auth.ts";
-import { METHOD_PERMISSIONS } from "../../../server/admission/method-permissions.ts";
 import { ROOT } from "../../../state/auth/auth-store.ts";
 import { PermissionTree } from "../../../state/auth/permission-tree.ts";
 import { coversKeys } from "../../../state/auth/permissions.ts";
@@ -12,6 +11,7 @@ import { Errors } from "../../../wire/errors.ts";
 import { type Permission, PermissionType } from "../../../wire/generated/messages/auth.ts";
 import { AuthStatusResponse_DESCRIPTOR } from "../../../wire/generated/messages/rpc-auth.ts";
 import { Paths } from "../../../wire/generated/services.ts";
+import { METHOD_DECLARATIONS, policyOf } from "../../../wire/method-policy.ts";
 import { isError } from "../../../wire/status.ts";
 import { type OutputChunk, toBytes } from "../../common/console.ts";
 import { badArguments, Exit } from "../../common/exit.ts";
@@ -109,12 +109,12 @@ interface AccessDecision {
 function parseMethod(text: string): string {
   const normalize = (name: string): string => name.toLowerCase().replaceAll("-", "");
   const wanted = normalize(text);
-  const found = [...METHOD_PERMISSIONS.keys()].find((path) => {
+  const found = Object.keys(METHOD_DECLARATIONS).find((path) => {
     const [service = "", name = ""] = path.slice(1).split("/");
     const full = `${service.split(".").at(-1)}/${name}`;
     return wanted === normalize(name) || wanted === normalize(full) || wanted === normalize(path);
   });
-  const path = METHOD_BY_COMMAND[wanted] ?? found;
+  const path = Object.hasOwn(METHOD_BY_COMMAND, wanted) ? METHOD_BY_COMMAND[wanted] : found;
   if (path === undefined) throw badArguments(`unknown method ${text}`);
   return path;
 }
@@ -131,7 +131,7 @@ async function evaluate(
   range: PermissionRange | undefined,
 ): Promise<AccessDecision> {
   const options = session.callOptions;
-  const required = METHOD_PERMISSIONS.get(path)!;
+  const required = policyOf(path).permission;
   const yes = (...reason: OutputChunk[]): AccessDecision => ({ isAllowed: true, reason });
   const no = (...reason: OutputChunk[]): AccessDecision => ({ isAllowed: false, reason });
   if (!(await auth.authStatus(options)).enabled) return yes("authentication is not enabled");
