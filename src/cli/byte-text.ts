@@ -6,16 +6,20 @@
 // which valid text never contains, and map it back when encoding.
 
 import { readFileSync } from "node:fs";
-import { text as fromUtf8, bytes as utf8 } from "../client/rpc/bytes.ts";
 
 const REPLACEMENT_CHARACTER = "\ufffd";
 const SURROGATE_BASE = 0xdc00;
 /** With the `u` flag, this matches only unpaired surrogates. */
 const ESCAPED_BYTE = /([\udc80-\udcff])/u;
 
+const encoder = new TextEncoder();
+/** Created lazily, because constructing a TextDecoder slows down short-lived commands. */
+let decoder: InstanceType<typeof TextDecoder> | undefined;
+
 /** Decodes UTF-8, mapping each invalid byte to a lone surrogate. `bytesOf` is the inverse. */
 export function byteText(bytes: Uint8Array): string {
-  const text = fromUtf8(bytes);
+  decoder ??= new TextDecoder();
+  const text = decoder.decode(bytes);
   if (!text.includes(REPLACEMENT_CHARACTER)) return text;
   let decoded = "";
   for (let at = 0; at < bytes.length; ) {
@@ -35,12 +39,12 @@ export function byteText(bytes: Uint8Array): string {
  * bytes.
  */
 export function bytesOf(text: string): Uint8Array {
-  if (!ESCAPED_BYTE.test(text)) return utf8(text);
+  if (!ESCAPED_BYTE.test(text)) return encoder.encode(text);
   // The pattern has a capture group, so the surrogates end up at the odd indexes.
   const parts = text
     .split(ESCAPED_BYTE)
     .map((part, at) =>
-      at % 2 === 0 ? utf8(part) : Uint8Array.of(part.charCodeAt(0) - SURROGATE_BASE),
+      at % 2 === 0 ? encoder.encode(part) : Uint8Array.of(part.charCodeAt(0) - SURROGATE_BASE),
     );
   return Buffer.concat(parts);
 }

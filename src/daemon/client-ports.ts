@@ -21,6 +21,9 @@ import type { Metric } from "../api/http/exposition.ts";
 import { memberMetrics } from "../api/metrics/metrics.ts";
 import { pushAll } from "../base/lists.ts";
 import { goVersionText } from "../cli/product-version.ts";
+import { FEATURE_GATES, type FeatureGate, gateEnabled } from "../config/feature-gates.ts";
+import type { EtcdConfig } from "../config/flags.ts";
+import { isSecure, urlTexts } from "../config/urls.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
 import { stallMeter } from "../io/stall-meter.ts";
@@ -48,9 +51,6 @@ import {
   type RejectedConnection,
   STATUS_PING_PAYLOAD,
 } from "../wire/rpc.ts";
-import { FEATURE_GATES, type FeatureGate, gateEnabled } from "./config/feature-gates.ts";
-import type { EtcdConfig } from "./config/flags.ts";
-import { isSecure, urlTexts } from "./config/urls.ts";
 import { consoleHandler } from "./console-page.ts";
 import type { LoadedConfig } from "./load-config.ts";
 import { detectSupervisor } from "./supervisor.ts";

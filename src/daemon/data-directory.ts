@@ -4,9 +4,9 @@
 import { statSync } from "node:fs";
 import { join } from "node:path";
 import { quote } from "../cli/go-text.ts";
+import type { EtcdConfig } from "../config/flags.ts";
 import type { Disk } from "../io/io.ts";
 import { EVICTED_NAME } from "../server/auto-join/evicted-data.ts";
-import type { EtcdConfig } from "./config/flags.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";
 
 /**

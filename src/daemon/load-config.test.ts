@@ -11,11 +11,11 @@ import { type LogLine, recordingLogger } from "../../test/support/recording-logg
 import { temporaryDirectory } from "../../test/support/temporary-directory.ts";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { type Fields, silentLogger } from "../base/log.ts";
+import { environmentName } from "../config/flag.ts";
+import { FLAGS, IGNORED_FLAGS } from "../config/flags.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { NodeDisk } from "../io/node-disk.ts";
 import { dial, peerAddress } from "../net/peer/dial.ts";
-import { environmentName } from "./config/flag.ts";
-import { FLAGS, IGNORED_FLAGS } from "./config/flags.ts";
 import { peerTransportOptions } from "./config/port-tls.ts";
 import {
   defaultInterface,

@@ -14,6 +14,20 @@ import type { Logger } from "../base/log.ts";
 import { ParseError, parseDuration, quote } from "../cli/go-text.ts";
 import { versionText } from "../cli/product-version.ts";
 import { redactSecrets } from "../cli/redact.ts";
+import { gateEnabled } from "../config/feature-gates.ts";
+import { environmentName, type ServerFlag } from "../config/flag.ts";
+import {
+  buildConfig,
+  type ConfigSource,
+  type EtcdConfig,
+  FLAG_SECTIONS,
+  FLAGS,
+  FlagValues,
+  findFlag,
+  IGNORED_FLAGS,
+  MIN_RAFT_TIMEOUT_MS,
+} from "../config/flags.ts";
+import { parseClusterUrls, parseUrls, urlTexts } from "../config/urls.ts";
 import type { Disk } from "../io/io.ts";
 import { NodeDisk } from "../io/node-disk.ts";
 import { SystemClock } from "../io/system-clock.ts";
@@ -25,19 +39,6 @@ import { autoCompaction, parseRetention } from "./config/auto-compaction.ts";
 import { ADVERTISE_CLIENT_URLS_UNSET, checkConfig, checkListeners } from "./config/check-config.ts";
 import { applyConfigFile, FileUrlError } from "./config/config-file.ts";
 import { applyEnvironment, type Environment, FlagConflictError } from "./config/environment.ts";
-import { gateEnabled } from "./config/feature-gates.ts";
-import { environmentName, type ServerFlag } from "./config/flag.ts";
-import {
-  buildConfig,
-  type ConfigSource,
-  type EtcdConfig,
-  FLAG_SECTIONS,
-  FLAGS,
-  FlagValues,
-  findFlag,
-  IGNORED_FLAGS,
-  MIN_RAFT_TIMEOUT_MS,
-} from "./config/flags.ts";
 import {
   type ClusterUrls,
   checkExistingCluster,
@@ -46,7 +47,6 @@ import {
   withRetries,
 } from "./config/initial-cluster.ts";
 import { removedFlagAdvice } from "./config/removed-flags.ts";
-import { parseClusterUrls, parseUrls, urlTexts } from "./config/urls.ts";
 import { inspectDataDirectory, isMemberInitialized } from "./data-directory.ts";
 import { createLogger, type LoggerOptions, type ProcessLogger } from "./telemetry/logger.ts";
 import { parseRotation } from "./telemetry/rotating-file.ts";

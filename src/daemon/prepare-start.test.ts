@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { silentLogger } from "../base/log.ts";
+import { parseClusterUrls } from "../config/urls.ts";
 import type { Network } from "../io/io.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { NodeDisk } from "../io/node-disk.ts";
 import { HttpClient } from "../net/peer/http-client.ts";
 import { bindAll, type Listener } from "../net/server/listener.ts";
-import { parseClusterUrls } from "./config/urls.ts";
 import type { LoadedConfig } from "./load-config.ts";
 import { prepareStart } from "./prepare-start.ts";
 

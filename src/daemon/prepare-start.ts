@@ -8,6 +8,8 @@
 
 import type { Socket } from "node:net";
 import { ParseError } from "../cli/go-text.ts";
+import type { EtcdConfig } from "../config/flags.ts";
+import { formatClusterUrls, parseClusterUrls, urlTexts } from "../config/urls.ts";
 import type { Clock, Disk, Network } from "../io/io.ts";
 import { toPromise } from "../io/task.ts";
 import { lookupHost } from "../net/resolver.ts";
@@ -16,14 +18,12 @@ import { initialMembers } from "../server/bootstrap/boot.ts";
 import { forceNewCluster } from "../server/bootstrap/force-new-cluster.ts";
 import { checkNotBootstrapped, joinCluster } from "../server/bootstrap/join.ts";
 import type { JoinedCluster } from "../server/options.ts";
-import type { EtcdConfig } from "./config/flags.ts";
 import {
   type ClusterUrls,
   checkNewCluster,
   compareUrls,
   withRetries,
 } from "./config/initial-cluster.ts";
-import { formatClusterUrls, parseClusterUrls, urlTexts } from "./config/urls.ts";
 import type { LoadedConfig } from "./load-config.ts";
 
 export interface PreparedStart {

@@ -6,6 +6,8 @@
 //     ─► on a signal: close ports, drain calls, stop Raft, commit the database
 
 import { readdir } from "node:fs";
+import { gateEnabled } from "../config/feature-gates.ts";
+import { urlTexts } from "../config/urls.ts";
 import type { Clock, Disk } from "../io/io.ts";
 import { LockedFile } from "../io/locked-file.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -30,9 +32,7 @@ import {
   processCpuMs,
   type TlsState,
 } from "./client-ports.ts";
-import { gateEnabled } from "./config/feature-gates.ts";
 import { peerTransportOptions, portTls } from "./config/port-tls.ts";
-import { urlTexts } from "./config/urls.ts";
 import { checkPermissions } from "./data-directory.ts";
 import { type LoadedConfig, memberOptions } from "./load-config.ts";
 import { BcryptHasher } from "./passwords/hasher.ts";

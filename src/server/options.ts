@@ -1,6 +1,7 @@
-// The options of a member: etcd's flags after parsing and validation. Their defaults are in
-// daemon/config/flags.ts.
+// The options of a member. Most are flags, which are declared with their defaults in
+// config/flags.ts. This file adds the options that are derived from flags, and those for tests.
 
+import type { MemberFlagOptions } from "../config/flags.ts";
 import type { MemberRecord } from "../state/members.ts";
 import type { WatchLimits } from "../state/watch/watcher.ts";
 
@@ -33,16 +34,6 @@ export const DEFAULT_AUTH: AuthOptions = {
   bcryptCost: 10,
 };
 
-/** Limits for one connection or user. 0 means unlimited. */
-export interface CallerLimits {
-  /** Requests in flight. */
-  readonly requests: number;
-  /** Total size of the requests in flight. */
-  readonly bytes: number;
-  /** Requests per second. */
-  readonly rate: number;
-}
-
 export interface BackupOptions {
   /** A directory or an s3:// URL. */
   readonly directory: string;
@@ -58,8 +49,6 @@ export interface BackupOptions {
   /** Overrides `CHECK_INTERVAL_MS` (backup/backup-store.ts), for short simulations. */
   readonly checkIntervalMs?: number;
 }
-
-export type AutoMaintenanceMode = "on" | "observe" | "off";
 
 export type AutoCompaction =
   | { readonly mode: "periodic"; readonly periodMs: number }
@@ -130,92 +119,33 @@ export interface TestOptions {
    * `memoryBytes`.
    */
   readonly archiveQueueBytes?: number | undefined;
-  /**
-   * Time between two comparisons of the members' checksums (integrity/consistency-check.ts); 0
-   * disables it. Default: 10 s.
-   */
-  readonly consistencyCheckMs?: number | undefined;
 }
 
-export interface MemberOptions extends TestOptions {
-  readonly name: string;
-  readonly dataDir: string;
+export interface MemberOptions extends MemberFlagOptions, TestOptions {
   /** undefined: `<dataDir>/member/wal`. */
   readonly walDir: string | undefined;
   readonly clientUrls: readonly string[];
   /** Peer URLs of every member of a new cluster by name, including this one. */
   readonly initialCluster: ReadonlyMap<string, readonly string[]>;
-  readonly initialClusterToken: string;
   /** Set on the first start of a member that was added to an existing cluster. */
   readonly joined?: JoinedCluster | undefined;
   /** Default: off. Requires that the member is created with `openMember`. */
   readonly autoJoin?: AutoJoinOptions | undefined;
-
-  readonly tickMs: number;
-  readonly electionMs: number;
-  readonly preVote: boolean;
-  /** If false, the first election after startup waits for the full timeout. */
-  readonly initialElectionTickAdvance?: boolean;
-
-  readonly snapshotCount: number;
-  readonly snapshotCatchupEntries: number;
-  readonly maxSnapshots: number;
-  readonly maxWals: number;
-
-  /** 0 means the default of 2 GiB; a negative value means no limit. */
-  readonly quotaBackendBytes: number;
-  readonly backendBatchIntervalMs: number;
   /**
    * The commit interval for backend batches that have only a few small changes. Default:
    * `backendBatchIntervalMs`.
    */
   readonly backendSmallBatchIntervalMs?: number | undefined;
-  readonly backendBatchLimit: number;
-  readonly bootstrapDefragThresholdBytes: number;
-  readonly compactionBatchLimit: number;
-  /** The minimum pause per batch of a compaction; 0 leaves the pauses to the pacer. */
-  readonly compactionSleepMs: number;
   /** undefined: off. */
   readonly autoCompaction?: AutoCompaction | undefined;
-  /** Automatic compaction and defragmentation. Default: off. */
-  readonly autoMaintenance?: AutoMaintenanceMode;
   /** Automatic backups. Default: off. */
   readonly backup?: BackupOptions | undefined;
-  readonly unsafeNoFsync: boolean;
-
   /** Default: simple tokens with a five-minute TTL, and no client certificate authentication. */
   readonly auth?: AuthOptions | undefined;
-
   /** The memory of the host or container. Default: unlimited. See `scaleToMemory`. */
   readonly memoryBytes?: number | undefined;
-  readonly maxRequestBytes: number;
-  readonly maxTxnOps: number;
-  /** Unlimited if omitted, as is `userLimits`. */
-  readonly connectionLimits?: CallerLimits;
-  readonly userLimits?: CallerLimits;
-  readonly maxLearners: number;
-  /** Start even if etcd has left keys in the v2 store, which are then lost. */
-  readonly discardsV2Data?: boolean;
-  readonly warningApplyMs: number;
-
-  /** Time between two progress notifications of an idle watcher. */
-  readonly watchProgressNotifyMs: number;
   /** The feature gate LeaseCheckpoint. */
   readonly leaseCheckpoint: boolean;
-  readonly warningUnaryRequestMs: number;
-
-  /** Reject membership changes that would lose quorum. */
-  readonly strictReconfigCheck: boolean;
-  /** Time between two background scans of the database file for corruption; 0 disables them. */
-  readonly scrubIntervalMs: number;
-  /** If false, the member never quarantines itself (integrity/quarantine.ts). Default: true. */
-  readonly autoRepair?: boolean | undefined;
-  /** Time between two comparisons of the members' data by the leader; 0 disables them. */
-  readonly corruptCheckMs: number;
-  /** Time between two comparisons of compaction hashes by the leader; 0 disables them. */
-  readonly compactHashCheckMs: number;
-  /** Time between two checks for the completion of a downgrade; 0 disables them. */
-  readonly downgradeCheckMs: number;
 }
 
 /** The amount of memory below which queue limits are scaled down. */

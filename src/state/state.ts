@@ -34,21 +34,36 @@ import { Mvcc } from "./mvcc/mvcc.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
 import { type CheckpointSource, Restore } from "./mvcc/restore.ts";
 
-export interface StateOptions {
-  readonly records: RecordStore;
-  readonly log: Logger;
+/** The options that a member derives from its flags. */
+interface StateSettings {
   /** `--quota-backend-bytes`: 0 selects the default, and a negative value disables the quota. */
   readonly quotaBytes: number;
-  /**
-   * Returns how many bytes of the database file the member can reclaim without an operator's help.
-   * Default: 0, as in etcd.
-   */
-  readonly reclaimableBytes?: ((mvcc: Mvcc) => number) | undefined;
   /** The minimum lease TTL, in seconds. */
   readonly minLeaseTtl: number;
   readonly maxLearners: number;
   /** The number of records that a compaction processes in one batch. */
   readonly compactionBatchLimit: number;
+}
+
+/**
+ * The settings for tools and tests, which have no flags. They limit nothing. A member does not use
+ * them, so that the compiler reports a setting that it fails to pass on.
+ */
+export const DEFAULT_STATE_SETTINGS: StateSettings = {
+  quotaBytes: -1,
+  minLeaseTtl: 0,
+  maxLearners: Number.POSITIVE_INFINITY,
+  compactionBatchLimit: 10_000,
+};
+
+export interface StateOptions extends StateSettings {
+  readonly records: RecordStore;
+  readonly log: Logger;
+  /**
+   * Returns how many bytes of the database file the member can reclaim without an operator's help.
+   * Default: 0, as in etcd.
+   */
+  readonly reclaimableBytes?: ((mvcc: Mvcc) => number) | undefined;
   /** For example "3.7.5". */
   readonly serverVersion: string;
   /** The secret key for the key index's hash table. It does not affect any response. */

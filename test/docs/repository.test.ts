@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
-import { FLAGS } from "../../src/daemon/config/flags.ts";
+import { FLAGS } from "../../src/config/flags.ts";
 import { FLAG_CASES } from "../compat/flags/table.ts";
 import { listFiles, readTextFile, type TextFile } from "../support/repository.ts";
 import { checkFileNames, checkLinks, checkPage, linksOf, report } from "./references.ts";

@@ -12,7 +12,7 @@ import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
 import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { openRange, RangeResult, range } from "../../src/state/range/range.ts";
 import { SizedRange } from "../../src/state/range/sized-range.ts";
-import { State, type StateOptions } from "../../src/state/state.ts";
+import { DEFAULT_STATE_SETTINGS, State, type StateOptions } from "../../src/state/state.ts";
 import { TxnResponseEncoder, writeTxnBody } from "../../src/state/txn/txn-result.ts";
 import { writeRevision } from "../../src/storage/schema.ts";
 import { Errors } from "../../src/wire/errors.ts";
@@ -57,9 +57,9 @@ import { Model, text } from "./model.ts";
 
 export function stateOptions(records: RecordStore): StateOptions {
   return {
+    ...DEFAULT_STATE_SETTINGS,
     records,
     log: silentLogger,
-    quotaBytes: -1,
     minLeaseTtl: 2,
     maxLearners: 1,
     compactionBatchLimit: 3,

@@ -1,9 +1,9 @@
 // Default options for simulated members.
 
-import { buildConfig, FlagValues } from "../../src/daemon/config/flags.ts";
+import { defaultConfig } from "../../src/config/flags.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 
-const DEFAULTS = buildConfig(new FlagValues(), "flags");
+const DEFAULTS = defaultConfig();
 
 export function memberOptions(overrides: Partial<MemberOptions> = {}): MemberOptions {
   return {

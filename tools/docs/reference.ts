@@ -7,7 +7,7 @@ import { type CommandPath, leafCommand, prepare, visibleCommands } from "../../s
 import type { Flag } from "../../src/cli/flag-set.ts";
 import { commandTree as etcdctl } from "../../src/cmd/etcdctl/root.ts";
 import { commandTree as etcdutl } from "../../src/cmd/etcdutl/root.ts";
-import { FLAG_SECTIONS } from "../../src/daemon/config/flags.ts";
+import { FLAG_SECTIONS } from "../../src/config/flags.ts";
 import { gatewayRoutes } from "../../src/net/gateway/gateway.ts";
 import { proxyCommands } from "../../src/proxy/commands.ts";
 import { policyOf } from "../../src/wire/method-policy.ts";

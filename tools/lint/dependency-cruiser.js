@@ -9,11 +9,12 @@ const LAYERS = [
   "raft",
   "storage",
   "state",
+  "cli",
+  "config",
   "server",
   "api",
   "client",
   "client-package",
-  "cli",
   "console",
   "daemon",
   "proxy",
@@ -23,12 +24,14 @@ const LAYERS = [
 
 /**
  * Folders that may import only themselves and the listed layers. raft and state must run in the
- * simulator, the storage engine is independent of etcd, and the API is independent of the transport.
+ * simulator, the storage engine is independent of etcd, a member is independent of the command line,
+ * and the API is independent of the transport.
  */
 const RESTRICTED = {
   raft: ["base", "wire"],
   "storage/bolt": ["base"],
   state: ["base", "wire", "storage"],
+  server: ["base", "wire", "io", "net", "raft", "storage", "state", "config"],
   api: ["base", "wire", "io", "raft", "storage", "state", "server"],
 };
 

@@ -125,6 +125,7 @@ const IMPORT_CASES: readonly (readonly [from: string, specifier: string, rule?: 
   ["raft/io.ts", "../io/b.ts", "restricted-raft"],
   ["storage/bolt/io.ts", "../../io/b.ts", "restricted-storage/bolt"],
   ["state/io.ts", "../io/b.ts", "restricted-state"],
+  ["server/cli.ts", "../cli/b.ts", "restricted-server"],
   ["api/net.ts", "../net/b.ts", "restricted-api"],
   ["client/up.ts", "../../packages/client/src/index.ts", "layer-client"],
   ["embed/internal.ts", "../../packages/client/src/b.ts", "client-package-internals"],

@@ -14,6 +14,7 @@ import { latin1 } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { CommandBody } from "../../cli/command.ts";
+import { defaultConfig } from "../../config/flags.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
@@ -61,17 +62,14 @@ const MAX_PREFIX_ROWS = 10;
  * affects whether a member can start.
  */
 const DRY_RUN_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
-  name: "default",
+  ...defaultConfig(),
   initialCluster: new Map(),
   initialClusterToken: "",
-  tickMs: 100,
-  electionMs: 1000,
-  preVote: true,
-  quotaBackendBytes: 0,
+  autoJoin: undefined,
+  autoMaintenance: "off",
   backendBatchIntervalMs: 60_000,
+  backendSmallBatchIntervalMs: undefined,
   backendBatchLimit: 1_000_000,
-  bootstrapDefragThresholdBytes: 0,
-  compactionBatchLimit: 1000,
   unsafeNoFsync: true,
   maxRequestBytes: 0,
   maxLearners: Number.POSITIVE_INFINITY,

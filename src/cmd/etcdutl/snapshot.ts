@@ -3,13 +3,13 @@ import type { EtcdUrl } from "../../base/urls.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import { ParseError } from "../../cli/go-text.ts";
+import { parseClusterUrls, parseUrls, urlTexts } from "../../config/urls.ts";
 import {
   type ClusterUrls,
   checkNewCluster,
   type Resolve,
   withRetries,
 } from "../../daemon/config/initial-cluster.ts";
-import { parseClusterUrls, parseUrls, urlTexts } from "../../daemon/config/urls.ts";
 import { toPromise } from "../../io/task.ts";
 import { lookupHost } from "../../net/resolver.ts";
 import { clusterIdOf, memberIdOf } from "../../server/cluster/identity.ts";

@@ -7,14 +7,14 @@ import { fileErrorText } from "../../base/file-error.ts";
 import type { Logger } from "../../base/log.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
+import { gateEnabled } from "../../config/feature-gates.ts";
+import type { EtcdConfig, FlagValues, TlsConfig } from "../../config/flags.ts";
+import { isSecure, isSocketFile, urlTexts } from "../../config/urls.ts";
 import { checkTlsFiles, openSslCiphers } from "../../net/tls/context.ts";
 import { requiresClientCertificate } from "../../net/tls/options.ts";
 import { catchError } from "../../server/backup/backup-store.ts";
 import { parseS3Location } from "../backup/location.ts";
-import { gateEnabled } from "./feature-gates.ts";
-import type { EtcdConfig, FlagValues, TlsConfig } from "./flags.ts";
 import { hasSecureClientUrl } from "./port-tls.ts";
-import { isSecure, isSocketFile, urlTexts } from "./urls.ts";
 
 const MILLION = 1e6;
 /** Upper limit of the election timeout. A longer election would look like an outage. */

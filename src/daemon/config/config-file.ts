@@ -9,8 +9,8 @@ import { readFileSync } from "node:fs";
 import { fileErrorText } from "../../base/file-error.ts";
 import { pushAll } from "../../base/lists.ts";
 import { ParseError } from "../../cli/go-text.ts";
-import type { ServerFlag } from "./flag.ts";
-import { type FlagValues, findSetting } from "./flags.ts";
+import type { ServerFlag } from "../../config/flag.ts";
+import { type FlagValues, findSetting } from "../../config/flags.ts";
 
 /** A malformed list of URLs. etcd prints this error directly, not through its log. */
 export class FileUrlError extends Error {

@@ -4,8 +4,8 @@
 import type { Fields, Logger } from "../../base/log.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
 import { redactSecrets, redactVariable } from "../../cli/redact.ts";
-import { environmentName } from "./flag.ts";
-import { FLAGS, type FlagValues } from "./flags.ts";
+import { environmentName } from "../../config/flag.ts";
+import { FLAGS, type FlagValues } from "../../config/flags.ts";
 import { removedFlagAdvice } from "./removed-flags.ts";
 
 export type Environment = Readonly<Record<string, string | undefined>>;

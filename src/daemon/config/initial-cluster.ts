@@ -5,10 +5,10 @@ import { formatDurationMs } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import { quote } from "../../cli/go-text.ts";
+import type { EtcdConfig } from "../../config/flags.ts";
+import { formatClusterUrls, isSocketFile, parseUrls, urlTexts } from "../../config/urls.ts";
 import { type Clock, delay } from "../../io/io.ts";
 import { joinHostPort } from "../../net/resolver.ts";
-import type { EtcdConfig } from "./flags.ts";
-import { formatClusterUrls, isSocketFile, parseUrls, urlTexts } from "./urls.ts";
 
 export type ClusterUrls = ReadonlyMap<string, readonly EtcdUrl[]>;
 

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../base/log.ts";
-import { parseGates } from "./feature-gates.ts";
+import { parseGates } from "../../config/feature-gates.ts";
+import { parseUrls } from "../../config/urls.ts";
 import { localAddress } from "./port-tls.ts";
-import { parseUrls } from "./urls.ts";
 
 const address = (gates: string, ...urls: string[]) =>
   localAddress(

@@ -4,14 +4,14 @@
 import { isIP } from "node:net";
 import { join } from "node:path";
 import type { Logger } from "../../base/log.ts";
+import { gateEnabled } from "../../config/feature-gates.ts";
+import type { EtcdConfig, TlsConfig } from "../../config/flags.ts";
+import { isSecure, urlTexts } from "../../config/urls.ts";
 import type { Clock } from "../../io/io.ts";
 import type { PeerTls, PeerTlsDeps, PeerTlsOptions } from "../../net/peer/peer-tls.ts";
 import type { PeerTransportOptions } from "../../net/peer/transport.ts";
 import { selfCertFiles } from "../../net/tls/auto-tls.ts";
 import type { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
-import { gateEnabled } from "./feature-gates.ts";
-import type { EtcdConfig, TlsConfig } from "./flags.ts";
-import { isSecure, urlTexts } from "./urls.ts";
 
 interface PortTlsDeps {
   readonly clock: Clock;

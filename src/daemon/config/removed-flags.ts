@@ -1,8 +1,8 @@
 // Migration advice for flags that etcd removed in 3.6 or 3.7. They are common in manifests written
 // for etcd 3.5, and etcd's own error does not say what replaces them.
 
-import type { FeatureGate } from "./feature-gates.ts";
-import { FLAGS } from "./flags.ts";
+import type { FeatureGate } from "../../config/feature-gates.ts";
+import { FLAGS } from "../../config/flags.ts";
 
 const GATES: ReadonlyMap<string, FeatureGate> = new Map([
   ["experimental-compact-hash-check-enabled", "CompactHashCheck"],

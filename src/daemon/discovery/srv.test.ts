@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { isIP } from "node:net";
 import { test } from "node:test";
 import { silentLogger } from "../../base/log.ts";
-import { parseUrls } from "../config/urls.ts";
+import { parseUrls } from "../../config/urls.ts";
 import { clusterFromDns, type DnsResolver } from "./srv.ts";
 
 const addresses: Readonly<Record<string, string>> = {

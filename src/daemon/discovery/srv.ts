@@ -6,9 +6,9 @@ import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import { quote } from "../../cli/go-text.ts";
+import type { EtcdConfig } from "../../config/flags.ts";
+import { urlTexts } from "../../config/urls.ts";
 import { joinHostPort, lookupHost, lookupSrv } from "../../net/resolver.ts";
-import type { EtcdConfig } from "../config/flags.ts";
-import { urlTexts } from "../config/urls.ts";
 
 interface SrvRecord {
   readonly name: string;

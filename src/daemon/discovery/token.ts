@@ -13,13 +13,13 @@ import { bytes, text } from "../../client/rpc/bytes.ts";
 import { Client } from "../../client/rpc/client.ts";
 import { errorText } from "../../client/rpc/error-text.ts";
 import { prefixEnd } from "../../client/rpc/key-range.ts";
+import type { DiscoveryConfig } from "../../config/flags.ts";
+import { parseClusterUrls } from "../../config/urls.ts";
 import { type Clock, delay } from "../../io/io.ts";
 import { readTlsFile } from "../../net/tls/read-tls-file.ts";
 import { idText } from "../../state/members.ts";
 import { EventType, type KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
-import type { DiscoveryConfig } from "../config/flags.ts";
-import { parseClusterUrls } from "../config/urls.ts";
 
 /** Limits the backoff between retries to 2^8 seconds. */
 const MAX_BACKOFF_EXPONENT = 8;

@@ -9,15 +9,15 @@ import { humanSize } from "../../base/human-size.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import { architectureName, goVersionText } from "../../cli/product-version.ts";
 import { redactSecrets } from "../../cli/redact.ts";
+import { formatGates, gateEnabled } from "../../config/feature-gates.ts";
+import { type EtcdConfig, findFlag } from "../../config/flags.ts";
+import { formatClusterUrls, urlTexts } from "../../config/urls.ts";
 import type { Stall } from "../../io/stall-meter.ts";
 import { SUPPORTS_REUSE_PORT } from "../../net/server/listener.ts";
 import { DEFAULT_QUOTA_BYTES } from "../../state/accounting/quota.ts";
 import { parseRetention } from "../config/auto-compaction.ts";
-import { formatGates, gateEnabled } from "../config/feature-gates.ts";
-import { type EtcdConfig, findFlag } from "../config/flags.ts";
 import type { ClusterUrls } from "../config/initial-cluster.ts";
 import { localAddress } from "../config/port-tls.ts";
-import { formatClusterUrls, urlTexts } from "../config/urls.ts";
 
 /** etcd warns above 8 GiB. Quorate has been tested with 30 GB of data, and this leaves headroom. */
 const RECOMMENDED_MAX_QUOTA_BYTES = 100 * 1024 ** 3;

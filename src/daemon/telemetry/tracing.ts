@@ -44,6 +44,7 @@ import {
 import type { Logger } from "../../base/log.ts";
 import type { CallEngine, UnaryMethod } from "../../client/rpc/call-engine.ts";
 import { dial } from "../../client/rpc/dial.ts";
+import type { TracingConfig } from "../../config/flags.ts";
 import { hasTooManyTxnElements, parseWatchRequest } from "../../wire/element-limits.ts";
 import {
   decodeDeleteRangeRequest,
@@ -66,7 +67,6 @@ import { ProtoError } from "../../wire/protobuf/reader.ts";
 import type { Caller, Method, MethodTable, StreamCall } from "../../wire/rpc.ts";
 import { Code, type RpcError } from "../../wire/status.ts";
 import { codeName } from "../../wire/status-text.ts";
-import type { TracingConfig } from "../config/flags.ts";
 
 const MILLION = 1e6;
 /** Keys are truncated to this length in spans, because a key may be as large as a request. */

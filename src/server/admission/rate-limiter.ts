@@ -20,11 +20,12 @@
 import { assert } from "../../base/assert.ts";
 import { Counter } from "../../base/metrics.ts";
 import { TokenBucket } from "../../base/token-bucket.ts";
+import type { CallerLimits } from "../../config/flags.ts";
 import type { Clock } from "../../io/io.ts";
 import type { ClientSelector } from "../../wire/generated/messages/quorate.ts";
 import type { Caller, ClientInfo } from "../../wire/rpc.ts";
 import type { Authentication } from "../auth/authentication.ts";
-import type { CallerLimits, MemberOptions } from "../options.ts";
+import type { MemberOptions } from "../options.ts";
 import { isSelected } from "../usage/client-identity.ts";
 import type { RequestKind } from "./throttle-keys.ts";
 
@@ -215,8 +216,8 @@ function admit(allowances: readonly Allowance[], sizeBytes: number, nowMs: numbe
 }
 
 /** In a flag, 0 means unlimited. Returns undefined if the flag limits nothing. */
-function limitsOfFlag(flag: CallerLimits | undefined): Limits | undefined {
-  if (flag === undefined || flag.rate + flag.requests + flag.bytes === 0) return undefined;
+function limitsOfFlag(flag: CallerLimits): Limits | undefined {
+  if (flag.rate + flag.requests + flag.bytes === 0) return undefined;
   return {
     ratePerSecond: flag.rate || undefined,
     maxRequests: flag.requests || undefined,

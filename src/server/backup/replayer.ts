@@ -12,7 +12,7 @@ import { type Task, TaskScope } from "../../io/task.ts";
 import { EntryType } from "../../raft/ready.ts";
 import { apply, applyNextPart } from "../../state/apply.ts";
 import { summarize, summaryText } from "../../state/mvcc/content-summary.ts";
-import { State } from "../../state/state.ts";
+import { DEFAULT_STATE_SETTINGS, State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import { BackupError, copyBackup } from "../../storage/backup/backup.ts";
 import { COMPRESSED_SUFFIX, decompress } from "../../storage/backup/compression.ts";
@@ -27,7 +27,6 @@ import { writeSnapshot } from "./snapshot-file.ts";
  */
 const BATCH = { batchIntervalMs: 3_600_000, batchLimit: 1_000_000 };
 const MAX_UNCOMMITTED_BYTES = 32 << 20;
-const COMPACTION_BATCH_LIMIT = 10_000;
 /** A restore replaces the membership, so Raft's view of it is not reconstructed. */
 const NO_CONF_STATE = {
   voters: [],
@@ -90,12 +89,9 @@ export class Replayer {
     // The member's limits are not known, and the replay does not need them. A limit either serves
     // only to reject requests, or takes effect again when a member loads the restored database.
     this.state = State.open({
+      ...DEFAULT_STATE_SETTINGS,
       records: this.#backend,
       log,
-      quotaBytes: -1, // No quota.
-      minLeaseTtl: 0,
-      maxLearners: Number.POSITIVE_INFINITY,
-      compactionBatchLimit: COMPACTION_BATCH_LIMIT,
       serverVersion: ETCD_VERSION,
       hashKey: randomHashKey(random),
       isAwaited: () => false, // No client is waiting for a response.

@@ -97,9 +97,6 @@ import { WatchScheduler } from "../watch-scheduler.ts";
 import { recoveryAdvice } from "./advice.ts";
 import { type Booted, boot } from "./boot.ts";
 
-/** The default interval between two comparisons of this member's checksums with its peers'. */
-const CONSISTENCY_CHECK_MS = 10_000;
-
 export interface MemberDeps extends MemberCallbacks, BackupHost {
   /** Without a network, the member cannot have peers. */
   readonly io: Pick<Io, "clock" | "disk" | "random"> & Partial<Pick<Io, "network">>;
@@ -333,7 +330,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     provenance,
     corruption,
     restored: booted.restoredChecksum,
-    intervalMs: options.consistencyCheckMs ?? CONSISTENCY_CHECK_MS,
+    intervalMs: options.consistencyCheckMs,
     lastIndex: () => raft.lastIndex,
     onDisputed: () => sender.onDisputed(),
   });

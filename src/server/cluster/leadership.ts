@@ -208,7 +208,7 @@ export class Leadership {
    */
   shortenFirstElectionWait(): void {
     const { tasks, options } = this.#deps;
-    if (options.initialElectionTickAdvance === false) return;
+    if (!options.initialElectionTickAdvance) return;
     tasks.spawn("first election", this.#skipTicksOnceConnected());
   }
 

@@ -372,7 +372,7 @@ export class Health {
       prefixQuotas,
       endpoints: [],
       reporterInstance: this.#deps.instanceId,
-      autoMaintenance: this.#deps.options.autoMaintenance ?? "off",
+      autoMaintenance: this.#deps.options.autoMaintenance,
     };
   }
 

@@ -24,7 +24,7 @@ export function sharedSettings(options: MemberOptions, quotaBytes: number): Sett
     "pre-vote": options.preVote,
     "max-learners": options.maxLearners,
     "strict-reconfig-check": options.strictReconfigCheck,
-    "auto-maintenance": options.autoMaintenance ?? "off",
+    "auto-maintenance": options.autoMaintenance,
     "auto-compaction-retention": retentionText(options),
     "auth-token": typeof tokens === "string" ? tokens : `jwt,sign-method=${tokens.method}`,
     "unsafe-no-fsync": options.unsafeNoFsync,

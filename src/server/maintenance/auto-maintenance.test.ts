@@ -4,11 +4,11 @@ import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { runTask } from "../../../test/support/run-task.ts";
 import { type Fields, silentLogger } from "../../base/log.ts";
+import type { AutoMaintenanceMode } from "../../config/flags.ts";
 import type { PeerResponse } from "../../io/io.ts";
 import { TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
-import type { AutoMaintenanceMode } from "../options.ts";
 import {
   AutoMaintenance,
   type PeerRetentionNeeds,

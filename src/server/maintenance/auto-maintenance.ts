@@ -22,6 +22,7 @@ import { formatDurationMs } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
+import type { AutoMaintenanceMode } from "../../config/flags.ts";
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
 import {
   all,
@@ -46,7 +47,7 @@ import {
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcFailure } from "../../wire/status.ts";
 import { type InternalWriter, proposeInternal } from "../admission/internal-write.ts";
-import type { AutoCompaction, AutoMaintenanceMode } from "../options.ts";
+import type { AutoCompaction } from "../options.ts";
 import { jsonResponse, queryPeer } from "../peer-http.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { Defragmenter } from "./defragmenter.ts";

@@ -77,7 +77,7 @@ export class MaintenanceScheduler {
     const unreachableSinceMs = new Map<bigint, number>();
     this.auto = new AutoMaintenance({
       ...deps,
-      mode: options.autoMaintenance ?? "off",
+      mode: options.autoMaintenance,
       autoCompaction: options.autoCompaction,
       isLeader: () => raft.isLeader,
       policyInputs: (tracked) => this.#policyInputs(tracked),

@@ -2,8 +2,8 @@
 // URLs, because member IDs are hashes of the exact spelling (`http://h:80` must keep its port) and
 // error messages must match Go's.
 
-import { type EtcdUrl, parseEtcdUrl, UrlError } from "../../base/urls.ts";
-import { ParseError, quote } from "../../cli/go-text.ts";
+import { type EtcdUrl, parseEtcdUrl, UrlError } from "../base/urls.ts";
+import { ParseError, quote } from "../cli/go-text.ts";
 
 export function isSecure(url: EtcdUrl): boolean {
   return url.scheme === "https" || url.scheme === "unixs";

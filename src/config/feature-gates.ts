@@ -1,6 +1,6 @@
 // Feature gates: `--feature-gates=Name=true,Other=false`, as in Kubernetes.
 
-import { ParseError, parseBool } from "../../cli/go-text.ts";
+import { ParseError, parseBool } from "../cli/go-text.ts";
 
 export type FeatureGate =
   | "CompactHashCheck"

@@ -2,9 +2,9 @@
 // command line (`--max-wals 3`), the environment (`ETCD_MAX_WALS=3`) and the configuration file
 // (`max-wals: 3`).
 
-import { formatDuration } from "../../base/duration-text.ts";
-import type { EtcdUrl } from "../../base/urls.ts";
-import { envNameOf } from "../../cli/environment.ts";
+import { formatDuration } from "../base/duration-text.ts";
+import type { EtcdUrl } from "../base/urls.ts";
+import { envNameOf } from "../cli/environment.ts";
 import {
   ParseError,
   parseBool,
@@ -12,7 +12,7 @@ import {
   parseInt64,
   parseUint64,
   quote,
-} from "../../cli/go-text.ts";
+} from "../cli/go-text.ts";
 import { formatGates, type GateSettings, parseGates } from "./feature-gates.ts";
 import { parseUniqueUrls, urlTexts } from "./urls.ts";
 
@@ -39,14 +39,33 @@ export interface ServerFlag<Option = unknown> {
   readonly isOnlyInFiles: boolean;
 }
 
+/** A flag that the member's components can read, because it is part of `MemberOptions`. */
+export interface MemberFlag<Option> extends ServerFlag<Option> {
+  /** Never set. It exists only so that `MemberFlagOptions` can select these flags by their type. */
+  readonly isMemberOption?: true;
+}
+
 /**
  * Defines a flag. The optional `toOption` converts the parsed value to its `EtcdConfig` form. A
  * duration is first converted from nanoseconds to milliseconds.
  */
-export function flag<Value, Option = Value>(
+export function flag<Value>(
   name: string,
   kind: FlagType<Value>,
   defaultValue: NoInfer<Value>,
+  help: string,
+): ServerFlag<Value>;
+export function flag<Value, Option>(
+  name: string,
+  kind: FlagType<Value>,
+  defaultValue: NoInfer<Value>,
+  help: string,
+  toOption: (value: Value) => Option,
+): ServerFlag<Option>;
+export function flag<Value, Option>(
+  name: string,
+  kind: FlagType<Value>,
+  defaultValue: Value,
   help: string,
   toOption?: (value: Value) => Option,
 ): ServerFlag<Option> {
