@@ -11,9 +11,9 @@
 import { createHash } from "node:crypto";
 import { copyFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { isBuiltin } from "node:module";
-import { basename, join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { type BuildOptions, build, type Metafile, type Plugin } from "esbuild";
-import { copyDeclarations, emitDeclarations } from "./bundle/declarations.ts";
+import { copyDeclarations, emitDeclarations, trimReexports } from "./bundle/declarations.ts";
 import { bundledPackages, formatLicenses, type PackageInfo } from "./bundle/licenses.ts";
 import { lineTableStatement } from "./bundle/line-table.ts";
 import { ROOT } from "./paths.ts";
@@ -66,6 +66,7 @@ const SERVER_PACKAGE: EntryPoints = {
 };
 
 const CLIENT_INDEX = "packages/client/src/index.ts";
+const CLIENT_CORE = "src/client/index.ts";
 
 /**
  * Our dependencies try to load these. Node.js would search all parents of the bundle's folder, or
@@ -229,6 +230,7 @@ async function bundlePackages(): Promise<void> {
     await build({ ...format, entryPoints: SERVER_PACKAGE, outdir: serverDir });
   }
   emitDeclarations([CLIENT_INDEX, ...Object.values(SERVER_PACKAGE)]);
+  trimReexports(CLIENT_CORE, dirname(CLIENT_INDEX));
   copyDeclarations([CLIENT_INDEX], join(clientDir, "types"));
   copyDeclarations(Object.values(SERVER_PACKAGE), join(serverDir, "types"), clientPackage);
   for (const name of ["LICENSE", "NOTICE"]) copyFileSync(join(ROOT, name), join(clientDir, name));

@@ -1,6 +1,6 @@
 // If a condition of a large transaction is false, the transaction aborts itself by reading a future
-// revision (src/client/rpc/commit-once.ts). Every member must abort it, even a member that skips
-// the transaction's reads because it has no client to respond to.
+// revision (packages/client/src/commit-once.ts). Every member must abort it, even a member that
+// skips the transaction's reads because it has no client to respond to.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -3,7 +3,7 @@
 // esbuild cannot process declarations, and the declaration bundlers need a compiler API that
 // TypeScript 7 does not have. So tsc emits one file per module, and we copy the reachable ones.
 
-import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { ROOT } from "../paths.ts";
 import { run } from "../run.ts";
@@ -12,6 +12,8 @@ const EMITTED = join(ROOT, "dist", "declarations");
 
 /** The specifier of a relative import or re-export, including `import("./a.ts").B`. */
 const RELATIVE_SPECIFIER = /(?<=(?:\bfrom|\bimport\()\s*")\.{1,2}\/[^"]+\.ts(?=")/g;
+/** An import or re-export of names, as tsc prints it. Captures the names and the specifier. */
+const NAMED_BINDINGS = /^(?:import|export) (?:type )?\{ (.*) \} from "(.*)";\n/gm;
 /** Matches the declarations of generated codec functions, which no package exports. */
 const CODEC_FUNCTION = /^(?:\/\*\* [^\n]* \*\/\n)?export declare function [^;]*;\n/gm;
 /** This marker makes a class nominally typed, which would keep users from faking it in tests. */
@@ -36,6 +38,31 @@ export function emitDeclarations(entryPoints: readonly string[]): void {
   };
   writeFileSync(join(EMITTED, "tsconfig.json"), JSON.stringify(config));
   run(process.execPath, [join(ROOT, "node_modules/typescript/bin/tsc"), "-p", EMITTED]);
+}
+
+/**
+ * Removes the names from the emitted declarations of `barrel` that no declaration in
+ * `importerFolder` imports. Otherwise a package would ship the types of modules that only its
+ * implementation uses.
+ */
+export function trimReexports(barrel: string, importerFolder: string): void {
+  // tsc keeps a trailing comma.
+  const split = (bindings: string): string[] => bindings.replace(/,$/, "").split(", ");
+  const nameOf = (binding: string): string => binding.replace(/^type | as .*/g, "");
+  const used = new Set<string>();
+  for (const name of readdirSync(join(EMITTED, importerFolder))) {
+    const text = readFileSync(join(EMITTED, importerFolder, name), "utf8");
+    for (const [, bindings, specifier] of text.matchAll(NAMED_BINDINGS)) {
+      if (join(importerFolder, specifier!) !== barrel) continue;
+      for (const binding of split(bindings!)) used.add(nameOf(binding));
+    }
+  }
+  const path = join(EMITTED, barrel.replace(/\.ts$/, ".d.ts"));
+  const trimStatement = (statement: string, bindings: string): string => {
+    const kept = split(bindings).filter((binding) => used.has(nameOf(binding)));
+    return kept.length === 0 ? "" : statement.replace(bindings, kept.join(", "));
+  };
+  writeFileSync(path, readFileSync(path, "utf8").replace(NAMED_BINDINGS, trimStatement));
 }
 
 /**

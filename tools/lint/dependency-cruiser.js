@@ -86,6 +86,10 @@ export default {
       path: "^packages/client/src/",
       pathNot: "/index\\.ts$",
     }),
+    forbid("core-internals", production("^packages/client/src/"), {
+      path: "^src/",
+      pathNot: "^src/client/index\\.ts$",
+    }),
     forbid("unlisted-package", production(SOURCES), {
       path: "node_modules/",
       pathNot: `node_modules/(${Object.keys(PACKAGES).join("|")})/`,

@@ -155,7 +155,9 @@ test("dependency-cruiser rules", (t) => {
   for (const layer of ["base", "io", "net", "cmd", "other"]) files[`src/${layer}/b.ts`] = "";
   for (const name of ["index", "b"]) files[`packages/client/src/${name}.ts`] = "";
   for (const [from, specifier] of IMPORT_CASES) files[`src/${from}`] = `import("${specifier}");`;
-  const args = ["--config", join(ROOT, "tools/lint/dependency-cruiser.js"), "-T", "json", "src"];
+  files["packages/client/src/deep.ts"] = 'import "../../../src/base/b.ts";';
+  const config = join(ROOT, "tools/lint/dependency-cruiser.js");
+  const args = ["--config", config, "-T", "json", "src", "packages/client/src"];
   const violations: { from: string; rule: { name: string } }[] = runJson(
     createProject(t, files),
     "tools/lint/node_modules/.bin/depcruise",
@@ -163,6 +165,7 @@ test("dependency-cruiser rules", (t) => {
   ).summary.violations;
   const expected = [
     ...IMPORT_CASES.flatMap(([from, , rule]) => (rule === undefined ? [] : `src/${from} ${rule}`)),
+    "packages/client/src/deep.ts core-internals",
     "src/cli/a.ts runtime-cycle",
     "src/proxy/a.ts type-cycle",
     "src/server/x folder-cycle",

@@ -2,9 +2,7 @@
 // All read batches use the revision of the first batch, so they form one snapshot. Write batches
 // run concurrently unless they share a key.
 
-import { offAbort, onAbort } from "../../../src/base/on-abort.ts";
-import { MAX_TXN_OPS } from "../../../src/client/rpc/kv.ts";
-import type { RequestOpInit } from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { MAX_TXN_OPS, offAbort, onAbort, type RequestOpInit } from "../../../src/client/index.ts";
 import {
   anySignal,
   type DecodeOptions,

@@ -12,14 +12,15 @@
 // A cluster restored from a backup may have the same count but older values, so the last delivered
 // change must also still be present.
 
-import { Watcher } from "../../../src/client/rpc/watcher.ts";
-import type { Event, KeyValue } from "../../../src/wire/generated/codecs/kv.ts";
-import { EventType } from "../../../src/wire/generated/enums/kv.ts";
-import type {
-  RangeRequestInit,
-  RangeResponse,
-} from "../../../src/wire/generated/messages/rpc-kv.ts";
-import type { WatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
+import {
+  type Event,
+  EventType,
+  type KeyValue,
+  type RangeRequestInit,
+  type RangeResponse,
+  Watcher,
+  type WatchResponse,
+} from "../../../src/client/index.ts";
 import { watchCancelError } from "./error-mapping.ts";
 import { EtcdError } from "./etcd-error.ts";
 import { anySignal, type DecodeOptions, type Scope } from "./scope.ts";

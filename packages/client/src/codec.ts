@@ -1,7 +1,6 @@
 // Converts values to bytes and back. Each store has one codec.
 
-import { bytes as utf8Bytes } from "../../../src/client/rpc/bytes.ts";
-import { decodeUtf8 } from "../../../src/wire/protobuf/reader.ts";
+import { decodeUtf8, bytes as utf8Bytes } from "../../../src/client/index.ts";
 import { describeType } from "./options.ts";
 
 /** `Value` is the type that reads return, `Input` the type that writes accept. */

@@ -1,10 +1,15 @@
 // Converts the errors of failed calls to EtcdErrors.
 
-import { CLIENT_IS_CLOSING, Unreachable } from "../../../src/net/grpc/client-errors.ts";
-import { type ErrorName, Errors } from "../../../src/wire/errors.ts";
-import type { WatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
-import { isError, RpcError } from "../../../src/wire/status.ts";
-import { codeName } from "../../../src/wire/status-text.ts";
+import {
+  CLIENT_IS_CLOSING,
+  codeName,
+  type ErrorName,
+  Errors,
+  isError,
+  RpcError,
+  Unreachable,
+  type WatchResponse,
+} from "../../../src/client/index.ts";
 import { EtcdError, type EtcdErrorCode } from "./etcd-error.ts";
 
 const errorNameByMessage = new Map<string, ErrorName>(

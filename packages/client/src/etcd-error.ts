@@ -1,7 +1,6 @@
 // The error type for all client calls. It extends Error, so its stack points to the call site.
 
-import type { ErrorName } from "../../../src/wire/errors.ts";
-import type { Code } from "../../../src/wire/status.ts";
+import type { Code, ErrorName } from "../../../src/client/index.ts";
 
 /** Codes for errors that originate in the client rather than the server. */
 export type ClientErrorName = "Closed" | "Conflict" | "InvalidValue" | "LockLost" | "NotFound";

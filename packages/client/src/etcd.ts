@@ -1,12 +1,15 @@
 // The client entry point: connection setup, connection events, the root store and the raw API.
 
-import type { Logger } from "../../../src/base/log.ts";
-import type { CallEngine } from "../../../src/client/rpc/call-engine.ts";
-import { dial, usesTls } from "../../../src/client/rpc/dial.ts";
-import { Kv } from "../../../src/client/rpc/kv.ts";
-import type { ClientTls } from "../../../src/net/grpc/client-tls.ts";
-import { Errors } from "../../../src/wire/errors.ts";
-import { isError } from "../../../src/wire/status.ts";
+import {
+  type CallEngine,
+  type ClientTls,
+  dial,
+  Errors,
+  isError,
+  Kv,
+  type Logger,
+  usesTls,
+} from "../../../src/client/index.ts";
 import { utf8 } from "./codec.ts";
 import { Emitter } from "./emitter.ts";
 import { connectError } from "./error-mapping.ts";

@@ -1,19 +1,25 @@
 // The package's public API: `import { connect } from "quorate-client"`.
 // `npm run reference` fails when a signature names a type that is not exported here.
 
-export type { Fields, Logger } from "../../../src/base/log.ts";
-export type { CallOptions, MessageStream } from "../../../src/client/rpc/call-engine.ts";
-export type { Auth } from "../../../src/client/rpc/generated/auth.ts";
-export type { Cluster } from "../../../src/client/rpc/generated/cluster.ts";
-export type { Maintenance } from "../../../src/client/rpc/generated/maintenance.ts";
-export type { Kv } from "../../../src/client/rpc/kv.ts";
-export type { Lease } from "../../../src/client/rpc/lease.ts";
-export type { Isolation } from "../../../src/client/rpc/stm.ts";
-export type { Watch, WatchCreate } from "../../../src/client/rpc/watch.ts";
-export type { Watcher } from "../../../src/client/rpc/watcher.ts";
-export type { ClientTls, Pem, PemText } from "../../../src/net/grpc/client-tls.ts";
+export type {
+  Auth,
+  CallOptions,
+  ClientTls,
+  Cluster,
+  Fields,
+  Kv,
+  Lease,
+  Logger,
+  Maintenance,
+  MessageStream,
+  Pem,
+  PemText,
+  Watch,
+  WatchCreate,
+  Watcher,
+} from "../../../src/client/index.ts";
 /** The protobuf messages and enums that `etcd.raw` uses. */
-export * as messages from "../../../src/wire/generated/api-messages.ts";
+export { messages } from "../../../src/client/index.ts";
 export type { BulkOptions, GetManyOptions } from "./bulk.ts";
 export type { Change, ChangeStream, WatchOptions } from "./change-stream.ts";
 export {
@@ -56,6 +62,7 @@ export type {
   StoreOptions,
   WriteOptions,
 } from "./scope.ts";
+export type { Isolation } from "./stm.ts";
 export type { Store } from "./store.ts";
 export type { Transaction, TransactionOptions } from "./transaction.ts";
 export type { LeaseOptions, SharedLease } from "./ttl.ts";

@@ -2,10 +2,13 @@
 // revision, so the result is a consistent snapshot. The next page is prefetched while the caller
 // processes the current page.
 
-import { isUnbounded, keyAfter } from "../../../src/client/rpc/key-range.ts";
-import { SortOrder } from "../../../src/wire/generated/enums/rpc-kv.ts";
-import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
-import type { RangeResponse } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import {
+  isUnbounded,
+  type KeyValue,
+  keyAfter,
+  type RangeResponse,
+  SortOrder,
+} from "../../../src/client/index.ts";
 import type { DecodeOptions, Entry, Key, RequestOptions, Scope } from "./scope.ts";
 
 /** Options for `Store.list`. */

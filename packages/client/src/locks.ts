@@ -10,17 +10,19 @@
 //
 // A `Scope` (scope.ts) is a store's context: its RPC engine, key prefix, codec and default options.
 
-import { type CallOptions, CLOSE_TIMEOUT_MS } from "../../../src/client/rpc/call-engine.ts";
 import {
+  type CallOptions,
   Candidate,
+  CLOSE_TIMEOUT_MS,
+  Code,
   firstInQueue,
+  Lease,
   observeElection,
   type QueueHead,
+  type RpcError,
+  Session,
   throwIfUnleased,
-} from "../../../src/client/rpc/candidate.ts";
-import { Lease } from "../../../src/client/rpc/lease.ts";
-import { Session } from "../../../src/client/rpc/session.ts";
-import { Code, type RpcError } from "../../../src/wire/status.ts";
+} from "../../../src/client/index.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
 import { checkOptions, LEASE_OPTIONS, OBSERVE_OPTIONS, REQUEST_OPTIONS } from "./options.ts";
 import { anySignal, type DecodeOptions, quote, type RequestOptions, Scope } from "./scope.ts";

@@ -11,8 +11,7 @@
 // Invariant: the contents always correspond to a single revision. All changes from one transaction
 // or reload are applied before any listener is called.
 
-import { Watcher } from "../../../src/client/rpc/watcher.ts";
-import { EventType, type KeyValue } from "../../../src/wire/generated/messages/kv.ts";
+import { EventType, type KeyValue, Watcher } from "../../../src/client/index.ts";
 import type { Change } from "./change-stream.ts";
 import { Emitter } from "./emitter.ts";
 import { watchCancelError } from "./error-mapping.ts";

@@ -1,19 +1,20 @@
 // `etcd.raw`: thin wrappers around etcd's gRPC services. They throw EtcdErrors, and their responses
 // work with JSON.stringify even though they contain bigints.
 
-import type {
-  CallEngine,
-  CallOptions,
-  Calls,
-  MessageStream,
-} from "../../../src/client/rpc/call-engine.ts";
-import { Auth } from "../../../src/client/rpc/generated/auth.ts";
-import { Cluster } from "../../../src/client/rpc/generated/cluster.ts";
-import { Maintenance } from "../../../src/client/rpc/generated/maintenance.ts";
-import { Kv } from "../../../src/client/rpc/kv.ts";
-import { Lease } from "../../../src/client/rpc/lease.ts";
-import { Watch, type WatchCreate } from "../../../src/client/rpc/watch.ts";
-import { Watcher } from "../../../src/client/rpc/watcher.ts";
+import {
+  Auth,
+  type CallEngine,
+  type CallOptions,
+  type Calls,
+  Cluster,
+  Kv,
+  Lease,
+  Maintenance,
+  type MessageStream,
+  Watch,
+  type WatchCreate,
+  Watcher,
+} from "../../../src/client/index.ts";
 import { toEtcdError } from "./error-mapping.ts";
 import type { EtcdError } from "./etcd-error.ts";
 import { checkOptions, RAW_OPTIONS } from "./options.ts";

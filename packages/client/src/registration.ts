@@ -7,7 +7,7 @@
 //        │            key deleted    │
 //        └──────── lease lost ───────┘
 
-import { Session } from "../../../src/client/rpc/session.ts";
+import { Session } from "../../../src/client/index.ts";
 import { ChangeStream } from "./change-stream.ts";
 import { binary, keysOnlyCodec } from "./codec.ts";
 import { isEtcdError } from "./etcd-error.ts";

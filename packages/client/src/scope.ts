@@ -2,18 +2,23 @@
 // Every store operation goes through `Scope.call`, which applies the defaults and converts errors
 // to EtcdErrors.
 
-import { CombinedAbort } from "../../../src/base/on-abort.ts";
-import { withTimeout } from "../../../src/client/rpc/balancer.ts";
-import type { CallEngine, CallOptions } from "../../../src/client/rpc/call-engine.ts";
-import { prefixEnd, SMALLEST_KEY } from "../../../src/client/rpc/key-range.ts";
-import { Kv } from "../../../src/client/rpc/kv.ts";
-import { type Clock, delay } from "../../../src/io/io.ts";
-import { CONTEXT_DEADLINE_EXCEEDED } from "../../../src/net/grpc/client-errors.ts";
-import { Errors } from "../../../src/wire/errors.ts";
-import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
-import type { CompareInit } from "../../../src/wire/generated/messages/rpc-txn.ts";
-import { concatBytes } from "../../../src/wire/protobuf/writer.ts";
-import { isError } from "../../../src/wire/status.ts";
+import {
+  type CallEngine,
+  type CallOptions,
+  type Clock,
+  CONTEXT_DEADLINE_EXCEEDED,
+  CombinedAbort,
+  type CompareInit,
+  concatBytes,
+  delay,
+  Errors,
+  isError,
+  type KeyValue,
+  Kv,
+  prefixEnd,
+  SMALLEST_KEY,
+  withTimeout,
+} from "../../../src/client/index.ts";
 import { type Codec, decodeText, toBytes } from "./codec.ts";
 import { toEtcdError } from "./error-mapping.ts";
 import { EtcdError, type EtcdErrorOptions, isEtcdError } from "./etcd-error.ts";

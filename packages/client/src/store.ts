@@ -6,8 +6,7 @@
 // Gets, unconditional puts and deletes are sent before the method returns, so they reach the server
 // in call order.
 
-import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
-import type { RangeResponse } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import type { KeyValue, RangeResponse } from "../../../src/client/index.ts";
 import { type BulkOptions, type GetManyOptions, getMany, putAll } from "./bulk.ts";
 import { ChangeStream, type WatchOptions } from "./change-stream.ts";
 import { type Codec, keysOnlyCodec } from "./codec.ts";

@@ -1,11 +1,8 @@
 // Optimistic transactions for stores. Adds prefixes, codecs, lock fencing, a deadline and conflict
-// backoff to the software transactional memory in ../rpc/stm.ts. Lock fencing means that a write
+// backoff to the software transactional memory in stm.ts. Lock fencing means that a write
 // through a store obtained from a lock (a fenced store) succeeds only while the lock is still held.
 
-import { type Isolation, type Stm, transact } from "../../../src/client/rpc/stm.ts";
-import { Errors } from "../../../src/wire/errors.ts";
-import type { CompareInit } from "../../../src/wire/generated/messages/rpc-txn.ts";
-import { isError } from "../../../src/wire/status.ts";
+import { type CompareInit, Errors, isError } from "../../../src/client/index.ts";
 import { toEtcdError } from "./error-mapping.ts";
 import { EtcdError } from "./etcd-error.ts";
 import { checkOptions, TRANSACTION_PUT_OPTIONS } from "./options.ts";
@@ -19,6 +16,7 @@ import {
   scopes,
   type WriteOptions,
 } from "./scope.ts";
+import { type Isolation, type Stm, transact } from "./stm.ts";
 import type { Store } from "./store.ts";
 import { enterKeyQueue, Writes } from "./writes.ts";
 

@@ -1,15 +1,18 @@
 // Expiring keys: leases for writes with `ttlSeconds`, TTL queries and renewal, and shared leases.
 
-import { crc32c } from "../../../src/base/crc32c.ts";
-import { withTimeout } from "../../../src/client/rpc/balancer.ts";
-import type { CallOptions } from "../../../src/client/rpc/call-engine.ts";
-import { type Kv, MAX_TXN_OPS } from "../../../src/client/rpc/kv.ts";
-import { Lease } from "../../../src/client/rpc/lease.ts";
-import { Session } from "../../../src/client/rpc/session.ts";
-import { Errors } from "../../../src/wire/errors.ts";
-import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
-import type { CompareInit } from "../../../src/wire/generated/messages/rpc-txn.ts";
-import { isError } from "../../../src/wire/status.ts";
+import {
+  type CallOptions,
+  type CompareInit,
+  crc32c,
+  Errors,
+  isError,
+  type KeyValue,
+  type Kv,
+  Lease,
+  MAX_TXN_OPS,
+  Session,
+  withTimeout,
+} from "../../../src/client/index.ts";
 import { isEtcdError } from "./etcd-error.ts";
 import { type Deadline, formatLeaseId, type Key, type RequestOptions, Scope } from "./scope.ts";
 

@@ -5,18 +5,20 @@
 // `Scope` (scope.ts) holds what all of a store's operations share: the connection, the key prefix
 // and the encoding of keys and values.
 
-import { offAbort, onAbort } from "../../../src/base/on-abort.ts";
-import type { CallEngine, CallOptions } from "../../../src/client/rpc/call-engine.ts";
-import { commitOnce } from "../../../src/client/rpc/commit-once.ts";
-import { Lease } from "../../../src/client/rpc/lease.ts";
-import type { Timer } from "../../../src/io/io.ts";
 import {
+  type CallEngine,
+  type CallOptions,
   type CompareInit,
   CompareResult,
   CompareTarget,
+  Lease,
+  offAbort,
+  onAbort,
   type RequestOpInit,
+  type Timer,
   type TxnResponse,
-} from "../../../src/wire/generated/messages/rpc-txn.ts";
+} from "../../../src/client/index.ts";
+import { commitOnce } from "./commit-once.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
 import {
   Deadline,

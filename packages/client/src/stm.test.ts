@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { text } from "../../../src/client/rpc/bytes.ts";
+import { Errors } from "../../../src/wire/errors.ts";
+import { Code, RpcError } from "../../../src/wire/status.ts";
 import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
-import { Errors } from "../../wire/errors.ts";
-import { Code, RpcError } from "../../wire/status.ts";
-import { text } from "./bytes.ts";
 import { type Isolation, type Stm, transact } from "./stm.ts";
 
 const UNAVAILABLE = new RpcError(Code.Unavailable, "error reading from server: EOF");

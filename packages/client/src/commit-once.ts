@@ -15,19 +15,27 @@
 //        ├─ if 64 conditions then 64 operations else read a future revision
 //        └─ …
 
-import { type Clock, delay, type Timer } from "../../io/io.ts";
-import { CONTEXT_DEADLINE_EXCEEDED, Unreachable } from "../../net/grpc/client-errors.ts";
-import { Errors } from "../../wire/errors.ts";
 import {
+  type CallEngine,
+  type CallOptions,
+  type Clock,
+  CONTEXT_DEADLINE_EXCEEDED,
+  Code,
   type CompareInit,
   CompareResult,
   CompareTarget,
+  delay,
+  Errors,
+  isError,
+  Kv,
+  MAX_TXN_OPS,
   type RequestOpInit,
+  RpcError,
+  type Timer,
   type TxnResponse,
-} from "../../wire/generated/messages/rpc-txn.ts";
-import { Code, isError, RpcError } from "../../wire/status.ts";
-import { type CallEngine, type CallOptions, uploadAllowanceMs } from "./call-engine.ts";
-import { Kv, MAX_TXN_OPS } from "./kv.ts";
+  Unreachable,
+  uploadAllowanceMs,
+} from "../../../src/client/index.ts";
 
 /** A transaction whose conditions and operations are not encoded yet. */
 interface Commit {

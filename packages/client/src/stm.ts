@@ -17,21 +17,23 @@
 //   repeatable reads       each key once, at its latest revision   read keys
 //   read committed         each key once, at its latest revision   nothing
 
-import { Errors } from "../../wire/errors.ts";
-import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import {
+  bytes,
+  type CallEngine,
+  type CallOptions,
   type CompareInit,
   CompareResult,
   CompareTarget,
+  Errors,
+  type HasEngine,
+  isError,
+  type KeyValue,
+  Kv,
+  MAX_TXN_OPS,
   type RequestOpInit,
   type TxnResponse,
-} from "../../wire/generated/messages/rpc-txn.ts";
-import { isError } from "../../wire/status.ts";
-import { bytes } from "./bytes.ts";
-import type { CallEngine, CallOptions } from "./call-engine.ts";
+} from "../../../src/client/index.ts";
 import { commitOnce } from "./commit-once.ts";
-import { Kv, MAX_TXN_OPS } from "./kv.ts";
-import type { HasEngine } from "./session.ts";
 
 /** Transaction isolation levels, from strongest to weakest, as in Go's `concurrency` package. */
 export type Isolation =

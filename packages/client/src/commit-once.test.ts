@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeConnection, SkippingClock } from "../../../test/integration/client/fake-cluster.ts";
-import { SimRandom } from "../../../test/simulation/sim-random.ts";
-import { Errors } from "../../wire/errors.ts";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { dial } from "../../../src/client/rpc/dial.ts";
+import { Errors } from "../../../src/wire/errors.ts";
 import {
   CompareTarget,
   encodeTxnResponse,
   type TxnResponse,
-} from "../../wire/generated/messages/rpc-txn.ts";
-import { bytes } from "./bytes.ts";
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { FakeConnection, SkippingClock } from "../../../test/integration/client/fake-cluster.ts";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { commitOnce } from "./commit-once.ts";
-import { dial } from "./dial.ts";
 
 const key = bytes("k");
 const applied = encodeTxnResponse({ header: { revision: 7 }, succeeded: true });
