@@ -25,10 +25,10 @@ import { LeveledLogger } from "../daemon/telemetry/logger.ts";
 import type { Disk } from "../io/io.ts";
 import { MemoryDisk } from "../io/memory-disk.ts";
 import { NodeDisk } from "../io/node-disk.ts";
+import { TrackedDisk } from "../io/tracked-disk.ts";
 import { lookupHost } from "../net/resolver.ts";
 import { bindAll, type Listener } from "../net/server/listener.ts";
 import type { EmbeddedCluster, EmbeddedMember, LogLine, StartOptions } from "./embedded.ts";
-import { MemberDisk } from "./member-disk.ts";
 
 /**
  * Short timeouts speed up the first election, which must finish before clients are served. They are
@@ -212,7 +212,7 @@ export class StartedMember implements EmbeddedMember {
     // A crashed member may still be closing its files.
     await this.#running?.stop();
     await this.#filesClosed;
-    const disk = new MemberDisk(this.#options.disk);
+    const disk = new TrackedDisk(this.#options.disk);
     const closeFiles = (): void => {
       this.#filesClosed = disk.release();
     };

@@ -362,13 +362,18 @@ class NodeFile extends FileReader implements File {
 
   prefetch(position: number, lengthBytes: number, done: () => void): void {
     assert(this.#isOpen, "read from a closed file", this.path);
+    this.#prefetchFrom(position, lengthBytes, done);
+  }
+
+  /** Does not recurse through `prefetch`, which `TrackedDisk` replaces to count operations. */
+  #prefetchFrom(position: number, lengthBytes: number, done: () => void): void {
     this.#inFlight++;
     const length = Math.min(lengthBytes, PREFETCH_SCRATCH_BYTES);
     prefetchScratch ??= new Uint8Array(PREFETCH_SCRATCH_BYTES);
     fs.read(this.#descriptor, prefetchScratch, 0, length, position, (error, count) => {
       this.#inFlight--;
       if (error === null && count > 0 && count < lengthBytes) {
-        this.prefetch(position + count, lengthBytes - count, done);
+        this.#prefetchFrom(position + count, lengthBytes - count, done);
       } else stallMeter.run(done);
     });
   }

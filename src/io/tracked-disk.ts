@@ -5,6 +5,10 @@
 // because it must stay open while a write or a prefetch is in flight. Shutdown therefore waits
 // until every file is closed, instead of relying on each component to report that.
 //
+// A member that stops on a fatal error leaves its files open and locked, possibly with I/O in
+// flight. A standalone process then exits and lets the kernel clean up. An embedding process keeps
+// running, so it must call `release` before the member can restart.
+//
 // The operation counts let a member detect a hung disk (server/health/disk-stall.ts).
 
 import { dirname, join } from "node:path/posix";
@@ -24,8 +28,9 @@ interface DirectoryActivity {
 
 export class TrackedDisk implements Disk {
   readonly #disk: Disk;
-  readonly #files = new Set<File>();
+  readonly #files = new Set<OpenFile>();
   readonly #activity = new Map<string, DirectoryActivity>();
+  #isReleased = false;
 
   constructor(disk: Disk) {
     this.#disk = disk;
@@ -33,7 +38,7 @@ export class TrackedDisk implements Disk {
 
   /** The open files, by the paths under which they were opened. */
   get openPaths(): string[] {
-    return [...this.#files].map(({ path }) => path);
+    return [...this.#files].map(({ file }) => file.path);
   }
 
   /** Returns the live counts for a directory and the files directly in it. */
@@ -47,16 +52,23 @@ export class TrackedDisk implements Disk {
     return activity;
   }
 
+  /**
+   * Closes each file as soon as its in-flight I/O completes. From this call on, no completion
+   * callback is invoked, and no file can be used or opened. Worker sessions are not waited for,
+   * so the disk must have no workers.
+   */
+  async release(): Promise<void> {
+    this.#isReleased = true;
+    await Promise.all([...this.#files].map((file) => file.release()));
+  }
+
   open(path: string, options: OpenOptions): File {
+    if (this.#isReleased) throw releasedError(path);
     const file = this.#disk.open(path, options);
-    this.#files.add(file);
-    // Replace single methods, so that synchronous reads do not pay for a wrapper.
-    countOperations(file, this.activityIn(dirname(path)));
-    const close = file.close.bind(file);
-    file.close = () => {
-      this.#files.delete(file);
-      close();
-    };
+    const tracked: OpenFile = new OpenFile(file, this.activityIn(dirname(path)), () =>
+      this.#files.delete(tracked),
+    );
+    this.#files.add(tracked);
     return file;
   }
 
@@ -94,39 +106,115 @@ export class TrackedDisk implements Disk {
       return;
     }
     const { writes } = this.activityIn(directory);
-    this.#disk.syncDirectory(directory, counting(writes, done));
+    this.#disk.syncDirectory(directory, (error) => {
+      writes.completed++;
+      if (!this.#isReleased) done(error);
+    });
     writes.started++;
   }
 }
 
-/** An operation counts as started only after its call returns, because the call may throw. */
-function countOperations(file: File, { writes, reads }: DirectoryActivity): void {
-  // oxlint-disable-next-line typescript/unbound-method -- each is called with `file` below
-  const { write, sync, truncateGradually, prefetch } = file;
-  file.write = (bytes, position, done) => {
-    write.call(file, bytes, position, counting(writes, done));
-    writes.started++;
-  };
-  file.sync = (done) => {
-    sync.call(file, counting(writes, done));
-    writes.started++;
-  };
-  file.truncateGradually = (sizeBytes, done) => {
-    truncateGradually.call(file, sizeBytes, counting(writes, done));
-    writes.started++;
-  };
-  file.prefetch = (position, lengthBytes, done) => {
-    prefetch.call(file, position, lengthBytes, () => {
-      reads.completed++;
-      done();
-    });
-    reads.started++;
-  };
+/**
+ * Tracks one file. It replaces single methods of the file instead of wrapping it, so that
+ * synchronous reads cost nothing extra.
+ */
+class OpenFile {
+  readonly file: File;
+  readonly #close: () => void;
+  #inFlight = 0;
+  /** Defined once `release` has been called. */
+  #released: Promise<void> | undefined;
+  /** Set while `release` waits for the I/O in flight. */
+  #onIdle: (() => void) | undefined;
+
+  constructor(file: File, { writes, reads }: DirectoryActivity, onClosed: () => void) {
+    this.file = file;
+    // oxlint-disable-next-line typescript/unbound-method -- each is called with `file` below
+    const { write, sync, truncateGradually, prefetch, close } = file;
+    this.#close = () => {
+      onClosed();
+      close.call(file);
+    };
+    file.close = this.#close;
+    // An operation counts as started only after its call returns, because the call may throw.
+    file.write = (bytes, position, done) => {
+      write.call(file, bytes, position, this.#completion(writes, done));
+      this.#countStart(writes);
+    };
+    file.sync = (done) => {
+      sync.call(file, this.#completion(writes, done));
+      this.#countStart(writes);
+    };
+    file.truncateGradually = (sizeBytes, done) => {
+      truncateGradually.call(file, sizeBytes, this.#completion(writes, done));
+      this.#countStart(writes);
+    };
+    file.prefetch = (position, lengthBytes, done) => {
+      prefetch.call(file, position, lengthBytes, () => {
+        if (this.#countCompletion(reads)) done();
+      });
+      this.#countStart(reads);
+    };
+  }
+
+  release(): Promise<void> {
+    this.#released ??= this.#closeWhenIdle();
+    return this.#released;
+  }
+
+  async #closeWhenIdle(): Promise<void> {
+    disable(this.file);
+    if (this.#inFlight > 0) await new Promise<void>((resolve) => (this.#onIdle = resolve));
+    this.#close();
+  }
+
+  #completion(counts: OperationCounts, done: Done): Done {
+    return (error) => {
+      if (this.#countCompletion(counts)) done(error);
+    };
+  }
+
+  #countStart(counts: OperationCounts): void {
+    counts.started++;
+    this.#inFlight++;
+  }
+
+  /** Returns false if the file is being released, so that its owner must not be called back. */
+  #countCompletion(counts: OperationCounts): boolean {
+    counts.completed++;
+    this.#inFlight--;
+    if (this.#onIdle === undefined) return true;
+    if (this.#inFlight === 0) this.#onIdle();
+    return false;
+  }
 }
 
-function counting(counts: OperationCounts, done: Done): Done {
-  return (error) => {
-    counts.completed++;
-    done(error);
+/** Keeps the owner of a released file from using its descriptor, which the kernel may reuse. */
+function disable(file: File): void {
+  const ignore = (): void => {};
+  const fail = (): never => {
+    throw releasedError(file.path);
   };
+  const methods: Required<Omit<File, "path">> = {
+    write: ignore,
+    sync: ignore,
+    truncateGradually: ignore,
+    prefetch: ignore,
+    close: ignore,
+    openWorkerSession: () => undefined,
+    sizeBytes: fail,
+    read: fail,
+    readCached: fail,
+    writeBlocking: fail,
+    syncBlocking: fail,
+    truncate: fail,
+    linkCount: fail,
+    isOpenElsewhere: fail,
+    tryLock: fail,
+  };
+  Object.assign(file, methods);
+}
+
+function releasedError(path: string): Error {
+  return new Error(`${path}: the member that opened this file has stopped`);
 }

@@ -1,0 +1,35 @@
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { NodeDisk } from "./node-disk.ts";
+import { TrackedDisk } from "./tracked-disk.ts";
+
+/** Large enough that a prefetch takes several reads. */
+const FILE_BYTES = 8 << 20;
+
+test("release closes a file after its I/O, and its owner can no longer use it", async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-tracked-disk-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+  const path = join(directory, "file");
+  const disk = new TrackedDisk(new NodeDisk());
+  // An embedded member wraps the disk once more when it boots.
+  const file = new TrackedDisk(disk).open(path, { mode: "create" });
+  const calls: string[] = [];
+  file.truncate(FILE_BYTES);
+  file.write(Uint8Array.of(1), 0, () => calls.push("write"));
+  file.prefetch(0, FILE_BYTES, () => calls.push("prefetch"));
+
+  const released = [disk.release(), disk.release()];
+  file.write(Uint8Array.of(2), 0, () => calls.push("late write"));
+  file.close();
+  assert.deepEqual(disk.openPaths, [path]);
+  await Promise.all(released);
+
+  assert.deepEqual([disk.openPaths, calls], [[], []]);
+  const once = { started: 1, completed: 1 };
+  assert.deepEqual(disk.activityIn(directory), { writes: once, reads: once });
+  assert.throws(() => file.read(new Uint8Array(1), 0), /has stopped/);
+  assert.throws(() => disk.open(path, { mode: "read" }), /has stopped/);
+});
