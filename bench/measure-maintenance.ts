@@ -29,7 +29,7 @@ interface Data {
 }
 
 /** Fills a data directory, and calls `measure` for each kind of server with a fresh copy. */
-export async function withDataCopies(
+async function withDataCopies(
   bench: Bench,
   data: Data,
   measure: (kind: ServerKind, dataDir: string) => Promise<void>,

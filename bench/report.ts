@@ -19,7 +19,7 @@ const isSustainedRow = ({ group }: StoredRow): boolean => group.startsWith("sust
 const isGrayRow = ({ group }: StoredRow): boolean => group === "gray-failures";
 
 /** Groups left out of the table: their baseline is not etcd, or they have a row for every RPC. */
-const DATA_ONLY_GROUPS = ["cli", "client", "stalls"];
+const DATA_ONLY_GROUPS = ["cli", "stalls"];
 
 const HEADLINE_WORKLOADS = [
   "Put, 1 client",

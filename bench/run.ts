@@ -12,10 +12,7 @@ import { TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { hostArchitecture, runtimeFile } from "../tools/release/binaries.ts";
 import { stockBinaries } from "../tools/stock.ts";
 import { alternateLoads, warmUp } from "./loads.ts";
-import { measureAutoMaintenance } from "./measure-auto-maintenance.ts";
-import { measureBackup } from "./measure-backup.ts";
 import { measureCli } from "./measure-cli.ts";
-import { measureClient } from "./measure-client.ts";
 import {
   measureCatchUp,
   measureCluster,
@@ -24,7 +21,6 @@ import {
 } from "./measure-cluster.ts";
 import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./measure-cold.ts";
 import { measureCompaction } from "./measure-compaction.ts";
-import { measureFreelist } from "./measure-freelist.ts";
 import { measureGrayFailures } from "./measure-gray-failures.ts";
 import { measureKubernetes } from "./measure-kubernetes.ts";
 import { measureKubernetesObjects, TOPOLOGIES } from "./measure-kubernetes-objects.ts";
@@ -71,22 +67,14 @@ const SUITES: Record<string, readonly string[]> = {
   "kubernetes-objects": TOPOLOGIES.map(({ group }) => group),
   cold: ["first-puts", "new-cluster", "index-rebuild"],
   cluster: ["replication", "failover", "catch-up", "latency"],
-  maintenance: [
-    "reads",
-    "parallel-reads",
-    "million",
-    "revisions",
-    "defragmentation",
-    "freelist",
-    "compaction",
-  ],
+  maintenance: ["reads", "parallel-reads", "million", "revisions", "defragmentation", "compaction"],
 };
 
 /** Groups that run only when named, because they need extra tools, time or disk space. */
 const OPT_IN_GROUPS = ["kubernetes", "scale", "sustained", "gray-failures"];
 
 /** These groups use the source build, because they preload a module or compare with Node.js. */
-const SOURCE_GROUPS = ["cli", "client", "stalls"];
+const SOURCE_GROUPS = ["cli", "stalls"];
 
 /** A long benchmark yields its rows in batches, each of which may name a group of its own. */
 type Benchmark = readonly [
@@ -115,12 +103,9 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ["new-cluster", measureNewCluster],
     ["index-rebuild", measureIndexRebuild],
     ["cli", measureCli],
-    ["client", measureClient],
     ["watch", measureWatch],
     ["lease", measureLeases],
     ["security", (bench) => measureSecurity(bench, certificate)],
-    ["backup", measureBackup],
-    ["auto-maintenance", measureAutoMaintenance],
     ["memory", measureMemory],
     ["compaction", measureCompaction],
     ["stalls", measureStalls],
@@ -133,7 +118,6 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ["scale", (bench) => measureScale(bench, args)],
     ["sustained", (bench) => measureSustained(bench, args, certificate)],
     ["gray-failures", (bench) => measureGrayFailures(bench, args)],
-    ["freelist", measureFreelist],
   ];
 }
 
