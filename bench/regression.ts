@@ -12,11 +12,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { ROOT } from "../tools/paths.ts";
-import { BenchCluster } from "./cluster-servers.ts";
-import { capture, type Load, median, runLoad } from "./loads.ts";
-import { compareRatios } from "./regression-verdict.ts";
-import { buildTools, put, range, type Tools, txn } from "./scenarios.ts";
-import { type Binaries, type ServerKind, untilIdle, withBothServers } from "./servers.ts";
+import { compareRatios } from "./analysis/regression-verdict.ts";
+import { BenchCluster } from "./harness/cluster-servers.ts";
+import { capture, type Load, median, runLoad } from "./harness/loads.ts";
+import { buildTools, put, range, type Tools, txn } from "./harness/scenarios.ts";
+import { type Binaries, type ServerKind, untilIdle, withBothServers } from "./harness/servers.ts";
 
 const BASELINE_COMMIT = "80721084";
 

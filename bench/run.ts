@@ -11,39 +11,18 @@ import { ETCD_VERSION } from "../src/base/etcd-version.ts";
 import { TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { hostArchitecture, runtimeFile } from "../tools/release/binaries.ts";
 import { stockBinaries } from "../tools/stock.ts";
-import { alternateLoads, warmUp } from "./loads.ts";
-import { measureCli } from "./measure-cli.ts";
+import { renderTable, updateReport } from "./analysis/report.ts";
+import type { StoredRow } from "./analysis/results.ts";
+import { type Bench, type Row, rowsFor } from "./analysis/rows.ts";
+import { alternateLoads, warmUp } from "./harness/loads.ts";
 import {
-  measureCatchUp,
-  measureCluster,
-  measureFailover,
-  measureHighRtt,
-} from "./measure-cluster.ts";
-import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./measure-cold.ts";
-import { measureCompaction } from "./measure-compaction.ts";
-import { measureGrayFailures } from "./measure-gray-failures.ts";
-import { measureKubernetes } from "./measure-kubernetes.ts";
-import { measureKubernetesObjects, TOPOLOGIES } from "./measure-kubernetes-objects.ts";
-import { measureLeases } from "./measure-leases.ts";
-import { measureLowLoad } from "./measure-low-load.ts";
-import {
-  measureDefragmentation,
-  measureMillionKeys,
-  measureParallelReads,
-  measureReads,
-  measureRevisions,
-} from "./measure-maintenance.ts";
-import { measureMemory } from "./measure-memory.ts";
-import { measureScale } from "./measure-scale.ts";
-import { measureSecurity } from "./measure-security.ts";
-import { measureServerBound } from "./measure-server-bound.ts";
-import { measureStalls } from "./measure-stalls.ts";
-import { measureSustained } from "./measure-sustained.ts";
-import { measureWatch } from "./measure-watch.ts";
-import { renderTable, updateReport } from "./report.ts";
-import type { StoredRow } from "./results.ts";
-import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { buildTools, enableAuth, SCENARIOS, type Scenario, type Tools, USER } from "./scenarios.ts";
+  buildTools,
+  enableAuth,
+  SCENARIOS,
+  type Scenario,
+  type Tools,
+  USER,
+} from "./harness/scenarios.ts";
 import {
   type Binaries,
   type Certificate,
@@ -52,7 +31,35 @@ import {
   type ServerKind,
   startServer,
   withBothServers,
-} from "./servers.ts";
+} from "./harness/servers.ts";
+import { measureCli } from "./measure/cli.ts";
+import {
+  measureCatchUp,
+  measureCluster,
+  measureFailover,
+  measureHighRtt,
+} from "./measure/cluster.ts";
+import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./measure/cold.ts";
+import { measureCompaction } from "./measure/compaction.ts";
+import { measureGrayFailures } from "./measure/gray-failures.ts";
+import { measureKubernetes } from "./measure/kubernetes.ts";
+import { measureKubernetesObjects, TOPOLOGIES } from "./measure/kubernetes-objects.ts";
+import { measureLeases } from "./measure/leases.ts";
+import { measureLowLoad } from "./measure/low-load.ts";
+import {
+  measureDefragmentation,
+  measureMillionKeys,
+  measureParallelReads,
+  measureReads,
+  measureRevisions,
+} from "./measure/maintenance.ts";
+import { measureMemory } from "./measure/memory.ts";
+import { measureScale } from "./measure/scale.ts";
+import { measureSecurity } from "./measure/security.ts";
+import { measureServerBound } from "./measure/server-bound.ts";
+import { measureStalls } from "./measure/stalls.ts";
+import { measureSustained } from "./measure/sustained.ts";
+import { measureWatch } from "./measure/watch.ts";
 
 const PORT: Record<ServerKind, number> = { stock: 24790, quorate: 24890 };
 const root = execFileSync("git", ["rev-parse", "--show-toplevel"]).toString().trim();

@@ -86,7 +86,7 @@ const SETS: Readonly<Record<StockSet, SetDefinition>> = {
       "k8s.io/component-base/version.gitMinor": "37",
     },
   },
-  // Simulates the nodes of a Kubernetes cluster; see bench/measure-kubernetes.ts.
+  // Simulates the nodes of a Kubernetes cluster; see bench/measure/kubernetes.ts.
   kwok: { folder: "kwok", packages: { kwok: "sigs.k8s.io/kwok/cmd/kwok" } },
   // etcd's own end-to-end tests; see test/e2e/etcd-tests.ts.
   tests: {

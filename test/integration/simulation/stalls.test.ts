@@ -4,7 +4,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type HeavyClient, LEASE, PREFIX, requestLists } from "../../../bench/heavy-requests.ts";
+import {
+  type HeavyClient,
+  LEASE,
+  PREFIX,
+  requestLists,
+} from "../../../bench/harness/heavy-requests.ts";
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";

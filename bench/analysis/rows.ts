@@ -1,0 +1,80 @@
+// The result type that all benchmarks produce: one metric of one workload, for both servers.
+
+import type { Tools } from "../harness/scenarios.ts";
+import type { Binaries, ServerKind } from "../harness/servers.ts";
+
+export interface Row {
+  readonly workload: string;
+  readonly metric: string;
+  /** Higher is better for rates (units that end in "/s"), and lower is better for all others. */
+  readonly unit: string;
+  /** etcd's result, or NaN if there is none. */
+  readonly baseline: number;
+  readonly quorate: number;
+  /** The project's performance target, such as "≥ 2.5×" or "≤ 50 ms". Empty if there is none. */
+  readonly target: string;
+  readonly missesTarget: boolean;
+}
+
+export interface Bench {
+  readonly binaries: Binaries;
+  readonly tools: Tools;
+  readonly rounds: number;
+  /** The duration of one throughput measurement. */
+  readonly seconds: number;
+}
+
+/** Set at most one field. */
+export interface Target {
+  /** Bounds for Quorate's result divided by the baseline. */
+  readonly minRatio?: number | undefined;
+  readonly maxRatio?: number | undefined;
+  /** Bounds for Quorate's result itself, in the row's unit. */
+  readonly min?: number;
+  readonly max?: number;
+  /** An upper bound for Quorate's result minus the baseline, in the row's unit. */
+  readonly maxExcess?: number | undefined;
+}
+
+type Values = Readonly<Record<ServerKind, number>>;
+
+/** Returns a function that creates the rows of `workload`. List the primary metric first. */
+export function rowsFor(workload: string) {
+  return (
+    metric: string,
+    unit: string,
+    values: Values | ((kind: ServerKind) => number),
+    { minRatio, maxRatio, min, max, maxExcess }: Target = {},
+  ): Row => {
+    const value = typeof values === "function" ? values : (kind: ServerKind) => values[kind];
+    const [baseline, quorate] = [value("stock"), value("quorate")];
+    const row = (target: string, isMet: boolean): Row => {
+      return { workload, metric, unit, baseline, quorate, target, missesTarget: !isMet };
+    };
+    if (minRatio !== undefined) return row(`≥ ${minRatio}×`, quorate / baseline >= minRatio);
+    if (maxRatio !== undefined) return row(`≤ ${maxRatio}×`, quorate / baseline <= maxRatio);
+    if (min !== undefined) return row(`≥ ${formatValue(min, unit)}`, quorate >= min);
+    if (max !== undefined) return row(`≤ ${formatValue(max, unit)}`, quorate <= max);
+    if (maxExcess !== undefined) {
+      return row(`≤ etcd + ${formatValue(maxExcess, unit)}`, quorate <= baseline + maxExcess);
+    }
+    return row("", true);
+  };
+}
+
+/** Returns a row for each server's p99 latency during background work, divided by its idle p99. */
+export function slowdownRow(workload: string, idle: Values, busy: Values, max: number): Row {
+  return rowsFor(workload)("p99 relative to idle", "×", (kind) => busy[kind] / idle[kind], { max });
+}
+
+/** Rounds to three significant digits, but keeps all digits before the decimal point. */
+export function round(value: number): number {
+  return value >= 100 ? Math.round(value) : Number(value.toPrecision(3));
+}
+
+export function formatValue(value: number, unit: string): string {
+  if (Number.isNaN(value)) return "–";
+  // Only a time to recovery can be infinite.
+  if (value === Number.POSITIVE_INFINITY && unit === "s") return "not during the fault";
+  return `${round(value).toLocaleString("en")}${unit === "×" || unit === "" ? "" : " "}${unit}`;
+}

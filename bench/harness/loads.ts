@@ -1,0 +1,158 @@
+// Runs a load generator against a server and parses its output. The generator is etcd's `benchmark`
+// tool, the Go program in bench/load for workloads that it lacks, or h2load.
+
+import { spawn } from "node:child_process";
+import type { Bench } from "../analysis/rows.ts";
+import { KINDS, type Server, type ServerKind, untilIdle } from "./servers.ts";
+
+export interface Result {
+  readonly requestsPerSecond: number;
+  readonly p50Ms: number;
+  readonly p99Ms: number;
+  readonly maxMs: number;
+  /** Server CPU time per request, summed over all threads. */
+  readonly cpuMicros: number;
+}
+
+export interface Load {
+  readonly binary: string;
+  readonly args: readonly string[];
+  /** Ignored if the load generator reports the count, as bench/load does. Then it can be 0. */
+  readonly requests: number;
+}
+
+const LOAD_TIMEOUT_MS = 300_000;
+
+export async function runLoad(server: Pick<Server, "cpuSeconds">, load: Load): Promise<Result> {
+  const cpuBefore = server.cpuSeconds();
+  const output = await capture(load.binary, load.args);
+  const cpuSeconds = server.cpuSeconds() - cpuBefore;
+  const parsed = parseOutput(load, output);
+  const requests = parsed.requests ?? load.requests;
+  return { ...parsed, cpuMicros: (cpuSeconds / requests) * 1e6 };
+}
+
+/** A server, and a load against it that can have any number of requests. */
+interface LoadTarget {
+  readonly server: Pick<Server, "cpuSeconds">;
+  readonly load: (requests: number) => Load;
+  /** The number of requests must be a multiple of this. Defaults to 1,000. */
+  readonly step?: number | undefined;
+}
+
+/** Repeats a load for at least `seconds`. Returns the last repetition's requests per second. */
+export async function warmUp(target: LoadTarget, seconds: number): Promise<number> {
+  const endMs = performance.now() + 1000 * seconds;
+  let rate = 0;
+  for (let startMs = performance.now(); startMs < endMs; startMs = performance.now()) {
+    const load = sizedLoad(target, rate * Math.min(1, seconds));
+    await runLoad(target.server, load);
+    rate = load.requests / ((performance.now() - startMs) / 1000);
+  }
+  return rate;
+}
+
+function sizedLoad({ load, step = 1000 }: LoadTarget, requests: number): Load {
+  return load(step * Math.max(1, Math.round(requests / step)));
+}
+
+/**
+ * Warms up both servers, and then runs the load for about `bench.seconds` per server and round. The
+ * rounds alternate between the servers, so that drift in host speed affects both. Returns a
+ * function that gives the medians of a field.
+ */
+export async function alternateLoads(
+  bench: Bench,
+  targetOf: (kind: ServerKind) => LoadTarget,
+  warmUpSeconds: number,
+): Promise<(field: keyof Result) => (kind: ServerKind) => number> {
+  const results: Record<ServerKind, Result[]> = { stock: [], quorate: [] };
+  const rates = { stock: 0, quorate: 0 };
+  for (const kind of KINDS) rates[kind] = await warmUp(targetOf(kind), warmUpSeconds);
+  for (let round = 0; round < bench.rounds; round++) {
+    for (const kind of KINDS) {
+      const target = targetOf(kind);
+      const load = sizedLoad(target, rates[kind] * bench.seconds);
+      results[kind].push(await runLoad(target.server, load));
+      await untilIdle(target.server);
+    }
+  }
+  return (field) => (kind) => median(results[kind].map((result) => result[field]));
+}
+
+type Parsed = Omit<Result, "cpuMicros"> & { readonly requests?: number };
+
+function parseOutput({ binary }: Load, output: string): Parsed {
+  if (binary === "h2load") return parseH2load(output);
+  return output.trimStart().startsWith("{") ? parseLoadJson(output) : parseBenchmark(output);
+}
+
+/** Only the throughput is parsed, because h2load does not report percentiles in every version. */
+function parseH2load(output: string): Parsed {
+  const rate = /finished in \S+ ([\d.]+) req\/s/.exec(output);
+  if (rate === null || !output.includes(" 0 failed,")) throw new Error(`h2load failed:\n${output}`);
+  const unknown = Number.NaN;
+  return { requestsPerSecond: Number(rate[1]), p50Ms: unknown, p99Ms: unknown, maxMs: unknown };
+}
+
+function parseLoadJson(output: string): Parsed {
+  const line = JSON.parse(output) as Record<string, number>;
+  if (line["failed"] !== 0) throw new Error(`${line["failed"]} requests failed`);
+  const milliseconds = (name: string): number => line[name]! * 1000;
+  return {
+    requests: line["requests"]!,
+    requestsPerSecond: line["rate"]!,
+    p50Ms: milliseconds("p50"),
+    p99Ms: milliseconds("p99"),
+    maxMs: milliseconds("max"),
+  };
+}
+
+/** Parses the output of etcd's `benchmark --precise`. The result is in the last summary. */
+function parseBenchmark(text: string): Parsed {
+  // Omitting the first letter matches both "Summary:" and "summary:".
+  const output = text.slice(text.lastIndexOf("ummary:"));
+  const number = (pattern: RegExp): number => {
+    const found = pattern.exec(output);
+    if (found === null) throw new Error(`no ${pattern} in the output of benchmark:\n${output}`);
+    return Number(found[1]);
+  };
+  if (/Error distribution/.test(output)) throw new Error(`requests failed:\n${output}`);
+  return {
+    requestsPerSecond: number(/Requests\/sec:\s+([\d.e+-]+)/),
+    p50Ms: number(/50% in ([\d.e+-]+) secs/) * 1000,
+    p99Ms: number(/99% in ([\d.e+-]+) secs/) * 1000,
+    maxMs: number(/Slowest:\s+([\d.e+-]+) secs/) * 1000,
+  };
+}
+
+export function capture(
+  binary: string,
+  args: readonly string[],
+  timeoutMs: number = LOAD_TIMEOUT_MS,
+): Promise<string> {
+  return new Promise((resolve, reject) => {
+    const child = spawn(binary, args, { stdio: ["ignore", "pipe", "pipe"] });
+    let output = "";
+    let errors = "";
+    child.stdout.on("data", (chunk: Buffer) => {
+      output += chunk.toString();
+    });
+    child.stderr.on("data", (chunk: Buffer) => {
+      errors += chunk.toString();
+    });
+    const timer = setTimeout(() => child.kill("SIGKILL"), timeoutMs);
+    child.once("error", reject);
+    child.once("close", (status) => {
+      clearTimeout(timer);
+      if (status === 0) resolve(output);
+      else reject(new Error(`${binary} ${args.join(" ")} exited with ${status}\n${errors}`));
+    });
+  });
+}
+
+export function median(values: readonly number[]): number {
+  const sorted = [...values].sort((a, b) => a - b);
+  const middle = sorted.length >> 1;
+  return sorted.length % 2 === 1 ? sorted[middle]! : (sorted[middle - 1]! + sorted[middle]!) / 2;
+}
