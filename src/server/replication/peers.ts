@@ -359,8 +359,8 @@ function isAcknowledgment({ type, reject }: Message): boolean {
 // them, the follower would never see their results. An etcd member would then take 7 s longer to
 // start.
 //
-// Followers never resend a forwarded proposal, so holding one cannot duplicate it. Beyond the limits
-// below, the oldest proposals go to Raft immediately, which accepts or drops them as in etcd.
+// Followers never resend a forwarded proposal, so holding one cannot duplicate it. Beyond the
+// limits below, the oldest proposals go to Raft, which accepts or drops them as in etcd.
 
 /**
  * Maximum number of held messages. An election normally ends before this limit is reached, because
