@@ -24,6 +24,8 @@ const TTL_SECONDS = 10;
 
 function clusterWithLeases(size: number): SmallCluster {
   const cluster = SmallCluster.started(1, size);
+  // A member that has just started confirms its leadership for every renewal.
+  cluster.world.runFor(1000);
   for (const id of [1n, 2n]) cluster.grant(cluster.leader!, id, TTL_SECONDS);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   return cluster;
@@ -86,20 +88,26 @@ for (const role of ["leader", "follower"] as const) {
   });
 }
 
-test("a lease does not expire while its renewal waits for the followers' disks", () => {
+test("a renewal at the leader does not wait for the followers' disks", () => {
   const cluster = clusterWithLeases(3);
   const leader = cluster.leader!;
-  cluster.world.runFor(
-    1000 * leader.leaseClock.remainingSeconds(leader.state.leases.find(1n)!) - 500,
-  );
   for (const disk of followerDisks(cluster)) disk.hang();
   cluster.put(leader, "key", "value");
-  cluster.world.runFor(300);
-  const ttls = renew(cluster, leader, 1n);
-  cluster.world.runFor(400);
-  for (const disk of followerDisks(cluster)) disk.resume();
-  cluster.world.runFor(500);
-  assert.deepEqual(ttls, [TTL_SECONDS]);
+  cluster.world.runFor(600);
+  assert.deepEqual(renew(cluster, leader, 1n), [TTL_SECONDS]);
+});
+
+test("a leader renews nothing once it has not heard from a quorum for an election timeout", () => {
+  const cluster = clusterWithLeases(3);
+  const leader = cluster.leader!;
+  const machineId = BigInt(cluster.numberOf(leader));
+  cluster.world.network.isolate(machineId);
+  // A leader does not step down while its disk hangs.
+  cluster.world.machine(machineId).disk.hang();
+  cluster.put(leader, "key", "value");
+  cluster.world.runFor(1300);
+  assert.ok(leader.leaseClock.isPrimary);
+  assert.deepEqual(renew(cluster, leader, 1n), []);
 });
 
 test("the leader does not keep revoked leases in memory", async () => {

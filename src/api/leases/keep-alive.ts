@@ -1,11 +1,11 @@
 // Lease.LeaseKeepAlive: each request renews a lease. The response carries the lease's full TTL, or
 // 0 if the lease does not exist.
 //
-// A renewal needs a round trip: the leader confirms its leadership with a quorum, and a follower
-// forwards the renewal to the leader. Clients renew all their leases on one stream, so handling one
-// request at a time would cap a client at 50 renewals per second with an RTT of 20 ms. Renewals are
-// therefore pipelined. Concurrent renewals share a ReadIndex round (server/replication/reads.ts) or
-// a forwarded batch (server/leases/forwarding.ts).
+// A renewal can need a round trip: a follower forwards it to the leader, and a leader that has not
+// heard from a quorum recently confirms its leadership. Clients renew all their leases on one
+// stream, so handling one request at a time would cap a client at 50 renewals per second with an
+// RTT of 20 ms. Renewals are therefore pipelined. Concurrent renewals share a ReadIndex round
+// (server/replication/reads.ts) or a forwarded batch (server/leases/forwarding.ts).
 //
 //   onMessage ─► queued ─► window: in flight, completing in any order ─► responses in request order
 //
@@ -116,7 +116,7 @@ export class KeepAliveCall implements StreamHandler {
 
   /**
    * Sends responses and starts queued renewals until neither is possible. It loops instead of
-   * recursing, because a single-member cluster completes renewals synchronously.
+   * recursing, because the leader completes most renewals synchronously.
    */
   #pump(): void {
     if (this.#isPumping) return;
@@ -235,7 +235,6 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
   /** The TTL in seconds or an error; undefined while the renewal is in flight. */
   result: number | RpcError | undefined;
   isStarted = false;
-  skipsApply = false;
   completedAtMs = 0;
   /** The revision for the response header: the store's revision before the renewal. */
   revision = 0;
@@ -266,38 +265,44 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
 
   start(): void {
     const { member } = this.#stream;
-    if (member.leaseClock.isPrimary) this.#requestReadIndex(/* skipsApply */ true);
-    else this.#forward(/* isRejectionFinal */ !member.reads.mayBeStale);
+    const { leaseClock } = member;
+    if (!leaseClock.isPrimary) {
+      this.#forward(/* isRejectionFinal */ !member.reads.mayBeStale);
+      return;
+    }
+    // Unapplied entries may grant or revoke the lease, or grant a missing permission.
+    const isCurrent = leaseClock.hasRecentQuorum() && !leaseClock.mustAwaitApply(this.id);
+    if (isCurrent && this.#authorize() === null) leaseClock.renew(this.id, this);
+    else this.#requestReadIndex();
   }
 
-  #requestReadIndex(skipsApply: boolean): void {
+  #requestReadIndex(): void {
     const { member } = this.#stream;
-    this.skipsApply = skipsApply;
     this.#confirmationRequestedAtMs = member.clock.monotonicMs();
     // `readyOrWait` returns true if no round trip is needed. Otherwise it calls `ready` or `fail`.
     if (member.reads.readyOrWait(this)) this.ready();
-    else if (this.#authorize() === null) member.leaseClock.postponeExpiry(this.id);
   }
 
   /**
    * Called when the ReadIndex round has completed. If the round took an election timeout or longer,
-   * this member may have been paused and a new leader may have revoked the lease, so the member
-   * confirms its leadership again.
+   * this member may have been paused and a new leader may have revoked the lease. Unless a quorum
+   * has responded since, the member confirms its leadership again.
    */
   ready(): void {
     const { member } = this.#stream;
-    if (!member.leaseClock.isPrimary) {
-      this.#forward(/* isRejectionFinal */ !this.skipsApply);
-    } else if (hasElectionTimeoutElapsed(member, this.#confirmationRequestedAtMs)) {
+    const { leaseClock } = member;
+    if (!leaseClock.isPrimary) {
+      this.#forward(/* isRejectionFinal */ true);
+    } else if (
+      hasElectionTimeoutElapsed(member, this.#confirmationRequestedAtMs) &&
+      !leaseClock.hasRecentQuorum()
+    ) {
       // Infinity disables the check above, so leadership is confirmed only once more.
       this.#confirmationRequestedAtMs = Number.POSITIVE_INFINITY;
       member.reads.wait(this);
     } else {
       const rejection = this.#authorize();
-      // Unapplied entries may grant the missing permission, or grant or revoke the lease.
-      if (this.skipsApply && (rejection !== null || member.leaseClock.mustAwaitApply(this.id))) {
-        this.#requestReadIndex(/* skipsApply */ false);
-      } else if (rejection === null) member.leaseClock.renew(this.id, this);
+      if (rejection === null) leaseClock.renew(this.id, this);
       else this.fail(rejection);
     }
   }
@@ -312,7 +317,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
     const rejection = this.#authorize();
     if (rejection === null) member.leaseForwarding.renew(this.id, call.remoteAddress, this);
     else if (isRejectionFinal || isClosed) this.fail(rejection);
-    else this.#requestReadIndex(/* skipsApply */ false);
+    else this.#requestReadIndex();
   }
 
   /**

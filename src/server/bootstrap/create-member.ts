@@ -295,6 +295,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     ...env,
     leases: state.leases,
     pendingRevokes: new PendingRevokes(raft, state),
+    hasActiveLeader: () => raft.hasActiveLeader,
+    tickMs: options.tickMs,
     electionMs: options.electionMs,
     retryMs: requestTimeoutMs(options),
     // With this feature gate, lease checkpoints use the format that etcd members also apply.

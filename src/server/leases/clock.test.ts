@@ -34,6 +34,8 @@ function newLeaseClock(
     log: silentLogger,
     leases: state.leases,
     pendingRevokes: new Set(),
+    hasActiveLeader: isLeader,
+    tickMs: 100,
     electionMs: 1000,
     retryMs: RETRY_MS,
     term: () => 2,
@@ -91,6 +93,23 @@ test("a revoke that was rejected is proposed again", () => {
 test("a revoke that may still be applied is not proposed a second time by the same leader", () => {
   assert.equal(revokesAfter(Errors.Timeout), 1);
   assert.equal(revokesAfter(Errors.TimeoutDueToConnectionLost), 1);
+});
+
+test("responses from before a pause do not count as recent", () => {
+  const clock = new ManualClock();
+  const leases = newLeaseClock(clock, new AppliedState().state, []);
+  const tick = (count: number): boolean => {
+    for (let done = 0; done < count; done++) {
+      clock.advance(100);
+      leases.tick();
+    }
+    return leases.hasRecentQuorum();
+  };
+  assert.equal(tick(20), true);
+  clock.advance(5000);
+  assert.equal(leases.hasRecentQuorum(), false, "a renewal is read before the first tick");
+  assert.equal(tick(10), false);
+  assert.equal(tick(1), true);
 });
 
 test("a member that Raft has deposed neither revokes nor renews a lease", () => {

@@ -68,6 +68,9 @@ const MAX_OUTSTANDING_REVOKED_KEYS = 4096;
 const REVOKE_BATCH_INTERVAL_MS = 20;
 const MAX_REVOKES_PER_BATCH: number = (REVOKES_PER_SECOND * REVOKE_BATCH_INTERVAL_MS) / 1000;
 
+/** A longer gap between two ticks means that the process was paused (etcd: isActive). */
+const PAUSE_TICKS = 3;
+
 class LeaseMetrics {
   readonly granted: Counter = new Counter();
   readonly revoked: Counter = new Counter();
@@ -81,7 +84,10 @@ interface LeaseClockDeps extends CheckpointDeps {
   readonly log: Logger;
   readonly leases: Leases;
   readonly pendingRevokes: Pick<PendingRevokes, "has">;
+  readonly tickMs: number;
   readonly electionMs: number;
+  /** See `Raft.hasActiveLeader`. */
+  readonly hasActiveLeader: () => boolean;
   /** Delay before a rejected revoke is retried. */
   readonly retryMs: number;
   /**
@@ -116,6 +122,9 @@ export class LeaseClock implements LeaseListener {
   #wakeup: Timer | undefined;
   #wakeupAtMs = Number.POSITIVE_INFINITY;
   #lastBatchMs = Number.NEGATIVE_INFINITY;
+  #lastTickMs = Number.NEGATIVE_INFINITY;
+  /** The last time at which the process was known to be paused. */
+  #pausedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(deps: LeaseClockDeps) {
     this.#deps = deps;
@@ -132,6 +141,29 @@ export class LeaseClock implements LeaseListener {
    */
   get isPrimary(): boolean {
     return this.#isPromoted && this.#deps.isLeader();
+  }
+
+  /**
+   * Reports whether a quorum has responded within the last election timeout. A renewal then needs
+   * no ReadIndex round, because any later leader adds an election timeout to every lease. Responses
+   * that are read after a pause may be old, so they do not count.
+   */
+  hasRecentQuorum(): boolean {
+    const { electionMs, hasActiveLeader } = this.#deps;
+    const nowMs = this.#clock.monotonicMs();
+    this.#detectPause(nowMs);
+    return nowMs - this.#pausedAtMs >= electionMs && hasActiveLeader();
+  }
+
+  /** Called once per heartbeat interval. */
+  tick(): void {
+    const nowMs = this.#clock.monotonicMs();
+    this.#detectPause(nowMs);
+    this.#lastTickMs = nowMs;
+  }
+
+  #detectPause(nowMs: number): void {
+    if (nowMs - this.#lastTickMs > PAUSE_TICKS * this.#deps.tickMs) this.#pausedAtMs = nowMs;
   }
 
   /** Called when this member is the leader and has applied all entries of earlier terms. */
@@ -191,17 +223,7 @@ export class LeaseClock implements LeaseListener {
     return !this.isPrimary || !this.#leases.exists(id) || this.#deps.pendingRevokes.has(id);
   }
 
-  /**
-   * Keeps a lease from expiring while its renewal waits for a leadership confirmation. That is safe
-   * even on a deposed leader, because no client learns of the new deadline.
-   */
-  postponeExpiry(id: bigint): void {
-    const timer = this.#timers.find(id);
-    const nowMs = this.#clock.monotonicMs();
-    if (timer !== undefined && timer.expiryMs > nowMs) timer.restart(nowMs);
-  }
-
-  /** Resets the lease to its full TTL. The caller must have confirmed leadership with a quorum. */
+  /** Resets the lease to its full TTL. The caller must know that a quorum follows this leader. */
   renew(id: bigint, renewal: Renewal): void {
     if (!this.isPrimary) {
       renewal.notPrimary();

@@ -54,6 +54,8 @@ class Peer {
       leases: state.leases,
       pendingRevokes: new Set(),
       readyOrWait,
+      hasActiveLeader: () => true,
+      tickMs: 100,
       electionMs: 1000,
       retryMs: 500,
       sharesCheckpoints: false,

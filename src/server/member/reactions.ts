@@ -103,6 +103,7 @@ export class Reactions implements ApplyListener {
     proposals.expire();
     peers.tick();
     reads.tick();
+    this.#deps.leaseClock.tick();
     membership.tick();
     this.#deps.catchUp.tick();
     this.#deps.diskLatency.tick();

@@ -25,11 +25,6 @@ import { toInternalError } from "./internal-error.ts";
 import { ResponseQueue } from "./response-queue.ts";
 
 export interface ReadWaiter {
-  /**
-   * If true, `ready` is called as soon as the leader has confirmed its leadership, even during a
-   * WAL write or while entries are unapplied or partially applied.
-   */
-  readonly skipsApply?: boolean;
   ready(): void;
   fail(error: RpcError): void;
 }
@@ -54,8 +49,6 @@ export function awaitReadBarrier(readyOrWait: ReadBarrier["readyOrWait"]): Task 
     if (readyOrWait({ ready: resume, fail: (error) => resume(new RpcFailure(error)) })) resume();
   });
 }
-
-const skipsApply = (waiter: ReadWaiter): boolean => waiter.skipsApply === true;
 
 interface Round {
   readonly startedAtMs: number;
@@ -87,7 +80,6 @@ export class Reads implements ReadBarrier {
   #nextRequestId: bigint;
   #nextRoundWaiters: ReadWaiter[] = [];
   #round: Round | undefined;
-  #isStartScheduled = false;
   /**
    * Confirmed reads whose Raft index has not been applied yet, in ascending order of that index.
    * `postpone` adds a group with Raft index 0, for reads that wait only for a partially applied
@@ -161,18 +153,8 @@ export class Reads implements ReadBarrier {
       return;
     }
     this.#nextRoundWaiters.push(waiter);
-    if (this.#round !== undefined) return;
-    this.#wake();
-    if (!waiter.skipsApply || this.#isStartScheduled) return;
-    // The next Ready cycle would start the round, but only after the WAL write in progress.
-    this.#isStartScheduled = true;
-    this.#clock.setImmediate(this.#startScheduledRound);
+    if (this.#round === undefined) this.#wake();
   }
-
-  readonly #startScheduledRound = (): void => {
-    this.#isStartScheduled = false;
-    this.maybeStartRound();
-  };
 
   /**
    * Called before each Ready cycle. Starts one round for all reads that arrived since the last
@@ -228,11 +210,7 @@ export class Reads implements ReadBarrier {
     // The index comes from a peer, so it may be lower than an earlier one. Waiting longer is safe.
     const last = this.#unapplied.at(-1);
     const sinceMs = this.#clock.monotonicMs();
-    const readers = waiters.some(skipsApply) ? waiters.filter((one) => !one.skipsApply) : waiters;
-    if (readers.length > 0) {
-      this.#unapplied.push({ index: Math.max(index, last?.index ?? 0), sinceMs, waiters: readers });
-    }
-    if (readers !== waiters) this.#responses.add(waiters.filter(skipsApply), this.#serveRead);
+    this.#unapplied.push({ index: Math.max(index, last?.index ?? 0), sinceMs, waiters });
   }
 
   /** Serves the reads whose index has been applied. */
@@ -246,7 +224,7 @@ export class Reads implements ReadBarrier {
   }
 
   readonly #serveRead = (waiter: ReadWaiter): void => {
-    if (this.#state.readableIndex < 0 && !waiter.skipsApply) {
+    if (this.#state.readableIndex < 0) {
       this.postpone(waiter);
       return;
     }
