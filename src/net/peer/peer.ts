@@ -14,8 +14,8 @@ import type { SnapshotSource } from "../../io/io.ts";
 import { TaskScope } from "../../io/task.ts";
 import { type Message, MessageType } from "../../wire/generated/messages/raft.ts";
 import { hexId } from "./compatibility.ts";
+import { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
-import { PeerStatus } from "./peer-status.ts";
 import { Pipeline } from "./pipeline.ts";
 import { Prober } from "./prober.ts";
 import { messageTypeName } from "./raft-message.ts";
@@ -26,7 +26,7 @@ import { StreamWriter } from "./stream-writer.ts";
 import { UrlPicker } from "./url-picker.ts";
 
 export class Peer {
-  readonly status: PeerStatus;
+  readonly status: PeerActivity;
   readonly #context: PeerContext;
   readonly #peerId: bigint;
   readonly #peerIdHex: string;
@@ -44,7 +44,7 @@ export class Peer {
     this.#context = context;
     this.#peerId = peerId;
     this.#peerIdHex = id;
-    this.status = new PeerStatus(context, id);
+    this.status = new PeerActivity(context, id);
     this.#picker = new UrlPicker(urls);
     const common = { context, peerId, picker: this.#picker, status: this.status };
     this.#pipeline = new Pipeline({ ...common, tasks: this.#tasks });
@@ -156,13 +156,13 @@ export class Peer {
  */
 export class Remote {
   readonly #context: PeerContext;
-  readonly #status: PeerStatus;
+  readonly #status: PeerActivity;
   readonly #tasks = new TaskScope();
   readonly #pipeline: Pipeline;
 
   constructor(context: PeerContext, peerId: bigint, urls: readonly string[]) {
     this.#context = context;
-    this.#status = new PeerStatus(context, hexId(peerId));
+    this.#status = new PeerActivity(context, hexId(peerId));
     const picker = new UrlPicker(urls);
     this.#pipeline = new Pipeline({
       context,
@@ -186,7 +186,7 @@ export class Remote {
 
 function reportDropped(
   context: PeerContext,
-  status: PeerStatus,
+  status: PeerActivity,
   message: Message,
   channel: string,
 ): void {

@@ -8,8 +8,8 @@ import type { Message } from "../../wire/generated/messages/raft.ts";
 import { httpStatusText } from "../http1/connection.ts";
 import { CLUSTER_ID_MISMATCH, hexId, INCOMPATIBLE_VERSION } from "./compatibility.ts";
 import { REMOVED_TEXT } from "./http-bodies.ts";
+import type { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
-import type { PeerStatus } from "./peer-status.ts";
 import { encodeRaftMessage } from "./raft-message.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
@@ -26,7 +26,7 @@ interface PipelineDeps {
   readonly tasks: TaskScope;
   readonly peerId: bigint;
   readonly picker: UrlPicker;
-  readonly status: PeerStatus;
+  readonly status: PeerActivity;
 }
 
 export class Pipeline {

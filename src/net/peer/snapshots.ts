@@ -15,8 +15,8 @@ import { hexId } from "./compatibility.ts";
 import { peerAddress } from "./dial.ts";
 import { messageRejection, sendResponse } from "./http-bodies.ts";
 import { networkErrorText, readResponse } from "./http-client.ts";
+import type { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
-import type { PeerStatus } from "./peer-status.ts";
 import { checkPostResponse } from "./pipeline.ts";
 import { messageTypeName, sizeRaftMessage, writeRaftMessage } from "./raft-message.ts";
 import { MessageDecoder, writeLength } from "./stream-codecs.ts";
@@ -47,7 +47,7 @@ interface SnapshotUploadDeps {
   readonly context: PeerContext;
   readonly peerId: bigint;
   readonly picker: UrlPicker;
-  readonly status: PeerStatus;
+  readonly status: PeerActivity;
   readonly onDone: (isOk: boolean) => void;
 }
 

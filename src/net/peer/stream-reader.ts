@@ -27,8 +27,8 @@ import {
 } from "./compatibility.ts";
 import { dial, peerAddress } from "./dial.ts";
 import { networkErrorText } from "./http-client.ts";
+import type { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
-import type { PeerStatus } from "./peer-status.ts";
 import { isLinkHeartbeat } from "./raft-message.ts";
 import {
   FrameError,
@@ -47,7 +47,7 @@ interface StreamReaderDeps {
   readonly kind: StreamKind;
   readonly peerId: bigint;
   readonly picker: UrlPicker;
-  readonly status: PeerStatus;
+  readonly status: PeerActivity;
 }
 
 export class StreamReader {

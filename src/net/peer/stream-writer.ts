@@ -9,8 +9,8 @@ import type { Message } from "../../wire/generated/messages/raft.ts";
 import { acquireOutputBuffer, releaseOutputBuffer } from "../output-buffers.ts";
 import { hexId } from "./compatibility.ts";
 import { networkErrorText } from "./http-client.ts";
+import type { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
-import type { PeerStatus } from "./peer-status.ts";
 import { linkHeartbeat } from "./raft-message.ts";
 import {
   type FrameOutput,
@@ -34,7 +34,7 @@ interface StreamWriterDeps {
   readonly context: PeerContext;
   readonly kind: StreamKind;
   readonly peerId: bigint;
-  readonly status: PeerStatus;
+  readonly status: PeerActivity;
 }
 
 export class StreamWriter {

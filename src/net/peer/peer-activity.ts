@@ -5,7 +5,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { PeerMetrics } from "./peer-metrics.ts";
 
-interface PeerStatusDeps {
+interface PeerActivityDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly metrics: PeerMetrics;
@@ -13,13 +13,13 @@ interface PeerStatusDeps {
   readonly localId: string;
 }
 
-export class PeerStatus {
-  readonly #deps: PeerStatusDeps;
+export class PeerActivity {
+  readonly #deps: PeerActivityDeps;
   readonly #peerId: string;
   #activeSinceMs: number | undefined;
   #lastFailureMs = Number.NEGATIVE_INFINITY;
 
-  constructor(deps: PeerStatusDeps, id: string) {
+  constructor(deps: PeerActivityDeps, id: string) {
     this.#deps = deps;
     this.#peerId = id;
   }
