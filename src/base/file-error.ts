@@ -15,6 +15,7 @@ const REASONS: Readonly<Record<string, string>> = {
   EDQUOT: "disk quota exceeded",
   EFBIG: "file too large",
   EIO: "input/output error",
+  EINVAL: "invalid argument",
   EBADF: "bad file descriptor",
   EPIPE: "broken pipe",
   EMFILE: "too many open files",

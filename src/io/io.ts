@@ -1,5 +1,6 @@
 import type { Message } from "../wire/generated/messages/raft.ts";
 import type { JobQueues } from "./job-queue.ts";
+import type { PeerError } from "./peer-error.ts";
 
 // The four interfaces to the outside world: `Clock`, `Random`, `Disk` and `Network`. All
 // nondeterminism (time, randomness, files, peers) goes through them, so a whole cluster can be
@@ -186,8 +187,12 @@ export interface Network {
   send(messages: readonly Message[]): void;
   /** Sends a MsgSnap followed by the database. Closes `database` and calls `done` exactly once. */
   sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void;
-  /** Sends a request to a peer URL. `done` is called exactly once, with an Error on timeout. */
-  request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void;
+  /** Sends a request to a peer URL. `done` is called exactly once, even after a timeout. */
+  request(
+    url: string,
+    request: PeerRequest,
+    done: (response: PeerResponse | PeerError) => void,
+  ): void;
   /** Returns the monotonic time at which the peer became reachable, or undefined if it is not. */
   activeSinceMs(id: bigint): number | undefined;
   /** Closes all connections. No more messages are received. */

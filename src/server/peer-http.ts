@@ -2,6 +2,7 @@
 
 import { printable } from "../base/printable.ts";
 import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
+import { PeerError } from "../io/peer-error.ts";
 import { attempt, type Task, waitFor } from "../io/task.ts";
 import {
   decodeMemberValue,
@@ -26,7 +27,7 @@ interface PeerQuery<Result> {
  * @throws the last error
  */
 export function* queryPeer<Result>(query: PeerQuery<Result>): Task<Result> {
-  let lastError = new Error("the member has no address");
+  let lastError: Error = new PeerError("local", "the member has no address");
   for (const url of query.urls) {
     const result = yield* attempt(queryUrl(query, url));
     if (!(result instanceof Error)) return result;
@@ -48,7 +49,6 @@ function* queryUrl<Result>(
 
 const CLUSTER_ID_HEADER = "x-etcd-cluster-id";
 const MEMBER_ID_HEADER = "x-server-from";
-export const CLUSTER_ID_MISMATCH = "cluster ID mismatch";
 
 export interface Responder {
   readonly clusterId: bigint;
@@ -77,11 +77,11 @@ export function checkResponder(
   expected: Responder,
   maxBytes: number,
 ): void {
-  if (status !== 200) throw new Error(`unexpected status ${status}`);
+  if (status !== 200) throw new PeerError("invalid-response", `unexpected status ${status}`);
   if (headers[CLUSTER_ID_HEADER] !== idText(expected.clusterId))
-    throw new Error(CLUSTER_ID_MISMATCH);
+    throw new PeerError("wrong-cluster", "cluster ID mismatch");
   if (headers[MEMBER_ID_HEADER] !== idText(expected.memberId))
-    throw new Error("member ID mismatch");
+    throw new PeerError("wrong-member", "member ID mismatch");
   if (body.length > maxBytes) throw new Error(`the response is larger than ${maxBytes} bytes`);
 }
 
@@ -157,7 +157,7 @@ export const NO_NETWORK: Network = {
     done(/* isOk */ false);
   },
   request(url, _, done) {
-    done(new Error(`this member runs without a network and cannot reach ${url}`));
+    done(new PeerError("local", `this member runs without a network and cannot reach ${url}`));
   },
   activeSinceMs: () => undefined,
   close() {},

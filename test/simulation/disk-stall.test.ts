@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Api } from "../../src/api/api.ts";
 import { silentLogger } from "../../src/base/log.ts";
+import { PeerError } from "../../src/io/peer-error.ts";
 import { RETRY_ELSEWHERE_ERROR } from "../../src/server/admission/admission.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
@@ -292,7 +293,8 @@ test("a stalled leader gives way if a quarantined member completes the quorum", 
   cluster.start(node);
   // The member cannot fetch a snapshot, so it stays quarantined.
   const network = cluster.world.network.networkOf(BigInt(node))!;
-  network.request = (_url, _request, done) => network.later(() => done(new Error("refused")));
+  network.request = (_url, _request, done) =>
+    network.later(() => done(new PeerError("refused", "refused")));
   cluster.world.runFor(3000);
   assert.ok(cluster.member(node).status.isQuarantined);
 

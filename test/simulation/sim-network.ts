@@ -16,7 +16,9 @@ import type {
   RequestNetwork,
   SnapshotSource,
 } from "../../src/io/io.ts";
+import { PeerError } from "../../src/io/peer-error.ts";
 import { peerAddress } from "../../src/net/peer/dial.ts";
+import { peerErrorOf } from "../../src/net/peer/network-error.ts";
 import {
   decodeMessage,
   encodeMessage,
@@ -62,6 +64,15 @@ const REQUEST_TIMEOUT_MS = 5000;
 const TCP_MIN_RTO_MS = 200;
 const MAX_RETRANSMISSIONS = 5;
 
+/** How `connect` fails on Linux, by the route or firewall rule that blocks it. */
+export const BLOCKED_ROUTE_CODES = {
+  "blackhole route": "EINVAL",
+  "prohibit route": "EACCES",
+  "unreachable route": "EHOSTUNREACH",
+  "missing route": "ENETUNREACH",
+  "local firewall": "EPERM",
+} as const;
+
 /** What is wrong with one direction between two machines. */
 interface Degradation {
   /** Added to the one-way latency. */
@@ -82,6 +93,8 @@ export class SimNetworkFabric {
   /** The host and port that the real transport derives from each URL. */
   readonly #addresses = new Map<string, string>();
   readonly #cuts = new Set<string>();
+  /** The system error codes of the cuts that the sender's kernel reports, by direction. */
+  readonly #blockedRoutes = new Map<string, string>();
   /** By direction. */
   readonly #degradations = new Map<string, Degradation & { readonly untilMs: number }>();
   /** Hooks for tracing and invariant checks. */
@@ -139,6 +152,18 @@ export class SimNetworkFabric {
     this.#refresh();
   }
 
+  /** Like `cut`, but requests fail immediately with a system error instead of timing out. */
+  blockRoute(from: bigint, to: bigint, code: string): void {
+    this.#blockedRoutes.set(`${from}>${to}`, code);
+    this.cut(from, to);
+  }
+
+  /** Returns the error of a blocked route as Node reports it, or undefined if there is none. */
+  routeError(from: bigint, to: bigint): Error | undefined {
+    const code = this.#blockedRoutes.get(`${from}>${to}`);
+    return code === undefined ? undefined : Object.assign(new Error(`connect ${code}`), { code });
+  }
+
   isolate(id: bigint): void {
     this.partition(
       [id],
@@ -159,6 +184,7 @@ export class SimNetworkFabric {
 
   heal(): void {
     this.#cuts.clear();
+    this.#blockedRoutes.clear();
     this.#degradations.clear();
     this.#refresh();
   }
@@ -283,34 +309,46 @@ export class SimNetwork implements Network, RequestNetwork {
     transfer.start();
   }
 
-  request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
+  request(
+    url: string,
+    request: PeerRequest,
+    done: (response: PeerResponse | PeerError) => void,
+  ): void {
     const { fabric, machine } = this;
     let isDone = false;
-    const once = (response: PeerResponse | Error): void => {
+    const once = (response: PeerResponse | PeerError): void => {
       if (isDone) return;
       isDone = true;
       done(response);
     };
     const timeoutMs = request.timeoutMs ?? REQUEST_TIMEOUT_MS;
-    const timer = this.clock.after(timeoutMs, () => once(new Error("context deadline exceeded")));
-    const finish = (response: PeerResponse | Error): void => {
+    const timer = this.clock.after(timeoutMs, () =>
+      once(new PeerError("timeout", "context deadline exceeded")),
+    );
+    const finish = (response: PeerResponse | PeerError): void => {
       timer.cancel();
       once(response);
     };
     const target = fabric.machineAt(url);
     if (target === undefined) {
-      this.later(() => finish(new Error(`dial tcp: lookup ${url}: no such host`)));
+      this.later(() => finish(new PeerError("network", `dial tcp: lookup ${url}: no such host`)));
+      return;
+    }
+    const routeError = fabric.routeError(machine, target);
+    if (routeError !== undefined) {
+      // The real transport's code decides what the error means.
+      this.later(() => finish(peerErrorOf(routeError, peerAddress(url))));
       return;
     }
     fabric.schedule.after(fabric.transitMs(machine, target), () => {
       if (!fabric.canReach(machine, target)) return;
       const network = fabric.networkOf(target);
-      const respond = (response: PeerResponse | Error): void =>
+      const respond = (response: PeerResponse | PeerError): void =>
         fabric.schedule.after(fabric.transitMs(target, machine), () => {
           if (fabric.canReach(target, machine)) this.clock.whenAwake(() => finish(response));
         });
       if (network === undefined || network.#handleRequest === undefined)
-        respond(new Error("connect: connection refused"));
+        respond(new PeerError("refused", "connect: connection refused"));
       else network.clock.whenAwake(() => network.#handleRequest?.(request, respond));
     });
   }

@@ -2,6 +2,7 @@
 
 import { silentLogger } from "../../src/base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../src/io/io.ts";
+import { PeerError } from "../../src/io/peer-error.ts";
 import { type Task, TaskScope, waitFor } from "../../src/io/task.ts";
 import type { ProgressStatus, RaftStatus } from "../../src/raft/ready.ts";
 import { LearnerPromotion } from "../../src/server/cluster/learner-promotion.ts";
@@ -52,7 +53,7 @@ export class MembershipFixture {
   readonly peerRequests: (PeerRequest & { readonly url: string })[] = [];
   /** Each member's match index, as the leader sees it. */
   readonly match: Map<bigint, number> = new Map();
-  responses: ((url: string) => PeerResponse | Error)[] = [];
+  responses: ((url: string) => PeerResponse | PeerError)[] = [];
   proposeResult: "ok" | "dropped" | "unavailable" = "ok";
   lead: bigint = LOCAL_ID;
   commitIndex = 0;
@@ -66,10 +67,10 @@ export class MembershipFixture {
       request: (
         url: string,
         request: PeerRequest,
-        done: (response: PeerResponse | Error) => void,
+        done: (response: PeerResponse | PeerError) => void,
       ) => {
         this.peerRequests.push({ ...request, url });
-        done(this.responses.shift()?.(url) ?? new Error("connection refused"));
+        done(this.responses.shift()?.(url) ?? new PeerError("refused", "connection refused"));
       },
     };
     const ids = { memberId: LOCAL_ID, clusterId: CLUSTER_ID };

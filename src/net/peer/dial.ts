@@ -15,7 +15,7 @@ const MAX_PORT = 65_535;
 /** As in Go, a URL with an empty port uses the scheme's default. */
 const DEFAULT_PORTS = { http: 80, https: 443 } as const;
 
-interface PeerAddress {
+export interface PeerAddress {
   readonly isSecure: boolean;
   /** Path of the socket file, or null. */
   readonly socketPath: string | null;

@@ -4,13 +4,13 @@
 
 import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
 import type { SecureContext } from "node:tls";
-import { systemErrorText } from "../../base/file-error.ts";
 import type { PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { attempt, type Task, waitFor } from "../../io/task.ts";
 import { nodeHttp, nodeHttps } from "../lazy-node.ts";
 import { tcpOptions } from "../tcp.ts";
-import { tlsErrorText } from "../tls/tls-error-text.ts";
 import { type DialOptions, peerAddress } from "./dial.ts";
+import { peerErrorOf } from "./network-error.ts";
 import type { PeerTls } from "./peer-tls.ts";
 
 /**
@@ -44,8 +44,6 @@ interface HttpCall {
   readonly bypassesPool?: boolean;
 }
 
-type ResponseCallback = (response: PeerResponse | Error) => void;
-
 export class HttpClient implements DialOptions {
   readonly tls: PeerTls | undefined;
   readonly localAddress: string | undefined;
@@ -58,7 +56,7 @@ export class HttpClient implements DialOptions {
   }
 
   /** Calls `done` once. Returns a function that cancels the call without calling `done`. */
-  call(call: HttpCall, done: ResponseCallback): () => void {
+  call(call: HttpCall, done: (response: PeerResponse | PeerError) => void): () => void {
     let request: ClientRequest | undefined;
     let isDone = false;
     const cancel = (): void => {
@@ -71,11 +69,11 @@ export class HttpClient implements DialOptions {
       // The connection of a complete response returns to the pool.
       if (!(response instanceof Error)) request = undefined;
       cancel();
-      done(response);
+      done(response instanceof Error ? peerErrorOf(response, peerAddress(call.url)) : response);
     };
-    const timer = setTimeout(() => finish(new Error("i/o timeout")), call.timeoutMs);
+    const timer = setTimeout(() => finish(new PeerError("timeout", "i/o timeout")), call.timeoutMs);
     const send = (canRetry: boolean): void => {
-      const { body, headers, url } = call;
+      const { body, headers } = call;
       // Set Content-Length explicitly, because a GET request can have a body only with this header.
       const length = body === undefined ? {} : { "Content-Length": String(body.length) };
       try {
@@ -85,12 +83,12 @@ export class HttpClient implements DialOptions {
         opened.on("error", (error: Error & { code?: string }) => {
           const isPooledConnectionReset = opened.reusedSocket && error.code === "ECONNRESET";
           if (isPooledConnectionReset && canRetry && !isDone) send(/* canRetry */ false);
-          else finish(new Error(networkErrorText(error, peerAddress(url).text)));
+          else finish(error);
         });
         opened.end(body);
       } catch (error) {
         // Never call `done` synchronously.
-        process.nextTick(finish, error);
+        process.nextTick(finish, new PeerError("local", (error as Error).message));
       }
     };
     // If a pooled connection is reset, a GET is retried once. A POST is never retried, because the
@@ -153,12 +151,16 @@ export class HttpClient implements DialOptions {
 }
 
 /** Collects the whole response. */
-export function readResponse(response: IncomingMessage, done: ResponseCallback): void {
+export function readResponse(
+  response: IncomingMessage,
+  done: (response: PeerResponse | Error) => void,
+): void {
   const chunks: Buffer[] = [];
   let bytes = 0;
   response.on("data", (chunk: Buffer) => {
     bytes += chunk.length;
-    if (bytes > MAX_RESPONSE_BYTES) response.destroy(new Error("response too large"));
+    if (bytes > MAX_RESPONSE_BYTES)
+      response.destroy(new PeerError("invalid-response", "response too large"));
     else chunks.push(chunk);
   });
   response.on("end", () => {
@@ -167,21 +169,4 @@ export function readResponse(response: IncomingMessage, done: ResponseCallback):
     done({ status: response.statusCode ?? 0, headers, body: Buffer.concat(chunks) });
   });
   response.on("error", (error) => done(error));
-}
-
-/**
- * Translates a socket error into Go's wording, because operators search the logs for that text.
- * `address` is host:port, such as "127.0.0.1:2380".
- */
-export function networkErrorText(error: Error & { code?: string }, address: string): string {
-  const code = error.code ?? "";
-  if (code === "ENOTFOUND" || code === "EAI_AGAIN") {
-    const host = address.replace(/:\d+$/, "");
-    return `dial tcp: lookup ${host}: no such host`;
-  }
-  const text = systemErrorText(error);
-  if (text === undefined) return tlsErrorText(error) ?? error.message.trim();
-  if (code === "ETIMEDOUT") return text;
-  if (code === "ECONNRESET") return `read: ${text}`;
-  return code === "EPIPE" ? `write: ${text}` : `dial tcp ${address}: connect: ${text}`;
 }

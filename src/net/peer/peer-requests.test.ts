@@ -16,6 +16,7 @@ import { freePort } from "../../../test/support/ports.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import type { PeerError } from "../../io/peer-error.ts";
 import { bindAll } from "../server/listener.ts";
 import { PeerTransport } from "./transport.ts";
 
@@ -42,7 +43,7 @@ function sendRequest(
   from: PeerTransport,
   url: string,
   request: PeerRequest,
-): Promise<PeerResponse | Error> {
+): Promise<PeerResponse | PeerError> {
   return new Promise((resolve) => from.request(url, request, resolve));
 }
 
@@ -98,6 +99,7 @@ test("if no server listens, the error has Go's text", async () => {
   });
   assert.ok(response instanceof Error);
   assert.equal(response.message, "dial tcp 127.0.0.1:1: connect: connection refused");
+  assert.equal(response.kind, "refused");
 });
 
 test("an invalid peer URL produces an error", async () => {
@@ -106,6 +108,7 @@ test("an invalid peer URL produces an error", async () => {
     path: "/version",
   });
   assert.ok(response instanceof Error);
+  assert.equal(response.kind, "local");
 });
 
 test("a request to an unresponsive peer fails exactly once", async () => {
@@ -117,7 +120,28 @@ test("a request to an unresponsive peer fails exactly once", async () => {
   const response = await sendRequest(joiningTransport(), `http://127.0.0.1:${port}`, request);
   assert.ok(response instanceof Error);
   assert.equal(response.message, "i/o timeout");
+  assert.equal(response.kind, "timeout");
 });
+
+for (const [scheme, reply, kind] of [
+  ["http", "", "network"],
+  ["http", "SSH-2.0\r\n", "invalid-response"],
+  ["http", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort", "network"],
+  ["https", "", "network"],
+  ["https", "HTTP/1.1 400 Bad Request\r\n\r\n", "tls"],
+]) {
+  test(`the reply ${JSON.stringify(reply)} over ${scheme} is an error of kind ${kind}`, async () => {
+    const server = createServer((socket) =>
+      socket.on("error", () => {}).once("data", () => socket.end(reply!)),
+    );
+    await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
+    closing.push(() => server.close());
+    const url = `${scheme}://127.0.0.1:${(server.address() as AddressInfo).port}`;
+    const response = await sendRequest(joiningTransport(), url, { method: "GET", path: "/" });
+    assert.ok(response instanceof Error);
+    assert.equal(response.kind, kind);
+  });
+}
 
 test("a server may restart between two requests", async () => {
   const from = joiningTransport();

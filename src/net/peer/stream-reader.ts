@@ -26,7 +26,7 @@ import {
   supportsStreams,
 } from "./compatibility.ts";
 import { dial, peerAddress } from "./dial.ts";
-import { networkErrorText } from "./http-client.ts";
+import { networkErrorText } from "./network-error.ts";
 import type { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
 import { isLinkHeartbeat } from "./raft-message.ts";

@@ -8,7 +8,7 @@ import type { Counter } from "../../base/metrics.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { acquireOutputBuffer, releaseOutputBuffer } from "../output-buffers.ts";
 import { hexId } from "./compatibility.ts";
-import { networkErrorText } from "./http-client.ts";
+import { networkErrorText } from "./network-error.ts";
 import type { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
 import { linkHeartbeat } from "./raft-message.ts";

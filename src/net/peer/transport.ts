@@ -21,6 +21,7 @@ import type {
   SnapshotSource,
   Timer,
 } from "../../io/io.ts";
+import type { PeerError } from "../../io/peer-error.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { clientNetworkOf, remoteAddressOf } from "../remote-address.ts";
 import type { Listener } from "../server/listener.ts";
@@ -223,7 +224,11 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     }
   }
 
-  request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
+  request(
+    url: string,
+    request: PeerRequest,
+    done: (response: PeerResponse | PeerError) => void,
+  ): void {
     const { method, path, headers = {}, body, timeoutMs = REQUEST_TIMEOUT_MS } = request;
     const { bypassesPool = false } = request;
     this.#client.call({ method, url, path, headers, body, timeoutMs, bypassesPool }, done);

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { toPromise } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { encodePeerMembers } from "../peer-http.ts";
@@ -52,9 +53,10 @@ function network({ existing = EXISTING, clusterVersion = "3.7.0", ...scenario }:
     request(
       url: string,
       request: PeerRequest,
-      done: (response: PeerResponse | Error) => void,
+      done: (response: PeerResponse | PeerError) => void,
     ): void {
-      if (scenario.down?.includes(url) === true) done(new Error("connection refused"));
+      if (scenario.down?.includes(url) === true)
+        done(new PeerError("refused", "connection refused"));
       else done(respondTo(request.path));
     },
   };

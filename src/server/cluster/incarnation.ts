@@ -55,6 +55,7 @@ import {
   replaceSmallFile,
   type SnapshotSource,
 } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, Condition, sleep, type Task, TaskScope } from "../../io/task.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
@@ -73,8 +74,7 @@ const MAX_TOKENS = 32;
 const TOKEN_BYTES = 16;
 const TOKEN_PATTERN = /^[0-9a-f]{32}$/;
 /** The error of a request to a peer that is not admitted. */
-export const PREVIOUS_INCARNATION_MESSAGE =
-  "the member belongs to a previous incarnation of the cluster";
+const PREVIOUS_INCARNATION_MESSAGE = "the member belongs to a previous incarnation of the cluster";
 
 /** The content of member/quorate-incarnation. Without that file, the guard is off. */
 interface Admissions {
@@ -215,14 +215,22 @@ export class IncarnationGuard implements Network {
   // their data is not used for consistency checks or repairs. There is one exception: a member that
   // has just been restored and has not published yet keeps these responses, because it must compare
   // its data with its peers' data before it first joins Raft.
-  request(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
+  request(
+    url: string,
+    request: PeerRequest,
+    done: (response: PeerResponse | PeerError) => void,
+  ): void {
     this.#network.request(url, request, (response) => {
       const { members, memberId, isJustRestored } = this.#deps;
       const isDiscarded =
         !(response instanceof Error) &&
         this.#unverifiedPeers().some((id) => this.#peers.get(id)!.includes(url)) &&
         (!isJustRestored || isPublished(members.find(memberId)));
-      done(isDiscarded ? new Error(PREVIOUS_INCARNATION_MESSAGE) : response);
+      done(
+        isDiscarded
+          ? new PeerError("previous-incarnation", PREVIOUS_INCARNATION_MESSAGE)
+          : response,
+      );
     });
   }
 

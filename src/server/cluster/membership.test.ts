@@ -5,6 +5,7 @@ import {
   MembershipFixture,
   recordResponse,
 } from "../../../test/support/membership-fixture.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { decodeMember } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { ConfChangeType } from "../../wire/generated/messages/raft.ts";
@@ -226,7 +227,7 @@ test("a follower forwards to the leader, and retries when the response is not us
   cluster.lead = TWO;
   const body = Buffer.from('[{"id":18446744073709551615,"peerURLs":["http://x:1"],"name":"x"}]\n');
   cluster.responses = [
-    () => new Error("connection refused"),
+    () => new PeerError("refused", "connection refused"),
     () => ({ status: 500, headers: {}, body: Buffer.from("Internal Server Error") }),
     () => ({ status: 200, headers: {}, body }),
   ];
@@ -244,7 +245,11 @@ test("a promotion whose response was lost succeeds and happens once", () => {
   cluster.lead = TWO;
   const rejectionBody = Buffer.from("membership: can only promote a learner member\n");
   const rejected = () => ({ status: 412, headers: {}, body: rejectionBody });
-  cluster.responses = [() => new Error("read: connection reset by peer"), rejected, rejected];
+  cluster.responses = [
+    () => new PeerError("network", "read: connection reset by peer"),
+    rejected,
+    rejected,
+  ];
   const response = recordResponse();
   cluster.promotion.promote(FOUR, response.done);
   cluster.clock.advance(100);

@@ -4,6 +4,7 @@ import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { TaskScope } from "../../io/task.ts";
 import {
   encodeClusterVersionSetRequest,
@@ -62,9 +63,9 @@ class Fixture {
     this.applied.apply(RequestField.DowngradeInfoSet, request);
   }
 
-  #respond(url: string): PeerResponse | Error {
+  #respond(url: string): PeerResponse | PeerError {
     const etcdserver = this.versions.get(url);
-    if (etcdserver === undefined) return new Error("connection refused");
+    if (etcdserver === undefined) return new PeerError("refused", "connection refused");
     const body = Buffer.from(JSON.stringify({ etcdserver, etcdcluster: "3.7.0" }));
     return { status: 200, headers: {}, body };
   }

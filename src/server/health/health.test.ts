@@ -8,6 +8,7 @@ import {
   MINUTE_MS,
   StatusCluster,
 } from "../../../test/simulation/status/status-cluster.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { Errors } from "../../wire/errors.ts";
 import { settingDifferences } from "../../wire/health-report.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
@@ -143,7 +144,8 @@ test("only administrators see clients, and only authenticated users see addresse
   cluster.setStats({ certificates: [{ kind: "client", ...client }] });
   cluster.put(cluster.member(1), `${THROTTLE_PREFIX}user=payroll`, "rate=0");
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
-  cluster.failProbes(1, 3, "dial tcp 10.0.0.13:2380: connect: connection refused");
+  const message = "dial tcp 10.0.0.13:2380: connect: connection refused";
+  cluster.failProbes(1, 3, new PeerError("refused", message));
   const visible = (audience: "admin" | "user" | "unauthenticated"): boolean[] => {
     const text = JSON.stringify(cluster.report(1, audience), (_, value) =>
       typeof value === "bigint" ? "" : value,

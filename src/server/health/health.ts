@@ -17,6 +17,7 @@ import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
 import type { Clock, Network } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { all, runJob, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
@@ -230,7 +231,7 @@ export class Health {
     const startedMs = clock.monotonicMs();
     const responses = yield* peerStatus.poll();
     for (const [id, response] of responses) {
-      if (isContact(response) || !/timeout|deadline/.test(response.message)) continue;
+      if (!(response instanceof PeerError) || response.kind !== "timeout") continue;
       const last = peerStatus.lastContact(id);
       const isRecent = last !== undefined && startedMs - last.atMs < MAX_REPORT_AGE_MS;
       if (isRecent && links.isResponding(id, startedMs)) responses.set(id, last);
@@ -410,6 +411,7 @@ export class Health {
         status: "", // Set by `evaluateCluster`.
         reachable,
         probeError: response instanceof Error ? printable(response.message) : "",
+        probeErrorKind: response instanceof PeerError ? response.kind : "",
         raftConnected: isLocal || network.activeSinceMs(id) !== undefined,
         lastContactMs: reachable ? 0 : silentMs,
         etcdVersion: printable(report?.etcdVersion ?? this.#goEtcdVersions.get(id) ?? ""),

@@ -8,6 +8,7 @@
 // the same reason, the link to a member that runs etcd is not measured.
 
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { MemberRecord, Members } from "../../state/members.ts";
 import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
@@ -23,10 +24,6 @@ const PROBE_INTERVAL_MS = 1000;
 const SUSPECT_SPEEDUP = 5;
 const PROBE_TIMEOUT_MS = 3000;
 const MAX_RESPONSE_BYTES = 1024;
-
-/** The errors that the network can cause, as opposed to TLS errors and rejections by the peer. */
-const NETWORK_ERROR =
-  /timeout|timed out|deadline|refused|reset|hang up|no route|unreachable|no such host/;
 
 interface LinkMonitorDeps {
   readonly clock: Clock;
@@ -125,7 +122,7 @@ export class LinkMonitor {
     const url = urls[link.failureCount % urls.length] ?? "";
     const result = yield* attempt(queryPeer({ network, urls: [url], request, read }));
     if (!(result instanceof Error)) link.onResponse(sent, this.#now(), result);
-    else if (NETWORK_ERROR.test(result.message)) link.onFailed();
+    else if (result instanceof PeerError && result.isUnreachable) link.onFailed();
     else return undefined;
     return link;
   }

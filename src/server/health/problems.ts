@@ -14,6 +14,7 @@ import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { pushAll } from "../../base/lists.ts";
 import { printable, shellWord } from "../../base/printable.ts";
+import type { PeerErrorKind } from "../../io/peer-error.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText } from "../../state/members.ts";
 import type {
@@ -35,7 +36,6 @@ import {
   usageText,
 } from "../../wire/health-report.ts";
 import { ratesOf, selectorText, sumRejections } from "../admission/throttle-keys.ts";
-import { PREVIOUS_INCARNATION_MESSAGE } from "../cluster/incarnation.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { slowDiskProblems, stalledDiskProblems } from "./disk-problems.ts";
 import { clockProblems, starvationProblems } from "./host-problems.ts";
@@ -145,8 +145,12 @@ function statusOf(member: MemberHealth, leaderId: bigint, awaitsSnapshot: boolea
   return member.report === undefined ? "reachable" : "healthy";
 }
 
-function hasTlsError({ probeError }: MemberHealth): boolean {
-  return /\b(tls|x509): /.test(probeError);
+function hasProbeError({ probeErrorKind }: MemberHealth, kind: PeerErrorKind): boolean {
+  return probeErrorKind === kind;
+}
+
+function hasTlsError(member: MemberHealth): boolean {
+  return hasProbeError(member, "tls");
 }
 
 /**
@@ -219,7 +223,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
     lastContactMs < 0
       ? `no contact since ${reporter} started ${shortDurationText(uptimeMs)} ago`
       : `last contact ${shortDurationText(lastContactMs)} ago`;
-  if (probeError === PREVIOUS_INCARNATION_MESSAGE) {
+  if (hasProbeError(member, "previous-incarnation")) {
     return newProblem("member-previous-incarnation", {
       severity: "WARNING",
       memberId: id,
@@ -238,7 +242,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
     details: [`Error seen by ${reporter}: ${probeError || "no response"} (${contact}).`],
     runbook: "member-down",
   });
-  if (probeError.includes("cluster ID mismatch")) {
+  if (hasProbeError(member, "wrong-cluster")) {
     problem.summary = `${name}'s peer URL is served by a different cluster`;
     problem.details.push(
       `${name} may have been restored separately, started with --force-new-cluster, or bootstrapped as a new cluster.`,
@@ -248,7 +252,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
     return problem;
   }
   problem.details.push(
-    probeError.includes("connection refused")
+    hasProbeError(member, "refused")
       ? `${name} is probably not running. A firewall could also be rejecting the connection.`
       : `The cause is not known. ${name} may be down, overloaded or cut off by the network.`,
   );

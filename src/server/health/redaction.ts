@@ -5,6 +5,7 @@
 // that no message can leak them.
 
 import { basename } from "node:path/posix";
+import type { PeerErrorKind } from "../../io/peer-error.ts";
 import type {
   ArchiveHealth,
   BackupHealth,
@@ -137,9 +138,20 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   recentRestarts: "public",
 };
 
-/** The parts of a probe error that contain no host name or address. */
-const ANONYMOUS_ERROR =
-  /connection refused|i\/o timeout|no route to host|no such host|cluster ID mismatch|tls: [a-z ]+/;
+/** Replaces the message of a probe error, which can contain a host name or an address. */
+const ANONYMOUS_ERRORS: Readonly<Record<string, string>> = {
+  timeout: "i/o timeout",
+  refused: "connection refused",
+  network: "network error",
+  tls: "TLS handshake failed",
+  local: "failed to send the request",
+  "wrong-cluster": "cluster ID mismatch",
+  "wrong-member": "member ID mismatch",
+  "previous-incarnation": "the member has missed a restore",
+  unsupported: "unsupported request",
+  rejected: "request rejected",
+  "invalid-response": "invalid response",
+} satisfies Record<PeerErrorKind, string>;
 
 const MEMBER_HEALTH: Rules<MemberHealth> = {
   id: "public",
@@ -149,8 +161,9 @@ const MEMBER_HEALTH: Rules<MemberHealth> = {
   role: "public",
   status: "public",
   reachable: "public",
-  probeError: (error, audience) =>
-    audience === "user" ? error : (ANONYMOUS_ERROR.exec(error)?.[0] ?? ""),
+  probeError: (error, audience, { probeErrorKind }) =>
+    audience === "user" ? error : (ANONYMOUS_ERRORS[probeErrorKind] ?? ""),
+  probeErrorKind: "public",
   raftConnected: "public",
   lastContactMs: "public",
   etcdVersion: "public",

@@ -22,13 +22,14 @@ import type { CorruptionError } from "../../base/corruption-error.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { checksumText } from "../../storage/checksum.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { CLUSTER_ID_MISMATCH, queryPeer } from "../peer-http.ts";
+import { queryPeer } from "../peer-http.ts";
 import {
   ChecksumHistory,
   type ChecksumSample,
@@ -408,7 +409,8 @@ export class ConsistencyCheck {
   }
 
   #logForeignCluster(url: string, error: Error): void {
-    if (error.message !== CLUSTER_ID_MISMATCH || this.#foreignUrls.has(url)) return;
+    const isForeign = error instanceof PeerError && error.kind === "wrong-cluster";
+    if (!isForeign || this.#foreignUrls.has(url)) return;
     this.#foreignUrls.add(url);
     this.#deps.log.warn("a member's address belongs to another cluster", { url });
   }

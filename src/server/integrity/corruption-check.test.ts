@@ -5,6 +5,7 @@ import { hashOf } from "../../../test/model/hash-of.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Logger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { attempt, type Task, TaskScope, waitFor } from "../../io/task.ts";
 import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import { decodeAlarmRequest } from "../../wire/generated/messages/rpc-maintenance.ts";
@@ -113,9 +114,9 @@ class Fixture {
     this.run(this.check.checkNow());
   }
 
-  #respond(url: string, revision: number): PeerResponse | Error {
+  #respond(url: string, revision: number): PeerResponse | PeerError {
     const hash = this.peers.get(url);
-    if (hash === undefined) return new Error("connection refused");
+    if (hash === undefined) return new PeerError("refused", "connection refused");
     if (Array.isArray(hash)) {
       return { status: hash[0], headers: {}, body: Buffer.from(`${hash[1]}\n`) };
     }

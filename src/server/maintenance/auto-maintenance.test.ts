@@ -6,6 +6,7 @@ import { runTask } from "../../../test/support/run-task.ts";
 import { type Fields, silentLogger } from "../../base/log.ts";
 import type { AutoMaintenanceMode } from "../../config/flags.ts";
 import type { PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -284,15 +285,18 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
     (id) => ({ id, peerUrls: [`http://${id}`] }) as unknown as MemberRecord,
   );
   const none = Number.POSITIVE_INFINITY;
-  const defaults: Record<string, PeerResponse | Error> = {
+  const defaults: Record<string, PeerResponse | PeerError> = {
     "http://2": retentionResponse({ revision: 40, watched: none }),
     "http://3": retentionResponse({ revision: 30, watched: 35 }),
     "http://4": retentionResponse({ revision: none, watched: none }),
   };
-  const queryWith = (overrides: Record<string, PeerResponse | Error>): PeerRetentionNeeds => {
+  const queryWith = (overrides: Record<string, PeerResponse | PeerError>): PeerRetentionNeeds => {
     const network = {
-      request: (url: string, _request: object, done: (response: PeerResponse | Error) => void) =>
-        done({ ...defaults, ...overrides }[url]!),
+      request: (
+        url: string,
+        _request: object,
+        done: (response: PeerResponse | PeerError) => void,
+      ) => done({ ...defaults, ...overrides }[url]!),
     };
     const query = { network, members, memberId: 1n, timeoutMs: 100, clock, unreachableSinceMs };
     // The fake network responds synchronously.
@@ -311,7 +315,7 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
       /^member 3 cannot report/,
     );
   }
-  const paused = { "http://3": new Error("timed out") };
+  const paused = { "http://3": new PeerError("timeout", "timed out") };
   for (let minute = 0; minute < 5; minute++) {
     const { revision, unknownReason } = queryWith(paused);
     assert.equal(revision, 40);

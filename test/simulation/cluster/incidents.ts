@@ -10,6 +10,7 @@ import {
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeMoveLeaderRequest } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
+import { BLOCKED_ROUTE_CODES } from "../sim-network.ts";
 import type { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
 import { startAddedMembers } from "./membership-workload.ts";
@@ -145,6 +146,17 @@ const FAULTS = {
     const fault = impairLinks(scene, "", "link-down", (self, peer) =>
       scene.cluster.world.network.partition([self], [peer]),
     );
+    return fault.nodes.length === 1 ? { ...fault, codes: ["member-partitioned"] } : fault;
+  },
+
+  /** A partition that the kernels report with an error, so that no request times out. */
+  blockedRoute(scene: Scene): Fault {
+    const { network } = scene.cluster.world;
+    const [cause, code] = scene.random.pick(Object.entries(BLOCKED_ROUTE_CODES));
+    const fault = impairLinks(scene, cause, "link-down", (self, peer) => {
+      network.blockRoute(self, peer, code);
+      network.blockRoute(peer, self, code);
+    });
     return fault.nodes.length === 1 ? { ...fault, codes: ["member-partitioned"] } : fault;
   },
 };

@@ -4,6 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { PeerError } from "../../../src/io/peer-error.ts";
 import { waitFor } from "../../../src/io/task.ts";
 import { THROTTLE_PREFIX } from "../../../src/server/admission/throttle-keys.ts";
 import type { ProcessStats } from "../../../src/server/health/resources.ts";
@@ -38,8 +39,10 @@ const BACKUP = { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 };
 const SAMPLED_NUMBERS =
   /(?<=response from m\d for |were delayed |by up to |m\d takes |for at least )\d+/g;
 const ONLY_M1 = ["--endpoints=http://m1:2379"];
-const EXPIRED =
-  "tls: failed to verify certificate: x509: certificate has expired or is not yet valid";
+const EXPIRED = new PeerError(
+  "tls",
+  "tls: failed to verify certificate: x509: certificate has expired or is not yet valid",
+);
 
 /** Lets every member probe the others, applies a fault, and lets `seconds` pass. */
 function injectAndWait(cluster: StatusCluster, seconds: number, fault: () => void): void {

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { BLOCKED_ROUTE_CODES } from "../sim-network.ts";
 import { StatusCluster } from "./status-cluster.ts";
 
 function problemCodes(cluster: StatusCluster): string[] {
@@ -62,3 +63,18 @@ test("a slow peer is not reported as leaderless because of a stale report", () =
   assert.ok(cluster.member(3).status.hasLeader);
   assert.match(statusOfThird(), /healthy|degraded/);
 });
+
+for (const [cause, code] of Object.entries(BLOCKED_ROUTE_CODES)) {
+  test(`the leader reports a link between followers that is blocked by: ${cause}`, () => {
+    const cluster = new StatusCluster(3);
+    const { world } = cluster;
+    world.runFor(3000);
+    world.network.blockRoute(2n, 3n, code);
+    world.network.blockRoute(3n, 2n, code);
+    world.runFor(10_000);
+    assert.deepEqual(
+      cluster.report(1).problems.map(({ summary }) => summary),
+      ["the network between m2 and m3 is down"],
+    );
+  });
+}

@@ -1,6 +1,7 @@
 // A simulated cluster with injectable process statistics, against which `etcdctl status` can run.
 
 import assert from "node:assert/strict";
+import type { PeerError } from "../../../src/io/peer-error.ts";
 import type { Audience } from "../../../src/server/health/redaction.ts";
 import type { ProcessStats } from "../../../src/server/health/resources.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
@@ -70,11 +71,11 @@ export class StatusCluster extends SmallCluster {
   }
 
   /** Makes new peer requests from one member to another fail, while Raft streams stay open. */
-  failProbes(from: number, to: number, error: string): void {
+  failProbes(from: number, to: number, error: PeerError): void {
     const network = this.world.network.networkOf(BigInt(from))!;
     const sendRequest = network.request.bind(network);
     network.request = (url, request, done) => {
-      if (url.includes(`m${to}:`)) network.later(() => done(new Error(error)));
+      if (url.includes(`m${to}:`)) network.later(() => done(error));
       else sendRequest(url, request, done);
     };
   }

@@ -26,7 +26,7 @@ export const QuotasResponse_DESCRIPTOR: MessageDescriptor<QuotasResponse, Quotas
 export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportRequest, HealthReportRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReportRequest", "proto3");
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
-export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m", () => [MemberReport_DESCRIPTOR]);
+export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m probe_error_kind:18s", () => [MemberReport_DESCRIPTOR]);
 export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR]);
 export const Setting_DESCRIPTOR: MessageDescriptor<Setting, SettingInit> = /* @__PURE__ */ describeMessage("quoratepb.Setting", "proto3", "flag:1s value:2s");
 export const PeerLink_DESCRIPTOR: MessageDescriptor<PeerLink, PeerLinkInit> = /* @__PURE__ */ describeMessage("quoratepb.PeerLink", "proto3", "member_id:1U round_trip_us:2i disruptions:3i longest_disruption_ms:4i silent_ms:5i responsive_ms:6i one_way:7t clock_offset_ms:8i");
@@ -864,6 +864,7 @@ export interface MemberHealth {
   comparedIndex: number;
   diverged: boolean;
   report: MemberReport | undefined;
+  probeErrorKind: string;
 }
 
 export interface MemberHealthInit {
@@ -884,6 +885,7 @@ export interface MemberHealthInit {
   readonly comparedIndex?: number | undefined;
   readonly diverged?: boolean | undefined;
   readonly report?: MemberReportInit | Uint8Array | undefined;
+  readonly probeErrorKind?: string | undefined;
 }
 
 export function newMemberHealth(): MemberHealth {

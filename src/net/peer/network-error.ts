@@ -1,0 +1,55 @@
+// Translates the errors of Node's sockets into a kind, and into Go's wording.
+
+import { systemErrorText } from "../../base/file-error.ts";
+import { PeerError, type PeerErrorKind } from "../../io/peer-error.ts";
+import { tlsErrorText } from "../tls/tls-error-text.ts";
+import type { PeerAddress } from "./dial.ts";
+
+type SocketError = Error & { readonly code?: string };
+
+/**
+ * System errors that are not listed count as "network", because the kernel reports a blocked path
+ * in many ways: EINVAL for a blackhole route, EACCES for a prohibited one, EPERM for a firewall.
+ */
+const SYSTEM_ERROR_KINDS: Readonly<Record<string, PeerErrorKind>> = {
+  ETIMEDOUT: "timeout",
+  ECONNREFUSED: "refused",
+  // Node reports OpenSSL's failures during a write with this code.
+  EPROTO: "tls",
+  EMFILE: "local",
+  ENFILE: "local",
+  ENOMEM: "local",
+};
+/** The codes of the kernel and of getaddrinfo, as opposed to Node's own and OpenSSL's. */
+const SYSTEM_ERROR_CODE = /^E(AI_)?[A-Z]+$/;
+
+/** Converts the error of a connection to `address`. */
+export function peerErrorOf(error: SocketError, address: PeerAddress): PeerError {
+  if (error instanceof PeerError) return error;
+  return new PeerError(kindOf(error, address), networkErrorText(error, address.text));
+}
+
+function kindOf({ code = "" }: SocketError, { isSecure }: PeerAddress): PeerErrorKind {
+  if (SYSTEM_ERROR_CODE.test(code)) return SYSTEM_ERROR_KINDS[code] ?? "network";
+  // The codes of Node's HTTP parser.
+  if (code.startsWith("HPE_")) return "invalid-response";
+  // OpenSSL's verification errors, such as CERT_REVOKED, have no common prefix.
+  return isSecure ? "tls" : "network";
+}
+
+/**
+ * Translates a socket error into Go's wording, because operators search the logs for that text.
+ * `address` is host:port, such as "127.0.0.1:2380".
+ */
+export function networkErrorText(error: SocketError, address: string): string {
+  const code = error.code ?? "";
+  if (code === "ENOTFOUND" || code === "EAI_AGAIN") {
+    const host = address.replace(/:\d+$/, "");
+    return `dial tcp: lookup ${host}: no such host`;
+  }
+  const text = systemErrorText(error);
+  if (text === undefined) return tlsErrorText(error) ?? error.message.trim();
+  if (code === "ETIMEDOUT") return text;
+  if (code === "ECONNRESET") return `read: ${text}`;
+  return code === "EPIPE" ? `write: ${text}` : `dial tcp ${address}: connect: ${text}`;
+}
