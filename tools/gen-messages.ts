@@ -23,6 +23,7 @@ import { emitApiMessages } from "./gen/emit-api-messages.ts";
 import { emitClients } from "./gen/emit-clients.ts";
 import { emitDescriptorFile, emitDescriptorNames, emitEnumFile } from "./gen/emit-descriptors.ts";
 import { emitCodecFile, emitMessageFile, HOT_FILES } from "./gen/emit-messages.ts";
+import { emitPeerMethods, PEER_SERVICE } from "./gen/emit-peer-methods.ts";
 import { emitPaths, emitServices } from "./gen/emit-services.ts";
 import { loadModel } from "./gen/model.ts";
 
@@ -31,7 +32,9 @@ export const GENERATED_CLIENTS = "src/client/rpc/generated";
 
 /** Returns the text of every generated file, keyed by its path relative to `root`. */
 export function generate(root: string): Map<string, string> {
-  const model = loadModel(join(root, "proto"));
+  const { services, ...types } = loadModel(join(root, "proto"));
+  const peerService = services.find(({ fullName }) => fullName === PEER_SERVICE)!;
+  const model = { ...types, services: services.filter((service) => service !== peerService) };
   const result = new Map<string, string>();
   for (const file of model.sources.keys()) {
     result.set(`${GENERATED}/codecs/${file}`, emitCodecFile(model, file));
@@ -45,6 +48,7 @@ export function generate(root: string): Map<string, string> {
   }
   result.set(`${GENERATED}/services.ts`, emitServices(model));
   for (const [file, text] of emitPaths(model)) result.set(`${GENERATED}/paths/${file}`, text);
+  result.set(`${GENERATED}/peer-methods.ts`, emitPeerMethods(peerService));
   result.set(`${GENERATED}/api-messages.ts`, emitApiMessages(model));
   for (const [file, text] of emitClients(model)) result.set(`${GENERATED_CLIENTS}/${file}`, text);
   return result;

@@ -3,9 +3,10 @@ import { test } from "node:test";
 import { AuthMember } from "../../test/integration/auth/auth-member.ts";
 import { SmallCluster } from "../../test/simulation/small-cluster.ts";
 import { FakeStream, FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { startTask } from "../../test/support/run-task.ts";
 import { latin1 } from "../base/latin1.ts";
 import { silentLogger } from "../base/log.ts";
-import { DIAGNOSTICS_PATH } from "../server/health/diagnostics.ts";
+import { callPeer, type PeerCaller } from "../server/peer-rpc.ts";
 import { Errors } from "../wire/errors.ts";
 import {
   decodeActivityResponse,
@@ -106,20 +107,25 @@ test("a time series request fails if the member is down or unknown", () => {
 
 test("events and activity require an administrator on both the client and the peer port", () => {
   const authMember = new AuthMember();
-  const { id, peerRequests } = authMember.served.member;
+  const { id, clusterId, peerRequests } = authMember.served.member;
   for (const path of [Paths.Admin.Events, Paths.Admin.Activity]) {
     assert.equal(authMember.callForError("ann", path), Errors.PermissionDenied.message);
   }
-  const statusOf = (report: string, memberId: bigint): number | undefined => {
-    let status: number | undefined;
-    const path = `${DIAGNOSTICS_PATH}${report}?member=${memberId}`;
-    peerRequests.handle({ method: "GET", path }, (response) => {
-      status = response.status;
-    });
-    return status;
+  const caller: PeerCaller = {
+    clusterId,
+    memberId: 1n,
+    network: { request: (_, request, done) => peerRequests.handle(request, done) },
   };
-  assert.equal(statusOf("events", id), 403);
-  assert.equal(statusOf("activity", id), 403);
-  assert.equal(statusOf("hour", id), 200);
-  assert.equal(statusOf("hour", id + 1n), 400);
+  const outcomeOf = (report: string, memberId: bigint): string => {
+    const peer = { id: memberId, peerUrls: ["http://m1:2380"] };
+    let outcome = "no response";
+    startTask(callPeer(caller, { peer, method: "Diagnostics", request: { report } }), (result) => {
+      outcome = result instanceof Error ? result.message : "ok";
+    });
+    return outcome;
+  };
+  assert.equal(outcomeOf("events", id), Errors.UserEmpty.message);
+  assert.equal(outcomeOf("activity", id), Errors.UserEmpty.message);
+  assert.equal(outcomeOf("hour", id), "ok");
+  assert.equal(outcomeOf("hour", id + 1n), "member ID mismatch");
 });

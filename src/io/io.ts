@@ -268,11 +268,13 @@ export interface PeerRequest {
   /** The path with its query, as in "/members/promote/123". */
   readonly path: string;
   readonly headers?: Readonly<Record<string, string>>;
-  readonly body?: Uint8Array;
+  readonly body?: Uint8Array | undefined;
   /** Only for outgoing requests. Default: 5 s. */
   readonly timeoutMs?: number;
   /** Only for outgoing requests. If true, the request opens a connection of its own. */
   readonly bypassesPool?: boolean;
+  /** Only for outgoing requests. If true, it may be sent twice. Default: true for a GET. */
+  readonly isIdempotent?: boolean;
 }
 
 export interface PeerResponse {

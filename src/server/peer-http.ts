@@ -1,4 +1,5 @@
 // Helpers for HTTP requests between members: sending them, and formatting responses as etcd does.
+// Quorate's own methods are built on these, in peer-rpc.ts.
 
 import { printable } from "../base/printable.ts";
 import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
@@ -7,7 +8,6 @@ import { attempt, type Task, waitFor } from "../io/task.ts";
 import {
   decodeMemberValue,
   encodeMember,
-  idText,
   type MemberRecord,
   parseWithIds,
 } from "../state/members.ts";
@@ -42,47 +42,6 @@ function* queryUrl<Result>(
   url: string,
 ): Task<Result> {
   return read(yield* waitFor<PeerResponse>((resume) => network.request(url, request, resume)));
-}
-
-// Identifies the sender of a response, because a failed member's address may have been reused by
-// another member or another cluster.
-
-const CLUSTER_ID_HEADER = "x-etcd-cluster-id";
-const MEMBER_ID_HEADER = "x-server-from";
-
-export interface Responder {
-  readonly clusterId: bigint;
-  readonly memberId: bigint;
-}
-
-export function responderHeaders({ clusterId, memberId }: Responder): Record<string, string> {
-  return { [CLUSTER_ID_HEADER]: idText(clusterId), [MEMBER_ID_HEADER]: idText(memberId) };
-}
-
-/**
- * Returns the member that has put its `responderHeaders` on a request, if it is one of `members`.
- */
-export function senderOf(
-  { headers = {} }: PeerRequest,
-  clusterId: bigint,
-  members: readonly MemberRecord[],
-): MemberRecord | undefined {
-  if (headers[CLUSTER_ID_HEADER] !== idText(clusterId)) return undefined;
-  return members.find(({ id }) => idText(id) === headers[MEMBER_ID_HEADER]);
-}
-
-/** @throws Error unless the response is a success of at most `maxBytes` from `expected` */
-export function checkResponder(
-  { status, headers, body }: PeerResponse,
-  expected: Responder,
-  maxBytes: number,
-): void {
-  if (status !== 200) throw new PeerError("invalid-response", `unexpected status ${status}`);
-  if (headers[CLUSTER_ID_HEADER] !== idText(expected.clusterId))
-    throw new PeerError("wrong-cluster", "cluster ID mismatch");
-  if (headers[MEMBER_ID_HEADER] !== idText(expected.memberId))
-    throw new PeerError("wrong-member", "member ID mismatch");
-  if (body.length > maxBytes) throw new Error(`the response is larger than ${maxBytes} bytes`);
 }
 
 /** The inverse of `idText`. @throws SyntaxError if `text` is not a 64-bit ID in hexadecimal */

@@ -1,19 +1,34 @@
 // Changes the roles of members in a `SmallCluster`.
 
 import assert from "node:assert/strict";
+import type { PeerHandlers } from "../../src/io/io.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import { textResponse } from "../../src/server/peer-http.ts";
+import { PEER_RPC_PREFIX, type PeerMethod } from "../../src/server/peer-rpc.ts";
 import type { SmallCluster } from "./small-cluster.ts";
 
 /** Restarts a member so that, like etcd, it runs no consistency check and reports no status. */
 export function restartAsEtcd(cluster: SmallCluster, at: number): Member {
   if (cluster.running.some(({ options }) => options.name === `m${at}`)) cluster.stop(at);
   const member = cluster.start(at, { consistencyCheckMs: 0 });
-  const handleRequest = () => textResponse(404, "404 page not found");
-  Object.assign(member.consistency, { handleRequest });
-  Object.assign(member.peerStatus, { handleRequest });
+  for (const method of ["Report", "Checksums"] as const) {
+    interceptPeerMethod(member, method, (_, respond) =>
+      respond(textResponse(404, "404 page not found")),
+    );
+  }
   assert.ok(cluster.awaitReady());
   return member;
+}
+
+/** Lets `intercept` handle the member's incoming requests for one method of the peer protocol. */
+export function interceptPeerMethod(
+  { peerRequests }: Member,
+  method: PeerMethod,
+  intercept: PeerHandlers["onRequest"],
+): void {
+  const handle = peerRequests.handle.bind(peerRequests);
+  peerRequests.handle = (request, respond) =>
+    (request.path === PEER_RPC_PREFIX + method ? intercept : handle)(request, respond);
 }
 
 export function moveLeader(cluster: SmallCluster, to: Member): void {

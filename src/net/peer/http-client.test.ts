@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { type AddressInfo, createServer, type Socket } from "node:net";
 import { after, test } from "node:test";
 import type { PeerResponse } from "../../io/io.ts";
+import { toPromise } from "../../io/task.ts";
 import { HttpClient } from "./http-client.ts";
 
 const closing: (() => void)[] = [];
@@ -64,4 +65,14 @@ test("a GET is retried on a new connection", async () => {
   assert.ok(!((await call(client, url, "GET", "/first")) instanceof Error));
   assert.ok(!((await call(client, url, "GET", "/second")) instanceof Error));
   assert.deepEqual(received.slice(1), ["GET /second HTTP/1.1", "GET /second HTTP/1.1"]);
+});
+
+test("an idempotent POST is retried on a new connection", async () => {
+  const { url, received } = await startResetting();
+  const client = newClient();
+  for (const path of ["/first", "/second"]) {
+    const post = { method: "POST", url, path, timeoutMs: 10_000, isIdempotent: true };
+    assert.ok(!((await toPromise(client.fetch(post))) instanceof Error));
+  }
+  assert.deepEqual(received.slice(1), ["POST /second HTTP/1.1", "POST /second HTTP/1.1"]);
 });

@@ -4,7 +4,7 @@
 
 import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
 import type { SecureContext } from "node:tls";
-import type { PeerResponse } from "../../io/io.ts";
+import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { attempt, type Task, waitFor } from "../../io/task.ts";
 import { nodeHttp, nodeHttps } from "../lazy-node.ts";
@@ -31,17 +31,11 @@ const AGENT_OPTIONS = {
 /** Large enough for a member list and similar responses. */
 const MAX_RESPONSE_BYTES = 16 * 1024 * 1024;
 
-interface HttpCall {
-  readonly method: string;
+interface HttpCall extends PeerRequest {
   /** A peer URL. */
   readonly url: string;
-  readonly path: string;
-  readonly headers: Readonly<Record<string, string>>;
-  readonly body?: Uint8Array | undefined;
   /** Timeout for the whole call. */
   readonly timeoutMs: number;
-  /** Uses a dedicated connection instead of the pool. */
-  readonly bypassesPool?: boolean;
 }
 
 export class HttpClient implements DialOptions {
@@ -91,9 +85,9 @@ export class HttpClient implements DialOptions {
         process.nextTick(finish, new PeerError("local", (error as Error).message));
       }
     };
-    // If a pooled connection is reset, a GET is retried once. A POST is never retried, because the
-    // peer may have processed it, and a proposal would then be applied twice.
-    send(/* canRetry */ call.method === "GET");
+    // If a pooled connection is reset, an idempotent request is retried once. No other is, because
+    // the peer may have processed it, and a proposal would then be applied twice.
+    send(/* canRetry */ call.isIdempotent ?? call.method === "GET");
     return cancel;
   }
 

@@ -229,9 +229,8 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     request: PeerRequest,
     done: (response: PeerResponse | PeerError) => void,
   ): void {
-    const { method, path, headers = {}, body, timeoutMs = REQUEST_TIMEOUT_MS } = request;
-    const { bypassesPool = false } = request;
-    this.#client.call({ method, url, path, headers, body, timeoutMs, bypassesPool }, done);
+    const { timeoutMs = REQUEST_TIMEOUT_MS } = request;
+    this.#client.call({ ...request, url, timeoutMs }, done);
   }
 
   activeSinceMs(id: bigint): number | undefined {

@@ -10,22 +10,20 @@
 //
 // Each write's delay grows with the pressure, so the rate settles at what the member can sustain.
 // Every member applies every write, wherever its client is connected. A member under pressure
-// therefore reports it to its peers, and nothing is sent otherwise:
-//
-//   POST /quorate/pressure   the pressure as decimal text, with the sender's IDs in headers
+// therefore reports it to its peers (`Peer.Pressure` in proto/peer.proto), and nothing is sent
+// otherwise.
 //
 // A member delays its clients for its own pressure, and for that of the least affected quorum.
 // A minority therefore slows down only its own clients. Members that run etcd report no pressure.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
-import { attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import type { Clock, Network } from "../../io/io.ts";
+import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Members } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { queryPeer, responderHeaders, senderOf, textResponse } from "../peer-http.ts";
+import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 
-export const PRESSURE_PATH = "/quorate/pressure";
 /** The apply lag at which pressure begins. A slow fsync or a large transaction stays below it. */
 const MAX_NORMAL_LAG_MS = 250;
 /** The apply lag at pressure 1. Requests that wait for apply time out after about 7 s. */
@@ -98,15 +96,14 @@ export class FlowControl {
   }
 
   /** Handles a peer's report of its pressure. */
-  handleReport(request: PeerRequest): PeerResponse {
-    const { clock, clusterId, members } = this.#deps;
-    const sender = senderOf(request, clusterId, members.all());
-    if (sender === undefined)
-      return textResponse(412, "the sender is not a member of this cluster");
-    const pressure = Number(Buffer.from(request.body?.subarray(0, 32) ?? []).toString());
-    if (!(pressure >= 0)) return textResponse(400, "invalid pressure");
-    this.#reports.set(sender.id, { atMs: clock.monotonicMs(), pressure });
-    return textResponse(200, "ok");
+  handlePressure({ request, senderId, respond, reject }: IncomingCall<"Pressure">): void {
+    if (senderId === undefined) {
+      reject("the sender is not a member of this cluster");
+      return;
+    }
+    const pressure = request.pressurePermille / 1000;
+    this.#reports.set(senderId, { atMs: this.#deps.clock.monotonicMs(), pressure });
+    respond({});
   }
 
   /** Returns for how long the oldest entry that is not applied has been committed and durable. */
@@ -149,22 +146,17 @@ export class FlowControl {
 
   /** Each peer has its own task, so that an unreachable one does not delay the others' reports. */
   *#report(id: bigint): Task {
-    const { clock, network, members } = this.#deps;
-    const headers = responderHeaders(this.#deps);
+    const { clock, members } = this.#deps;
     this.#recipients.add(id);
     try {
       for (let pressure = this.#pressure; pressure > 0; ) {
         pressure = this.#pressure;
-        const body = Buffer.from(pressure.toFixed(3));
-        const request = {
-          method: "POST",
-          path: PRESSURE_PATH,
-          headers,
-          body,
+        yield* callPeer(this.#deps, {
+          peer: { id, peerUrls: members.find(id)?.peerUrls ?? [] },
+          method: "Pressure",
+          request: { pressurePermille: Math.round(1000 * Math.min(1, pressure)) },
           timeoutMs: REPORT_TTL_MS,
-        };
-        const urls = members.find(id)?.peerUrls ?? [];
-        yield* attempt(queryPeer({ network, urls, request, read: () => {} }));
+        });
         yield* sleep(clock, REPORT_INTERVAL_MS);
       }
     } finally {

@@ -7,6 +7,7 @@ import {
   runForceNewCluster,
   summarizeBackup,
 } from "../../../test/simulation/restoring.ts";
+import { interceptPeerMethod } from "../../../test/simulation/roles.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { urlOf } from "../../../test/simulation/sim-network.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
@@ -489,7 +490,7 @@ for (const isRestored of [true, false]) {
   });
 }
 
-test("a backup that no peer can confirm does not displace the previous one", (t) => {
+test("a backup that no peer can confirm does not displace the previous one", () => {
   const options = { backup: { ...backup, intervalMs: 5000, keepCount: 1 }, consistencyCheckMs: 0 };
   const cluster = SmallCluster.started(1, 3, options);
   const namesOf = (at: number): string[] => cluster.world.machine(BigInt(at)).disk.list("/backups");
@@ -497,7 +498,9 @@ test("a backup that no peer can confirm does not displace the previous one", (t)
   assert.equal(namesOf(1).length, 1);
   // Like members that run etcd, the peers report no checksums.
   for (const at of [2, 3])
-    t.mock.method(cluster.member(at).consistency, "handleRequest", () => textResponse(404, ""));
+    interceptPeerMethod(cluster.member(at), "Checksums", (_, respond) =>
+      respond(textResponse(404, "")),
+    );
   cluster.world.runFor(15_000);
   assert.deepEqual([cluster.member(1).backups!.lastFailure, namesOf(1).length], [null, 2]);
 });

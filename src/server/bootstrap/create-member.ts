@@ -67,6 +67,7 @@ import { MaintenanceScheduler } from "../maintenance/scheduler.ts";
 import { Lifecycle, type MemberCallbacks, type Service } from "../member/lifecycle.ts";
 import { LoopCallbacks } from "../member/loop-callbacks.ts";
 import type { Member } from "../member/member.ts";
+import { servePeerMethods } from "../member/peer-methods.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
 import { Reactions } from "../member/reactions.ts";
 import { MemberStatus } from "../member/status.ts";
@@ -618,6 +619,18 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   // --- Peers and the Ready loop
 
+  const rpc = servePeerMethods({
+    ...env,
+    status,
+    members,
+    peerStatus,
+    links,
+    consistency,
+    maintenance,
+    flowControl,
+    sender,
+    diagnostics,
+  });
   const peerRequests = new PeerRequests({
     ...env,
     hashKv: hashAt,
@@ -629,13 +642,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     readyOrWait,
     leaseClock,
     promotion,
-    peerStatus,
-    links,
-    consistency,
-    maintenance,
-    flowControl,
-    sender,
-    diagnostics,
+    rpc,
     joinService,
   });
   const peers = new Peers({

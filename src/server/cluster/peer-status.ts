@@ -1,26 +1,18 @@
 // Tells this member what state its peers are in. Each member describes itself in a `MemberReport`
-// (health/health.ts), which its peers poll periodically and on demand:
-//
-//   GET /quorate/status  ─►  the report as protobuf, with the cluster ID and member ID in headers
-//
-// Protobuf lets members of different versions read each other's reports during a rolling upgrade. A
-// quarantined member keeps responding. A member that runs etcd responds with 404.
+// (health/health.ts), which its peers poll periodically and on demand with `Peer.Report`
+// (proto/peer.proto). A quarantined member keeps responding. A member that runs etcd has no report.
 //
 // An open connection does not show that a peer holds usable data, because a quarantined member
 // stays connected and votes. Safety checks therefore call `checkCopies`. It never uses cached
 // reports, because they would miss a quarantine that began since the last poll.
 
-import type { Clock, Network, PeerResponse } from "../../io/io.ts";
-import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import type { Clock, Network } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
+import { all, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { MemberRecord, Members } from "../../state/members.ts";
-import {
-  decodeMemberReport,
-  encodeMemberReport,
-  type MemberReport,
-} from "../../wire/generated/messages/quorate.ts";
-import { checkResponder, queryPeer, responderHeaders } from "../peer-http.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 
-export const STATUS_PATH = "/quorate/status";
 /** The periodic poll records when a peer was last seen, and what it reported before it failed. */
 const POLL_INTERVAL_MS = 10_000;
 /** A report's `neededWalIndex` is honored for this long, which outlasts an election. */
@@ -73,9 +65,8 @@ export class PeerStatus {
     this.#deps.tasks.spawn("peer status", this.#pollPeriodically());
   }
 
-  handleRequest(): PeerResponse {
-    const body = encodeMemberReport(this.#deps.localReport());
-    return { status: 200, headers: responderHeaders(this.#deps), body };
+  handleReport(call: IncomingCall<"Report">): void {
+    call.respond(this.#deps.localReport());
   }
 
   /** Returns a peer's latest response, or undefined if there has been none since startup. */
@@ -97,7 +88,7 @@ export class PeerStatus {
   }
 
   /** Polls all peers now. Returns each one's response, or the reason why there is none. */
-  poll(): Task<Map<bigint, PeerContact | Error>> {
+  poll(): Task<Map<bigint, PeerContact | PeerError>> {
     return this.#poll(this.#peers());
   }
 
@@ -151,23 +142,28 @@ export class PeerStatus {
   *#poll(
     peers: readonly MemberRecord[],
     timeoutMs = STATUS_TIMEOUT_MS,
-  ): Task<Map<bigint, PeerContact | Error>> {
-    const responses = yield* all(peers.map((peer) => attempt(this.#query(peer, timeoutMs))));
+  ): Task<Map<bigint, PeerContact | PeerError>> {
+    const responses = yield* all(peers.map((peer) => this.#query(peer, timeoutMs)));
     return new Map(peers.map(({ id }, at) => [id, responses[at]!]));
   }
 
-  *#query({ id, peerUrls: urls }: MemberRecord, timeoutMs: number): Task<PeerContact> {
-    const { clock, network, clusterId } = this.#deps;
-    // The link probes keep a pooled connection open, and only a new one shows that TLS still works.
-    const request = { method: "GET", path: STATUS_PATH, timeoutMs, bypassesPool: true };
-    const read = (response: PeerResponse): PeerContact => {
-      const atMs = clock.monotonicMs();
-      if (response.status === 404) return { atMs, report: undefined };
-      checkResponder(response, { clusterId, memberId: id }, MAX_REPORT_BYTES);
-      return { atMs, report: decodeMemberReport(response.body) };
+  *#query(peer: MemberRecord, timeoutMs: number): Task<PeerContact | PeerError> {
+    const response = yield* callPeer(this.#deps, {
+      peer,
+      method: "Report",
+      request: {},
+      maxResponseBytes: MAX_REPORT_BYTES,
+      timeoutMs,
+      // The link probes keep a pooled connection open, and only a new one shows that TLS still works.
+      bypassesPool: true,
+    });
+    const isError = response instanceof PeerError;
+    if (isError && response.kind !== "unsupported") return response;
+    const contact = {
+      atMs: this.#deps.clock.monotonicMs(),
+      report: isError ? undefined : response,
     };
-    const contact = yield* queryPeer({ network, urls, request, read });
-    this.#lastContacts.set(id, contact);
+    this.#lastContacts.set(peer.id, contact);
     return contact;
   }
 }

@@ -2,17 +2,16 @@
 //
 // A browser can usually reach only the member that served the console. The console's content
 // security policy and the other members' certificates prevent it from connecting to the others. So
-// the serving member fetches their data over the peer connection. Each request names one member, so
-// that a member that is down delays only its own response.
-//
-//   GET /quorate/diagnostics/<report>?member=<ID in decimal>  ─►  the Admin API's response message
+// the serving member fetches their data with `Peer.Diagnostics` (proto/peer.proto). Each request
+// names one member, so that a member that is down delays only its own response.
 //
 // Events and client activity can contain key names and client identities, so access to the peer
 // port must not be enough to read these two reports. The caller's token is forwarded and the
 // receiving member checks it, just as when a learner promotion is forwarded.
 
-import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
-import { attempt, runJob, type Task, type TaskScope } from "../../io/task.ts";
+import type { Clock, Network } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
+import { runJob, type Task, type TaskScope } from "../../io/task.ts";
 import type { Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
@@ -25,13 +24,12 @@ import { displayName } from "../../wire/health-report.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { MemberOptions } from "../options.ts";
-import { errorTextOf, queryPeer, textResponse } from "../peer-http.ts";
+import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import { EXPENSIVE_BYTES, EXPENSIVE_KEYS } from "../usage/client-activity.ts";
 import { MAX_CLIENTS } from "../usage/client-table.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 
-export const DIAGNOSTICS_PATH = "/quorate/diagnostics/";
 const PEER_TIMEOUT_MS = 2000;
 /** Every report has a bounded number of rows, which take far less than this. */
 const MAX_REPORT_BYTES = 4 << 20;
@@ -48,6 +46,7 @@ interface DiagnosticsRequest {
 
 interface DiagnosticsDeps {
   readonly memberId: bigint;
+  readonly clusterId: bigint;
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly options: Pick<MemberOptions, "warningUnaryRequestMs">;
@@ -75,51 +74,42 @@ export class Diagnostics {
   }
 
   *#fetch({ report, memberId, token }: DiagnosticsRequest): Task<Uint8Array | RpcError> {
-    const { network, members } = this.#deps;
+    const { members } = this.#deps;
     if (memberId === 0n || memberId === this.#deps.memberId) return yield* this.#encode(report);
     const member = members.find(memberId);
     if (member === undefined) return Errors.MemberNotFound;
-    const request = {
-      method: "GET",
-      path: `${DIAGNOSTICS_PATH}${report}?member=${memberId}`,
-      headers: token === undefined || !needsAdmin(report) ? {} : { authorization: token },
+    const response = yield* callPeer(this.#deps, {
+      peer: member,
+      method: "Diagnostics",
+      request: { report, token: needsAdmin(report) ? token : undefined },
+      maxResponseBytes: MAX_REPORT_BYTES,
       timeoutMs: PEER_TIMEOUT_MS,
-    };
-    const body = yield* attempt(
-      queryPeer({ network, urls: member.peerUrls, request, read: readBody }),
-    );
-    if (!(body instanceof Error)) return body;
-    const message = `etcdserver: failed to query ${displayName(member)}: ${body.message}`;
+    });
+    if (!(response instanceof PeerError)) return response.report;
+    const message = `etcdserver: failed to query ${displayName(member)}: ${response.message}`;
     return new RpcError(Code.Unavailable, message);
   }
 
-  /** Handles a peer's request for a path under `DIAGNOSTICS_PATH`. */
-  handlePeerRequest(request: PeerRequest, respond: (response: PeerResponse) => void): void {
-    const { auth, memberId, tasks } = this.#deps;
-    const { path, headers = {} } = request;
-    // The ID guards against a peer URL that now belongs to another member.
-    const report = REPORTS.find((name) => path === `${DIAGNOSTICS_PATH}${name}?member=${memberId}`);
+  handleDiagnostics({ request, respond, reject }: IncomingCall<"Diagnostics">): void {
+    const { auth, tasks } = this.#deps;
+    const report = REPORTS.find((name) => name === request.report);
     if (report === undefined) {
-      respond(textResponse(400, "unknown report or wrong member ID"));
+      reject("unknown report");
       return;
     }
     // Present the peer request as a client call, so that the forwarded token gets the usual check.
     const caller = {
-      metadata: (name: string) => headers[name],
+      metadata: (name: string) => (name === "authorization" && request.token) || undefined,
       transport: "grpc",
       clientInfo: { commonName: "", remoteAddress: "" },
     } as const;
     const denial = needsAdmin(report) ? auth.checkAdminCall(caller) : null;
     if (denial !== null) {
-      respond(textResponse(403, denial.message));
+      reject(denial.message);
       return;
     }
-    const send = (body: Uint8Array | RpcError): void =>
-      respond(
-        body instanceof RpcError
-          ? textResponse(503, body.message)
-          : { status: 200, headers: {}, body },
-      );
+    const send = (result: Uint8Array | RpcError): void =>
+      result instanceof RpcError ? reject(result.message) : respond({ report: result });
     tasks.serve("diagnostics", this.#encode(report), send, Errors.Stopped);
   }
 
@@ -157,12 +147,4 @@ export class Diagnostics {
 
 function needsAdmin(report: DiagnosticReport): boolean {
   return report === "events" || report === "activity";
-}
-
-function readBody(response: PeerResponse): Uint8Array {
-  const { status, body } = response;
-  if (status === 404) throw new Error("it runs etcd or an older version of Quorate");
-  if (status !== 200) throw new Error(errorTextOf(response));
-  if (body.length > MAX_REPORT_BYTES) throw new Error("its response is too large");
-  return body;
 }

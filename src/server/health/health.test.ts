@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { interceptPeerMethod } from "../../../test/simulation/roles.ts";
 import {
   DAY_MS,
   MINUTE_MS,
@@ -12,6 +13,7 @@ import { PeerError } from "../../io/peer-error.ts";
 import { Errors } from "../../wire/errors.ts";
 import { settingDifferences } from "../../wire/health-report.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
+import { CHECKSUM_FORMAT } from "../integrity/checksum-history.ts";
 import { evaluateCluster } from "./problems.ts";
 import { evaluateResource } from "./resources.ts";
 
@@ -36,16 +38,9 @@ test("a peer with another checksum format still has its health reported", () => 
   const cluster = new StatusCluster(3);
   cluster.stats.set(3, { connections: 1000 });
   const { consistency } = cluster.member(3);
-  const handleRequest = consistency.handleRequest.bind(consistency);
-  consistency.handleRequest = (request) => {
-    const response = handleRequest(request);
-    const content = {
-      ...JSON.parse(Buffer.from(response.body).toString()),
-      format: 99,
-      samples: 1,
-    };
-    return { ...response, body: Buffer.from(JSON.stringify(content)) };
-  };
+  const handleChecksums = consistency.handleChecksums.bind(consistency);
+  consistency.handleChecksums = (call) =>
+    handleChecksums({ ...call, respond: (response) => call.respond({ ...response, format: 99 }) });
   const { members, problems } = cluster.report(1);
   assert.deepEqual([members[2]!.status, members[2]!.checksum], ["healthy", ""]);
   assert.deepEqual(
@@ -57,13 +52,14 @@ test("a peer with another checksum format still has its health reported", () => 
 test("malformed responses, and responses from the wrong member, are ignored", () => {
   const cluster = new StatusCluster(3);
   const [m2, m3] = [cluster.member(2), cluster.member(3)];
-  m3.peerStatus.handleRequest = () => m2.peerStatus.handleRequest();
-  const valid = m2.consistency.handleRequest({ method: "GET", path: "/" });
-  const content = {
-    ...JSON.parse(Buffer.from(valid.body).toString()),
-    samples: [null, { index: "1" }],
-  };
-  m2.consistency.handleRequest = () => ({ ...valid, body: Buffer.from(JSON.stringify(content)) });
+  interceptPeerMethod(m3, "Report", (request, respond) => m2.peerRequests.handle(request, respond));
+  const handleChecksums = m2.consistency.handleChecksums.bind(m2.consistency);
+  m2.consistency.handleChecksums = (call) =>
+    handleChecksums({
+      ...call,
+      respond: ({ samples = [] }) =>
+        call.respond({ format: CHECKSUM_FORMAT, samples: [...samples, { index: 2 ** 60 }] }),
+    });
   const { members } = cluster.report(1);
   assert.deepEqual([members[1]!.checksum, members[2]!.probeError], ["", "member ID mismatch"]);
 });

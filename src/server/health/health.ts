@@ -4,9 +4,8 @@
 //   probe results, checksums ───┼─► ClusterObservation ─► problems.ts ─► HealthReport
 //   alarms, prefix quotas ──────┘
 //
-// This file only gathers facts, and problems.ts interprets them. To report a new condition, add the
-// fact to `MemberReport` (proto/quorate.proto) and `localReport`, its visibility to redaction.ts, a
-// rule to problems.ts, and a scenario to test/simulation/status.
+// This file only gathers facts, and problems.ts interprets them. CONTRIBUTING.md has the steps to
+// report a new fact.
 //
 // Members exchange their reports through cluster/peer-status.ts.
 
@@ -132,7 +131,7 @@ interface Probes {
   readonly startedMs: number;
   /** The commit index at `startedMs`. */
   readonly commitIndex: number;
-  readonly responses: ReadonlyMap<bigint, PeerContact | Error>;
+  readonly responses: ReadonlyMap<bigint, PeerContact | PeerError>;
   readonly comparison: ComparisonResult;
 }
 
@@ -231,7 +230,7 @@ export class Health {
     const startedMs = clock.monotonicMs();
     const responses = yield* peerStatus.poll();
     for (const [id, response] of responses) {
-      if (!(response instanceof PeerError) || response.kind !== "timeout") continue;
+      if (isContact(response) || response.kind !== "timeout") continue;
       const last = peerStatus.lastContact(id);
       const isRecent = last !== undefined && startedMs - last.atMs < MAX_REPORT_AGE_MS;
       if (isRecent && links.isResponding(id, startedMs)) responses.set(id, last);
@@ -410,7 +409,7 @@ export class Health {
         role: isLearner ? "learner" : id === elections.leaderId ? "leader" : "follower",
         status: "", // Set by `evaluateCluster`.
         reachable,
-        probeError: response instanceof Error ? printable(response.message) : "",
+        probeError: response instanceof PeerError ? printable(response.message) : "",
         probeErrorKind: response instanceof PeerError ? response.kind : "",
         raftConnected: isLocal || network.activeSinceMs(id) !== undefined,
         lastContactMs: reachable ? 0 : silentMs,
@@ -523,6 +522,6 @@ function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: numbe
   return { kind, subject: printable(subject), source: printable(source), expiresUnixMs, severity };
 }
 
-function isContact(response: PeerContact | Error | undefined): response is PeerContact {
-  return response !== undefined && !(response instanceof Error);
+function isContact(response: PeerContact | PeerError | undefined): response is PeerContact {
+  return response !== undefined && !(response instanceof PeerError);
 }

@@ -12,6 +12,7 @@
 // A response is also late if either process was not running. Both measure that themselves, and a
 // sample that this explains says nothing about the network.
 
+import type { ProbeResponse } from "../../wire/generated/messages/peer.ts";
 import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
 
 export const DISRUPTION_WINDOW_MS = 60_000;
@@ -40,15 +41,6 @@ export interface Instant {
   readonly wallMs: number;
   /** See `StarvationMeter.unresponsiveMs`. */
   readonly unresponsiveMs: number;
-}
-
-export interface ProbeResponse {
-  readonly wallMs: number;
-  readonly uptimeMs: number;
-  /** See `StarvationMeter.unresponsiveMs`. */
-  readonly unresponsiveMs: number;
-  /** See `StarvationMeter.responsiveMs`. */
-  readonly responsiveMs: number;
 }
 
 /**

@@ -1,29 +1,25 @@
-// Probes every peer once a second, to measure the network between the members and the offsets of
-// their clocks. link-history.ts interprets the samples.
-//
-//   GET /quorate/probe, with the sender's IDs in headers  ─►  a `ProbeResponse` as JSON
+// Probes every peer once a second (`Peer.Probe` in proto/peer.proto), to measure the network
+// between the members and the offsets of their clocks. link-history.ts interprets the samples.
 //
 // Raft's heartbeats cannot serve as probes, because followers send none to each other. Neither can
 // etcd's probes (net/peer/prober.ts), because they do not tell a slow network from a slow peer. For
 // the same reason, the link to a member that runs etcd is not measured.
 
-import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
-import { attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { MemberRecord, Members } from "../../state/members.ts";
 import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
 import type { MemberOptions } from "../options.ts";
-import { checkResponder, queryPeer, responderHeaders, senderOf } from "../peer-http.ts";
-import { type Instant, LinkHistory, type ProbeResponse } from "./link-history.ts";
+import { callPeer, type IncomingCall } from "../peer-rpc.ts";
+import { type Instant, LinkHistory } from "./link-history.ts";
 import type { StarvationMeter } from "./starvation-meter.ts";
 
-export const PROBE_PATH = "/quorate/probe";
 /** The time between a response and the next probe, unless heartbeats are less frequent. */
 const PROBE_INTERVAL_MS = 1000;
 /** A suspect link is probed this many times as often, so that 5% loss shows within seconds. */
 const SUSPECT_SPEEDUP = 5;
 const PROBE_TIMEOUT_MS = 3000;
-const MAX_RESPONSE_BYTES = 1024;
 
 interface LinkMonitorDeps {
   readonly clock: Clock;
@@ -53,20 +49,16 @@ export class LinkMonitor {
     this.#deps.tasks.spawn("link monitor", this.#discoverPeers());
   }
 
-  handleRequest(request: PeerRequest): PeerResponse {
-    const { clusterId, members, starvation } = this.#deps;
+  handleProbe({ senderId, respond }: IncomingCall<"Probe">): void {
     const { atMs, wallMs, unresponsiveMs } = this.#now();
-    const sender = senderOf(request, clusterId, members.all());
-    const link = sender && this.#links.get(sender.id);
+    const link = senderId === undefined ? undefined : this.#links.get(senderId);
     if (link !== undefined) link.heardAtMs = atMs;
-    const response: ProbeResponse = {
-      wallMs,
-      uptimeMs: atMs - this.#startedMs,
-      unresponsiveMs,
-      responsiveMs: starvation.responsiveMs,
-    };
-    const body = Buffer.from(JSON.stringify(response));
-    return { status: 200, headers: responderHeaders(this.#deps), body };
+    respond({
+      wallMs: Math.round(wallMs),
+      uptimeMs: Math.round(atMs - this.#startedMs),
+      unresponsiveMs: Math.round(unresponsiveMs),
+      responsiveMs: Math.round(this.#deps.starvation.responsiveMs),
+    });
   }
 
   /** Returns the state of each link that is being measured. */
@@ -110,20 +102,23 @@ export class LinkMonitor {
    * Adds one probe to `link`. Returns undefined if it fails for a reason other than the network.
    */
   *#probe({ id, peerUrls: urls }: MemberRecord, link: LinkHistory): Task<LinkHistory | undefined> {
-    const { network, clusterId } = this.#deps;
-    const headers = responderHeaders(this.#deps);
-    const request = { method: "GET", path: PROBE_PATH, headers, timeoutMs: PROBE_TIMEOUT_MS };
-    const read = (response: PeerResponse): ProbeResponse => {
-      checkResponder(response, { clusterId, memberId: id }, MAX_RESPONSE_BYTES);
-      return decodeProbeResponse(response.body);
-    };
     const sent = this.#now();
     link.onSent(sent);
     const url = urls[link.failureCount % urls.length] ?? "";
-    const result = yield* attempt(queryPeer({ network, urls: [url], request, read }));
-    if (!(result instanceof Error)) link.onResponse(sent, this.#now(), result);
-    else if (result instanceof PeerError && result.isUnreachable) link.onFailed();
-    else return undefined;
+    const response = yield* callPeer(this.#deps, {
+      peer: { id, peerUrls: [url] },
+      method: "Probe",
+      request: {},
+      timeoutMs: PROBE_TIMEOUT_MS,
+    });
+    if (response instanceof PeerError) {
+      if (!response.isUnreachable) return undefined;
+      link.onFailed();
+    } else {
+      // The clock offset that follows from a larger value might not fit into a report.
+      if (!Number.isSafeInteger(response.wallMs)) return undefined;
+      link.onResponse(sent, this.#now(), response);
+    }
     return link;
   }
 
@@ -132,16 +127,4 @@ export class LinkMonitor {
     const { unresponsiveMs } = starvation;
     return { atMs: clock.monotonicMs(), wallMs: clock.wallMs(), unresponsiveMs };
   }
-}
-
-/** @throws Error if the body is not a `ProbeResponse` */
-function decodeProbeResponse(body: Uint8Array): ProbeResponse {
-  const { wallMs, uptimeMs, unresponsiveMs, responsiveMs } = JSON.parse(
-    Buffer.from(body).toString(),
-  );
-  const response = { wallMs, uptimeMs, unresponsiveMs, responsiveMs };
-  const isTime = (ms: unknown): boolean =>
-    typeof ms === "number" && ms >= 0 && ms <= Number.MAX_SAFE_INTEGER;
-  if (!Object.values(response).every(isTime)) throw new Error("invalid probe response");
-  return response;
 }

@@ -4,11 +4,11 @@
 
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 
-/** The state after applying the entry at `index`. Sent to peers as JSON. */
+/** The state after applying the entry at `index`. */
 export interface ChecksumSample {
   readonly index: number;
   readonly revision: number;
-  /** The checksum of the key-value data. The field name is part of the peer protocol. */
+  /** The checksum of the key-value data. */
   readonly fingerprint: number;
 }
 

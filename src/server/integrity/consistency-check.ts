@@ -3,7 +3,7 @@
 // different backup, a copied data directory or a bug in apply. The scrubber (the background check
 // of the database file) cannot either, because such a database is internally consistent. Each
 // member therefore keeps samples: its revision and checksum at every 64th log index
-// (checksum-history.ts), and requests a few of them from every peer (checksum-protocol.ts).
+// (checksum-history.ts), and requests a few of them from every peer (proto/peer.proto).
 //
 // Almost always, one of the returned log indexes is common to all members, and divergence.ts
 // evaluates the checksums at that index. Members that are slow or down are compared later. A peer
@@ -21,27 +21,23 @@
 import type { CorruptionError } from "../../base/corruption-error.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { compareMajorMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { checksumText } from "../../storage/checksum.ts";
+import type { ChecksumsResponse } from "../../wire/generated/messages/peer.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { queryPeer } from "../peer-http.ts";
+import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import {
+  CHECKSUM_FORMAT,
   ChecksumHistory,
   type ChecksumSample,
   hasSameData,
   selectComparable,
 } from "./checksum-history.ts";
-import {
-  CHECKSUMS_PATH,
-  type ChecksumResponse,
-  decodeChecksumResponse,
-  encodeChecksumResponse,
-} from "./checksum-protocol.ts";
 import type { CorruptionCheck } from "./corruption-check.ts";
 import { type Comparison, DivergenceDetector, evaluate, type Standing } from "./divergence.ts";
 import type { Provenance } from "./provenance.ts";
@@ -82,9 +78,26 @@ interface ConsistencyCheckDeps {
   readonly onDisputed: () => void;
 }
 
-interface PeerChecksums extends ChecksumResponse {
+interface PeerChecksums {
   readonly member: MemberRecord;
+  /** Empty during a quarantine. Undefined if the member's checksums cannot be compared. */
+  readonly samples: readonly ChecksumSample[] | undefined;
+  /** The state that the member was restored to, if it was restored from a backup. */
+  readonly restored: ChecksumSample | undefined;
+  readonly isQuarantined: boolean;
+  /** See `Provenance`. */
+  readonly copies: readonly bigint[];
+  readonly disputedBy: readonly bigint[];
 }
+
+/** Stands in for the response of a member that runs etcd. */
+const ETCD_CHECKSUMS: Omit<PeerChecksums, "member"> = {
+  samples: undefined,
+  restored: undefined,
+  isQuarantined: false,
+  copies: [],
+  disputedBy: [],
+};
 
 /** One comparison of checksums. */
 interface Round extends Comparison {
@@ -173,17 +186,16 @@ export class ConsistencyCheck {
     this.history.record(appliedIndex, mvcc);
   }
 
-  handleRequest({ path }: PeerRequest): PeerResponse {
-    const index = Number(new URLSearchParams(path.split("?", 2)[1]).get("index") ?? 0);
+  handleChecksums({ request, respond }: IncomingCall<"Checksums">): void {
     const { restored, quarantine, provenance } = this.#deps;
-    const content = {
-      samples: this.#localSamples([index]),
+    respond({
+      format: CHECKSUM_FORMAT,
+      samples: this.#localSamples([request.index]),
       restored,
-      isQuarantined: quarantine.phase !== undefined,
-      copies: provenance.copies,
+      quarantined: quarantine.phase !== undefined,
+      unverifiedCopies: provenance.copies,
       disputedBy: this.disputedBy,
-    };
-    return encodeChecksumResponse(content, this.#deps);
+    });
   }
 
   /** Compares the members' checksums now, and adds the latest confirmed result of HashKV. */
@@ -392,28 +404,46 @@ export class ConsistencyCheck {
 
   /** Requests every peer's checksums, and returns those that arrive. */
   *#probe(timeoutMs: number): Task<PeerChecksums[]> {
-    const { network, clusterId } = this.#deps;
-    // Request a slightly older sample, so that peers with a little replication lag also have it.
-    const path = `${CHECKSUMS_PATH}?index=${this.history.laggingSample?.index ?? 0}`;
-    const request = { method: "GET", path, timeoutMs };
-    const onFailure = (url: string, error: Error): void => this.#logForeignCluster(url, error);
-    const probeOne = (member: MemberRecord): Task<PeerChecksums | Error> => {
-      const read = (response: PeerResponse): PeerChecksums => ({
-        member,
-        ...decodeChecksumResponse(response, { clusterId, memberId: member.id }),
-      });
-      return attempt(queryPeer({ network, urls: member.peerUrls, request, read, onFailure }));
-    };
-    const results = yield* all(this.#peers().map(probeOne));
-    return results.filter((result): result is PeerChecksums => !(result instanceof Error));
+    const results = yield* all(this.#peers().map((peer) => this.#probePeer(peer, timeoutMs)));
+    return results.filter((result) => result !== undefined);
   }
 
-  #logForeignCluster(url: string, error: Error): void {
-    const isForeign = error instanceof PeerError && error.kind === "wrong-cluster";
-    if (!isForeign || this.#foreignUrls.has(url)) return;
+  *#probePeer(peer: MemberRecord, timeoutMs: number): Task<PeerChecksums | undefined> {
+    const response = yield* callPeer(this.#deps, {
+      peer,
+      method: "Checksums",
+      // Request a slightly older sample, so that peers with a little replication lag also have it.
+      request: { index: this.history.laggingSample?.index ?? 0 },
+      timeoutMs,
+      onFailure: (url, error) => this.#logForeignCluster(url, error),
+    });
+    if (!(response instanceof PeerError)) return peerChecksumsOf(peer, response);
+    return response.kind === "unsupported" ? { ...ETCD_CHECKSUMS, member: peer } : undefined;
+  }
+
+  #logForeignCluster(url: string, error: PeerError): void {
+    if (error.kind !== "wrong-cluster" || this.#foreignUrls.has(url)) return;
     this.#foreignUrls.add(url);
     this.#deps.log.warn("a member's address belongs to another cluster", { url });
   }
+}
+
+/** Returns undefined if the response is invalid. */
+function peerChecksumsOf(
+  member: MemberRecord,
+  response: ChecksumsResponse,
+): PeerChecksums | undefined {
+  const { samples, restored, quarantined: isQuarantined, unverifiedCopies, disputedBy } = response;
+  // The comparison of HashKV, which takes over if the formats differ, needs these too.
+  const standing = { member, isQuarantined, copies: unverifiedCopies, disputedBy };
+  if (response.format !== CHECKSUM_FORMAT) {
+    return { ...standing, samples: undefined, restored: undefined };
+  }
+  const isValid = [...samples, ...(restored ? [restored] : [])].every(
+    ({ index, revision, fingerprint }) =>
+      [index, revision, fingerprint].every(Number.isSafeInteger),
+  );
+  return isValid ? { ...standing, samples, restored } : undefined;
 }
 
 /** Reports whether a peer runs etcd or uses a different checksum format. */

@@ -1,13 +1,12 @@
 // Replaces the database of a quarantined member with a copy from a healthy peer. A member is
 // quarantined (taken out of service) when its database is corrupted; see quarantine.ts.
 //
-//   POST /quorate/repair?member=ID   asks the peer to send a snapshot to that member
-//   GET  /quorate/repair?member=ID   200 while the peer is sending one
+// The member calls `Peer.StartRepair` (proto/peer.proto), and then polls `Peer.RepairProgress`.
 //
 // Raft never sends a snapshot to a member whose log is up to date, and faking an outdated log would
 // violate the guarantee that acknowledged entries are kept. So the snapshot bypasses Raft. It uses
 // the normal transfer, with verification at both ends, but its MsgSnap has term 0, and any Quorate
-// peer can send it. The peer pushes the snapshot to the member's registered URL, so the endpoint
+// peer can send it. The peer pushes the snapshot to the member's registered URL, so the method
 // discloses no data to its caller.
 //
 // The repair does not change the log. Startup accepts any database whose applied index lies between
@@ -17,26 +16,18 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import {
-  type Clock,
-  type Disk,
-  type Network,
-  type PeerRequest,
-  type PeerResponse,
-  removeQuietly,
-} from "../../io/io.ts";
+import { type Clock, type Disk, type Network, removeQuietly } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
 import { attempt, Condition, race, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { idText, type MemberRecord, type Members } from "../../state/members.ts";
+import { idText, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
-import { errorTextOf, methodNotAllowed, queryPeer, textResponse } from "../peer-http.ts";
+import { callPeer, type IncomingCall } from "../peer-rpc.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
 import type { ConsistencyCheck } from "./consistency-check.ts";
 import type { Provenance } from "./provenance.ts";
-
-export const REPAIR_PATH = "/quorate/repair";
 
 const POLL_MS = 200;
 /** Exponential backoff between attempts, because each one makes a peer read its whole database. */
@@ -52,6 +43,7 @@ interface RepairDeps {
   readonly raft: Pick<Raft, "lead" | "isEntryDurable">;
   readonly members: Members;
   readonly memberId: bigint;
+  readonly clusterId: bigint;
   readonly dataDir: DataDir;
   readonly provenance: Pick<Provenance, "recordCopy">;
   /**
@@ -150,30 +142,27 @@ export class Repair {
     const failures: string[] = [];
     for (const peer of [...peers.slice(first), ...peers.slice(0, first)]) {
       const name = peer.name || idText(peer.id);
-      const rejection = yield* attempt(this.#send("POST", peer));
-      if (rejection instanceof Error) {
-        failures.push(`${name}: ${rejection.message}`);
+      const started = yield* callPeer(this.#deps, { peer, method: "StartRepair", request: {} });
+      if (started instanceof PeerError) {
+        const reason = started.kind === "unsupported" ? "not a Quorate member" : started.message;
+        failures.push(`${name}: ${reason}`);
         continue;
       }
       log.info("requested a snapshot to repair this member", { "remote-peer-id": idText(peer.id) });
       for (;;) {
         yield* sleep(clock, POLL_MS);
-        const failure = yield* attempt(this.#send("GET", peer));
-        if (failure instanceof Error) throw new Error(`the snapshot transfer from ${name} failed`);
+        const progress = yield* callPeer(this.#deps, {
+          peer,
+          method: "RepairProgress",
+          request: {},
+        });
+        if (progress instanceof PeerError || !progress.sending) {
+          throw new Error(`the snapshot transfer from ${name} failed`);
+        }
       }
     }
     const reasons = failures.length === 0 ? "there are no other members" : failures.join("; ");
     throw new Error(`no peer can provide a snapshot (${reasons}). To recover, ${advice()}`);
-  }
-
-  #send(method: string, peer: MemberRecord): Task<PeerResponse> {
-    const { network, memberId } = this.#deps;
-    const request = { method, path: `${REPAIR_PATH}?member=${idText(memberId)}` };
-    const read = (response: PeerResponse): PeerResponse => {
-      if (response.status === 200) return response;
-      throw new Error(response.status === 404 ? "not a Quorate member" : errorTextOf(response));
-    };
-    return queryPeer({ network, urls: peer.peerUrls, request, read });
   }
 
   #install({ index }: SnapshotMetadata): void {
@@ -190,27 +179,33 @@ export class Repair {
   }
 }
 
-/** Runs on a healthy member, and handles a quarantined member's request for a snapshot. */
-export function handleRepairRequest(
-  { method, path }: PeerRequest,
-  deps: {
-    readonly members: Members;
-    readonly memberId: bigint;
-    readonly sender: Pick<SnapshotSender, "isSendingTo" | "sendForRepair">;
-    readonly consistency: Pick<ConsistencyCheck, "mayHaveDiverged" | "onSnapshotWithheld">;
-  },
-): PeerResponse {
-  const { members, memberId, sender, consistency } = deps;
-  if (method !== "GET" && method !== "POST") return methodNotAllowed("GET, POST");
-  const requestedId = new URLSearchParams(path.split("?", 2)[1]).get("member");
-  const to = members.all().find(({ id }) => id !== memberId && idText(id) === requestedId)?.id;
-  if (to === undefined) return textResponse(400, "unknown member");
-  if (sender.isSendingTo(to)) return textResponse(200, "sending");
-  if (method === "GET") return textResponse(410, "no transfer in progress");
-  if (consistency.mayHaveDiverged) {
+// The other side: a healthy member that serves a quarantined member's calls.
+
+export interface RepairSource {
+  readonly sender: Pick<SnapshotSender, "isSendingTo" | "sendForRepair">;
+  readonly consistency: Pick<ConsistencyCheck, "mayHaveDiverged" | "onSnapshotWithheld">;
+}
+
+export function handleStartRepair(
+  { sender, consistency }: RepairSource,
+  { senderId: to, respond, reject }: IncomingCall<"StartRepair">,
+): void {
+  if (to === undefined) {
+    reject("unknown member");
+  } else if (sender.isSendingTo(to)) {
+    respond({});
+  } else if (consistency.mayHaveDiverged) {
     consistency.onSnapshotWithheld(to);
-    return textResponse(503, "its data may have diverged");
+    reject("its data may have diverged");
+  } else {
+    sender.sendForRepair(to);
+    respond({});
   }
-  sender.sendForRepair(to);
-  return textResponse(200, "sending");
+}
+
+export function handleRepairProgress(
+  { sender }: RepairSource,
+  { senderId: to, respond }: IncomingCall<"RepairProgress">,
+): void {
+  respond({ sending: to !== undefined && sender.isSendingTo(to) });
 }

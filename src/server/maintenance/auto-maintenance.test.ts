@@ -11,6 +11,10 @@ import { TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import {
+  encodeRetentionResponse,
+  type RetentionResponse,
+} from "../../wire/generated/messages/peer.ts";
+import {
   AutoMaintenance,
   type PeerRetentionNeeds,
   queryRetention,
@@ -285,10 +289,15 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
     (id) => ({ id, peerUrls: [`http://${id}`] }) as unknown as MemberRecord,
   );
   const none = Number.POSITIVE_INFINITY;
+  const responseOf = (id: number, message: RetentionResponse): PeerResponse => ({
+    status: 200,
+    headers: { "x-etcd-cluster-id": "c", "x-server-from": `${id}` },
+    body: encodeRetentionResponse(message),
+  });
   const defaults: Record<string, PeerResponse | PeerError> = {
-    "http://2": retentionResponse({ revision: 40, watched: none }),
-    "http://3": retentionResponse({ revision: 30, watched: 35 }),
-    "http://4": retentionResponse({ revision: none, watched: none }),
+    "http://2": responseOf(2, retentionResponse({ revision: 40, watched: none })),
+    "http://3": responseOf(3, retentionResponse({ revision: 30, watched: 35 })),
+    "http://4": responseOf(4, retentionResponse({ revision: none, watched: none })),
   };
   const queryWith = (overrides: Record<string, PeerResponse | PeerError>): PeerRetentionNeeds => {
     const network = {
@@ -298,23 +307,35 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
         done: (response: PeerResponse | PeerError) => void,
       ) => done({ ...defaults, ...overrides }[url]!),
     };
-    const query = { network, members, memberId: 1n, timeoutMs: 100, clock, unreachableSinceMs };
+    const query = {
+      network,
+      members,
+      clusterId: 0xcn,
+      memberId: 1n,
+      timeoutMs: 100,
+      clock,
+      unreachableSinceMs,
+    };
     // The fake network responds synchronously.
     return runTask(queryRetention(query));
   };
   assert.deepEqual(queryWith({}), { revision: 30, watched: 35, unknownReason: null });
   const etcdResponse = { status: 404, headers: {}, body: Buffer.from("404 page not found\n") };
-  const malformed = { status: 200, headers: {}, body: Buffer.from("null") };
-  const invalid = ['{"revision":2.5}', '{"watched":-1e999}'].map((json) => ({
-    ...malformed,
-    body: Buffer.from(json),
-  }));
-  for (const response of [etcdResponse, malformed, ...invalid]) {
+  const valid = responseOf(3, { neededRevision: 1, watchedRevision: 1 });
+  const malformed = { ...valid, body: Buffer.from("null") };
+  const quarantined = { ...valid, status: 503 };
+  const invalid = [
+    responseOf(3, { neededRevision: 2 ** 60, watchedRevision: 1 }),
+    responseOf(3, { neededRevision: 1, watchedRevision: -2 }),
+  ];
+  for (const response of [etcdResponse, malformed, quarantined, ...invalid]) {
     assert.match(
       queryWith({ "http://3": response }).unknownReason ?? "",
       /^member 3 cannot report/,
     );
   }
+  assert.equal(queryWith({ "http://4": valid }).revision, 30, "the wrong member is ignored");
+  assert.equal(queryWith({}).unknownReason, null);
   const paused = { "http://3": new PeerError("timeout", "timed out") };
   for (let minute = 0; minute < 5; minute++) {
     const { revision, unknownReason } = queryWith(paused);

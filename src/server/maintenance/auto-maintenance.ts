@@ -23,7 +23,8 @@ import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
 import type { AutoMaintenanceMode } from "../../config/flags.ts";
-import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Clock } from "../../io/io.ts";
+import { PeerError, type PeerErrorKind } from "../../io/peer-error.ts";
 import {
   all,
   attempt,
@@ -38,6 +39,7 @@ import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { Errors } from "../../wire/errors.ts";
+import type { RetentionResponse } from "../../wire/generated/messages/peer.ts";
 import { encodeCompactionEntry } from "../../wire/generated/messages/quorate.ts";
 import {
   AlarmAction,
@@ -48,7 +50,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcFailure } from "../../wire/status.ts";
 import { type InternalWriter, proposeInternal } from "../admission/internal-write.ts";
 import type { AutoCompaction } from "../options.ts";
-import { jsonResponse, queryPeer } from "../peer-http.ts";
+import { callPeer, type PeerCaller } from "../peer-rpc.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { Defragmenter } from "./defragmenter.ts";
 import { type Decision, decide, HISTORY_WINDOW_MS, type PolicyInputs } from "./policy.ts";
@@ -416,7 +418,8 @@ export class WriteRate {
 // need. After five minutes, an unreachable peer's clients have moved to other members. If the peer
 // was only paused, its watchers still receive every event, because it applies the compaction later.
 
-export const RETENTION_PATH = "/quorate/retention";
+/** Stands for Infinity in a `RetentionResponse`. */
+const NO_REVISION = -1;
 
 /** The oldest revisions that a member's clients need; Infinity if they need none. */
 interface RetentionNeeds {
@@ -432,24 +435,17 @@ export interface PeerRetentionNeeds extends RetentionNeeds {
   readonly unknownReason: string | null;
 }
 
-interface RetentionQuery {
-  readonly network: Pick<Network, "request">;
+interface RetentionQuery extends PeerCaller {
   readonly members: readonly MemberRecord[];
-  readonly memberId: bigint;
   readonly timeoutMs: number;
   readonly clock: Pick<Clock, "monotonicMs">;
   /** When each unreachable peer first failed to respond. The caller keeps it between queries. */
   readonly unreachableSinceMs: Map<bigint, number>;
 }
 
-export function retentionResponse({ revision, watched }: RetentionNeeds): PeerResponse {
-  const finiteOrUndefined = (value: number): number | undefined =>
-    Number.isFinite(value) ? value : undefined;
-  const body = JSON.stringify({
-    revision: finiteOrUndefined(revision),
-    watched: finiteOrUndefined(watched),
-  });
-  return jsonResponse(200, body);
+export function retentionResponse({ revision, watched }: RetentionNeeds): RetentionResponse {
+  const encode = (value: number): number => (Number.isFinite(value) ? value : NO_REVISION);
+  return { neededRevision: encode(revision), watchedRevision: encode(watched) };
 }
 
 /** Queries all peers and returns the oldest revisions that any of them needs. */
@@ -460,10 +456,8 @@ export function* queryRetention(query: RetentionQuery): Task<PeerRetentionNeeds>
 }
 
 function* queryNeeds(query: RetentionQuery, peer: MemberRecord): Task<PeerRetentionNeeds> {
-  const { network, timeoutMs } = query;
-  const request: PeerRequest = { method: "GET", path: RETENTION_PATH, timeoutMs };
-  const read = (response: PeerResponse): PeerResponse => response;
-  const response = yield* attempt(queryPeer({ network, urls: peer.peerUrls, request, read }));
+  const { timeoutMs } = query;
+  const response = yield* callPeer(query, { peer, method: "Retention", request: {}, timeoutMs });
   return needsOf(query, peer.id, response);
 }
 
@@ -481,15 +475,23 @@ const NO_NEEDS: PeerRetentionNeeds = {
   unknownReason: null,
 };
 
+/** A peer that fails in these ways may still be serving clients. */
+const RUNNING_PEER_ERRORS: readonly PeerErrorKind[] = [
+  "unsupported",
+  "rejected",
+  "invalid-response",
+];
+
 function needsOf(
   { clock, unreachableSinceMs }: RetentionQuery,
   id: bigint,
-  response: PeerResponse | Error,
+  response: RetentionResponse | PeerError,
 ): PeerRetentionNeeds {
-  if (!(response instanceof Error)) {
+  if (!(response instanceof PeerError) || RUNNING_PEER_ERRORS.includes(response.kind)) {
     unreachableSinceMs.delete(id);
     const unknownReason = `member ${idText(id)} cannot report which history its watchers need`;
-    return parseNeeds(response) ?? { ...NO_NEEDS, unknownReason };
+    const needs = response instanceof PeerError ? undefined : parseNeeds(response);
+    return needs ?? { ...NO_NEEDS, unknownReason };
   }
   const nowMs = clock.monotonicMs();
   const sinceMs = unreachableSinceMs.get(id) ?? nowMs;
@@ -500,19 +502,17 @@ function needsOf(
   return { ...NO_NEEDS, unknownReason: reason };
 }
 
-/** Returns undefined if the peer does not support the request. */
-function parseNeeds({ status, body }: PeerResponse): PeerRetentionNeeds | undefined {
-  if (status !== 200) return undefined;
-  try {
-    const needs = JSON.parse(Buffer.from(body).toString()) as Record<string, unknown>;
-    const { revision = Number.POSITIVE_INFINITY, watched = Number.POSITIVE_INFINITY } = needs;
-    // These can become the revision of a compaction.
-    const isRevision = (value: unknown): value is number =>
-      value === Number.POSITIVE_INFINITY || Number.isSafeInteger(value);
-    if (!isRevision(revision) || !isRevision(watched)) return undefined;
-    return { revision, watched, unknownReason: null };
-  } catch {
-    // A response that is not JSON also means that the member does not support the request.
-    return undefined;
-  }
+/** Returns undefined if the response is invalid. */
+function parseNeeds(response: RetentionResponse): PeerRetentionNeeds | undefined {
+  const { neededRevision, watchedRevision } = response;
+  // These can become the revision of a compaction.
+  const isValid = (value: number): boolean => Number.isSafeInteger(value) && value >= NO_REVISION;
+  if (!isValid(neededRevision) || !isValid(watchedRevision)) return undefined;
+  const decode = (value: number): number =>
+    value === NO_REVISION ? Number.POSITIVE_INFINITY : value;
+  return {
+    revision: decode(neededRevision),
+    watched: decode(watchedRevision),
+    unknownReason: null,
+  };
 }

@@ -6,7 +6,7 @@
 //                   is larger than half of the quota or that NOSPACE is active.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, PeerResponse } from "../../io/io.ts";
+import type { Clock, Network } from "../../io/io.ts";
 import { sleep, type Task, type TaskHandle, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
@@ -18,6 +18,7 @@ import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemoryAdmission } from "../admission/memory-admission.ts";
 import type { QuotaAdmission } from "../admission/quota-admission.ts";
 import type { MemberOptions } from "../options.ts";
+import type { IncomingCall } from "../peer-rpc.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import { largestPrefixesText } from "../usage/usage.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
@@ -40,6 +41,7 @@ const MIN_CHECK_INTERVAL_MS = 100;
 
 interface SchedulerDeps {
   readonly memberId: bigint;
+  readonly clusterId: bigint;
   readonly options: MemberOptions;
   readonly clock: Clock;
   readonly tasks: TaskScope;
@@ -131,14 +133,12 @@ export class MaintenanceScheduler {
   }
 
   /** Handles a peer's query for the history that this member's clients still need. */
-  handleRetentionRequest(): PeerResponse {
+  handleRetention(call: IncomingCall<"Retention">): void {
     const nowMs = this.#deps.clock.monotonicMs();
     const watchedRevision = this.#deps.watch.oldestUnsentRevision();
     const windowRevision = this.#historyWindow.startRevision(nowMs) ?? Number.POSITIVE_INFINITY;
-    return retentionResponse({
-      revision: Math.min(watchedRevision, windowRevision, this.#oldestReadRevision(nowMs)),
-      watched: watchedRevision,
-    });
+    const revision = Math.min(watchedRevision, windowRevision, this.#oldestReadRevision(nowMs));
+    call.respond(retentionResponse({ revision, watched: watchedRevision }));
   }
 
   /**

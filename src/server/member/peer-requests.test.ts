@@ -69,7 +69,6 @@ class Peer {
     this.requests = new PeerRequests({
       clock,
       log: silentLogger,
-      memberId: LOCAL_ID,
       clusterId: CLUSTER_ID,
       state,
       members: state.members,
@@ -78,24 +77,14 @@ class Peer {
       leaseClock: this.leaseClock,
       readyOrWait,
       status: { isQuarantined: false },
-      maintenance: { handleRetentionRequest: () => assert.fail("unexpected request") },
-      flowControl: { handleReport: () => assert.fail("unexpected request") },
-      sender: undefined as never,
+      rpc: { handle: () => assert.fail("unexpected request") },
       tasks: new TaskScope(),
       hashKv: (revision) =>
         waitFor((resume) =>
           resume(checkHashRevision(state.mvcc, revision) ?? hashOf(state, revision)),
         ),
-      diagnostics: { handlePeerRequest: () => assert.fail("unexpected request") },
       metrics: new ServerMetrics(),
       auth: { checkAdminCall: () => this.denial },
-      peerStatus: { handleRequest: () => assert.fail("unexpected request") },
-      links: { handleRequest: () => assert.fail("unexpected request") },
-      consistency: {
-        onSnapshotWithheld() {},
-        mayHaveDiverged: false,
-        handleRequest: () => ({ status: 200, headers: {}, body: new Uint8Array(0) }),
-      },
     });
     state.setStorageVersion("3.7.0");
   }

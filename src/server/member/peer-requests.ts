@@ -7,14 +7,8 @@
 // Quorate adds these paths:
 //
 //   path                    implemented in
-//   /quorate/status         cluster/peer-status.ts
-//   /quorate/probe          health/link-monitor.ts
-//   /quorate/checksums      integrity/checksum-protocol.ts
-//   /quorate/diagnostics    health/diagnostics.ts
-//   /quorate/repair         integrity/repair.ts
+//   /quorate/rpc/           peer-methods.ts
 //   /quorate/leases         leases/renewal-batch.ts
-//   /quorate/pressure       admission/flow-control.ts
-//   /quorate/retention      maintenance/auto-maintenance.ts
 //   /quorate/join/          auto-join/protocol.ts
 //
 // Requests for snapshot chunks are handled before they get here (snapshots/chunked-fetch.ts).
@@ -28,27 +22,18 @@ import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
-import { type FlowControl, PRESSURE_PATH } from "../admission/flow-control.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { JoinService } from "../auto-join/join-service.ts";
 import { JOIN_PREFIX } from "../auto-join/protocol.ts";
 import { type LearnerPromotion, NOT_LEARNER_MESSAGE } from "../cluster/learner-promotion.ts";
-import { type PeerStatus, STATUS_PATH } from "../cluster/peer-status.ts";
-import { DIAGNOSTICS_PATH, type Diagnostics } from "../health/diagnostics.ts";
-import { type LinkMonitor, PROBE_PATH } from "../health/link-monitor.ts";
-import { CHECKSUMS_PATH } from "../integrity/checksum-protocol.ts";
-import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
-import { handleRepairRequest, REPAIR_PATH } from "../integrity/repair.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
 import { handleLeaseRenewal, handleRenewalBatch, handleTimeToLive } from "../leases/requests.ts";
-import { RETENTION_PATH } from "../maintenance/auto-maintenance.ts";
-import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
 import { encodePeerMembers, jsonResponse, methodNotAllowed, textResponse } from "../peer-http.ts";
+import { PEER_RPC_PREFIX, type PeerRpcServer } from "../peer-rpc.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import type { SnapshotSender } from "../snapshots/sender.ts";
 
 interface PeerRequestsDeps {
   readonly hashKv: (revision: number) => Task<KeyValueHash | RpcError>;
@@ -61,20 +46,10 @@ interface PeerRequestsDeps {
   readonly metrics: ServerMetrics;
   readonly leaseClock: LeaseClock;
   readonly promotion: LearnerPromotion;
-  readonly consistency: Pick<
-    ConsistencyCheck,
-    "handleRequest" | "mayHaveDiverged" | "onSnapshotWithheld"
-  >;
-  readonly peerStatus: Pick<PeerStatus, "handleRequest">;
-  readonly links: Pick<LinkMonitor, "handleRequest">;
   readonly auth: Pick<Authentication, "checkAdminCall">;
   readonly applied: AppliedWait;
-  readonly memberId: bigint;
   readonly status: { readonly isQuarantined: boolean };
-  readonly maintenance: Pick<MaintenanceScheduler, "handleRetentionRequest">;
-  readonly flowControl: Pick<FlowControl, "handleReport">;
-  readonly sender: SnapshotSender;
-  readonly diagnostics: Pick<Diagnostics, "handlePeerRequest">;
+  readonly rpc: Pick<PeerRpcServer, "handle">;
   /** Undefined without --auto-join. */
   readonly joinService?: Pick<JoinService, "handleRequest"> | undefined;
   /** Returns true if a linearizable read can be served now. Otherwise calls `waiter` later. */
@@ -85,11 +60,6 @@ type Respond = (response: PeerResponse) => void;
 
 const CLUSTER_ID = "x-etcd-cluster-id";
 const PROMOTE_PREFIX = "/members/promote/";
-/**
- * The only paths that a member serves while it is quarantined (out of service because its database
- * is corrupted). They do not need the database.
- */
-const QUARANTINE_PATHS: readonly string[] = ["/version", STATUS_PATH, CHECKSUMS_PATH];
 const MAX_ID = 2n ** 64n - 1n;
 
 export class PeerRequests {
@@ -104,19 +74,17 @@ export class PeerRequests {
   /** Handles a request. Calls `respond` once, usually before it returns. */
   handle(request: PeerRequest, respond: Respond): void {
     const path = request.path.split("?", 1)[0]!;
-    if (this.#deps.status.isQuarantined && !QUARANTINE_PATHS.includes(path)) {
+    if (path.startsWith(PEER_RPC_PREFIX)) {
+      this.#deps.rpc.handle(request, respond);
+      return;
+    }
+    // A quarantined member is out of service, because its database is corrupted.
+    if (this.#deps.status.isQuarantined && path !== "/version") {
       respond(textResponse(503, "member is quarantined"));
       return;
     }
     if (path.startsWith(PROMOTE_PREFIX)) {
       this.#requireMethod("POST", request, respond, () => this.#promote(path, request, respond));
-      return;
-    }
-    if (path.startsWith(DIAGNOSTICS_PATH)) {
-      const { diagnostics } = this.#deps;
-      this.#requireMethod("GET", request, respond, () =>
-        diagnostics.handlePeerRequest(request, respond),
-      );
       return;
     }
     if (path.startsWith(JOIN_PREFIX) && this.#deps.joinService !== undefined) {
@@ -135,32 +103,6 @@ export class PeerRequests {
         break;
       case "/downgrade/enabled":
         this.#requireMethod("GET", request, respond, () => this.#downgradeEnabled(respond));
-        break;
-      case CHECKSUMS_PATH:
-        this.#requireMethod("GET", request, respond, () =>
-          respond(this.#deps.consistency.handleRequest(request)),
-        );
-        break;
-      case STATUS_PATH:
-        this.#requireMethod("GET", request, respond, () =>
-          respond(this.#deps.peerStatus.handleRequest()),
-        );
-        break;
-      case PROBE_PATH:
-        this.#requireMethod("GET", request, respond, () =>
-          respond(this.#deps.links.handleRequest(request)),
-        );
-        break;
-      case REPAIR_PATH:
-        respond(handleRepairRequest(request, this.#deps));
-        break;
-      case RETENTION_PATH:
-        respond(this.#deps.maintenance.handleRetentionRequest());
-        break;
-      case PRESSURE_PATH:
-        this.#requireMethod("POST", request, respond, () =>
-          respond(this.#deps.flowControl.handleReport(request)),
-        );
         break;
       case RENEWAL_BATCH_PATH:
         this.#requireMethod("POST", request, respond, () =>

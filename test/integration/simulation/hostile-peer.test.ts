@@ -5,14 +5,22 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Api } from "../../../src/api/api.ts";
 import { silentLogger } from "../../../src/base/log.ts";
+import { PEER_RPC_PREFIX } from "../../../src/server/peer-rpc.ts";
+import { idText } from "../../../src/state/members.ts";
 import { encodeEventsRequest } from "../../../src/wire/generated/messages/quorate.ts";
+import { PEER_METHODS } from "../../../src/wire/generated/peer-methods.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 import { FakeUnary } from "../../simulation/watch/fake-call.ts";
 
 const FIELDS = ["revision", "watched", "etcdserver", "etcdcluster", "hash", "header", "id", "name"];
 const VALUES = ["null", "-1", "2.5", "1e999", '"x"', "[null]", '{"toString":1,"valueOf":1}'];
+/** The varints of 2^63 - 1, of -2^63 and of -1. */
+const EXTREME_VARINTS = ["ffffffffffffffff7f", "80808080808080808001", "ffffffffffffffffff01"];
+/** The tags of the integer fields 1 to 4. */
+const TAGS = ["08", "10", "18", "20"];
 const BODIES = [
+  ...EXTREME_VARINTS.map((varint) => Buffer.from(TAGS.map((tag) => tag + varint).join(""), "hex")),
   Buffer.alloc(0),
   Buffer.of(0x0a, 0xff),
   Buffer.alloc(16, 0xff),
@@ -28,13 +36,14 @@ const PATHS = [
     "/leases",
     "/leases/internal",
   ],
-  ...["status", "checksums", "repair", "retention", "leases", "diagnostics/hour"].map(
-    (name) => `/quorate/${name}`,
-  ),
+  "/quorate/leases",
+  ...[...Object.keys(PEER_METHODS), "constructor"].map((name) => PEER_RPC_PREFIX + name),
 ];
 
 test("a member responds to every malformed peer request", () => {
   const cluster = SmallCluster.started(/* seed */ 1, /* size */ 1);
+  const { id, clusterId } = cluster.member(1);
+  const headers = { "x-etcd-cluster-id": idText(clusterId), "x-raft-to": idText(id) };
   let pendingCount = 0;
   for (const path of PATHS) {
     for (const query of ["", "?member=%&index=-1", "?member=1e3&index=0.5", "9".repeat(30)]) {
@@ -43,7 +52,7 @@ test("a member responds to every malformed peer request", () => {
           pendingCount++;
           cluster
             .member(1)
-            .peerRequests.handle({ method, path: path + query, body }, ({ status }) => {
+            .peerRequests.handle({ method, path: path + query, headers, body }, ({ status }) => {
               assert.notEqual(status, 500, `${method} ${path}${query}: ${body}`);
               pendingCount--;
             });
@@ -60,9 +69,13 @@ test("a member keeps serving while a peer sends malformed responses", () => {
   const peerNumber = (cluster.numberOf(member) % 3) + 1;
   const request = encodeEventsRequest({ memberId: cluster.member(peerNumber).id });
   const { methods } = new Api(member, silentLogger);
+  const headers = {
+    "x-etcd-cluster-id": idText(member.clusterId),
+    "x-server-from": idText(cluster.member(peerNumber).id),
+  };
   for (const body of BODIES) {
     const network = cluster.world.network.networkOf(BigInt(peerNumber))!;
-    network.serveRequests((_, respond) => respond({ status: 200, headers: {}, body }));
+    network.serveRequests((_, respond) => respond({ status: 200, headers, body }));
     cluster.putMany(member, 3);
     cluster.world.runFor(11_000);
     for (const path of [Paths.Admin.Status, Paths.Admin.Events]) {

@@ -8,7 +8,7 @@ import type { Member } from "../../../src/server/member/member.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { diverge } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
-import { moveLeader, restartAsEtcd } from "../../simulation/roles.ts";
+import { interceptPeerMethod, moveLeader, restartAsEtcd } from "../../simulation/roles.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
 
@@ -215,10 +215,9 @@ test("a member of another cluster at a failed member's address raises no alarm",
   const [foreign] = other.running as [Member];
   diverge(foreign);
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
-  const { consistency } = foreign;
-  Object.assign(follower.consistency, {
-    handleRequest: consistency.handleRequest.bind(consistency),
-  });
+  interceptPeerMethod(follower, "Checksums", (request, respond) =>
+    foreign.peerRequests.handle(request, respond),
+  );
   cluster.world.runFor(60_000);
   assert.deepEqual(corruptMembers(cluster), []);
 });

@@ -1,0 +1,46 @@
+// Connects each method of the protocol between Quorate members (proto/peer.proto) to the component
+// that serves it. A new method does not compile until it has a handler here.
+
+import type { Members } from "../../state/members.ts";
+import type { FlowControl } from "../admission/flow-control.ts";
+import type { PeerStatus } from "../cluster/peer-status.ts";
+import type { Diagnostics } from "../health/diagnostics.ts";
+import type { LinkMonitor } from "../health/link-monitor.ts";
+import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
+import { handleRepairProgress, handleStartRepair, type RepairSource } from "../integrity/repair.ts";
+import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
+import { type PeerMethod, type PeerRpcHandlers, PeerRpcServer } from "../peer-rpc.ts";
+
+/** The only methods that a quarantined member serves. They do not need its database. */
+const QUARANTINE_METHODS: readonly PeerMethod[] = ["Report", "Checksums"];
+
+interface PeerMethodsDeps extends RepairSource {
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  readonly members: Pick<Members, "all">;
+  readonly status: { readonly isQuarantined: boolean };
+  readonly links: Pick<LinkMonitor, "handleProbe">;
+  readonly peerStatus: Pick<PeerStatus, "handleReport">;
+  readonly consistency: RepairSource["consistency"] & Pick<ConsistencyCheck, "handleChecksums">;
+  readonly maintenance: Pick<MaintenanceScheduler, "handleRetention">;
+  readonly flowControl: Pick<FlowControl, "handlePressure">;
+  readonly diagnostics: Pick<Diagnostics, "handleDiagnostics">;
+}
+
+export function servePeerMethods(deps: PeerMethodsDeps): PeerRpcServer {
+  const handlers: PeerRpcHandlers = {
+    Probe: (call) => deps.links.handleProbe(call),
+    Report: (call) => deps.peerStatus.handleReport(call),
+    Checksums: (call) => deps.consistency.handleChecksums(call),
+    Retention: (call) => deps.maintenance.handleRetention(call),
+    Pressure: (call) => deps.flowControl.handlePressure(call),
+    StartRepair: (call) => handleStartRepair(deps, call),
+    RepairProgress: (call) => handleRepairProgress(deps, call),
+    Diagnostics: (call) => deps.diagnostics.handleDiagnostics(call),
+  };
+  const unavailableReason = (method: PeerMethod): string | undefined =>
+    deps.status.isQuarantined && !QUARANTINE_METHODS.includes(method)
+      ? "member is quarantined"
+      : undefined;
+  return new PeerRpcServer({ ...deps, handlers, unavailableReason });
+}
