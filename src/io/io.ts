@@ -275,6 +275,11 @@ export interface PeerRequest {
   readonly bypassesPool?: boolean;
   /** Only for outgoing requests. If true, it may be sent twice. Default: true for a GET. */
   readonly isIdempotent?: boolean;
+  /**
+   * Only for outgoing requests. If true, the request briefly waits for other periodic requests, so
+   * that they all share one connection.
+   */
+  readonly isPeriodic?: boolean;
 }
 
 export interface PeerResponse {

@@ -51,7 +51,7 @@ export interface PeerCaller extends MemberIdentity {
 }
 
 /** How a call is sent. The timeout applies to each of the peer's URLs. */
-export type PeerCallOptions = Pick<PeerRequest, "timeoutMs" | "bypassesPool">;
+export type PeerCallOptions = Pick<PeerRequest, "timeoutMs" | "bypassesPool" | "isPeriodic">;
 
 interface OutgoingCall<M extends PeerMethod> extends PeerCallOptions {
   readonly peer: Pick<MemberRecord, "id" | "peerUrls">;

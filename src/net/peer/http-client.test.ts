@@ -1,10 +1,12 @@
-// Tests retries when a pooled connection is reset while a request is in flight.
+// @isolate because it replaces setTimeout, which the sockets of other test files may still use.
+//
+// Tests how requests share pooled connections, and retries when such a connection is reset.
 
 import assert from "node:assert/strict";
 import { type AddressInfo, createServer, type Socket } from "node:net";
 import { after, test } from "node:test";
 import type { PeerResponse } from "../../io/io.ts";
-import { toPromise } from "../../io/task.ts";
+import { all, toPromise } from "../../io/task.ts";
 import { HttpClient } from "./http-client.ts";
 
 const closing: (() => void)[] = [];
@@ -75,4 +77,53 @@ test("an idempotent POST is retried on a new connection", async () => {
     assert.ok(!((await toPromise(client.fetch(post))) instanceof Error));
   }
   assert.deepEqual(received.slice(1), ["POST /second HTTP/1.1", "POST /second HTTP/1.1"]);
+});
+
+/** Responds to every request except those for /hang, and counts the connections. */
+async function startCounting(): Promise<{ url: string; connectionCount: number }> {
+  const counter = { url: "", connectionCount: 0 };
+  const server = createServer((socket: Socket) => {
+    counter.connectionCount++;
+    socket.on("error", () => {});
+    socket.on("data", (bytes) => {
+      if (!bytes.includes("/hang")) socket.write(RESPONSE);
+    });
+  });
+  await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
+  closing.push(() => server.close());
+  counter.url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  return counter;
+}
+
+function periodic(url: string, path = "/") {
+  return { method: "GET", url, path, timeoutMs: 60_000, isPeriodic: true };
+}
+
+test("periodic requests that overlap share one connection", async (t) => {
+  // No request must leave the queue early because the host is slow.
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const server = await startCounting();
+  const client = newClient();
+  const responses = await toPromise(all([1, 2, 3].map(() => client.fetch(periodic(server.url)))));
+  assert.ok(responses.every((response) => !(response instanceof Error)));
+  assert.equal(server.connectionCount, 1);
+});
+
+test("a periodic request that hangs delays the next one briefly, and no other request", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const { url } = await startCounting();
+  const client = newClient();
+  closing.push(client.call(periodic(url, "/hang"), () => {}));
+  const queued = toPromise(client.fetch(periodic(url)));
+  assert.ok(!((await call(client, url, "GET", "/urgent")) instanceof Error));
+  t.mock.timers.tick(300);
+  assert.ok(!((await queued) instanceof Error));
+});
+
+test("a queued request does not open a connection after the client was closed", async () => {
+  const { url } = await startCounting();
+  const client = newClient();
+  const responses = toPromise(all([1, 2].map(() => client.fetch(periodic(url)))));
+  client.close();
+  assert.ok((await responses).every((response) => response instanceof Error));
 });

@@ -1,6 +1,7 @@
 // HTTP client for all peer traffic except rafthttp's long-lived streams: Raft messages sent as
 // individual POSTs (etcd's "pipeline"), snapshots, probes and other requests. Connections are
-// pooled, with a shorter idle timeout than etcd's server has.
+// pooled, with a shorter idle timeout than etcd's server has. In an idle cluster, the periodic
+// requests keep one connection to each peer open (periodic-queue.ts).
 
 import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
 import type { SecureContext } from "node:tls";
@@ -12,6 +13,7 @@ import { tcpOptions } from "../tcp.ts";
 import { type DialOptions, peerAddress } from "./dial.ts";
 import { peerErrorOf } from "./network-error.ts";
 import type { PeerTls } from "./peer-tls.ts";
+import { PeriodicQueue } from "./periodic-queue.ts";
 
 /**
  * Limits how long a connection may be idle. etcd's server closes idle connections after 5 s;
@@ -41,6 +43,8 @@ interface HttpCall extends PeerRequest {
 export class HttpClient implements DialOptions {
   readonly tls: PeerTls | undefined;
   readonly localAddress: string | undefined;
+  readonly #periodicQueue = new PeriodicQueue();
+  #isClosed = false;
   #plainPool: Agent | null = null;
   #securePool: { readonly agent: Agent; readonly context: SecureContext | undefined } | null = null;
 
@@ -52,10 +56,12 @@ export class HttpClient implements DialOptions {
   /** Calls `done` once. Returns a function that cancels the call without calling `done`. */
   call(call: HttpCall, done: (response: PeerResponse | PeerError) => void): () => void {
     let request: ClientRequest | undefined;
+    let leaveQueue: (() => void) | undefined;
     let isDone = false;
     const cancel = (): void => {
       isDone = true;
       clearTimeout(timer);
+      leaveQueue?.();
       request?.destroy();
     };
     const finish = (response: PeerResponse | Error): void => {
@@ -71,6 +77,8 @@ export class HttpClient implements DialOptions {
       // Set Content-Length explicitly, because a GET request can have a body only with this header.
       const length = body === undefined ? {} : { "Content-Length": String(body.length) };
       try {
+        // A request that was queued or is being retried would otherwise reopen the pool.
+        if (this.#isClosed) throw new Error("use of closed network connection");
         const opened = this.open(call, { ...headers, ...length });
         request = opened;
         opened.on("response", (response) => readResponse(response, finish));
@@ -87,7 +95,9 @@ export class HttpClient implements DialOptions {
     };
     // If a pooled connection is reset, an idempotent request is retried once. No other is, because
     // the peer may have processed it, and a proposal would then be applied twice.
-    send(/* canRetry */ call.isIdempotent ?? call.method === "GET");
+    const start = (): void => send(/* canRetry */ call.isIdempotent ?? call.method === "GET");
+    if (call.isPeriodic === true) leaveQueue = this.#periodicQueue.add(call.url, start);
+    else start();
     return cancel;
   }
 
@@ -123,6 +133,7 @@ export class HttpClient implements DialOptions {
   }
 
   close(): void {
+    this.#isClosed = true;
     this.#plainPool?.destroy();
     this.#securePool?.agent.destroy();
   }

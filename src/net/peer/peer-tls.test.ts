@@ -17,7 +17,9 @@ import {
 } from "../../../test/support/net/peers.ts";
 import { atIntervals, until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
+import type { PeerResponse } from "../../io/io.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import type { PeerError } from "../../io/peer-error.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { selfCertFiles } from "../tls/auto-tls.ts";
 import { RevocationList } from "../tls/certificate-checks.ts";
@@ -196,6 +198,30 @@ test("an expired certificate is rejected", async () => {
   const { error } = await rejection(log);
   assert.match(String(error), /x509: certificate has expired or is not yet valid$/);
 });
+
+for (const [problem, isExpired, expected] of [
+  ["expired", true, /certificate has expired/],
+  ["untrusted", false, /unknown authority/],
+] as const) {
+  test(`a new connection reveals an ${problem} certificate while the pooled one works`, async () => {
+    const [one, two, next] = [identity({}), identity({}), identity({ isExpired })];
+    const trustedCaFile = isExpired ? bundle(one, two, next) : bundle(one, two);
+    const a = await start(A, options(one, { trustedCaFile }));
+    const b = await start(B, options(two, { trustedCaFile }));
+    const request = (bypassesPool: boolean): Promise<PeerResponse | PeerError> =>
+      new Promise((resolve) =>
+        a.transport.request(b.url, { method: "GET", path: "/version", bypassesPool }, resolve),
+      );
+    assert.ok(!((await request(/* bypassesPool */ false)) instanceof Error));
+    writeFileSync(two.certFile, read(next.certFile));
+    writeFileSync(two.keyFile, read(next.keyFile));
+    assert.ok(!((await request(/* bypassesPool */ false)) instanceof Error));
+    const error = await request(/* bypassesPool */ true);
+    assert.ok(error instanceof Error);
+    assert.equal(error.kind, "tls");
+    assert.match(error.message, expected);
+  });
+}
 
 test("a server certificate for another host is rejected", async () => {
   const [one, two] = [identity({}), identity({ hosts: ["127.0.0.9"] })];

@@ -35,7 +35,7 @@ export class Peer {
   readonly #writers: Readonly<Record<StreamKind, StreamWriter>>;
   readonly #readers: readonly StreamReader[];
   readonly #tasks = new TaskScope();
-  readonly #probers: readonly Prober[];
+  readonly #prober: Prober;
   readonly #snapshots = new Set<SnapshotUpload>();
 
   constructor(context: PeerContext, peerId: bigint, urls: readonly string[]) {
@@ -57,11 +57,8 @@ export class Peer {
       new StreamReader({ ...common, kind: "message" }),
     ];
     for (const reader of this.#readers) this.#tasks.spawn("peer stream reader", reader.run());
-    this.#probers = [
-      new Prober(context, "ROUND_TRIPPER_SNAPSHOT", peerId, urls),
-      new Prober(context, "ROUND_TRIPPER_RAFT_MESSAGE", peerId, urls),
-    ];
-    for (const prober of this.#probers) prober.start(this.#tasks);
+    this.#prober = new Prober(context, peerId, urls);
+    this.#prober.start(this.#tasks);
     context.log.info("started remote peer", { "remote-peer-id": id });
   }
 
@@ -110,7 +107,7 @@ export class Peer {
 
   update(urls: readonly string[]): void {
     this.#picker.update(urls);
-    for (const prober of this.#probers) prober.update(urls);
+    this.#prober.update(urls);
   }
 
   tick(): void {

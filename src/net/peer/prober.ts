@@ -1,14 +1,21 @@
 // Probes a peer's health and clock every few seconds, for log warnings and the round-trip time
-// metric. As in etcd, each peer has two probers: one for the raft message transport and one for the
-// snapshot transport.
+// metric. etcd probes each peer twice, over its raft message transport and over its snapshot
+// transport. Here both would use the same connection, so one probe is reported under both names.
+//
+// An open connection keeps working after its certificate has expired or lost its trust. A probe
+// therefore occasionally opens a new one, and keeps doing so for as long as that fails.
 
 import type { Histogram } from "../../base/metrics.ts";
 import type { PeerResponse } from "../../io/io.ts";
 import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { hexId } from "./compatibility.ts";
+import { peerAddress } from "./dial.ts";
+import type { HttpClient } from "./http-client.ts";
 import type { PeerContext } from "./peer-context.ts";
 
-type RoundTripper = "ROUND_TRIPPER_RAFT_MESSAGE" | "ROUND_TRIPPER_SNAPSHOT";
+const ROUND_TRIPPERS = ["ROUND_TRIPPER_SNAPSHOT", "ROUND_TRIPPER_RAFT_MESSAGE"];
+/** The time between two probes that test the TLS handshake, which costs both members CPU time. */
+const HANDSHAKE_INTERVAL_MS: number = 5 * 60_000;
 
 /**
  * How often the latest probe result is logged (if it shows a problem) and recorded in the metric,
@@ -22,9 +29,12 @@ const MAX_CLOCK_DRIFT_MS = 1000;
 
 const PATH = "/raft/probing";
 
+interface ProberContext extends Pick<PeerContext, "clock" | "log" | "metrics" | "timeouts"> {
+  readonly client: Pick<HttpClient, "fetch">;
+}
+
 export class Prober {
-  readonly #context: PeerContext;
-  readonly #name: RoundTripper;
+  readonly #context: ProberContext;
   readonly #id: string;
   readonly #roundTripSeconds: Histogram;
   #urls: readonly string[];
@@ -34,9 +44,8 @@ export class Prober {
   #roundTripMs = 0;
   #clockDriftMs = 0;
 
-  constructor(context: PeerContext, name: RoundTripper, peerId: bigint, urls: readonly string[]) {
+  constructor(context: ProberContext, peerId: bigint, urls: readonly string[]) {
     this.#context = context;
-    this.#name = name;
     this.#id = hexId(peerId);
     this.#urls = urls;
     this.#roundTripSeconds = context.metrics.roundTripSeconds.with(this.#id);
@@ -54,24 +63,29 @@ export class Prober {
 
   *#probePeriodically(): Task {
     const { client, clock, timeouts } = this.#context;
+    let handshakeDueMs = clock.monotonicMs() + HANDSHAKE_INTERVAL_MS;
     for (;;) {
       yield* sleep(clock, timeouts.probeMs);
       const beganMs = clock.monotonicMs();
       const url = this.#urls[this.#urlIndex] ?? "";
+      const testsHandshake = beganMs >= handshakeDueMs && peerAddress(url).isSecure;
       const response = yield* client.fetch({
         method: "GET",
         url,
         path: PATH,
         headers: {},
         timeoutMs: timeouts.dialMs + timeouts.readMs,
-        // If true, the probe opens its own connection instead of reusing a pooled one.
-        bypassesPool: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
+        bypassesPool: testsHandshake,
+        isPeriodic: !testsHandshake,
       });
-      this.#record(response, `${url}${PATH}`, clock.monotonicMs() - beganMs);
+      const roundTripMs = testsHandshake ? undefined : clock.monotonicMs() - beganMs;
+      this.#record(response, `${url}${PATH}`, roundTripMs);
+      if (testsHandshake && this.#isHealthy) handshakeDueMs = beganMs + HANDSHAKE_INTERVAL_MS;
     }
   }
 
-  #record(response: PeerResponse | Error, url: string, roundTripMs: number): void {
+  /** `roundTripMs` is undefined if the probe took more than one round trip. */
+  #record(response: PeerResponse | Error, url: string, roundTripMs: number | undefined): void {
     const result = response instanceof Error ? response.message : readHealth(response, url);
     if (typeof result === "string") {
       this.#isHealthy = false;
@@ -81,6 +95,7 @@ export class Prober {
     }
     this.#isHealthy = true;
     this.#error = null;
+    if (roundTripMs === undefined) return;
     const before = this.#roundTripMs || roundTripMs;
     this.#roundTripMs = (1 - NEWEST_WEIGHT) * before + NEWEST_WEIGHT * roundTripMs;
     this.#clockDriftMs = this.#context.clock.wallMs() - result.wallMs - this.#roundTripMs / 2;
@@ -89,13 +104,13 @@ export class Prober {
   *#reportPeriodically(): Task {
     for (;;) {
       yield* sleep(this.#context.clock, this.#isHealthy ? HEALTHY_REPORT_MS : UNHEALTHY_REPORT_MS);
-      this.#report();
+      for (const name of ROUND_TRIPPERS) this.#report(name);
     }
   }
 
-  #report(): void {
+  #report(name: string): void {
     const { log } = this.#context;
-    const fields = { "round-tripper-name": this.#name, "remote-peer-id": this.#id };
+    const fields = { "round-tripper-name": name, "remote-peer-id": this.#id };
     const rtt = `${this.#roundTripMs}ms`;
     const error = this.#error === null ? {} : { error: this.#error };
     if (!this.#isHealthy) {

@@ -11,7 +11,7 @@ import { PeerError } from "../../io/peer-error.ts";
 import { all, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { MemberRecord, Members } from "../../state/members.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
-import { callPeer, type IncomingCall } from "../peer-rpc.ts";
+import { callPeer, type IncomingCall, type PeerCallOptions } from "../peer-rpc.ts";
 
 /** The periodic poll records when a peer was last seen, and what it reported before it failed. */
 const POLL_INTERVAL_MS = 10_000;
@@ -88,8 +88,8 @@ export class PeerStatus {
   }
 
   /** Polls all peers now. Returns each one's response, or the reason why there is none. */
-  poll(): Task<Map<bigint, PeerContact | PeerError>> {
-    return this.#poll(this.#peers());
+  poll(options: PeerCallOptions = {}): Task<Map<bigint, PeerContact | PeerError>> {
+    return this.#poll(this.#peers(), options);
   }
 
   /** Asks the connected peers for the state of their copies. The result includes this member. */
@@ -127,7 +127,7 @@ export class PeerStatus {
     const { clock, members } = this.#deps;
     for (;;) {
       yield* sleep(clock, POLL_INTERVAL_MS);
-      yield* this.#poll(this.#peers(), PERIODIC_TIMEOUT_MS);
+      yield* this.#poll(this.#peers(), { timeoutMs: PERIODIC_TIMEOUT_MS, isPeriodic: true });
       for (const id of this.#lastContacts.keys()) {
         if (members.find(id) === undefined) this.#lastContacts.delete(id);
       }
@@ -141,21 +141,20 @@ export class PeerStatus {
 
   *#poll(
     peers: readonly MemberRecord[],
-    timeoutMs = STATUS_TIMEOUT_MS,
+    options: PeerCallOptions = {},
   ): Task<Map<bigint, PeerContact | PeerError>> {
-    const responses = yield* all(peers.map((peer) => this.#query(peer, timeoutMs)));
+    const responses = yield* all(peers.map((peer) => this.#query(peer, options)));
     return new Map(peers.map(({ id }, at) => [id, responses[at]!]));
   }
 
-  *#query(peer: MemberRecord, timeoutMs: number): Task<PeerContact | PeerError> {
+  *#query(peer: MemberRecord, options: PeerCallOptions): Task<PeerContact | PeerError> {
     const response = yield* callPeer(this.#deps, {
       peer,
       method: "Report",
       request: {},
       maxResponseBytes: MAX_REPORT_BYTES,
-      timeoutMs,
-      // The link probes keep a pooled connection open, and only a new one shows that TLS still works.
-      bypassesPool: true,
+      timeoutMs: STATUS_TIMEOUT_MS,
+      ...options,
     });
     const isError = response instanceof PeerError;
     if (isError && response.kind !== "unsupported") return response;

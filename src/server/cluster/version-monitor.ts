@@ -107,7 +107,7 @@ export class VersionMonitor {
     const timeoutMs = requestTimeoutMs(options);
     const { clusterVersion } = members;
     const query = { network, log, memberId, clusterVersion, timeoutMs, members: members.all() };
-    return fetchVersions(query);
+    return fetchVersions({ ...query, isPeriodic: true });
   }
 
   /** Returns the lowest version that any member runs, or undefined if one of them is unknown. */
@@ -238,6 +238,8 @@ interface VersionQuery {
   /** The cluster version as this member knows it. */
   readonly clusterVersion: string | undefined;
   readonly timeoutMs: number;
+  /** See `PeerRequest.isPeriodic`. */
+  readonly isPeriodic?: boolean;
 }
 
 export interface MemberVersions {
@@ -251,7 +253,7 @@ export function fetchVersions(query: VersionQuery): Task<MemberVersions[]> {
 }
 
 function* fetchMemberVersions(
-  { network, log, memberId, clusterVersion, timeoutMs }: VersionQuery,
+  { network, log, memberId, clusterVersion, timeoutMs, isPeriodic = false }: VersionQuery,
   { id, peerUrls: urls }: MemberRecord,
 ): Task<MemberVersions> {
   if (id === memberId) {
@@ -259,7 +261,7 @@ function* fetchMemberVersions(
     return { id, versions: { etcdserver: ETCD_VERSION, etcdcluster } };
   }
   const remote = { "remote-member-id": idText(id) };
-  const request = { method: "GET", path: "/version", timeoutMs } as const;
+  const request = { method: "GET", path: "/version", timeoutMs, isPeriodic } as const;
   const onFailure = (url: string, error: Error): void =>
     log.warn("failed to reach the peer URL", { address: `${url}/version`, ...remote, error });
   const result = yield* attempt(

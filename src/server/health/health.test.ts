@@ -311,3 +311,23 @@ test("requests for a report fail, instead of hanging, once the member's tasks ar
   request();
   assert.deepEqual(results, Array(4).fill(Errors.Stopped));
 });
+
+test("an idle member sends only periodic requests, and a report tests new connections", () => {
+  const cluster = new StatusCluster(3);
+  const network = cluster.world.network.networkOf(1n)!;
+  const sendRequest = network.request.bind(network);
+  const expired = new PeerError("tls", "expired");
+  const unshared = new Set<string>();
+  cluster.world.runFor(MINUTE_MS);
+  network.request = (url, request, done) => {
+    if (!request.isPeriodic || request.bypassesPool) unshared.add(request.path);
+    if (request.bypassesPool && url.includes("m3:")) network.later(() => done(expired));
+    else sendRequest(url, request, done);
+  };
+  cluster.world.runFor(2 * MINUTE_MS);
+  assert.deepEqual([...unshared], []);
+  assert.deepEqual(
+    cluster.report(1).problems.map(({ summary }) => summary),
+    ["the TLS handshake with m3 is failing"],
+  );
+});

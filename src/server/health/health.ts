@@ -228,7 +228,8 @@ export class Health {
   *#pollStatus(): Task<Probes["responses"]> {
     const { clock, peerStatus, links } = this.#deps;
     const startedMs = clock.monotonicMs();
-    const responses = yield* peerStatus.poll();
+    // The link probes keep a pooled connection open, and only a new one shows that TLS still works.
+    const responses = yield* peerStatus.poll({ bypassesPool: true });
     for (const [id, response] of responses) {
       if (isContact(response) || response.kind !== "timeout") continue;
       const last = peerStatus.lastContact(id);

@@ -18,7 +18,10 @@ import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
 export const DISRUPTION_WINDOW_MS = 60_000;
 /** Linux retransmits a lost packet after at least 200 ms. */
 const MIN_RETRANSMISSION_MS = 180;
-/** A probe that has to open a TLS connection takes three round trips without any loss. */
+/**
+ * Without any loss, a probe takes three round trips if it has to open a TLS connection, or to wait
+ * for two other periodic requests.
+ */
 const MAX_NORMAL_ROUND_TRIPS = 3.5;
 /** Statistics cover this many of the latest samples, and need more than half of them. */
 const SAMPLE_COUNT = 9;

@@ -110,6 +110,7 @@ export class LinkMonitor {
       method: "Probe",
       request: {},
       timeoutMs: PROBE_TIMEOUT_MS,
+      isPeriodic: true,
     });
     if (response instanceof PeerError) {
       if (!response.isUnreachable) return undefined;

@@ -30,7 +30,7 @@ import type { State } from "../../state/state.ts";
 import { checksumText } from "../../storage/checksum.ts";
 import type { ChecksumsResponse } from "../../wire/generated/messages/peer.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { callPeer, type IncomingCall } from "../peer-rpc.ts";
+import { callPeer, type IncomingCall, type PeerCallOptions } from "../peer-rpc.ts";
 import {
   CHECKSUM_FORMAT,
   ChecksumHistory,
@@ -53,7 +53,7 @@ const HASH_PAUSE_PER_BYTE_MS = 0.01;
 /** Time between two comparisons while a mismatch is unconfirmed or a dispute is open. */
 const URGENT_INTERVAL_MS = 1000;
 /** Peers that do not respond within this time are left out of a comparison on demand. */
-const PROBE_TIMEOUT_MS = 1000;
+const ON_DEMAND: PeerCallOptions = { timeoutMs: 1000 };
 const RESTORE_PROBE_RETRY_MS = 200;
 
 interface ConsistencyCheckDeps {
@@ -200,7 +200,7 @@ export class ConsistencyCheck {
 
   /** Compares the members' checksums now, and adds the latest confirmed result of HashKV. */
   *compare(): Task<ComparisonResult> {
-    const round = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    const round = yield* this.#compareChecksums(ON_DEMAND);
     const findings = [
       evaluate(round, this.#deps.state.members.confState().voters),
       this.#hashKvDetector.confirmedFinding,
@@ -220,7 +220,7 @@ export class ConsistencyCheck {
    * confirm the data if it has no checksums, or if either member holds an unverified copy.
    */
   *compareWithEachPeer(minIndex: number): Task<Map<bigint, "same" | "different" | "unable">> {
-    const { peers, local } = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    const { peers, local } = yield* this.#compareChecksums(ON_DEMAND);
     const { memberId, provenance } = this.#deps;
     const isLocalCopy = provenance.copies.includes(memberId);
     const results = new Map<bigint, "same" | "different" | "unable">();
@@ -246,7 +246,7 @@ export class ConsistencyCheck {
   *checkSnapshotSource(to: bigint): Task {
     const { clock, state, memberId, provenance, intervalMs } = this.#deps;
     if (intervalMs === 0) return;
-    const round = yield* this.#compareChecksums(PROBE_TIMEOUT_MS);
+    const round = yield* this.#compareChecksums(ON_DEMAND);
     const recipient = round.peers.find(({ member }) => member.id === to);
     // The recipient is too far behind to be compared, but it may have seen a mismatch earlier. The
     // snapshot would overwrite its data, so its objection counts unless a majority overrules it.
@@ -291,7 +291,7 @@ export class ConsistencyCheck {
     // leader, or from --force-new-cluster, which needs no peers.
     if (restored === undefined || lastIndex() > restored.index) return;
     for (let attempts = 0; ; attempts++) {
-      const peers = yield* this.#probe(PROBE_TIMEOUT_MS);
+      const peers = yield* this.#probe(ON_DEMAND);
       const different = findConflictingPeer(peers, restored);
       if (different !== undefined) throw restoreMismatch(memberId, different.member);
       if (peers.length + 1 >= quorumOf(this.#peers().length + 1)) {
@@ -312,7 +312,7 @@ export class ConsistencyCheck {
     for (;;) {
       const isUrgent = this.#needsConfirmation || this.mayHaveDiverged;
       yield* sleep(clock, isUrgent ? Math.min(intervalMs, URGENT_INTERVAL_MS) : intervalMs);
-      const round = yield* this.#compareChecksums(intervalMs);
+      const round = yield* this.#compareChecksums({ timeoutMs: intervalMs, isPeriodic: true });
       this.#checksumDetector.observe(round);
       if (round.peers.some(lacksChecksums)) yield* this.#compareHashesIfDue(round);
       else this.#hashKvDetector.reset();
@@ -323,10 +323,10 @@ export class ConsistencyCheck {
     return this.#checksumDetector.needsConfirmation || this.#hashKvDetector.needsConfirmation;
   }
 
-  *#compareChecksums(timeoutMs: number): Task<Round> {
+  *#compareChecksums(options: PeerCallOptions): Task<Round> {
     // On a busy cluster, the peers may respond before they have this member's later samples.
     const before = this.#localSamples([]);
-    const peers = yield* this.#probe(timeoutMs);
+    const peers = yield* this.#probe(options);
     const samplesByMember = new Map(peers.map(({ member, samples = [] }) => [member.id, samples]));
     const indexes = [...samplesByMember.values()].flat().map(({ index }) => index);
     const local = [...before, ...this.#localSamples(indexes)];
@@ -356,7 +356,7 @@ export class ConsistencyCheck {
     this.#hashesDueAtMs = clock.monotonicMs() + pauseMs;
     this.#hashedPeers = peers;
     // Probe again, because a peer may have installed a snapshot before it computed its hash.
-    const comparison = { ...hashes, ...this.#standingOf(yield* this.#probe(PROBE_TIMEOUT_MS)) };
+    const comparison = { ...hashes, ...this.#standingOf(yield* this.#probe(ON_DEMAND)) };
     this.#updateProvenance(comparison);
     this.#hashKvDetector.observe(comparison);
   }
@@ -403,18 +403,18 @@ export class ConsistencyCheck {
   }
 
   /** Requests every peer's checksums, and returns those that arrive. */
-  *#probe(timeoutMs: number): Task<PeerChecksums[]> {
-    const results = yield* all(this.#peers().map((peer) => this.#probePeer(peer, timeoutMs)));
+  *#probe(options: PeerCallOptions): Task<PeerChecksums[]> {
+    const results = yield* all(this.#peers().map((peer) => this.#probePeer(peer, options)));
     return results.filter((result) => result !== undefined);
   }
 
-  *#probePeer(peer: MemberRecord, timeoutMs: number): Task<PeerChecksums | undefined> {
+  *#probePeer(peer: MemberRecord, options: PeerCallOptions): Task<PeerChecksums | undefined> {
     const response = yield* callPeer(this.#deps, {
       peer,
       method: "Checksums",
       // Request a slightly older sample, so that peers with a little replication lag also have it.
       request: { index: this.history.laggingSample?.index ?? 0 },
-      timeoutMs,
+      ...options,
       onFailure: (url, error) => this.#logForeignCluster(url, error),
     });
     if (!(response instanceof PeerError)) return peerChecksumsOf(peer, response);
