@@ -2,7 +2,7 @@
 // names and URLs are read from the corrupted data directory on a best-effort basis.
 
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import type { Disk, File } from "../../io/io.ts";
+import type { Disk } from "../../io/io.ts";
 import { decodeMember, idText, type MemberRecord } from "../../state/members.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
 import { openDatabase } from "../../storage/backup/backup.ts";
@@ -37,7 +37,7 @@ export function addRecoveryAdvice(error: unknown, disk: Disk, options: Options):
 export function recoveryAdvice(
   disk: Disk,
   options: Options,
-  members: readonly PartialMember[] = attempt(() => membersInDatabase(disk, options)) ??
+  members: readonly PartialMember[] = membersInDatabase(disk, memberPaths(options).database) ??
     membersInSnapshot(disk, options),
 ): string {
   if (members.length === 1) return SINGLE_MEMBER_ADVICE;
@@ -61,17 +61,20 @@ export function recoveryAdvice(
   );
 }
 
-function membersInDatabase(disk: Disk, options: DataDirOptions): PartialMember[] {
-  let file: File | undefined;
+/** Reads the members from a database that may be corrupted. Returns undefined if that fails. */
+export function membersInDatabase(disk: Disk, path: string): PartialMember[] | undefined {
+  const file = attempt(() => disk.open(path, { mode: "read" }));
+  if (file === undefined) return undefined;
   try {
-    file = disk.open(memberPaths(options).database, { mode: "read" });
-    const members: PartialMember[] = [];
-    new FileRecords(openDatabase(file)).forEach(Bucket.members, (_, value) => {
-      members.push(attempt(() => decodeMember(value)) ?? { id: UNKNOWN_ID });
+    return attempt(() => {
+      const members: PartialMember[] = [];
+      new FileRecords(openDatabase(file)).forEach(Bucket.members, (_, value) => {
+        members.push(attempt(() => decodeMember(value)) ?? { id: UNKNOWN_ID });
+      });
+      return members;
     });
-    return members;
   } finally {
-    file?.close();
+    file.close();
   }
 }
 

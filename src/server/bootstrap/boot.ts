@@ -83,7 +83,7 @@ import {
   openBackendSteps,
   requireWalSnapshot,
 } from "./log-and-database.ts";
-import { fillPlaceholder, hasPeers, placeholderPath } from "./placeholder.ts";
+import { fillPlaceholder, hasPeers, type MembershipSources, placeholderPath } from "./placeholder.ts";
 import { findV2Keys, V2DataError } from "./v2-data.ts";
 
 /** Maximum size of the entries in a message, and of the committed entries in a Ready. */
@@ -273,7 +273,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
   } catch (error) {
     const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseCorruptedError;
     if (!isCorrupted || snapshot === undefined || options.autoRepair === false) throw error;
-    if (!hasPeers(io.disk, dataDir, snapshot, options.maxLearners)) throw error;
+    if (!hasPeers(membershipSources(deps, dataDir, snapshot), options.maxLearners)) throw error;
     quarantineDataDir(
       dataDir,
       log,
@@ -383,8 +383,16 @@ function* loadPlaceholder(
     "corrupted-database": dataDir.corruptedPath,
   });
   const backend = yield* openBackend(deps, hooks, placeholderPath(dataDir));
-  fillPlaceholder(backend, deps.io.disk, dataDir, snapshot);
+  fillPlaceholder(backend, membershipSources(deps, dataDir, snapshot));
   return { backend, state: State.open(stateOptionsOf(deps, backend, hooks)), startupReadBytes: 0 };
+}
+
+function membershipSources(
+  { io, options }: BootDeps,
+  dataDir: DataDir,
+  snapshot: WalSnapshot,
+): MembershipSources {
+  return { disk: io.disk, dataDir, snapshot, configured: initialMembers(options) };
 }
 
 function stateOptionsOf(

@@ -3,17 +3,34 @@
 // transport need the membership, which normally comes from the database. The placeholder contains
 // only the membership, taken from the `.snap` file at which the log begins. Replaying the log then
 // applies the later membership changes.
+//
+// That file may be missing, because etcd 3.7 does not need it. The member IDs then come from the
+// WAL's snapshot record, which has a checksum, and only the names and URLs come from the corrupted
+// database or from --initial-cluster. A wrong URL can delay the repair, but it cannot change a
+// quorum, and peers reject messages that are addressed to another member.
 
 import { Job } from "../../base/job.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk } from "../../io/io.ts";
-import { encodeMember, idText } from "../../state/members.ts";
+import { encodeMember, idText, type MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
+import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
 import { readLogSteps, type WalSnapshot } from "../../storage/wal/read-log.ts";
-import { membersFromWal, snapFileMembers } from "../snapshots/logged-members.ts";
+import { replayMembers, snapFileMembers } from "../snapshots/logged-members.ts";
+import { membersInDatabase } from "./advice.ts";
+
+/** Where the placeholder's membership comes from. */
+export interface MembershipSources {
+  readonly disk: Disk;
+  readonly dataDir: DataDir;
+  /** The WAL's newest snapshot record. */
+  readonly snapshot: WalSnapshot;
+  /** The members in --initial-cluster. */
+  readonly configured: readonly MemberRecord[];
+}
 
 /**
  * Returns the path of the placeholder. The next startup removes the file, because its name begins
@@ -28,13 +45,9 @@ export function placeholderPath({ snapDirectory }: DataDir): string {
  *
  * @throws UnusableDataError if that membership is unknown
  */
-export function fillPlaceholder(
-  backend: Backend,
-  disk: Disk,
-  dataDir: DataDir,
-  snapshot: WalSnapshot,
-): void {
-  const membership = snapFileMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
+export function fillPlaceholder(backend: Backend, sources: MembershipSources): void {
+  const { dataDir, snapshot } = sources;
+  const membership = membershipAtSnapshot(sources);
   if (membership === undefined) {
     throw new UnusableDataError(
       `the database was corrupted and has been moved to ${dataDir.corruptedPath}, and the log ` +
@@ -58,16 +71,31 @@ export function fillPlaceholder(
  * fetch a healthy database.
  * @throws WalError, SnapError
  */
-export function hasPeers(
-  disk: Disk,
-  { walDirectory, snapDirectory }: DataDir,
-  snapshot: WalSnapshot,
-  maxLearners: number,
-): boolean {
-  const { entries, hardState } = Job.runSync(readLogSteps(disk, walDirectory, snapshot)).contents;
+export function hasPeers(sources: MembershipSources, maxLearners: number): boolean {
+  const { disk, dataDir, snapshot } = sources;
+  const { contents } = Job.runSync(readLogSteps(disk, dataDir.walDirectory, snapshot));
+  const { entries, hardState } = contents;
   // Term 1 belongs to the bootstrap or restore. The first election begins term 2.
   if (hardState === undefined || hardState.term < 2) return false;
-  const logged = { disk, snapDirectory, snapshot, entries, maxLearners };
-  const members = membersFromWal({ ...logged, appliedIndex: Number.POSITIVE_INFINITY });
+  const membership = membershipAtSnapshot(sources);
+  const replay = { entries, maxLearners, appliedIndex: Number.POSITIVE_INFINITY };
+  const members = membership && replayMembers(membership, replay);
   return members !== undefined && members.all().length > 1;
+}
+
+/** Returns undefined if the members, or the URLs of all of them, are unknown. */
+function membershipAtSnapshot(sources: MembershipSources): V2Membership | undefined {
+  const { disk, dataDir, snapshot, configured } = sources;
+  const dumped = snapFileMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
+  if (dumped !== undefined || snapshot.confState === undefined) return dumped;
+  const path = dataDir.isQuarantined ? dataDir.corruptedPath : dataDir.databasePath;
+  const candidates = [...(membersInDatabase(disk, path) ?? []), ...configured];
+  const { voters, learners } = snapshot.confState;
+  const members = [...voters, ...learners].map((id): MemberRecord => {
+    const found = candidates.find((candidate) => candidate.id === id);
+    const { name = "", peerUrls = [], clientUrls = [] } = found ?? {};
+    return { id, name, peerUrls, clientUrls, isLearner: learners.includes(id) };
+  });
+  if (members.every(({ peerUrls }) => peerUrls.length === 0)) return undefined;
+  return { members, removed: [], version: undefined };
 }

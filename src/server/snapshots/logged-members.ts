@@ -70,9 +70,16 @@ export function correctMembersFromWal({
  * @throws SnapError if the `.snap` file is corrupted
  */
 export function membersFromWal(deps: LoggedMembersDeps): Members | undefined {
-  const { entries, appliedIndex, maxLearners } = deps;
   const dumped = snapFileMembers(deps);
-  if (dumped === undefined) return undefined;
+  return dumped && replayMembers(dumped, deps);
+}
+
+/** Applies the entries that follow `dumped`. Returns undefined if the result has no voters. */
+export function replayMembers(
+  dumped: V2Membership,
+  deps: Pick<LoggedMembersDeps, "entries" | "appliedIndex" | "maxLearners">,
+): Members | undefined {
+  const { entries, appliedIndex, maxLearners } = deps;
   const encoder = new TextEncoder();
   // A stand-in for the database: it serves the `.snap` file's members and discards all writes.
   const records = {

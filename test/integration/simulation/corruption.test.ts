@@ -274,6 +274,44 @@ test("with --auto-repair=false, a corrupted member exits and leaves its database
   assert.ok(!diskOf(cluster, node).exists(`${DATABASE}.corrupted`));
 });
 
+function removeSnapFiles(disk: SimDisk): void {
+  const names = disk.list("/data/member/snap").filter((name) => name.endsWith(".snap"));
+  assert.ok(names.length > 0);
+  for (const name of names) disk.remove(`/data/member/snap/${name}`);
+}
+
+test("without a .snap file, a member is repaired from the peers that its database lists", () => {
+  const cluster = filledCluster(3);
+  const node = followerOf(cluster);
+  cluster.stop(node);
+  removeSnapFiles(diskOf(cluster, node));
+  flipBitIn(diskOf(cluster, node), VALUE_TO_CORRUPT);
+  cluster.start(node, { initialCluster: new Map() });
+  assertRepaired(cluster, node);
+});
+
+test("without a .snap file or a readable membership, --initial-cluster locates the peers", () => {
+  const cluster = filledCluster(3);
+  const node = followerOf(cluster);
+  cluster.stop(node);
+  removeSnapFiles(diskOf(cluster, node));
+  zeroPagesWith(diskOf(cluster, node), "members_removed");
+  assert.throws(() => cluster.start(node, { initialCluster: new Map() }), /replace this one/);
+  cluster.kill(node);
+  cluster.start(node);
+  assertRepaired(cluster, node);
+});
+
+test("a member that is corrupted before its first snapshot is repaired", () => {
+  const cluster = filledCluster(3, { snapshotCount: 100_000, maxStartupReadBytes: 1 << 30 });
+  const node = followerOf(cluster);
+  cluster.crash(node);
+  assert.ok(!diskOf(cluster, node).list("/data/member/snap").some((name) => name.endsWith(".snap")));
+  zeroPagesWith(diskOf(cluster, node), "members_removed");
+  cluster.start(node);
+  assertRepaired(cluster, node);
+});
+
 test("the quarantine survives a power failure", () => {
   const { cluster, node, allowRepair } = withQuarantined();
   cluster.crash(node);
