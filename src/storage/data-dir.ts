@@ -4,6 +4,7 @@
 //                         /db.corrupted            the last database that was found to be corrupted
 //                         /<term>-<index>.snap     Raft snapshots (membership only, no keys)
 //                         /<index>.snap.db         databases received from a leader
+//                    /quorate-*                    Quorate's own files (local-records.ts)
 //                    /wal/<seq>-<index>.wal        the write-ahead log, or in --wal-dir
 //
 // Directories have mode 0700. Startup removes temporary files (tmp…, db.tmp…) but keeps `.broken`
@@ -13,6 +14,7 @@ import { dirname } from "node:path/posix";
 import type { Job } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import type { Disk, Done } from "../io/io.ts";
+import { LocalRecords } from "./local-records.ts";
 import {
   checkSnapshots,
   type LogSnapshot,
@@ -46,7 +48,13 @@ export function memberPaths({ dataDir, walDir }: DataDirOptions): {
   };
 }
 
+/** Returns the local records of a data directory that has not been opened. */
+export function localRecordsOf(disk: Disk, options: DataDirOptions): LocalRecords {
+  return new LocalRecords(disk, memberPaths(options).member);
+}
+
 export class DataDir {
+  readonly records: LocalRecords;
   readonly snapDirectory: string;
   readonly databasePath: string;
   readonly corruptedPath: string;
@@ -79,6 +87,7 @@ export class DataDir {
     const { snap, database, wal } = memberPaths(options);
     this.#disk = disk;
     this.#log = log;
+    this.records = localRecordsOf(disk, options);
     this.snapDirectory = snap;
     this.databasePath = database;
     this.corruptedPath = `${database}.corrupted`;

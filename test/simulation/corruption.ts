@@ -1,6 +1,9 @@
-// Helpers that corrupt database files on a simulated disk.
+// Helpers that corrupt database files and local records on a simulated disk.
 
+import { dirname } from "node:path/posix";
 import type { Member } from "../../src/server/member/member.ts";
+import { ALL_RECORDS, type LocalRecord } from "../../src/storage/local-record-table.ts";
+import { LocalRecords } from "../../src/storage/local-records.ts";
 import type { SimDisk } from "./sim-disk.ts";
 
 export const DATABASE = "/data/member/snap/db";
@@ -12,6 +15,38 @@ export function readFile(disk: SimDisk, path: string = DATABASE): Buffer {
   file.read(bytes, 0);
   file.close();
   return bytes;
+}
+
+/** Durably replaces a file's contents. */
+export function overwriteFile(disk: SimDisk, path: string, bytes: Uint8Array): void {
+  disk.remove(path);
+  const file = disk.open(path, { mode: "create" });
+  file.writeBlocking(bytes, 0);
+  file.syncBlocking();
+  file.close();
+  disk.syncDirectory(dirname(path));
+}
+
+export function recordsOf(disk: SimDisk): LocalRecords {
+  return new LocalRecords(disk, "/data/member");
+}
+
+/** Returns the bytes of a record's file, if it exists, without triggering an injected error. */
+export function contentOfRecord(
+  disk: SimDisk,
+  record: LocalRecord<unknown>,
+): Uint8Array | undefined {
+  const [bytes] = disk.contentsOf(recordsOf(disk).pathOf(record)).values();
+  return bytes;
+}
+
+/** Replaces the data directory, but keeps the local records, as a script for etcd does. */
+export function keepingRecords(disk: SimDisk, replaceDataDir: () => void): void {
+  const saved = ALL_RECORDS.map((record) => [record, contentOfRecord(disk, record)] as const);
+  replaceDataDir();
+  for (const [record, bytes] of saved) {
+    if (bytes !== undefined) overwriteFile(disk, recordsOf(disk).pathOf(record), bytes);
+  }
 }
 
 /** Flips a bit in every occurrence of `text`, `offset` bytes after its start. */

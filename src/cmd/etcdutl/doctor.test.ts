@@ -77,6 +77,29 @@ test("doctor keeps no Map with an entry per key, which would fail at 2^24 keys",
   assert.ok(set.mock.calls.every((call) => (call.this as Map<unknown, unknown>).size < keyCount));
 });
 
+test("doctor verifies the local records, and fails only if the member would not start", async () => {
+  const cluster = new SmallCluster(1, 1);
+  const machine = cluster.world.machine(1n);
+  const { disk } = machine;
+  restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1));
+  cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  cluster.stop(1);
+  const intact = await doctor(disk, "/data");
+  assert.match(intact.out, /OK {4}local records: quorate-restored, quorate-incarnation\n/);
+
+  disk.flipBit("/data/member/quorate-restored", 0);
+  const tolerated = await doctor(disk, "/data");
+  assert.equal(tolerated.code, 0, tolerated.out);
+  assert.match(tolerated.out, /NOTE {2}\S+quorate-restored\n +the checksum does not match/);
+  assert.ok(disk.exists("/data/member/quorate-restored"));
+
+  disk.flipBit("/data/member/quorate-incarnation", 0);
+  const failed = await doctor(disk, "/data");
+  assert.equal(failed.code, 1);
+  assert.match(failed.out, /ERROR \S+quorate-incarnation\n.*\n +→ delete the file/);
+});
+
 test("doctor checks a single snapshot file", async () => {
   const { code, out } = await doctor(stoppedMember(), DATABASE);
   assert.equal(code, 0, out);

@@ -1,9 +1,10 @@
 // `etcdutl doctor`: an offline, read-only integrity check of a data directory or snapshot, like
 // fsck.
 //
-// It checks the WAL, the .snap files and the database individually and against each other. It then
-// runs the real startup code on an in-memory overlay of the directory, so that it also catches any
-// problem that would prevent the member from starting but has no dedicated check.
+// It checks the WAL, the .snap files and the database individually and against each other, and
+// verifies the local records. It then runs the real startup code on an in-memory overlay of the
+// directory, so that it also catches any problem that would prevent the member from starting but
+// has no dedicated check.
 
 import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
@@ -31,7 +32,8 @@ import {
 } from "../../state/mvcc/content-summary.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
+import { type DataDirOptions, localRecordsOf, memberPaths } from "../../storage/data-dir.ts";
+import { ALL_RECORDS } from "../../storage/local-record-table.ts";
 import {
   Bucket,
   MetaKey,
@@ -237,6 +239,7 @@ async function runChecks(
     checkMembers(disk, path, wal, store, report);
     store.closeWhenUnused();
   }
+  checkLocalRecords(disk, options, report);
   if (wal !== undefined && !report.hasErrors) dryRunStartup(session, options, report);
   return { path, report, database };
 }
@@ -642,6 +645,23 @@ function checkMembers(
     // A corrupted .snap file has already been reported.
     if (!(error instanceof SnapError)) throw error;
   }
+}
+
+// Local records.
+
+function checkLocalRecords(disk: Disk, options: DataDirOptions, report: Report): void {
+  const records = localRecordsOf(disk, options);
+  const valid: string[] = [];
+  for (const record of ALL_RECORDS) {
+    const file = records.inspect(record);
+    if (file.kind === "valid") valid.push(record.fileName);
+    if (file.kind !== "corrupted") continue;
+    const path = records.pathOf(record);
+    const policy = record.ifCorrupted;
+    if (policy.action === "refuse to start") report.corrupted(path, file.problem, policy.remedy);
+    else report.note(path, file.problem, `check the disk; ${policy.effect}`);
+  }
+  if (valid.length > 0) report.ok(`local records: ${valid.join(", ")}`);
 }
 
 // The report.

@@ -8,23 +8,32 @@
 // the renaming, which it can therefore resume after a crash.
 
 import { maxOf } from "../../base/lists.ts";
-import { type Disk, readSmallFile, replaceSmallFile } from "../../io/io.ts";
-import { type DataDirOptions, makeDirectoryDurably, memberPaths } from "../../storage/data-dir.ts";
+import type { Disk } from "../../io/io.ts";
+import {
+  type DataDirOptions,
+  localRecordsOf,
+  makeDirectoryDurably,
+  memberPaths,
+} from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import type { LocalRecords } from "../../storage/local-records.ts";
 import { checkUnlocked } from "../../storage/store.ts";
+import { readWalMetadata } from "../../storage/wal/read-log.ts";
+import { hasWal } from "../../storage/wal/segment.ts";
+import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 
-const MARKER_NAME = "quorate-evicted";
 /** Matches the name of a directory that was set aside. */
 export const EVICTED_NAME: RegExp = /^member\.evicted-\d+$/;
 
 export class EvictedData {
   readonly #disk: Disk;
   readonly #options: DataDirOptions;
-  readonly #markerPath: string;
+  readonly #records: LocalRecords;
 
   constructor(disk: Disk, options: DataDirOptions) {
     this.#disk = disk;
     this.#options = options;
-    this.#markerPath = `${memberPaths(options).member}/${MARKER_NAME}`;
+    this.#records = localRecordsOf(disk, options);
   }
 
   /** Returns the paths of the directories that were set aside. */
@@ -41,10 +50,10 @@ export class EvictedData {
   }
 
   /**
-   * Durably decides that the next startup sets the data aside.
+   * Durably decides that the next startup sets the data of `memberId` aside.
    * @throws Error if the disk has no room for a second copy of the data
    */
-  mark(): void {
+  mark(memberId: bigint): void {
     const { member, wal } = memberPaths(this.#options);
     for (const directory of [member, wal]) {
       const neededBytes = this.#sizeBytes(directory);
@@ -56,14 +65,13 @@ export class EvictedData {
       );
     }
     const numbers = this.list().map((path) => Number(path.split("-").at(-1)));
-    replaceSmallFile(this.#disk, this.#markerPath, `member.evicted-${maxOf(numbers, 0) + 1}`);
+    const directoryName = `member.evicted-${maxOf(numbers, 0) + 1}`;
+    this.#records.write(Records.evicted, { memberId, directoryName });
   }
 
   /** Withdraws `mark`, because the operator has decided to use the data. */
   unmark(): void {
-    if (!this.#disk.exists(this.#markerPath)) return;
-    this.#disk.remove(this.#markerPath);
-    this.#disk.syncDirectory(memberPaths(this.#options).member);
+    this.#records.remove(Records.evicted);
   }
 
   /**
@@ -72,19 +80,29 @@ export class EvictedData {
    */
   setAsideIfMarked(): string | undefined {
     const disk = this.#disk;
-    if (!disk.exists(this.#markerPath)) return undefined;
-    const name = readSmallFile(disk, this.#markerPath);
-    // If the marker is corrupted, the member starts with its data and learns of its eviction again.
-    if (!EVICTED_NAME.test(name)) return undefined;
+    const eviction = this.#records.read(Records.evicted);
+    if (eviction === undefined) return undefined;
+    const name = eviction.directoryName;
     const { dataDir, walDir } = this.#options;
     const { member, database } = memberPaths(this.#options);
     checkUnlocked(disk, database);
+    if (this.#hasWalOfAnotherMember(eviction.memberId)) {
+      this.unmark();
+      return undefined;
+    }
     if (walDir !== undefined) this.#moveSegments(walDir, `${walDir}/${name}`);
     const target = `${dataDir}/${name}`;
     disk.rename(member, target);
     disk.syncDirectory(dataDir);
-    disk.remove(`${target}/${MARKER_NAME}`);
+    disk.remove(`${target}/${Records.evicted.fileName}`);
     return target;
+  }
+
+  /** True if an operator has replaced the data since `mark`, for example with a restored backup. */
+  #hasWalOfAnotherMember(memberId: bigint): boolean {
+    const { wal } = memberPaths(this.#options);
+    const metadata = hasWal(this.#disk, wal) ? readWalMetadata(this.#disk, wal) : undefined;
+    return metadata !== undefined && decodeMetadata(metadata).nodeID !== memberId;
   }
 
   #moveSegments(walDir: string, target: string): void {

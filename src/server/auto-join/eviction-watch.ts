@@ -133,7 +133,7 @@ export class EvictionWatch {
   #markData(): boolean {
     const { disk, log, options, memberId } = this.#deps;
     try {
-      new EvictedData(disk, options).mark();
+      new EvictedData(disk, options).mark(memberId);
     } catch (error) {
       this.#logWaiting((error as Error).message);
       return false;

@@ -8,11 +8,16 @@
 // another log, even if only the WAL directory was lost.
 
 import { createHash } from "node:crypto";
-import { type Disk, type Random, readSmallFile, replaceSmallFile } from "../../io/io.ts";
+import type { Disk, Random } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
-import { type DataDirOptions, makeDirectoryDurably, memberPaths } from "../../storage/data-dir.ts";
-import { decodePeerMembers, encodePeerMembers } from "../peer-http.ts";
-import { MAX_MEMBERS_BYTES } from "./protocol.ts";
+import {
+  type DataDirOptions,
+  localRecordsOf,
+  makeDirectoryDurably,
+  memberPaths,
+} from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import type { LocalRecords } from "../../storage/local-records.ts";
 
 export interface JoinIdentity {
   readonly id: bigint;
@@ -43,19 +48,17 @@ function tagged(id: bigint): bigint {
 export class IdentityFile {
   readonly #disk: Disk;
   readonly #directory: string;
-  readonly #unusedPath: string;
-  readonly #usedPath: string;
+  readonly #records: LocalRecords;
 
   constructor(disk: Disk, options: DataDirOptions) {
     this.#disk = disk;
     this.#directory = memberPaths(options).member;
-    this.#unusedPath = `${this.#directory}/quorate-join`;
-    this.#usedPath = `${this.#directory}/quorate-joined`;
+    this.#records = localRecordsOf(disk, options);
   }
 
   /** Returns the identity that no WAL has used yet, if there is one. */
   readUnused(): JoinIdentity | undefined {
-    return this.#read(this.#unusedPath);
+    return this.#records.read(Records.join);
   }
 
   /**
@@ -63,7 +66,7 @@ export class IdentityFile {
    * that still has a WAL.
    */
   read(): JoinIdentity | undefined {
-    return this.readUnused() ?? this.#read(this.#usedPath);
+    return this.readUnused() ?? this.#records.read(Records.joined);
   }
 
   /** Saves and returns an identity with a new ID. */
@@ -74,8 +77,7 @@ export class IdentityFile {
   /** Replaces the unused identity atomically and durably, and returns `identity`. */
   save(identity: JoinIdentity): JoinIdentity {
     makeDirectoryDurably(this.#disk, this.#directory);
-    const founders = Buffer.from(encodePeerMembers(identity.founders));
-    replaceSmallFile(this.#disk, this.#unusedPath, `${identity.id}\n${founders}`);
+    this.#records.write(Records.join, identity);
     return identity;
   }
 
@@ -84,21 +86,6 @@ export class IdentityFile {
    * member sends a Raft message.
    */
   markUsed(): void {
-    if (this.#disk.exists(this.#unusedPath)) this.#disk.rename(this.#unusedPath, this.#usedPath);
-    // Sync even without a rename, in case the previous process was killed before its sync.
-    this.#disk.syncDirectory(this.#directory);
-  }
-
-  /** Treats a corrupted file as missing, which at worst makes an empty member generate a new ID. */
-  #read(path: string): JoinIdentity | undefined {
-    if (!this.#disk.exists(path)) return undefined;
-    const [id = "", founders = ""] = readSmallFile(this.#disk, path, 2 * MAX_MEMBERS_BYTES).split(
-      "\n",
-    );
-    try {
-      return { id: BigInt(id), founders: decodePeerMembers(Buffer.from(founders)) };
-    } catch {
-      return undefined;
-    }
+    this.#records.rename(Records.join, Records.joined);
   }
 }

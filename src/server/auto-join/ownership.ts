@@ -7,33 +7,33 @@
 // --auto-join, and changes made with "etcdctl member update". It also covers a member that has
 // moved to a new address, if the host name in its record has moved with it.
 
-import { type Disk, readSmallFile, replaceSmallFile } from "../../io/io.ts";
+import type { Disk } from "../../io/io.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
-import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
+import { type DataDirOptions, localRecordsOf } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import type { LocalRecords } from "../../storage/local-records.ts";
 
 type Owner = Pick<MemberRecord, "name" | "peerUrls">;
 
 export class Ownership {
-  readonly #disk: Disk;
+  readonly #records: LocalRecords;
   readonly #dataDir: string;
-  readonly #path: string;
   readonly #self: Owner;
 
   /** `self` has the values of --name and --initial-advertise-peer-urls. */
   constructor(disk: Disk, options: DataDirOptions, self: Owner) {
-    this.#disk = disk;
+    this.#records = localRecordsOf(disk, options);
     this.#dataDir = options.dataDir;
-    this.#path = `${memberPaths(options).member}/quorate-owner`;
     this.#self = self;
   }
 
   /** True if the file names this member. */
   get isRecorded(): boolean {
-    return this.#read() === ownerText(this.#self);
+    return this.#records.read(Records.owner) === ownerText(this.#self);
   }
 
   record(): void {
-    replaceSmallFile(this.#disk, this.#path, `${ownerText(this.#self)}\n`);
+    this.#records.write(Records.owner, ownerText(this.#self));
   }
 
   /**
@@ -49,7 +49,7 @@ export class Ownership {
     const self = ownerText(this.#self);
     // A member has no name until it has started for the first time.
     const listedOwner = listed && ownerText({ ...listed, name: listed.name || name });
-    const owner = this.#read() ?? listedOwner;
+    const owner = this.#records.read(Records.owner) ?? listedOwner;
     const alias = ownerText({ name, peerUrls: aliasUrls ?? peerUrls });
     if (owner === undefined || listedOwner === self || listedOwner === alias) {
       this.record();
@@ -62,13 +62,8 @@ export class Ownership {
         "from a disk image, remove it so that this host joins as a new member; to rename or move " +
         "the member, make sure that no other host runs it, run " +
         `"etcdctl member update ${id} --peer-urls=${peerUrls}" if its URLs have changed, and ` +
-        `then run "echo '${self}' > ${this.#path}"`,
+        `then run "echo '${self}' > ${this.#records.pathOf(Records.owner)}"`,
     );
-  }
-
-  #read(): string | undefined {
-    if (!this.#disk.exists(this.#path)) return undefined;
-    return readSmallFile(this.#disk, this.#path).trim();
   }
 }
 

@@ -36,7 +36,7 @@ export const JOIN_PREFIX = "/quorate/join/";
 /** Allows for a DNS lookup and a TLS handshake between regions. */
 export const PROBE_TIMEOUT_MS = 2000;
 /** Limits an encoded list of members. A member needs a few hundred bytes. */
-export const MAX_MEMBERS_BYTES: number = 16 * 1024;
+const MAX_MEMBERS_BYTES = 16 * 1024;
 /** Limits how long a request can keep a member busy with probes. Members rarely have two URLs. */
 const MAX_PEER_URLS = 8;
 /** Limits the text of a peer's error, which is logged. */

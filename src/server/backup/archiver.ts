@@ -46,6 +46,7 @@ import { payloadBytes } from "../../raft/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
 import type { ArchiveHealth } from "../../wire/generated/messages/quorate.ts";
 import type { BackupOptions } from "../options.ts";
 import {
@@ -68,7 +69,6 @@ import {
 } from "./backup-store.ts";
 import type { DiskReserve } from "./disk-reserve.ts";
 import type { FormerMemberCleanup } from "./former-members.ts";
-import { forgetLastBackup, loadLastBackup } from "./last-backup.ts";
 import { ARCHIVE_DIRECTORY, type SegmentInfo, segmentName } from "./segment.ts";
 import {
   type Chain,
@@ -77,7 +77,7 @@ import {
   type SealedSegment,
   SegmentRecorder,
 } from "./segment-recorder.ts";
-import { chooseTimeline, loadTimeline, saveTimeline, type TimelineDeps } from "./timeline.ts";
+import { chooseTimeline, type TimelineDeps } from "./timeline.ts";
 
 /**
  * How often a segment is sealed and uploaded, and a failed upload is retried. Without a quorum, the
@@ -181,11 +181,11 @@ export class Archiver {
   #startedMs: number | undefined;
 
   constructor(deps: ArchiverDeps) {
-    const { disk, dataDir, raft, backend, mvcc, clusterId, memberId } = deps;
+    const { dataDir, raft, backend, mvcc, clusterId, memberId } = deps;
     this.#deps = deps;
     this.#directory = `${ARCHIVE_DIRECTORY}/${ownerName(clusterId, memberId)}`;
-    this.#timeline = loadTimeline(disk, dataDir);
-    this.#mayContinueChain = loadLastBackup(disk, dataDir) !== undefined;
+    this.#timeline = dataDir.records.read(Records.timeline);
+    this.#mayContinueChain = dataDir.records.read(Records.lastBackup) !== undefined;
     this.#recorder = new SegmentRecorder(deps, (segment) => this.#enqueue(segment));
     const { firstIndex, lastIndex } = raft;
     const length = lastIndex - firstIndex + 1;
@@ -451,11 +451,11 @@ export class Archiver {
 
   /** Stops relying on the entries so far, even after a restart. They are still uploaded. */
   #abandonChain(): void {
-    const { disk, dataDir, log } = this.#deps;
+    const { dataDir, log } = this.#deps;
     this.#recorder.endChain();
     this.#mayContinueChain = false;
     this.#recoveryPoint = undefined;
-    const error = catchError(() => forgetLastBackup(disk, dataDir));
+    const error = catchError(() => dataDir.records.remove(Records.lastBackup));
     if (error !== null) log.warn("failed to record the end of a chain", { error: error.message });
   }
 
@@ -532,14 +532,14 @@ export class Archiver {
 
   /** Determines the timeline, and connects the new entries to the ones archived before startup. */
   *#resume(): Task {
-    const { disk, dataDir, log, source } = this.#deps;
+    const { dataDir, log, source } = this.#deps;
     if (this.#timeline === undefined || !(yield* this.#continueTimeline(this.#timeline))) {
       const abandoned = this.#timeline;
       this.#timeline = undefined;
       // Catching up requires a quorum, so afterward there are peers to ask for their timeline.
       yield* source.awaitCaughtUp();
       const timeline = yield* chooseTimeline(this.#deps, abandoned);
-      saveTimeline(disk, dataDir, timeline);
+      dataDir.records.write(Records.timeline, timeline);
       this.#timeline = timeline;
     }
     this.#startupState = undefined;

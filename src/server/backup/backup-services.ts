@@ -10,7 +10,6 @@ import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
 import { type BackupStore, catchError, type ListDirectory, needsStaging } from "./backup-store.ts";
 import { Backups, type BackupsDeps } from "./backups.ts";
 import { DiskReserve } from "./disk-reserve.ts";
-import { forgetLastBackup } from "./last-backup.ts";
 
 /**
  * Continuous backup uploads committed Raft entries in files called segments. This is the maximum
@@ -33,8 +32,6 @@ type BackupServicesDeps = BackupSourceDeps &
     readonly raft: Raft;
     readonly state: State;
     readonly options: MemberOptions;
-    /** True if the member is quarantined, and its database is about to be replaced. */
-    readonly isRepairing: boolean;
   };
 
 export function createBackupServices(
@@ -42,7 +39,6 @@ export function createBackupServices(
   host: BackupHost,
 ): { readonly backups: Backups | undefined; readonly archiver: Archiver | undefined } {
   const { disk, dataDir, state } = deps;
-  if (deps.isRepairing) forgetLastBackup(disk, dataDir);
   const options = deps.options.backup;
   if (options === undefined) return { backups: undefined, archiver: undefined };
   const store = (): BackupStore => {

@@ -21,6 +21,8 @@ const MAX_COMPARISONS = 20;
 const COMPARISON_RETRY_MS = 250;
 
 const MISMATCH = "this member's data does not match a majority of its peers";
+const UNCONFIRMED =
+  "no majority has confirmed this member's data since a local record was corrupted";
 
 /**
  * The result of comparing this member's data with its peers'. `peerCount` is the number of other
@@ -42,7 +44,10 @@ export interface BackupSourceDeps {
   readonly raft: Pick<Raft, "lead">;
   /** Returns true if a linearizable read may run now. Otherwise it notifies `waiter` later. */
   readonly readyOrWait: (waiter: ReadWaiter) => boolean;
-  readonly consistency: Pick<ConsistencyCheck, "compareWithEachPeer" | "mayHaveDiverged">;
+  readonly consistency: Pick<
+    ConsistencyCheck,
+    "compareWithEachPeer" | "disputedBy" | "mayHaveDiverged"
+  >;
 }
 
 export class BackupSource {
@@ -63,7 +68,8 @@ export class BackupSource {
   /** Why the periodic checks consider this member possibly diverged; undefined if they do not. */
   get suspicion(): string | undefined {
     const { consistency, state, memberId } = this.#deps;
-    if (consistency.mayHaveDiverged) return MISMATCH;
+    if (consistency.disputedBy.length > 0) return MISMATCH;
+    if (consistency.mayHaveDiverged) return UNCONFIRMED;
     // Member ID 0 means that the check could not tell which member is wrong.
     const hasAlarm = state.alarms
       .list(AlarmType.CORRUPT)

@@ -17,6 +17,7 @@ import { TaskScope, waitFor } from "../../io/task.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
 import { KeyIndex } from "../../state/mvcc/key-index.ts";
+import { LocalRecords } from "../../storage/local-records.ts";
 import { encodeCompactionRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
@@ -64,11 +65,14 @@ class Harness {
     };
     const dataDir = { snapDirectory: "/data/member/snap", walDirectory: "/data/member/wal" };
     const { backend, mvcc, state } = member;
+    const records = new LocalRecords(disk, "/data/member");
+    const ids = { clusterId: member.clusterId, memberId: member.id };
+    records.attach({ ...ids, lastIndex: 0, durableIndex: () => 0 }, silentLogger);
     const list = listSynchronously(disk);
     this.tasks = new TaskScope();
     const backups = new Backups({
       tasks: this.tasks,
-      dataDir,
+      dataDir: { records },
       mvcc,
       members: state.members,
       reserve: new DiskReserve({ disk, dataDir, backend, maxWals: 5, quota: state.quota }),

@@ -42,6 +42,7 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { COMPRESSED_SUFFIX } from "../../storage/backup/compression.ts";
 import { type DataDir, makeDirectoryDurably } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
 import type { BackupOptions } from "../options.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { Archiver } from "./archiver.ts";
@@ -68,14 +69,13 @@ import {
 } from "./backup-store.ts";
 import type { DiskReserve } from "./disk-reserve.ts";
 import { planFormerMemberCleanup } from "./former-members.ts";
-import { loadLastBackup, saveLastBackup } from "./last-backup.ts";
 import { compressSnapshot, verifySnapshot, writeSnapshot } from "./snapshot-file.ts";
 
 export interface BackupsDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly disk: Disk;
-  readonly dataDir: Pick<DataDir, "snapDirectory">;
+  readonly dataDir: Pick<DataDir, "records">;
   readonly log: Logger;
   readonly clusterId: bigint;
   readonly memberId: bigint;
@@ -285,15 +285,19 @@ export class Backups {
     return { path: this.#pathOf(name), revision, keyCount, sizeBytes };
   }
 
-  /** Continues the schedule from the backup that was taken before this member started. */
+  /**
+   * Continues the schedule from the backup that was taken before this member started. A local
+   * record names that backup, because a restored, forced or repaired member keeps its IDs, and so
+   * finds backups under its own prefix that come from another database.
+   */
   *#findLatest(): Task {
-    const { clock, disk, dataDir, options } = this.#deps;
+    const { clock, dataDir, options } = this.#deps;
     const names = yield* this.#listFiles();
     // Free the space now, because the next backup may be a day away.
     this.#removePartialFiles();
     const wallMs = clock.wallMs();
     const files = this.#ownBackups(names, wallMs);
-    const lastPath = loadLastBackup(disk, dataDir) ?? "";
+    const lastPath = dataDir.records.read(Records.lastBackup) ?? "";
     const lastName = basename(lastPath);
     // Nothing was lost if the destination has changed, or if retention has replaced that backup.
     if (files.length === 0 && lastPath === this.#pathOf(lastName)) this.#onLatestLost(lastName);
@@ -395,7 +399,7 @@ export class Backups {
 
   /** @throws Error if no backup was stored */
   *#takeBackup(): Task<WrittenBackup> {
-    const { clock, disk, dataDir, log, source, archiver, events } = this.#deps;
+    const { clock, dataDir, log, source, archiver, events } = this.#deps;
     const lagging = "this member has not caught up with a leader";
     yield* this.#reportIfStuck(source.awaitCaughtUp(), CATCH_UP_TIMEOUT_MS, lagging);
     // Do not copy the database unless the destination is accessible.
@@ -427,7 +431,9 @@ export class Backups {
       "compared-peers": peerCount,
       took: `${Math.round(clock.monotonicMs() - takenMs)}ms`,
     });
-    const unsaved = catchError(() => saveLastBackup(disk, dataDir, this.#pathOf(file.name)));
+    const unsaved = catchError(() =>
+      dataDir.records.write(Records.lastBackup, this.#pathOf(file.name)),
+    );
     if (unsaved !== null) log.warn("failed to record the backup", { error: unsaved.message });
     return written;
   }

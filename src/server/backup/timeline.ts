@@ -3,8 +3,8 @@
 // indexes and revisions of the old one. The cluster ID cannot identify a history, because the new
 // history may have the same cluster ID as the old one.
 //
-// The timeline ID is random, and is stored in the data directory but not in the database. A restore
-// therefore loses it, and --force-new-cluster deletes it. A member without an ID adopts a peer's.
+// The timeline ID is random, and is stored in a local record and not in the database, so a restore
+// and --force-new-cluster both discard it. A member without an ID adopts a peer's.
 // If no peer has one, the member with the lowest member ID creates it. Members left over from
 // before a restore or --force-new-cluster are not asked (cluster/incarnation.ts).
 //
@@ -13,10 +13,8 @@
 // Raft log is not practical: etcd members would also have to apply the entry, and it would have to
 // be stored in state that etcd's own restore erases.
 
-import { dirname } from "node:path/posix";
-import { type Clock, type Disk, type Random, readSmallFile, writeSmallFile } from "../../io/io.ts";
+import type { Clock, Random } from "../../io/io.ts";
 import { sleep, type Task } from "../../io/task.ts";
-import type { DataDir } from "../../storage/data-dir.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
 
 const ID_BYTES = 6;
@@ -55,25 +53,4 @@ export function* chooseTimeline(deps: TimelineDeps, abandoned: string | undefine
     }
     yield* sleep(deps.clock, RETRY_MS);
   }
-}
-
-/** Returns the stored ID, or undefined if the file is missing or unreadable. */
-export function loadTimeline(disk: Disk, dataDir: DataDir): string | undefined {
-  try {
-    return ID_PATTERN.exec(readSmallFile(disk, pathOf(dataDir)).trim())?.[0];
-  } catch {
-    return undefined;
-  }
-}
-
-/** Durably stores the ID, or deletes it if `timeline` is undefined. @throws an I/O error */
-export function saveTimeline(disk: Disk, dataDir: DataDir, timeline: string | undefined): void {
-  const path = pathOf(dataDir);
-  disk.remove(path);
-  if (timeline !== undefined) writeSmallFile(disk, path, `${timeline}\n`);
-  disk.syncDirectory(dirname(path));
-}
-
-function pathOf({ snapDirectory }: DataDir): string {
-  return `${dirname(snapDirectory)}/quorate-timeline`;
 }

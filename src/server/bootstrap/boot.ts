@@ -14,16 +14,14 @@
 // aside as corrupted (quarantined) earlier, the member starts on an empty placeholder database
 // (placeholder.ts).
 
-import { dirname } from "node:path/posix";
 import { InvariantError } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
-import { crc32c } from "../../base/crc32c.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import { type Disk, type Io, readSmallFile, writeSmallFile } from "../../io/io.ts";
+import type { Io } from "../../io/io.ts";
 import { randomHashKey } from "../../io/node-random.ts";
 import { TrackedDisk } from "../../io/tracked-disk.ts";
 import { Raft } from "../../raft/raft.ts";
@@ -37,7 +35,7 @@ import type { Backend } from "../../storage/backend.ts";
 import { checkWritable, DataDir, memberPaths } from "../../storage/data-dir.ts";
 import { dbSizeLogFields } from "../../storage/defragmentation.ts";
 import { DiskSpaceError } from "../../storage/disk-space.ts";
-import { Bucket, MetaKey, uint64Bytes, wasLastAppliedByQuorate } from "../../storage/schema.ts";
+import { Bucket, MetaKey, wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
 import {
   parseStorageVersion,
@@ -49,7 +47,6 @@ import {
   NO_SNAPSHOT,
   newestSnapshotsSteps,
   readLogSteps,
-  type WalContents,
   type WalSnapshot,
 } from "../../storage/wal/read-log.ts";
 import { Wal, type WalOptions } from "../../storage/wal/wal.ts";
@@ -63,7 +60,7 @@ import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
 import { IdentityFile } from "../auto-join/identity-file.ts";
 import { Ownership } from "../auto-join/ownership.ts";
 import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
-import { CHECKSUM_FORMAT, type ChecksumSample } from "../integrity/checksum-history.ts";
+import type { ChecksumSample } from "../integrity/checksum-history.ts";
 import { quarantineDataDir } from "../integrity/quarantine.ts";
 import { type MemberOptions, minLeaseTtlSeconds, scaleToMemory } from "../options.ts";
 import {
@@ -83,7 +80,13 @@ import {
   openBackendSteps,
   requireWalSnapshot,
 } from "./log-and-database.ts";
-import { fillPlaceholder, hasPeers, type MembershipSources, placeholderPath } from "./placeholder.ts";
+import {
+  fillPlaceholder,
+  hasPeers,
+  type MembershipSources,
+  placeholderPath,
+} from "./placeholder.ts";
+import { isJustRestored, readRestoredChecksum, recordRestore } from "./restored.ts";
 import { findV2Keys, V2DataError } from "./v2-data.ts";
 
 /** Maximum size of the entries in a message, and of the committed entries in a Ready. */
@@ -294,6 +297,8 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
   const booted = isRestart
     ? yield* restart(deps, walOptions, { backend, state, dataDir, isRepairing }, snapshotRecords)
     : bootstrap(deps, walOptions, { backend, dataDir, founders });
+  // The records of replaced data are gone by now, so their corruption cannot prevent the startup.
+  dataDir.records.recover(log);
   if (options.autoJoin !== undefined) {
     const { peerUrls, aliasUrls } = options.autoJoin;
     const ownership = new Ownership(io.disk, options, { name: options.name, peerUrls });
@@ -308,6 +313,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
     ...loaded,
     dataDir,
     isRepairing,
+    restoredChecksum: readRestoredChecksum(dataDir.records),
     corruption: () => hooks.corruption,
     connect({ authListener, ...listeners }) {
       Object.assign(hooks, listeners);
@@ -523,14 +529,7 @@ function checkVersion(backend: Backend, path: string): void {
 
 type BootedRaft = Pick<
   Booted,
-  | "memberId"
-  | "clusterId"
-  | "wal"
-  | "raft"
-  | "snapshotIndex"
-  | "remotes"
-  | "founders"
-  | "restoredChecksum"
+  "memberId" | "clusterId" | "wal" | "raft" | "snapshotIndex" | "remotes" | "founders"
 >;
 
 /**
@@ -566,6 +565,10 @@ function bootstrap(
   const { joined } = options;
   const clusterId = joined?.clusterId ?? clusterIdOf(members.map((member) => member.id));
   const memberId = joined?.memberId ?? members.find(({ name }) => name === options.name)!.id;
+  // An operator may have deleted only etcd's files. The new log can reuse the old one's IDs.
+  dataDir.records.reset("log");
+  const durableIndex = (): number => backend.appliedIndex;
+  dataDir.records.attach({ clusterId, memberId, lastIndex: 0, durableIndex }, log);
   const wal = Wal.create(walOptions, encodeMetadata({ nodeID: memberId, clusterID: clusterId }));
   const raft = newRaft(deps, memberId, EMPTY_RAFT_STATE, []);
   if (joined === undefined) {
@@ -585,7 +588,6 @@ function bootstrap(
     wal,
     raft,
     snapshotIndex: 0,
-    restoredChecksum: undefined,
     ...memberLists,
   };
 }
@@ -645,6 +647,12 @@ function* restart(
     correctMembersFromWal({ ...replay, disk: io.disk, log, state, dataDir });
   }
   checkLearnerLimit(state.members.all(), options.maxLearners);
+  const { records } = dataDir;
+  const { lastIndex } = contents;
+  const durableIndex = (): number => backend.appliedIndex;
+  records.attach({ clusterId: clusterID, memberId: nodeID, lastIndex, durableIndex }, log);
+  if (isRepairing) records.reset("database");
+  else if (isJustRestored(snapshot, contents, state)) recordRestore(records, state);
   const hardState = contents.hardState ?? EMPTY_RAFT_STATE.hardState;
   const { base } = contents;
   const commit = Math.max(hardState.commit, base.index);
@@ -669,11 +677,6 @@ function* restart(
     snapshotIndex: snapshot.index,
     remotes: [],
     founders: [],
-    restoredChecksum: loadOrSaveRestoredChecksum(
-      io.disk,
-      dataDir,
-      !isRepairing && isJustRestored(snapshot, contents, state) ? state : undefined,
-    ),
   };
 }
 
@@ -727,74 +730,6 @@ function newRaft(
       applied,
     },
   });
-}
-
-// Records a checksum of the state that a member was restored to, for the lifetime of its data
-// directory. Members compare these checksums, because members restored from different backups must
-// not form a cluster. The checksum is in a separate file, because later backups would include it if
-// it were in the database.
-
-const RESTORED_FILE_NAME = "quorate-restored";
-const { alarm, auth, authRoles, authUsers, lease } = Bucket;
-const RESTORED_BUCKETS = [alarm, auth, authRoles, authUsers, lease];
-
-/**
- * Reports whether a member has done nothing since "etcdutl snapshot restore" (Quorate's or etcd's).
- * Only a restore writes a vote in term 1, because the first election starts term 2.
- */
-function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: State): boolean {
-  const { entries, hardState } = contents;
-  const isUntouched = entries.length === 0 && hardState?.term === 1 && hardState.vote !== 0n;
-  return snapshot.index > 0 && isUntouched && state.appliedIndex === snapshot.index;
-}
-
-/**
- * Returns the checksum of the state that the member was restored to from a backup, or undefined if
- * it was not restored. Pass `state` only at the first startup after a restore, to compute the
- * checksum and save it. Later startups read the saved checksum.
- */
-function loadOrSaveRestoredChecksum(
-  disk: Disk,
-  dataDir: DataDir,
-  state: State | undefined,
-): ChecksumSample | undefined {
-  const directory = dirname(dataDir.snapDirectory);
-  const path = `${directory}/${RESTORED_FILE_NAME}`;
-  if (state !== undefined) {
-    const { currentRevision: revision } = state.mvcc;
-    const sample = {
-      format: CHECKSUM_FORMAT,
-      index: state.appliedIndex,
-      revision,
-      fingerprint: hashRestoredState(state),
-    };
-    if (disk.exists(path)) disk.remove(path);
-    writeSmallFile(disk, path, `${JSON.stringify(sample)}\n`);
-    disk.syncDirectory(directory);
-    return sample;
-  }
-  return disk.exists(path) ? parseRestoredFile(readSmallFile(disk, path)) : undefined;
-}
-
-/** Hashes everything that comes from the backup: keys, leases, users, roles and alarms. */
-function hashRestoredState({ mvcc, records }: State): number {
-  let hash = crc32c(uint64Bytes(mvcc.checksums.sum));
-  for (const bucket of RESTORED_BUCKETS) {
-    records.forEach(bucket, (key, value) => {
-      hash = crc32c(value, 0, value.length, crc32c(key, 0, key.length, hash));
-    });
-  }
-  return hash;
-}
-
-function parseRestoredFile(text: string): ChecksumSample | undefined {
-  try {
-    const sample = JSON.parse(text) as ChecksumSample & { readonly format: number };
-    return sample.format === CHECKSUM_FORMAT ? sample : undefined;
-  } catch {
-    // Treat a corrupted file as missing.
-    return undefined;
-  }
 }
 
 /**

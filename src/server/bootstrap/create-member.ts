@@ -97,6 +97,7 @@ import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
 import { recoveryAdvice } from "./advice.ts";
 import { type Booted, boot } from "./boot.ts";
+import { recordJoinAfterRestore } from "./restored.ts";
 
 export interface MemberDeps extends MemberCallbacks, BackupHost {
   /** Without a network, the member cannot have peers. */
@@ -148,11 +149,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // earlier history (see cluster/incarnation.ts).
   const network = guardIncarnation({
     ...env,
-    disk,
-    dataDir,
+    records: dataDir.records,
     members,
     network: unguardedNetwork,
     random,
+    appliedIndex: backend.appliedIndex,
     isJustRestored: isJustRestored(),
   });
   const timeouts = new Timeouts({ ...env, network, raft, members });
@@ -314,7 +315,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
 
   // --- Comparisons with the peers
 
-  const provenance = new Provenance({ ...env, disk, dataDir, members });
+  const provenance = new Provenance({ ...env, records: dataDir.records, raft, members });
   const hashAt = (revision: number) => hashKv({ ...env, state, backend }, revision);
   const corruption = new CorruptionCheck({
     ...env,
@@ -420,7 +421,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // --- Membership
 
   const versionMonitor = new VersionMonitor({ ...env, network, state, admission, isLeader });
-  const publisher = new Publisher({ ...env, state, auth, admission, onPublished: deps.onReady });
+  const onPublished = (): void => {
+    recordJoinAfterRestore(dataDir.records, log);
+    deps.onReady();
+  };
+  const publisher = new Publisher({ ...env, state, auth, admission, onPublished });
   const peerStatus: PeerStatus = new PeerStatus({
     ...env,
     network,
@@ -561,7 +566,6 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       consistency,
       events,
       readyOrWait,
-      isRepairing: booted.isRepairing,
       peerStatus,
     },
     deps,

@@ -34,8 +34,6 @@ import {
   encodeConfChange,
 } from "../../wire/generated/messages/raft.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
-import { forgetLastBackup } from "../backup/last-backup.ts";
-import { saveTimeline } from "../backup/timeline.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { confChangeOf } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
@@ -112,14 +110,16 @@ export async function forceNewCluster(deps: ForceDeps): Promise<void> {
           ? [emptyEntry(hardState.term, lastKeptIndex + 1)]
           : changes;
       const newCommit = lastKeptIndex + forcedEntries.length;
-      // The history may diverge from the old cluster's here. Delete the timeline ID, under which
-      // continuous backup archives this history, so that later backups go to a new timeline.
-      saveTimeline(disk, dataDir, undefined);
-      forgetLastBackup(disk, dataDir);
+      // The only record that is written below follows the `append`, which makes this index durable.
+      const { records } = dataDir;
+      const durableIndex = (): number => newCommit;
+      records.attach({ clusterId: clusterID, memberId: nodeID, lastIndex, durableIndex }, log);
+      // The history may diverge from the old cluster's here, so later backups need a new timeline.
+      records.reset("history");
       new EvictedData(disk, options).unmark();
       await append(wal, forcedEntries, { ...hardState, commit: newCommit });
       const removed = [...isLearnerById.keys()].filter((id) => id !== nodeID);
-      recordForcedIncarnation(disk, dataDir, removed);
+      recordForcedIncarnation(records, removed, newCommit);
       log.info("forcing restart member", {
         "cluster-id": idText(clusterID),
         "local-member-id": idText(nodeID),

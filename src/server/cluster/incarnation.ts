@@ -41,24 +41,21 @@
 // has one blind spot: if this member never started in the old incarnation, it cannot recognize an
 // old member until it has published its own client URLs.
 
-import { dirname } from "node:path/posix";
 import type { Logger } from "../../base/log.ts";
-import {
-  type Clock,
-  type Disk,
-  type Network,
-  type PeerHandlers,
-  type PeerRequest,
-  type PeerResponse,
-  type Random,
-  readSmallFile,
-  replaceSmallFile,
-  type SnapshotSource,
+import type {
+  Clock,
+  Network,
+  PeerHandlers,
+  PeerRequest,
+  PeerResponse,
+  Random,
+  SnapshotSource,
 } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { all, attempt, Condition, sleep, type Task, TaskScope } from "../../io/task.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
-import type { DataDir } from "../../storage/data-dir.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import type { LocalRecords } from "../../storage/local-records.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { decodePeerMembers, queryPeer } from "../peer-http.ts";
 import { RejectingSink } from "../snapshots/receiver.ts";
@@ -76,12 +73,14 @@ const TOKEN_PATTERN = /^[0-9a-f]{32}$/;
 /** The error of a request to a peer that is not admitted. */
 const PREVIOUS_INCARNATION_MESSAGE = "the member belongs to a previous incarnation of the cluster";
 
-/** The content of member/quorate-incarnation. Without that file, the guard is off. */
+/** The content of `Records.incarnation`. Without that record, the guard is off. */
 interface Admissions {
   /** Members named in the restore that have not been admitted yet. */
   readonly unverified: Set<bigint>;
   /** Members removed by --force-new-cluster. They are still listed until the removal is applied. */
   readonly excluded: ReadonlySet<bigint>;
+  /** The index at which the log has removed the excluded members. */
+  readonly removalIndex: number;
   /** This member's own token, and those that it has collected. */
   readonly tokens: Set<string>;
 }
@@ -94,25 +93,31 @@ interface PeerView {
 
 interface GuardDeps {
   readonly clock: Clock;
-  readonly disk: Disk;
   readonly log: Logger;
   readonly random: Random;
   readonly network: Network;
-  readonly dataDir: DataDir;
+  readonly records: LocalRecords;
   readonly members: Members;
   readonly memberId: bigint;
   readonly clusterId: bigint;
+  /** The applied index at startup. */
+  readonly appliedIndex: number;
   /** True if the log has not grown since the restore. */
   readonly isJustRestored: boolean;
 }
 
 /** Records that --force-new-cluster has started a new incarnation without the `removed` members. */
 export function recordForcedIncarnation(
-  disk: Disk,
-  dataDir: DataDir,
+  records: LocalRecords,
   removed: readonly bigint[],
+  removalIndex: number,
 ): void {
-  save(disk, dataDir, { unverified: new Set(), excluded: new Set(removed), tokens: new Set() });
+  records.write(Records.incarnation, {
+    unverified: [],
+    excluded: removed,
+    removalIndex,
+    tokens: [],
+  });
 }
 
 /**
@@ -120,12 +125,17 @@ export function recordForcedIncarnation(
  * restored from a backup or has been started with --force-new-cluster.
  */
 export function guardIncarnation(deps: GuardDeps): Network {
-  const { disk, dataDir, members, memberId, isJustRestored } = deps;
-  if (isJustRestored && !disk.exists(pathOf(dataDir))) {
+  const { records, members, memberId, isJustRestored } = deps;
+  if (isJustRestored && records.read(Records.incarnation) === undefined) {
     const others = members.all().filter(({ id }) => id !== memberId);
     const token = Buffer.from(deps.random.fork("incarnation").bytes(TOKEN_BYTES)).toString("hex");
-    const unverified = new Set(others.map(({ id }) => id));
-    save(disk, dataDir, { unverified, excluded: new Set(), tokens: new Set([token]) });
+    const unverified = others.map(({ id }) => id);
+    records.write(Records.incarnation, {
+      unverified,
+      excluded: [],
+      removalIndex: 0,
+      tokens: [token],
+    });
   }
   const admissions = load(deps);
   return admissions === undefined ? deps.network : new IncarnationGuard(deps, admissions);
@@ -259,11 +269,11 @@ export class IncarnationGuard implements Network {
   }
 
   #admit(id: bigint): void {
-    const { disk, dataDir, log } = this.#deps;
+    const { records, log } = this.#deps;
     if (this.#admissions.excluded.has(id)) return;
     if (this.#admissions.unverified.delete(id)) {
       try {
-        save(disk, dataDir, this.#admissions);
+        save(records, this.#admissions);
       } catch (error) {
         // The peer is then checked again after a restart.
         log.warn("failed to record an admitted member", { "remote-peer-id": idText(id), error });
@@ -361,14 +371,14 @@ export class IncarnationGuard implements Network {
   }
 
   #warnOfRejected(ids: readonly bigint[]): void {
-    const { clock, log, dataDir } = this.#deps;
+    const { clock, log, records } = this.#deps;
     if (ids.length === 0 || clock.monotonicMs() < this.#nextWarningMs) return;
     this.#nextWarningMs = clock.monotonicMs() + WARNING_INTERVAL_MS;
     log.warn("rejected members that appear to belong to a previous incarnation of the cluster", {
       "remote-peer-ids": ids.map(idText),
       advice:
         'replace them (see "etcdctl runbook member-down"); if they were in fact restored or added ' +
-        `while this member was down, delete ${pathOf(dataDir)} and restart it`,
+        `while this member was down, delete ${records.pathOf(Records.incarnation)} and restart it`,
     });
   }
 }
@@ -377,33 +387,28 @@ function isPublished(member: MemberRecord | undefined): boolean {
   return member !== undefined && member.clientUrls.length > 0;
 }
 
-function pathOf({ snapDirectory }: DataDir): string {
-  return `${dirname(snapDirectory)}/quorate-incarnation`;
+function save(records: LocalRecords, admissions: Admissions): void {
+  records.write(Records.incarnation, {
+    unverified: [...admissions.unverified],
+    excluded: [...admissions.excluded],
+    removalIndex: admissions.removalIndex,
+    tokens: [...admissions.tokens],
+  });
 }
 
-function save(disk: Disk, dataDir: DataDir, { unverified, excluded, tokens }: Admissions): void {
-  const content = {
-    unverified: [...unverified].map(idText),
-    excluded: [...excluded].map(idText),
-    tokens: [...tokens],
+function load({ records, members, appliedIndex }: GuardDeps): Admissions | undefined {
+  const stored = records.read(Records.incarnation);
+  if (stored === undefined) return undefined;
+  const { unverified, excluded, removalIndex, tokens } = stored;
+  // If an excluded member has outlasted its removal, an operator has undone --force-new-cluster by
+  // putting other files with the same IDs in place.
+  const isUndone =
+    appliedIndex >= removalIndex && excluded.some((id) => members.find(id) !== undefined);
+  if (isUndone) return undefined;
+  return {
+    unverified: new Set(unverified),
+    excluded: new Set(excluded),
+    removalIndex,
+    tokens: new Set(tokens),
   };
-  replaceSmallFile(disk, pathOf(dataDir), `${JSON.stringify(content)}\n`);
-}
-
-function load({ disk, dataDir, log }: GuardDeps): Admissions | undefined {
-  const path = pathOf(dataDir);
-  if (!disk.exists(path)) return undefined;
-  const parseIds = (ids: readonly string[]): Set<bigint> =>
-    new Set(ids.map((id) => BigInt(`0x${id}`)));
-  try {
-    const { unverified, excluded, tokens } = JSON.parse(readSmallFile(disk, path));
-    return {
-      unverified: parseIds(unverified),
-      excluded: parseIds(excluded),
-      tokens: new Set(tokens),
-    };
-  } catch (error) {
-    log.warn("ignoring an unreadable incarnation file", { path, error });
-    return undefined;
-  }
 }

@@ -57,6 +57,7 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   stalledDiskProblems,
   quorumProblems,
   divergenceProblems,
+  unconfirmedDataProblems,
   noSpaceProblems,
   unreachableProblems,
   starvationProblems,
@@ -444,6 +445,26 @@ function divergenceProblems(cluster: Cluster): Problem[] {
       runbook: "corrupted-member",
     }),
   ];
+}
+
+/** A member withholds snapshots without a dispute only if it has lost its provenance record. */
+function unconfirmedDataProblems({ members, reporting }: Cluster): Problem[] {
+  return reporting
+    .filter(({ report }) => report.withheldFrom.length > 0 && report.disputedBy.length === 0)
+    .map((member) => {
+      const name = displayName(member);
+      const waiting = member.report.withheldFrom.map((id) => memberNameById({ members }, id));
+      return newProblem("diverged", {
+        severity: "CRITICAL",
+        memberId: member.id,
+        summary: `${name} may have diverged, and is withholding a snapshot from ${listOf(waiting)}`,
+        details: [
+          `${name} has found a corrupted local record, quorate-provenance, and too few members have confirmed its data since. Start any member that is down.`,
+        ],
+        checks: ["etcdctl endpoint hashkv --cluster -w table"],
+        runbook: "corrupted-member",
+      });
+    });
 }
 
 /** Explains why the cluster cannot decide which data is correct, and what it holds back. */

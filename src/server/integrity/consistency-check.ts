@@ -160,7 +160,8 @@ export class ConsistencyCheck {
   }
 
   get mayHaveDiverged(): boolean {
-    return this.disputedBy.length > 0;
+    const { intervalMs, provenance } = this.#deps;
+    return this.disputedBy.length > 0 || (intervalMs > 0 && provenance.isLost);
   }
 
   /** The members to which this member sends no snapshot because it may have diverged. */

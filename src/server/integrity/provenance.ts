@@ -20,43 +20,53 @@
 // The records are in the file `member/quorate-provenance`. They cannot be in the database, because
 // they differ between members and must survive its replacement. Without the file, a member is an
 // undisputed witness, which is true of every member that has built its database from the log.
+//
+// If the file is corrupted, the records are lost, and may have included a dispute. The member then
+// counts as a copy, and sends no snapshots and takes no backups, until a comparison has verified
+// it. It does not report an assumed dispute to its peers, because they would then withhold their
+// snapshots too.
 
-import { dirname } from "node:path/posix";
 import type { Logger } from "../../base/log.ts";
-import { type Disk, readSmallFile, removeQuietly, replaceSmallFile } from "../../io/io.ts";
-import { idText, type Members } from "../../state/members.ts";
-import type { DataDir } from "../../storage/data-dir.ts";
-import { parseIdText } from "../peer-http.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Members } from "../../state/members.ts";
+import { Records } from "../../storage/local-record-table.ts";
+import type { LocalRecords } from "../../storage/local-records.ts";
 import { type Comparison, majorityDigest, unanimousDigest } from "./divergence.ts";
 
-const FILE_NAME = "quorate-provenance";
-
 interface ProvenanceDeps {
-  readonly disk: Disk;
   readonly log: Logger;
-  readonly dataDir: Pick<DataDir, "snapDirectory">;
+  readonly records: LocalRecords;
+  readonly raft: Pick<Raft, "lastIndex">;
   readonly members: Pick<Members, "find" | "confState">;
   readonly memberId: bigint;
 }
 
 /** By member ID, the log index from which a record applies. */
-type Records = Map<bigint, number>;
+type IndexByMember = Map<bigint, number>;
 
 export class Provenance {
   readonly #deps: ProvenanceDeps;
-  readonly #path: string;
-  #copies: Records = new Map();
-  #disputes: Records = new Map();
-  /** The records as they are on disk. */
-  #savedText: string;
+  readonly #copies: IndexByMember;
+  readonly #disputes: IndexByMember;
+  #isLost: boolean;
+  /** Identifies the records as they are on disk. Undefined if the file may be corrupted. */
+  #savedState: string | undefined;
 
   constructor(deps: ProvenanceDeps) {
+    const { records, raft, memberId } = deps;
     this.#deps = deps;
-    this.#path = `${dirname(deps.dataDir.snapDirectory)}/${FILE_NAME}`;
-    // A crash may have interrupted `#save`.
-    removeQuietly(deps.disk, `${this.#path}.tmp`);
-    if (deps.disk.exists(this.#path)) this.#load();
-    this.#savedText = this.#encode();
+    const stored = records.read(Records.provenance);
+    this.#copies = new Map(stored?.copies);
+    this.#disputes = new Map(stored?.disputes);
+    this.#isLost = stored?.isLost ?? false;
+    // A lost dispute may be about any entry in the log.
+    if (this.#isLost && !this.#copies.has(memberId)) this.#copies.set(memberId, raft.lastIndex);
+    this.#savedState = this.#isLost ? undefined : this.#state();
+  }
+
+  /** True if the file was corrupted, and no comparison has verified this member's data since. */
+  get isLost(): boolean {
+    return this.#isLost;
   }
 
   /**
@@ -110,6 +120,7 @@ export class Provenance {
       const isVerified = index >= since && verified !== undefined && digests.get(id) === verified;
       if (isVerified || isRemoved(id)) this.#copies.delete(id);
     }
+    if (!this.#copies.has(memberId)) this.#isLost = false;
 
     const own = digests.get(memberId);
     for (const [id, since] of this.#disputes) {
@@ -125,36 +136,21 @@ export class Provenance {
     this.#trySave();
   }
 
-  #load(): void {
-    const { disk, log, memberId } = this.#deps;
-    try {
-      const { copies, disputes } = JSON.parse(readSmallFile(disk, this.#path));
-      this.#copies = decodeRecords(copies);
-      this.#disputes = decodeRecords(disputes);
-    } catch (error) {
-      log.warn("failed to read the provenance file; treating the database as an unverified copy", {
-        path: this.#path,
-        error,
-      });
-      this.#copies.set(memberId, 0);
-    }
-  }
-
-  #encode(): string {
-    const content = {
-      copies: encodeRecords(this.#copies),
-      disputes: encodeRecords(this.#disputes),
-    };
-    return `${JSON.stringify(content)}\n`;
+  #state(): string {
+    return `${[...this.#copies]} ${[...this.#disputes]}`;
   }
 
   /** Blocks on the disk, but only if the records have changed, which is rare. */
   #save(): void {
-    const { disk } = this.#deps;
-    const text = this.#encode();
-    if (text === this.#savedText) return;
-    replaceSmallFile(disk, this.#path, text);
-    this.#savedText = text;
+    const { records } = this.#deps;
+    const state = this.#state();
+    if (state === this.#savedState) return;
+    const copies = [...this.#copies];
+    const disputes = [...this.#disputes];
+    // An empty file is deleted, so that its corruption cannot cast doubt on an undisputed witness.
+    if (copies.length === 0 && disputes.length === 0) records.remove(Records.provenance);
+    else records.write(Records.provenance, { copies, disputes, isLost: this.#isLost });
+    this.#savedState = state;
   }
 
   /** After an error, the records still apply in memory, and the next update saves them. */
@@ -162,21 +158,9 @@ export class Provenance {
     try {
       this.#save();
     } catch (error) {
-      this.#deps.log.warn("failed to write the provenance file", { path: this.#path, error });
+      const { log, records } = this.#deps;
+      const path = records.pathOf(Records.provenance);
+      log.warn("failed to write the provenance file", { path, error });
     }
   }
-}
-
-function encodeRecords(records: Records): [string, number][] {
-  return [...records].map(([id, index]) => [idText(id), index]);
-}
-
-/** @throws Error if `encoded` is not a result of `encodeRecords` */
-function decodeRecords(encoded: [unknown, unknown][]): Records {
-  const records: Records = new Map();
-  for (const [id, index] of encoded) {
-    if (!Number.isSafeInteger(index)) throw new SyntaxError("invalid log index");
-    records.set(parseIdText(id), index as number);
-  }
-  return records;
 }

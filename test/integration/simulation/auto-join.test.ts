@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
-import { writeSmallFile } from "../../../src/io/io.ts";
 import { attempt, type Task, TaskScope } from "../../../src/io/task.ts";
 import { EvictedData } from "../../../src/server/auto-join/evicted-data.ts";
 import { JoinChannel, type JoinRequest } from "../../../src/server/auto-join/protocol.ts";
@@ -11,6 +10,7 @@ import type { MemberRecord } from "../../../src/state/members.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import type { HealthReport } from "../../../src/wire/generated/messages/quorate.ts";
 import { type Host, JoinCluster, Rule } from "../../simulation/auto-join/join-cluster.ts";
+import { overwriteFile } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
 
@@ -371,11 +371,14 @@ test("a copy of another member's data directory does not start until it is claim
   const ownerPath = "/data/member/quorate-owner";
   assert.throws(() => cluster.start(m2), refusal);
   m2.kill();
+  m2.machine.disk.flipBit(ownerPath, 0);
+  assert.throws(() => cluster.start(m2), /belongs to the member \(unknown\)/);
+  m2.kill();
   // A directory that was created without --auto-join has no such file.
   m2.machine.disk.remove(ownerPath);
   assert.throws(() => cluster.start(m2), refusal);
   m2.kill();
-  writeSmallFile(m2.machine.disk, ownerPath, "m2=http://m2:2380\n");
+  overwriteFile(m2.machine.disk, ownerPath, Buffer.from("m2=http://m2:2380\n"));
   cluster.start(m2);
   assert.ok(cluster.awaitHealed());
   assert.equal(cluster.checkWrites(), 1);

@@ -306,7 +306,11 @@ test("a member that is corrupted before its first snapshot is repaired", () => {
   const cluster = filledCluster(3, { snapshotCount: 100_000, maxStartupReadBytes: 1 << 30 });
   const node = followerOf(cluster);
   cluster.crash(node);
-  assert.ok(!diskOf(cluster, node).list("/data/member/snap").some((name) => name.endsWith(".snap")));
+  assert.ok(
+    !diskOf(cluster, node)
+      .list("/data/member/snap")
+      .some((name) => name.endsWith(".snap")),
+  );
   zeroPagesWith(diskOf(cluster, node), "members_removed");
   cluster.start(node);
   assertRepaired(cluster, node);

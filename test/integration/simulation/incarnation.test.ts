@@ -66,6 +66,25 @@ for (const [isRestored, title] of [
   });
 }
 
+test("a restored member with a corrupted record does not start without its guard", () => {
+  const cluster = previousIncarnation(1, /* isRestored */ false);
+  for (const node of [1, 2]) restore(cluster, node);
+  for (const node of [1, 2]) cluster.start(node);
+  assert.ok(cluster.awaitReady());
+  put(cluster, "new");
+  for (const node of [1, 2]) cluster.kill(node);
+  const { disk } = cluster.world.machine(1n);
+  const path = "/data/member/quorate-incarnation";
+  disk.flipBit(path, 0);
+  assert.throws(() => cluster.start(1), /quorate-incarnation: .*delete the file.*replace this one/);
+  cluster.kill(1);
+  // The remedy, while the old member stays down.
+  disk.remove(path);
+  for (const node of [1, 2]) cluster.start(node);
+  assert.ok(cluster.awaitReady());
+  assert.equal(cluster.read(cluster.member(1), "k"), "new");
+});
+
 test("restored members do not contact an old member with another ID, which could stop them", () => {
   const cluster = SmallCluster.started(4, 3, { strictReconfigCheck: false });
   const { membership, members, clusterId } = cluster.member(2);

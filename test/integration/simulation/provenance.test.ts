@@ -3,10 +3,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { MemberOptions } from "../../../src/server/options.ts";
-import { DATABASE, diverge, flipBitIn } from "../../simulation/corruption.ts";
+import { DATABASE, diverge, flipBitIn, overwriteFile } from "../../simulation/corruption.ts";
 import { moveLeader, restartAsEtcd } from "../../simulation/roles.ts";
 import { StatusCluster } from "../../simulation/status/status-cluster.ts";
 
+const PROVENANCE = "/data/member/quorate-provenance";
 const SHORT_LOG = { snapshotCount: 20, snapshotCatchupEntries: 5 };
 /** Long enough for several comparisons, even of HashKV, and for a repair. */
 const SETTLE_MS = 45_000;
@@ -56,7 +57,7 @@ function discard(cluster: StatusCluster, ...numbers: number[]): void {
     cluster.stop(at);
     const { disk } = cluster.world.machine(BigInt(at));
     disk.rename(DATABASE, `${DATABASE}.corrupted`);
-    disk.remove("/data/member/quorate-provenance");
+    disk.remove(PROVENANCE);
   }
   for (const at of numbers) cluster.start(at);
 }
@@ -117,6 +118,43 @@ test("a dispute outlasts a power failure and the absence of the other member", (
   assert.ok(!hasCaughtUp(cluster, 3));
   assert.equal(backups!.latest, undefined);
   assert.equal(cluster.report(1).status, "CRITICAL");
+});
+
+test("a corrupted record does not erase a dispute", () => {
+  const cluster = withLagging(3, [3]);
+  diverge(cluster.member(1));
+  write(cluster, 20);
+  assert.ok(cluster.until(() => cluster.member(1).consistency.mayHaveDiverged));
+  cluster.stop(2);
+  cluster.crash(1);
+  cluster.world.machine(1n).disk.flipBit(PROVENANCE, 0);
+  const backup = { directory: "/backups", intervalMs: 5000, keepCount: 2 };
+  cluster.start(3);
+  // The first process rewrites the record, and the second one reads that.
+  for (let start = 0; start < 2; start++) {
+    if (start > 0) cluster.crash(1);
+    const { backups } = cluster.start(1, { backup });
+    cluster.world.runFor(SETTLE_MS);
+    assert.equal(cluster.leader, cluster.member(1));
+    assert.ok(!hasCaughtUp(cluster, 3));
+    assert.equal(backups!.latest, undefined);
+    const { status, summary } = cluster.report(1);
+    assert.equal(status, "CRITICAL");
+    assert.match(summary, /m1 may have diverged, and is withholding a snapshot from m3/);
+  }
+});
+
+test("a member with a corrupted record is trusted again once its peers have confirmed its data", () => {
+  const cluster = withLagging(3, []);
+  cluster.stop(1);
+  const { disk } = cluster.world.machine(1n);
+  overwriteFile(disk, PROVENANCE, new Uint8Array(100));
+  const { consistency } = cluster.start(1);
+  assert.ok(consistency.mayHaveDiverged);
+  assert.deepEqual(consistency.disputedBy, []);
+  assert.ok(cluster.until(() => !consistency.mayHaveDiverged));
+  assert.ok(!disk.exists(PROVENANCE));
+  assert.equal(cluster.report(1).status, "HEALTHY");
 });
 
 test("the recipient's objection stops a snapshot from a leader that has seen no mismatch", () => {

@@ -1,11 +1,14 @@
 // The "restore" feature: an operator stops the cluster, deletes the data directories, and restores
 // all members from one member's backups. The new cluster runs on the same hosts and keeps using the
-// same backup target, where it finds the files of its predecessor.
+// same backup target, where it finds the files of its predecessor. In half of the runs, the
+// operator replaces only etcd's files, so the new cluster also finds the old local records.
 
 import { MemoryDisk } from "../../../src/io/memory-disk.ts";
 import { readCatalog, recoverableRanges } from "../../../src/server/backup/archive-catalog.ts";
+import { keepingRecords } from "../corruption.ts";
 import { restoreMember } from "../restoring.ts";
 import { SimCluster } from "./cluster.ts";
+import { RECORDS_DELETED } from "./error-log-checker.ts";
 import { differenceOf, ownFilesOf, restore } from "./restorable.ts";
 import { require } from "./violation.ts";
 
@@ -39,16 +42,24 @@ export async function restoreFromBackups(previous: SimCluster): Promise<SimClust
   const bytes = new Uint8Array(file.sizeBytes());
   file.read(bytes, 0);
 
+  const keepsRecords = random.oneIn(2);
   for (const node of previous.nodes) {
     node.staysDown = true;
     node.kill();
-    node.machine.disk.remove(node.options.dataDir);
+    const { disk } = node.machine;
+    const { dataDir } = node.options;
+    if (!keepsRecords || node.number > plan.memberCount) disk.remove(dataDir);
   }
   const durationMs = Math.min(plan.durationMs, DURATION_MS);
   const cluster = new SimCluster({ ...plan, durationMs }, trace.isFull, previous);
   cluster.count("recovery restore from a backup");
   cluster.oracle.initFromHistory(cluster.nodes.length, previous.oracle, index);
-  for (const { machine, options } of cluster.nodes)
-    restoreMember(world, machine, { bytes }, options);
+  if (keepsRecords) cluster.errorLines.allow(RECORDS_DELETED);
+  for (const { machine, options } of cluster.nodes) {
+    keepingRecords(machine.disk, () => {
+      machine.disk.remove(options.dataDir);
+      restoreMember(world, machine, { bytes }, options);
+    });
+  }
   return cluster;
 }

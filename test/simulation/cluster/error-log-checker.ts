@@ -1,6 +1,6 @@
 // An allowlist of error-level log messages. Any other error is a violation, because it would alert
-// an operator about a fault that the cluster is supposed to tolerate. One warning is checked too,
-// because only a failing disk can justify it.
+// an operator about a fault that the cluster is supposed to tolerate. Two warnings are checked too,
+// because only a failing disk or an operator can justify them.
 
 import type { SimNode } from "./sim-node.ts";
 import { Violation } from "./violation.ts";
@@ -33,6 +33,9 @@ const ALLOWED_BACKUP_FAILURES: readonly RegExp[] = [
 /** On a healthy disk, this warning means that the received snapshot differs from what was sent. */
 const DISK_FAULT_WARNING = "failed to save incoming database snapshot";
 
+/** Unless an operator has replaced the WAL, this warning means that valid records were deleted. */
+export const RECORDS_DELETED: RegExp = /^deleting local records/;
+
 export class ErrorLogChecker {
   readonly #justified = new Set<RegExp>();
   readonly #backupFailures = new Set<RegExp>(ALLOWED_BACKUP_FAILURES);
@@ -54,7 +57,9 @@ export class ErrorLogChecker {
     message: string,
     fields: object | undefined,
   ): Violation | undefined {
-    if (level !== "error" && (message !== DISK_FAULT_WARNING || hasFaultyDisk)) return undefined;
+    const isCheckedWarning =
+      (message === DISK_FAULT_WARNING && !hasFaultyDisk) || RECORDS_DELETED.test(message);
+    if (level !== "error" && !isCheckedWarning) return undefined;
     const allowed = hasFaultyDisk ? [...ALLOWED, ...ALLOWED_WITH_DISK_FAULTS] : ALLOWED;
     if ([...allowed, ...this.#justified].some((pattern) => pattern.test(message))) return undefined;
     const text = JSON.stringify(fields, (_key, value) => {

@@ -6,6 +6,7 @@ import { deepStrictEqual } from "node:assert";
 import { Job } from "../../../src/base/job.ts";
 import { Column } from "../../../src/state/accounting/prefix-tree.ts";
 import { isRecordKept, KeepSet } from "../../../src/state/mvcc/hash.ts";
+import { ALL_RECORDS, Records } from "../../../src/storage/local-record-table.ts";
 import { snapshotRecordsSteps, validSnapshots } from "../../../src/storage/wal/read-log.ts";
 import {
   encodePutRequest,
@@ -237,9 +238,13 @@ function awaitFullSpeed(cluster: SimCluster): void {
   awaitCaughtUp(cluster, cluster.upNodes);
 }
 
+/** A running member has renamed or acted on the other records. */
+const LASTING_RECORDS = ALL_RECORDS.filter(
+  (record) => record !== Records.join && record !== Records.evicted,
+);
 /** The files that a member may retain indefinitely, relative to its data directory. */
 const EXPECTED_FILES: readonly RegExp[] = [
-  /^member\/quorate-(restored|incarnation|timeline|last-backup|owner|joined|provenance)(\.tmp)?$/,
+  ...LASTING_RECORDS.map(({ fileName }) => new RegExp(`^member/${fileName}(\\.tmp)?$`)),
   /^member\/quorate-events$/,
   /^member\.evicted-\d+\//,
   /^member\/snap\/db(\.corrupted)?$/,

@@ -8,6 +8,7 @@ import type { SimCluster } from "./cluster.ts";
 import { interruptTasks } from "./interruptions.ts";
 import { JoinFaults } from "./join-faults.ts";
 import { removeDuringRepair } from "./member-removal.ts";
+import { RecordRot } from "./record-rot.ts";
 import { revertCorruptedHistory } from "./revert-workload.ts";
 import type { SimNode } from "./sim-node.ts";
 import type { FaultKind } from "./swarm.ts";
@@ -60,6 +61,7 @@ export class Nemesis {
   #isStopped = false;
   #hasRotted = false;
   readonly #joinFaults: JoinFaults;
+  readonly #recordRot: RecordRot;
   /** See `eventually`. */
   readonly #pending = new Set<() => void>();
   /** The member whose disk stays slow for the whole run. */
@@ -70,6 +72,7 @@ export class Nemesis {
     this.random = cluster.world.random.fork("nemesis");
     this.#kinds = [...cluster.plan.faults].filter((kind) => !CONTINUOUS_FAULTS.includes(kind));
     this.#joinFaults = new JoinFaults(cluster, this);
+    this.#recordRot = new RecordRot(cluster, this);
     if (cluster.plan.faults.has("interrupt")) interruptTasks(cluster, this);
   }
 
@@ -184,7 +187,7 @@ export class Nemesis {
         this.#breakDisk(node, kind);
         break;
       case "bitRot":
-        return this.#injectBitRot(node);
+        return this.#injectBitRot(node) || this.#recordRot.inject(node);
       case "corruption":
         return this.#corrupt(node);
       case "historyRot":

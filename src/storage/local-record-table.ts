@@ -1,0 +1,196 @@
+// Declares every local record: a small file in `member/` that only Quorate reads, with state that
+// differs between members and therefore cannot be in the database. local-records.ts stores them.
+// Startup, `etcdutl doctor`, the simulator and docs/internals/storage.md all use this table.
+
+/**
+ * The data that a record describes, from the longest-lived to the shortest-lived. Replacing one of
+ * them also replaces those after it.
+ *
+ *   directory   lasts until the operator deletes `member/`
+ *   log         replaced by a bootstrap, a restore, or a copy of other WAL and database files
+ *   history     replaced by --force-new-cluster
+ *   database    replaced by a repair
+ */
+export const RECORD_SCOPES = ["directory", "log", "history", "database"] as const;
+export type RecordScope = (typeof RECORD_SCOPES)[number];
+
+/**
+ * What a member does with a corrupted record. "discard" is correct only if the record's absence is
+ * safe. `effect` and `remedy` are shown to the operator, as clauses without a final period.
+ */
+export type CorruptionPolicy<Value> =
+  | { readonly action: "discard"; readonly effect: string }
+  | { readonly action: "assume"; readonly value: Value; readonly effect: string }
+  | { readonly action: "refuse to start"; readonly remedy: string };
+
+/** `Value` may contain anything that JSON can represent, and member IDs (`bigint`). */
+export interface LocalRecord<Value> {
+  readonly fileName: string;
+  /**
+   * Increase it only if an older release would misread the value, because a record with another
+   * version counts as corrupted. An optional field needs no new version.
+   */
+  readonly version: number;
+  /** For the documentation, in Markdown. Links are relative to docs/internals/. */
+  readonly description: string;
+  readonly belongsTo: RecordScope;
+  readonly ifCorrupted: CorruptionPolicy<Value>;
+  /** Parses a file that an operator has written. Returns undefined for any other text. */
+  readonly parseEdited?: (text: string) => Value | undefined;
+}
+
+interface StoredIdentity {
+  readonly id: bigint;
+  readonly founders: readonly {
+    readonly id: bigint;
+    readonly name: string;
+    readonly isLearner: boolean;
+    readonly peerUrls: readonly string[];
+    readonly clientUrls: readonly string[];
+  }[];
+}
+
+interface StoredEviction {
+  readonly memberId: bigint;
+  /** The name under which the data is set aside. */
+  readonly directoryName: string;
+}
+
+interface StoredRestore {
+  /** The version of the checksum algorithm. */
+  readonly format: number;
+  readonly index: number;
+  readonly revision: number;
+  readonly fingerprint: number;
+  /** True once the member has joined the restored cluster. */
+  readonly hasJoined: boolean;
+}
+
+interface StoredAdmissions {
+  readonly unverified: readonly bigint[];
+  readonly excluded: readonly bigint[];
+  /** The index at which the log has removed the excluded members. */
+  readonly removalIndex: number;
+  readonly tokens: readonly string[];
+}
+
+interface StoredProvenance {
+  readonly copies: readonly (readonly [id: bigint, index: number])[];
+  readonly disputes: readonly (readonly [id: bigint, index: number])[];
+  /** True if an earlier version of this record was corrupted. */
+  readonly isLost: boolean;
+}
+
+/** NAME=URL[,URL…] on one line. A stored record never matches, because it contains quotes. */
+const EDITED_OWNER = /^[^"\n]*=[^"\n]+$/;
+
+export const Records: {
+  readonly join: LocalRecord<StoredIdentity>;
+  readonly joined: LocalRecord<StoredIdentity>;
+  readonly owner: LocalRecord<string>;
+  readonly evicted: LocalRecord<StoredEviction>;
+  readonly restored: LocalRecord<StoredRestore>;
+  readonly incarnation: LocalRecord<StoredAdmissions>;
+  readonly provenance: LocalRecord<StoredProvenance>;
+  readonly timeline: LocalRecord<string>;
+  readonly lastBackup: LocalRecord<string>;
+} = {
+  join: {
+    fileName: "quorate-join",
+    version: 1,
+    description:
+      "[The member ID chosen by `--auto-join`](auto-join.md#a-member-id-belongs-to-one-disk), until a WAL uses it",
+    belongsTo: "directory",
+    ifCorrupted: { action: "discard", effect: "a member without data chooses a new ID" },
+  },
+  joined: {
+    fileName: "quorate-joined",
+    version: 1,
+    description: "The same record, after a WAL has used the ID",
+    belongsTo: "directory",
+    ifCorrupted: {
+      action: "discard",
+      effect: "the member no longer notices if a volume is mounted over its data directory",
+    },
+  },
+  owner: {
+    fileName: "quorate-owner",
+    version: 1,
+    description:
+      "[The name and peer URLs that the directory belongs to](auto-join.md#a-member-id-belongs-to-one-disk). An operator may overwrite it with `NAME=URL`",
+    belongsTo: "directory",
+    ifCorrupted: {
+      action: "assume",
+      value: "(unknown)",
+      effect: "with --auto-join, the member starts only if its flags match the membership",
+    },
+    parseEdited: (text) => EDITED_OWNER.exec(text.trim())?.[0],
+  },
+  evicted: {
+    fileName: "quorate-evicted",
+    version: 1,
+    description:
+      "[Makes the next startup set the data aside](auto-join.md#joining-again-after-an-eviction), if the WAL is still the evicted member's",
+    belongsTo: "directory",
+    ifCorrupted: {
+      action: "discard",
+      effect: "the member starts with its data, and learns of its eviction again",
+    },
+  },
+  restored: {
+    fileName: "quorate-restored",
+    version: 1,
+    description: "[A checksum of the data that was restored](integrity.md#restores)",
+    belongsTo: "log",
+    ifCorrupted: {
+      action: "discard",
+      effect:
+        "a restored member that has not started yet needs another peer to compare its backup with",
+    },
+  },
+  incarnation: {
+    fileName: "quorate-incarnation",
+    version: 1,
+    description:
+      "[The peers that may have missed a restore or `--force-new-cluster`](integrity.md#restores)",
+    belongsTo: "log",
+    ifCorrupted: {
+      action: "refuse to start",
+      remedy:
+        "delete the file, but only if no host can still start with data from before the last " +
+        "restore or --force-new-cluster",
+    },
+  },
+  provenance: {
+    fileName: "quorate-provenance",
+    version: 1,
+    description:
+      "[Whether the database is an unverified copy, and which members dispute it](integrity.md#independent-evidence)",
+    belongsTo: "log",
+    ifCorrupted: {
+      action: "assume",
+      value: { copies: [], disputes: [], isLost: true },
+      effect:
+        "the member sends no snapshots and takes no backups until its peers have confirmed its data",
+    },
+  },
+  timeline: {
+    fileName: "quorate-timeline",
+    version: 1,
+    description: "[The timeline of continuous backup](backup.md)",
+    belongsTo: "history",
+    ifCorrupted: {
+      action: "discard",
+      effect: "the member adopts a peer's timeline, or starts a new one",
+    },
+  },
+  lastBackup: {
+    fileName: "quorate-last-backup",
+    version: 1,
+    description: "[The last backup that was taken from this database](backup.md)",
+    belongsTo: "database",
+    ifCorrupted: { action: "discard", effect: "the member takes a new full backup" },
+  },
+};
+
+export const ALL_RECORDS: readonly LocalRecord<unknown>[] = Object.values(Records);
