@@ -44,12 +44,6 @@ function* queryUrl<Result>(
   return read(yield* waitFor<PeerResponse>((resume) => network.request(url, request, resume)));
 }
 
-/** The inverse of `idText`. @throws SyntaxError if `text` is not a 64-bit ID in hexadecimal */
-export function parseIdText(text: unknown): bigint {
-  if (typeof text === "string" && /^[0-9a-f]{1,16}$/.test(text)) return BigInt(`0x${text}`);
-  throw new SyntaxError("invalid member ID");
-}
-
 /** Longer error messages from a peer are cut off, because they end up in logs and reports. */
 const MAX_ERROR_TEXT_BYTES = 200;
 
