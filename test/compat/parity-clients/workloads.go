@@ -302,7 +302,9 @@ func (c *client) locks() workload {
 			holders.Add(-1)
 			for ctx.Err() == nil {
 				unlockCtx, cancel := context.WithTimeout(ctx, milliseconds(c.TimeoutMs))
-				err := mutex.Unlock(unlockCtx)
+				// Unlike mutex.Unlock, this is safe to repeat: an attempt that timed out can be applied
+				// much later, and must not release the session's next lock, which has the same key.
+				_, err := t.Txn(unlockCtx).If(mutex.IsOwner()).Then(clientv3.OpDelete(mutex.Key())).Commit()
 				cancel()
 				if err == nil {
 					break
