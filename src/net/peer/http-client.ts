@@ -4,7 +4,7 @@
 // requests keep one connection to each peer open (periodic-queue.ts).
 
 import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
-import type { SecureContext } from "node:tls";
+import type { ConnectionOptions, SecureContext } from "node:tls";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { attempt, type Task, waitFor } from "../../io/task.ts";
@@ -40,13 +40,19 @@ interface HttpCall extends PeerRequest {
   readonly timeoutMs: number;
 }
 
+interface SecurePool {
+  readonly agent: Agent;
+  readonly context: SecureContext | undefined;
+}
+
 export class HttpClient implements DialOptions {
   readonly tls: PeerTls | undefined;
   readonly localAddress: string | undefined;
   readonly #periodicQueue = new PeriodicQueue();
   #isClosed = false;
   #plainPool: Agent | null = null;
-  #securePool: { readonly agent: Agent; readonly context: SecureContext | undefined } | null = null;
+  /** By host. Adding a pool removes those without connections. */
+  readonly #securePools = new Map<string, SecurePool>();
 
   constructor({ tls, localAddress }: DialOptions) {
     this.tls = tls;
@@ -128,14 +134,14 @@ export class HttpClient implements DialOptions {
       return nodeHttp().request({ ...options, agent: bypassesPool ? false : this.#plainAgent() });
     }
     const tls = this.tls?.clientOptions(address.host);
-    const agent = bypassesPool ? false : this.#secureAgent(tls?.secureContext);
+    const agent = bypassesPool ? false : this.#secureAgent(address.host, tls);
     return nodeHttps().request({ ...options, ...tls, agent });
   }
 
   close(): void {
     this.#isClosed = true;
     this.#plainPool?.destroy();
-    this.#securePool?.agent.destroy();
+    for (const { agent } of this.#securePools.values()) agent.destroy();
   }
 
   #plainAgent(): Agent {
@@ -144,14 +150,24 @@ export class HttpClient implements DialOptions {
   }
 
   /**
-   * Returns an agent for the current certificates. After a rotation, old connections and sessions
-   * are not reused, but requests in flight on them still finish.
+   * Returns an agent for the host and the current certificates. After a rotation, old connections
+   * and sessions are not reused, but requests in flight on them still finish.
+   *
+   * Each host has its own agent, because Node.js 24 reuses no connection whose
+   * `checkServerIdentity` is an option of the request only.
    */
-  #secureAgent(context: SecureContext | undefined): Agent {
-    if (this.#securePool === null || this.#securePool.context !== context) {
-      this.#securePool = { agent: new (nodeHttps().Agent)(AGENT_OPTIONS), context };
+  #secureAgent(host: string, tls: ConnectionOptions | undefined): Agent {
+    const pools = this.#securePools;
+    const pool = pools.get(host);
+    const context = tls?.secureContext;
+    if (pool !== undefined && pool.context === context) return pool.agent;
+    for (const [otherHost, { agent }] of pools) {
+      if (Object.keys({ ...agent.sockets, ...agent.freeSockets }).length === 0)
+        pools.delete(otherHost);
     }
-    return this.#securePool.agent;
+    const agent = new (nodeHttps().Agent)({ ...AGENT_OPTIONS, ...tls });
+    pools.set(host, { agent, context });
+    return agent;
   }
 }
 
