@@ -334,6 +334,11 @@ export class Raft {
     return hasActiveLeader(this.#core);
   }
 
+  /** Reports whether this member leads and has heard from a quorum in the last `ticks` ticks. */
+  isQuorumActiveWithin(ticks: number): boolean {
+    return this.isLeader && this.#core.tracker.isQuorumActiveWithin(ticks);
+  }
+
   get role(): Role {
     return this.#core.role;
   }

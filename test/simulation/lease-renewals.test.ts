@@ -24,7 +24,7 @@ const TTL_SECONDS = 10;
 
 function clusterWithLeases(size: number): SmallCluster {
   const cluster = SmallCluster.started(1, size);
-  // A member that has just started confirms its leadership for every renewal.
+  // Until a member has ticked for a while, it cannot tell how recent a response is.
   cluster.world.runFor(1000);
   for (const id of [1n, 2n]) cluster.grant(cluster.leader!, id, TTL_SECONDS);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
@@ -109,6 +109,33 @@ test("a leader renews nothing once it has not heard from a quorum for an electio
   assert.ok(leader.leaseClock.isPrimary);
   assert.deepEqual(renew(cluster, leader, 1n), []);
 });
+
+test("late ticks do not prolong the time for which an isolated leader renews", () => {
+  const cluster = clusterWithLeases(3);
+  const leader = cluster.leader!;
+  const machineId = BigInt(cluster.numberOf(leader));
+  cluster.world.network.isolate(machineId);
+  for (let count = 0; count < 8; count++) {
+    cluster.world.machine(machineId).pause(280);
+    cluster.world.runFor(290);
+  }
+  assert.ok(leader.leaseClock.isPrimary);
+  assert.deepEqual(renew(cluster, leader, 1n), []);
+});
+
+for (const pauseMs of [400, 950]) {
+  test(`a renewal does not wait for the leader's disk after a pause of ${pauseMs} ms`, () => {
+    const cluster = clusterWithLeases(3);
+    const leader = cluster.leader!;
+    const machine = cluster.world.machine(BigInt(cluster.numberOf(leader)));
+    machine.pause(pauseMs);
+    cluster.world.runFor(pauseMs + 250);
+    machine.disk.hang();
+    cluster.put(leader, "key", "value");
+    cluster.world.runFor(50);
+    assert.deepEqual(renew(cluster, leader, 1n), [TTL_SECONDS]);
+  });
+}
 
 test("the leader does not keep revoked leases in memory", async () => {
   const cluster = SmallCluster.started(1, 1);

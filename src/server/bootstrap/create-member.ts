@@ -297,7 +297,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     ...env,
     leases: state.leases,
     pendingRevokes: new PendingRevokes(raft, state),
-    hasActiveLeader: () => raft.hasActiveLeader,
+    isQuorumActiveWithin: (ticks) => raft.isQuorumActiveWithin(ticks),
     tickMs: options.tickMs,
     electionMs: options.electionMs,
     retryMs: requestTimeoutMs(options),

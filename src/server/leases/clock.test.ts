@@ -27,6 +27,7 @@ function newLeaseClock(
   revokes: Waiter[],
   isLeader = (): boolean => true,
   checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [],
+  silentTicks: () => number = () => 0,
 ): LeaseClock {
   return new LeaseClock({
     tasks: new TaskScope(),
@@ -34,7 +35,7 @@ function newLeaseClock(
     log: silentLogger,
     leases: state.leases,
     pendingRevokes: new Set(),
-    hasActiveLeader: isLeader,
+    isQuorumActiveWithin: (ticks) => silentTicks() < ticks,
     tickMs: 100,
     electionMs: 1000,
     retryMs: RETRY_MS,
@@ -97,19 +98,31 @@ test("a revoke that may still be applied is not proposed a second time by the sa
 
 test("responses from before a pause do not count as recent", () => {
   const clock = new ManualClock();
-  const leases = newLeaseClock(clock, new AppliedState().state, []);
-  const tick = (count: number): boolean => {
-    for (let done = 0; done < count; done++) {
-      clock.advance(100);
-      leases.tick();
-    }
-    return leases.hasRecentQuorum();
+  let silentTicks = 0;
+  const { state } = new AppliedState();
+  const isLeader = (): boolean => true;
+  const leases = newLeaseClock(clock, state, [], isLeader, [], () => silentTicks);
+  const tick = (): void => {
+    // Real timers are a little late.
+    clock.advance(101);
+    silentTicks++;
+    leases.tick();
   };
-  assert.equal(tick(20), true);
+  for (let count = 0; count < 20; count++) tick();
+  silentTicks = 0;
+  assert.equal(leases.hasRecentQuorum(), true);
   clock.advance(5000);
   assert.equal(leases.hasRecentQuorum(), false, "a renewal is read before the first tick");
-  assert.equal(tick(10), false);
-  assert.equal(tick(1), true);
+  tick();
+  // Timers run before the responses that have arrived during the pause are read.
+  silentTicks = 0;
+  for (let count = 0; count < 20; count++) {
+    clock.advance(1);
+    assert.equal(leases.hasRecentQuorum(), false, `after ${count} ticks`);
+    tick();
+  }
+  silentTicks = 0;
+  assert.equal(leases.hasRecentQuorum(), true);
 });
 
 test("a member that Raft has deposed neither revokes nor renews a lease", () => {

@@ -17,6 +17,7 @@
 // expiry times if many leases would expire together.
 
 import { assert } from "../../base/assert.ts";
+import { Fifo } from "../../base/fifo.ts";
 import { Heap } from "../../base/heap.ts";
 import type { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
@@ -68,9 +69,6 @@ const MAX_OUTSTANDING_REVOKED_KEYS = 4096;
 const REVOKE_BATCH_INTERVAL_MS = 20;
 const MAX_REVOKES_PER_BATCH: number = (REVOKES_PER_SECOND * REVOKE_BATCH_INTERVAL_MS) / 1000;
 
-/** A longer gap between two ticks means that the process was paused (etcd: isActive). */
-const PAUSE_TICKS = 3;
-
 class LeaseMetrics {
   readonly granted: Counter = new Counter();
   readonly revoked: Counter = new Counter();
@@ -86,8 +84,8 @@ interface LeaseClockDeps extends CheckpointDeps {
   readonly pendingRevokes: Pick<PendingRevokes, "has">;
   readonly tickMs: number;
   readonly electionMs: number;
-  /** See `Raft.hasActiveLeader`. */
-  readonly hasActiveLeader: () => boolean;
+  /** See `Raft.isQuorumActiveWithin`. */
+  readonly isQuorumActiveWithin: (ticks: number) => boolean;
   /** Delay before a rejected revoke is retried. */
   readonly retryMs: number;
   /**
@@ -122,9 +120,8 @@ export class LeaseClock implements LeaseListener {
   #wakeup: Timer | undefined;
   #wakeupAtMs = Number.POSITIVE_INFINITY;
   #lastBatchMs = Number.NEGATIVE_INFINITY;
-  #lastTickMs = Number.NEGATIVE_INFINITY;
-  /** The last time at which the process was known to be paused. */
-  #pausedAtMs = Number.NEGATIVE_INFINITY;
+  /** The times of the ticks in the last election timeout and one tick before it, oldest first. */
+  readonly #tickTimesMs = new Fifo<number>();
 
   constructor(deps: LeaseClockDeps) {
     this.#deps = deps;
@@ -145,25 +142,28 @@ export class LeaseClock implements LeaseListener {
 
   /**
    * Reports whether a quorum has responded within the last election timeout. A renewal then needs
-   * no ReadIndex round, because any later leader adds an election timeout to every lease. Responses
-   * that are read after a pause may be old, so they do not count.
+   * no ReadIndex round, because any later leader adds an election timeout to every lease.
+   *
+   * Raft counts ticks, which are late if the process is busy or paused, so it gets the number of
+   * ticks that have really occurred in that time. The oldest does not count, because a response
+   * that was read right after it may have arrived during a pause.
    */
   hasRecentQuorum(): boolean {
-    const { electionMs, hasActiveLeader } = this.#deps;
-    const nowMs = this.#clock.monotonicMs();
-    this.#detectPause(nowMs);
-    return nowMs - this.#pausedAtMs >= electionMs && hasActiveLeader();
+    this.#dropOldTicks();
+    return this.#deps.isQuorumActiveWithin(this.#tickTimesMs.length - 1);
   }
 
-  /** Called once per heartbeat interval. */
+  /** Called on every Raft tick. */
   tick(): void {
-    const nowMs = this.#clock.monotonicMs();
-    this.#detectPause(nowMs);
-    this.#lastTickMs = nowMs;
+    this.#dropOldTicks();
+    this.#tickTimesMs.push(this.#clock.monotonicMs());
   }
 
-  #detectPause(nowMs: number): void {
-    if (nowMs - this.#lastTickMs > PAUSE_TICKS * this.#deps.tickMs) this.#pausedAtMs = nowMs;
+  #dropOldTicks(): void {
+    const { electionMs, tickMs } = this.#deps;
+    const cutoffMs = this.#clock.monotonicMs() - electionMs - tickMs;
+    const timesMs = this.#tickTimesMs;
+    while (timesMs.first !== undefined && timesMs.first <= cutoffMs) timesMs.shift();
   }
 
   /** Called when this member is the leader and has applied all entries of earlier terms. */

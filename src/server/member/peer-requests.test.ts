@@ -54,7 +54,7 @@ class Peer {
       leases: state.leases,
       pendingRevokes: new Set(),
       readyOrWait,
-      hasActiveLeader: () => true,
+      isQuorumActiveWithin: () => true,
       tickMs: 100,
       electionMs: 1000,
       retryMs: 500,

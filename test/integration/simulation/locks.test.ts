@@ -149,7 +149,7 @@ for (const [role, ttl] of [
   ["leader", 10],
   ["follower", 2],
 ] as const) {
-  test(`a lease lasts for the TTL in its keepalive response, even if the ${role} was paused`, () => {
+  test(`a lease lasts for the TTL in its keepalive response, even if the ${role} was paused`, (t) => {
     for (const seed of SEEDS) {
       const fixture = start(seed);
       const { cluster, api } = fixture;
@@ -166,6 +166,8 @@ for (const [role, ttl] of [
       };
       const call = new FakeStream(onResponse, {}, "root");
       const body = encodeLeaseKeepAliveRequest({ id: 1n });
+      // Make the leader confirm its leadership, instead of responding immediately.
+      t.mock.method(member.leaseClock, "hasRecentQuorum", () => false, { times: 1 });
       method.open(call).onMessage(body, 0, body.length);
       // The request has reached the peers. Their response arrives during the pause, and their later
       // messages arrive after it.
