@@ -35,7 +35,7 @@ import type { PeerMetrics } from "../net/peer/peer-metrics.ts";
 import type { PeerTlsOptions } from "../net/peer/peer-tls.ts";
 import { bindAll, type Listener } from "../net/server/listener.ts";
 import { ClientServer, type ClientServerOptions } from "../net/server/server.ts";
-import type { ExpiryWatch } from "../net/tls/expiry-watch.ts";
+import type { ExpiryMonitor } from "../net/tls/expiry-monitor.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { NOT_JOINED_ERROR } from "../server/admission/admission.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
@@ -103,7 +103,7 @@ export interface TlsState {
   /** TLS options of the client ports. */
   readonly tls: PeerTlsOptions | undefined;
   readonly handshakes: HandshakeQueue;
-  readonly expiry: ExpiryWatch;
+  readonly expiry: ExpiryMonitor;
 }
 
 interface ClientPortsDeps {

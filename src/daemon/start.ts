@@ -15,7 +15,7 @@ import { NodeRandom } from "../io/node-random.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import { toPromise } from "../io/task.ts";
 import { PeerTransport } from "../net/peer/transport.ts";
-import { ExpiryWatch } from "../net/tls/expiry-watch.ts";
+import { ExpiryMonitor } from "../net/tls/expiry-monitor.ts";
 import { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { needsStaging } from "../server/backup/backup-store.ts";
 import { type OpenMemberDeps, openMember } from "../server/bootstrap/open-member.ts";
@@ -72,7 +72,7 @@ async function startOn(ports: Ports, loaded: LoadedConfig, host: Host): Promise<
   const clock = new NodeClock();
   const { disk } = host;
   const handshakes = new HandshakeQueue(clock);
-  const expiry = new ExpiryWatch(clock, loaded.log);
+  const expiry = new ExpiryMonitor(clock, loaded.log);
   const security = { clock, log: loaded.log, handshakes, expiry };
   const network = new PeerTransport({
     ...(await peerTransportOptions(loaded.config, security)),

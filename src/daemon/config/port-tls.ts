@@ -11,12 +11,12 @@ import type { Clock } from "../../io/io.ts";
 import type { PeerTls, PeerTlsDeps, PeerTlsOptions } from "../../net/peer/peer-tls.ts";
 import type { PeerTransportOptions } from "../../net/peer/transport.ts";
 import { selfCertFiles } from "../../net/tls/auto-tls.ts";
-import type { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
+import type { ExpiryMonitor } from "../../net/tls/expiry-monitor.ts";
 
 interface PortTlsDeps {
   readonly clock: Clock;
   readonly log: Logger;
-  readonly expiry: ExpiryWatch;
+  readonly expiry: ExpiryMonitor;
 }
 
 /**

@@ -5,14 +5,14 @@ import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { renderMetrics } from "../../api/http/exposition.ts";
 import { silentLogger } from "../../base/log.ts";
-import { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
+import { ExpiryMonitor } from "../../net/tls/expiry-monitor.ts";
 import { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import { tlsMetrics } from "./metrics.ts";
 
 test("each certificate's expiry time is exported as a metric", (t) => {
   const root = temporaryDirectory("rows", t);
   const clock = new SteppedClock(Date.now());
-  const expiry = new ExpiryWatch(clock, silentLogger);
+  const expiry = new ExpiryMonitor(clock, silentLogger);
   t.after(() => expiry.close());
   const member = new CertificateAuthority(root).issue("member", { days: 50 });
   expiry.add("client", member);

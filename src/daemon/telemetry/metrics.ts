@@ -13,7 +13,7 @@ import type { StallMeter } from "../../io/stall-meter.ts";
 import { CODE_COUNT, type GrpcMetrics } from "../../net/grpc/metrics.ts";
 import type { ResponseScheduler } from "../../net/http2/response-scheduler.ts";
 import type { PeerMetrics } from "../../net/peer/peer-metrics.ts";
-import type { CertificateExpiry, ExpiryWatch } from "../../net/tls/expiry-watch.ts";
+import type { CertificateExpiry, ExpiryMonitor } from "../../net/tls/expiry-monitor.ts";
 import type { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import type { RateLimiter } from "../../server/admission/rate-limiter.ts";
 import { CODE_NAMES } from "../../wire/status-text.ts";
@@ -207,7 +207,7 @@ export function eventLoopMetrics(meter: StallMeter): Metric[] {
   ];
 }
 
-export function tlsMetrics(expiry: ExpiryWatch, handshakes: HandshakeQueue): Metric[] {
+export function tlsMetrics(expiry: ExpiryMonitor, handshakes: HandshakeQueue): Metric[] {
   return [
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [

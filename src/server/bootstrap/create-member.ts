@@ -29,12 +29,12 @@ import { Authentication } from "../auth/authentication.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
 import { Reauthorizer } from "../auth/reauthorizer.ts";
 import { EvictedData } from "../auto-join/evicted-data.ts";
-import { EvictionWatch } from "../auto-join/eviction-watch.ts";
+import { EvictionMonitor } from "../auto-join/eviction-monitor.ts";
 import { JoinService } from "../auto-join/join-service.ts";
 import { type BackupHost, createBackupServices } from "../backup/backup-services.ts";
 import { DiskLatency } from "../cluster/disk-latency.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
-import { LeaderDiskWatch } from "../cluster/leader-disk-watch.ts";
+import { LeaderDiskMonitor } from "../cluster/leader-disk-monitor.ts";
 import { Leadership } from "../cluster/leadership.ts";
 import { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import { Membership } from "../cluster/membership.ts";
@@ -86,12 +86,12 @@ import { Proposals } from "../replication/proposals.ts";
 import { Reads, type ReadWaiter } from "../replication/reads.ts";
 import { Timeouts } from "../replication/timeouts.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { CatchUp } from "../snapshots/catch-up.ts";
 import { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import { SnapshotInstaller } from "../snapshots/install.ts";
 import { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import { SnapshotReceiver } from "../snapshots/receiver.ts";
 import { SnapshotSender } from "../snapshots/sender.ts";
+import { WalCatchUp } from "../snapshots/wal-catch-up.ts";
 import { EventLog } from "../usage/event-log.ts";
 import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
@@ -352,7 +352,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     startupReadBytes,
     diskStall,
   });
-  const catchUp: CatchUp = new CatchUp({
+  const catchUp: WalCatchUp = new WalCatchUp({
     ...env,
     disk,
     raft,
@@ -437,7 +437,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     options.compactHashCheckMs > 0 || peerStatus.hasEtcdPeer;
   const leadership = new Leadership({ ...env, network, raft, members, peerStatus, wake });
   const diskLatency = new DiskLatency({ clock, tickMs: options.tickMs, walMetrics: wal.metrics });
-  const leaderDiskWatch = new LeaderDiskWatch({
+  const leaderDiskMonitor = new LeaderDiskMonitor({
     ...env,
     raft,
     diskStall,
@@ -481,9 +481,9 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       readyOrWait,
     });
   const stopPermanently = (): void => lifecycle.handleRemoval();
-  const evictionWatch =
+  const evictionMonitor =
     options.autoJoin &&
-    new EvictionWatch({
+    new EvictionMonitor({
       ...env,
       disk,
       network,
@@ -599,7 +599,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     repair,
     peerStatus,
     diskLatency,
-    leaderDiskWatch,
+    leaderDiskMonitor,
     consistency,
     provenance,
     catchUp,
@@ -662,7 +662,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing: booted.isRepairing,
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
-    onRemoved: evictionWatch ? () => evictionWatch.onRemoved() : stopPermanently,
+    onRemoved: evictionMonitor ? () => evictionMonitor.onRemoved() : stopPermanently,
   });
   const reactions: Reactions = new Reactions({
     ...env,
@@ -689,7 +689,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     membership,
     leadership,
     diskLatency,
-    leaderDiskWatch,
+    leaderDiskMonitor,
     publisher,
     versionMonitor,
     snapshots,
@@ -775,7 +775,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     initialPeers: [...booted.remotes, ...booted.founders],
     bootCorruption: booted.corruption,
     disk,
-    evictionWatch,
+    evictionMonitor,
     wal,
     backend,
     loop,

@@ -1,5 +1,5 @@
 // Transfers leadership on an operator's request, at shutdown so that clients need not wait for an
-// election timeout, and away from a bad disk (leader-disk-watch.ts). Also shortens the wait before
+// election timeout, and away from a bad disk (leader-disk-monitor.ts). Also shortens the wait before
 // the first election after startup.
 
 import type { Logger } from "../../base/log.ts";

@@ -9,7 +9,7 @@
 //   database reads     keeps serving meanwhile                        20 s
 //
 // A long job that completes its steps never waits for long, and other directories, such as the one
-// for backups, are not watched. Time counts only while this process runs, because a paused process
+// for backups, are ignored. Time counts only while this process runs, because a paused process
 // has merely not seen its completions yet. An idle member notices a hang at its next write.
 //
 // A stalled member fails its health checks. client-shedding.ts decides whether it also disconnects

@@ -42,7 +42,7 @@ import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import type { EvictedData } from "../auto-join/evicted-data.ts";
 import type { DiskLatency } from "../cluster/disk-latency.ts";
-import type { LeaderDiskWatch } from "../cluster/leader-disk-watch.ts";
+import type { LeaderDiskMonitor } from "../cluster/leader-disk-monitor.ts";
 import { type PeerContact, type PeerStatus, STATUS_TIMEOUT_MS } from "../cluster/peer-status.ts";
 import { fetchVersions } from "../cluster/version-monitor.ts";
 import type { ComparisonResult, ConsistencyCheck } from "../integrity/consistency-check.ts";
@@ -52,7 +52,7 @@ import type { Repair } from "../integrity/repair.ts";
 import type { Compactor } from "../maintenance/compactor.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
-import type { CatchUp } from "../snapshots/catch-up.ts";
+import type { WalCatchUp } from "../snapshots/wal-catch-up.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
@@ -110,13 +110,13 @@ interface HealthDeps {
   readonly repair: Pick<Repair, "lastError"> | undefined;
   readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
   readonly diskLatency: Pick<DiskLatency, "history">;
-  readonly leaderDiskWatch: Pick<LeaderDiskWatch, "hasGivenUpLeadership">;
+  readonly leaderDiskMonitor: Pick<LeaderDiskMonitor, "hasGivenUpLeadership">;
   readonly links: Pick<LinkMonitor, "report" | "isResponding">;
   readonly starvation: Pick<StarvationMeter, "starvedRatio">;
   readonly elections: Pick<Elections, "leaderId" | "unplannedCount">;
   readonly consistency: Pick<ConsistencyCheck, "compare" | "disputedBy" | "withheldFrom">;
   readonly provenance: Pick<Provenance, "copies">;
-  readonly catchUp: Pick<CatchUp, "neededIndex" | "repeatedSnapshotsTo">;
+  readonly catchUp: Pick<WalCatchUp, "neededIndex" | "repeatedSnapshotsTo">;
   readonly diskStall: DiskStall;
   readonly memory: Pick<MemoryAdmission, "stats">;
   readonly processStats: (() => ProcessStats) | undefined;
@@ -258,7 +258,7 @@ export class Health {
       ),
       requests: this.#requestWindow.recent(stats?.requests ?? NO_REQUESTS),
       walSyncMs: this.#deps.diskLatency.history(),
-      gaveUpLeadership: this.#deps.leaderDiskWatch.hasGivenUpLeadership,
+      gaveUpLeadership: this.#deps.leaderDiskMonitor.hasGivenUpLeadership,
       longestStallMs: this.#medianMs("longest_stall_us"),
       links: this.#deps.links.report(),
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),

@@ -77,13 +77,13 @@ export class LinkMonitor {
     for (;;) {
       yield* sleep(clock, this.#intervalMs);
       for (const { id } of members.all()) {
-        if (id !== memberId && !this.#links.has(id)) tasks.spawn("link probes", this.#watch(id));
+        if (id !== memberId && !this.#links.has(id)) tasks.spawn("link probes", this.#monitor(id));
       }
     }
   }
 
   /** Probes a peer for as long as it is a member. */
-  *#watch(id: bigint): Task {
+  *#monitor(id: bigint): Task {
     const { clock, members } = this.#deps;
     this.#links.set(id, new LinkHistory());
     try {

@@ -18,7 +18,7 @@ import type { TrackedDisk } from "../../io/tracked-disk.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
-import type { EvictionWatch } from "../auto-join/eviction-watch.ts";
+import type { EvictionMonitor } from "../auto-join/eviction-monitor.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { ConsistencyCheck } from "../integrity/consistency-check.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
@@ -78,7 +78,7 @@ interface LifecycleDeps {
   readonly bootCorruption: () => CorruptionError | undefined;
   readonly disk: Pick<TrackedDisk, "openPaths">;
   /** Undefined without --auto-join. */
-  readonly evictionWatch: EvictionWatch | undefined;
+  readonly evictionMonitor: EvictionMonitor | undefined;
   readonly wal: Wal;
   readonly backend: Backend;
   readonly loop: Loop;
@@ -135,8 +135,8 @@ export class Lifecycle {
       reactions.tick();
       loop.onTick();
     });
-    const { evictionWatch } = this.#deps;
-    if (evictionWatch) this.#consensusTasks.spawn("eviction watch", evictionWatch.run());
+    const { evictionMonitor } = this.#deps;
+    if (evictionMonitor) this.#consensusTasks.spawn("eviction monitor", evictionMonitor.run());
     if (this.#isQuarantined) {
       // A quarantined member does not publish its client URLs. It is ready now, so that it can
       // report that it is unavailable.

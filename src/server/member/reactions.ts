@@ -15,7 +15,7 @@ import type { Throttles } from "../admission/throttles.ts";
 import type { Archiver } from "../backup/archiver.ts";
 import type { Backups } from "../backup/backups.ts";
 import type { DiskLatency } from "../cluster/disk-latency.ts";
-import type { LeaderDiskWatch } from "../cluster/leader-disk-watch.ts";
+import type { LeaderDiskMonitor } from "../cluster/leader-disk-monitor.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { Membership } from "../cluster/membership.ts";
 import type { Publisher } from "../cluster/publisher.ts";
@@ -35,10 +35,10 @@ import type { Peers } from "../replication/peers.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
 import type { Reads } from "../replication/reads.ts";
 import type { Timeouts } from "../replication/timeouts.ts";
-import type { CatchUp } from "../snapshots/catch-up.ts";
 import type { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
+import type { WalCatchUp } from "../snapshots/wal-catch-up.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 
@@ -71,12 +71,12 @@ interface ReactionDeps {
   readonly membership: Membership;
   readonly leadership: Leadership;
   readonly diskLatency: DiskLatency;
-  readonly leaderDiskWatch: LeaderDiskWatch;
+  readonly leaderDiskMonitor: LeaderDiskMonitor;
   readonly publisher: Publisher;
   readonly versionMonitor: VersionMonitor;
 
   readonly snapshots: LogSnapshots;
-  readonly catchUp: CatchUp;
+  readonly catchUp: WalCatchUp;
   readonly sender: SnapshotSender;
   readonly checkpointer: IndexCheckpointer;
   readonly compactor: Compactor;
@@ -112,7 +112,7 @@ export class Reactions implements ApplyListener {
     if (this.#isQuarantined) return;
     if (this.#deps.diskStall.isStalled) reads.expireDuringStall();
     this.#deps.clientShedding.tick();
-    this.#deps.leaderDiskWatch.tick();
+    this.#deps.leaderDiskMonitor.tick();
     this.#deps.flowControl.tick();
   }
 

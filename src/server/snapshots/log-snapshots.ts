@@ -9,7 +9,7 @@
 //   2. Write the `.snap` file, which etcd 3.6 needs to start from this data directory.
 //   3. Append the snapshot record to the WAL.
 //   4. Release the older WAL segments, which allows the periodic purge to delete them, unless a
-//      lagging follower needs them (catch-up.ts).
+//      lagging follower needs them (wal-catch-up.ts).
 //
 // In memory: at each of these snapshots, and at least every 100 entries or 4 MiB, the log is
 // compacted down to a short tail for followers that are slightly behind.
@@ -34,7 +34,7 @@ import type { LogSnapshot } from "../../storage/snapshot/snapshots.ts";
 import type { V2Membership } from "../../storage/snapshot/v2-store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import type { CatchUp } from "./catch-up.ts";
+import type { WalCatchUp } from "./wal-catch-up.ts";
 
 /** Maximum number of applied entries between in-memory compactions (etcd: memorySnapshotCount). */
 const MEMORY_SNAPSHOT_ENTRIES = 100;
@@ -67,7 +67,7 @@ export interface LogSnapshotDeps {
   readonly log: Logger;
   readonly raft: Raft;
   readonly wal: Wal;
-  readonly catchUp: Pick<CatchUp, "onSnapshotRecorded">;
+  readonly catchUp: Pick<WalCatchUp, "onSnapshotRecorded">;
   readonly backend: Backend;
   readonly state: State;
   readonly dataDir: DataDir;

@@ -2,7 +2,7 @@
 // only signals that a snapshot is needed. We send the current applied state: the database as of one
 // backend commit, with the index, term and configuration of exactly that commit. The commit is
 // pinned (its pages are not reused) for the duration of the transfer. The WAL keeps the entries
-// that the follower will need afterward (catch-up.ts).
+// that the follower will need afterward (wal-catch-up.ts).
 //
 // A quarantined member (one whose data was found to be corrupted) requests the same transfer
 // outside of Raft, to repair its database (integrity/repair.ts).
@@ -27,9 +27,9 @@ import type { DataDir } from "../../storage/data-dir.ts";
 import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { textResponse } from "../peer-http.ts";
-import type { CatchUp } from "./catch-up.ts";
 import { OutgoingSnapshot, parseFetch, TRANSFER_SECRET_BYTES } from "./chunked-fetch.ts";
 import type { IndexCheckpointer } from "./index-checkpointer.ts";
+import type { WalCatchUp } from "./wal-catch-up.ts";
 
 /**
  * Maximum number of concurrent transfers, because each pins a commit and reads the whole database
@@ -62,7 +62,7 @@ interface SnapshotSenderDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly checkpointer: Pick<IndexCheckpointer, "saveForFollower">;
-  readonly catchUp: Pick<CatchUp, "onSnapshotStarted">;
+  readonly catchUp: Pick<WalCatchUp, "onSnapshotStarted">;
   readonly memberId: bigint;
   /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;

@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { attempt } from "../../../src/io/task.ts";
-import { EvictionWatch } from "../../../src/server/auto-join/eviction-watch.ts";
+import { EvictionMonitor } from "../../../src/server/auto-join/eviction-monitor.ts";
 import { IdentityFile } from "../../../src/server/auto-join/identity-file.ts";
 import { JoinChannel, type PeerState } from "../../../src/server/auto-join/protocol.ts";
 import { Membership } from "../../../src/server/cluster/membership.ts";
@@ -88,7 +88,7 @@ const MUTANTS: readonly Mutant[] = [
   {
     name: "an evicted member does not join again",
     violates: Rule.Heals,
-    inject: () => replace(EvictionWatch.prototype, "run", () => function* () {}),
+    inject: () => replace(EvictionMonitor.prototype, "run", () => function* () {}),
   },
   {
     name: "a learner is never promoted",

@@ -54,7 +54,7 @@ interface ConnectedClient {
   connectionCount: number;
 }
 
-export class ExpiryWatch {
+export class ExpiryMonitor {
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #ports = new Map<string, PortFiles>();
@@ -75,7 +75,7 @@ export class ExpiryWatch {
     this.#log = log;
   }
 
-  /** Watches a port's certificate files. Warns of upcoming expiry now, and then once a day. */
+  /** Monitors a port's certificate files. Warns of upcoming expiry now, and then once a day. */
   add(port: "client" | "peer", tls: TlsOptions): void {
     const { certFile, clientCertFile = "", trustedCaFile = "" } = tls;
     this.#ports.set(port, {

@@ -59,7 +59,7 @@ const FEED_IDLE_MS = 10_000;
 
 const NO_FOLLOWERS: RaftStatus["progress"] = new Map();
 
-interface CatchUpDeps {
+interface WalCatchUpDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly disk: Disk;
@@ -89,10 +89,10 @@ interface Feed {
   task: TaskHandle | undefined;
 }
 
-export class CatchUp implements CompactedLog {
+export class WalCatchUp implements CompactedLog {
   /** This leader's followers need the WAL from this index on. 0 if none of them does. */
   neededIndex = 0;
-  readonly #deps: CatchUpDeps;
+  readonly #deps: WalCatchUpDeps;
   readonly #feeds = new Map<bigint, Feed>();
   /** The number of snapshots sent to each follower since it last caught up. */
   readonly #snapshotCounts = new Map<bigint, number>();
@@ -103,7 +103,7 @@ export class CatchUp implements CompactedLog {
   #isReadingTerms = false;
   #isDiskLow = false;
 
-  constructor(deps: CatchUpDeps) {
+  constructor(deps: WalCatchUpDeps) {
     this.#deps = deps;
     deps.raft.compactedLog = this;
   }

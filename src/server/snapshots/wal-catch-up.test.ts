@@ -7,7 +7,7 @@ import { type Entry, EntryType } from "../../raft/ready.ts";
 import { TermHistory } from "../../raft/term-history.ts";
 import { Wal } from "../../storage/wal/wal.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { CatchUp } from "./catch-up.ts";
+import { WalCatchUp } from "./wal-catch-up.ts";
 
 test("a follower that goes back while the WAL is being read gets the entries from there", () => {
   const world = new SimWorld(1);
@@ -39,8 +39,8 @@ test("a follower that goes back while the WAL is being read gets the entries fro
     },
   };
   const deps = { ...env, tasks: new TaskScope(), metrics: new ServerMetrics(), raft, wal };
-  type Deps = ConstructorParameters<typeof CatchUp>[0];
-  const catchUp: CatchUp = new CatchUp({ ...deps, wake() {} } as unknown as Deps);
+  type Deps = ConstructorParameters<typeof WalCatchUp>[0];
+  const catchUp: WalCatchUp = new WalCatchUp({ ...deps, wake() {} } as unknown as Deps);
   sendFrom(4);
   assert.ok(world.runUntil(() => sent.length > 0, 1000));
   assert.deepEqual(sent, [2, 3, 4, 5, 6, 7, 8]);

@@ -30,7 +30,7 @@ import { JoinChannel, JoinRejection, JoinStatus } from "./protocol.ts";
 const INTERVAL_MS = 1000;
 const LOG_INTERVAL_MS = 10_000;
 
-interface EvictionWatchDeps {
+interface EvictionMonitorDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly log: Logger;
@@ -49,15 +49,15 @@ interface EvictionWatchDeps {
   readonly stopPermanently: () => void;
 }
 
-export class EvictionWatch {
-  readonly #deps: EvictionWatchDeps;
+export class EvictionMonitor {
+  readonly #deps: EvictionMonitorDeps;
   readonly #channel: JoinChannel;
   /** Undefined if this member got its ID without --auto-join, for example from a restore. */
   readonly #identityFile: IdentityFile | undefined;
   #isRemovalReported = false;
   #nextLogMs = 0;
 
-  constructor(deps: EvictionWatchDeps) {
+  constructor(deps: EvictionMonitorDeps) {
     this.#deps = deps;
     this.#channel = new JoinChannel(deps.network, deps.options.autoJoin?.secret);
     const identityFile = new IdentityFile(deps.disk, deps.options);

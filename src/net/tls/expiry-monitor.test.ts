@@ -9,7 +9,7 @@ import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { silentLogger } from "../../base/log.ts";
-import { ExpiryWatch } from "./expiry-watch.ts";
+import { ExpiryMonitor } from "./expiry-monitor.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
 
@@ -24,10 +24,10 @@ test("a warning is logged daily from 30 days before expiry until the file is rep
       warnings.push(`${text} ${(fields as Record<string, unknown>)["days-left"]}`);
     },
   };
-  const watch = new ExpiryWatch(clock, log);
+  const monitor = new ExpiryMonitor(clock, log);
   const authority = new CertificateAuthority(root, "ca", undefined, /* days */ 300);
   const member = authority.issue("member", { days: 32.5 });
-  watch.add("client", { ...member, trustedCaFile: authority.certFile });
+  monitor.add("client", { ...member, trustedCaFile: authority.certFile });
   clock.advance(2 * DAY_MS);
   assert.deepEqual(warnings, []);
   clock.advance(2 * DAY_MS);
@@ -39,16 +39,16 @@ test("a warning is logged daily from 30 days before expiry until the file is rep
   writeFileSync(member.certFile, renewed.cert);
   clock.advance(50 * DAY_MS);
   assert.equal(warnings.length, 2);
-  const [file] = watch.files();
+  const [file] = monitor.files();
   assert.deepEqual([file!.port, file!.source], ["client", member.certFile]);
   assert.ok(Math.abs(file!.expiresUnixMs - Date.now() - 100 * DAY_MS) < DAY_MS);
   clock.advance(50 * DAY_MS);
   assert.equal(warnings.at(-1), "a TLS certificate has expired undefined");
-  watch.close();
+  monitor.close();
 });
 
-function daysLeft(watch: ExpiryWatch): string[] {
-  return watch.inUse().map(({ kind, subject, expiresUnixMs }) => {
+function daysLeft(monitor: ExpiryMonitor): string[] {
+  return monitor.inUse().map(({ kind, subject, expiresUnixMs }) => {
     return `${kind} ${subject} ${Math.round((expiresUnixMs - Date.now()) / DAY_MS)}`;
   });
 }
@@ -65,8 +65,8 @@ function rotation(): [CertificateAuthority, CertificateAuthority, string] {
 }
 
 test("the earliest expiry in a certificate chain is reported", (t) => {
-  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
-  t.after(() => watch.close());
+  const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
+  t.after(() => monitor.close());
   const intermediate = new CertificateAuthority(
     root,
     "intermediate",
@@ -75,50 +75,54 @@ test("the earliest expiry in a certificate chain is reported", (t) => {
   );
   const member = intermediate.issue("member");
   writeFileSync(member.certFile, member.cert + intermediate.cert);
-  watch.add("peer", member);
-  assert.deepEqual(daysLeft(watch), ["member CN=intermediate 40"]);
+  monitor.add("peer", member);
+  assert.deepEqual(daysLeft(monitor), ["member CN=intermediate 40"]);
 });
 
 test("a deleted certificate file is reported as containing no certificate", (t) => {
-  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
-  t.after(() => watch.close());
+  const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
+  t.after(() => monitor.close());
   const member = new CertificateAuthority(root, "issuer").issue("deleted");
-  watch.add("peer", member);
+  monitor.add("peer", member);
   rmSync(member.certFile);
-  assert.deepEqual(daysLeft(watch), ["member  NaN"]);
+  assert.deepEqual(daysLeft(monitor), ["member  NaN"]);
 });
 
 test("during a CA rotation, the old CA is tracked until the member's certificate is reissued", (t) => {
-  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
-  t.after(() => watch.close());
+  const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
+  t.after(() => monitor.close());
   const [old, next, trustedCaFile] = rotation();
   const member = old.issue("member");
-  watch.add("peer", { ...member, trustedCaFile });
-  assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=old 40"]);
+  monitor.add("peer", { ...member, trustedCaFile });
+  assert.deepEqual(daysLeft(monitor), ["member CN=member 100", "ca CN=old 40"]);
   writeFileSync(member.certFile, next.issue("member").cert);
-  assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=next 300"]);
+  assert.deepEqual(daysLeft(monitor), ["member CN=member 100", "ca CN=next 300"]);
 });
 
 test("a client's certificate and its CA are tracked until its last connection closes", async (t) => {
-  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
-  t.after(() => watch.close());
+  const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
+  t.after(() => monitor.close());
   const [old, next, trustedCaFile] = rotation();
-  watch.add("client", { ...next.issue("member"), trustedCaFile });
+  monitor.add("client", { ...next.issue("member"), trustedCaFile });
   const { cert } = old.issue("app", { days: 2 });
   const sockets = [new Socket(), new Socket()];
-  for (const socket of sockets) watch.trackClient(socket, new X509Certificate(cert));
+  for (const socket of sockets) monitor.trackClient(socket, new X509Certificate(cert));
   for (const socket of sockets) {
-    assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=old 40", "client CN=app 2"]);
+    assert.deepEqual(daysLeft(monitor), [
+      "member CN=member 100",
+      "ca CN=old 40",
+      "client CN=app 2",
+    ]);
     await once(socket.destroy(), "close");
   }
-  assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=next 300"]);
+  assert.deepEqual(daysLeft(monitor), ["member CN=member 100", "ca CN=next 300"]);
 });
 
 test("only the client certificates that expire first are reported", () => {
-  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
+  const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
   const authority = new CertificateAuthority(root, "clients");
   for (const days of [9, 5, 7, 8, 3, 6]) {
-    watch.trackClient(new Socket(), new X509Certificate(authority.issue("app", { days }).cert));
+    monitor.trackClient(new Socket(), new X509Certificate(authority.issue("app", { days }).cert));
   }
-  assert.deepEqual(daysLeft(watch), ["client CN=app 3", "client CN=app 5", "client CN=app 6"]);
+  assert.deepEqual(daysLeft(monitor), ["client CN=app 3", "client CN=app 5", "client CN=app 6"]);
 });

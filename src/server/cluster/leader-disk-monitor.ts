@@ -52,7 +52,7 @@ const HOLD_DOWN_MS: number = 60 * 60_000;
 const REASONS = ["stalled-disk", "slow-disk"] as const;
 type Reason = (typeof REASONS)[number];
 
-interface LeaderDiskWatchDeps {
+interface LeaderDiskMonitorDeps {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
@@ -72,15 +72,15 @@ interface Follower {
   readonly report: MemberReport | undefined;
 }
 
-export class LeaderDiskWatch {
-  readonly #deps: LeaderDiskWatchDeps;
+export class LeaderDiskMonitor {
+  readonly #deps: LeaderDiskMonitorDeps;
   #isTransferring = false;
   /** The earliest times at which each rule is evaluated again. */
   #nextStallCheckMs = 0;
   #nextSlowCheckMs: number;
   #gaveUpAtMs = Number.NEGATIVE_INFINITY;
 
-  constructor(deps: LeaderDiskWatchDeps) {
+  constructor(deps: LeaderDiskMonitorDeps) {
     this.#deps = deps;
     this.#nextSlowCheckMs = deps.clock.monotonicMs() + 1000 * COMPARED_SECONDS;
     // Export the zeros, so that Prometheus sees the first transfer as an increase.
