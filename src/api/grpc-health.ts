@@ -2,7 +2,7 @@
 // in etcd, only the empty service name is supported. A member that can respond is SERVING, unless
 // its disk is stalled.
 
-import type { DiskStall } from "../server/health/disk-stall.ts";
+import type { DiskStall } from "../server/disk/disk-stall.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { Errors } from "../wire/errors.ts";
 import {

@@ -39,7 +39,7 @@ import type { ExpiryMonitor } from "../net/tls/expiry-monitor.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { NOT_JOINED_ERROR } from "../server/admission/admission.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
-import type { DiskStall } from "../server/health/disk-stall.ts";
+import type { DiskStall } from "../server/disk/disk-stall.ts";
 import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";

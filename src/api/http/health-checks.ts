@@ -5,7 +5,7 @@
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family, Gauge } from "../../base/metrics.ts";
 import { STALLED_ERROR } from "../../server/admission/admission.ts";
-import type { DiskStall } from "../../server/health/disk-stall.ts";
+import type { DiskStall } from "../../server/disk/disk-stall.ts";
 import type { MemberStatus } from "../../server/member/status.ts";
 import { QUARANTINED_ERROR } from "../../server/replication/internal-error.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";

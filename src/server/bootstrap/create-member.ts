@@ -32,9 +32,7 @@ import { EvictedData } from "../auto-join/evicted-data.ts";
 import { EvictionMonitor } from "../auto-join/eviction-monitor.ts";
 import { JoinService } from "../auto-join/join-service.ts";
 import { type BackupHost, createBackupServices } from "../backup/backup-services.ts";
-import { DiskLatency } from "../cluster/disk-latency.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
-import { LeaderDiskMonitor } from "../cluster/leader-disk-monitor.ts";
 import { Leadership } from "../cluster/leadership.ts";
 import { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import { Membership } from "../cluster/membership.ts";
@@ -42,9 +40,11 @@ import { PeerStatus } from "../cluster/peer-status.ts";
 import { Publisher } from "../cluster/publisher.ts";
 import { ReconfigCheck } from "../cluster/reconfig-check.ts";
 import { VersionMonitor } from "../cluster/version-monitor.ts";
-import { ClientShedding } from "../health/client-shedding.ts";
+import { ClientShedding } from "../disk/client-shedding.ts";
+import { DiskLatency } from "../disk/disk-latency.ts";
+import { DiskStall } from "../disk/disk-stall.ts";
+import { hasBadDisk, LeaderDiskMonitor } from "../disk/leader-disk-monitor.ts";
 import { Diagnostics } from "../health/diagnostics.ts";
-import { DiskStall } from "../health/disk-stall.ts";
 import { Elections } from "../health/elections.ts";
 import { Health } from "../health/health.ts";
 import { LinkMonitor } from "../health/link-monitor.ts";
@@ -435,7 +435,15 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // An etcd member computes a hash in every compaction, and its feature gates are unknown to us.
   state.compaction.areHashesCompared = () =>
     options.compactHashCheckMs > 0 || peerStatus.hasEtcdPeer;
-  const leadership = new Leadership({ ...env, network, raft, members, peerStatus, wake });
+  const leadership = new Leadership({
+    ...env,
+    network,
+    raft,
+    members,
+    peerStatus,
+    hasBadDisk,
+    wake,
+  });
   const diskLatency = new DiskLatency({ clock, tickMs: options.tickMs, walMetrics: wal.metrics });
   const leaderDiskMonitor = new LeaderDiskMonitor({
     ...env,

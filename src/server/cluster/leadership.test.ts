@@ -35,6 +35,7 @@ function stoppingLeader() {
     members: cluster.applied.state.members,
     memberId: LOCAL_ID,
     options: { electionMs: 1000, tickMs: 100, initialElectionTickAdvance: true, name: "m1" },
+    hasBadDisk: () => false,
     wake() {},
   });
   tasks.spawn("shutdown", leadership.transferForShutdown());

@@ -1,6 +1,6 @@
 // Transfers leadership on an operator's request, at shutdown so that clients need not wait for an
-// election timeout, and away from a bad disk (leader-disk-monitor.ts). Also shortens the wait before
-// the first election after startup.
+// election timeout, and away from a bad disk (disk/leader-disk-monitor.ts). Also shortens the wait
+// before the first election after startup.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
@@ -11,7 +11,6 @@ import { Errors } from "../../wire/errors.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { type MemberOptions, requestTimeoutMs } from "../options.ts";
-import { isDiskSlow } from "./disk-latency.ts";
 import { canStandIn, type PeerStatus } from "./peer-status.ts";
 
 /** How often, and for how long after startup, to check whether the peers are connected. */
@@ -37,6 +36,8 @@ interface LeadershipDeps {
   >;
   readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastContact">;
   /** Notifies the Ready loop that Raft has work. */
+  /** Reports whether a member is known to have a disk that makes it a poor leader. */
+  readonly hasBadDisk: (report: MemberReport | undefined) => boolean;
   readonly wake: () => void;
 }
 
@@ -166,7 +167,7 @@ export class Leadership {
   }
 
   *#transferToAny(voters: readonly bigint[]): Task<RpcError | null> {
-    const { network, raft, memberId, peerStatus } = this.#deps;
+    const { network, raft, memberId, peerStatus, hasBadDisk } = this.#deps;
     const copyOf = yield* peerStatus.checkCopies();
     const usable = voters.filter((id) => canStandIn(copyOf(id), copyOf(memberId)));
     const preferred = usable.filter((id) => !hasBadDisk(peerStatus.lastContact(id)?.report));
@@ -246,10 +247,4 @@ export class Leadership {
     for (let tick = 0; tick < ticks; tick++) raft.tick();
     wake();
   }
-}
-
-/** Reports whether a member is known to have a disk that makes it a poor leader. */
-export function hasBadDisk(report: MemberReport | undefined): boolean {
-  if (report === undefined) return false;
-  return report.diskStalled || report.sheddingClients || isDiskSlow(report.walSyncMs);
 }

@@ -4,12 +4,7 @@ import { shortDurationText } from "../../base/duration-text.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import type { Problem } from "../../wire/generated/messages/quorate.ts";
 import { displayName, newProblem } from "../../wire/health-report.ts";
-import {
-  HISTORY_SECONDS,
-  isDiskSlow,
-  SLOW_WRITE_MS,
-  slowLatencies,
-} from "../cluster/disk-latency.ts";
+import { HISTORY_SECONDS, isDiskSlow, SLOW_WRITE_MS, slowLatencies } from "../disk/disk-latency.ts";
 import { type Cluster, onHost, type ReportingMember } from "./observation.ts";
 
 export function stalledDiskProblems({ reporting, voters }: Cluster): Problem[] {

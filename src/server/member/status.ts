@@ -3,7 +3,7 @@ import type { RaftStatus } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import type { DiskStall } from "../health/disk-stall.ts";
+import type { DiskStall } from "../disk/disk-stall.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 
 /** A live view of a member's role and progress. */

@@ -28,20 +28,16 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { EventLog } from "../usage/event-log.ts";
-import { DATABASE_STALL_MS, type DiskStall } from "./disk-stall.ts";
+import type { DiskStall } from "./disk-stall.ts";
+import {
+  DATABASE_STALL_MS,
+  EVIDENCE_MS,
+  EVIDENCE_POLL_MS,
+  PEER_WAIT_MS,
+  PEER_WAIT_RATIO,
+  RECOVERY_POLL_MS,
+} from "./stall-timings.ts";
 
-/** The pause between two polls of the peers, before and while this member sheds its clients. */
-const EVIDENCE_POLL_MS = 200;
-const RECOVERY_POLL_MS = 500;
-/** How long the others must make progress. It fits between suspecting a stall and declaring it. */
-const EVIDENCE_MS = 1500;
-/**
- * A peer counts as writing while it has waited for its own disk for less than this, or for less
- * than `PEER_WAIT_RATIO` of this member's wait, because even a slow disk is better than a hung one.
- * It is making progress if it has also applied an entry within twice that time.
- */
-const PEER_WAIT_MS = 500;
-const PEER_WAIT_RATIO = 0.125;
 /** By which factor this stall must exceed the recent stalls of the best peer. */
 const OUTLIER_FACTOR = 3;
 /** The others may lack a healthy quorum for this long, which covers an election. */

@@ -20,15 +20,8 @@ import { Counter } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import type { OperationCounts, TrackedDisk } from "../../io/tracked-disk.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
+import { DATABASE_STALL_MS, RESPONSIVE_RATIO, SUSPECT_MS, WAL_STALL_MS } from "./stall-timings.ts";
 
-/** As long as possible, while still leaving time to move all clients within 5 s of a hang. */
-const WAL_STALL_MS = 3500;
-/** The limit after which CockroachDB terminates a node. No working disk takes this long. */
-export const DATABASE_STALL_MS = 20_000;
-/** A wait that is long enough to suspect a hang. etcd logs a slow fdatasync from here on. */
-const SUSPECT_MS = 1000;
-/** A responsive disk keeps each class of operations below this fraction of its limit. */
-const RESPONSIVE_RATIO = 0.3;
 /** A longer gap between two ticks means that this process was not running. */
 const MAX_GAP_TICKS = 2;
 /** `longestWaitMs` covers between one and two of these periods. */

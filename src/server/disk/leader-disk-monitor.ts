@@ -1,7 +1,7 @@
 // Moves leadership away from a member whose disk is bad, but which still sends heartbeats. A leader
 // whose WAL is stalled sends none, so Raft replaces it without help.
 //
-//   stalled   The leader's database has stopped, although its WAL works (health/disk-stall.ts). Its
+//   stalled   The leader's database has stopped, although its WAL works (disk-stall.ts). Its
 //             apply queue would fill up, and then block the whole cluster's writes.
 //   slow      For 10 seconds, the leader's WAL writes have been several times slower than those of
 //             a quorum *without the leader* (disk-latency.ts). If there is no such quorum, the next
@@ -11,6 +11,7 @@
 // leader is stalled. If leading is what makes a disk slow, leadership therefore visits each member
 // once and then stays.
 
+import { assert } from "../../base/assert.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -19,16 +20,18 @@ import { quorumOf } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText } from "../../state/members.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import type { Leadership } from "../cluster/leadership.ts";
+import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import {
   type DiskLatency,
+  HISTORY_SECONDS,
+  isDiskSlow,
   type LatencyHistory,
   measuredLatencies,
   SLOW_WRITE_MS,
   slowLatencies,
 } from "./disk-latency.ts";
-import { hasBadDisk, type Leadership } from "./leadership.ts";
-import type { PeerStatus } from "./peer-status.ts";
 
 /** The period over which disks are compared. A new leader is not evaluated until it has passed. */
 const COMPARED_SECONDS = 10;
@@ -47,6 +50,10 @@ const SLOW_RETRY_DELAY_MS = 60_000;
 const STALLED_RETRY_DELAY_MS = 3000;
 /** How long a member that has given up leadership is passed over. */
 const HOLD_DOWN_MS: number = 60 * 60_000;
+
+assert(COMPARED_SECONDS <= HISTORY_SECONDS, "the compared period exceeds the latency history");
+assert(2 * EDGE_SECONDS <= COMPARED_SECONDS, "the ends of the compared period overlap");
+assert(MIN_MEASURED_SECONDS <= COMPARED_SECONDS, "the compared period has too few seconds");
 
 /** The `reason` label of `quorate_leadership_transfers_total`. */
 const REASONS = ["stalled-disk", "slow-disk"] as const;
@@ -199,4 +206,10 @@ function worstLatencyMs(history: LatencyHistory): number {
   const latencies = measuredLatencies(history.slice(0, COMPARED_SECONDS));
   if (latencies.length < MIN_MEASURED_SECONDS) return Number.POSITIVE_INFINITY;
   return latencies.at(-1 - Math.floor(OUTLIER_RATIO * latencies.length))!;
+}
+
+/** Reports whether a member is known to have a disk that makes it a poor leader. */
+export function hasBadDisk(report: MemberReport | undefined): boolean {
+  if (report === undefined) return false;
+  return report.diskStalled || report.sheddingClients || isDiskSlow(report.walSyncMs);
 }
