@@ -112,7 +112,7 @@ export const RETRY_ELSEWHERE_ERROR: RpcError = new RpcError(
 export type CallDecision = "admitted" | "needsReadBarrier" | RpcError;
 
 /** The conditions that determine whether this member serves a request. */
-interface Availability {
+export interface Availability {
   readonly hasLeader: boolean;
   readonly isLearner: boolean;
   readonly isQuarantined: boolean;

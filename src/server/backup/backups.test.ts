@@ -23,10 +23,10 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Member } from "../member/member.ts";
 import { textResponse } from "../peer-http.ts";
-import { listSynchronously } from "./backup-services.ts";
 import { BackupSource } from "./backup-source.ts";
 import { Backups } from "./backups.ts";
 import { DiskReserve } from "./disk-reserve.ts";
+import { listSynchronously } from "./subsystem.ts";
 
 const MINUTE_MS = 60_000;
 /** Short, because simulating an idle member for hours takes seconds. */

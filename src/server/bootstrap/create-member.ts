@@ -1,8 +1,9 @@
-// The composition root: creates every component of a member and connects them.
+// The composition root: creates the subsystems of a member and connects them.
 //
-// Components are created bottom-up and receive their collaborators as constructor arguments. Where
-// a component has to call one that is created later, it receives a closure, and must not call it
-// from its constructor. This file only wires: what happens on an event is in member/reactions.ts.
+// Each folder builds its own components in its subsystem.ts, from `core` and from the subsystems
+// that are named here. Where a subsystem has to call one that is created later, it receives a
+// closure, and must not call it while it is being built. This file only wires: what happens on an
+// event is in member/reactions.ts.
 
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
@@ -12,58 +13,23 @@ import { TaskScope } from "../../io/task.ts";
 import { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { HeaderTemplate } from "../../wire/kv-responses.ts";
-import { Admission, maxUncommittedBytes } from "../admission/admission.ts";
-import { BulkWindow } from "../admission/bulk-window.ts";
-import { ControlKeys } from "../admission/control-keys.ts";
-import { EmptyLeaseLimit } from "../admission/empty-lease-limit.ts";
-import { FlowControl } from "../admission/flow-control.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
-import { MemoryAdmission, type ProcessMemory } from "../admission/memory-admission.ts";
-import { PrefixQuotas } from "../admission/prefix-quotas.ts";
-import { QuotaAdmission } from "../admission/quota-admission.ts";
-import { RateLimiter } from "../admission/rate-limiter.ts";
-import { SpaceAlarm } from "../admission/space-alarm.ts";
-import { Throttles } from "../admission/throttles.ts";
-import { WriteQueue } from "../admission/write-queue.ts";
-import { Authentication } from "../auth/authentication.ts";
+import type { ProcessMemory } from "../admission/memory-admission.ts";
+import { type AdmissionSubsystem, createAdmission } from "../admission/subsystem.ts";
 import type { PasswordHasher } from "../auth/passwords.ts";
-import { Reauthorizer } from "../auth/reauthorizer.ts";
-import { EvictedData } from "../auto-join/evicted-data.ts";
-import { EvictionMonitor } from "../auto-join/eviction-monitor.ts";
-import { JoinService } from "../auto-join/join-service.ts";
-import { type BackupHost, createBackupServices } from "../backup/backup-services.ts";
+import { createAuth } from "../auth/subsystem.ts";
+import { createAutoJoin } from "../auto-join/subsystem.ts";
+import { type BackupHost, createBackup } from "../backup/subsystem.ts";
 import { guardIncarnation } from "../cluster/incarnation.ts";
-import { Leadership } from "../cluster/leadership.ts";
-import { LearnerPromotion } from "../cluster/learner-promotion.ts";
-import { Membership } from "../cluster/membership.ts";
-import { PeerStatus } from "../cluster/peer-status.ts";
-import { Publisher } from "../cluster/publisher.ts";
-import { ReconfigCheck } from "../cluster/reconfig-check.ts";
-import { VersionMonitor } from "../cluster/version-monitor.ts";
-import { ClientShedding } from "../disk/client-shedding.ts";
-import { DiskLatency } from "../disk/disk-latency.ts";
-import { DiskStall } from "../disk/disk-stall.ts";
-import { hasBadDisk, LeaderDiskMonitor } from "../disk/leader-disk-monitor.ts";
-import { Diagnostics } from "../health/diagnostics.ts";
-import { Elections } from "../health/elections.ts";
-import { Health } from "../health/health.ts";
-import { LinkMonitor } from "../health/link-monitor.ts";
+import { type ClusterSubsystem, createCluster } from "../cluster/subsystem.ts";
+import type { MemberCore } from "../core.ts";
+import { hasBadDisk } from "../disk/leader-disk-monitor.ts";
+import { createDiskHealth } from "../disk/subsystem.ts";
 import type { ProcessStats } from "../health/resources.ts";
-import { StarvationMeter } from "../health/starvation-meter.ts";
-import { ConsistencyCheck } from "../integrity/consistency-check.ts";
-import { CorruptionCheck } from "../integrity/corruption-check.ts";
-import { hashKv } from "../integrity/hash-kv.ts";
-import { Provenance } from "../integrity/provenance.ts";
-import { Quarantine } from "../integrity/quarantine.ts";
-import { Repair } from "../integrity/repair.ts";
-import { Scrubber } from "../integrity/scrubber.ts";
-import { LeaseClock } from "../leases/clock.ts";
-import { LeaseForwarding } from "../leases/forwarding.ts";
-import { LeaseIds } from "../leases/lease-ids.ts";
-import { PendingRevokes } from "../leases/pending-revokes.ts";
-import { Compactor } from "../maintenance/compactor.ts";
-import { Defragmenter } from "../maintenance/defragmenter.ts";
-import { MaintenanceScheduler } from "../maintenance/scheduler.ts";
+import { createHealth, type HealthSubsystem } from "../health/subsystem.ts";
+import { createIntegrity, type IntegritySubsystem } from "../integrity/subsystem.ts";
+import { createLeases } from "../leases/subsystem.ts";
+import { createMaintenance, type MaintenanceSubsystem } from "../maintenance/subsystem.ts";
 import { Lifecycle, type MemberCallbacks, type Service } from "../member/lifecycle.ts";
 import { LoopCallbacks } from "../member/loop-callbacks.ts";
 import type { Member } from "../member/member.ts";
@@ -71,27 +37,14 @@ import { servePeerMethods } from "../member/peer-methods.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
 import { Reactions } from "../member/reactions.ts";
 import { MemberStatus } from "../member/status.ts";
-import {
-  debtAllowanceBytes,
-  GRPC_OVERHEAD_BYTES,
-  type MemberOptions,
-  requestTimeoutMs,
-} from "../options.ts";
+import { GRPC_OVERHEAD_BYTES, type MemberOptions } from "../options.ts";
 import { NO_NETWORK } from "../peer-http.ts";
-import { AppliedWait } from "../replication/applied-wait.ts";
 import { Applier, type CachedTime } from "../replication/applier.ts";
 import { Loop } from "../replication/loop.ts";
 import { Peers } from "../replication/peers.ts";
-import { Proposals } from "../replication/proposals.ts";
-import { Reads, type ReadWaiter } from "../replication/reads.ts";
-import { Timeouts } from "../replication/timeouts.ts";
+import { createReplication } from "../replication/subsystem.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { IndexCheckpointer } from "../snapshots/index-checkpointer.ts";
-import { SnapshotInstaller } from "../snapshots/install.ts";
-import { LogSnapshots } from "../snapshots/log-snapshots.ts";
-import { SnapshotReceiver } from "../snapshots/receiver.ts";
-import { SnapshotSender } from "../snapshots/sender.ts";
-import { WalCatchUp } from "../snapshots/wal-catch-up.ts";
+import { createSnapshots, type SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import { EventLog } from "../usage/event-log.ts";
 import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
@@ -125,74 +78,94 @@ export interface MemberDeps extends MemberCallbacks, BackupHost {
 export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot(deps))): Member {
   const { log, options } = deps;
   const { clock, random } = deps.io;
-  const { memberId, clusterId, disk, dataDir, wal, backend, state, raft } = booted;
+  const { memberId, clusterId, disk, dataDir, wal, backend, state, raft, isRepairing } = booted;
   const { mvcc, members } = state;
-  const metrics = new ServerMetrics();
-  const header = new HeaderTemplate(clusterId, memberId);
-  const time: CachedTime = { nowMs: 0 };
-  const tasks = new TaskScope();
-  // The identity, configuration and instrumentation that most components need. `env` contains no
-  // components, so that each constructor call below lists the components that it depends on.
-  const env = { memberId, clusterId, options, clock, tasks, log, metrics };
 
-  const isLeader = (): boolean => raft.isLeader;
-  const wake = (): void => loop.wake();
-  const fatal = (error: Error): void => lifecycle.reportFatal(error);
-  const restart = (): void => lifecycle.restart();
-  const readyOrWait = (waiter: ReadWaiter): boolean => reads.readyOrWait(waiter);
-
-  // --- Proposals and reads
+  // --- What all subsystems share
 
   const isJustRestored = (): boolean => booted.restoredChecksum?.index === raft.lastIndex;
   const unguardedNetwork = deps.io.network ?? NO_NETWORK;
-  // After a restore or --force-new-cluster, this guard blocks peers that still have the cluster's
-  // earlier history (see cluster/incarnation.ts).
   const network = guardIncarnation({
-    ...env,
-    records: dataDir.records,
-    members,
-    network: unguardedNetwork,
+    memberId,
+    clusterId,
+    clock,
+    log,
     random,
+    members,
+    records: dataDir.records,
+    network: unguardedNetwork,
     appliedIndex: backend.appliedIndex,
     isJustRestored: isJustRestored(),
   });
-  const timeouts = new Timeouts({ ...env, network, raft, members });
-  const proposals = new Proposals({
-    ...env,
-    random,
-    raft,
-    timeouts,
-    wake,
-    appliedIndex: () => backend.appliedIndex,
-  });
-  const reads = new Reads({ ...env, random, raft, state, wake });
-  const appliedWait = new AppliedWait(
+  const core: MemberCore = {
+    memberId,
+    clusterId,
+    options,
+    log,
+    metrics: new ServerMetrics(),
     clock,
-    () => raft.commit,
-    () => state.readableIndex,
-  );
-  const quarantine = new Quarantine({
-    ...env,
-    raft,
-    backend,
+    tasks: new TaskScope(),
+    random,
+    disk,
+    network,
     dataDir,
-    tickMs: options.tickMs,
-    isRepairing: booted.isRepairing,
-    stopServices: () => lifecycle.stopServices(),
-    wake,
-    restart,
-    fatal,
-  });
-  const diskStall = new DiskStall({ ...env, disk, dataDir });
-  const status = new MemberStatus({ raft, state, backend, quarantine, diskStall });
+    wal,
+    backend,
+    raft,
+    state,
+    mvcc,
+    members,
+    wake: () => loop.wake(),
+    restart: () => lifecycle.restart(),
+    fatal: (error) => lifecycle.reportFatal(error),
+  };
+  const time: CachedTime = { nowMs: 0 };
+  const events = new EventLog(core);
   const pacer = new Pacer(clock, {
     requestCount: () => backend.appliedIndex + mvcc.metrics.ranges.value,
     writtenBytes: () => backend.writtenBytes,
     hasPendingWrites: () => raft.lastIndex > backend.appliedIndex,
   });
+  // Proposes the member's own writes.
+  const writer: InternalWriter = {
+    writeInternal: (...write) => admission.chain.writeInternal(...write),
+  };
+  const spareDiskBytes = (): number => disk.freeBytes(dataDir.snapDirectory) - WAL_RESERVE_BYTES;
+  const stopPermanently = (): void => lifecycle.handleRemoval();
 
-  // --- Watches, authentication and admission control
+  // --- The member's place in its cluster, and its fitness to serve
 
+  const replication = createReplication(core);
+  const { auth, reauthorizer } = createAuth(core, { writer, hasher: deps.hasher });
+  const cluster: ClusterSubsystem = createCluster(core, {
+    replication,
+    writer,
+    auth,
+    localReport: () => health.reporter.localReport(),
+    hasBadDisk,
+    onPublished: () => {
+      recordJoinAfterRestore(dataDir.records, log);
+      deps.onReady();
+    },
+  });
+  const { peerStatus } = cluster;
+  const diskHealth = createDiskHealth(core, { cluster, writer, events });
+  const integrity: IntegritySubsystem = createIntegrity(core, {
+    replication,
+    writer,
+    pacer,
+    snapshots: () => snapshots,
+    isRepairing,
+    restoredChecksum: booted.restoredChecksum,
+    advice: () => recoveryAdvice(disk, options, members.all()),
+    stopServices: () => lifecycle.stopServices(),
+  });
+  const { quarantine, consistency, repair } = integrity;
+  const status = new MemberStatus({ ...core, quarantine, diskStall: diskHealth.stall });
+
+  // --- Serving clients
+
+  const header = new HeaderTemplate(clusterId, memberId);
   const watch = new WatchableStore({
     mvcc,
     header,
@@ -200,552 +173,168 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     fragmentBytes: options.maxRequestBytes + GRPC_OVERHEAD_BYTES,
     onWork: () => watchScheduler.wake(),
     // The watcher's client is likely to resume at this revision, so delay its compaction.
-    onUnsyncedRemoved: (nextRevision) => maintenance.recordRead(nextRevision),
+    onUnsyncedRemoved: (nextRevision) => maintenance.scheduler.recordRead(nextRevision),
   });
   Object.assign(watch.limits, options.watchLimits);
   const watchScheduler: WatchScheduler = new WatchScheduler({
-    clock,
-    tasks,
-    backend,
+    ...core,
     random: random.fork("watch"),
     store: watch,
     progressNotifyMs: options.watchProgressNotifyMs,
   });
-  const reauthorizer = new Reauthorizer({ ...env, state });
-  // For the components that admission control consults, and that also make writes of their own.
-  const internalWriter: InternalWriter = {
-    writeInternal: (...write) => admission.writeInternal(...write),
-  };
-  const auth = new Authentication({
-    ...env,
-    random,
-    state,
-    admission: internalWriter,
-    hasher: deps.hasher,
-    onPermissionsReduced: () => reauthorizer.recheckAll(),
-  });
   const usage: UsageMonitor = new UsageMonitor({
-    ...env,
+    ...core,
     status,
-    state,
-    backend,
-    wal,
     watch,
     processStats: deps.processStats,
     onSample: (stats) => {
-      if (stats !== undefined) health.sampleRequests(stats.requests);
-      throttles.deleteExpired();
-      prefixQuotas.sampleUsage();
+      if (stats !== undefined) health.reporter.sampleRequests(stats.requests);
+      admission.throttles.deleteExpired();
+      admission.prefixQuotas.sampleUsage();
     },
   });
-  const events = new EventLog({ ...env, disk, members });
-  const memory = new MemoryAdmission({ ...env, mvcc, memory: deps.memory });
-  const spaceAlarm = new SpaceAlarm({ ...env, state, admission: internalWriter });
-  const quotaAdmission = new QuotaAdmission({ options, state, backend });
-  const allowanceBytes = debtAllowanceBytes(options, state.quota.quotaBytes);
-  const flowControl = new FlowControl({
-    ...env,
-    network,
-    members,
-    raft,
-    backend,
-    compactionDebtBytes: (): number => compactor.measureDebt(),
-    debtAllowanceBytes: allowanceBytes,
-  });
-  const writeQueue = new WriteQueue({
-    ...env,
-    bulkWindow: new BulkWindow({ options, proposals, backend, watchScheduler }),
-    status,
-    proposals,
-    quotaAdmission,
-    spaceAlarm,
-    flowControl,
-    // Delayed writes count as uncommitted, and must not cause others to be rejected.
-    maxDelayedBytes: maxUncommittedBytes(options) / 4,
-  });
-  const prefixQuotas = new PrefixQuotas(mvcc, log, clock);
-  prefixQuotas.refresh();
-  const rateLimiter = new RateLimiter({ ...env, auth });
-  const throttles = new Throttles({
-    ...env,
-    state,
-    rateLimiter,
-    admission: internalWriter,
-    systemUser: () => auth.systemUser,
-  });
-  const admission: Admission = new Admission({
-    ...env,
-    time,
-    availability: status,
-    state,
+  const admission: AdmissionSubsystem = createAdmission(core, {
+    replication,
     auth,
-    reads,
-    proposals,
+    status,
+    time,
     clients: usage.clients,
-    rateLimiter,
-    prefixQuotas,
-    spaceAlarm,
-    writeQueue,
-    controlKeys: new ControlKeys(state),
-    emptyLeases: new EmptyLeaseLimit({ auth, memory, leases: state.leases }),
-    memory,
+    watchScheduler,
+    processMemory: deps.memory,
+    compactionDebtBytes: () => maintenance.compactor.measureDebt(),
   });
+  const leases = createLeases(core, { replication, writer, auth });
 
-  // --- Leases
+  // --- Background work
 
-  const leaseClock = new LeaseClock({
-    ...env,
-    leases: state.leases,
-    pendingRevokes: new PendingRevokes(raft, state),
-    isQuorumActiveWithin: (ticks) => raft.isQuorumActiveWithin(ticks),
-    tickMs: options.tickMs,
-    electionMs: options.electionMs,
-    retryMs: requestTimeoutMs(options),
-    // With this feature gate, lease checkpoints use the format that etcd members also apply.
-    sharesCheckpoints: options.leaseCheckpoint,
-    admission,
-    readyOrWait,
-    isLeader,
-    term: () => raft.term,
-    systemUser: () => auth.systemUser,
-  });
-  const isPrimary = (): boolean => leaseClock.isPrimary;
-  const leaseForwarding = new LeaseForwarding({ ...env, network, raft, members, isPrimary });
-  const leaseIds = new LeaseIds(memberId, clock.wallMs(), state.leases);
-
-  // --- Comparisons with the peers
-
-  const provenance = new Provenance({ ...env, records: dataDir.records, raft, members });
-  const hashAt = (revision: number) => hashKv({ ...env, state, backend }, revision);
-  const corruption = new CorruptionCheck({
-    ...env,
-    hashKv: hashAt,
-    network,
-    state,
-    admission,
-    readyOrWait,
-    isLeader,
-  });
-  const consistency: ConsistencyCheck = new ConsistencyCheck({
-    ...env,
-    network,
-    state,
-    quarantine,
-    provenance,
-    corruption,
-    restored: booted.restoredChecksum,
-    intervalMs: options.consistencyCheckMs,
-    lastIndex: () => raft.lastIndex,
-    onDisputed: () => sender.onDisputed(),
-  });
-
-  // --- Snapshots
-
-  const { startupReadBytes, snapshotIndex } = booted;
-  const checkpointer = new IndexCheckpointer({
-    ...env,
-    disk,
-    random,
-    dataDir,
-    state,
-    backend,
-    startupReadBytes,
-    diskStall,
-  });
-  const catchUp: WalCatchUp = new WalCatchUp({
-    ...env,
-    disk,
-    raft,
-    wal,
-    backend,
-    quotaBytes: state.quota.quotaBytes,
-    hasEtcdPeer: () => peerStatus.hasEtcdPeer,
-    neededByPeers: () => peerStatus.neededWalIndexes(),
-    wake,
-  });
-  const snapshots = new LogSnapshots({
-    ...env,
-    catchUp,
-    raft,
-    wal,
-    backend,
-    state,
-    dataDir,
-    snapshotIndex,
-    diskStall,
+  const snapshots: SnapshotSubsystem = createSnapshots(core, {
+    snapshotIndex: booted.snapshotIndex,
+    startupReadBytes: booted.startupReadBytes,
+    watch,
+    diskStall: diskHealth.stall,
+    peerStatus,
+    sourceCheck: consistency,
+    memory: admission.memory,
+    spareDiskBytes,
     beforeTruncation: (index, proceed) =>
       archiver === undefined ? proceed() : archiver.whenArchived(index, proceed),
-    fatal,
-  });
-  const sender: SnapshotSender = new SnapshotSender({
-    ...env,
-    sourceCheck: consistency,
-    catchUp,
-    disk,
-    random,
-    network,
-    dataDir,
-    raft,
-    state,
-    backend,
-    checkpointer,
-    wake,
-  });
-  const spareDiskBytes = (): number => disk.freeBytes(dataDir.snapDirectory) - WAL_RESERVE_BYTES;
-  const installer = new SnapshotInstaller({
-    ...env,
-    disk,
-    dataDir,
-    wal,
-    backend,
-    state,
-    watch,
-    snapshots,
-    // The next snapshot must fit too. History is limited only while memory is short.
-    canRetain: (sizeBytes): boolean =>
-      sizeBytes < spareDiskBytes() && !Number.isFinite(memory.maxHistoryRecords),
-    onReplaced: (index) => reactions.snapshotInstalled(index),
-  });
-  const receiver = new SnapshotReceiver({
-    ...env,
-    disk,
-    network,
-    dataDir,
-    raft,
-    installer,
-    diskStall,
-    wake,
+    onInstalled: (index) => reactions.snapshotInstalled(index),
     onRepairSnapshot: (snapshot) => repair?.onSnapshotReceived(snapshot),
   });
-
-  // --- Membership
-
-  const versionMonitor = new VersionMonitor({ ...env, network, state, admission, isLeader });
-  const onPublished = (): void => {
-    recordJoinAfterRestore(dataDir.records, log);
-    deps.onReady();
-  };
-  const publisher = new Publisher({ ...env, state, auth, admission, onPublished });
-  const peerStatus: PeerStatus = new PeerStatus({
-    ...env,
-    network,
-    members,
-    localReport: () => health.localReport(),
+  const autoJoin = createAutoJoin(core, {
+    replication,
+    cluster,
+    unguardedNetwork,
+    isJustRestored,
+    stopPermanently,
   });
-  // An etcd member computes a hash in every compaction, and its feature gates are unknown to us.
-  state.compaction.areHashesCompared = () =>
-    options.compactHashCheckMs > 0 || peerStatus.hasEtcdPeer;
-  const leadership = new Leadership({
-    ...env,
-    network,
-    raft,
-    members,
-    peerStatus,
-    hasBadDisk,
-    wake,
-  });
-  const diskLatency = new DiskLatency({ clock, tickMs: options.tickMs, walMetrics: wal.metrics });
-  const leaderDiskMonitor = new LeaderDiskMonitor({
-    ...env,
-    raft,
-    diskStall,
-    diskLatency,
-    peerStatus,
-    leadership,
-  });
-  const reconfigCheck = options.strictReconfigCheck
-    ? new ReconfigCheck({ ...env, network, members, peerStatus })
-    : undefined;
-  const timeoutError = (sinceMs: number) => timeouts.errorFor(sinceMs);
-  const membership = new Membership({
-    ...env,
-    random,
-    raft,
-    members,
-    check: reconfigCheck,
-    timeoutError,
-    wake,
-  });
-  const promotion = new LearnerPromotion({
-    ...env,
-    network,
-    raft,
-    members,
-    membership,
-    appliedWait,
-    reconfigCheck,
-  });
-  const joinService =
-    options.autoJoin &&
-    new JoinService({
-      ...env,
-      // A member that was left out of a restore and has no data must be able to join. The guard on
-      // `network` would discard that member's responses.
-      network: unguardedNetwork,
-      raft,
-      members,
-      peerStatus,
-      membership,
-      readyOrWait,
-    });
-  const stopPermanently = (): void => lifecycle.handleRemoval();
-  const evictionMonitor =
-    options.autoJoin &&
-    new EvictionMonitor({
-      ...env,
-      disk,
-      network,
-      raft,
-      members,
-      isJustRestored,
-      restart,
-      stopPermanently,
-    });
-
-  // --- Maintenance, backups and health
-
-  const compactor: Compactor = new Compactor({
-    ...env,
-    pacer,
-    state,
-    backend,
-    debtAllowanceBytes: allowanceBytes,
-    spareDiskBytes,
-    maxHistoryRecords: () => memory.maxHistoryRecords,
-    hasWaitingWrites: () => writeQueue.isWaitingForSpace || memory.needsCompaction,
-  });
-  const scrubber = new Scrubber({
-    ...env,
-    pacer,
-    backend,
-    mvcc,
-    random: random.fork("scrubber"),
-    intervalMs: options.scrubIntervalMs,
-  });
-  const defragmenter = new Defragmenter({
-    ...env,
-    pacer,
-    raft,
-    reads,
-    mvcc,
-    backend,
-    compactor,
-    scrubber,
-  });
-  const maintenance: MaintenanceScheduler = new MaintenanceScheduler({
-    ...env,
-    defragmenter,
-    network,
-    raft,
-    state,
-    backend,
-    watch,
+  const maintenance: MaintenanceSubsystem = createMaintenance(core, {
+    replication,
     admission,
-    eventLog: events,
+    scrubber: integrity.scrubber,
+    watch,
     usage,
-    quotaAdmission,
-    memory,
+    events,
+    pacer,
+    spareDiskBytes,
   });
-  const advice = (): string => recoveryAdvice(disk, options, members.all());
-  const repair = booted.isRepairing
-    ? new Repair({
-        ...env,
-        disk,
-        network,
-        dataDir,
-        raft,
-        members,
-        snapshots,
-        provenance,
-        advice,
-        restart,
-        fatal,
-      })
-    : undefined;
-  const { backups, archiver } = createBackupServices(
-    {
-      ...env,
-      disk,
-      random,
-      dataDir,
-      raft,
-      state,
-      backend,
-      consistency,
-      events,
-      readyOrWait,
-      peerStatus,
-    },
+  const backup = createBackup(
+    { ...core, consistency, events, readyOrWait: replication.readyOrWait, peerStatus },
     deps,
   );
-  const starvation = new StarvationMeter({
-    ...env,
-    random: random.fork("starvation"),
-    cpuMs: deps.cpuMs,
-  });
-  const links = new LinkMonitor({ ...env, network, members, starvation });
-  const elections = new Elections({ ...env, raft });
-  const health: Health = new Health({
-    ...env,
-    links,
-    starvation,
-    elections,
-    network,
-    raft,
-    state,
-    backend,
+  const { backups, archiver } = backup;
+  const health: HealthSubsystem = createHealth(core, {
+    auth,
     usage,
     events,
-    memory,
-    throttles,
-    prefixQuotas,
-    flowControl,
-    compactor,
+    peerStatus,
+    admission,
+    diskHealth,
+    integrity,
+    snapshots,
+    maintenance,
     backups,
     archiver,
-    quarantine,
-    repair,
-    peerStatus,
-    diskLatency,
-    leaderDiskMonitor,
-    consistency,
-    provenance,
-    catchUp,
-    diskStall,
+    evictedData: autoJoin?.evictedData,
     processStats: deps.processStats,
-    instanceId: Buffer.from(random.fork("instance").bytes(8)).toString("hex"),
-    evictedData: options.autoJoin && new EvictedData(disk, options),
-  });
-  const clientShedding = new ClientShedding({
-    ...env,
-    raft,
-    members,
-    backend,
-    admission,
-    peerStatus,
-    events,
-    diskStall,
+    cpuMs: deps.cpuMs,
   });
 
-  const diagnostics = new Diagnostics({ ...env, network, members, auth, usage, events });
+  // --- What drives the subsystems: the peers and the Ready loop
 
-  // --- Peers and the Ready loop
-
+  const { proposals, reads, appliedWait } = replication;
   const rpc = servePeerMethods({
-    ...env,
+    ...core,
     status,
-    members,
     peerStatus,
-    links,
+    links: health.links,
     consistency,
-    maintenance,
-    flowControl,
-    sender,
-    diagnostics,
+    maintenance: maintenance.scheduler,
+    flowControl: admission.flowControl,
+    sender: snapshots.sender,
+    diagnostics: health.diagnostics,
   });
   const peerRequests = new PeerRequests({
-    ...env,
-    hashKv: hashAt,
+    ...core,
+    hashKv: integrity.hashKv,
     status,
-    state,
-    members,
     auth,
     applied: appliedWait,
-    readyOrWait,
-    leaseClock,
-    promotion,
+    readyOrWait: replication.readyOrWait,
+    leaseClock: leases.clock,
+    promotion: cluster.promotion,
     rpc,
-    joinService,
+    joinService: autoJoin?.joinService,
   });
   const peers = new Peers({
-    ...env,
-    network,
-    raft,
-    members,
-    sender,
-    receiver,
-    wake,
+    ...core,
+    sender: snapshots.sender,
+    receiver: snapshots.receiver,
     tickMs: options.tickMs,
     electionMs: options.electionMs,
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
-    isRepairing: booted.isRepairing,
+    isRepairing,
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
-    onRemoved: evictionMonitor ? () => evictionMonitor.onRemoved() : stopPermanently,
+    onRemoved: autoJoin ? () => autoJoin.evictionMonitor.onRemoved() : stopPermanently,
   });
   const reactions: Reactions = new Reactions({
-    ...env,
-    raft,
-    state,
-    quarantine,
-    diskStall,
-    clientShedding,
-    events,
-    elections,
-    flushResponses: deps.flushResponses,
-    timeouts,
-    proposals,
-    reads,
-    appliedWait,
-    watchScheduler,
-    leaseClock,
-    memory,
-    flowControl,
-    spaceAlarm,
-    prefixQuotas,
-    throttles,
-    peers,
-    membership,
-    leadership,
-    diskLatency,
-    leaderDiskMonitor,
-    publisher,
-    versionMonitor,
+    ...core,
+    replication,
+    cluster,
+    diskHealth,
+    integrity,
+    admission,
+    leases,
     snapshots,
-    catchUp,
-    sender,
-    checkpointer,
-    compactor,
     maintenance,
-    scrubber,
-    consistency,
-    backups,
-    archiver,
+    backup,
+    health,
+    peers,
+    watchScheduler,
+    events,
+    flushResponses: deps.flushResponses,
   });
   const applier = new Applier({
-    ...env,
+    ...core,
     time,
     warningApplyMs: options.warningApplyMs,
-    raft,
-    state,
     proposals,
     reads,
-    snapshots,
-    fatal,
+    snapshots: snapshots.log,
     listener: reactions,
   });
-  const callbacks: LoopCallbacks = new LoopCallbacks({
-    ...env,
-    raft,
-    state,
-    backend,
+  const callbacks = new LoopCallbacks({
+    ...core,
     time,
     applier,
-    installer,
+    installer: snapshots.installer,
     peers,
     reads,
     quarantine,
-    provenance,
-    restart,
-    fatal,
+    provenance: integrity.provenance,
     reactions,
   });
-  const loop: Loop = new Loop({
-    ...env,
-    raft,
-    wal,
-    hooks: callbacks,
-    durableIndex: raft.lastIndex,
-  });
+  const loop: Loop = new Loop({ ...core, hooks: callbacks, durableIndex: raft.lastIndex });
 
   // --- Startup and shutdown
 
@@ -754,25 +343,25 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const services: Service[] = [
     reads,
     proposals,
-    membership,
+    cluster.membership,
     appliedWait,
-    leaseClock,
+    leases.clock,
     watchScheduler,
-    versionMonitor,
-    scrubber,
-    compactor,
-    checkpointer,
-    corruption,
+    cluster.versionMonitor,
+    integrity.scrubber,
+    maintenance.compactor,
+    snapshots.checkpointer,
+    integrity.corruption,
     consistency,
     peerStatus,
-    starvation,
-    links,
+    health.starvation,
+    health.links,
     usage,
-    maintenance,
-    ...[joinService, archiver, backups].filter((service) => service !== undefined),
+    maintenance.scheduler,
+    ...[autoJoin?.joinService, archiver, backups].filter((service) => service !== undefined),
   ];
   const lifecycle: Lifecycle = new Lifecycle({
-    ...env,
+    ...core,
     // The code that created this member receives its lifecycle callbacks, such as `onFatal`.
     owner: deps,
     services,
@@ -782,14 +371,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     // members of a new cluster.
     initialPeers: [...booted.remotes, ...booted.founders],
     bootCorruption: booted.corruption,
-    disk,
-    evictionMonitor,
-    wal,
-    backend,
+    evictionMonitor: autoJoin?.evictionMonitor,
     loop,
     peers,
-    leadership,
-    checkpointer,
+    leadership: cluster.leadership,
+    checkpointer: snapshots.checkpointer,
     consistency,
     quarantine,
     repair,
@@ -797,14 +383,14 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   booted.connect({
     isAwaited: (high, low) => proposals.isAwaited(high, low),
     onChanges: (changes) => watch.onChanges(changes),
-    onFatal: fatal,
+    onFatal: core.fatal,
     onCorruption: (error) => lifecycle.handleCorruption(error),
     authListener: auth,
   });
 
   return {
     start: () => {
-      events.start({ isQuarantined: booted.isRepairing });
+      events.start({ isQuarantined: isRepairing });
       lifecycle.start();
     },
     stop: (done) => lifecycle.stop(done),
@@ -813,10 +399,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     clusterId,
     options,
     clock,
-    tasks,
+    tasks: core.tasks,
     cachedTime: time,
     log,
-    metrics,
+    metrics: core.metrics,
     walMetrics: wal.metrics,
     headerTemplate: header,
     status,
@@ -831,36 +417,36 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     reads,
     auth,
     reauthorizer,
-    admission,
-    flowControl,
-    writeQueue,
-    rateLimiter,
-    throttles,
-    prefixQuotas,
-    memory,
-    leaseClock,
-    leaseForwarding,
-    nextLeaseId: leaseIds.next,
-    leadership,
-    membership,
-    promotion,
+    admission: admission.chain,
+    flowControl: admission.flowControl,
+    writeQueue: admission.writeQueue,
+    rateLimiter: admission.rateLimiter,
+    throttles: admission.throttles,
+    prefixQuotas: admission.prefixQuotas,
+    memory: admission.memory,
+    leaseClock: leases.clock,
+    leaseForwarding: leases.forwarding,
+    nextLeaseId: leases.nextId,
+    leadership: cluster.leadership,
+    membership: cluster.membership,
+    promotion: cluster.promotion,
     peerRequests,
     usage,
     events,
-    diagnostics,
-    compactor,
-    defragmenter,
-    maintenance,
+    diagnostics: health.diagnostics,
+    compactor: maintenance.compactor,
+    defragmenter: maintenance.defragmenter,
+    maintenance: maintenance.scheduler,
     backups,
     archiver,
-    health,
-    diskStall,
+    health: health.reporter,
+    diskStall: diskHealth.stall,
     peerStatus,
-    links,
-    starvation,
+    links: health.links,
+    starvation: health.starvation,
     consistency,
-    corruption,
-    scrubber,
+    corruption: integrity.corruption,
+    scrubber: integrity.scrubber,
     repair,
   };
 }

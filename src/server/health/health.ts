@@ -36,24 +36,17 @@ import type {
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import type { RpcError } from "../../wire/status.ts";
-import type { FlowControl } from "../admission/flow-control.ts";
-import type { MemoryAdmission } from "../admission/memory-admission.ts";
-import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
-import type { Throttles } from "../admission/throttles.ts";
+import type { AdmissionSubsystem } from "../admission/subsystem.ts";
 import type { EvictedData } from "../auto-join/evicted-data.ts";
 import { type PeerContact, type PeerStatus, STATUS_TIMEOUT_MS } from "../cluster/peer-status.ts";
 import { fetchVersions } from "../cluster/version-monitor.ts";
-import type { DiskLatency } from "../disk/disk-latency.ts";
-import type { DiskStall } from "../disk/disk-stall.ts";
-import type { LeaderDiskMonitor } from "../disk/leader-disk-monitor.ts";
-import type { ComparisonResult, ConsistencyCheck } from "../integrity/consistency-check.ts";
-import type { Provenance } from "../integrity/provenance.ts";
-import type { Quarantine } from "../integrity/quarantine.ts";
-import type { Repair } from "../integrity/repair.ts";
-import type { Compactor } from "../maintenance/compactor.ts";
+import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
+import type { ComparisonResult } from "../integrity/consistency-check.ts";
+import type { IntegritySubsystem } from "../integrity/subsystem.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
+import type { MaintenanceSubsystem } from "../maintenance/subsystem.ts";
 import type { MemberOptions } from "../options.ts";
-import type { WalCatchUp } from "../snapshots/wal-catch-up.ts";
+import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
@@ -88,7 +81,24 @@ interface BackupStatus {
   readonly latest: { readonly revision: number; readonly keyCount: number } | undefined;
 }
 
-interface HealthDeps {
+/** What the report covers. A subsystem's `report` returns its fields of `MemberReport`. */
+export interface HealthSources {
+  readonly admission: Pick<AdmissionSubsystem, "report" | "prefixQuotas" | "memory">;
+  readonly diskHealth: Pick<DiskHealthSubsystem, "report" | "stall">;
+  readonly integrity: Pick<IntegritySubsystem, "report" | "consistency">;
+  readonly snapshots: Pick<SnapshotSubsystem, "report">;
+  readonly maintenance: Pick<MaintenanceSubsystem, "report">;
+  readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
+  readonly events: Pick<EventLog, "timesOf">;
+  readonly backups: BackupStatus | undefined;
+  readonly archiver?: { health(): ArchiveHealth } | undefined;
+  readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
+  readonly processStats: (() => ProcessStats) | undefined;
+  /** Undefined without --auto-join. */
+  readonly evictedData: Pick<EvictedData, "list"> | undefined;
+}
+
+interface HealthDeps extends HealthSources {
   readonly clock: Clock;
   readonly tasks: TaskScope;
   readonly log: Logger;
@@ -98,32 +108,11 @@ interface HealthDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly raft: Raft;
-  readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
-  readonly events: Pick<EventLog, "timesOf">;
-  readonly throttles: Pick<Throttles, "active">;
-  readonly prefixQuotas: Pick<PrefixQuotas, "states">;
-  readonly flowControl: Pick<FlowControl, "slowdown">;
-  readonly compactor: Pick<Compactor, "measureDebt">;
-  readonly backups: BackupStatus | undefined;
-  readonly archiver?: { health(): ArchiveHealth } | undefined;
-  readonly quarantine: Pick<Quarantine, "phase">;
-  readonly repair: Pick<Repair, "lastError"> | undefined;
-  readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
-  readonly diskLatency: Pick<DiskLatency, "history">;
-  readonly leaderDiskMonitor: Pick<LeaderDiskMonitor, "hasGivenUpLeadership">;
   readonly links: Pick<LinkMonitor, "report" | "isResponding">;
   readonly starvation: Pick<StarvationMeter, "starvedRatio">;
   readonly elections: Pick<Elections, "leaderId" | "unplannedCount">;
-  readonly consistency: Pick<ConsistencyCheck, "compare" | "disputedBy" | "withheldFrom">;
-  readonly provenance: Pick<Provenance, "copies">;
-  readonly catchUp: Pick<WalCatchUp, "neededIndex" | "repeatedSnapshotsTo">;
-  readonly diskStall: DiskStall;
-  readonly memory: Pick<MemoryAdmission, "stats">;
-  readonly processStats: (() => ProcessStats) | undefined;
   /** Random, and different after every startup. */
   readonly instanceId: string;
-  /** Undefined without --auto-join. */
-  readonly evictedData: Pick<EvictedData, "list"> | undefined;
 }
 
 /** The results of one round of probes. */
@@ -187,7 +176,8 @@ export class Health {
 
   /** Removes each caller from `waiting` when it responds to it. */
   *#probeAndRespond(waiting: Set<Waiter>): Task {
-    const { clock, consistency, raft } = this.#deps;
+    const { clock, raft } = this.#deps;
+    const { consistency } = this.#deps.integrity;
     const startedMs = clock.monotonicMs();
     const commitIndex = raft.commit;
     const [responses, comparison] = yield* all([this.#pollPeers(), consistency.compare()]);
@@ -241,8 +231,8 @@ export class Health {
 
   /** Returns what this member reports about itself. */
   localReport(): MemberReport {
-    const { backend, clock, processStats, quarantine, repair } = this.#deps;
-    const { consistency, provenance, diskStall } = this.#deps;
+    const { backend, clock, processStats } = this.#deps;
+    const { admission, diskHealth, integrity, snapshots, maintenance } = this.#deps;
     const stats = processStats?.();
     return {
       version: PRODUCT_VERSION,
@@ -257,28 +247,17 @@ export class Health {
         certificateOf(inUseCertificate, clock.wallMs()),
       ),
       requests: this.#requestWindow.recent(stats?.requests ?? NO_REQUESTS),
-      walSyncMs: this.#deps.diskLatency.history(),
-      gaveUpLeadership: this.#deps.leaderDiskMonitor.hasGivenUpLeadership,
       longestStallMs: this.#medianMs("longest_stall_us"),
       links: this.#deps.links.report(),
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),
       backup: this.backup(),
-      throttles: this.#deps.throttles.active,
-      quarantined: quarantine.phase !== undefined,
-      repairError: repair?.lastError ?? "",
       evictedDataPaths: this.#evictedDataPaths(),
-      disputedBy: consistency.disputedBy,
-      withheldFrom: consistency.withheldFrom,
-      unverifiedCopies: provenance.copies,
-      compactionDebt: this.#deps.compactor.measureDebt(),
-      writeSlowdownPercent: Math.round(100 * this.#deps.flowControl.slowdown),
-      neededWalIndex: this.#deps.catchUp.neededIndex,
-      repeatedSnapshotsTo: this.#deps.catchUp.repeatedSnapshotsTo,
-      diskStalled: diskStall.isStalled,
-      sheddingClients: diskStall.isSheddingClients,
-      diskStallMs: Math.round(diskStall.waitMs),
-      longestDiskStallMs: Math.round(diskStall.longestWaitMs),
       settings: this.settings,
+      ...admission.report(),
+      ...diskHealth.report(),
+      ...integrity.report(),
+      ...snapshots.report(),
+      ...maintenance.report(),
       ...this.#history(),
     };
   }
@@ -328,7 +307,7 @@ export class Health {
 
   #evictedDataPaths(): string[] {
     // Listing a directory is synchronous.
-    if (this.#deps.diskStall.isSuspected) return [];
+    if (this.#deps.diskHealth.stall.isSuspected) return [];
     try {
       return this.#deps.evictedData?.list() ?? [];
     } catch {
@@ -454,7 +433,7 @@ export class Health {
       const growthPerMs = at === 0 ? timeSeries.trend("disk_used_bytes") : 0;
       resources.push(evaluateResource({ kind: "disk", scope, used, limit, growthPerMs, ageMs }));
     }
-    const memory = this.#deps.memory.stats();
+    const memory = this.#deps.admission.memory.stats();
     if (memory !== undefined) {
       // The key index grows steadily, whereas RSS rises and falls with garbage collection.
       resources.push(evaluateMemory(stats.rssBytes, memory, timeSeries.trend("index_bytes")));
@@ -493,7 +472,7 @@ export class Health {
   }
 
   #prefixQuotas(): Resource[] {
-    const { prefixQuotas } = this.#deps;
+    const { prefixQuotas } = this.#deps.admission;
     return prefixQuotas.states.flatMap(({ prefix, quota, tracker }): Resource[] => {
       // A string is the reason why the quota is not enforced.
       if (typeof quota === "string") return [];

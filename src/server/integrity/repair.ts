@@ -50,7 +50,7 @@ interface RepairDeps {
    * Writes the WAL's snapshot records, except while `isSuspended`. `lastIndex` is the index of the
    * newest record.
    */
-  readonly snapshots: Pick<LogSnapshots, "isSuspended" | "lastIndex">;
+  readonly snapshots: () => Pick<LogSnapshots, "isSuspended" | "lastIndex">;
   /** Returns what the operator should do if no peer can help. */
   readonly advice: () => string;
   readonly restart: () => void;
@@ -88,7 +88,7 @@ export class Repair {
       const delayMs = Math.min(MAX_RETRY_MS, MIN_RETRY_MS * 2 ** Math.max(0, attempts - 1));
       // A transfer that seemed to have failed may still be resumed and complete.
       yield* this.#unlessReceived(sleep(clock, delayMs));
-      snapshots.isSuspended = true;
+      snapshots().isSuspended = true;
       const result = yield* attempt(this.#fetchSnapshot(attempts));
       if (!(result instanceof Error)) {
         this.#install(result);
@@ -98,7 +98,7 @@ export class Repair {
       if (error !== this.lastError) log.warn("failed to repair this member", { error });
       this.lastError = error;
       // Resume log truncation, or the log of a member that cannot be repaired would fill the disk.
-      snapshots.isSuspended = false;
+      snapshots().isSuspended = false;
     }
   }
 
@@ -119,7 +119,7 @@ export class Repair {
       const snapshot = this.#received;
       assert(snapshot !== undefined, "a transfer ended with neither a snapshot nor an error");
       // Startup would reject a database that is older than the WAL's last snapshot record.
-      if (snapshot.index < snapshots.lastIndex) {
+      if (snapshot.index < snapshots().lastIndex) {
         this.#received = undefined;
         removeQuietly(disk, dataDir.receivedDatabasePath(snapshot.index));
         throw new Error("the peer's snapshot is older than this member's log");

@@ -43,7 +43,7 @@ const MAX_IN_FLIGHT = 16;
 const MAX_PIN_ATTEMPTS = 10;
 
 /** Decides whether this member's data may be copied. See `ConsistencyCheck`. */
-interface SourceCheck {
+export interface SourceCheck {
   readonly mayHaveDiverged: boolean;
   /** @throws Error if the snapshot must not be sent */
   checkSnapshotSource(to: bigint): Task;

@@ -1,4 +1,4 @@
-// Creates the backup services that a member's options ask for.
+// Builds the backup services that a member's options ask for.
 
 import { dirname } from "node:path/posix";
 import type { Disk } from "../../io/io.ts";
@@ -26,7 +26,14 @@ export interface BackupHost {
   readonly backupStore?: BackupStore | undefined;
 }
 
-type BackupServicesDeps = BackupSourceDeps &
+export interface BackupSubsystem {
+  /** Undefined if automatic backups are off. */
+  readonly backups: Backups | undefined;
+  /** Undefined if continuous backup is off. */
+  readonly archiver: Archiver | undefined;
+}
+
+type BackupSubsystemDeps = BackupSourceDeps &
   Pick<ArchiverDeps, "tasks" | "disk" | "dataDir" | "log" | "random" | "clusterId" | "peerStatus"> &
   Pick<BackupsDeps, "events"> & {
     readonly raft: Raft;
@@ -34,10 +41,7 @@ type BackupServicesDeps = BackupSourceDeps &
     readonly options: MemberOptions;
   };
 
-export function createBackupServices(
-  deps: BackupServicesDeps,
-  host: BackupHost,
-): { readonly backups: Backups | undefined; readonly archiver: Archiver | undefined } {
+export function createBackup(deps: BackupSubsystemDeps, host: BackupHost): BackupSubsystem {
   const { disk, dataDir, state } = deps;
   const options = deps.options.backup;
   if (options === undefined) return { backups: undefined, archiver: undefined };

@@ -1,0 +1,119 @@
+// Builds admission control: the chain of checks (admission.ts), and the limits that it consults.
+
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import type { Authentication } from "../auth/authentication.ts";
+import type { MemberCore } from "../core.ts";
+import { debtAllowanceBytes } from "../options.ts";
+import type { CachedTime } from "../replication/applier.ts";
+import type { ReplicationSubsystem } from "../replication/subsystem.ts";
+import type { ClientTable } from "../usage/client-table.ts";
+import type { WatchScheduler } from "../watch-scheduler.ts";
+import { Admission, type Availability, maxUncommittedBytes } from "./admission.ts";
+import { BulkWindow } from "./bulk-window.ts";
+import { ControlKeys } from "./control-keys.ts";
+import { EmptyLeaseLimit } from "./empty-lease-limit.ts";
+import { FlowControl } from "./flow-control.ts";
+import type { InternalWriter } from "./internal-write.ts";
+import { MemoryAdmission, type ProcessMemory } from "./memory-admission.ts";
+import { PrefixQuotas } from "./prefix-quotas.ts";
+import { QuotaAdmission } from "./quota-admission.ts";
+import { RateLimiter } from "./rate-limiter.ts";
+import { SpaceAlarm } from "./space-alarm.ts";
+import { Throttles } from "./throttles.ts";
+import { WriteQueue } from "./write-queue.ts";
+
+export interface AdmissionSubsystem {
+  /** The entry point for all requests. */
+  readonly chain: Admission;
+  readonly memory: MemoryAdmission;
+  readonly quota: QuotaAdmission;
+  readonly spaceAlarm: SpaceAlarm;
+  readonly flowControl: FlowControl;
+  readonly writeQueue: WriteQueue;
+  readonly prefixQuotas: PrefixQuotas;
+  readonly rateLimiter: RateLimiter;
+  readonly throttles: Throttles;
+  report(): Pick<MemberReport, "throttles" | "writeSlowdownPercent">;
+}
+
+interface AdmissionSubsystemDeps {
+  readonly replication: Pick<ReplicationSubsystem, "proposals" | "reads">;
+  readonly auth: Authentication;
+  readonly status: Availability;
+  readonly time: CachedTime;
+  readonly clients: ClientTable;
+  readonly watchScheduler: WatchScheduler;
+  readonly processMemory: ProcessMemory | undefined;
+  readonly compactionDebtBytes: () => number;
+}
+
+export function createAdmission(
+  core: MemberCore,
+  deps: AdmissionSubsystemDeps,
+): AdmissionSubsystem {
+  const { options, clock, log, state, mvcc } = core;
+  const { auth, status, watchScheduler } = deps;
+  const { proposals, reads } = deps.replication;
+  // For the components that the chain consults, and that also make writes of their own.
+  const writer: InternalWriter = { writeInternal: (...write) => chain.writeInternal(...write) };
+
+  const memory = new MemoryAdmission({ ...core, memory: deps.processMemory });
+  const spaceAlarm = new SpaceAlarm({ ...core, admission: writer });
+  const quota = new QuotaAdmission(core);
+  const flowControl = new FlowControl({
+    ...core,
+    compactionDebtBytes: deps.compactionDebtBytes,
+    debtAllowanceBytes: debtAllowanceBytes(options, state.quota.quotaBytes),
+  });
+  const writeQueue = new WriteQueue({
+    ...core,
+    bulkWindow: new BulkWindow({ ...core, proposals, watchScheduler }),
+    status,
+    proposals,
+    quotaAdmission: quota,
+    spaceAlarm,
+    flowControl,
+    // Delayed writes count as uncommitted, and must not cause others to be rejected.
+    maxDelayedBytes: maxUncommittedBytes(options) / 4,
+  });
+  const prefixQuotas = new PrefixQuotas(mvcc, log, clock);
+  prefixQuotas.refresh();
+  const rateLimiter = new RateLimiter({ ...core, auth });
+  const throttles = new Throttles({
+    ...core,
+    rateLimiter,
+    admission: writer,
+    systemUser: () => auth.systemUser,
+  });
+  const chain: Admission = new Admission({
+    ...core,
+    time: deps.time,
+    availability: status,
+    auth,
+    reads,
+    proposals,
+    clients: deps.clients,
+    rateLimiter,
+    prefixQuotas,
+    spaceAlarm,
+    writeQueue,
+    controlKeys: new ControlKeys(state),
+    emptyLeases: new EmptyLeaseLimit({ auth, memory, leases: state.leases }),
+    memory,
+  });
+  return {
+    chain,
+    memory,
+    quota,
+    spaceAlarm,
+    flowControl,
+    writeQueue,
+    prefixQuotas,
+    rateLimiter,
+    throttles,
+    report: () => ({
+      throttles: throttles.active,
+      writeSlowdownPercent: Math.round(100 * flowControl.slowdown),
+    }),
+  };
+}

@@ -1,0 +1,28 @@
+// Builds authentication, and the re-authorization of long-running calls.
+
+import type { MemberCore } from "../core.ts";
+import type { Waiter } from "../replication/proposals.ts";
+import { Authentication } from "./authentication.ts";
+import type { PasswordHasher } from "./passwords.ts";
+import { Reauthorizer } from "./reauthorizer.ts";
+
+export interface AuthSubsystem {
+  readonly auth: Authentication;
+  readonly reauthorizer: Reauthorizer;
+}
+
+interface AuthSubsystemDeps {
+  readonly writer: { writeInternal(field: number, request: Uint8Array, waiter: Waiter): void };
+  readonly hasher: PasswordHasher | undefined;
+}
+
+export function createAuth(core: MemberCore, { writer, hasher }: AuthSubsystemDeps): AuthSubsystem {
+  const reauthorizer = new Reauthorizer(core);
+  const auth = new Authentication({
+    ...core,
+    admission: writer,
+    hasher,
+    onPermissionsReduced: () => reauthorizer.recheckAll(),
+  });
+  return { auth, reauthorizer };
+}

@@ -1,0 +1,60 @@
+// Builds what a member does as part of a cluster: membership changes, leadership transfers, the
+// cluster version, and the exchange of status reports.
+
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import type { InternalWriter } from "../admission/internal-write.ts";
+import type { Authentication } from "../auth/authentication.ts";
+import type { MemberCore } from "../core.ts";
+import type { ReplicationSubsystem } from "../replication/subsystem.ts";
+import { Leadership } from "./leadership.ts";
+import { LearnerPromotion } from "./learner-promotion.ts";
+import { Membership } from "./membership.ts";
+import { PeerStatus } from "./peer-status.ts";
+import { Publisher } from "./publisher.ts";
+import { ReconfigCheck } from "./reconfig-check.ts";
+import { VersionMonitor } from "./version-monitor.ts";
+
+export interface ClusterSubsystem {
+  readonly membership: Membership;
+  readonly promotion: LearnerPromotion;
+  readonly leadership: Leadership;
+  readonly peerStatus: PeerStatus;
+  readonly publisher: Publisher;
+  readonly versionMonitor: VersionMonitor;
+}
+
+interface ClusterSubsystemDeps {
+  readonly replication: Pick<ReplicationSubsystem, "timeouts" | "appliedWait">;
+  readonly writer: InternalWriter;
+  readonly auth: Pick<Authentication, "hashOwnPassword">;
+  readonly localReport: () => MemberReport;
+  readonly hasBadDisk: (report: MemberReport | undefined) => boolean;
+  readonly onPublished: () => void;
+}
+
+export function createCluster(core: MemberCore, deps: ClusterSubsystemDeps): ClusterSubsystem {
+  const { options, raft, state } = core;
+  const { writer, auth, localReport, hasBadDisk, onPublished } = deps;
+  const { timeouts, appliedWait } = deps.replication;
+  const versionMonitor = new VersionMonitor({
+    ...core,
+    admission: writer,
+    isLeader: () => raft.isLeader,
+  });
+  const publisher = new Publisher({ ...core, auth, admission: writer, onPublished });
+  const peerStatus = new PeerStatus({ ...core, localReport });
+  // An etcd member computes a hash in every compaction, and its feature gates are unknown to us.
+  state.compaction.areHashesCompared = () =>
+    options.compactHashCheckMs > 0 || peerStatus.hasEtcdPeer;
+  const leadership = new Leadership({ ...core, peerStatus, hasBadDisk });
+  const reconfigCheck = options.strictReconfigCheck
+    ? new ReconfigCheck({ ...core, peerStatus })
+    : undefined;
+  const membership = new Membership({
+    ...core,
+    check: reconfigCheck,
+    timeoutError: (sinceMs) => timeouts.errorFor(sinceMs),
+  });
+  const promotion = new LearnerPromotion({ ...core, membership, appliedWait, reconfigCheck });
+  return { membership, promotion, leadership, peerStatus, publisher, versionMonitor };
+}

@@ -1,0 +1,38 @@
+// Builds the health report, the measurements that only it uses, and diagnostics.
+
+import type { Authentication } from "../auth/authentication.ts";
+import type { MemberCore } from "../core.ts";
+import type { EventLog } from "../usage/event-log.ts";
+import type { UsageMonitor } from "../usage/usage-monitor.ts";
+import { Diagnostics } from "./diagnostics.ts";
+import { Elections } from "./elections.ts";
+import { Health, type HealthSources } from "./health.ts";
+import { LinkMonitor } from "./link-monitor.ts";
+import { StarvationMeter } from "./starvation-meter.ts";
+
+export interface HealthSubsystem {
+  readonly reporter: Health;
+  readonly diagnostics: Diagnostics;
+  readonly links: LinkMonitor;
+  readonly starvation: StarvationMeter;
+  readonly elections: Elections;
+}
+
+interface HealthSubsystemDeps extends HealthSources {
+  readonly auth: Pick<Authentication, "checkAdminCall">;
+  readonly usage: UsageMonitor;
+  readonly events: EventLog;
+  readonly cpuMs: (() => number) | undefined;
+}
+
+export function createHealth(core: MemberCore, deps: HealthSubsystemDeps): HealthSubsystem {
+  const { random } = core;
+  const { auth, usage, events, cpuMs } = deps;
+  const starvation = new StarvationMeter({ ...core, random: random.fork("starvation"), cpuMs });
+  const links = new LinkMonitor({ ...core, starvation });
+  const elections = new Elections(core);
+  const instanceId = Buffer.from(random.fork("instance").bytes(8)).toString("hex");
+  const reporter = new Health({ ...core, ...deps, links, starvation, elections, instanceId });
+  const diagnostics = new Diagnostics({ ...core, auth, usage, events });
+  return { reporter, diagnostics, links, starvation, elections };
+}

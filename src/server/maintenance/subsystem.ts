@@ -1,0 +1,72 @@
+// Builds compaction, defragmentation, and the scheduler that decides when they run.
+
+import type { Pacer } from "../../io/pacer.ts";
+import type { Task } from "../../io/task.ts";
+import type { WatchableStore } from "../../state/watch/watchable-store.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import type { AdmissionSubsystem } from "../admission/subsystem.ts";
+import type { MemberCore } from "../core.ts";
+import { debtAllowanceBytes } from "../options.ts";
+import type { ReplicationSubsystem } from "../replication/subsystem.ts";
+import type { EventLog } from "../usage/event-log.ts";
+import type { UsageMonitor } from "../usage/usage-monitor.ts";
+import { Compactor } from "./compactor.ts";
+import { Defragmenter } from "./defragmenter.ts";
+import { MaintenanceScheduler } from "./scheduler.ts";
+
+export interface MaintenanceSubsystem {
+  readonly compactor: Compactor;
+  readonly defragmenter: Defragmenter;
+  readonly scheduler: MaintenanceScheduler;
+  report(): Pick<MemberReport, "compactionDebt">;
+}
+
+interface MaintenanceSubsystemDeps {
+  readonly replication: Pick<ReplicationSubsystem, "reads">;
+  readonly admission: Pick<AdmissionSubsystem, "chain" | "memory" | "quota" | "writeQueue">;
+  readonly scrubber: { pauseDuring(work: Task): Task };
+  readonly watch: WatchableStore;
+  readonly usage: UsageMonitor;
+  readonly events: EventLog;
+  readonly pacer: Pacer;
+  readonly spareDiskBytes: () => number;
+}
+
+export function createMaintenance(
+  core: MemberCore,
+  deps: MaintenanceSubsystemDeps,
+): MaintenanceSubsystem {
+  const { replication, pacer, scrubber } = deps;
+  const { chain, memory, quota, writeQueue } = deps.admission;
+  const compactor = new Compactor({
+    ...core,
+    pacer,
+    debtAllowanceBytes: debtAllowanceBytes(core.options, core.state.quota.quotaBytes),
+    spareDiskBytes: deps.spareDiskBytes,
+    maxHistoryRecords: () => memory.maxHistoryRecords,
+    hasWaitingWrites: () => writeQueue.isWaitingForSpace || memory.needsCompaction,
+  });
+  const defragmenter = new Defragmenter({
+    ...core,
+    pacer,
+    reads: replication.reads,
+    compactor,
+    scrubber,
+  });
+  const scheduler = new MaintenanceScheduler({
+    ...core,
+    defragmenter,
+    watch: deps.watch,
+    admission: chain,
+    eventLog: deps.events,
+    usage: deps.usage,
+    quotaAdmission: quota,
+    memory,
+  });
+  return {
+    compactor,
+    defragmenter,
+    scheduler,
+    report: () => ({ compactionDebt: compactor.measureDebt() }),
+  };
+}

@@ -1,0 +1,74 @@
+// Builds log truncation, index checkpoints, and both ways in which a lagging follower catches up:
+// from the leader's WAL, and from a snapshot.
+
+import type { WatchableStore } from "../../state/watch/watchable-store.ts";
+import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
+import type { MemberCore } from "../core.ts";
+import { IndexCheckpointer } from "./index-checkpointer.ts";
+import { SnapshotInstaller } from "./install.ts";
+import { LogSnapshots } from "./log-snapshots.ts";
+import { SnapshotReceiver } from "./receiver.ts";
+import { SnapshotSender, type SourceCheck } from "./sender.ts";
+import { WalCatchUp } from "./wal-catch-up.ts";
+
+export interface SnapshotSubsystem {
+  readonly log: LogSnapshots;
+  readonly checkpointer: IndexCheckpointer;
+  readonly catchUp: WalCatchUp;
+  readonly sender: SnapshotSender;
+  readonly receiver: SnapshotReceiver;
+  readonly installer: SnapshotInstaller;
+  report(): Pick<MemberReport, "neededWalIndex" | "repeatedSnapshotsTo">;
+}
+
+interface SnapshotSubsystemDeps {
+  /** The index of the newest snapshot record in the WAL at startup. */
+  readonly snapshotIndex: number;
+  readonly startupReadBytes: number;
+  readonly watch: WatchableStore;
+  readonly diskStall: { readonly isSuspected: boolean; readonly isStalled: boolean };
+  readonly peerStatus: { readonly hasEtcdPeer: boolean; neededWalIndexes(): number[] };
+  readonly sourceCheck: SourceCheck;
+  readonly memory: { readonly maxHistoryRecords: number };
+  readonly spareDiskBytes: () => number;
+  readonly beforeTruncation: (index: number, proceed: () => void) => void;
+  readonly onInstalled: (index: number) => void;
+  readonly onRepairSnapshot: (snapshot: SnapshotMetadata) => void;
+}
+
+export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): SnapshotSubsystem {
+  const { snapshotIndex, startupReadBytes, diskStall, peerStatus, sourceCheck } = deps;
+  const { memory, spareDiskBytes, beforeTruncation, onRepairSnapshot } = deps;
+  const checkpointer = new IndexCheckpointer({ ...core, startupReadBytes, diskStall });
+  const catchUp = new WalCatchUp({
+    ...core,
+    quotaBytes: core.state.quota.quotaBytes,
+    hasEtcdPeer: () => peerStatus.hasEtcdPeer,
+    neededByPeers: () => peerStatus.neededWalIndexes(),
+  });
+  const log = new LogSnapshots({ ...core, catchUp, snapshotIndex, diskStall, beforeTruncation });
+  const sender = new SnapshotSender({ ...core, sourceCheck, catchUp, checkpointer });
+  const installer = new SnapshotInstaller({
+    ...core,
+    watch: deps.watch,
+    snapshots: log,
+    // The next snapshot must fit too. History is limited only while memory is short.
+    canRetain: (sizeBytes) =>
+      sizeBytes < spareDiskBytes() && !Number.isFinite(memory.maxHistoryRecords),
+    onReplaced: deps.onInstalled,
+  });
+  const receiver = new SnapshotReceiver({ ...core, installer, diskStall, onRepairSnapshot });
+  return {
+    log,
+    checkpointer,
+    catchUp,
+    sender,
+    receiver,
+    installer,
+    report: () => ({
+      neededWalIndex: catchUp.neededIndex,
+      repeatedSnapshotsTo: catchUp.repeatedSnapshotsTo,
+    }),
+  };
+}
