@@ -16,6 +16,7 @@
 // A member delays its clients for its own pressure, and for that of the least affected quorum.
 // A minority therefore slows down only its own clients. Members that run etcd report no pressure.
 
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -39,6 +40,9 @@ const MIN_BYTES_PER_MS = 1024;
 const MIN_LOGGED_PRESSURE = 0.4;
 /** The minimum time between two log messages, because the pressure can hover around 0. */
 const LOG_INTERVAL_MS = 60_000;
+
+assert(MAX_NORMAL_LAG_MS < FULL_PRESSURE_LAG_MS, "pressure has no range in which to rise");
+assert(2 * REPORT_INTERVAL_MS < REPORT_TTL_MS, "one lost report ends a member's pressure");
 
 interface FlowControlDeps {
   readonly clock: Clock;

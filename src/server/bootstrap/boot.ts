@@ -14,7 +14,7 @@
 // aside as corrupted (quarantined) earlier, the member starts on an empty placeholder database
 // (placeholder.ts).
 
-import { InvariantError } from "../../base/assert.ts";
+import { assert, InvariantError } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
@@ -126,6 +126,8 @@ const PROGRESS_LOG_INTERVAL_MS = 1000;
 const FIRST_CHECKPOINT_MS = 5000;
 /** The next partial checkpoint is due when the time spent loading has grown by this factor. */
 const CHECKPOINT_BACKOFF_FACTOR = 3;
+
+assert(MAX_MESSAGE_BYTES <= MAX_INFLIGHT_BYTES, "one message exceeds the limit on bytes in flight");
 
 export interface Booted {
   /** Connects the callbacks of `backend` and `state` to the member, which is created after them. */
@@ -308,6 +310,7 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
   // WAL exists. Otherwise the file would make this member look new if the WAL were lost later.
   // This applies even without --auto-join, if an earlier startup left an unused file behind.
   if (options.autoJoin || identityFile.readUnused()) identityFile.markUsed();
+  let isConnected = false;
   return {
     ...booted,
     ...loaded,
@@ -316,6 +319,8 @@ function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> 
     restoredChecksum: readRestoredChecksum(dataDir.records),
     corruption: () => hooks.corruption,
     connect({ authListener, ...listeners }) {
+      assert(!isConnected, "two members use the same open data directory", options.dataDir);
+      isConnected = true;
       Object.assign(hooks, listeners);
       state.authStore.listener = authListener;
     },

@@ -11,6 +11,7 @@
 // known, the change is proposed again on each tick. If another change is pending, the request for
 // the dropped change times out.
 
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
 import type { Task, TaskScope } from "../../io/task.ts";
@@ -220,6 +221,7 @@ export class Membership {
       return;
     }
     const idLow = this.#ids.nextLow();
+    assert(!this.#pending.has(idLow), "two membership changes have the same request ID", idLow);
     const change = { type: ConfChangeType[type], nodeId, context, id: this.#ids.toBigInt(idLow) };
     const startedAtMs = this.#deps.clock.monotonicMs();
     const pending: PendingChange = { change, startedAtMs, done, isAccepted: false };

@@ -6,6 +6,7 @@
 // stays connected and votes. Safety checks therefore call `checkCopies`. It never uses cached
 // reports, because they would miss a quarantine that began since the last poll.
 
+import { assert } from "../../base/assert.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { all, sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -23,6 +24,10 @@ export const STATUS_TIMEOUT_MS = 1000;
 const PERIODIC_TIMEOUT_MS = 5000;
 /** A report normally has about a kilobyte. This limit bounds the time to decode one. */
 const MAX_REPORT_BYTES = 1 << 20;
+/** The longest time between two periodic reports of a peer that responds. */
+export const MAX_REPORT_GAP_MS: number = POLL_INTERVAL_MS + 2 * PERIODIC_TIMEOUT_MS;
+
+assert(MAX_REPORT_GAP_MS < NEEDED_WAL_INDEX_TTL_MS, "a needed WAL index expires between two polls");
 
 interface PeerStatusDeps {
   readonly clock: Clock;

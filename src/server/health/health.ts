@@ -9,6 +9,7 @@
 //
 // Members exchange their reports through cluster/peer-status.ts.
 
+import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { Job } from "../../base/job.ts";
@@ -38,7 +39,12 @@ import { displayName } from "../../wire/health-report.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { AdmissionSubsystem } from "../admission/subsystem.ts";
 import type { EvictedData } from "../auto-join/evicted-data.ts";
-import { type PeerContact, type PeerStatus, STATUS_TIMEOUT_MS } from "../cluster/peer-status.ts";
+import {
+  MAX_REPORT_GAP_MS,
+  type PeerContact,
+  type PeerStatus,
+  STATUS_TIMEOUT_MS,
+} from "../cluster/peer-status.ts";
 import { fetchVersions } from "../cluster/version-monitor.ts";
 import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { ComparisonResult } from "../integrity/consistency-check.ts";
@@ -71,6 +77,8 @@ const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
 const LATENCY_WINDOW_MINUTES = 10;
 /** A median latency is reported only with at least this many samples, which take five minutes. */
 const MIN_LATENCY_SAMPLES = 30;
+
+assert(MAX_REPORT_GAP_MS < MAX_REPORT_AGE_MS, "a peer's report expires between two polls");
 
 /** The state of automatic backups; see `Backups`. */
 interface BackupStatus {

@@ -12,6 +12,7 @@
 // A response is also late if either process was not running. Both measure that themselves, and a
 // sample that this explains says nothing about the network.
 
+import { assert } from "../../base/assert.ts";
 import type { ProbeResponse } from "../../wire/generated/messages/peer.ts";
 import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
 
@@ -31,11 +32,13 @@ const CLOCK_ROUNDING_MS = 2;
  * A peer that gets no responses sends a probe every 4 s: the timeout plus the interval. The rest is
  * a margin for late timers. It is below `SILENCE_LIMIT_MS`, so that a partition is never one-way.
  */
-const HEARD_WITHIN_MS = 4500;
+export const HEARD_WITHIN_MS = 4500;
 /** A link or peer is considered down after this time without a response. */
 export const SILENCE_LIMIT_MS = 5000;
 /** A late response makes further delays plausible for this long. */
 const SLUGGISH_FOR_MS = 15_000;
+
+assert(HEARD_WITHIN_MS < SILENCE_LIMIT_MS, "a full partition would look like a one-way link");
 
 /** An instant in this process. */
 export interface Instant {

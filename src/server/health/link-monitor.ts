@@ -5,6 +5,7 @@
 // etcd's probes (net/peer/prober.ts), because they do not tell a slow network from a slow peer. For
 // the same reason, the link to a member that runs etcd is not measured.
 
+import { assert } from "../../base/assert.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -12,7 +13,7 @@ import type { MemberRecord, Members } from "../../state/members.ts";
 import type { PeerLink } from "../../wire/generated/messages/quorate.ts";
 import type { MemberOptions } from "../options.ts";
 import { callPeer, type IncomingCall } from "../peer-rpc.ts";
-import { type Instant, LinkHistory } from "./link-history.ts";
+import { HEARD_WITHIN_MS, type Instant, LinkHistory } from "./link-history.ts";
 import type { StarvationMeter } from "./starvation-meter.ts";
 
 /** The time between a response and the next probe, unless heartbeats are less frequent. */
@@ -20,6 +21,11 @@ const PROBE_INTERVAL_MS = 1000;
 /** A suspect link is probed this many times as often, so that 5% loss shows within seconds. */
 const SUSPECT_SPEEDUP = 5;
 const PROBE_TIMEOUT_MS = 3000;
+
+assert(
+  PROBE_TIMEOUT_MS + PROBE_INTERVAL_MS < HEARD_WITHIN_MS,
+  "a peer that gets no responses would seem silent between two probes",
+);
 
 interface LinkMonitorDeps {
   readonly clock: Clock;

@@ -2,6 +2,7 @@
 // 64th log index. All members must have the same values at the same index, so the history lets
 // members be compared even if one is a few seconds ahead or behind.
 
+import { assert } from "../../base/assert.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 
 /** The state after applying the entry at `index`. */
@@ -22,6 +23,12 @@ const SAMPLE_INTERVAL = 64;
 const SAMPLE_LAG_ENTRIES = 16 * SAMPLE_INTERVAL;
 /** Covers 262,144 entries, which is five seconds at peak throughput. */
 const CAPACITY = 4096;
+
+assert(SAMPLE_LAG_ENTRIES % SAMPLE_INTERVAL === 0, "the lagging sample is at an unsampled index");
+assert(
+  SAMPLE_LAG_ENTRIES < CAPACITY * SAMPLE_INTERVAL,
+  "the lagging sample is outside the history",
+);
 
 export class ChecksumHistory {
   readonly #revisions = new Float64Array(CAPACITY);

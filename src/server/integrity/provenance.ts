@@ -26,6 +26,7 @@
 // it. It does not report an assumed dispute to its peers, because they would then withhold their
 // snapshots too.
 
+import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Members } from "../../state/members.ts";
@@ -108,6 +109,11 @@ export class Provenance {
   /** Updates the records with the result of a comparison. */
   update(comparison: Comparison): void {
     const { members, memberId } = this.#deps;
+    assert(
+      !this.#isLost || this.#copies.has(memberId),
+      "data with a lost provenance counts as verified",
+      memberId,
+    );
     const { index, digests, conceded } = comparison;
     const { voters } = members.confState();
     const majority = majorityDigest(comparison, voters);

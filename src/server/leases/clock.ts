@@ -340,6 +340,8 @@ export class LeaseClock implements LeaseListener {
       this.#outstanding.set(timer, timer.lease.keySlots.size);
       this.#outstandingKeys += timer.lease.keySlots.size;
     }
+    const { size } = this.#outstanding;
+    assert(size <= MAX_OUTSTANDING_REVOKES, "too many revokes are in flight", size);
     if (expired.length > 0) this.#confirmAndRevoke(expired);
     // If no more revokes may be in flight, the next revoke to complete arms the wakeup instead.
     if (this.#hasRevokeCapacity) this.#armWakeup();
@@ -434,6 +436,8 @@ const LEASES_PER_STEP = 250;
 /** Maximum number of leases that may expire per second after a promotion. */
 const EXPIRIES_PER_SECOND = 750;
 
+assert(EXPIRIES_PER_SECOND < REVOKES_PER_SECOND, "leases expire faster than they are revoked");
+
 export class LeaseTimerStarter implements Job {
   readonly #leases: Leases;
   readonly #timers: LeaseTimers;
@@ -493,6 +497,7 @@ export class LeaseTimerStarter implements Job {
       second = next;
     }
     const count = (this.#expiriesBySecond.get(second) ?? 0) + 1;
+    assert(count <= EXPIRIES_PER_SECOND, "too many leases expire in one second", count, second);
     this.#expiriesBySecond.set(second, count);
     if (count === EXPIRIES_PER_SECOND) this.#nextFreeSecond.set(second, second + 1);
     // Path compression: the next lease with the same expiry skips the seconds that are at capacity.
