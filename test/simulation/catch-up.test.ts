@@ -133,6 +133,22 @@ for (const options of [LARGE_DATABASE, { snapshotCatchupEntries: 5000 }]) {
   });
 }
 
+for (const runsEtcd of [false, true]) {
+  test(`recent entries that exceed the quota are ${runsEtcd ? "not replayed to etcd" : "replayed"}`, () => {
+    const cluster = new CatchUpCluster({
+      autoMaintenance: "on",
+      snapshotCatchupEntries: 5000,
+      maxWals: 0,
+      quotaBackendBytes: 700_000,
+    });
+    if (runsEtcd) restartAsEtcd(cluster, cluster.laggard);
+    cluster.world.runFor(11_000);
+    cluster.crash(cluster.laggard);
+    cluster.write(220);
+    cluster.assertCatchesUp(runsEtcd ? 1 : 0);
+  });
+}
+
 test("a follower whose quota counts the whole file gets a snapshot, as from etcd", () => {
   for (const autoMaintenance of ["on", "off"] as const) {
     const cluster = new CatchUpCluster({ ...LARGE_DATABASE, autoMaintenance });

@@ -79,9 +79,15 @@ export class PeerStatus {
     return this.#lastContacts.get(id);
   }
 
-  /** True if the latest response of some peer shows that it runs etcd. */
+  /** Reports whether the peer's latest response shows that it runs etcd. */
+  runsEtcd(id: bigint): boolean {
+    const contact = this.#lastContacts.get(id);
+    return contact !== undefined && contact.report === undefined;
+  }
+
+  /** True if some peer is known to run etcd. */
   get hasEtcdPeer(): boolean {
-    return [...this.#lastContacts.values()].some(({ report }) => report === undefined);
+    return [...this.#lastContacts.keys()].some((id) => this.runsEtcd(id));
   }
 
   /** Returns the indexes from which the peers have recently asked this member to keep its WAL. */

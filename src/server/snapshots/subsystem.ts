@@ -28,7 +28,11 @@ interface SnapshotSubsystemDeps {
   readonly startupReadBytes: number;
   readonly watch: WatchableStore;
   readonly diskStall: { readonly isSuspected: boolean; readonly isStalled: boolean };
-  readonly peerStatus: { readonly hasEtcdPeer: boolean; neededWalIndexes(): number[] };
+  readonly peerStatus: {
+    readonly hasEtcdPeer: boolean;
+    runsEtcd(id: bigint): boolean;
+    neededWalIndexes(): number[];
+  };
   readonly sourceCheck: SourceCheck;
   readonly memory: { readonly maxHistoryRecords: number };
   readonly spareDiskBytes: () => number;
@@ -45,6 +49,7 @@ export function createSnapshots(core: MemberCore, deps: SnapshotSubsystemDeps): 
     ...core,
     quotaBytes: core.state.quota.quotaBytes,
     hasEtcdPeer: () => peerStatus.hasEtcdPeer,
+    runsEtcd: (id) => peerStatus.runsEtcd(id),
     neededByPeers: () => peerStatus.neededWalIndexes(),
   });
   const log = new LogSnapshots({ ...core, catchUp, snapshotIndex, diskStall, beforeTruncation });

@@ -13,6 +13,7 @@
 //
 // A follower applies puts faster than it runs the compactions between them, so a replay can grow
 // its database far beyond the leader's. If that could raise NOSPACE, it gets a snapshot instead.
+// Otherwise a replay is preferable, because a snapshot cancels the watches that it compacts.
 //
 // A follower that is slower than the cluster's writes exceeds any budget. It then needs another
 // snapshot, which is logged, counted and reported in `status`.
@@ -71,6 +72,7 @@ interface WalCatchUpDeps {
   readonly backend: Pick<Backend, "sizeBytes">;
   readonly quotaBytes: number;
   readonly hasEtcdPeer: () => boolean;
+  readonly runsEtcd: (id: bigint) => boolean;
   /** Returns the `neededIndex` of each peer that has reported one recently. */
   readonly neededByPeers: () => number[];
   /** Notifies the Ready loop that Raft has work. */
@@ -121,18 +123,21 @@ export class WalCatchUp implements CompactedLog {
   }
 
   /** Reports whether the follower should get the entries from `next` on, and not a snapshot. */
-  #prefersWal({ next, isCatchingUpFromSnapshot }: LaggingFollower): boolean {
-    const { raft, wal, backend, options, quotaBytes, hasEtcdPeer } = this.#deps;
+  #prefersWal({ id, next, isCatchingUpFromSnapshot }: LaggingFollower): boolean {
+    const { raft, wal, backend, options, quotaBytes, hasEtcdPeer, runsEtcd } = this.#deps;
     // An empty log always gets a snapshot, because a restored cluster's data is not in its log.
     if (next <= 1 || next <= this.#unreadableIndex || !this.#isWithinBudget(next - 1)) return false;
     // A second snapshot would not help, because as many entries would arrive during its transfer.
     if (isCatchingUpFromSnapshot) return true;
     const growthBytes = REPLAY_GROWTH_RATIO * wal.sizeBytesFrom(next - 1);
-    if (backend.sizeBytes + growthBytes > quotaBytes) return false;
+    const fitsQuota = backend.sizeBytes + growthBytes <= quotaBytes;
+    const hasAutoMaintenance = options.autoMaintenance === "on";
+    // A quota that counts live data cannot be exceeded by a replay.
+    if (!fitsQuota && (!hasAutoMaintenance || runsEtcd(id))) return false;
     // After a long absence, the follower's file may be larger than this one. That is harmless only
     // if its quota counts live data.
     const isLarge = backend.sizeBytes >= (options.largeDatabaseBytes ?? LARGE_DATABASE_BYTES);
-    if (isLarge && options.autoMaintenance === "on" && !hasEtcdPeer()) return true;
+    if (isLarge && fitsQuota && hasAutoMaintenance && !hasEtcdPeer()) return true;
     return raft.commit - next < options.snapshotCatchupEntries && next > raft.compactedTerms.first;
   }
 
