@@ -5,128 +5,97 @@
 // back and forth between two arrays. A pair that is already in order is copied without further
 // comparisons.
 
-import { assert } from "./assert.ts";
-import type { Job } from "./job.ts";
+import { STEP_US, type Steps } from "./job.ts";
 
 const INITIAL_RUN_LENGTH = 8;
-/** Comparisons and moves per step: about 0.5 ms if every access is a cache miss. */
-const MOVES_PER_STEP = 4096;
+/** The cost of comparing and moving one element, if every access is a cache miss. */
+export const MOVE_COST_US: number = STEP_US / 4096;
+/** A yield after every move would cost more than the move. */
+export const MOVES_PER_YIELD = 512;
 
-/**
- * The number of comparisons and moves that the current `step` call may still do. A comparator may
- * subtract extra units when it compares long values.
- */
-export class StepBudget {
-  remaining = 0;
+/** Counts a sort's moves since its last yield. A comparator may add to them for long values. */
+export class MoveCounter {
+  moves = 0;
 
-  reset(): void {
-    this.remaining = MOVES_PER_STEP;
+  /** Returns the cost of the counted moves, and resets the count. */
+  takeCostUs(): number {
+    const costUs = this.moves * MOVE_COST_US;
+    this.moves = 0;
+    return costUs;
   }
 }
 
 /** Returns a negative number when `a` comes before `b`. */
 export type Compare = (a: number, b: number) => number;
 
-export class IncrementalSort implements Job {
-  readonly #count: number;
-  readonly #compare: Compare;
-  readonly #budget: StepBudget;
-  #from: Uint32Array;
-  #to: Uint32Array;
-  /** The length of the runs being merged, or 0 while the initial runs are being built. */
-  #width = 0;
-  /** The second run of the current pair begins at `#middle` and ends at `#end`. */
-  #middle = 0;
-  #end = 0;
-  #left = 0;
-  #right = 0;
-  /** The next output position. */
-  #at = 0;
-
-  constructor(count: number, compare: Compare, budget: StepBudget = new StepBudget()) {
-    this.#count = count;
-    this.#compare = compare;
-    this.#budget = budget;
-    this.#from = new Uint32Array(count);
-    this.#to = new Uint32Array(count <= INITIAL_RUN_LENGTH ? 0 : count);
+/** Returns the indexes 0 … `count` - 1 in sorted order. */
+export function* sortIndexes(
+  count: number,
+  compare: Compare,
+  counter: MoveCounter = new MoveCounter(),
+): Steps<Uint32Array> {
+  let from = new Uint32Array(count);
+  for (let start = 0; start < count; start += INITIAL_RUN_LENGTH) {
+    makeRun(from, start, compare);
+    counter.moves += 2 * INITIAL_RUN_LENGTH;
+    if (counter.moves >= MOVES_PER_YIELD) yield counter.takeCostUs();
   }
+  if (count <= INITIAL_RUN_LENGTH) return from;
 
-  /** The sorted indexes. Available once `step` has returned true. */
-  get order(): Uint32Array {
-    assert(
-      this.#width >= this.#count,
-      "sort result read before the sort finished (run length, count)",
-      this.#width,
-      this.#count,
-    );
-    return this.#from;
-  }
-
-  step(): boolean {
-    const budget = this.#budget;
-    budget.reset();
-    while (this.#width === 0 && budget.remaining > 0) this.#makeRun();
-    while (this.#width > 0 && this.#width < this.#count && budget.remaining > 0) this.#merge();
-    return this.#width >= this.#count && this.#width > 0;
-  }
-
-  #makeRun(): void {
-    this.#budget.remaining -= 2 * INITIAL_RUN_LENGTH;
-    const order = this.#from;
-    const start = this.#at;
-    const end = Math.min(start + INITIAL_RUN_LENGTH, this.#count);
-    for (let i = start; i < end; i++) {
-      let at = i;
-      while (at > start && this.#compare(order[at - 1]!, i) > 0) {
-        order[at] = order[at - 1]!;
-        at--;
-      }
-      order[at] = i;
+  let to = new Uint32Array(count);
+  for (let width = INITIAL_RUN_LENGTH; width < count; width *= 2) {
+    for (let start = 0; start < count; start += 2 * width) {
+      const middle = Math.min(start + width, count);
+      const end = Math.min(middle + width, count);
+      const isSorted = middle === end || compare(from[middle - 1]!, from[middle]!) <= 0;
+      const merge = { from, to, left: start, right: middle, middle, end, isSorted };
+      while (!continueMerge(merge, compare, counter)) yield counter.takeCostUs();
     }
-    this.#at = end;
-    if (end === this.#count) {
-      this.#width = INITIAL_RUN_LENGTH;
-      this.#beginPair(0);
-    }
+    [from, to] = [to, from];
   }
+  yield counter.takeCostUs();
+  return from;
+}
 
-  #beginPair(start: number): void {
-    this.#left = this.#at = start;
-    this.#middle = this.#right = Math.min(start + this.#width, this.#count);
-    this.#end = Math.min(start + 2 * this.#width, this.#count);
-  }
+// The inner loops are separate functions, because V8 optimizes loops in a generator poorly.
 
-  #merge(): void {
-    const budget = this.#budget;
-    const from = this.#from;
-    const to = this.#to;
-    const middle = this.#middle;
-    const end = this.#end;
-    let left = this.#left;
-    let right = this.#right;
-    const isSorted =
-      right === middle && (right === end || this.#compare(from[middle - 1]!, from[middle]!) <= 0);
-    let at = this.#at;
-    for (budget.remaining--; at < end && budget.remaining > 0; at++) {
-      budget.remaining--;
-      const takesLeft =
-        left < middle &&
-        (isSorted || right === end || this.#compare(from[left]!, from[right]!) <= 0);
-      to[at] = takesLeft ? from[left++]! : from[right++]!;
+/** Fills the run that begins at `start` with its own indexes, in sorted order. */
+function makeRun(order: Uint32Array, start: number, compare: Compare): void {
+  const end = Math.min(start + INITIAL_RUN_LENGTH, order.length);
+  for (let index = start; index < end; index++) {
+    let at = index;
+    while (at > start && compare(order[at - 1]!, index) > 0) {
+      order[at] = order[at - 1]!;
+      at--;
     }
-    this.#left = left;
-    this.#right = right;
-    this.#at = at;
-    if (at === end) this.#endPair();
+    order[at] = index;
   }
+}
 
-  #endPair(): void {
-    if (this.#end < this.#count) {
-      this.#beginPair(this.#end);
-      return;
-    }
-    [this.#from, this.#to] = [this.#to, this.#from];
-    this.#width *= 2;
-    this.#beginPair(0);
+/** The remaining parts of two adjacent runs, `from[left, middle)` and `from[right, end)`. */
+interface Merge {
+  readonly from: Uint32Array;
+  readonly to: Uint32Array;
+  left: number;
+  right: number;
+  readonly middle: number;
+  readonly end: number;
+  /** True if the first run sorts entirely before the second. */
+  readonly isSorted: boolean;
+}
+
+/** Merges until it is time to yield. Returns true if both runs are used up. */
+function continueMerge(merge: Merge, compare: Compare, counter: MoveCounter): boolean {
+  const { from, to, middle, end, isSorted } = merge;
+  let { left, right } = merge;
+  let at = left + right - middle;
+  for (; at < end && counter.moves < MOVES_PER_YIELD; at++) {
+    counter.moves++;
+    const takesLeft =
+      left < middle && (isSorted || right === end || compare(from[left]!, from[right]!) <= 0);
+    to[at] = takesLeft ? from[left++]! : from[right++]!;
   }
+  merge.left = left;
+  merge.right = right;
+  return at === end;
 }

@@ -30,7 +30,7 @@
 // event-loop stalls, which would be misleading when there are no clients to delay.
 
 import { Fifo } from "../base/fifo.ts";
-import type { Job } from "../base/job.ts";
+import { GeneratorJob, type Job, type Steps } from "../base/job.ts";
 import { type Requester, stallMeter } from "./stall-meter.ts";
 
 /**
@@ -151,6 +151,12 @@ export class JobQueue {
     // A deadline in the past ends the slice after one step.
     else if (beginsNow) this.#runSlice(job, label, done, Number.NEGATIVE_INFINITY);
     else this.enqueue((untilMs) => this.#runSlice(job, label, done, untilMs));
+  }
+
+  /** Like `run`, for a generator. Passes its result to `done`. */
+  runSteps<Result>(steps: Steps<Result>, label: JobLabel, done: (result: Result) => void): void {
+    const job = new GeneratorJob(steps);
+    this.run(job, label, () => done(job.result));
   }
 
   /** Like `run`, but never starts the job synchronously. */

@@ -2,7 +2,8 @@
 // Reads are linearizable and are served from this member's state once it has caught up with the
 // leader's commit index (the read barrier).
 
-import { IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
+import { MoveCounter, sortIndexes } from "../../base/incremental-sort.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
 import type { WriteAdmission } from "../../server/admission/admission.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
@@ -27,7 +28,7 @@ import type { Method, UnaryCall } from "../../wire/rpc.ts";
 import { unary } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "../common/context.ts";
-import { runJobForCall } from "../common/run-for-call.ts";
+import { runStepsForCall } from "../common/run-for-call.ts";
 import {
   afterReadBarrier,
   ProposalWaiter,
@@ -201,14 +202,10 @@ function checkAdminOrSelf(
 // incrementally. Each step encodes a separate message with some of the items. This works because
 // protobuf parses concatenated messages as one and merges their repeated fields.
 
-/** Bytes encoded per step (under 0.5 ms). */
-const STEP_BYTES = 50_000;
-/** Fixed overhead per item, counted against `STEP_BYTES`. */
-const ITEM_OVERHEAD_BYTES = 50;
-/**
- * Each step of the sort has a budget, measured in element moves. Comparing this many characters
- * costs as much as one move.
- */
+/** The fixed cost of encoding one item, and the additional cost of each of its bytes. */
+const ITEM_COST_US = 0.5;
+const BYTE_COST_US = 0.01;
+/** Comparing this many characters costs as much as one of the sort's moves. */
 const CHARACTERS_PER_MOVE = 64;
 
 /** A call to a method that returns a list. */
@@ -220,15 +217,15 @@ interface ListCall {
 
 /** Sends names in database (UTF-8 byte) order. */
 function sendSorted(listCall: ListCall, names: readonly string[]): void {
-  const budget = new StepBudget();
+  const counter = new MoveCounter();
   const compare = (a: number, b: number): number => {
     const [left, right] = [names[a]!, names[b]!];
-    budget.remaining -= Math.min(left.length, right.length) / CHARACTERS_PER_MOVE;
+    counter.moves += Math.min(left.length, right.length) / CHARACTERS_PER_MOVE;
     return compareUtf8(left, right);
   };
-  const sort = new IncrementalSort(names.length, compare, budget);
-  runJobForCall(listCall.member, listCall.call, listCall.method, sort, () => {
-    const sorted = Array.from(sort.order, (index) => names[index]!);
+  const sort = sortIndexes(names.length, compare, counter);
+  runStepsForCall(listCall.member, listCall.call, listCall.method, sort, (order) => {
+    const sorted = Array.from(order, (index) => names[index]!);
     sendNames(listCall, sorted);
   });
 }
@@ -254,18 +251,27 @@ function sendList<Item extends { readonly length: number }>(
   items: readonly Item[],
   encode: (items: readonly Item[]) => Uint8Array,
 ): void {
-  const chunks = [header];
-  let sizeBytes = header.length;
-  let next = 0;
-  const step = (): boolean => {
+  runStepsForCall(member, call, method, encodeList(items, encode), (encoded) => {
+    const chunks = [header, ...encoded];
+    const sizeBytes = chunks.reduce((sum, chunk) => sum + chunk.length, 0);
+    sendChunks(call, chunks, sizeBytes);
+  });
+}
+
+/** Encodes the items as one message per step. */
+function* encodeList<Item extends { readonly length: number }>(
+  items: readonly Item[],
+  encode: (items: readonly Item[]) => Uint8Array,
+): Steps<Uint8Array[]> {
+  const chunks: Uint8Array[] = [];
+  for (let next = 0; next < items.length; ) {
     const start = next;
-    for (let remainingBudget = STEP_BYTES; remainingBudget > 0 && next < items.length; next++) {
-      remainingBudget -= ITEM_OVERHEAD_BYTES + items[next]!.length;
+    let costUs = 0;
+    while (costUs < STEP_US && next < items.length) {
+      costUs += ITEM_COST_US + BYTE_COST_US * items[next++]!.length;
     }
-    const chunk = encode(items.slice(start, next));
-    chunks.push(chunk);
-    sizeBytes += chunk.length;
-    return next === items.length;
-  };
-  runJobForCall(member, call, method, { step }, () => sendChunks(call, chunks, sizeBytes));
+    chunks.push(encode(items.slice(start, next)));
+    yield costUs;
+  }
+  return chunks;
 }

@@ -2,7 +2,7 @@
 // to the call: it handles cancellation and errors, waits for database pages to be prefetched, and
 // applies the response memory limit.
 
-import type { Job } from "../../base/job.ts";
+import { GeneratorJob, type Job, type Steps } from "../../base/job.ts";
 import { attempt, Condition, race, type Task, type TaskScope, waitFor } from "../../io/task.ts";
 import { scaleToMemory } from "../../server/options.ts";
 import type { BulkOptions } from "../../storage/bulk.ts";
@@ -87,6 +87,21 @@ export function runJobForCall(
   // Run the first step synchronously, because it may read the request from the transport's buffer,
   // which is valid only until the handler returns.
   member.clock.jobs.clients.run({ step, whenReady }, purpose, end, /* beginsNow */ true);
+}
+
+/**
+ * Like `runJobForCall`, for a generator. Passes its result to `done`. If the client cancels the
+ * call, only the generator's `finally` blocks run.
+ */
+export function runStepsForCall<Result>(
+  member: ServiceContext,
+  call: FailableCall,
+  method: string,
+  steps: Steps<Result>,
+  done: (result: Result) => void,
+): void {
+  const job = new GeneratorJob(steps);
+  runJobForCall(member, call, method, job, () => done(job.result));
 }
 
 export type CallPacing = Pick<BulkOptions, "pace">;

@@ -1,10 +1,10 @@
 // The etcdserverpb.Lease service. Grants and revocations go through the Raft log. Only the leader
 // tracks remaining TTLs, so followers forward TTL queries. See keep-alive.ts for renewals.
 
-import { IncrementalSort } from "../../base/incremental-sort.ts";
-import type { Job } from "../../base/job.ts";
-import { LeaseKeysEncoder } from "../../state/lease/lease-keys.ts";
-import type { Lease, Leases } from "../../state/lease/leases.ts";
+import { sortIndexes } from "../../base/incremental-sort.ts";
+import type { Steps } from "../../base/job.ts";
+import { encodeLeaseKeys } from "../../state/lease/lease-keys.ts";
+import type { Lease } from "../../state/lease/leases.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   decodeLeaseGrantRequest,
@@ -28,7 +28,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { sizeBig, sizeDelimited, writeBig, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { runJobForCall } from "../common/run-for-call.ts";
+import { runStepsForCall } from "../common/run-for-call.ts";
 import { type Encoder, ProposalWaiter, send, sendHeadAndRest, unaryRpc } from "../common/send.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 import type { Lessor } from "./lessor.ts";
@@ -177,10 +177,9 @@ function sendTimeToLive(
     send(call, timeToLiveResponse, response);
     return;
   }
-  const keys = new LeaseKeysEncoder(member.mvcc.index, lease, /* headBytes */ 0);
-  const job = { step: () => keys.step() };
-  runJobForCall(member, call, Paths.Lease.LeaseTimeToLive, job, () => {
-    sendHeadAndRest(call, encodeLeaseTimeToLiveResponse(response), keys.bytes);
+  const keys = encodeLeaseKeys(member.mvcc.index, lease, /* headBytes */ 0);
+  runStepsForCall(member, call, Paths.Lease.LeaseTimeToLive, keys, (bytes) => {
+    sendHeadAndRest(call, encodeLeaseTimeToLiveResponse(response), bytes);
   });
 }
 
@@ -206,20 +205,16 @@ function forwardTimeToLive(
 // lease only with read permission on all attached keys. There may be millions of keys, so they are
 // checked in short steps between which the event loop can do other work.
 
-/** Keys and leases checked per step (about 0.5 ms). */
-const KEYS_PER_STEP = 2500;
+/** The cost of checking one key, or of visiting one lease to check its keys. */
+const CHECK_COST_US = 0.2;
 
 function listLeases(member: Lessor, call: UnaryCall): void {
-  const { leaseClock } = member;
-  const list = new LeaseList(member.leases, (lease) => leaseClock.expiryMs(lease));
+  const { leases, leaseClock } = member;
+  const list = encodeLeases(leases.all(), leases.count, (lease) => leaseClock.expiryMs(lease));
   const method = Paths.Lease.LeaseLeases;
-  checkReadable(member, call, method, member.leases.all(), () => {
-    runJobForCall(member, call, method, list, () => {
-      sendHeadAndRest(
-        call,
-        encodeLeaseLeasesResponse({ header: member.headers.encode() }),
-        list.bytes,
-      );
+  checkReadable(member, call, method, leases.all(), () => {
+    runStepsForCall(member, call, method, list, (bytes) => {
+      sendHeadAndRest(call, encodeLeaseLeasesResponse({ header: member.headers.encode() }), bytes);
     });
   });
 }
@@ -232,113 +227,74 @@ function checkReadable(
   leases: Iterable<Lease>,
   then: () => void,
 ): void {
-  const { auth } = member;
   // An administrator may read every key.
-  if (auth.checkAdminCall(call) === null) {
+  if (member.auth.checkAdminCall(call) === null) {
     then();
     return;
   }
-  const keys = attachedKeys(leases, (slot) => member.mvcc.index.keyOf(slot));
-  let rejection: RpcError | null = null;
-  const step = (): boolean => {
-    for (let count = 0; count < KEYS_PER_STEP; count++) {
-      const { value: key, done } = keys.next();
-      if (done === true) return true;
-      rejection = key === null ? null : auth.checkKeys(call, "read", key, /* rangeEnd */ "");
-      if (rejection !== null) return true;
-    }
-    return false;
-  };
-  runJobForCall(member, call, method, { step }, () => {
+  runStepsForCall(member, call, method, checkAttachedKeys(member, call, leases), (rejection) => {
     if (rejection === null) then();
     else call.fail(rejection);
   });
 }
 
-/**
- * Yields the keys attached to the leases, plus null after each lease so that leases without keys
- * also count toward `KEYS_PER_STEP`. A lease stores each key as a slot (its ID in the key index),
- * and `keyOf` converts a slot to its key.
- */
-function* attachedKeys(
+/** Returns the error for the first key of the leases that the caller may not read, if any. */
+function* checkAttachedKeys(
+  member: Lessor,
+  call: UnaryCall,
   leases: Iterable<Lease>,
-  keyOf: (slot: number) => string,
-): Generator<string | null, void, undefined> {
+): Steps<RpcError | null> {
   for (const lease of leases) {
-    for (const slot of lease.keySlots.keys()) yield keyOf(slot);
-    yield null;
+    for (const slot of lease.keySlots.keys()) {
+      const key = member.mvcc.index.keyOf(slot);
+      const rejection = member.auth.checkKeys(call, "read", key, /* rangeEnd */ "");
+      if (rejection !== null) return rejection;
+      yield CHECK_COST_US;
+    }
+    yield CHECK_COST_US;
   }
+  return null;
 }
 
-/** Leases collected or encoded per step (under 0.5 ms). */
-const LEASES_PER_STEP = 1000;
+/** The cost of collecting or encoding one lease. */
+const LEASE_COST_US = 0.5;
 // Protobuf tags of `LeaseLeasesResponse.leases` and `LeaseStatus.ID`.
 const LEASES_TAG = (2 << 3) | 2;
 const ID_TAG = 1 << 3;
 
 /**
  * Encodes the `leases` field of a LeaseLeasesResponse, ordered by expiry time. Runs incrementally,
- * because there may be a million leases.
+ * because there may be a million leases. It lists at most `maxCount` of them, so leases that are
+ * granted meanwhile may be omitted.
  */
-class LeaseList implements Job {
-  readonly #iterator: Iterator<Lease>;
-  readonly #expiryMsOf: (lease: Lease) => number;
-  readonly #ids: BigInt64Array;
-  readonly #expiriesMs: Float64Array;
-  #count = 0;
-  #sort: IncrementalSort | undefined;
-  #sizeBytes = 0;
-  #target: Uint8Array | undefined;
-  #writtenCount = 0;
-  /** The output offset of the next lease. */
-  #at = 0;
-
-  constructor(leases: Pick<Leases, "all" | "count">, expiryMsOf: (lease: Lease) => number) {
-    this.#iterator = leases.all()[Symbol.iterator]();
-    this.#expiryMsOf = expiryMsOf;
-    // Leases granted while the job runs may be omitted.
-    this.#ids = new BigInt64Array(leases.count);
-    this.#expiriesMs = new Float64Array(leases.count);
+function* encodeLeases(
+  leases: Iterable<Lease>,
+  maxCount: number,
+  expiryMsOf: (lease: Lease) => number,
+): Steps<Uint8Array> {
+  const ids = new BigInt64Array(maxCount);
+  const expiriesMs = new Float64Array(maxCount);
+  let count = 0;
+  let sizeBytes = 0;
+  for (const lease of leases) {
+    if (count === maxCount) break;
+    ids[count] = lease.id;
+    expiriesMs[count++] = expiryMsOf(lease);
+    sizeBytes += 1 + sizeDelimited(1 + sizeBig(lease.id));
+    yield LEASE_COST_US;
   }
 
-  /** Returns the encoded leases, once `step` has returned true. */
-  get bytes(): Uint8Array {
-    return this.#target!;
-  }
+  const order = yield* sortIndexes(count, (a, b) => expiriesMs[a]! - expiriesMs[b]!);
 
-  step(): boolean {
-    if (this.#sort === undefined) this.#collect();
-    else if (this.#target !== undefined) return this.#write(this.#target);
-    else if (this.#sort.step()) this.#target = new Uint8Array(this.#sizeBytes);
-    return false;
+  const target = new Uint8Array(sizeBytes);
+  let offset = 0;
+  for (let at = 0; at < count; at++) {
+    const id = ids[order[at]!]!;
+    target[offset] = LEASES_TAG;
+    offset = writeUint32(target, offset + 1, 1 + sizeBig(id));
+    target[offset] = ID_TAG;
+    offset = writeBig(target, offset + 1, id);
+    yield LEASE_COST_US;
   }
-
-  #collect(): void {
-    for (let remaining = LEASES_PER_STEP; remaining > 0; remaining--) {
-      const lease = this.#count < this.#ids.length ? this.#iterator.next().value : undefined;
-      if (lease === undefined) {
-        const expiriesMs = this.#expiriesMs;
-        this.#sort = new IncrementalSort(this.#count, (a, b) => expiriesMs[a]! - expiriesMs[b]!);
-        return;
-      }
-      this.#ids[this.#count] = lease.id;
-      this.#expiriesMs[this.#count++] = this.#expiryMsOf(lease);
-      this.#sizeBytes += 1 + sizeDelimited(1 + sizeBig(lease.id));
-    }
-  }
-
-  #write(target: Uint8Array): boolean {
-    const { order } = this.#sort!;
-    const end = Math.min(this.#count, this.#writtenCount + LEASES_PER_STEP);
-    let at = this.#at;
-    for (; this.#writtenCount < end; this.#writtenCount++) {
-      const id = this.#ids[order[this.#writtenCount]!]!;
-      target[at] = LEASES_TAG;
-      at = writeUint32(target, at + 1, 1 + sizeBig(id));
-      target[at] = ID_TAG;
-      at = writeBig(target, at + 1, id);
-    }
-    this.#at = at;
-    return end === this.#count;
-  }
+  return target;
 }

@@ -3,7 +3,7 @@
 // through another member. A renewal skips that wait if those entries cannot affect its lease.
 
 import type { Clock, PeerResponse } from "../../io/io.ts";
-import { LeaseKeysEncoder } from "../../state/lease/lease-keys.ts";
+import { encodeLeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { State } from "../../state/state.ts";
 import { decodeLeaseInternalRequest } from "../../wire/generated/messages/lease.ts";
 import {
@@ -153,9 +153,9 @@ function timeToLive(
     );
     return;
   }
-  const keys = new LeaseKeysEncoder(state.mvcc.index, lease, MAX_WRAPPER_BYTES + head.length);
-  clock.jobs.clients.run(keys, { operation: "lease keys for a peer", peer: null }, () => {
-    respond(protobufResponse(internalResponse(head, keys.bytes)));
+  const keys = encodeLeaseKeys(state.mvcc.index, lease, MAX_WRAPPER_BYTES + head.length);
+  clock.jobs.clients.runSteps(keys, { operation: "lease keys for a peer", peer: null }, (bytes) => {
+    respond(protobufResponse(internalResponse(head, bytes)));
   });
 }
 

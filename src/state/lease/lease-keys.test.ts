@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AppliedState } from "../../../test/model/applied-state.ts";
+import { GeneratorJob } from "../../base/job.ts";
 import { decodeLeaseTimeToLiveResponse } from "../../wire/generated/messages/rpc-lease.ts";
-import { LeaseKeysEncoder } from "./lease-keys.ts";
+import { encodeLeaseKeys } from "./lease-keys.ts";
 
 const KEYS = 5000;
 
@@ -11,7 +12,9 @@ test("a lease's keys are encoded in order even if they change between steps", ()
   s.grant(1n);
   const names = Array.from({ length: KEYS }, (_, n) => `key ${(n * 2003) % KEYS}`);
   for (const name of names) s.put(name, "", { lease: 1n });
-  const job = new LeaseKeysEncoder(s.state.mvcc.index, s.state.leases.find(1n)!, /* headBytes */ 3);
+  const job = new GeneratorJob(
+    encodeLeaseKeys(s.state.mvcc.index, s.state.leases.find(1n)!, /* headBytes */ 3),
+  );
   job.step();
   // Detach and reattach one key, delete a key that is not collected yet, and add a new key.
   s.put(names[0]!, "");
@@ -21,7 +24,7 @@ test("a lease's keys are encoded in order even if they change between steps", ()
   let steps = 2;
   while (!job.step()) steps++;
   assert.ok(steps > 10, `${steps} steps`);
-  const { keys } = decodeLeaseTimeToLiveResponse(job.bytes.subarray(3));
+  const { keys } = decodeLeaseTimeToLiveResponse(job.result.subarray(3));
   const expected = [...names.slice(0, -1), "new"].sort();
   assert.deepEqual(
     keys.map((key) => Buffer.from(key).toString("latin1")),
@@ -32,7 +35,9 @@ test("a lease's keys are encoded in order even if they change between steps", ()
 test("a lease without keys has an empty list", () => {
   const s = new AppliedState();
   s.grant(1n);
-  const job = new LeaseKeysEncoder(s.state.mvcc.index, s.state.leases.find(1n)!, /* headBytes */ 3);
+  const job = new GeneratorJob(
+    encodeLeaseKeys(s.state.mvcc.index, s.state.leases.find(1n)!, /* headBytes */ 3),
+  );
   while (!job.step());
-  assert.equal(job.bytes.length, 3);
+  assert.equal(job.result.length, 3);
 });

@@ -12,8 +12,8 @@
 // lists its latest attachments, so that a repeated check can skip the keys it has already seen.
 
 import { assert } from "../../base/assert.ts";
-import { IncrementalSort } from "../../base/incremental-sort.ts";
-import type { Job } from "../../base/job.ts";
+import { sortIndexes } from "../../base/incremental-sort.ts";
+import { GeneratorJob, type Job } from "../../base/job.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
 import {
   Bucket,
@@ -326,9 +326,8 @@ export class DeleteLeaseKeysJob implements Job {
   readonly #mvcc: Mvcc;
   readonly #slots: Uint32Array;
   readonly #attached: Iterator<number>;
-  readonly #sort: IncrementalSort;
+  readonly #sort: GeneratorJob<Uint32Array>;
   #collected = 0;
-  #isSorted = false;
   #deleted = 0;
 
   constructor(mvcc: Mvcc, lease: Lease) {
@@ -337,8 +336,10 @@ export class DeleteLeaseKeysJob implements Job {
     this.#mvcc = mvcc;
     this.#slots = slots;
     this.#attached = lease.keySlots.keys();
-    this.#sort = new IncrementalSort(slots.length, (a, b) =>
-      index.keyOf(slots[a]!) < index.keyOf(slots[b]!) ? -1 : 1,
+    this.#sort = new GeneratorJob(
+      sortIndexes(slots.length, (a, b) =>
+        index.keyOf(slots[a]!) < index.keyOf(slots[b]!) ? -1 : 1,
+      ),
     );
   }
 
@@ -350,11 +351,8 @@ export class DeleteLeaseKeysJob implements Job {
       while (this.#collected < end) slots[this.#collected++] = this.#attached.next().value!;
       if (end < slots.length) return false;
     }
-    if (!this.#isSorted) {
-      this.#isSorted = this.#sort.step();
-      if (!this.#isSorted) return false;
-    }
-    const { order } = this.#sort;
+    if (!this.#sort.step()) return false;
+    const order = this.#sort.result;
     const end = Math.min(slots.length, this.#deleted + this.#mvcc.writeKeysPerStep);
     while (this.#deleted < end) this.#mvcc.deleteSlot(slots[order[this.#deleted++]!]!);
     return end === slots.length;

@@ -7,8 +7,13 @@
 // limit uses top-k selection instead of a full sort, unless the keys are sorted by value.
 
 import { assert } from "../../base/assert.ts";
-import { type Compare, IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
-import type { Job } from "../../base/job.ts";
+import {
+  type Compare,
+  MOVE_COST_US,
+  MOVES_PER_YIELD,
+  sortIndexes,
+} from "../../base/incremental-sort.ts";
+import { GeneratorJob, type Steps } from "../../base/job.ts";
 import type { RecordUse } from "../../storage/revision-search.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
@@ -19,10 +24,12 @@ import {
   KeysOnlyEncoder,
   NODES_PER_COST_UNIT,
 } from "./range-cursor.ts";
-import { SORT_COST, ValueSort } from "./value-sort.ts";
+import { sortByValue } from "./value-sort.ts";
 
 /** The memory per key during a sort: its `Selection` entry and the sorter's arrays. */
 const SORT_BYTES_PER_KEY = 64;
+/** The number of slots to list between two yields. Each costs as much as visiting a key. */
+const SLOTS_PER_YIELD = 128;
 const NO_SLOTS = new Uint32Array(0);
 
 const recordView = new KeyValueView();
@@ -32,10 +39,10 @@ export class SortedCursor extends KeyScan {
   slots: Uint32Array = NO_SLOTS;
   readonly #index = this.mvcc.index;
   readonly #keysOnlyEncoder = new KeysOnlyEncoder();
-  #phase: "scan" | "sort" | "list" | "output" = "scan";
   #selection = new Selection();
-  #sorter: IncrementalSort | TopKSelect | ValueSort | null = null;
-  /** The next index in `slots`, in the phases "list" and "output". */
+  /** Runs after the scan. Its budget is the cursor's, because a key costs about a microsecond. */
+  readonly #sorting = new GeneratorJob(this.#sortSelection());
+  /** The index in `slots` of the next key to output. */
   #next = 0;
   /** True during a step with an infinite budget, which waits for the disk instead of stopping. */
   #isBlocking = false;
@@ -46,7 +53,7 @@ export class SortedCursor extends KeyScan {
   }
 
   get isSorted(): boolean {
-    return this.#phase === "output";
+    return this.#sorting.isDone;
   }
 
   /** True if a snapshot has replaced the store, which is possible while no revision is pinned. */
@@ -79,13 +86,10 @@ export class SortedCursor extends KeyScan {
     assert(!this.isStale, "the store was replaced during a sorted range");
     this.#isBlocking = budget === Number.POSITIVE_INFINITY;
     let remainingBudget = budget;
-    while (remainingBudget > 0 && this.#phase !== "output") {
-      if (this.#phase === "list") remainingBudget -= this.#listSlots();
-      else if (this.#phase === "sort") remainingBudget = this.#stepSorter(remainingBudget);
-      else if (this.nextScanKey !== undefined) remainingBudget -= this.scan(remainingBudget);
-      else this.#beginSort();
+    while (remainingBudget > 0 && this.nextScanKey !== undefined) {
+      remainingBudget -= this.scan(remainingBudget);
     }
-    return remainingBudget;
+    return this.#sorting.advance(remainingBudget);
   }
 
   protected override onKeySelected(slot: number, history: KeyHistory): void {
@@ -98,64 +102,42 @@ export class SortedCursor extends KeyScan {
     this.#selection.push(slot, foundMainRevision, foundSubRevision, rank);
   }
 
-  #beginSort(): void {
+  /** Fills `slots` from the scanned keys. */
+  *#sortSelection(): Steps {
     const { limit, sortTarget } = this.view;
-    const { count } = this.#selection;
-    this.slots = new Uint32Array(limit > 0 ? Math.min(limit, count) : count);
-    this.result.more = this.slots.length < count;
-    // Descending key order needs no sorter, because it is the scan order reversed.
-    if (sortTarget !== SortTarget.KEY) this.#sorter = this.#newSorter();
-    this.#phase = this.#sorter === null ? "list" : "sort";
-  }
-
-  /** All sorters are stable, so ties stay in key order in both directions. */
-  #newSorter(): IncrementalSort | TopKSelect | ValueSort {
     const selection = this.#selection;
     const { count } = selection;
-    const wantedCount = this.slots.length;
+    const slots = new Uint32Array(limit > 0 ? Math.min(limit, count) : count);
+    this.slots = slots;
+    this.result.more = slots.length < count;
+    // Descending key order needs no sort, because it is the scan order reversed.
+    const order = sortTarget === SortTarget.KEY ? undefined : yield* this.#order(slots.length);
+    for (let start = 0; start < slots.length; start += SLOTS_PER_YIELD) {
+      const end = Math.min(slots.length, start + SLOTS_PER_YIELD);
+      for (let at = start; at < end; at++)
+        slots[at] = selection.slotAt(order?.[at] ?? count - 1 - at);
+      yield end - start;
+    }
+    // A slow client may keep the cursor open, so release everything but the slots.
+    this.#selection = new Selection();
+  }
+
+  /**
+   * Returns positions in the selection, of which the first `wantedCount` are in order. All sorts
+   * are stable, so ties stay in key order in both directions.
+   */
+  #order(wantedCount: number): Steps<ArrayLike<number>> {
+    const selection = this.#selection;
+    const { count } = selection;
     const isDescending = this.view.sortOrder === SortOrder.DESCEND;
     if (this.view.sortTarget === SortTarget.VALUE) {
       const tryRead = (position: number) => this.#tryReadValue(position);
-      return new ValueSort({ count, wantedCount, isDescending, tryRead });
+      return sortByValue({ count, wantedCount, isDescending, tryRead });
     }
-    const budget = new StepBudget();
     const ascending: Compare = (a, b) => selection.rankAt(a) - selection.rankAt(b);
     const compare: Compare = isDescending ? (a, b) => ascending(b, a) : ascending;
     const usesTopK = wantedCount <= MAX_TOP_K && wantedCount < count;
-    if (usesTopK) return new TopKSelect(count, wantedCount, compare, budget);
-    return new IncrementalSort(count, compare, budget);
-  }
-
-  /** Returns the remaining budget. */
-  #stepSorter(budget: number): number {
-    const sorter = this.#sorter!;
-    if (sorter instanceof ValueSort) {
-      const remainingBudget = sorter.step(budget);
-      if (sorter.isDone) this.#phase = "list";
-      return remainingBudget;
-    }
-    if (sorter.step()) this.#phase = "list";
-    return budget - SORT_COST;
-  }
-
-  /** Fills the next part of `slots`, and returns the cost. */
-  #listSlots(): number {
-    const selection = this.#selection;
-    const order = this.#sorter?.order;
-    const start = this.#next;
-    const end = Math.min(this.slots.length, start + SORT_COST);
-    for (let at = start; at < end; at++) {
-      this.slots[at] = selection.slotAt(order?.[at] ?? selection.count - 1 - at);
-    }
-    this.#next = end;
-    if (end === this.slots.length) {
-      // A slow client may keep the cursor open, so release everything but the slots.
-      this.#selection = new Selection();
-      this.#sorter = null;
-      this.#next = 0;
-      this.#phase = "output";
-    }
-    return end - start;
+    return usesTopK ? selectTopK(count, wantedCount, compare) : sortIndexes(count, compare);
   }
 
   /** Appends the next key to the result. Returns the cost, or Infinity on a cache miss. */
@@ -271,45 +253,23 @@ class Selection {
  */
 const MAX_TOP_K = 1000;
 
-class TopKSelect implements Job {
-  readonly #count: number;
-  readonly #limit: number;
-  readonly #compare: Compare;
-  readonly #budget: StepBudget;
+/** Returns the first `limit` indexes in order. There must be more than `limit` indexes. */
+function* selectTopK(count: number, limit: number, compare: Compare): Steps<number[]> {
   /** The best `limit` indexes so far, sorted, followed by unsorted candidates. */
-  #best: number[] = [];
-  #isFull = false;
-  #next = 0;
-
-  constructor(count: number, limit: number, compare: Compare, budget: StepBudget) {
-    this.#count = count;
-    this.#limit = limit;
-    this.#compare = compare;
-    this.#budget = budget;
-  }
-
-  /** Up to `limit` indexes in order. Valid once `step` has returned true. */
-  get order(): readonly number[] {
-    return this.#best;
-  }
-
-  step(): boolean {
-    const budget = this.#budget;
-    budget.reset();
-    for (; this.#next < this.#count; this.#next++) {
-      if (budget.remaining-- <= 0) return false;
-      const worst = this.#best[this.#limit - 1];
-      if (this.#isFull && this.#compare(worst!, this.#next) <= 0) continue;
-      this.#best.push(this.#next);
-      if (this.#best.length === 2 * this.#limit) this.#keepBest();
+  const best: number[] = [];
+  /** The last of the sorted indexes. Undefined before the first sort. */
+  let worst: number | undefined;
+  for (let index = 0; index < count; index++) {
+    if (worst === undefined || compare(worst, index) > 0) best.push(index);
+    if (best.length === 2 * limit) {
+      best.sort(compare);
+      best.length = limit;
+      worst = best[limit - 1];
     }
-    this.#keepBest();
-    return true;
+    if ((index + 1) % MOVES_PER_YIELD === 0) yield MOVES_PER_YIELD * MOVE_COST_US;
   }
-
-  #keepBest(): void {
-    this.#best.sort(this.#compare);
-    this.#isFull = this.#best.length >= this.#limit;
-    if (this.#isFull) this.#best.length = this.#limit;
-  }
+  best.sort(compare);
+  best.length = limit;
+  yield (count % MOVES_PER_YIELD) * MOVE_COST_US;
+  return best;
 }

@@ -1,15 +1,18 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
-import { ValueSort } from "./value-sort.ts";
+import { GeneratorJob } from "../../base/job.ts";
+import { sortByValue } from "./value-sort.ts";
 
 /** Sorts in small steps, with a cache miss before every seventh read. */
 function sort(values: readonly Buffer[], wantedCount = values.length, isDescending = false) {
   let attemptCount = 0;
   const tryRead = (position: number) => (++attemptCount % 7 === 0 ? undefined : values[position]);
-  const sorter = new ValueSort({ count: values.length, wantedCount, isDescending, tryRead });
-  while (!sorter.isDone) sorter.step(10);
-  return { order: [...sorter.order.subarray(0, wantedCount)], attemptCount };
+  const sorter = new GeneratorJob(
+    sortByValue({ count: values.length, wantedCount, isDescending, tryRead }),
+  );
+  while (!sorter.isDone) sorter.advance(10);
+  return { order: [...sorter.result.subarray(0, wantedCount)], attemptCount };
 }
 
 test("the order matches a stable sort, whatever the values have in common", () => {

@@ -10,12 +10,11 @@
 // The group is then sorted by these numbers. Keys with equal numbers and more bytes form a smaller
 // group for another pass. Most values are read once, even if all are equal or begin the same way.
 
-import { IncrementalSort } from "../../base/incremental-sort.ts";
+import { sortIndexes } from "../../base/incremental-sort.ts";
+import type { Steps } from "../../base/job.ts";
 import { BYTES_PER_COST_UNIT } from "./range-cursor.ts";
 
-/** The cost of one sort step, expressed as the number of keys that could be visited instead. */
-export const SORT_COST = 512;
-/** The number of array elements that cost about as much to process as visiting one key. */
+/** The number of array elements that take about a microsecond to process, like one key. */
 const ELEMENTS_PER_COST_UNIT = 32;
 
 const HEAD_BYTES = 6;
@@ -24,9 +23,6 @@ const LONGER_THAN_HEAD = HEAD_BYTES + 1;
 const LENGTH_RADIX = LONGER_THAN_HEAD + 1;
 /** Greater than the length of any value. */
 const MAX_OFFSET = 2 ** 32;
-
-/** Yields the cost of the work since the last yield, or Infinity to wait for the disk. */
-type Steps<Result = void> = Generator<number, Result>;
 
 interface ValueSortOptions {
   /** The number of keys. They are identified by their positions, 0 … count-1. */
@@ -38,35 +34,24 @@ interface ValueSortOptions {
   tryRead(position: number): Uint8Array | undefined;
 }
 
-export class ValueSort {
-  /** The positions. Equal values stay in ascending position. Valid once `isDone`. */
-  readonly order: Uint32Array;
-  isDone = false;
+/** Returns the positions in sorted order. Equal values stay in ascending position. */
+export function sortByValue(options: ValueSortOptions): Steps<Uint32Array> {
+  return new ValueSort(options).sort();
+}
+
+class ValueSort {
   readonly #options: ValueSortOptions;
   readonly #offsets: Float64Array;
   readonly #heads: Float64Array;
-  readonly #steps = this.#sort();
 
   constructor(options: ValueSortOptions) {
     this.#options = options;
-    this.order = new Uint32Array(options.count);
     this.#offsets = new Float64Array(options.count);
     this.#heads = new Float64Array(options.count);
   }
 
-  /** Processes about `budget` keys. Returns the remaining budget. */
-  step(budget: number): number {
-    let remainingBudget = budget;
-    while (remainingBudget > 0 && !this.isDone) {
-      const { done, value: cost } = this.#steps.next();
-      if (done === true) this.isDone = true;
-      else remainingBudget -= cost;
-    }
-    return remainingBudget;
-  }
-
-  *#sort(): Steps {
-    const { order } = this;
+  *sort(): Steps<Uint32Array> {
+    const order = new Uint32Array(this.#options.count);
     for (let at = 0; at < order.length; at++) {
       order[at] = at;
       if (at % ELEMENTS_PER_COST_UNIT === 0) yield 1;
@@ -88,6 +73,7 @@ export class ValueSort {
         first = at;
       }
     }
+    return order;
   }
 
   *#sortGroup(group: Uint32Array): Steps {
@@ -100,9 +86,7 @@ export class ValueSort {
       this.#encode(position, value, pivot);
       yield costOf(value);
     }
-    const sort = new IncrementalSort(group.length, (a, b) => this.#compare(group[a]!, group[b]!));
-    while (!sort.step()) yield SORT_COST;
-    const sorted = sort.order;
+    const sorted = yield* sortIndexes(group.length, (a, b) => this.#compare(group[a]!, group[b]!));
     for (let at = 0; at < sorted.length; at++) {
       sorted[at] = group[sorted[at]!]!;
       if (at % ELEMENTS_PER_COST_UNIT === 0) yield 1;
