@@ -3,6 +3,7 @@
 // so that no request can crash the member.
 
 import { assert } from "../base/assert.ts";
+import type { Steps } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import { Counter, Family } from "../base/metrics.ts";
 import type { Clock, Timer } from "../io/io.ts";
@@ -279,8 +280,8 @@ function releaseOnCompletion(call: UnaryCall, permit: Permit): UnaryCall {
  * leader. One check runs per election timeout.
  */
 const MAX_LEADERLESS_CHECKS = 3;
-/** The number of streams to check before yielding. Closing all of them takes about 0.5 ms. */
-const STREAMS_PER_STEP = 200;
+/** The cost of checking one stream and closing it. */
+const STREAM_COST_US = 2.5;
 
 interface MonitoredStream {
   readonly call: StreamCall;
@@ -318,32 +319,24 @@ class RequireLeaderMonitor {
       this.#leaderlessChecks = this.#deps.status.hasLeader ? 0 : this.#leaderlessChecks + 1;
       const isLeaderLost = this.#leaderlessChecks >= MAX_LEADERLESS_CHECKS;
       if (isLeaderLost) this.#leaderlessChecks = 0;
-      const remaining = this.#streams.values();
       const purpose = { operation: "streams that require a leader", peer: null };
-      clock.jobs.clients.run(
-        { step: () => this.#checkBatch(remaining, isLeaderLost) },
-        purpose,
-        () => {
-          this.#timer = undefined;
-          this.#schedule();
-        },
-      );
+      clock.jobs.clients.runSteps(this.#checkStreams(isLeaderLost), purpose, () => {
+        this.#timer = undefined;
+        this.#schedule();
+      });
     });
   }
 
-  /** Checks one batch of streams. Returns true when none remain. */
-  #checkBatch(remaining: Iterator<MonitoredStream>, isLeaderLost: boolean): boolean {
-    for (let count = 0; count < STREAMS_PER_STEP; count++) {
-      const { value: stream, done } = remaining.next();
-      if (done === true) return true;
+  *#checkStreams(isLeaderLost: boolean): Steps {
+    for (const stream of this.#streams) {
       const { call, handler } = stream;
       // Prune streams that ended normally. They get no `onCancel` call, but `isCanceled` is true.
-      if (!isLeaderLost && !call.isCanceled) continue;
-      this.#streams.delete(stream);
-      if (call.isCanceled) continue;
-      handler.onCancel();
-      call.fail(Errors.NoLeader);
+      if (isLeaderLost || call.isCanceled) this.#streams.delete(stream);
+      if (isLeaderLost && !call.isCanceled) {
+        handler.onCancel();
+        call.fail(Errors.NoLeader);
+      }
+      yield STREAM_COST_US;
     }
-    return false;
   }
 }

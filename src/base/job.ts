@@ -43,19 +43,6 @@ export abstract class Job {
   whenReady?(task: () => void): void;
 
   /**
-   * Chains phases into one job. Each step calls the current phase once. If the phase returns false,
-   * the next step calls it again. Otherwise the job moves on to the next phase.
-   */
-  static fromPhases(phases: readonly (() => boolean | undefined)[]): Job {
-    let at = 0;
-    const step = (): boolean => {
-      if (at < phases.length && phases[at]!() !== false) at++;
-      return at === phases.length;
-    };
-    return { step };
-  }
-
-  /**
    * Runs a job to completion synchronously. For tools and tests, which can block the event loop.
    */
   static runSync(job: Job): void;

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { InvariantError } from "../base/assert.ts";
+import { STEP_US, type Steps, stepsOf } from "../base/job.ts";
 import {
   acquire,
   all,
@@ -209,11 +210,34 @@ test("a job takes no step after cancellation, and its errors reach the task", ()
   const broken = (): boolean => {
     throw new Error("bad page");
   };
-  const handle = tasks.spawn("endless", runJob(clock.jobs.internal, { step: endless }, label));
-  const failing = runJob(clock.jobs.internal, { step: broken }, label);
+  const handle = tasks.spawn("endless", runJob(clock.jobs.internal, stepsOf(endless), label));
+  const failing = runJob(clock.jobs.internal, stepsOf(broken), label);
   tasks.spawn("broken", attempt(step("broken", failing)));
   clock.advance(1);
   assert.deepEqual([stepCount, log], [20, ["broken caught", "broken cleaned up"]]);
+});
+
+test("a job returns its result to the task, or cleans up before the task if canceled", () => {
+  const { clock, log, step, tasks } = setUp();
+  const label = { operation: "test", peer: null };
+  function* work(stepCount: number): Steps<string> {
+    try {
+      for (let at = 0; at < stepCount; at++) yield STEP_US;
+      return "result";
+    } finally {
+      log.push("job cleaned up");
+    }
+  }
+  const short = runJob(clock.jobs.internal, work(20), label);
+  tasks.serve("short", short, (result) => log.push(result), "canceled");
+  clock.advance(1);
+  assert.deepEqual(log.splice(0), ["job cleaned up", "result"]);
+
+  tasks.spawn("long", step("long", runJob(clock.jobs.internal, work(20), label)));
+  // This runs after the job's first slice.
+  clock.setImmediate(() => tasks.cancel());
+  clock.advance(1);
+  assert.deepEqual(log, ["job cleaned up", "long cleaned up"]);
 });
 
 test("a served task responds once, even if it is canceled or never starts", () => {

@@ -25,7 +25,7 @@
 //   which lets failed assertions through.
 
 import { assert, InvariantError } from "../base/assert.ts";
-import type { Job } from "../base/job.ts";
+import { GeneratorJob, type Steps } from "../base/job.ts";
 import type { Clock } from "./io.ts";
 import type { JobLabel, JobQueue } from "./job-queue.ts";
 
@@ -98,28 +98,29 @@ export function nextIteration(clock: Pick<Clock, "setImmediate">): Task {
 }
 
 /**
- * Runs time-sliced CPU work to completion. After cancellation, the job takes no further step.
- * @throws whatever a step throws
+ * Runs time-sliced CPU work and returns its result. After cancellation, only the `finally` blocks
+ * of `steps` run.
+ * @throws whatever `steps` throws
  */
-export function runJob(queue: JobQueue, job: Job, label: JobLabel): Task {
-  return waitFor((resume) => {
-    let isAbandoned = false;
-    let failure: Error | undefined;
-    const step = (): boolean => {
-      try {
-        return isAbandoned || job.step();
-      } catch (error) {
-        failure = error as Error;
-        return true;
-      }
-    };
-    const whenReady = (next: () => void): void =>
-      isAbandoned || job.whenReady === undefined ? next() : job.whenReady(next);
-    queue.add({ step, whenReady }, label, () => resume(failure));
-    return () => {
-      isAbandoned = true;
-    };
-  });
+export function* runJob<T>(queue: JobQueue, steps: Steps<T>, label: JobLabel): Task<T> {
+  const job = new GeneratorJob(steps);
+  try {
+    yield* waitFor((resume) => {
+      let failure: Error | undefined;
+      const step = (): boolean => {
+        try {
+          return job.step();
+        } catch (error) {
+          failure = error as Error;
+          return true;
+        }
+      };
+      queue.add({ step }, label, () => resume(failure));
+    });
+    return job.result;
+  } finally {
+    job.close();
+  }
 }
 
 /** A condition variable: lets tasks wait for state that other code changes. */

@@ -12,7 +12,7 @@
 
 import { assert } from "../base/assert.ts";
 import type { CorruptionError } from "../base/corruption-error.ts";
-import { Job } from "../base/job.ts";
+import { GeneratorJob, STEP_US, type Steps } from "../base/job.ts";
 import type { HashKey } from "../base/keyed-hash.ts";
 import type { Logger } from "../base/log.ts";
 import { Bucket, MetaKey } from "../storage/schema.ts";
@@ -321,7 +321,7 @@ export class StateLoader {
   }
 
   /** Passes a checkpoint of the index built so far to `write` (see `Restore`). */
-  writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
+  writeCheckpoint(write: (section: Uint8Array) => void): Steps {
     return this.#keySpaceLoader.writeCheckpoint(write);
   }
 
@@ -346,13 +346,10 @@ export class KeySpaceLoader {
   readonly leases: Leases;
   readonly authStore: AuthStore;
   readonly #restore: Restore;
-  #prepareJob: Job | undefined;
-  /**
-   * "prepare" loads the leases, the auth state and the checkpoint. "records" reads the key records.
-   * "finish" sorts the keys and attaches them to their leases.
-   */
-  #phase: "prepare" | "records" | "finish" = "prepare";
-  #finishJob: Job | undefined;
+  readonly #job = new GeneratorJob(this.#load());
+  /** The number of records to read in the current step. */
+  #recordBudget = 0;
+  #isReadingRecords = false;
 
   /** Loads `mvcc.records` into `mvcc`, `leases` and `authStore`, which must all be empty. */
   constructor(
@@ -394,40 +391,32 @@ export class KeySpaceLoader {
   }
 
   /** Passes a checkpoint of the index built so far to `write` (see `Restore`). */
-  writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
+  writeCheckpoint(write: (section: Uint8Array) => void): Steps {
     return this.#restore.writeCheckpoint(write);
   }
 
   get canCheckpoint(): boolean {
-    return this.#phase === "records" && this.#restore.canCheckpoint;
+    return this.#isReadingRecords && this.#restore.canCheckpoint;
   }
 
   /** Reads about `budget` records. Returns true when loading is complete. */
   step(budget: number): boolean {
-    switch (this.#phase) {
-      case "prepare":
-        this.#prepareJob ??= this.#createPrepareJob();
-        if (this.#prepareJob.step()) this.#phase = "records";
-        return false;
-      case "records":
-        if (!this.#restore.step(budget)) return false;
-        this.#finishJob = this.#restore.finish(this.leases, this.leases.exists);
-        this.#phase = "finish";
-        return false;
-      case "finish":
-        return this.#finishJob!.step();
-    }
+    this.#recordBudget = budget;
+    return this.#job.step();
   }
 
-  #createPrepareJob(): Job {
-    const leasesJob = this.leases.startRestore(this.mvcc.records);
-    const authJob = this.authStore.startRestore(this.mvcc.records);
-    return Job.fromPhases([
-      () => leasesJob.step(),
-      () => authJob.step(),
-      () => this.#restore.loadCheckpointSection(),
-      // Returning undefined ends a phase, like returning true.
-      () => void this.#restore.acceptCheckpoint(),
-    ]);
+  *#load(): Steps {
+    const restore = this.#restore;
+    yield* this.leases.restore(this.mvcc.records);
+    yield* this.authStore.restore(this.mvcc.records);
+    while (!restore.loadCheckpointSection()) yield STEP_US;
+    yield STEP_US;
+    restore.acceptCheckpoint();
+    this.#isReadingRecords = true;
+    do yield STEP_US;
+    while (!restore.step(this.#recordBudget));
+    this.#isReadingRecords = false;
+    yield STEP_US;
+    yield* restore.finish(this.leases, this.leases.exists);
   }
 }

@@ -20,7 +20,7 @@
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { formatDurationMs } from "../base/duration-text.ts";
-import { Job } from "../base/job.ts";
+import { Job, type Steps } from "../base/job.ts";
 import type { Pace } from "../io/pacer.ts";
 import { Condition, type Task, waitFor } from "../io/task.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
@@ -102,7 +102,7 @@ export class Backend {
   }
 
   /** The incremental form of `open`. It may scan the whole file if etcd was the last writer. */
-  static *openSteps(options: BackendOptions): Generator<undefined, Backend> {
+  static *openSteps(options: BackendOptions): Steps<Backend> {
     const store = yield* openStoreSteps({ ...options, shouldWaitForScan: scanWaitPolicy(options) });
     try {
       for (const name of removeUnfinishedCopies(options.disk, options.path)) {
@@ -529,7 +529,7 @@ export class Backend {
    * Defragments by copying, with blocking I/O. For use at startup, before any client is served.
    * @throws BoltError or an I/O error, in which case the old file stays in use
    */
-  *defragmentOffline(): Generator<undefined, void> {
+  *defragmentOffline(): Steps {
     const { batches, store } = this.#queue;
     const isUnchanged = batches.every(
       (batch) => batch.changeCount === 0 && batch.records.count === 0,

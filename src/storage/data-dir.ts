@@ -11,7 +11,7 @@
 // files, which are unreadable `.snap` files that were renamed.
 
 import { dirname } from "node:path/posix";
-import type { Job } from "../base/job.ts";
+import type { Steps } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import type { Disk, Done } from "../io/io.ts";
 import { LocalRecords } from "./local-records.ts";
@@ -120,18 +120,13 @@ export class DataDir {
     checkSnapshots(this.#disk, this.#log, this.snapDirectory, recorded);
   }
 
-  /** Returns a job that deletes old snapshot files. It stops at the first failure. */
-  purgeSnapshots(maxCount: number): Job {
-    let job: Job | undefined;
-    const step = (): boolean => {
-      let isDone = true;
-      this.#tryRemove(() => {
-        job ??= purgeSnapshots(this.#disk, this.#log, this.snapDirectory, maxCount);
-        isDone = job.step();
-      });
-      return isDone;
-    };
-    return { step };
+  /** Deletes old snapshot files. Stops at the first failure. */
+  *purgeSnapshots(maxCount: number): Steps {
+    try {
+      yield* purgeSnapshots(this.#disk, this.#log, this.snapDirectory, maxCount);
+    } catch (error) {
+      this.#logPurgeFailure(error);
+    }
   }
 
   /** Returns the path for the database that accompanies the leader's snapshot at `index`. */
@@ -162,8 +157,12 @@ export class DataDir {
     try {
       remove();
     } catch (error) {
-      this.#log.warn("failed to purge", { path: this.snapDirectory, error });
+      this.#logPurgeFailure(error);
     }
+  }
+
+  #logPurgeFailure(error: unknown): void {
+    this.#log.warn("failed to purge", { path: this.snapDirectory, error });
   }
 }
 

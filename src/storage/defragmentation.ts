@@ -18,6 +18,7 @@
 import { dirname } from "node:path/posix";
 import { formatDurationMs } from "../base/duration-text.ts";
 import { humanSize } from "../base/human-size.ts";
+import { STEP_US, type Steps } from "../base/job.ts";
 import type { Fields, Logger } from "../base/log.ts";
 import type { Clock, Disk, Timer } from "../io/io.ts";
 import type { Pace } from "../io/pacer.ts";
@@ -282,7 +283,7 @@ interface DefragmentOfflineOptions {
  * store.
  * @throws DiskSpaceError, BoltError or an I/O error, in which case the old store is unchanged
  */
-export function* defragmentOffline(options: DefragmentOfflineOptions): Generator<undefined, Store> {
+export function* defragmentOffline(options: DefragmentOfflineOptions): Steps<Store> {
   const { disk, clock, log, path, metrics, store } = options;
   const startMs = clock.monotonicMs();
   const before = { sizeBytes: store.db.sizeBytes, freeBytes: store.db.freeBytes };
@@ -311,7 +312,7 @@ export function* defragmentOffline(options: DefragmentOfflineOptions): Generator
   return copy;
 }
 
-function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
+function* copyAll(store: Store, copy: Store): Steps {
   const copier = new DatabaseCopier(store.db.view);
   while (!copier.isComplete) {
     const tx = copy.db.begin();
@@ -328,7 +329,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
     tx.rebalance();
     write(tx.spill().runs);
     copy.db.publish(tx);
-    yield;
+    yield STEP_US;
   }
   copy.file.syncBlocking();
   writeMetas(copy);

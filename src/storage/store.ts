@@ -4,7 +4,7 @@
 import { basename, dirname } from "node:path/posix";
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
-import { Job } from "../base/job.ts";
+import { Job, STEP_US, type Steps } from "../base/job.ts";
 import { UnusableDataError } from "../base/unusable-data-error.ts";
 import type { Clock, Disk, File } from "../io/io.ts";
 import type { JobQueue } from "../io/job-queue.ts";
@@ -263,7 +263,7 @@ export function openStore(options: StoreOptions): Store {
  * Like `openStore`, but as a generator that yields between steps, so that other work can run.
  * Ending it early with `return` closes the file.
  */
-export function* openStoreSteps(options: StoreOptions): Generator<undefined, Store> {
+export function* openStoreSteps(options: StoreOptions): Steps<Store> {
   const store = openWithoutFreelist(options);
   let isOpened = false;
   try {
@@ -276,7 +276,7 @@ export function* openStoreSteps(options: StoreOptions): Generator<undefined, Sto
       readCount += value.count;
       const progress = Math.min(1, readCount / store.db.view.meta.pageCount);
       if (options.shouldWaitForScan?.(progress) === false) break;
-      yield;
+      yield STEP_US;
     }
     isOpened = true;
     return store;

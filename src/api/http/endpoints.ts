@@ -1,7 +1,7 @@
 // The plain HTTP endpoints of the client port: health, version, metrics, debug.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
-import { Job } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
 import type { RaftStatus } from "../../raft/ready.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
@@ -154,8 +154,8 @@ function metricsEndpoint(
   return (request) => (request.mayBeDnsRebinding === true ? redacted : page).scrape();
 }
 
-/** The number of metrics rendered in one step of the rendering job (about 0.5 ms). */
-const METRICS_PER_STEP = 20;
+/** The cost of rendering one metric. */
+const METRIC_COST_US = 25;
 
 interface Scraper {
   resolve(response: HttpResponse): void;
@@ -192,32 +192,25 @@ class MetricsPage {
     this.#isBusy = true;
     const scrapers = this.#waiting.splice(0);
     const chunks = renderMetrics(this.#metrics, this.#includeNames());
-    const headers = [["Content-Type", METRICS_CONTENT_TYPE]] as const;
-    let text = "";
-    let response: HttpResponse | undefined;
-    const render = (): boolean => {
-      for (let remaining = METRICS_PER_STEP; remaining > 0 && response === undefined; remaining--) {
-        const { value, done } = chunks.next();
-        if (done === true) response = { status: 200, headers, body: Buffer.from(text) };
-        else text += value;
-      }
-      return response !== undefined;
-    };
-    // Sending a response copies the body, so each step of the job sends only one response.
-    const send = (): boolean => {
-      scrapers.shift()?.resolve(response!);
-      return scrapers.length === 0;
-    };
-    const phases = Job.fromPhases([render, send]);
-    const safeStep = (): boolean => {
+    function* respond(): Steps {
       try {
-        return phases.step();
+        let text = "";
+        for (const chunk of chunks) {
+          text += chunk;
+          yield METRIC_COST_US;
+        }
+        const headers = [["Content-Type", METRICS_CONTENT_TYPE]] as const;
+        const response = { status: 200, headers, body: Buffer.from(text) };
+        for (const scraper of scrapers) {
+          // Sending a response copies the body, so each step sends only one response.
+          yield STEP_US;
+          scraper.resolve(response);
+        }
       } catch (error) {
         for (const scraper of scrapers) scraper.reject(error);
-        return true;
       }
-    };
-    this.#clock.jobs.clients.run({ step: safeStep }, { operation: "/metrics", peer: null }, () => {
+    }
+    this.#clock.jobs.clients.runSteps(respond(), { operation: "/metrics", peer: null }, () => {
       this.#isBusy = false;
       this.#render();
     });

@@ -8,6 +8,7 @@
 //
 // As in etcd, the lock and election services report errors with the gRPC code Unknown.
 
+import type { Steps } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { WriteAdmission } from "../../server/admission/admission.ts";
@@ -67,13 +68,10 @@ export interface LockBackend extends ServiceContext {
 const SESSION_TTL_SECONDS = 60;
 /** How often to check for clients that have disconnected, to remove them from the queue. */
 const DISCONNECT_CHECK_MS = 250;
-/** Waiting calls checked per step (about 0.5 ms). The event loop can run between steps. */
-const CHECKS_PER_STEP = 5000;
-/**
- * The cost of removing a call from the queue, measured in checks. A removal is expensive because it
- * proposes a delete.
- */
-const CHECKS_PER_LEAVE = 100;
+/** The cost of checking whether one waiting call is canceled. */
+const CHECK_COST_US = 0.1;
+/** The cost of removing a call from the queue, which is high because it proposes a delete. */
+const LEAVE_COST_US = 10;
 /** Keys searched per step (about 0.5 ms). */
 const KEYS_PER_STEP = 1000;
 
@@ -181,22 +179,17 @@ export class LockQueue {
     const label = { operation: "waiting for a lock", peer: null };
     do {
       yield* sleep(clock, DISCONNECT_CHECK_MS);
-      const remaining = this.#waiting.values();
-      yield* runJob(clock.jobs.clients, { step: () => this.#checkBatch(remaining) }, label);
+      yield* runJob(clock.jobs.clients, this.#removeCanceled(), label);
     } while (this.#waiting.size > 0);
     this.#isChecking = false;
   }
 
-  /** Checks one batch of waiting calls for cancellation. Returns true when none remain. */
-  #checkBatch(remaining: Iterator<Contender>): boolean {
-    for (let count = 0; count < CHECKS_PER_STEP; count++) {
-      const { value: contender, done } = remaining.next();
-      if (done === true) return true;
-      if (!contender.call.isCanceled) continue;
-      contender.leave();
-      count += CHECKS_PER_LEAVE;
+  *#removeCanceled(): Steps {
+    for (const contender of this.#waiting.values()) {
+      const { isCanceled } = contender.call;
+      if (isCanceled) contender.leave();
+      yield isCanceled ? LEAVE_COST_US : CHECK_COST_US;
     }
-    return false;
   }
 }
 

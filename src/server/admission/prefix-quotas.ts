@@ -14,7 +14,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { CONTROL_PREFIX } from "../../base/control-prefix.ts";
-import type { Job } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -380,11 +380,11 @@ export class PrefixUsageTracker {
 
   #scan(): void {
     this.#isScanning = true;
-    const scan = new PrefixScan(this.#mvcc, this.#prefix);
+    const scan = sumPrefixBytes(this.#mvcc, this.#prefix);
     const purpose = { operation: "prefix size scan", peer: null };
-    this.#clock.jobs.internal.run(scan, purpose, () => {
+    this.#clock.jobs.internal.runSteps(scan, purpose, (bytes) => {
       this.#isScanning = false;
-      this.#cachedBytes = scan.bytes;
+      this.#cachedBytes = bytes;
     });
   }
 }
@@ -400,26 +400,18 @@ const KEYS_PER_STEP = 2000;
  */
 const slots = new Uint32Array(KEYS_PER_STEP);
 
-class PrefixScan implements Job {
-  /** The sum, once `step` has returned true. */
-  bytes = 0;
-  readonly #mvcc: Mvcc;
-  readonly #end: string | undefined;
-  #from: string;
-
-  constructor(mvcc: Mvcc, prefix: string) {
-    this.#mvcc = mvcc;
-    this.#from = prefix;
-    this.#end = rangeEndOfPrefix(prefix);
-  }
-
-  step(): boolean {
-    const { index, spaceUsage } = this.#mvcc;
-    const count = index.collectLive(this.#from, this.#end, slots, KEYS_PER_STEP);
-    for (let at = 0; at < count; at++) this.bytes += spaceUsage.sizeOf(slots[at]!);
-    if (count < KEYS_PER_STEP) return true;
-    this.#from = `${index.keyOf(slots[count - 1]!)}\0`;
-    return false;
+function* sumPrefixBytes(mvcc: Mvcc, prefix: string): Steps<number> {
+  const end = rangeEndOfPrefix(prefix);
+  let from = prefix;
+  let bytes = 0;
+  for (;;) {
+    // A snapshot installation may replace both between steps.
+    const { index, spaceUsage } = mvcc;
+    const count = index.collectLive(from, end, slots, KEYS_PER_STEP);
+    for (let at = 0; at < count; at++) bytes += spaceUsage.sizeOf(slots[at]!);
+    if (count < KEYS_PER_STEP) return bytes;
+    from = `${index.keyOf(slots[count - 1]!)}\0`;
+    yield STEP_US;
   }
 }
 

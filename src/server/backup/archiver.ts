@@ -580,13 +580,7 @@ export class Archiver {
   /** Encodes the entries that were applied but not archived before the last shutdown. */
   *#recoverSegment(entries: readonly Entry[], startup: StartupState): Task<SealedSegment> {
     const steps = recoverSegmentSteps(startup.chain, entries, startup);
-    let segment: SealedSegment | undefined;
-    const step = (): boolean => {
-      segment = steps.next().value;
-      return segment !== undefined;
-    };
     const label = { operation: "continuous backup", peer: null };
-    yield* runJob(this.#deps.clock.jobs.internal, { step }, label);
-    return segment!;
+    return yield* runJob(this.#deps.clock.jobs.internal, steps, label);
   }
 }

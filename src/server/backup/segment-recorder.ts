@@ -8,6 +8,7 @@
 // which those confirmations were at most `MAX_CONFIRMATION_AGE_MS` apart. On an idle cluster, the
 // member writes an empty segment just to record the window.
 
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type Entry, EntryType } from "../../raft/ready.ts";
@@ -198,7 +199,7 @@ export function* recoverSegmentSteps(
   chain: Chain,
   entries: readonly Entry[],
   end: { readonly revision: number; readonly checksum: number },
-): Generator<undefined, SealedSegment> {
+): Steps<SealedSegment> {
   const writer = new SegmentWriter();
   const last = entries.at(-1)!;
   let stepEndBytes = RECOVERY_STEP_BYTES;
@@ -206,7 +207,7 @@ export function* recoverSegmentSteps(
     writer.append(withoutToken(entry), /* unixMs */ 0, entry === last ? end.checksum : 0);
     if (writer.sizeBytes < stepEndBytes) continue;
     stepEndBytes = writer.sizeBytes + RECOVERY_STEP_BYTES;
-    yield;
+    yield STEP_US;
   }
   const info = {
     fromIndex: last.index - entries.length,

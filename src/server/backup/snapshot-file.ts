@@ -6,7 +6,7 @@
 // against the member's memory limit. Instead, the file is compared with the key index that the
 // member already has, which takes a few buffers and one bit per key.
 
-import { Job } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { Clock, Disk, Done, File } from "../../io/io.ts";
 import { Condition, finish, runJob, type Task, waitFor, withCleanup } from "../../io/task.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -224,7 +224,7 @@ function* verifyContent({ clock, mvcc }: VerifyDeps, store: Store, expected: Exp
         `revision ${expected.revision} at index ${expected.appliedIndex}`,
     );
   }
-  yield* runJob(clock.jobs.internal, Job.fromPhases([() => keys.checkNextKeys()]), JOB_LABEL);
+  yield* runJob(clock.jobs.internal, keys.checkAll(), JOB_LABEL);
 }
 
 /**
@@ -237,8 +237,6 @@ class LiveKeyCheck {
   readonly #revision: number;
   /** One bit per slot (a key's ID in the index), set if the backup has the key's newest record. */
   readonly #isFound: Uint8Array;
-  readonly #slots = new Uint32Array(KEYS_PER_STEP);
-  #nextKey = "";
 
   constructor(mvcc: Mvcc, revision: number) {
     this.#mvcc = mvcc;
@@ -256,17 +254,23 @@ class LiveKeyCheck {
     });
   };
 
-  /** Returns true once all keys are checked. @throws Error if the backup lacks a record */
-  checkNextKeys(): boolean {
-    const { index } = this.#mvcc;
-    const count = index.collectLive(this.#nextKey, undefined, this.#slots, KEYS_PER_STEP);
-    for (const slot of this.#slots.subarray(0, count)) {
-      const revision = index.history.modRevision(slot);
-      if (revision > this.#revision || this.#isFound[slot >>> 3]! & (1 << (slot & 7))) continue;
-      throw new Error(`the record at revision ${revision} is missing or differs from the member's`);
+  /** @throws Error if the backup lacks a record */
+  *checkAll(): Steps {
+    const slots = new Uint32Array(KEYS_PER_STEP);
+    let nextKey = "";
+    for (;;) {
+      const { index } = this.#mvcc;
+      const count = index.collectLive(nextKey, undefined, slots, KEYS_PER_STEP);
+      for (const slot of slots.subarray(0, count)) {
+        const revision = index.history.modRevision(slot);
+        if (revision > this.#revision || this.#isFound[slot >>> 3]! & (1 << (slot & 7))) continue;
+        throw new Error(
+          `the record at revision ${revision} is missing or differs from the member's`,
+        );
+      }
+      if (count < KEYS_PER_STEP) return;
+      nextKey = `${index.keyOf(slots[count - 1]!)}\0`;
+      yield STEP_US;
     }
-    if (count < KEYS_PER_STEP) return true;
-    this.#nextKey = `${index.keyOf(this.#slots[count - 1]!)}\0`;
-    return false;
   }
 }

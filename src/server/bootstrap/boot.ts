@@ -19,6 +19,7 @@ import { CorruptionError } from "../../base/corruption-error.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io } from "../../io/io.ts";
@@ -225,7 +226,7 @@ interface BootHooks extends StoreListeners {
  *
  * @throws UnusableDataError with recovery advice for this member, or another Error
  */
-export function* boot(deps: BootDeps): Generator<undefined, Booted> {
+export function* boot(deps: BootDeps): Steps<Booted> {
   const { io, options } = deps;
   try {
     const disk = new TrackedDisk(io.disk);
@@ -246,7 +247,7 @@ function mayBeCorruption(error: unknown): boolean {
   return CORRUPTION_SYMPTOMS.some((kind) => error instanceof kind);
 }
 
-function* bootSteps(deps: BootDeps): Generator<undefined, Omit<Booted, "disk">> {
+function* bootSteps(deps: BootDeps): Steps<Omit<Booted, "disk">> {
   const { io, options, log } = deps;
   const hooks: BootHooks = {
     isAwaited: () => false,
@@ -333,7 +334,7 @@ function openBackend(
   { io, log, options }: BootDeps,
   hooks: BootHooks,
   path: string,
-): Generator<undefined, Backend> {
+): Steps<Backend> {
   return openBackendSteps({
     ...io,
     log,
@@ -350,7 +351,7 @@ function* loadDatabase(
   hooks: BootHooks,
   dataDir: DataDir,
   snapshotIndex: number,
-): Generator<undefined, LoadedDatabase> {
+): Steps<LoadedDatabase> {
   const { options, log } = deps;
   const backend = yield* openBackend(deps, hooks, dataDir.databasePath);
   try {
@@ -389,7 +390,7 @@ function* loadPlaceholder(
   hooks: BootHooks,
   dataDir: DataDir,
   snapshot: WalSnapshot,
-): Generator<undefined, LoadedDatabase> {
+): Steps<LoadedDatabase> {
   deps.log.warn("starting in quarantine; this member rejects clients until it is repaired", {
     "corrupted-database": dataDir.corruptedPath,
   });
@@ -451,7 +452,7 @@ type LoadedState = Pick<Booted, "state" | "startupReadBytes">;
 /**
  * Loads the state from the index checkpoint if there is a usable one, otherwise from all records.
  */
-function* loadState(deps: LoadStateDeps): Generator<undefined, LoadedState> {
+function* loadState(deps: LoadStateDeps): Steps<LoadedState> {
   const { io, log, backend, dataDir } = deps;
   const checkpoint = openCheckpoint(io.disk, dataDir, backend.checkpointId);
   if (checkpoint !== undefined) {
@@ -472,7 +473,7 @@ function* loadState(deps: LoadStateDeps): Generator<undefined, LoadedState> {
 function* loadStateFrom(
   deps: LoadStateDeps,
   checkpoint: CheckpointSource | undefined,
-): Generator<undefined, LoadedState> {
+): Steps<LoadedState> {
   const { io, log, backend, stateOptions, memory } = deps;
   const { clock, disk, random } = io;
   const loader = State.startLoading(stateOptions, checkpoint);
@@ -510,7 +511,7 @@ function* loadStateFrom(
       yield* writePartialCheckpoint(loader, { ...deps, disk, random });
       checkpointAfterMs = CHECKPOINT_BACKOFF_FACTOR * (clock.monotonicMs() - beganMs);
     }
-    yield;
+    yield STEP_US;
   }
   if (checkpoint === undefined) backend.verifyRecordsChecksum(loader.recordsSum);
   const { recordCount, readBytes } = loader;
@@ -547,7 +548,7 @@ function* canBootstrapAgain(
   backend: Backend,
   founderId: bigint | undefined,
   snapshotRecords: readonly WalSnapshot[],
-): Generator<undefined, boolean> {
+): Steps<boolean> {
   if (backend.appliedIndex > 0) return false;
   // The log may begin with a leader's snapshot, in which case it cannot be read from the start.
   if ((snapshotRecords.at(-1)?.index ?? 0) > 0) return false;
@@ -621,7 +622,7 @@ function* restart(
     isRepairing,
   }: Pick<Booted, "backend" | "state" | "dataDir" | "isRepairing">,
   snapshotRecords: readonly WalSnapshot[],
-): Generator<undefined, BootedRaft> {
+): Steps<BootedRaft> {
   const { log, io, options } = deps;
   const { appliedIndex } = backend;
   const snapshot = requireWalSnapshot(snapshotRecords, appliedIndex, state, dataDir);
@@ -745,7 +746,7 @@ export function* defragmentAtStart(
   backend: Backend,
   options: Pick<MemberOptions, "bootstrapDefragThresholdBytes">,
   log: Logger,
-): Generator<undefined, void> {
+): Steps {
   const thresholdBytes = options.bootstrapDefragThresholdBytes;
   if (thresholdBytes === 0) return;
   const { sizeBytes, sizeInUseBytes } = backend;

@@ -7,6 +7,7 @@
 //   index of the newest snapshot record  ≤  the database's applied index  ≤  last index in the WAL
 
 import { CorruptionError } from "../../base/corruption-error.ts";
+import type { Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
@@ -192,7 +193,7 @@ export function openBackendSteps(deps: {
   readonly path: string;
   readonly onFatal: (error: Error) => void;
   readonly onCorruption?: BackendOptions["onCorruption"];
-}): Generator<undefined, Backend> {
+}): Steps<Backend> {
   const { clock, disk, log, options, path, onFatal, onCorruption } = deps;
   return Backend.openSteps({
     clock,

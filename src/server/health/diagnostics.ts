@@ -15,7 +15,6 @@ import { runJob, type Task, type TaskScope } from "../../io/task.ts";
 import type { Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
-  type ClientWatches,
   encodeActivityResponse,
   encodeEventsResponse,
   encodeTimeSeriesResponse,
@@ -129,14 +128,13 @@ export class Diagnostics {
   *#encodeActivity(): Task<Uint8Array> {
     const { clock, usage, options } = this.#deps;
     const { activity, clients } = usage;
-    const watchers = new Map<string, ClientWatches>();
     const label = { operation: "count of watchers per client", peer: null };
-    yield* runJob(clock.jobs.clients, activity.countWatchers(watchers), label);
+    const watchers = yield* runJob(clock.jobs.clients, activity.countWatchers(), label);
     return encodeActivityResponse({
       uptimeMs: Math.round(usage.uptimeMs),
       readers: clients.readers(),
       writers: clients.topWriters(MAX_CLIENTS),
-      watchers: [...watchers.values()],
+      watchers,
       costlyRequests: activity.costlyRequests(),
       slowThresholdMs: Math.round(options.warningUnaryRequestMs),
       expensiveKeys: EXPENSIVE_KEYS,

@@ -12,7 +12,7 @@
 import { assert } from "../../base/assert.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
-import { Job } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import { maxOf } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { printable } from "../../base/printable.ts";
@@ -193,14 +193,17 @@ export class Health {
     this.#probes = probes;
     this.#cache.clear();
     this.#waiting = undefined;
-    // Respond to one caller per step, so that many callers do not block the event loop.
-    const job = Job.fromPhases(
-      [...waiting].map((waiter) => () => {
-        waiting.delete(waiter);
-        waiter.done(this.#cachedReport(waiter.audience, probes));
-      }),
-    );
-    yield* runJob(clock.jobs.internal, job, { operation: "health reports", peer: null });
+    const label = { operation: "health reports", peer: null };
+    yield* runJob(clock.jobs.internal, this.#respondToEach(waiting, probes), label);
+  }
+
+  /** Responds to one caller per step, so that many callers do not block the event loop. */
+  *#respondToEach(waiting: Set<Waiter>, probes: Probes): Steps {
+    for (const waiter of waiting) {
+      waiting.delete(waiter);
+      waiter.done(this.#cachedReport(waiter.audience, probes));
+      yield STEP_US;
+    }
   }
 
   /** Polls the peers' status, and the versions of those that run etcd. */

@@ -1,5 +1,6 @@
 // Computes HashKV (state/mvcc/hash.ts) on a running member, as a bulk job (storage/bulk.ts).
 
+import { stepsOf } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { attempt, runJob, type Task, waitFor } from "../../io/task.ts";
@@ -71,7 +72,8 @@ function* hashCommitted(
 ): Task<KeyValueHash> {
   let scope: HashScope | undefined;
   const step = (): boolean => (scope = job.findScope(STEP_KEYS)) !== undefined;
-  if (!step()) yield* runJob(clock.jobs.clients, { step }, { operation: "HashKV", peer: null });
+  if (!step())
+    yield* runJob(clock.jobs.clients, stepsOf(step), { operation: "HashKV", peer: null });
   const reply = (list: RecordList): Uint8Array => job.findKept(list);
   // `runBulk` pins the records before anything else can run.
   job.allowCompaction();

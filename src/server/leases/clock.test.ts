@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { GeneratorJob } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { TaskScope } from "../../io/task.ts";
 import { NO_USER } from "../../state/auth/permissions.ts";
@@ -165,7 +166,8 @@ test("a new leader starts lease timers incrementally and staggers their expiry",
     timers.add(timer);
     added++;
   });
-  for (let before = 0; !starter.step(); before = added) assert.ok(added - before <= 250);
+  const job = new GeneratorJob(starter.startAll());
+  for (let before = 0; !job.step(); before = added) assert.ok(added - before <= 250);
   assert.equal(added, count);
   assert.equal(Math.min(...perSecond.keys()), 61);
   assert.ok(Math.max(...perSecond.values()) <= 750);

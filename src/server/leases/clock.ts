@@ -19,7 +19,7 @@
 import { assert } from "../../base/assert.ts";
 import { Fifo } from "../../base/fifo.ts";
 import { Heap } from "../../base/heap.ts";
-import type { Job } from "../../base/job.ts";
+import type { Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
@@ -186,7 +186,7 @@ export class LeaseClock implements LeaseListener {
 
   *#lead(starter: LeaseTimerStarter): Task {
     this.#starter = starter;
-    yield* runJob(this.#clock.jobs.internal, starter, {
+    yield* runJob(this.#clock.jobs.internal, starter.startAll(), {
       operation: "lease timer startup",
       peer: null,
     });
@@ -431,18 +431,17 @@ function leaseIdText(id: bigint): string {
 // be replaced, and so would its successor. A lease that is renewed in the meantime has its timer
 // started immediately.
 
-/** Leases per step, which takes about 0.5 ms. */
-const LEASES_PER_STEP = 250;
+/** The cost of starting one lease's timer. */
+const START_COST_US = 2;
 /** Maximum number of leases that may expire per second after a promotion. */
 const EXPIRIES_PER_SECOND = 750;
 
 assert(EXPIRIES_PER_SECOND < REVOKES_PER_SECOND, "leases expire faster than they are revoked");
 
-export class LeaseTimerStarter implements Job {
+export class LeaseTimerStarter {
   readonly #leases: Leases;
   readonly #timers: LeaseTimers;
   readonly #add: (timer: LeaseTimer) => void;
-  readonly #unvisited: Iterator<Lease>;
   /** The expiry time of a lease with no remaining TTL. */
   readonly #earliestExpiryMs: number;
   /** How many leases expire in each second. */
@@ -461,20 +460,17 @@ export class LeaseTimerStarter implements Job {
   ) {
     this.#leases = leases;
     this.#timers = timers;
-    this.#unvisited = leases.all()[Symbol.iterator]();
     this.#earliestExpiryMs = earliestExpiryMs;
     this.#add = add;
   }
 
-  step(): boolean {
-    for (let remaining = LEASES_PER_STEP; remaining > 0; remaining--) {
-      const { value: lease, done } = this.#unvisited.next();
-      if (done === true) return true;
+  *startAll(): Steps {
+    for (const lease of this.#leases.all()) {
       // Since the iteration began, the lease may have been revoked or its timer may have started.
-      if (this.#leases.find(lease.id) !== lease) continue;
-      if (this.#timers.find(lease.id) === undefined) this.start(lease);
+      const isRevoked = this.#leases.find(lease.id) !== lease;
+      if (!isRevoked && this.#timers.find(lease.id) === undefined) this.start(lease);
+      yield START_COST_US;
     }
-    return false;
   }
 
   /** Starts the timer of a lease that has none. */

@@ -16,6 +16,7 @@
 
 import { dirname } from "node:path/posix";
 import { assert } from "../../base/assert.ts";
+import { type Steps, stepsOf } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
 import {
@@ -127,9 +128,9 @@ export class IndexCheckpointer {
   #buildHashTable(): void {
     const { clock, tasks, state } = this.#deps;
     const { index } = state.mvcc;
-    const job = { step: (): boolean => index.fillHashTableStep() };
+    const steps = stepsOf(() => index.fillHashTableStep());
     const operation = "key hash table";
-    tasks.spawn(operation, runJob(clock.jobs.internal, job, { operation, peer: null }));
+    tasks.spawn(operation, runJob(clock.jobs.internal, steps, { operation, peer: null }));
   }
 
   *#savePeriodically(): Task {
@@ -161,7 +162,10 @@ export class IndexCheckpointer {
       if (backend.checkpointId === 0) journal.checkpointRevision = Infinity;
       return journal.trim(backend);
     };
-    yield* runJob(clock.jobs.internal, { step }, { operation: "tombstone journal", peer: null });
+    yield* runJob(clock.jobs.internal, stepsOf(step), {
+      operation: "tombstone journal",
+      peer: null,
+    });
     if (!this.#isSaving && this.#journalFill > JOURNAL_DISCARD_FACTOR)
       discardCheckpoint(this.#deps);
   }
@@ -295,7 +299,7 @@ export function discardCheckpoint({
 export function* writePartialCheckpoint(
   loader: StateLoader,
   deps: Pick<IndexCheckpointerDeps, "disk" | "random" | "log" | "backend" | "dataDir">,
-): Generator<undefined, void> {
+): Steps {
   const { disk, random, log, backend, dataDir } = deps;
   const id = 1 + random.fork("part of an index").below(ID_RANGE - 1);
   const path = checkpointPath(dataDir, id);

@@ -24,6 +24,7 @@
 // needs a method to clear the cache, which `State.replace` must call.
 
 import { assert } from "../../base/assert.ts";
+import { stepsOf } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Done } from "../../io/io.ts";
 import {
@@ -155,7 +156,11 @@ export class SnapshotInstaller {
       const checkpoint = new PartsReader(disk, checkpointPath(dataDir, checkpointId));
       this.#preloaded = new IncomingIndex(state, checkpointId, checkpoint);
       const { keys } = this.#preloaded;
-      yield* runJob(clock.jobs.internal, { step: () => keys.preloadCheckpoint() }, JOB_LABEL);
+      yield* runJob(
+        clock.jobs.internal,
+        stepsOf(() => keys.preloadCheckpoint()),
+        JOB_LABEL,
+      );
       yield* this.#transferEnded.until(() => this.#hasTransferEnded);
       yield* sleep(clock, PRELOAD_TTL_MS);
       removeUnusedCheckpoint(this.#deps, checkpointId);
@@ -295,16 +300,7 @@ export class SnapshotInstaller {
     if (!disk.exists(path)) throw new Error(`failed to find database snapshot file ${path}`);
     const backgroundScanMinBytes = options.maxStartupReadBytes ?? MAX_STARTUP_READ_BYTES;
     const opening = openStoreSteps({ disk, path, backgroundScanMinBytes });
-    let store: Store | undefined;
-    // The generator produces the store only in its last step.
-    const step = (): boolean => (store = opening.next().value) !== undefined;
-    try {
-      yield* runJob(clock.jobs.internal, { step }, JOB_LABEL);
-      return store!;
-    } finally {
-      // After a cancellation, this closes the file.
-      opening.return(store!);
-    }
+    return yield* runJob(clock.jobs.internal, opening, JOB_LABEL);
   }
 
   /** Loads the keys, leases and auth data of the received database, in time slices. */
@@ -326,7 +322,7 @@ export class SnapshotInstaller {
     const step = (): boolean => incoming.keys.step(options.keysPerStep ?? RECORDS_PER_STEP);
     incoming.store = store;
     try {
-      yield* runJob(clock.jobs.internal, { step }, JOB_LABEL);
+      yield* runJob(clock.jobs.internal, stepsOf(step), JOB_LABEL);
       return incoming;
     } finally {
       incoming.close();

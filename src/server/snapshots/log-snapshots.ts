@@ -15,6 +15,7 @@
 // compacted down to a short tail for followers that are slightly behind.
 
 import { assert } from "../../base/assert.ts";
+import type { Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import {
@@ -236,7 +237,7 @@ export class LogSnapshots {
   }
 
   *#purgePeriodically(): Task {
-    const { clock, raft, wal, backend, dataDir, options } = this.#deps;
+    const { clock, wal, backend, dataDir, options } = this.#deps;
     for (;;) {
       yield* sleep(clock, PURGE_INTERVAL_MS);
       if (this.#deps.diskStall.isSuspected) continue;
@@ -247,12 +248,22 @@ export class LogSnapshots {
         Math.min(this.#diskSnapshotIndex, backend.durableAppliedIndex),
       );
       if (options.maxSnapshots <= 0) continue;
-      const job = dataDir.purgeSnapshots(options.maxSnapshots);
-      // End the job early (by returning true) once Raft has accepted a snapshot from the leader.
-      // Newer databases may have arrived since, and the purge could then delete the older one,
-      // which must be installed first (etcd #18055).
-      const step = (): boolean => raft.hasPendingSnapshot || job.step();
-      yield* runJob(clock.jobs.internal, { step }, { operation: "snapshot purge", peer: null });
+      const label = { operation: "snapshot purge", peer: null };
+      yield* runJob(clock.jobs.internal, this.#purgeSnapshots(), label);
+    }
+  }
+
+  /**
+   * Ends early once Raft has accepted a snapshot from the leader. Newer databases may have arrived
+   * since, and the purge could then delete the older one, which must be installed first (etcd
+   * #18055).
+   */
+  *#purgeSnapshots(): Steps {
+    const { dataDir, options, raft } = this.#deps;
+    if (raft.hasPendingSnapshot) return;
+    for (const costUs of dataDir.purgeSnapshots(options.maxSnapshots)) {
+      yield costUs;
+      if (raft.hasPendingSnapshot) return;
     }
   }
 }

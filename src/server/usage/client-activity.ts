@@ -4,7 +4,7 @@
 // that repeats a request cannot push all other entries out of the list. Watchers are counted only
 // on demand.
 
-import type { Job } from "../../base/job.ts";
+import type { Steps } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Clock } from "../../io/io.ts";
 import type { WatchStream } from "../../state/watch/watcher.ts";
@@ -20,8 +20,8 @@ export const EXPENSIVE_KEYS = 1000;
 export const EXPENSIVE_BYTES: number = 1024 * 1024;
 /** Longer keys are truncated. */
 const MAX_KEY_BYTES = 256;
-/** `countWatchers` visits this number of watch streams per step, in about a millisecond. */
-const STREAMS_PER_STEP = 2000;
+/** The cost of counting the watchers of one stream. */
+const STREAM_COST_US = 0.5;
 
 /** The bounds of a range, with one character per byte. */
 export interface KeyBounds {
@@ -90,30 +90,26 @@ export class ClientActivity {
     return [...this.#costly.values()].reverse();
   }
 
-  /** Returns a job that groups the open Watch calls by client and fills `rows`. */
-  countWatchers(rows: Map<string, ClientWatches>): Job {
-    const calls = this.watchCalls.values();
-    const step = (): boolean => {
-      for (let i = 0; i < STREAMS_PER_STEP; i++) {
-        const { value: call, done } = calls.next();
-        if (done === true) return true;
-        const clientId = clientIdOf(call.clientInfo, call.username);
-        // Clients beyond the limit share the overflow row, whose ID is "".
-        const id = rows.has(clientId) || rows.size < MAX_CLIENTS ? clientId : "";
-        const row = rows.get(id) ?? {
-          client: id === "" ? undefined : identify(call.clientInfo, call.username),
-          streams: 0,
-          watchers: 0,
-          unsyncedWatchers: 0,
-        };
-        rows.set(id, row);
-        row.streams++;
-        row.watchers += call.stream.watchers.size;
-        row.unsyncedWatchers += call.stream.unsyncedCount;
-      }
-      return false;
-    };
-    return { step };
+  /** Groups the open Watch calls by client. */
+  *countWatchers(): Steps<ClientWatches[]> {
+    const rows = new Map<string, ClientWatches>();
+    for (const call of this.watchCalls) {
+      const clientId = clientIdOf(call.clientInfo, call.username);
+      // Clients beyond the limit share the overflow row, whose ID is "".
+      const id = rows.has(clientId) || rows.size < MAX_CLIENTS ? clientId : "";
+      const row = rows.get(id) ?? {
+        client: id === "" ? undefined : identify(call.clientInfo, call.username),
+        streams: 0,
+        watchers: 0,
+        unsyncedWatchers: 0,
+      };
+      rows.set(id, row);
+      row.streams++;
+      row.watchers += call.stream.watchers.size;
+      row.unsyncedWatchers += call.stream.unsyncedCount;
+      yield STREAM_COST_US;
+    }
+    return [...rows.values()];
   }
 
   #recordCostly(clientInfo: ClientInfo, user: string, request: CompletedRequest): void {

@@ -2,7 +2,7 @@
 // series for forecasts and charts. Sizes per prefix are tracked by the state machine
 // (state/accounting). This module adds everything that depends on a clock.
 
-import { Job } from "../../base/job.ts";
+import { STEP_US, type Steps, stepsOf } from "../../base/job.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -134,13 +134,10 @@ export class UsageMonitor {
   *#scan(): Task {
     const { clock, state } = this.#deps;
     const scan = new TopKeysScan(state.mvcc);
-    const job = { step: () => scan.step(KEYS_PER_SCAN_STEP) };
-    yield* runJob(clock.jobs.internal, job, { operation: "key usage scan", peer: null });
+    const steps = stepsOf(() => scan.step(KEYS_PER_SCAN_STEP));
+    yield* runJob(clock.jobs.internal, steps, { operation: "key usage scan", peer: null });
     this.#cachedScan = { result: scan, atMs: clock.monotonicMs() };
-    // Call one waiter per step.
-    const responses = Job.fromPhases(
-      this.#scanWaiters.splice(0).map((waiter) => () => void waiter(scan)),
-    );
+    const responses = respondToEach(this.#scanWaiters.splice(0), scan);
     yield* runJob(clock.jobs.internal, responses, { operation: "key usage responses", peer: null });
   }
 
@@ -209,5 +206,16 @@ export class UsageMonitor {
       this.#growthMinutes[node] = grew ? Math.min(0xffff, this.#growthMinutes[node]! + 1) : 0;
       this.#previousCreates[node] = creates;
     }
+  }
+}
+
+/** Calls one waiter per step. */
+function* respondToEach(
+  waiters: readonly ((scan: TopKeysScan) => void)[],
+  scan: TopKeysScan,
+): Steps {
+  for (const waiter of waiters) {
+    waiter(scan);
+    yield STEP_US;
   }
 }

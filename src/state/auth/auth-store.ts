@@ -11,7 +11,7 @@
 // Encodings, ordering and errors match etcd's server/auth/store.go, because Quorate and etcd
 // members must write identical buckets.
 
-import { Job } from "../../base/job.ts";
+import { GeneratorJob, type Job, type Steps } from "../../base/job.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
 import { AuthKey, Bucket, readUint64, uint64Bytes } from "../../storage/schema.ts";
@@ -64,11 +64,8 @@ export interface AuthStoreListener {
 /** Names are bbolt keys, and exceeding bbolt's key size limit would crash an etcd member. */
 const MAX_NAME_BYTES = 32_768;
 
-/**
- * The number of role assignments that one step of `deleteRole` visits. Rewriting them takes about
- * 0.5 ms.
- */
-const ROLES_PER_STEP = 400;
+/** The cost of visiting one user, or one of a user's roles, when a role is deleted. */
+const ROLE_COST_US = 1.25;
 
 /** The names of the permission types, indexed by enum value. */
 const PERMISSION_NAMES = Object.keys(PermissionType);
@@ -100,23 +97,17 @@ export class AuthStore {
     this.#log = log;
   }
 
-  /**
-   * Returns a job that loads all users and roles from `records`. Call `finishRestore` afterward.
-   */
-  startRestore(records: Pick<AuthRecords, "get" | "forEach"> = this.#records): Job {
-    const users = visitEntries(records, Bucket.authUsers, (key, value) => {
+  /** Loads all users and roles from `records`. Call `finishRestore` afterward. */
+  *restore(records: Pick<AuthRecords, "get" | "forEach"> = this.#records): Steps {
+    yield* visitEntries(records, Bucket.authUsers, (key, value) => {
       this.#users.set(decoder.decode(key), decodeUser(value));
     });
-    const roles = visitEntries(records, Bucket.authRoles, (key, value) => {
+    yield* visitEntries(records, Bucket.authRoles, (key, value) => {
       this.#roles.set(decoder.decode(key), decodeRole(value));
     });
-    const loadSettings = (): boolean => {
-      this.isEnabled = records.get(Bucket.auth, AuthKey.enabled)?.[0] === 1;
-      const revision = records.get(Bucket.auth, AuthKey.revision);
-      if (revision !== undefined) this.revision = readUint64(revision);
-      return true;
-    };
-    return Job.fromPhases([() => users.step(), () => roles.step(), loadSettings]);
+    this.isEnabled = records.get(Bucket.auth, AuthKey.enabled)?.[0] === 1;
+    const revision = records.get(Bucket.auth, AuthKey.revision);
+    if (revision !== undefined) this.revision = readUint64(revision);
   }
 
   finishRestore(): void {
@@ -281,26 +272,19 @@ export class AuthStore {
   deleteRole(name: string): RpcError | Job {
     if (this.isEnabled && name === ROOT) return Errors.InvalidAuthMgmt;
     if (!this.#roles.has(name)) return Errors.RoleNotFound;
-    const users = this.#users.entries();
-    const removeFromUsers = (): boolean => {
-      for (let remainingBudget = ROLES_PER_STEP; remainingBudget > 0; ) {
-        const { value, done } = users.next();
-        if (done === true) return true;
-        const [userName, user] = value;
-        if (user.roles.includes(name)) this.#saveUser(userName, withoutRole(user, name));
-        remainingBudget -= 1 + user.roles.length;
-      }
-      return false;
-    };
-    const remove = (): boolean => {
-      this.#roles.delete(name);
-      this.#records.delete(Bucket.authRoles, encoder.encode(name));
-      this.#incrementRevision();
-      this.listener?.permissionsReduced();
-      this.#log.info("deleted a role", { "role-name": name });
-      return true;
-    };
-    return Job.fromPhases([removeFromUsers, remove]);
+    return new GeneratorJob(this.#removeRole(name));
+  }
+
+  *#removeRole(name: string): Steps {
+    for (const [userName, user] of this.#users) {
+      if (user.roles.includes(name)) this.#saveUser(userName, withoutRole(user, name));
+      yield (1 + user.roles.length) * ROLE_COST_US;
+    }
+    this.#roles.delete(name);
+    this.#records.delete(Bucket.authRoles, encoder.encode(name));
+    this.#incrementRevision();
+    this.listener?.permissionsReduced();
+    this.#log.info("deleted a role", { "role-name": name });
   }
 
   /**

@@ -13,7 +13,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { sortIndexes } from "../../base/incremental-sort.ts";
-import { GeneratorJob, type Job } from "../../base/job.ts";
+import { GeneratorJob, type Job, type Steps } from "../../base/job.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
 import {
   Bucket,
@@ -87,10 +87,10 @@ export class Leases implements LeaseAttachments {
     this.#minTtl = minTtl;
   }
 
-  /** Returns the job that reads all leases from `records`. */
-  startRestore(records: RecordStore = this.#records): Job {
+  /** Reads all leases from `records`. */
+  *restore(records: RecordStore = this.#records): Steps {
     this.epoch.restore(records);
-    return visitEntries(records, Bucket.lease, (_, value) => {
+    yield* visitEntries(records, Bucket.lease, (_, value) => {
       const { id, ttl, remainingTTL, quorateEpoch, quorateRemainingTTL } = decodeLease(value);
       const lease = newLease(id, Math.max(ttl, this.#minTtl));
       lease.remainingTtl = quorateEpoch > 0 ? quorateRemainingTTL : remainingTTL;

@@ -15,7 +15,7 @@
 // etcd.
 
 import { assert } from "../../base/assert.ts";
-import { Job } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import { type HashKey, keyedHash } from "../../base/keyed-hash.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
@@ -308,26 +308,15 @@ export class KeyIndex {
 
   /**
    * Sorts all restored keys once, instead of inserting each in order. The index is complete when
-   * the job is done.
+   * the generator returns.
    */
-  finishRestore(): Job {
-    if (this.#keepsOrder) return Job.fromPhases([]);
-    const sort = sortSlots(this.#arena, this.#slotCount);
-    let order: Uint32Array;
-    let appended = 0;
-    return Job.fromPhases([
-      () => {
-        const { done, value } = sort.next();
-        if (done === true) order = value;
-        return done === true;
-      },
-      () => {
-        const end = Math.min(order.length, appended + APPEND_SLOTS_PER_STEP);
-        this.#order.append(order.slice(appended, end));
-        appended = end;
-        return end === order.length;
-      },
-    ]);
+  *finishRestore(): Steps {
+    if (this.#keepsOrder) return;
+    const order = yield* sortSlots(this.#arena, this.#slotCount);
+    for (let start = 0; start < order.length; start += APPEND_SLOTS_PER_STEP) {
+      yield STEP_US;
+      this.#order.append(order.slice(start, start + APPEND_SLOTS_PER_STEP));
+    }
   }
 
   #addSlot(bytes: Uint8Array, start: number, end: number, hash: number): number {

@@ -6,6 +6,7 @@
 // as much memory and keeps the garbage collector busy. The radix sort needs 10 bytes per key, and
 // it reads each key only up to the byte that makes the key unique.
 
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { KeyArena } from "./key-arena.ts";
 
 /** A digit is a byte plus 1, or 0 after the end of the key, so that a prefix sorts first. */
@@ -16,11 +17,8 @@ const DIGITS = 257;
  */
 const STEP_VISITS = 4096;
 
-/** Returns the slots 0 … `count` - 1 in the order of their keys. Each `yield` ends a step. */
-export function* sortSlots(
-  keys: Pick<KeyArena, "byteAt">,
-  count: number,
-): Generator<undefined, Uint32Array> {
+/** Returns the slots 0 … `count` - 1 in the order of their keys. */
+export function* sortSlots(keys: Pick<KeyArena, "byteAt">, count: number): Steps<Uint32Array> {
   const order = new Uint32Array(count);
   const unsorted = new Uint32Array(count);
   const digits = new Uint16Array(count);
@@ -56,7 +54,7 @@ export function* sortSlots(
   for (let slot = 0; slot < count; slot++) {
     order[slot] = slot;
     // Filling the array is much cheaper than sorting, so one step covers more slots.
-    if (slot % (64 * STEP_VISITS) === 0) yield;
+    if (slot % (64 * STEP_VISITS) === 0) yield STEP_US;
   }
   /**
    * A stack of the ranges that remain to be sorted, as triples of start, end and depth. The keys of
@@ -72,7 +70,7 @@ export function* sortSlots(
     for (let at = start; at < end; at += STEP_VISITS) {
       const until = Math.min(end, at + STEP_VISITS);
       countDigits(at, until, depth);
-      if (isStepOver(until - at)) yield;
+      if (isStepOver(until - at)) yield STEP_US;
     }
     for (let digit = lowest, at = start; digit <= highest; digit++) {
       const size = buckets[digit]!;
@@ -84,7 +82,7 @@ export function* sortSlots(
     for (let at = start; at < end && lowest < highest; at += STEP_VISITS) {
       const until = Math.min(end, at + STEP_VISITS);
       distribute(at, until);
-      if (isStepOver(until - at)) yield;
+      if (isStepOver(until - at)) yield STEP_US;
     }
     for (let digit = lowest; digit <= highest; digit++) buckets[digit] = 0;
   }

@@ -7,7 +7,7 @@
 // is loaded first and only the later records are read. The caller must ensure that the checkpoint
 // belongs to this database, by opening only the checkpoint whose ID the database stores.
 
-import { Job } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import { ReusedMemory } from "../../storage/bolt/scan.ts";
@@ -27,7 +27,8 @@ import { workUnitsOf } from "./record-store.ts";
 import { tombstoneValueBytes } from "./space-usage.ts";
 import type { Tombstone } from "./tombstone-journal.ts";
 
-const ATTACHMENTS_PER_STEP = 512;
+/** The cost of attaching one key to its lease. */
+const ATTACHMENT_COST_US = 1;
 /** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
 const SPOT_CHECK_KEYS = 64;
 
@@ -129,19 +130,18 @@ export class Restore {
    * Passes a checkpoint of the index built so far to `write`, so that a member that is repeatedly
    * killed during startup still makes progress.
    */
-  *writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
+  *writeCheckpoint(write: (section: Uint8Array) => void): Steps {
     const mvcc = this.#mvcc;
     const { index } = mvcc;
     try {
       // A checkpoint needs sorted keys, so finish the index for now and reopen it afterward.
-      const sort = index.finishRestore();
-      while (!sort.step()) yield;
+      yield* index.finishRestore();
       const writer = new IndexCheckpointWriter(mvcc, this.#leaseIds, this.#compactedRevision, {
         isComplete: false,
       });
       while (!writer.isDone) {
         for (const section of writer.step()) write(section);
-        yield;
+        yield STEP_US;
       }
     } finally {
       index.continueRestore();
@@ -162,31 +162,18 @@ export class Restore {
     });
   }
 
-  /**
-   * Returns the final job of a restore, which sorts the keys, sets revisions and attaches leases.
-   */
-  finish(leases: LeaseAttachments, leaseExists: (lease: bigint) => boolean): Job {
-    const mvcc = this.#mvcc;
-    const sort = mvcc.index.finishRestore();
-    const slots = this.#leaseIds.slots();
-    return Job.fromPhases([
-      () => sort.step(),
-      () => {
-        this.#setRevisions();
-        return true;
-      },
-      () => {
-        for (let remaining = ATTACHMENTS_PER_STEP; remaining > 0; remaining--) {
-          const { value: slot, done } = slots.next();
-          if (done === true) return true;
-          const lease = this.#leaseIds.leaseOf(slot)?.id;
-          if (lease === undefined) continue;
-          if (leaseExists(lease)) leases.attach(slot, lease);
-          else this.#log.warn("a key refers to a lease that does not exist", { lease });
-        }
-        return false;
-      },
-    ]);
+  /** The last part of a restore, which sorts the keys, sets revisions and attaches leases. */
+  *finish(leases: LeaseAttachments, leaseExists: (lease: bigint) => boolean): Steps {
+    yield* this.#mvcc.index.finishRestore();
+    this.#setRevisions();
+    yield STEP_US;
+    for (const slot of this.#leaseIds.slots()) {
+      yield ATTACHMENT_COST_US;
+      const lease = this.#leaseIds.leaseOf(slot)?.id;
+      if (lease === undefined) continue;
+      if (leaseExists(lease)) leases.attach(slot, lease);
+      else this.#log.warn("a key refers to a lease that does not exist", { lease });
+    }
   }
 
   /**

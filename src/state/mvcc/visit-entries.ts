@@ -1,7 +1,7 @@
 // Reads a bbolt bucket incrementally, because it may be large. For example, there may be a million
 // leases.
 
-import type { Job } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { BucketName } from "../../storage/schema.ts";
 import type { RecordStore } from "./record-store.ts";
 
@@ -10,14 +10,14 @@ const STEP_BYTES = 50_000;
 /** Each entry counts toward `STEP_BYTES` with this many bytes plus the size of its value. */
 const ENTRY_OVERHEAD_BYTES = 100;
 
-/** Returns the job that visits all entries of the bucket in key order. */
-export function visitEntries(
+/** Visits all entries of the bucket in key order. */
+export function* visitEntries(
   records: Pick<RecordStore, "forEach">,
   bucket: BucketName,
   visit: (key: Uint8Array, value: Uint8Array) => void,
-): Job {
+): Steps {
   let resumeAfterKey: Uint8Array | undefined;
-  const step = (): boolean => {
+  for (;;) {
     let remaining = STEP_BYTES;
     /** Returns false to stop `forEach` when this step's bytes are used up. */
     const visitOne = (key: Uint8Array, value: Uint8Array): false | undefined => {
@@ -29,7 +29,7 @@ export function visitEntries(
       return false;
     };
     records.forEach(bucket, visitOne, resumeAfterKey);
-    return remaining > 0;
-  };
-  return { step };
+    yield STEP_US;
+    if (remaining > 0) return;
+  }
 }

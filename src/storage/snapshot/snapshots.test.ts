@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
-import { Job } from "../../base/job.ts";
+import { GeneratorJob, Job } from "../../base/job.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import {
   checkSnapshots,
@@ -249,7 +249,7 @@ describe(".snap files", () => {
       const name = `/s/000000000000000${index}.snap.db`;
       fixture.disk.open(name, { mode: "create" }).close();
     }
-    const purge = purgeSnapshots(fixture.disk, fixture.log, "/s", 3);
+    const purge = new GeneratorJob(purgeSnapshots(fixture.disk, fixture.log, "/s", 3));
     purge.step();
     assert.equal(fixture.disk.list("/s").length, 7, "one step removes one file");
     Job.runSync(purge);

@@ -6,7 +6,7 @@
 //   ….broken                an unreadable `.snap` file that was renamed
 
 import { crc32c } from "../../base/crc32c.ts";
-import type { Job } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Disk, type Done, removeQuietly } from "../../io/io.ts";
 import {
@@ -153,24 +153,25 @@ export function removeReceivedDbsBefore(
 }
 
 /**
- * Returns a job that deletes all but the newest `maxCount` `.snap` files and received databases. It
- * deletes one file per step, because with `--snapshot-count=50` there may be a thousand files to
- * delete.
+ * Deletes all but the newest `maxCount` `.snap` files and received databases. It deletes one file
+ * per step, because with `--snapshot-count=50` there may be a thousand files to delete.
  */
-export function purgeSnapshots(disk: Disk, log: Logger, directory: string, maxCount: number): Job {
+export function* purgeSnapshots(
+  disk: Disk,
+  log: Logger,
+  directory: string,
+  maxCount: number,
+): Steps {
   const names = disk.list(directory);
   const obsolete = [(name: string) => parseSnapName(name) !== undefined, isDatabase].flatMap(
     (matches) => names.filter(matches).slice(0, -maxCount),
   );
-  let at = 0;
-  const step = (): boolean => {
-    if (at === obsolete.length) return true;
-    const path = `${directory}/${obsolete[at++]}`;
+  for (const name of obsolete) {
+    const path = `${directory}/${name}`;
     disk.remove(path);
     log.info("purged", { path });
-    return false;
-  };
-  return { step };
+    yield STEP_US;
+  }
 }
 
 function isDatabase(name: string): boolean {

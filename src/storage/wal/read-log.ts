@@ -6,7 +6,7 @@
 // may be "omitted": left out of the returned entries (see `WalReadOptions`).
 
 import { crc32c } from "../../base/crc32c.ts";
-import { Job } from "../../base/job.ts";
+import { Job, STEP_US, type Steps } from "../../base/job.ts";
 import type { Disk, File } from "../../io/io.ts";
 import type { ConfState, HardState } from "../../wire/generated/messages/raft.ts";
 import { decodeSnapshot } from "../../wire/generated/messages/record.ts";
@@ -118,7 +118,7 @@ export function* readLogSteps(
   directory: string,
   from: WalSnapshot,
   readOptions: WalReadOptions = READ_ALL,
-): Generator<undefined, ReadLogResult> {
+): Steps<ReadLogResult> {
   const segments = selectSegments(disk, directory, from.index);
   const skipped = skippableSegments(disk, directory, segments, readOptions);
   // Try without the skippable segments first. If they turn out to be needed, read all segments.
@@ -183,7 +183,7 @@ export function validSnapshots(disk: Disk, directory: string): WalSnapshot[] {
 }
 
 /** The incremental form of `validSnapshots`. */
-function* validSnapshotsSteps(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
+function* validSnapshotsSteps(disk: Disk, directory: string): Steps<WalSnapshot[]> {
   return committedSnapshots(yield* snapshotRecordsSteps(disk, directory));
 }
 
@@ -191,10 +191,7 @@ function* validSnapshotsSteps(disk: Disk, directory: string): Generator<undefine
  * Like `validSnapshots`, but reads segments from the newest backward and stops once it has found
  * the newest committed snapshot.
  */
-export function* newestSnapshotsSteps(
-  disk: Disk,
-  directory: string,
-): Generator<undefined, WalSnapshot[]> {
+export function* newestSnapshotsSteps(disk: Disk, directory: string): Steps<WalSnapshot[]> {
   const segments = lastContiguousRun(listSegments(disk, directory));
   let found: RecordedSnapshots = { snapshots: [], commit: 0 };
   for (let at = segments.length - 1; at >= 0; at--) {
@@ -228,10 +225,7 @@ interface RecordedSnapshots {
 }
 
 /** Finds all snapshots, in the order of their records, and the last commit index. */
-export function snapshotRecordsSteps(
-  disk: Disk,
-  directory: string,
-): Generator<undefined, RecordedSnapshots> {
+export function snapshotRecordsSteps(disk: Disk, directory: string): Steps<RecordedSnapshots> {
   return scanSnapshotRecords(
     disk,
     directory,
@@ -245,7 +239,7 @@ function* scanSnapshotRecords(
   directory: string,
   segments: readonly SegmentName[],
   includesLastSegment: boolean,
-): Generator<undefined, RecordedSnapshots> {
+): Steps<RecordedSnapshots> {
   const snapshots: WalSnapshot[] = [];
   let commit = 0;
   const visit = (reader: SegmentReader): void => {
@@ -312,7 +306,7 @@ function* readSegments(
   verifyEntries: boolean,
   visit: (reader: SegmentReader) => void,
   includesLastSegment = true,
-): Generator<undefined, WalTail> {
+): Steps<WalTail> {
   let crc = 0;
   let tail: WalTail | undefined;
   for (const [at, segment] of segments.entries()) {
@@ -327,7 +321,7 @@ function* readSegments(
         visitChecked(reader, visit);
         if (reader.offset > pauseAt) {
           pauseAt = reader.offset + STEP_BYTES;
-          yield;
+          yield STEP_US;
         }
         status = reader.next();
       }

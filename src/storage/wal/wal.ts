@@ -14,7 +14,7 @@
 
 import { dirname } from "node:path/posix";
 import { assert } from "../../base/assert.ts";
-import { Job } from "../../base/job.ts";
+import { Job, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
 import type { Clock, Disk, Done, File } from "../../io/io.ts";
@@ -122,7 +122,7 @@ export class Wal {
     options: WalOptions,
     from: WalSnapshot,
     readOptions?: WalReadOptions,
-  ): Generator<undefined, ReturnType<typeof Wal.open>> {
+  ): Steps<ReturnType<typeof Wal.open>> {
     const { disk, directory, log } = options;
     const lock = disk.open(directory, { mode: "read" });
     try {
