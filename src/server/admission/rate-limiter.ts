@@ -3,7 +3,7 @@
 // overloaded.
 //
 // A rule selects an allowance for each request that it applies to. A request is admitted if all its
-// allowances have room, and only then is it charged to them.
+// allowances have capacity, and only then is it charged to them.
 //
 //   Rule                  One allowance for         Limits
 //   --connection-limits   each connection           the rate, and the requests and bytes in flight
@@ -14,7 +14,7 @@
 // Throttles (throttles.ts) are checked after the permission, so that a caller that would be denied
 // anyway cannot use up a rate that it shares with others.
 //
-// An allowance is dropped only with its connection or its throttle, or while it equals a new one.
+// An allowance is dropped only with its connection or its throttle, or while it is unused.
 // No number of other clients can therefore reset a limit.
 
 import { assert } from "../../base/assert.ts";
@@ -41,7 +41,7 @@ interface Limits {
 
 /** The token bucket and the in-flight requests of the clients that share one set of limits. */
 export class Allowance {
-  /** The requests that were rejected because this allowance had no room. */
+  /** The requests that were rejected because this allowance was exhausted. */
   rejected = 0;
   readonly #bucket: TokenBucket | undefined;
   readonly #maxRequests: number;
@@ -55,7 +55,7 @@ export class Allowance {
     this.#maxBytes = maxBytes ?? Number.POSITIVE_INFINITY;
   }
 
-  hasRoom(sizeBytes: number, nowMs: number): boolean {
+  hasCapacity(sizeBytes: number, nowMs: number): boolean {
     if (this.#requests >= this.#maxRequests) return false;
     // Admit a request that is larger than the limit if nothing else is in flight.
     if (this.#bytes > 0 && this.#bytes + sizeBytes > this.#maxBytes) return false;
@@ -204,10 +204,10 @@ export class RateLimiter {
   }
 }
 
-/** Takes a token from every allowance and returns true, unless one of them has no room. */
+/** Takes a token from every allowance and returns true, unless one of them is exhausted. */
 function admit(allowances: readonly Allowance[], sizeBytes: number, nowMs: number): boolean {
   for (const allowance of allowances) {
-    if (allowance.hasRoom(sizeBytes, nowMs)) continue;
+    if (allowance.hasCapacity(sizeBytes, nowMs)) continue;
     allowance.rejected++;
     return false;
   }

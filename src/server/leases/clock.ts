@@ -144,9 +144,9 @@ export class LeaseClock implements LeaseListener {
    * Reports whether a quorum has responded within the last election timeout. A renewal then needs
    * no ReadIndex round, because any later leader adds an election timeout to every lease.
    *
-   * Raft counts ticks, which are late if the process is busy or paused, so it gets the number of
-   * ticks that have really occurred in that time. The oldest does not count, because a response
-   * that was read right after it may have arrived during a pause.
+   * Raft measures time in ticks, and fewer ticks occur while the process is busy or paused. This
+   * method therefore passes Raft the actual number of ticks in that period. It excludes the oldest
+   * tick, because a response that was read right after that tick may have arrived during a pause.
    */
   hasRecentQuorum(): boolean {
     this.#dropOldTicks();

@@ -13,7 +13,7 @@
 //
 // A follower applies puts faster than it runs the compactions between them, so a replay can grow
 // its database far beyond the leader's. If that could raise NOSPACE, it gets a snapshot instead.
-// Otherwise a replay is preferable, because a snapshot cancels the watches that it compacts.
+// Otherwise a replay is preferable, because a snapshot cancels watches on compacted revisions.
 //
 // A follower that is slower than the cluster's writes exceeds any budget. It then needs another
 // snapshot, which is logged, counted and reported in `status`.
