@@ -148,6 +148,8 @@ export class Core {
   forwardBatch: { readonly message: Message; bytes: number } | undefined = undefined;
   /** Responses that the server may send only after the state they acknowledge is durable. */
   messagesAfterAppend: Message[] = [];
+  /** The index of this follower's latest acknowledgment to the current leader, or 0. */
+  acknowledgedIndex = 0;
   /** The newest acknowledgment that is waiting for entries to be applied. */
   withheldAck: Message | undefined = undefined;
   /** This member's votes for itself; they count once they are durable. */

@@ -154,7 +154,8 @@ test("a follower forwards requests early, but acknowledges entries only when the
   const ready = raft.ready();
   raft.propose(Uint8Array.of(9));
   raft.readIndex(Uint8Array.of(1));
-  raft.step(message({ ...append, index: 2, commit: 2 }));
+  const laterEntries = [{ ...entries[0]!, index: 3 }];
+  raft.step(message({ ...append, index: 2, commit: 2, entries: laterEntries }));
   const early = raft.earlyReady(1)!;
   assert.deepEqual(
     early.messages.map(({ type }) => type),

@@ -6,7 +6,7 @@
 // determines which entries are sent and how many messages may be in flight.
 //
 // Commit index updates are piggybacked on appends that carry entries. Sending one in an empty
-// append would cost the follower one Ready cycle, and the response would cost the leader another.
+// append would cost the leader a socket write, and the follower a wakeup and a Ready cycle.
 // While the server expects more entries (`defersCommitUpdates`), a follower therefore receives the
 // commit index together with those entries, unless one of that follower's clients is waiting for
 // the commit. The server bounds the delay by calling `flushCommitUpdates`.

@@ -458,6 +458,7 @@ function reset(core: Core, term: number): void {
   core.pendingConfIndex = 0;
   core.uncommittedBytes = 0;
   core.reads = newReadQueue();
+  core.acknowledgedIndex = 0;
   core.withheldAck = undefined;
   core.appendsPending = false;
   core.heartbeatPending = false;
@@ -527,6 +528,8 @@ function handleRejection(core: Core, member: Progress, message: Message): void {
 function handleAcknowledgment(core: Core, member: Progress, index: number): void {
   const isUpdated = member.acknowledge(index);
   if (!isUpdated && !(index === member.match && member.state === "probe")) return;
+  // The member may now get entries that the in-flight limit or its state has held back.
+  if (member.state !== "replicate" || member.next <= core.log.last) core.appendsPending = true;
   if (member.state === "probe") {
     member.becomeReplicate();
   } else if (member.state === "replicate") {
@@ -539,8 +542,6 @@ function handleAcknowledgment(core: Core, member: Progress, index: number): void
   }
   advanceCommit(core);
   if (member.match >= core.log.commit) member.isCatchingUpFromSnapshot = false;
-  // More appends may now fit within the in-flight limit, or there may be a commit index to send.
-  core.appendsPending = true;
   if (member.id === core.leadTransferee && member.match === core.log.last) {
     sendTimeoutNow(core, member);
   }
@@ -621,8 +622,13 @@ function handleAppend(core: Core, message: Message): void {
   } else {
     log.merge(message.entries);
     const last = message.index + message.entries.length;
+    // An append that only commits what this member has acknowledged needs no response, which would
+    // wake the leader for nothing. If the acknowledgment was lost, the leader's next probe has no
+    // new commit index, and gets a response.
+    const onlyCommits =
+      last === core.acknowledgedIndex && log.commit < last && last <= message.commit;
     log.commitTo(Math.min(message.commit, last));
-    acknowledgeAppend(core, message.from, last);
+    if (!onlyCommits) acknowledgeAppend(core, message.from, last);
   }
 }
 
@@ -644,6 +650,7 @@ function areEntriesInOrder(message: Message): boolean {
  */
 function acknowledgeAppend(core: Core, to: bigint, index: number): void {
   const response = acknowledgment(core, to, index);
+  core.acknowledgedIndex = index;
   if (!core.hasApplyBacklog) core.sendWhenDurable(response);
   else if (index > (core.withheldAck?.index ?? 0)) core.withheldAck = response;
 }

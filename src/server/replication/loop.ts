@@ -387,8 +387,8 @@ function isConfChange(entry: Entry): boolean {
 }
 
 // Defers messages that only carry a new commit index, so that the index can be piggybacked on the
-// next entries, which a leader under load sends a moment later. A separate message costs every
-// member a Ready cycle, a response and a write. With a single client, such messages were a third of
+// next entries, which a leader under load sends a moment later. A separate message costs the
+// leader a write and each follower a Ready cycle. With a single client, such messages were a third of
 // all messages. A follower that needs the index to respond to a client still gets it immediately
 // (raft/replication.ts). The cost is that watchers on other members see a change a few milliseconds
 // later.

@@ -294,7 +294,8 @@ export class Peers implements PeerHandlers {
     if (message.type === MessageType.MsgProp) {
       this.#heldProposals.offer(message, this.#deps.clock.monotonicMs());
     } else this.#raft.step(message);
-    this.#deps.wake();
+    // Heartbeat responses, and acknowledgments beyond the quorum, usually leave nothing to do.
+    if (this.#raft.hasReady()) this.#deps.wake();
   }
 
   /** Handles an incoming MsgSnap. Returns the sink to which the transport writes the database. */
