@@ -524,6 +524,9 @@ test("a stream that the client resets immediately gets no response", () => {
   harness.close();
 });
 
+/** The ping with which grpc-go estimates the bandwidth-delay product. */
+const bdpProbe = frame(FrameType.Ping, 0, 0, Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]));
+
 function pings(count: number): Buffer {
   const all = Array.from({ length: count }, () => frame(FrameType.Ping, 0, 0, new Uint8Array(8)));
   return Buffer.concat(all);
@@ -620,63 +623,55 @@ const acks = (harness: Harness): number =>
     .flat()
     .filter((type) => type === FrameType.Ping).length;
 
-test("the acknowledgment of a ping after a small response is delayed but eventually sent", () => {
+test("the acknowledgment of a BDP probe is held until the next sweep, and other pings are not", () => {
   const { harness, call } = afterOneCall();
   harness.connection.receive(pings(1));
-  harness.clock.advance(15);
-  assert.equal(acks(harness), 0);
-  harness.clock.advance(10);
-  assert.deepEqual(writes(harness), [[FrameType.Ping]], "sent alone if there is no response");
+  assert.equal(acks(harness), 1);
   call(3);
-  harness.connection.receive(pings(1));
-  assert.equal(acks(harness), 2, "immediate if the last ping was long ago");
-  harness.clock.advance(10);
-  call(5);
-  harness.connection.receive(pings(1));
-  assert.equal(acks(harness), 2, "the next one is delayed again");
-  harness.clock.advance(25);
-  assert.equal(acks(harness), 3);
+  harness.socket.written.length = 0;
+  harness.connection.receive(bdpProbe);
+  harness.clock.advance(900);
+  harness.connection.tick(harness.clock.monotonicMs(), /* isSweep */ false);
+  assert.deepEqual(writes(harness), []);
+  harness.connection.tick(harness.clock.monotonicMs(), /* isSweep */ true);
+  assert.deepEqual(writes(harness), [[FrameType.Ping]]);
   harness.close();
 });
 
-test("a delayed ping acknowledgment is sent with the next response", () => {
-  const { harness } = afterOneCall();
-  harness.connection.receive(pings(1));
-  harness.clock.advance(20);
-  assert.equal(acks(harness), 0);
-  const head = frame(
-    FrameType.Headers,
-    Flag.EndHeaders,
-    3,
-    headerBlock(grpcHeaders("/test.T/Echo")),
-  );
-  const body = frame(FrameType.Data, Flag.EndStream, 3, message(Buffer.from("x")));
-  harness.connection.receive(Buffer.concat([head, body]));
-  const { Ping, Headers, Data } = FrameType;
-  assert.deepEqual(writes(harness), [[Ping, Headers, Data, Headers]]);
+test("a client that probes whenever it may causes no additional writes", () => {
+  const { harness, call } = afterOneCall();
+  let probes = 0;
+  for (let index = 1; index <= 30; index++) {
+    if (probes === acks(harness)) {
+      probes++;
+      harness.connection.receive(bdpProbe);
+    }
+    call(1 + 2 * index, 2000);
+  }
+  assert.deepEqual({ writes: writes(harness).length, probes }, { writes: 30, probes: 2 });
   harness.close();
 });
 
 test("ping acknowledgments are not delayed after large responses or while data is blocked", () => {
   const large = afterOneCall();
-  large.call(3, 30_000);
-  large.harness.connection.receive(pings(1));
+  large.call(3, 40_000);
+  large.harness.connection.receive(bdpProbe);
   assert.equal(acks(large.harness), 1);
   large.harness.close();
   const { harness, call } = afterOneCall();
-  harness.connection.receive(pings(1));
+  harness.connection.receive(bdpProbe);
   assert.equal(acks(harness), 0);
   call(3, 90_000);
   harness.socket.written.length = 0;
   call(5, 1);
-  harness.connection.receive(pings(1));
+  harness.connection.receive(bdpProbe);
   assert.equal(acks(harness), 1, "the connection's window is used up");
   harness.close();
 });
 
 test("data blocked by flow control releases delayed ping acknowledgments", () => {
   const { harness } = afterOneCall();
-  harness.connection.receive(pings(1));
+  harness.connection.receive(bdpProbe);
   const head = frame(
     FrameType.Headers,
     Flag.EndHeaders,
@@ -697,26 +692,14 @@ test("data blocked by flow control releases delayed ping acknowledgments", () =>
   harness.close();
 });
 
-test("only a few ping acknowledgments are delayed, and all are sent in order", () => {
-  const { harness, call } = afterOneCall();
-  const payloads: number[] = [];
-  const collect = (): void => {
-    for (const bytes of harness.socket.written) {
-      for (let at = 0; at < bytes.length; at += 9 + bytes.readUIntBE(at, 3))
-        if (bytes[at + 3] === FrameType.Ping) payloads.push(bytes[at + 9]!);
-    }
-    harness.socket.written.length = 0;
-  };
-  for (let id = 3; id <= 21; id += 2) {
-    harness.connection.receive(frame(FrameType.Ping, 0, 0, Buffer.alloc(8, id)));
-    if (id <= 9) assert.deepEqual(payloads, []);
-    collect();
-    call(id, 1);
-  }
-  assert.ok(payloads.length > 0, "some acknowledgments must have been sent already");
-  harness.clock.advance(30);
-  collect();
-  assert.deepEqual(payloads, [3, 5, 7, 9, 11, 13, 15, 17, 19, 21]);
+test("a held acknowledgment is sent before that of a later ping", () => {
+  const { harness } = afterOneCall();
+  harness.connection.receive(bdpProbe);
+  harness.connection.receive(pings(1));
+  const acknowledged = Buffer.concat([bdpProbe, pings(1)]);
+  // The flags are the fifth byte of each frame.
+  for (const at of [4, bdpProbe.length + 4]) acknowledged[at] = Flag.Ack;
+  assert.deepEqual(harness.output, acknowledged);
   harness.close();
 });
 

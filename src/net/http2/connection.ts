@@ -302,6 +302,7 @@ export class Http2Connection implements SenderOwner, OpenStreamsOwner, PingListe
     if (!this.#receiver.isSettingsAcked && ageMs >= SETTINGS_ACK_TIMEOUT_MS) {
       this.#fail(new ConnectionError(ErrorCode.SettingsTimeout, "SETTINGS not acknowledged"));
     }
+    this.#sender.sendHeldPingAck();
     const backlogBytes = this.#socket.writableLength;
     this.#account.charge(backlogBytes - this.#backlogBytes);
     this.#backlogBytes = backlogBytes;

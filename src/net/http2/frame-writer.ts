@@ -18,7 +18,7 @@ import {
   writeFrameHeader,
 } from "./frames.ts";
 import { HpackEncoder, MAX_GRPC_BLOCK_BYTES, maxFieldsBytes } from "./hpack-encoder.ts";
-import { BDP_ACK_HOLD_MS, type Flushable, type HeldAcks, type Outbox } from "./outbox.ts";
+import type { Flushable, Outbox } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";
 import type { HeaderFields, Http2Stream, StreamEnding } from "./stream.ts";
 
@@ -222,6 +222,7 @@ export class FrameWriter implements Flushable {
   }
 
   flush(): void {
+    this.acks.releaseIfWindowMatters();
     this.acks.unsentBytes = 0;
     this.output.flush();
   }
@@ -242,45 +243,32 @@ export class FrameWriter implements Flushable {
   }
 }
 
-// Delayed PING acknowledgments. gRPC clients estimate the bandwidth-delay product (BDP) by sending
-// a ping after a response, and another with the first response after each acknowledgment. Each ping
-// costs both sides a frame, and often a socket write and a process wakeup. While responses are
-// small, the client learns nothing from a ping, because it only wants to know whether its window is
-// the bottleneck.
+// Delayed PING acknowledgments. grpc-go estimates the bandwidth-delay product (BDP) by sending a
+// ping after a response, and another after the first response that follows the acknowledgment. At
+// low rates, every response thus costs the server a wakeup, a read and a second write. The client
+// only wants to know whether its flow-control window is the bottleneck, so while responses are
+// small, it learns nothing.
 //
-// An acknowledgment is therefore held back if all of these conditions are true:
-// - The ping looks like a BDP probe: we have sent HEADERS or DATA since the previous ping.
-// - The previous ping was recent, and we have sent little data since then.
-// - Flow control is not blocking any data.
-// A held acknowledgment is written to the output buffer after at most 20 ms, or as soon as data is
-// blocked.
-//
-// Once in the output buffer, the acknowledgment is sent with the next response; see
-// `Outbox.addDelayed`. With 100 clients doing puts, this saves 20% of our writes and of the
-// client's reads, and 7% of their combined CPU.
+// The acknowledgment of such a probe, and therefore the next probe, is held back until the window
+// begins to matter, or for about a second. Other pings are not held back. Once an acknowledgment is
+// in the output buffer, it can share a write with a response; see `Outbox.addDelayed`.
 
+/** The payload of grpc-go's probes (`bdpPing` in internal/transport/bdp_estimator.go). */
+const BDP_PROBE = new Uint8Array([2, 4, 16, 16, 9, 14, 7, 7]);
 /**
- * A ping is acknowledged immediately if the bytes sent since the last ping reach this size, which
- * is a quarter of the default window.
+ * The window begins to matter when this much has been sent since the last acknowledgment. grpc-go
+ * enlarges its window of at least 64 KiB if it receives two thirds of it during one probe.
  */
-const SMALL_TRANSFER_BYTES = 16 * 1024;
-/**
- * Maximum number of held acknowledgments. At the limit, the next ping is acknowledged immediately.
- * A BDP estimator has only one ping outstanding at a time.
- */
-const MAX_HELD_ACKS = 4;
+const MAX_BYTES_PER_PROBE = 32 * 1024;
 
-class PingAcks implements HeldAcks {
+class PingAcks {
   /** The size of the acknowledgments that are in the output buffer and not flushed yet. */
   unsentBytes = 0;
   readonly #output: OutputBuffer;
   readonly #outbox: Outbox;
   readonly #writer: Flushable;
-  #heldAcks: Uint8Array[] = [];
-  #lastPingMs = Number.NEGATIVE_INFINITY;
-  /** The number of frames and of bytes that had been sent when the last ping arrived. */
-  #framesAtLastPing = 0;
-  #bytesAtLastPing = 0;
+  #isProbeHeld = false;
+  #sentBytesAtLastAck = 0;
 
   /** `writer` flushes `output`. */
   constructor(output: OutputBuffer, outbox: Outbox, writer: Flushable) {
@@ -299,54 +287,37 @@ class PingAcks implements HeldAcks {
     if (this.unsentBytes > 0) this.#outbox.addDelayed(this.#writer);
   }
 
-  /**
-   * `sentFrameCount` is the number of HEADERS and DATA frames sent so far. `hasBlockedData` is true
-   * if data is blocked by flow control.
-   */
-  acknowledge(
-    payload: Uint8Array,
-    sentFrameCount: number,
-    hasBlockedData: boolean,
-    nowMs: number,
-  ): void {
-    const sentBytes = this.#output.writtenBytes + this.#output.length;
-    const isBdpProbe = sentFrameCount !== this.#framesAtLastPing;
-    const isSmall = sentBytes - this.#bytesAtLastPing < SMALL_TRANSFER_BYTES;
-    // If pings are further apart than the hold time, responses are too rare to share a write with
-    // the acknowledgment, and holding it would only add two timer wakeups.
-    const isLastPingRecent = nowMs - this.#lastPingMs < BDP_ACK_HOLD_MS;
-    this.#lastPingMs = nowMs;
-    this.#framesAtLastPing = sentFrameCount;
-    this.#bytesAtLastPing = sentBytes;
-    const mayHold = isBdpProbe && isLastPingRecent && isSmall && !hasBlockedData;
-    if (mayHold && this.#heldAcks.length < MAX_HELD_ACKS) {
-      this.#heldAcks.push(payload.slice());
-      if (this.#heldAcks.length === 1) this.#outbox.holdAcks(this);
-    } else {
-      this.release();
-      this.#put(payload);
-    }
-  }
-
-  /**
-   * Writes the held acknowledgments now, in order. This is needed, for example, when data is
-   * blocked, because the client enlarges its windows only after an acknowledgment.
-   */
-  release(): void {
-    if (this.#heldAcks.length === 0) return;
-    for (const payload of this.#heldAcks) this.#put(payload);
-    this.#heldAcks = [];
-  }
-
-  onHoldExpired(): void {
-    if (this.#heldAcks.length === 0) return;
+  /** `hasBlockedData` is true if data is blocked by flow control. */
+  acknowledge(payload: Uint8Array, hasBlockedData: boolean): void {
+    // Acknowledgments keep the order of their pings.
     this.release();
-    this.delayFlush();
+    if (hasBlockedData || Buffer.compare(payload, BDP_PROBE) !== 0) {
+      this.#put(payload);
+      return;
+    }
+    this.#isProbeHeld = true;
+    this.releaseIfWindowMatters();
+  }
+
+  releaseIfWindowMatters(): void {
+    if (this.#sentBytes - this.#sentBytesAtLastAck >= MAX_BYTES_PER_PROBE) this.release();
+  }
+
+  /** Writes the held acknowledgment, if there is one, to the output buffer. */
+  release(): void {
+    if (!this.#isProbeHeld) return;
+    this.#isProbeHeld = false;
+    this.#put(BDP_PROBE);
+  }
+
+  get #sentBytes(): number {
+    return this.#output.writtenBytes + this.#output.length;
   }
 
   #put(payload: Uint8Array): void {
     writeFrame(this.#output, FrameType.Ping, Flag.Ack, /* streamId */ 0, payload);
     this.unsentBytes += FRAME_HEADER_BYTES + payload.length;
+    this.#sentBytesAtLastAck = this.#sentBytes;
   }
 }
 

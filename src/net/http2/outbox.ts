@@ -18,19 +18,6 @@ import { SLICE_MS } from "../../io/job-queue.ts";
  * by 7% with 100 clients and by 15% with a single client.
  */
 const ACK_FLUSH_DELAY_MS = 5;
-/**
- * How long to withhold the acknowledgment of a ping that a client sent to estimate the
- * bandwidth-delay product (BDP). See `PingAcks`.
- */
-export const BDP_ACK_HOLD_MS = 20;
-
-/**
- * A connection's withheld PING acknowledgments, which are released together after at most
- * `BDP_ACK_HOLD_MS`.
- */
-export interface HeldAcks {
-  onHoldExpired(): void;
-}
 
 export interface Flushable {
   /**
@@ -50,7 +37,6 @@ export class Outbox {
   #lastResponder: Flushable | null = null;
   #isImmediateScheduled = false;
   readonly #delayed: Flushable[] = [];
-  readonly #heldAcks: HeldAcks[] = [];
 
   constructor(clock: Clock) {
     this.clock = clock;
@@ -79,22 +65,13 @@ export class Outbox {
   addDelayed(connection: Flushable): void {
     if (connection.isDelayed) return;
     connection.isDelayed = true;
-    this.#addToTimedBatch(this.#delayed, connection, ACK_FLUSH_DELAY_MS, flushDelayed);
-  }
-
-  holdAcks(item: HeldAcks): void {
-    this.#addToTimedBatch(this.#heldAcks, item, BDP_ACK_HOLD_MS, endHold);
-  }
-
-  /**
-   * Batches items under one timer. `delayMs` after the first item was added, the timer calls
-   * `onTimeout` for every item.
-   */
-  #addToTimedBatch<T>(waiting: T[], item: T, delayMs: number, onTimeout: (item: T) => void): void {
-    waiting.push(item);
-    if (waiting.length > 1) return;
-    this.clock.after(delayMs, () => {
-      for (const item of waiting.splice(0)) onTimeout(item);
+    // All delayed connections share the timer of the first one.
+    if (this.#delayed.push(connection) > 1) return;
+    this.clock.after(ACK_FLUSH_DELAY_MS, () => {
+      for (const delayed of this.#delayed.splice(0)) {
+        delayed.isDelayed = false;
+        delayed.flush();
+      }
     });
   }
 
@@ -132,13 +109,4 @@ export class Outbox {
     }
     last?.flush();
   }
-}
-
-function flushDelayed(connection: Flushable): void {
-  connection.isDelayed = false;
-  connection.flush();
-}
-
-function endHold(item: HeldAcks): void {
-  item.onHoldExpired();
 }

@@ -372,7 +372,7 @@ export class Http2Receiver {
       this.#pingListener.onPingAck(bytes, start);
       return;
     }
-    this.#sender.sendPingAck(bytes.subarray(start, end), this.#streams.nowMs());
+    this.#sender.sendPingAck(bytes.subarray(start, end));
     this.#pingListener.onPing(this.#streams.size > 0);
   }
 

@@ -234,13 +234,14 @@ export class Http2Sender {
     this.#frames.writeControl(type, flags, streamId, payload);
   }
 
-  sendPingAck(payload: Uint8Array, nowMs: number): void {
-    this.#frames.acks.acknowledge(
-      payload,
-      this.#frames.sentFrameCount,
-      this.#hasBlockedData(),
-      nowMs,
-    );
+  sendPingAck(payload: Uint8Array): void {
+    this.#frames.acks.acknowledge(payload, this.#hasBlockedData());
+  }
+
+  /** Sends a PING acknowledgment that has been held back. Called about once a second. */
+  sendHeldPingAck(): void {
+    this.#frames.acks.release();
+    this.flush();
   }
 
   /** Sends a frame with a single uint32 payload: RST_STREAM or WINDOW_UPDATE. */
