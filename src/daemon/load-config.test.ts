@@ -890,7 +890,8 @@ test("a member without a peer certificate verifies https peers with the peer fla
     const deps = { clock: new NodeClock(), log: silentLogger, expiry: undefined as never };
     const { tls } = await peerTransportOptions(loaded!.config, deps);
     return new Promise((resolve) => {
-      const socket = dial(address, { tls, localAddress: undefined }, () => resolve("connected"));
+      const hooks = { onReady: () => resolve("connected"), onData: () => {} };
+      const socket = dial(address, { tls, localAddress: undefined }, hooks);
       socket.on("error", ({ message }) => resolve(message)).resume();
     });
   };

@@ -31,7 +31,8 @@ export class UnreadBytes {
       this.#isOwned = false;
       return;
     }
-    if (!this.#isOwned || this.bytes.length - this.end < chunk.length) this.#grow(chunk.length);
+    if (!this.#isOwned || this.bytes.length - this.end < chunk.length)
+      this.#moveTo(Math.max(2 * (this.available + chunk.length), this.#wantedCapacity));
     this.bytes.set(chunk, this.end);
     this.end += chunk.length;
   }
@@ -42,17 +43,31 @@ export class UnreadBytes {
     this.wantedBytes = 0;
   }
 
+  /** True while `bytes` is the chunk that was passed to `append`. */
+  get isBorrowed(): boolean {
+    return !this.#isOwned;
+  }
+
+  /** Copies the unread bytes out of the last chunk, so that the caller may reuse the chunk. */
+  detach(): void {
+    if (this.#isOwned || this.at === this.end) return;
+    this.#moveTo(Math.max(this.available, this.#wantedCapacity));
+  }
+
   /** Drops the buffer if it has been fully consumed. */
   releaseIfEmpty(): void {
     if (this.at === this.end) this.append(EMPTY);
   }
 
-  #grow(extraBytes: number): void {
-    const rest = this.end - this.at;
-    const wanted = this.wantedBytes > 0 ? this.wantedBytes + EXTRA_CAPACITY_BYTES : 0;
-    const grown = Buffer.allocUnsafeSlow(Math.max(2 * (rest + extraBytes), wanted));
-    grown.set(this.bytes.subarray(this.at, this.end));
-    this.bytes = grown;
+  get #wantedCapacity(): number {
+    return this.wantedBytes > 0 ? this.wantedBytes + EXTRA_CAPACITY_BYTES : 0;
+  }
+
+  #moveTo(capacity: number): void {
+    const rest = this.available;
+    const moved = Buffer.allocUnsafeSlow(capacity);
+    moved.set(this.bytes.subarray(this.at, this.end));
+    this.bytes = moved;
     this.at = 0;
     this.end = rest;
     this.#isOwned = true;

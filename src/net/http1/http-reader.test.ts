@@ -22,7 +22,11 @@ function read(packets: readonly Uint8Array[]): string[] {
     },
   });
   try {
-    for (const packet of packets) reader.receive(packet);
+    for (const packet of packets) {
+      const borrowed = Uint8Array.from(packet);
+      reader.receiveBorrowed(borrowed);
+      borrowed.fill(0);
+    }
   } catch (error) {
     if (!(error instanceof HttpParseError)) throw error;
     events.push(error.message);

@@ -44,7 +44,7 @@ export type BodyFraming = "no-body" | "until-eof" | "another-head";
 export interface HttpReaderHooks {
   /** Called before the body. @throws HttpParseError */
   onHead(firstLine: string, headers: HttpHeaders): BodyFraming;
-  /** The bytes remain valid after the call. */
+  /** The bytes remain valid after the call, unless they came from `receiveBorrowed`. */
   onBody(bytes: Uint8Array): void;
   onEnd(): void;
 }
@@ -59,6 +59,7 @@ const CR = 13;
 const LF = 10;
 const NAME = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/;
 const VALUE = /^[\t\x20-\x7e\x80-\xff]*$/;
+const MAX_SIZE_DIGITS = 12;
 /** The size of a chunk and its extensions. */
 const CHUNK = /^([0-9a-fA-F]{1,12})[\t ]*(;[\t\x20-\x7e\x80-\xff]*)?$/;
 
@@ -126,6 +127,12 @@ export class HttpReader {
     this.#read();
   }
 
+  /** Like `receive`, for bytes that the caller reuses afterward. @throws HttpParseError */
+  receiveBorrowed(bytes: Uint8Array): void {
+    this.receive(bytes);
+    this.#input.detach();
+  }
+
   /** Handles the end of the connection. @throws HttpParseError if the message is incomplete */
   receiveEnd(): void {
     if (this.#state === "done") return;
@@ -178,6 +185,8 @@ export class HttpReader {
   #step(): boolean {
     if (this.#state === "data" || this.#state === "until-eof") return this.#readData();
     if (this.#state === "data-end") return this.#readDataEnd();
+    if (this.#input.available === 0) return false;
+    if (this.#state === "size" && this.#readPlainSize()) return true;
     const isHead = this.#state === "head";
     const lineStart = this.#input.at;
     const line = this.#readLine(isHead ? MAX_HEAD_BYTES - this.#headBytes : MAX_LINE_BYTES);
@@ -188,6 +197,32 @@ export class HttpReader {
       this.#onHeadLine(line);
     }
     return true;
+  }
+
+  /**
+   * Reads a complete chunk-size line that has only digits. Returns false for any other input. Each
+   * Raft message arrives in its own chunk, so this avoids creating strings.
+   */
+  #readPlainSize(): boolean {
+    const { bytes, at: start, end } = this.#input;
+    const digitsEnd = Math.min(end, start + MAX_SIZE_DIGITS);
+    let at = start;
+    let size = 0;
+    for (; at < digitsEnd; at++) {
+      const digit = hexDigitValue(bytes[at]!);
+      if (digit < 0) break;
+      size = size * 16 + digit;
+    }
+    if (at === start || at + 2 > end || bytes[at] !== CR || bytes[at + 1] !== LF) return false;
+    this.#input.consumeTo(at + 2);
+    this.#searchedBytes = 0;
+    this.#beginChunk(size);
+    return true;
+  }
+
+  #beginChunk(sizeBytes: number): void {
+    this.#remainingBytes = sizeBytes;
+    this.#state = sizeBytes === 0 ? "trailers" : "data";
   }
 
   /** Returns the next line without its terminator, or null if it is incomplete. */
@@ -283,8 +318,7 @@ export class HttpReader {
     } else {
       const [, digits] = CHUNK.exec(line) ?? [];
       if (digits === undefined) throw malformedChunk();
-      this.#remainingBytes = Number.parseInt(digits, 16);
-      this.#state = this.#remainingBytes === 0 ? "trailers" : "data";
+      this.#beginChunk(Number.parseInt(digits, 16));
     }
   }
 
@@ -310,6 +344,13 @@ function trimWhitespace(text: string): string {
   while (start < end && isWhitespace(text[start]!)) start++;
   while (start < end && isWhitespace(text[end - 1]!)) end--;
   return text.slice(start, end);
+}
+
+/** Returns -1 if the byte is not a hexadecimal digit. */
+function hexDigitValue(byte: number): number {
+  if (byte >= 0x30 && byte <= 0x39) return byte - 0x30;
+  const lowercase = byte | 0x20;
+  return lowercase >= 0x61 && lowercase <= 0x66 ? lowercase - 0x61 + 10 : -1;
 }
 
 function isWhitespace(character: string): boolean {

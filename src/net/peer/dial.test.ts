@@ -15,7 +15,8 @@ test("a connection uses the configured local address", async () => {
   });
   // Every address in 127.0.0.0/8 is loopback.
   const options = { tls: undefined, localAddress: "127.0.0.7" };
-  const socket = dial(peerAddress(`http://127.0.0.1:${port}`), options, () => {});
+  const hooks = { onReady: () => {}, onData: () => {} };
+  const socket = dial(peerAddress(`http://127.0.0.1:${port}`), options, hooks);
   assert.equal(await seen, "127.0.0.7");
   socket.destroy();
   server.close();

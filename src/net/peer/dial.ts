@@ -60,24 +60,46 @@ export interface DialOptions {
   readonly localAddress: string | undefined;
 }
 
+interface DialHooks {
+  /** Called once the socket is writable. */
+  onReady(): void;
+  /** Replaces the socket's "data" event. The bytes are valid only during the call. */
+  onData(bytes: Uint8Array): void;
+}
+
 /**
- * Calls `onReady` once the socket is writable. All errors, including an invalid address and
- * unreadable certificate files, are emitted as the socket's "error" event.
+ * All connections read into this buffer. Otherwise Node.js would allocate a buffer for each read,
+ * and pass it through a stream, which costs more than handling an acknowledgment.
  */
-export function dial(address: PeerAddress, options: DialOptions, onReady: () => void): Socket {
+const readBuffer = Buffer.allocUnsafeSlow(64 * 1024);
+
+/**
+ * All errors, including an invalid address and unreadable certificate files, are emitted as the
+ * socket's "error" event.
+ */
+export function dial(address: PeerAddress, options: DialOptions, hooks: DialHooks): Socket {
   try {
     if (address.invalidReason !== null) throw new Error(address.invalidReason);
-    return connectTo(address, options, onReady);
+    return connectTo(address, options, hooks);
   } catch (error) {
     return new Socket().destroy(error as Error);
   }
 }
 
 /** @throws Error */
-function connectTo(address: PeerAddress, options: DialOptions, onReady: () => void): Socket {
+function connectTo(address: PeerAddress, options: DialOptions, hooks: DialHooks): Socket {
   const { host, port, socketPath: path } = address;
   const { tls, localAddress } = options;
-  const where = path === null ? tcpOptions(host, port, localAddress) : { path };
-  if (!address.isSecure) return configureSocket(connect(where, onReady));
-  return configureSocket(nodeTls().connect({ ...where, ...tls?.clientOptions(host) }, onReady));
+  const onReady = (): void => hooks.onReady();
+  const callback = (length: number): boolean => {
+    hooks.onData(readBuffer.subarray(0, length));
+    return true;
+  };
+  const connection = {
+    ...(path === null ? tcpOptions(host, port, localAddress) : { path }),
+    onread: { buffer: readBuffer, callback },
+  };
+  if (!address.isSecure) return configureSocket(connect(connection, onReady));
+  const secureOptions = { ...connection, ...tls?.clientOptions(host) };
+  return configureSocket(nodeTls().connect(secureOptions, onReady));
 }

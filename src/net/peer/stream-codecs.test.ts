@@ -122,11 +122,14 @@ function split(bytes: Uint8Array, cuts: readonly number[]): Uint8Array[] {
   return found;
 }
 
+/** Overwrites each chunk after use, as the next read from a socket does. */
 function decodeAll(decoder: StreamDecoder, chunks: readonly Uint8Array[]): Message[] {
   const found: Message[] = [];
   for (const chunk of chunks) {
-    decoder.append(chunk);
+    const borrowed = Uint8Array.from(chunk);
+    decoder.append(borrowed);
     for (let next = decoder.next(); next !== undefined; next = decoder.next()) found.push(next);
+    borrowed.fill(0xff);
   }
   return found;
 }

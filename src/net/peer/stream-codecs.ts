@@ -63,9 +63,11 @@ export interface StreamEncoder {
 }
 
 export interface StreamDecoder {
+  /** The caller may reuse `chunk` once `next` has returned undefined. */
   append(chunk: Uint8Array): void;
   /**
-   * Returns the next whole message, or undefined when more bytes are needed.
+   * Returns the next whole message, or undefined when more bytes are needed. The message does not
+   * refer to any chunk.
    * @throws FrameError, ProtoError if the bytes are not a stream of this kind
    */
   next(): Message | undefined;
@@ -103,16 +105,8 @@ export class MessageDecoder implements StreamDecoder {
   }
 
   next(): Message | undefined {
-    const { input } = this;
-    if (input.available < LENGTH_BYTES) return undefined;
-    const size = input.readLength(input.at, this.#maxBytes);
-    if (input.available < LENGTH_BYTES + size) {
-      input.wantedBytes = LENGTH_BYTES + size;
-      return undefined;
-    }
-    const start = input.at + LENGTH_BYTES;
-    const message = decodeMessage(input.bytes, start, start + size);
-    input.consumeTo(start + size);
+    const message = this.input.readMessage(/* lengthOffset */ 0, this.#maxBytes);
+    if (message === undefined) this.input.detach();
     return message;
   }
 }
@@ -232,6 +226,12 @@ export class MsgAppDecoder implements StreamDecoder {
   }
 
   next(): Message | undefined {
+    const message = this.#decodeFrame();
+    if (message === undefined) this.#input.detach();
+    return message;
+  }
+
+  #decodeFrame(): Message | undefined {
     const input = this.#input;
     if (input.available === 0) return undefined;
     const kind = input.bytes[input.at]!;
@@ -279,6 +279,8 @@ export class MsgAppDecoder implements StreamDecoder {
 
   #decodeEntries(): Message {
     const input = this.#input;
+    const hasEntries = this.#scannedBytes > KIND_BYTES + LENGTH_BYTES;
+    if (hasEntries) input.detach();
     const message = newMessage();
     message.type = MessageType.MsgApp;
     message.from = this.#remoteId;
@@ -307,21 +309,17 @@ export class MsgAppDecoder implements StreamDecoder {
   }
 
   #decodeMessage(): Message | undefined {
-    const input = this.#input;
-    const headBytes = KIND_BYTES + LENGTH_BYTES;
-    if (input.available < headBytes) return undefined;
-    const size = input.readLength(input.at + KIND_BYTES, MAX_FRAME_BYTES);
-    if (input.available < headBytes + size) {
-      input.wantedBytes = headBytes + size;
-      return undefined;
-    }
-    const start = input.at + headBytes;
-    const message = decodeMessage(input.bytes, start, start + size);
+    const message = this.#input.readMessage(KIND_BYTES, MAX_FRAME_BYTES);
+    if (message === undefined) return undefined;
     this.#term = message.term;
     this.#index = lastIndexOf(message);
-    input.consumeTo(start + size);
     return message;
   }
+}
+
+/** Reports whether a decoded message refers to the bytes that it was decoded from. */
+function hasViews({ entries, context, snapshot, responses }: Message): boolean {
+  return entries.length > 0 || context.length > 0 || snapshot !== undefined || responses.length > 0;
 }
 
 function isLarge(data: Uint8Array): boolean {
@@ -339,6 +337,28 @@ function lastIndexOf(message: Message): number {
 export class FrameError extends Error {}
 
 class FrameInput extends UnreadBytes {
+  /**
+   * Consumes a frame that has a length at `lengthOffset`, followed by a message. Returns undefined
+   * if the frame is incomplete. Most messages hold only numbers, and need no copy of their chunk.
+   * @throws FrameError, ProtoError
+   */
+  readMessage(lengthOffset: number, maxBytes: number): Message | undefined {
+    const headBytes = lengthOffset + LENGTH_BYTES;
+    if (this.available < headBytes) return undefined;
+    const frameBytes = headBytes + this.readLength(this.at + lengthOffset, maxBytes);
+    if (this.available < frameBytes) {
+      this.wantedBytes = frameBytes;
+      return undefined;
+    }
+    let message = decodeMessage(this.bytes, this.at + headBytes, this.at + frameBytes);
+    if (this.isBorrowed && hasViews(message)) {
+      this.detach();
+      message = decodeMessage(this.bytes, this.at + headBytes, this.at + frameBytes);
+    }
+    this.consumeTo(this.at + frameBytes);
+    return message;
+  }
+
   /** Reads a big-endian 8-byte length. @throws FrameError if it exceeds `max` */
   readLength(at: number, max: number): number {
     const bytes = this.bytes;

@@ -170,16 +170,33 @@ class Attempt {
   start(): void {
     const { context } = this.#deps;
     const address = peerAddress(this.#url);
-    const socket = dial(address, context.client, () => {
-      socket.setTimeout(context.timeouts.readMs);
-      socket.write(this.#requestText(address.authority), "latin1");
-    });
-    this.#socket = socket;
+    const requester = { remoteAddress: address.text };
     const reader = new HttpReader({
       onHead: (firstLine, headers) => this.#onHead(firstLine, headers),
       onBody: (bytes) => this.#onBody(bytes),
       onEnd: () => this.#onEnd(),
     });
+    /** Handles received bytes, or the end of the connection if there are none. */
+    const receive = (bytes?: Uint8Array): void => {
+      stallMeter.label("peer messages", requester);
+      if (this.#isClosed) return;
+      try {
+        if (bytes === undefined) reader.receiveEnd();
+        else reader.receiveBorrowed(bytes);
+      } catch (error) {
+        // A protocol violation only fails the connection. Any other error is a bug.
+        if (!isProtocolError(error)) throw error;
+        this.#fail(error.message);
+      }
+    };
+    const socket = dial(address, context.client, {
+      onReady: () => {
+        socket.setTimeout(context.timeouts.readMs);
+        socket.write(this.#requestText(address.authority), "latin1");
+      },
+      onData: (bytes) => stallMeter.run(receive, bytes),
+    });
+    this.#socket = socket;
     socket.setTimeout(context.timeouts.dialMs);
     socket.on("timeout", () => this.#fail("i/o timeout"));
     socket.on("error", (error) => {
@@ -187,23 +204,7 @@ class Attempt {
       this.#fail(networkErrorText(error, address.text));
     });
     socket.on("close", () => this.#fail("EOF"));
-    const catchProtocolErrors = (work: () => void): void => {
-      try {
-        work();
-      } catch (error) {
-        // A protocol violation only fails the connection. Any other error is a bug.
-        if (!isProtocolError(error)) throw error;
-        this.#fail(error.message);
-      }
-    };
-    const receive = (bytes: Buffer): void => {
-      stallMeter.label("peer messages", { remoteAddress: address.text });
-      if (!this.#isClosed) reader.receive(bytes);
-    };
-    socket.on("data", (bytes: Buffer) =>
-      stallMeter.run(() => catchProtocolErrors(() => receive(bytes))),
-    );
-    socket.on("end", () => catchProtocolErrors(() => reader.receiveEnd()));
+    socket.on("end", () => stallMeter.run(receive));
   }
 
   /** Closes the connection without reporting a failure. */

@@ -17,9 +17,20 @@ function unchunked(body: Buffer): Buffer {
   return Buffer.concat(chunks);
 }
 
+/** Returns a socket that completes no write until the test lowers its `writableLength`. */
+function backloggedSink(writes: Uint8Array[] = []) {
+  return {
+    writableLength: 0,
+    write(bytes: Uint8Array): boolean {
+      this.writableLength += bytes.length;
+      return writes.push(bytes) > 0;
+    },
+  };
+}
+
 test("large entries are sent without a copy and arrive in order", () => {
   const writes: Uint8Array[] = [];
-  const sink = { write: (bytes: Uint8Array) => writes.push(bytes) > 0, writableLength: 1 };
+  const sink = backloggedSink(writes);
   const output = new ChunkedOutput(sink);
   const [encoder, decoder] = [new MsgAppEncoder(), new MsgAppDecoder(2n, 1n)];
   const entries = [10, 1_400_000, 0, 200_000, 300_000, 70_000].map((size, at): Entry => {
@@ -45,9 +56,8 @@ test("large entries are sent without a copy and arrive in order", () => {
 });
 
 test("a buffer is reused once its write has completed, and not before", () => {
-  const callbacks: (() => void)[] = [];
-  const write = (_bytes: Uint8Array, done: () => void) => callbacks.push(done) > 0;
-  const output = new ChunkedOutput({ write, writableLength: 1 });
+  const sink = backloggedSink();
+  const output = new ChunkedOutput(sink);
   const send = (): Uint8Array => {
     output.ensure(1);
     const { bytes } = output;
@@ -56,7 +66,10 @@ test("a buffer is reused once its write has completed, and not before", () => {
     return bytes;
   };
   const first = send();
+  const firstBytes = sink.writableLength;
   assert.notEqual(send(), first);
-  callbacks[0]!();
+  sink.writableLength -= firstBytes - 1;
+  assert.notEqual(send(), first);
+  sink.writableLength--;
   assert.equal(send(), first);
 });

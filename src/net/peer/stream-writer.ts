@@ -140,6 +140,7 @@ class Link {
   readonly #output: ChunkedOutput;
   readonly #closeTimeoutMs: number;
   #stuckTicks = 0;
+  #acceptedBytesAtLastTick = 0;
   #isClosed = false;
 
   constructor(
@@ -182,10 +183,10 @@ class Link {
    * no progress.
    */
   updateStuckTicks(): number {
-    const output = this.#output;
-    this.#stuckTicks =
-      output.unwrittenFrames > 0 && !output.hasProgressed ? this.#stuckTicks + 1 : 0;
-    output.hasProgressed = false;
+    const { unwrittenFrames, acceptedBytes } = this.#output;
+    const isStuck = unwrittenFrames > 0 && acceptedBytes === this.#acceptedBytesAtLastTick;
+    this.#stuckTicks = isStuck ? this.#stuckTicks + 1 : 0;
+    this.#acceptedBytesAtLastTick = acceptedBytes;
     return this.#stuckTicks;
   }
 
@@ -207,10 +208,14 @@ class Link {
 //
 //   | size in 8 hex digits, CR LF | frames … | CR LF |
 //     └ filled in when the chunk is written
+//
+// The socket's backlog shows which writes are complete. A completion callback would cost a task in
+// Node's tick queue for every message.
 
 /** The part of a socket that this file needs. */
 interface ChunkSink {
-  write(bytes: Uint8Array, done: () => void): boolean;
+  write(bytes: Uint8Array): boolean;
+  /** Bytes passed to `write` that the kernel has not accepted yet. */
   readonly writableLength: number;
 }
 
@@ -224,25 +229,26 @@ const HEX = Buffer.from("0123456789abcdef", "latin1");
 const TAIL = Buffer.from("\r\n", "latin1");
 
 const EMPTY = Buffer.alloc(0);
-const ignore = (): void => {};
 
 /** The end of a chunked body. */
 const LAST_CHUNK: Uint8Array = Buffer.from("0\r\n\r\n", "latin1");
 
+/** A write that the kernel has not accepted yet. It owns its buffer until then. */
+interface PendingWrite {
+  /** The offset in the stream at which the write ends. */
+  readonly endOffset: number;
+  readonly frameCount: number;
+  readonly buffer: Uint8Array;
+}
+
 export class ChunkedOutput implements FrameOutput {
   bytes: Uint8Array = EMPTY;
   length = 0;
-  /** Set whenever a write completes. The caller resets it. */
-  hasProgressed = false;
   readonly #sink: ChunkSink;
-  readonly #onWritten = (): void => {
-    this.hasProgressed = true;
-    const { frameCount, buffer } = this.#writes.shift()!;
-    this.#queuedFrames -= frameCount;
-    releaseOutputBuffer(buffer);
-  };
-  /** The pending writes, oldest first. Each owns its buffer until it completes. */
-  readonly #writes: { readonly frameCount: number; readonly buffer: Uint8Array }[] = [];
+  /** Oldest first. */
+  readonly #pendingWrites: PendingWrite[] = [];
+  /** Total bytes passed to the socket. */
+  #writtenBytes = 0;
   #queuedFrames = 0;
   #unflushedFrames = 0;
 
@@ -252,7 +258,13 @@ export class ChunkedOutput implements FrameOutput {
 
   /** Frames that the kernel has not accepted yet. */
   get unwrittenFrames(): number {
+    this.#releaseCompletedWrites();
     return this.#queuedFrames + this.#unflushedFrames;
+  }
+
+  /** Increases whenever a write completes. */
+  get acceptedBytes(): number {
+    return this.#writtenBytes - this.#sink.writableLength;
   }
 
   get unwrittenBytes(): number {
@@ -265,6 +277,7 @@ export class ChunkedOutput implements FrameOutput {
       if (this.length + sizeBytes + TAIL_BYTES <= this.bytes.length) return;
       this.flush();
     }
+    this.#releaseCompletedWrites();
     this.bytes = acquireOutputBuffer(HEAD_BYTES + sizeBytes + TAIL_BYTES);
     this.length = HEAD_BYTES;
   }
@@ -290,8 +303,7 @@ export class ChunkedOutput implements FrameOutput {
     const { bytes, length } = this;
     this.bytes = EMPTY;
     this.length = 0;
-    this.#queuedFrames += this.#unflushedFrames;
-    this.#writes.push({ frameCount: this.#unflushedFrames, buffer: bytes });
+    const frameCount = this.#unflushedFrames;
     this.#unflushedFrames = 0;
     let size = length - HEAD_BYTES + data.length;
     for (let at = SIZE_DIGITS - 1; at >= 0; at--) {
@@ -303,11 +315,27 @@ export class ChunkedOutput implements FrameOutput {
     if (data.length === 0) {
       bytes[length] = CR;
       bytes[length + 1] = LF;
-      this.#sink.write(bytes.subarray(0, length + TAIL_BYTES), this.#onWritten);
+      this.#sink.write(bytes.subarray(0, length + TAIL_BYTES));
     } else {
-      this.#sink.write(bytes.subarray(0, length), ignore);
-      this.#sink.write(data, ignore);
-      this.#sink.write(TAIL, this.#onWritten);
+      this.#sink.write(bytes.subarray(0, length));
+      this.#sink.write(data);
+      this.#sink.write(TAIL);
+    }
+    this.#writtenBytes += length + data.length + TAIL_BYTES;
+    if (this.#sink.writableLength === 0) {
+      releaseOutputBuffer(bytes);
+      return;
+    }
+    this.#queuedFrames += frameCount;
+    this.#pendingWrites.push({ endOffset: this.#writtenBytes, frameCount, buffer: bytes });
+  }
+
+  #releaseCompletedWrites(): void {
+    const writes = this.#pendingWrites;
+    while (writes.length > 0 && writes[0]!.endOffset <= this.acceptedBytes) {
+      const { frameCount, buffer } = writes.shift()!;
+      this.#queuedFrames -= frameCount;
+      releaseOutputBuffer(buffer);
     }
   }
 }
