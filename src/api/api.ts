@@ -33,8 +33,8 @@ export class Api {
   readonly guard: Guard;
 
   constructor(member: Member, log: Logger) {
-    const { clock, options, status, reads, admission, diskStall } = member;
-    this.health = new HealthChecks({ status, reads, diskStall }, log);
+    const { clock, options, status, reads, admission, diskHealth } = member;
+    this.health = new HealthChecks({ status, reads, diskHealth }, log);
     this.guard = new Guard({ clock, log: member.log, options, status, reads, admission });
     this.methods = new Map(
       serviceMethods(member).map(([path, method]) => [
@@ -177,6 +177,6 @@ function serviceMethods(member: Member): [string, Method][] {
       throttles: member.throttles,
     }),
     ...authMethods({ ...context, reads, auth, admission, authStore: state.authStore }),
-    ...healthMethods(status, member.diskStall),
+    ...healthMethods(status, member.diskHealth),
   ];
 }

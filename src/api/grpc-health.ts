@@ -2,7 +2,7 @@
 // in etcd, only the empty service name is supported. A member that can respond is SERVING, unless
 // its disk is stalled.
 
-import type { DiskStall } from "../server/disk/disk-stall.ts";
+import type { DiskHealthSubsystem } from "../server/disk/subsystem.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { Errors } from "../wire/errors.ts";
 import {
@@ -23,33 +23,33 @@ const encoder: Encoder<HealthCheckResponseInit> = {
 };
 const unknownService = new RpcError(Code.NotFound, "unknown service");
 
-type DiskHealth = Pick<DiskStall, "failsHealthChecks" | "subscribe">;
+type DiskHealth = Pick<DiskHealthSubsystem, "failsHealthChecks" | "subscribe">;
 
-function servingStatus(diskStall: DiskHealth): ServingStatus {
-  return diskStall.failsHealthChecks ? ServingStatus.NOT_SERVING : ServingStatus.SERVING;
+function servingStatus(diskHealth: DiskHealth): ServingStatus {
+  return diskHealth.failsHealthChecks ? ServingStatus.NOT_SERVING : ServingStatus.SERVING;
 }
 
 /** Sends the status, and then each change. The stream stays open until the client cancels it. */
-function watchMethod(diskStall: DiskHealth): Method {
+function watchMethod(diskHealth: DiskHealth): Method {
   return {
     kind: "server-stream",
     handle: (call, bytes, start, end) => {
       const { service } = decodeHealthCheckRequest(bytes, start, end);
       let sent: ServingStatus | undefined;
       const sendIfChanged = (): void => {
-        const status = service === "" ? servingStatus(diskStall) : ServingStatus.SERVICE_UNKNOWN;
+        const status = service === "" ? servingStatus(diskHealth) : ServingStatus.SERVICE_UNKNOWN;
         if (status !== sent) sendStreamMessage(call, encoder, { status });
         sent = status;
       };
       sendIfChanged();
-      return { onCancel: diskStall.subscribe(sendIfChanged) };
+      return { onCancel: diskHealth.subscribe(sendIfChanged) };
     },
   };
 }
 
 export function healthMethods(
   memberStatus: Pick<MemberStatus, "hasActiveLeader">,
-  diskStall: DiskHealth,
+  diskHealth: DiskHealth,
 ): readonly [string, Method][] {
   return [
     // Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). A Check with
@@ -58,8 +58,8 @@ export function healthMethods(
       const needsLeader = call.metadata("hasleader") === "true";
       if (service !== "") call.fail(unknownService);
       else if (needsLeader && !memberStatus.hasActiveLeader) call.fail(Errors.NoLeader);
-      else respond({ status: servingStatus(diskStall) });
+      else respond({ status: servingStatus(diskHealth) });
     }),
-    [Paths.Health.Watch, watchMethod(diskStall)],
+    [Paths.Health.Watch, watchMethod(diskHealth)],
   ];
 }

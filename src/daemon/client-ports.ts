@@ -39,7 +39,7 @@ import type { ExpiryMonitor } from "../net/tls/expiry-monitor.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { NOT_JOINED_ERROR } from "../server/admission/admission.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
-import type { DiskStall } from "../server/disk/disk-stall.ts";
+import type { DiskHealthSubsystem } from "../server/disk/subsystem.ts";
 import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";
@@ -224,7 +224,7 @@ export class ClientPorts {
     this.#startServers = (admitsOnly) => {
       this.#startServers = undefined;
       const servers = this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
-      shedWhileStalled(servers, member.diskStall);
+      shedWhileStalled(servers, member.diskHealth);
     };
     this.#status = member.status;
     member.status.isJoining = true;
@@ -348,14 +348,14 @@ export class ClientPorts {
 }
 
 /** Makes the servers shed their clients whenever the member has decided to. */
-function shedWhileStalled(servers: readonly ClientServer[], diskStall: DiskStall): void {
+function shedWhileStalled(servers: readonly ClientServer[], diskHealth: DiskHealthSubsystem): void {
   const update = (): void => {
     for (const server of servers) {
-      if (diskStall.isSheddingClients) server.startShedding(STATUS_REQUEST_PATTERN);
+      if (diskHealth.shedding.isActive) server.startShedding(STATUS_REQUEST_PATTERN);
       else server.stopShedding();
     }
   };
-  diskStall.subscribe(update);
+  diskHealth.subscribe(update);
   update();
 }
 

@@ -42,7 +42,7 @@ class StallCluster extends SmallCluster {
   }
 
   get shedCount(): number {
-    return this.running.reduce((sum, { diskStall }) => sum + diskStall.sheds.value, 0);
+    return this.running.reduce((sum, { diskHealth }) => sum + diskHealth.shedding.sheds.value, 0);
   }
 
   diskOf(member: Member): SimDisk {
@@ -103,7 +103,7 @@ for (const role of ["follower", "leader"]) {
 
     cluster.diskOf(member).resume();
     cluster.world.runFor(1500);
-    assert.ok(!member.diskStall.failsHealthChecks);
+    assert.ok(!member.diskHealth.failsHealthChecks);
     assert.equal(cluster.shedCount, 1);
     assert.equal(member.events.timesOf("disk-stall").length, 2);
   });
@@ -204,7 +204,7 @@ test("a member keeps its clients if the others are no quorum", () => {
     if (size === 3) cluster.kill(cluster.numberOf(cluster.followers[0]!));
     cluster.hang(member);
     cluster.writeFor(25_000, member);
-    assert.ok(member.diskStall.isStalled, `${size} members`);
+    assert.ok(member.diskHealth.stall.isStalled, `${size} members`);
     assert.equal(cluster.shedCount, 0, `${size} members`);
   }
 });
@@ -216,7 +216,7 @@ test("a member takes its clients back if the others lose their quorum", () => {
   assert.ok(cluster.until(() => member!.status.isSheddingClients));
   cluster.kill(cluster.numberOf(other!));
   cluster.world.runFor(10_000);
-  assert.ok(member!.diskStall.isStalled && !member!.status.isSheddingClients);
+  assert.ok(member!.diskHealth.stall.isStalled && !member!.status.isSheddingClients);
 });
 
 test("no member sheds its clients if a shared disk stalls, although not at the same instant", () => {
@@ -345,7 +345,7 @@ test("a stalled member that keeps its clients reports its status without a login
   finish(Paths.Auth.AuthEnable);
   assert.ok(finish(Paths.Admin.Status).error !== undefined);
   cluster.hang(member);
-  assert.ok(cluster.until(() => member.diskStall.isStalled));
+  assert.ok(cluster.until(() => member.diskHealth.stall.isStalled));
   assert.equal(finish(Paths.Admin.Status).error, undefined);
 });
 
@@ -353,7 +353,7 @@ test("a slow disk that keeps completing operations is not stalled", () => {
   const cluster = new StallCluster(3);
   const [member] = cluster.followers;
   cluster.diskOf(member!).syncMs = [2500, 3000];
-  member!.diskStall.subscribe(() => assert.fail("the disk counts as stalled"));
+  member!.diskHealth.subscribe(() => assert.fail("the disk counts as stalled"));
   cluster.writeFor(30_000, cluster.leader!);
 });
 
@@ -365,5 +365,5 @@ test("a pause of the process is not a disk stall", () => {
   cluster.world.machine(1n).clock.pause(10_000);
   // The timers run before the completions are delivered.
   cluster.world.runFor(10_200);
-  assert.ok(!member.diskStall.isSuspected, `waited ${member.diskStall.waitMs} ms`);
+  assert.ok(!member.diskHealth.stall.isSuspected, `waited ${member.diskHealth.stall.waitMs} ms`);
 });

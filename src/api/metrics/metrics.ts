@@ -169,22 +169,22 @@ function compactionMetrics({ compactor, flowControl, writeQueue, backend }: Memb
   ];
 }
 
-function diskStallMetrics({ diskStall }: Member): Metric[] {
+function diskStallMetrics({ diskHealth }: Member): Metric[] {
   return [
     ...gauges({
       quorate_disk_stalled: [
         "1 while this member's disk is stalled, or the member is still rejecting clients after a stall.",
-        () => Number(diskStall.failsHealthChecks),
+        () => Number(diskHealth.failsHealthChecks),
       ],
       quorate_disk_stall_seconds: [
         "How long this member has been waiting for the WAL or the database without progress.",
-        () => diskStall.waitMs / 1000,
+        () => diskHealth.stall.waitMs / 1000,
       ],
     }),
     ...counters({
       quorate_client_sheds_total: [
         "Total times that this member disconnected its clients because its disk was stalled.",
-        diskStall.sheds,
+        diskHealth.shedding.sheds,
       ],
     }),
   ];

@@ -161,7 +161,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     stopServices: () => lifecycle.stopServices(),
   });
   const { quarantine, consistency, repair } = integrity;
-  const status = new MemberStatus({ ...core, quarantine, diskStall: diskHealth.stall });
+  const status = new MemberStatus({ ...core, quarantine, diskHealth });
 
   // --- Serving clients
 
@@ -440,7 +440,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     backups,
     archiver,
     health: health.reporter,
-    diskStall: diskHealth.stall,
+    diskHealth,
     peerStatus,
     links: health.links,
     starvation: health.starvation,

@@ -16,6 +16,7 @@
 // healthy quorum.
 
 import type { Logger } from "../../base/log.ts";
+import { Counter } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
@@ -53,7 +54,9 @@ interface ClientSheddingDeps {
   readonly admission: InternalWriter;
   readonly peerStatus: Pick<PeerStatus, "poll">;
   readonly events: Pick<EventLog, "record">;
-  readonly diskStall: DiskStall;
+  readonly diskStall: Pick<DiskStall, "waitMs" | "isSuspected" | "isStalled" | "isResponsive">;
+  /** Called after each change of `isActive`. */
+  readonly onChange: () => void;
 }
 
 /**
@@ -68,11 +71,19 @@ interface HealthyPeer {
 }
 
 export class ClientShedding {
+  /** How often this member has begun to shed its clients. */
+  readonly sheds: Counter = new Counter();
   readonly #deps: ClientSheddingDeps;
   #isRunning = false;
+  #isActive = false;
 
   constructor(deps: ClientSheddingDeps) {
     this.#deps = deps;
+  }
+
+  /** True while this member rejects clients. After a stall, it first has to catch up. */
+  get isActive(): boolean {
+    return this.#isActive;
   }
 
   tick(): void {
@@ -81,18 +92,21 @@ export class ClientShedding {
   }
 
   *#run(): Task {
-    const { log, events, diskStall } = this.#deps;
+    const { log, events, onChange } = this.#deps;
     this.#isRunning = true;
     if (yield* this.#awaitEvidence()) {
       log.warn("shedding clients, because the disk is stalled and other members can serve them");
       events.record("disk-stall", "Disconnected its clients: the disk is stalled", {
         failed: true,
       });
-      diskStall.setSheddingClients(true);
+      this.#isActive = true;
+      this.sheds.add();
+      onChange();
       const reason = yield* this.#awaitReasonToResume();
       log.info("serving clients again", { reason });
       events.record("disk-stall", `Serving clients again: ${reason}`);
-      diskStall.setSheddingClients(false);
+      this.#isActive = false;
+      onChange();
     }
     this.#isRunning = false;
   }

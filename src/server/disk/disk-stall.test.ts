@@ -20,6 +20,7 @@ function secondsUntilStalled(directory: string, operation: (file: File) => void)
     options: { tickMs: 100 },
     disk,
     dataDir,
+    onChange() {},
   });
   every(clock, 100, () => stall.tick());
   disk.makeDirectory(directory);

@@ -16,7 +16,6 @@
 // its clients.
 
 import type { Logger } from "../../base/log.ts";
-import { Counter } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import type { OperationCounts, TrackedDisk } from "../../io/tracked-disk.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
@@ -33,21 +32,19 @@ interface DiskStallDeps {
   readonly options: { readonly tickMs: number };
   readonly disk: Pick<TrackedDisk, "activityIn">;
   readonly dataDir: Pick<DataDir, "walDirectory" | "snapDirectory">;
+  /** Called after each change of `isStalled`. */
+  readonly onChange: () => void;
 }
 
 export class DiskStall {
-  /** How often this member has begun to shed its clients. */
-  readonly sheds: Counter = new Counter();
   readonly #deps: DiskStallDeps;
   readonly #classes: readonly OperationClass[];
-  readonly #listeners = new Set<() => void>();
   #lastTickMs: number;
   #periodEndMs = 0;
   #longestInPeriodMs = 0;
   #longestInLastPeriodMs = 0;
   #waitMs = 0;
   #isStalled = false;
-  #isSheddingClients = false;
 
   constructor(deps: DiskStallDeps) {
     this.#deps = deps;
@@ -88,31 +85,6 @@ export class DiskStall {
     return this.#isStalled;
   }
 
-  /** True while this member rejects clients. After a stall, it first has to catch up. */
-  get isSheddingClients(): boolean {
-    return this.#isSheddingClients;
-  }
-
-  get failsHealthChecks(): boolean {
-    return this.#isStalled || this.#isSheddingClients;
-  }
-
-  /**
-   * Calls `listener` after each change of `isStalled` or `isSheddingClients`, until the returned
-   * function is called.
-   */
-  subscribe(listener: () => void): () => void {
-    this.#listeners.add(listener);
-    return () => void this.#listeners.delete(listener);
-  }
-
-  /** Only `ClientShedding` calls this. */
-  setSheddingClients(isShedding: boolean): void {
-    this.#isSheddingClients = isShedding;
-    if (isShedding) this.sheds.add();
-    this.#notify();
-  }
-
   tick(): void {
     const { clock, options } = this.#deps;
     const nowMs = clock.monotonicMs();
@@ -137,7 +109,7 @@ export class DiskStall {
   }
 
   #updateStalled(): void {
-    const { log } = this.#deps;
+    const { log, onChange } = this.#deps;
     const stalled = this.#classes.find(({ waitMs, limitMs }) => waitMs >= limitMs);
     if (this.#isStalled === (stalled !== undefined)) return;
     this.#isStalled = stalled !== undefined;
@@ -146,11 +118,7 @@ export class DiskStall {
       const waited = `${Math.round(stalled.waitMs)}ms`;
       log.warn("disk is stalled", { operation: stalled.name, waited });
     }
-    this.#notify();
-  }
-
-  #notify(): void {
-    for (const listener of [...this.#listeners]) listener();
+    onChange();
   }
 }
 

@@ -15,6 +15,14 @@ import { LeaderDiskMonitor } from "./leader-disk-monitor.ts";
 
 export interface DiskHealthSubsystem {
   readonly stall: DiskStall;
+  readonly shedding: Pick<ClientShedding, "isActive" | "sheds">;
+  /** True while the disk is stalled, or the member is still shedding its clients. */
+  readonly failsHealthChecks: boolean;
+  /**
+   * Calls `listener` after each change of `stall.isStalled` or `shedding.isActive`, until the
+   * returned function is called.
+   */
+  subscribe(listener: () => void): () => void;
   /** Updates the measurements. Called on every tick, even in quarantine. */
   measure(): void;
   /** Acts on the measurements. Called after `measure`, except in quarantine. */
@@ -43,7 +51,11 @@ export function createDiskHealth(
   const { clock, options, wal } = core;
   const { writer, events } = deps;
   const { peerStatus, leadership } = deps.cluster;
-  const diskStall = new DiskStall(core);
+  const listeners = new Set<() => void>();
+  const onChange = (): void => {
+    for (const listener of [...listeners]) listener();
+  };
+  const diskStall = new DiskStall({ ...core, onChange });
   const diskLatency = new DiskLatency({ clock, tickMs: options.tickMs, walMetrics: wal.metrics });
   const shedding = new ClientShedding({
     ...core,
@@ -51,6 +63,7 @@ export function createDiskHealth(
     peerStatus,
     events,
     diskStall,
+    onChange,
   });
   const leaderMonitor = new LeaderDiskMonitor({
     ...core,
@@ -61,6 +74,14 @@ export function createDiskHealth(
   });
   return {
     stall: diskStall,
+    shedding,
+    get failsHealthChecks() {
+      return diskStall.isStalled || shedding.isActive;
+    },
+    subscribe(listener) {
+      listeners.add(listener);
+      return () => void listeners.delete(listener);
+    },
     measure() {
       diskLatency.tick();
       diskStall.tick();
@@ -73,7 +94,7 @@ export function createDiskHealth(
       walSyncMs: diskLatency.history(),
       gaveUpLeadership: leaderMonitor.hasGivenUpLeadership,
       diskStalled: diskStall.isStalled,
-      sheddingClients: diskStall.isSheddingClients,
+      sheddingClients: shedding.isActive,
       diskStallMs: Math.round(diskStall.waitMs),
       longestDiskStallMs: Math.round(diskStall.longestWaitMs),
     }),

@@ -23,7 +23,7 @@ import type { Leadership } from "../cluster/leadership.ts";
 import type { LearnerPromotion } from "../cluster/learner-promotion.ts";
 import type { Membership } from "../cluster/membership.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
-import type { DiskStall } from "../disk/disk-stall.ts";
+import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { Diagnostics } from "../health/diagnostics.ts";
 import type { Health } from "../health/health.ts";
 import type { LinkMonitor } from "../health/link-monitor.ts";
@@ -116,7 +116,7 @@ export interface Member {
   /** Uploads committed Raft entries between full backups. Undefined if continuous backup is off. */
   readonly archiver: Archiver | undefined;
   readonly health: Health;
-  readonly diskStall: DiskStall;
+  readonly diskHealth: DiskHealthSubsystem;
   readonly peerStatus: PeerStatus;
   readonly links: LinkMonitor;
   readonly starvation: StarvationMeter;

@@ -3,7 +3,7 @@ import type { RaftStatus } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import type { DiskStall } from "../disk/disk-stall.ts";
+import type { DiskHealthSubsystem } from "../disk/subsystem.ts";
 import type { Quarantine } from "../integrity/quarantine.ts";
 
 /** A live view of a member's role and progress. */
@@ -18,20 +18,20 @@ export class MemberStatus {
   readonly #state: State;
   readonly #backend: Backend;
   readonly #quarantine: Quarantine;
-  readonly #diskStall: DiskStall;
+  readonly #diskHealth: DiskHealthSubsystem;
 
   constructor(deps: {
     raft: Raft;
     state: State;
     backend: Backend;
     quarantine: Quarantine;
-    diskStall: DiskStall;
+    diskHealth: DiskHealthSubsystem;
   }) {
     this.#raft = deps.raft;
     this.#state = deps.state;
     this.#backend = deps.backend;
     this.#quarantine = deps.quarantine;
-    this.#diskStall = deps.diskStall;
+    this.#diskHealth = deps.diskHealth;
   }
 
   /** True if the database is corrupted, in which case no data may be read from this member. */
@@ -40,12 +40,12 @@ export class MemberStatus {
   }
 
   get isDiskStalled(): boolean {
-    return this.#diskStall.isStalled;
+    return this.#diskHealth.stall.isStalled;
   }
 
   /** True while this member rejects clients because its disk is stalled. */
   get isSheddingClients(): boolean {
-    return this.#diskStall.isSheddingClients;
+    return this.#diskHealth.shedding.isActive;
   }
 
   get isLeader(): boolean {
