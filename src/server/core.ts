@@ -12,6 +12,7 @@ import type { Backend } from "../storage/backend.ts";
 import type { DataDir } from "../storage/data-dir.ts";
 import type { Wal } from "../storage/wal/wal.ts";
 import type { MemberOptions } from "./options.ts";
+import type { PauseMeter } from "./pause-meter.ts";
 import type { ServerMetrics } from "./server-metrics.ts";
 
 /**
@@ -26,6 +27,7 @@ export interface MemberCore {
   readonly metrics: ServerMetrics;
 
   readonly clock: Clock;
+  readonly pauses: PauseMeter;
   /** The member's background tasks. Shutdown and quarantine cancel them. */
   readonly tasks: TaskScope;
   readonly random: Random;

@@ -38,6 +38,7 @@ import { PeerRequests } from "../member/peer-requests.ts";
 import { Reactions } from "../member/reactions.ts";
 import { MemberStatus } from "../member/status.ts";
 import { GRPC_OVERHEAD_BYTES, type MemberOptions } from "../options.ts";
+import { PauseMeter } from "../pause-meter.ts";
 import { NO_NETWORK } from "../peer-http.ts";
 import { Applier, type CachedTime } from "../replication/applier.ts";
 import { Loop } from "../replication/loop.ts";
@@ -104,6 +105,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     log,
     metrics: new ServerMetrics(),
     clock,
+    pauses: new PauseMeter(clock, options),
     tasks: new TaskScope(),
     random,
     disk,

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { WalMetrics } from "../../storage/wal/wal.ts";
+import { PauseMeter } from "../pause-meter.ts";
 import { DiskLatency, HISTORY_SECONDS, isDiskSlow, measuredLatencies } from "./disk-latency.ts";
 
 const TICK_MS = 100;
@@ -9,9 +10,11 @@ const TICK_MS = 100;
 function meter() {
   const clock = new ManualClock();
   const walMetrics = new WalMetrics();
-  const latency = new DiskLatency({ clock, tickMs: TICK_MS, walMetrics });
+  const pauses = new PauseMeter(clock, { tickMs: TICK_MS, electionMs: 1000 });
+  const latency = new DiskLatency({ clock, pauses, walMetrics });
   const tickAfter = (delayMs: number): void => {
     clock.advance(delayMs);
+    pauses.tick();
     latency.tick();
   };
   tickAfter(0);

@@ -18,6 +18,7 @@
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Clock } from "../../io/io.ts";
 import type { WalMetrics } from "../../storage/wal/wal.ts";
+import type { PauseMeter } from "../pause-meter.ts";
 
 /** WAL write latency in milliseconds for each recent second, newest first. 0 means not measured. */
 export type LatencyHistory = readonly number[];
@@ -43,7 +44,7 @@ const MAX_TICK_DELAY_RATIO = 0.25;
 
 interface DiskLatencyDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
-  readonly tickMs: number;
+  readonly pauses: Pick<PauseMeter, "tickDelayMs">;
   readonly walMetrics: Pick<WalMetrics, "totalMs" | "totalSquaredMs">;
 }
 
@@ -51,7 +52,8 @@ export class DiskLatency {
   readonly #deps: DiskLatencyDeps;
   /** The seconds before the current one. */
   readonly #past: number[] = [];
-  #lastTickMs: number | undefined;
+  /** The current second of the monotonic clock, as of the last tick. */
+  #second: number | undefined;
   /** The WAL's totals at the start of the current second. */
   #startTotals = { totalMs: 0, totalSquaredMs: 0 };
   /** The longest delay of a tick in the current second, and in the previous one. */
@@ -68,12 +70,11 @@ export class DiskLatency {
   }
 
   tick(): void {
-    const { clock, tickMs, walMetrics } = this.#deps;
-    const nowMs = clock.monotonicMs();
-    const lastTickMs = this.#lastTickMs ?? nowMs;
-    this.#lastTickMs = nowMs;
-    this.#tickDelayMs = Math.max(this.#tickDelayMs, nowMs - lastTickMs - tickMs);
-    const endedSeconds = Math.floor(nowMs / 1000) - Math.floor(lastTickMs / 1000);
+    const { clock, pauses, walMetrics } = this.#deps;
+    this.#tickDelayMs = Math.max(this.#tickDelayMs, pauses.tickDelayMs);
+    const second = Math.floor(clock.monotonicMs() / 1000);
+    const endedSeconds = second - (this.#second ?? second);
+    this.#second = second;
     if (endedSeconds === 0) return;
 
     const past = this.#past;

@@ -5,6 +5,7 @@ import { silentLogger } from "../../base/log.ts";
 import { every } from "../../io/every.ts";
 import type { File } from "../../io/io.ts";
 import { TrackedDisk } from "../../io/tracked-disk.ts";
+import { PauseMeter } from "../pause-meter.ts";
 import { DiskStall } from "./disk-stall.ts";
 
 /** Returns the seconds from `operation` on a hung file until the stall, or -1 if there is none. */
@@ -14,15 +15,12 @@ function secondsUntilStalled(directory: string, operation: (file: File) => void)
   const { clock, disk: rawDisk } = machine.start();
   const disk = new TrackedDisk(rawDisk);
   const dataDir = { walDirectory: "/wal/", snapDirectory: "/data/snap" };
-  const stall = new DiskStall({
-    clock,
-    log: silentLogger,
-    options: { tickMs: 100 },
-    disk,
-    dataDir,
-    onChange() {},
+  const pauses = new PauseMeter(clock, { tickMs: 100, electionMs: 1000 });
+  const stall = new DiskStall({ clock, log: silentLogger, pauses, disk, dataDir, onChange() {} });
+  every(clock, 100, () => {
+    pauses.tick();
+    stall.tick();
   });
-  every(clock, 100, () => stall.tick());
   disk.makeDirectory(directory);
   const file = disk.open(`${directory}/file`, { mode: "create" });
   machine.disk.hang();

@@ -19,17 +19,16 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { OperationCounts, TrackedDisk } from "../../io/tracked-disk.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
+import type { PauseMeter } from "../pause-meter.ts";
 import { DATABASE_STALL_MS, RESPONSIVE_RATIO, SUSPECT_MS, WAL_STALL_MS } from "./stall-timings.ts";
 
-/** A longer gap between two ticks means that this process was not running. */
-const MAX_GAP_TICKS = 2;
 /** `longestWaitMs` covers between one and two of these periods. */
 const HISTORY_PERIOD_MS: number = 5 * 60_000;
 
 interface DiskStallDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
-  readonly options: { readonly tickMs: number };
+  readonly pauses: Pick<PauseMeter, "runningMs">;
   readonly disk: Pick<TrackedDisk, "activityIn">;
   readonly dataDir: Pick<DataDir, "walDirectory" | "snapDirectory">;
   /** Called after each change of `isStalled`. */
@@ -39,7 +38,6 @@ interface DiskStallDeps {
 export class DiskStall {
   readonly #deps: DiskStallDeps;
   readonly #classes: readonly OperationClass[];
-  #lastTickMs: number;
   #periodEndMs = 0;
   #longestInPeriodMs = 0;
   #longestInLastPeriodMs = 0;
@@ -48,7 +46,6 @@ export class DiskStall {
 
   constructor(deps: DiskStallDeps) {
     this.#deps = deps;
-    this.#lastTickMs = deps.clock.monotonicMs();
     const wal = deps.disk.activityIn(deps.dataDir.walDirectory);
     const database = deps.disk.activityIn(deps.dataDir.snapDirectory);
     this.#classes = [
@@ -86,16 +83,13 @@ export class DiskStall {
   }
 
   tick(): void {
-    const { clock, options } = this.#deps;
-    const nowMs = clock.monotonicMs();
-    const elapsedMs = Math.min(nowMs - this.#lastTickMs, MAX_GAP_TICKS * options.tickMs);
-    this.#lastTickMs = nowMs;
+    const { clock, pauses } = this.#deps;
     this.#waitMs = 0;
     for (const operations of this.#classes) {
-      operations.sample(elapsedMs);
+      operations.sample(pauses.runningMs);
       this.#waitMs = Math.max(this.#waitMs, operations.waitMs);
     }
-    this.#recordHistory(nowMs);
+    this.#recordHistory(clock.monotonicMs());
     this.#updateStalled();
   }
 

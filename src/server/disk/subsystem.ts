@@ -48,7 +48,7 @@ export function createDiskHealth(
   core: MemberCore,
   deps: DiskHealthSubsystemDeps,
 ): DiskHealthSubsystem {
-  const { clock, options, wal } = core;
+  const { clock, pauses, wal } = core;
   const { writer, events } = deps;
   const { peerStatus, leadership } = deps.cluster;
   const listeners = new Set<() => void>();
@@ -56,7 +56,7 @@ export function createDiskHealth(
     for (const listener of [...listeners]) listener();
   };
   const diskStall = new DiskStall({ ...core, onChange });
-  const diskLatency = new DiskLatency({ clock, tickMs: options.tickMs, walMetrics: wal.metrics });
+  const diskLatency = new DiskLatency({ clock, pauses, walMetrics: wal.metrics });
   const shedding = new ClientShedding({
     ...core,
     admission: writer,

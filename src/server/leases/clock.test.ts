@@ -15,12 +15,14 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
+import { PauseMeter } from "../pause-meter.ts";
 import { proposalDropped, type Waiter } from "../replication/proposals.ts";
 import { LeaseClock, type LeaseTimer, LeaseTimerStarter, LeaseTimers } from "./clock.ts";
 
 const ID = 7n;
 const TTL_SECONDS = 10;
 const RETRY_MS = 7000;
+const TIMING = { tickMs: 100, electionMs: 1000 };
 
 function newLeaseClock(
   clock: ManualClock,
@@ -29,6 +31,7 @@ function newLeaseClock(
   isLeader = (): boolean => true,
   checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [],
   silentTicks: () => number = () => 0,
+  pauses = new PauseMeter(clock, TIMING),
 ): LeaseClock {
   return new LeaseClock({
     tasks: new TaskScope(),
@@ -37,8 +40,8 @@ function newLeaseClock(
     leases: state.leases,
     pendingRevokes: new Set(),
     isQuorumActiveWithin: (ticks) => silentTicks() < ticks,
-    tickMs: 100,
-    electionMs: 1000,
+    pauses,
+    electionMs: TIMING.electionMs,
     retryMs: RETRY_MS,
     term: () => 2,
     sharesCheckpoints: false,
@@ -102,12 +105,13 @@ test("responses from before a pause do not count as recent", () => {
   let silentTicks = 0;
   const { state } = new AppliedState();
   const isLeader = (): boolean => true;
-  const leases = newLeaseClock(clock, state, [], isLeader, [], () => silentTicks);
+  const pauses = new PauseMeter(clock, TIMING);
+  const leases = newLeaseClock(clock, state, [], isLeader, [], () => silentTicks, pauses);
   const tick = (): void => {
     // Real timers are a little late.
     clock.advance(101);
     silentTicks++;
-    leases.tick();
+    pauses.tick();
   };
   for (let count = 0; count < 20; count++) tick();
   silentTicks = 0;

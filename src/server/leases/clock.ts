@@ -17,7 +17,6 @@
 // expiry times if many leases would expire together.
 
 import { assert } from "../../base/assert.ts";
-import { Fifo } from "../../base/fifo.ts";
 import { Heap } from "../../base/heap.ts";
 import type { Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
@@ -42,6 +41,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemberOptions } from "../options.ts";
+import type { PauseMeter } from "../pause-meter.ts";
 import { mayStillApply, type Waiter } from "../replication/proposals.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { PendingRevokes } from "./pending-revokes.ts";
@@ -82,7 +82,7 @@ interface LeaseClockDeps extends CheckpointDeps {
   readonly log: Logger;
   readonly leases: Leases;
   readonly pendingRevokes: Pick<PendingRevokes, "has">;
-  readonly tickMs: number;
+  readonly pauses: Pick<PauseMeter, "recentTickCount">;
   readonly electionMs: number;
   /** See `Raft.isQuorumActiveWithin`. */
   readonly isQuorumActiveWithin: (ticks: number) => boolean;
@@ -120,8 +120,6 @@ export class LeaseClock implements LeaseListener {
   #wakeup: Timer | undefined;
   #wakeupAtMs = Number.POSITIVE_INFINITY;
   #lastBatchMs = Number.NEGATIVE_INFINITY;
-  /** The times of the ticks in the last election timeout and one tick before it, oldest first. */
-  readonly #tickTimesMs = new Fifo<number>();
 
   constructor(deps: LeaseClockDeps) {
     this.#deps = deps;
@@ -149,21 +147,7 @@ export class LeaseClock implements LeaseListener {
    * tick, because a response that was read right after that tick may have arrived during a pause.
    */
   hasRecentQuorum(): boolean {
-    this.#dropOldTicks();
-    return this.#deps.isQuorumActiveWithin(this.#tickTimesMs.length - 1);
-  }
-
-  /** Called on every Raft tick. */
-  tick(): void {
-    this.#dropOldTicks();
-    this.#tickTimesMs.push(this.#clock.monotonicMs());
-  }
-
-  #dropOldTicks(): void {
-    const { electionMs, tickMs } = this.#deps;
-    const cutoffMs = this.#clock.monotonicMs() - electionMs - tickMs;
-    const timesMs = this.#tickTimesMs;
-    while (timesMs.first !== undefined && timesMs.first <= cutoffMs) timesMs.shift();
+    return this.#deps.isQuorumActiveWithin(this.#deps.pauses.recentTickCount - 1);
   }
 
   /** Called when this member is the leader and has applied all entries of earlier terms. */

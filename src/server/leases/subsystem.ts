@@ -30,7 +30,6 @@ export function createLeases(core: MemberCore, deps: LeaseSubsystemDeps): LeaseS
     leases: state.leases,
     pendingRevokes: new PendingRevokes(raft, state),
     isQuorumActiveWithin: (ticks) => raft.isQuorumActiveWithin(ticks),
-    tickMs: options.tickMs,
     electionMs: options.electionMs,
     retryMs: requestTimeoutMs(options),
     // With this feature gate, lease checkpoints use the format that etcd members also apply.

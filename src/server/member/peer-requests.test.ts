@@ -55,7 +55,7 @@ class Peer {
       pendingRevokes: new Set(),
       readyOrWait,
       isQuorumActiveWithin: () => true,
-      tickMs: 100,
+      pauses: { recentTickCount: 0 },
       electionMs: 1000,
       retryMs: 500,
       sharesCheckpoints: false,

@@ -15,6 +15,7 @@ import type { HealthSubsystem } from "../health/subsystem.ts";
 import type { IntegritySubsystem } from "../integrity/subsystem.ts";
 import type { LeaseSubsystem } from "../leases/subsystem.ts";
 import type { MaintenanceSubsystem } from "../maintenance/subsystem.ts";
+import type { PauseMeter } from "../pause-meter.ts";
 import type { ApplyListener } from "../replication/applier.ts";
 import type { Peers } from "../replication/peers.ts";
 import type { Waiter } from "../replication/proposals.ts";
@@ -25,6 +26,7 @@ import type { WatchScheduler } from "../watch-scheduler.ts";
 
 interface ReactionDeps {
   readonly memberId: bigint;
+  readonly pauses: PauseMeter;
   readonly raft: Raft;
   readonly state: State;
   readonly replication: ReplicationSubsystem;
@@ -54,14 +56,14 @@ export class Reactions implements ApplyListener {
   /** Called once per heartbeat interval, even in quarantine. */
   tick(): void {
     const { raft, replication, peers, cluster } = this.#deps;
-    const { admission, health, leases, snapshots, diskHealth } = this.#deps;
+    const { admission, health, pauses, snapshots, diskHealth } = this.#deps;
     raft.tick();
     // No Ready reports a leader change while the disk is stalled.
     health.elections.update();
     replication.proposals.expire();
     peers.tick();
     replication.reads.tick();
-    leases.clock.tick();
+    pauses.tick();
     cluster.membership.tick();
     snapshots.catchUp.tick();
     admission.memory.update();
