@@ -32,7 +32,7 @@ import {
 import { Paths } from "../wire/generated/services.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import { type Method, type StreamCall, type UnaryCall, unary } from "../wire/rpc.ts";
-import { Code, RpcError } from "../wire/status.ts";
+import { Code, RpcError, RpcFailure } from "../wire/status.ts";
 import { alarmName } from "./common/alarm-name.ts";
 import type { ServiceContext } from "./common/context.ts";
 import { type CallPacing, runBulkForCall } from "./common/run-for-call.ts";
@@ -57,7 +57,7 @@ interface MaintenanceContext extends ServiceContext {
   readonly defragmenter: Pick<Defragmenter, "request">;
   isLeader(): boolean;
   moveLeader(to: bigint, done: (error: RpcError | null) => void): void;
-  hashKv(revision: number, pacing: CallPacing): Task<KeyValueHash | RpcError>;
+  hashKv(revision: number, pacing: CallPacing): Task<KeyValueHash>;
 }
 
 /**
@@ -79,8 +79,7 @@ export function maintenanceMethods(member: MaintenanceContext): [string, Method]
     unaryRpc(Paths.Maintenance.HashKV, (call, { revision }, respond) => {
       runBulkForCall(member, call, Paths.Maintenance.HashKV, function* (pacing) {
         const result = yield* member.hashKv(revision, pacing);
-        if (result instanceof RpcError) call.fail(result);
-        else respond({ ...result, header: member.headers.encode(), hashRevision: result.revision });
+        respond({ ...result, header: member.headers.encode(), hashRevision: result.revision });
       });
     }),
     unaryRpc(Paths.Maintenance.Defragment, (call, _request, respond) => {
@@ -208,7 +207,7 @@ function* streamSnapshot(member: MaintenanceContext, call: StreamCall): Task {
   try {
     // An error such as an unreadable page fails only this call.
     const error = yield* attempt(sendSnapshot(member, call));
-    if (error instanceof RpcError) call.fail(error);
+    if (error instanceof RpcFailure) call.fail(error.rpcError);
     else if (error instanceof Error) call.fail(toInternalError(member.log, error));
     else call.end();
   } finally {
@@ -216,7 +215,7 @@ function* streamSnapshot(member: MaintenanceContext, call: StreamCall): Task {
   }
 }
 
-function* sendSnapshot(member: MaintenanceContext, call: StreamCall): Task<RpcError | undefined> {
+function* sendSnapshot(member: MaintenanceContext, call: StreamCall): Task {
   const { clock, log, backend } = member;
   const beganMs = clock.monotonicMs();
   const snapshot = yield* backend.openSnapshot();
@@ -224,33 +223,28 @@ function* sendSnapshot(member: MaintenanceContext, call: StreamCall): Task<RpcEr
   try {
     log.info("sending database snapshot to client", fields);
     const progress = { sentAtMs: clock.monotonicMs() };
-    const error = yield* race<unknown>([
+    yield* race([
       sendBlobs(member, call, snapshot, progress),
       limitPinnedBytes(member, snapshot, progress),
     ]);
-    if (error instanceof RpcError) {
-      log.warn("aborted a database snapshot, because its client is too slow", fields);
-      return error;
-    }
   } finally {
     snapshot.close();
   }
   const took = `${((clock.monotonicMs() - beganMs) / 1000).toFixed(3)}s`;
   log.info("successfully sent database snapshot to client", { ...fields, took });
-  return undefined;
 }
 
 /**
- * Returns an error once the stream should give up its snapshot, whose pages cannot be reused. A
+ * Throws an RpcFailure once the stream should give up its snapshot, whose pages cannot be reused. A
  * snapshot holds back at most its own size, because pages that are written later are not pinned. A
  * client that keeps reading may therefore take as long as it likes, unless several snapshots
  * together hold back a multiple of the database, and this one is old enough to be among the causes.
  */
 function* limitPinnedBytes(
-  { clock, backend, options, state }: MaintenanceContext,
+  { clock, log, backend, options, state }: MaintenanceContext,
   snapshot: BackendSnapshot,
   progress: { readonly sentAtMs: number },
-): Task<RpcError> {
+): Task {
   const allowanceBytes = debtAllowanceBytes(options, state.quota.quotaBytes);
   const { writtenBytes } = backend;
   for (;;) {
@@ -260,7 +254,11 @@ function* limitPinnedBytes(
     const isExcessive =
       pinnedBytes > MAX_PINNED_MULTIPLE * Math.max(sizeInUseBytes, snapshot.sizeBytes) &&
       backend.writtenBytes - writtenBytes > snapshot.sizeBytes;
-    if (pinnedBytes > allowanceBytes && (isStalled || isExcessive)) return snapshotTooSlow;
+    if (pinnedBytes > allowanceBytes && (isStalled || isExcessive)) {
+      const fields = { "total-bytes": snapshot.sizeBytes };
+      log.warn("aborted a database snapshot, because its client is too slow", fields);
+      throw new RpcFailure(snapshotTooSlow);
+    }
   }
 }
 

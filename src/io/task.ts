@@ -23,9 +23,12 @@
 //   had been canceled. Use `withCleanup` for cleanup that takes time.
 // - An error that a spawned task does not catch stops the process. Catch errors with `attempt`,
 //   which lets failed assertions through.
+// - A task that fails throws, with `RpcFailure` if the error is meant for a client. Only the
+//   outcome of a request to a peer is returned, because its caller compares or retries it.
 
 import { assert, InvariantError } from "../base/assert.ts";
 import { GeneratorJob, type Steps } from "../base/job.ts";
+import { type RpcError, RpcFailure } from "../wire/status.ts";
 import type { Clock } from "./io.ts";
 import type { JobLabel, JobQueue } from "./job-queue.ts";
 
@@ -155,6 +158,16 @@ export function* attempt<T>(task: Task<T>): Task<T | Error> {
   } catch (error) {
     if (error instanceof InvariantError) throw error;
     return error as Error;
+  }
+}
+
+/** Returns the `RpcError` if the task throws an `RpcFailure`. Other errors are still thrown. */
+export function* attemptRpc<T>(task: Task<T>): Task<T | RpcError> {
+  try {
+    return yield* task;
+  } catch (error) {
+    if (error instanceof RpcFailure) return error.rpcError;
+    throw error;
   }
 }
 

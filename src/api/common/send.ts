@@ -15,7 +15,7 @@ import {
   type UnaryMethod,
   unary,
 } from "../../wire/rpc.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { Code, RpcError, RpcFailure } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
 
 /**
@@ -131,6 +131,7 @@ export function failWith(
   error: unknown,
 ): void {
   if (error instanceof RpcError) call.fail(error);
+  else if (error instanceof RpcFailure) call.fail(error.rpcError);
   else if (error instanceof ProtoError) {
     const errorMessage = `grpc: error unmarshalling request: ${error.message}`;
     call.fail(new RpcError(Code.Internal, errorMessage));

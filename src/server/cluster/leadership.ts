@@ -4,12 +4,12 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
-import { sleep, type Task, type TaskScope } from "../../io/task.ts";
+import { attemptRpc, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { Code, RpcError, RpcFailure } from "../../wire/status.ts";
 import { type MemberOptions, requestTimeoutMs } from "../options.ts";
 import { canStandIn, type PeerStatus } from "./peer-status.ts";
 
@@ -35,9 +35,9 @@ interface LeadershipDeps {
     "electionMs" | "tickMs" | "initialElectionTickAdvance" | "name"
   >;
   readonly peerStatus: Pick<PeerStatus, "checkCopies" | "lastContact">;
-  /** Notifies the Ready loop that Raft has work. */
   /** Reports whether a member is known to have a disk that makes it a poor leader. */
   readonly hasBadDisk: (report: MemberReport | undefined) => boolean;
+  /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
 }
 
@@ -70,13 +70,15 @@ export class Leadership {
    * `to` as the leader, or with an error after a timeout.
    */
   move(to: bigint, done: (error: RpcError | null) => void): void {
-    this.#deps.tasks.serve("leadership transfer", this.#move(to), done, Errors.Stopped);
+    const { tasks } = this.#deps;
+    const respond = (error: unknown): void => done(error instanceof RpcError ? error : null);
+    tasks.serve("leadership transfer", attemptRpc(this.#move(to)), respond, Errors.Stopped);
   }
 
-  *#move(to: bigint): Task<RpcError | null> {
+  *#move(to: bigint): Task {
     const { log, raft, members, memberId, peerStatus } = this.#deps;
     const target = members.find(to);
-    if (target === undefined || target.isLearner) return Errors.BadLeaderTransferee;
+    if (target === undefined || target.isLearner) throw new RpcFailure(Errors.BadLeaderTransferee);
     const copyOf = yield* peerStatus.checkCopies();
     // Like etcd, try a member that does not respond. The transfer then times out.
     if (copyOf(to) !== "unknown" && !canStandIn(copyOf(to), copyOf(memberId))) {
@@ -84,33 +86,29 @@ export class Leadership {
         "transferee-member-id": idText(to),
         "transferee-data": copyOf(to),
       });
-      return Errors.BadLeaderTransferee;
+      throw new RpcFailure(Errors.BadLeaderTransferee);
     }
-    return yield* this.#transfer(to, () => (raft.lead === to ? null : undefined));
+    yield* this.#transfer(to, () => raft.lead === to);
   }
 
   /**
    * Transfers leadership to `to`, which the caller has vetted. Must be called on the leader.
-   * Returns null once any other member leads, or an error if this member has resumed leading.
+   * Returns once any other member leads.
+   * @throws RpcFailure if this member has resumed leading
    */
-  *handOver(to: bigint): Task<RpcError | null> {
-    const { log, raft, memberId } = this.#deps;
-    const error = yield* this.#transfer(to, () => {
-      if (raft.isLeader) return raft.acceptsProposals ? timedOut : undefined;
-      return raft.lead === 0n ? undefined : null;
+  *handOver(to: bigint): Task {
+    const { raft } = this.#deps;
+    yield* this.#transfer(to, () => {
+      if (raft.isLeader && raft.acceptsProposals) throw new RpcFailure(timedOut);
+      return !raft.isLeader && raft.lead !== 0n;
     });
-    if (error !== null) {
-      const fields = { "local-member-id": idText(memberId), error: error.message };
-      log.warn("leadership transfer failed", fields);
-    }
-    return error;
   }
 
   /**
-   * Starts a transfer, and calls `outcome` on every tick until it returns null for success, or an
-   * error. Returns that result, or an error after a timeout.
+   * Starts a transfer, and calls `isComplete` on every tick until it returns true.
+   * @throws RpcFailure after a timeout, or whatever `isComplete` throws
    */
-  *#transfer(to: bigint, outcome: () => RpcError | null | undefined): Task<RpcError | null> {
+  *#transfer(to: bigint, isComplete: () => boolean): Task {
     const { clock, log, raft, memberId, options, wake } = this.#deps;
     const beganMs = clock.monotonicMs();
     const from = raft.lead;
@@ -122,20 +120,17 @@ export class Leadership {
     });
     raft.transferLeadership(to);
     wake();
-    let result = outcome();
-    while (result === undefined) {
-      if (clock.monotonicMs() - beganMs >= requestTimeoutMs(options)) return timedOut;
+    while (!isComplete()) {
+      const waitedMs = clock.monotonicMs() - beganMs;
+      if (waitedMs >= requestTimeoutMs(options)) throw new RpcFailure(timedOut);
       yield* sleep(clock, options.tickMs);
-      result = outcome();
     }
-    if (result !== null) return result;
     log.info("leadership transfer finished", {
       ...fields,
       "old-leader-member-id": idText(from),
       "new-leader-member-id": idText(raft.lead),
       took: `${(clock.monotonicMs() - beganMs).toFixed(3)}ms`,
     });
-    return null;
   }
 
   /**
@@ -158,15 +153,14 @@ export class Leadership {
       log.info("skipped leadership transfer for single voting member cluster", fields);
       return;
     }
-    const error = yield* this.#transferToAny(voters);
-    if (error === null) yield* sleep(clock, FORWARDING_TICKS * options.tickMs);
-    else {
+    const error = yield* attemptRpc(this.#transferToAny(voters));
+    if (error instanceof RpcError) {
       const local = { "local-member-id": idText(memberId) };
       log.warn("leadership transfer failed", { ...local, error: error.message });
-    }
+    } else yield* sleep(clock, FORWARDING_TICKS * options.tickMs);
   }
 
-  *#transferToAny(voters: readonly bigint[]): Task<RpcError | null> {
+  *#transferToAny(voters: readonly bigint[]): Task {
     const { network, raft, memberId, peerStatus, hasBadDisk } = this.#deps;
     const copyOf = yield* peerStatus.checkCopies();
     const usable = voters.filter((id) => canStandIn(copyOf(id), copyOf(memberId)));
@@ -179,14 +173,15 @@ export class Leadership {
         this.#longestConnected(preferred) ??
         this.#longestConnected(usable) ??
         this.#longestConnected(eligible);
-      if (to === undefined) return Errors.Unhealthy;
-      const result = yield* this.#transfer(to, () => {
-        if (hasOtherLeader()) return null;
-        return network.activeSinceMs(to) === undefined ? Errors.Unhealthy : undefined;
-      });
-      if (result !== Errors.Unhealthy) return result;
+      if (to === undefined) throw new RpcFailure(Errors.Unhealthy);
+      const isComplete = (): boolean => {
+        if (hasOtherLeader()) return true;
+        if (network.activeSinceMs(to) === undefined) throw new RpcFailure(Errors.Unhealthy);
+        return false;
+      };
+      const error = yield* attemptRpc(this.#transfer(to, isComplete));
+      if (error instanceof RpcError && error !== Errors.Unhealthy) throw new RpcFailure(error);
     }
-    return null;
   }
 
   #longestConnected(voters: readonly bigint[]): bigint | undefined {

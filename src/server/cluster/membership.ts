@@ -14,7 +14,7 @@
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
-import type { Task, TaskScope } from "../../io/task.ts";
+import { attemptRpc, type Task, type TaskScope } from "../../io/task.ts";
 import type { Raft } from "../../raft/raft.ts";
 import {
   EVICTION_CONTEXT,
@@ -145,15 +145,11 @@ export class Membership {
   }
 
   /** Runs a check that has to ask the peers, if there is one, and then proposes or rejects. */
-  #afterCheck(
-    check: Task<RpcError | null> | undefined,
-    propose: () => void,
-    reject: MembersDone,
-  ): void {
-    const proceed = (rejection: RpcError | null): void =>
-      rejection === null ? propose() : reject(rejection);
+  #afterCheck(check: Task | undefined, propose: () => void, reject: MembersDone): void {
+    const proceed = (error: unknown): void =>
+      error instanceof RpcError ? reject(error) : propose();
     if (check === undefined) propose();
-    else this.#deps.tasks.serve("reconfig check", check, proceed, Errors.Stopped);
+    else this.#deps.tasks.serve("reconfig check", attemptRpc(check), proceed, Errors.Stopped);
   }
 
   // --- Called by the Ready loop

@@ -11,7 +11,7 @@ import type { Task } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
-import type { RpcError } from "../../wire/status.ts";
+import { type RpcError, RpcFailure } from "../../wire/status.ts";
 import { type CopyStates, canStandIn, type PeerStatus } from "./peer-status.ts";
 
 /**
@@ -92,48 +92,49 @@ export class ReconfigCheck {
     return this.#reject(message, fields, Errors.MemberNotEnoughStarted);
   }
 
-  /** Returns the error that rejects an addition for lack of usable copies, or null. */
-  *checkAdditionCopies(): Task<RpcError | null> {
+  /** @throws RpcFailure if there are too few usable copies for an addition */
+  *checkAdditionCopies(): Task {
     const copyOf = yield* this.#deps.peerStatus.checkCopies();
     const voters = this.#voters();
     const usable = voters.filter(({ id }) => copyOf(id) === "usable");
-    if (voters.length === 1 || usable.length >= quorumOf(voters.length + 1)) return null;
-    return this.#rejectForCopies("add", copyOf, Errors.Unhealthy);
+    if (voters.length === 1 || usable.length >= quorumOf(voters.length + 1)) return;
+    throw this.#rejectForCopies("add", copyOf, Errors.Unhealthy);
   }
 
-  /** Returns the error that rejects the removal for lack of usable copies, or null. */
-  *checkRemovalCopies(id: bigint): Task<RpcError | null> {
+  /** @throws RpcFailure if there are too few usable copies for the removal */
+  *checkRemovalCopies(id: bigint): Task {
     const { members, memberId, network, peerStatus } = this.#deps;
     const copyOf = yield* peerStatus.checkCopies();
     const removed = copyOf(id);
     const others = this.#voters().filter((voter) => voter.id !== id);
-    if (members.find(id)?.isLearner === true || removed === "quarantined") return null;
+    if (members.find(id)?.isLearner === true || removed === "quarantined") return;
     // Removing a member that is down costs no copy that the cluster can use. A connected member
     // that was too slow to respond may have a usable one.
-    if (id !== memberId && network.activeSinceMs(id) === undefined) return null;
+    if (id !== memberId && network.activeSinceMs(id) === undefined) return;
     const remaining = others.filter((voter) => canStandIn(copyOf(voter.id), removed));
-    if (remaining.length >= quorumOf(others.length)) return null;
-    return this.#rejectForCopies("remove", copyOf, Errors.Unhealthy);
+    if (remaining.length >= quorumOf(others.length)) return;
+    throw this.#rejectForCopies("remove", copyOf, Errors.Unhealthy);
   }
 
-  /** Returns the error that rejects the promotion for lack of usable copies, or null. */
-  *checkPromotionCopies(id: bigint): Task<RpcError | null> {
+  /** @throws RpcFailure if there are too few usable copies for the promotion */
+  *checkPromotionCopies(id: bigint): Task {
     const copyOf = yield* this.#deps.peerStatus.checkCopies();
     // As in etcd, a member that is down does not prevent a promotion.
     const isUnusable = (of: bigint): boolean => !["usable", "unknown"].includes(copyOf(of));
     // A quarantined learner stores every entry, so it looks caught up to the leader.
-    if (isUnusable(id)) return this.#rejectForCopies("promote", copyOf, Errors.LearnerNotReady);
+    if (isUnusable(id)) throw this.#rejectForCopies("promote", copyOf, Errors.LearnerNotReady);
     const others = this.#voters().filter((voter) => voter.id !== id);
     const usable = others.filter((voter) => !isUnusable(voter.id));
-    if (usable.length + 1 >= quorumOf(others.length + 1)) return null;
-    return this.#rejectForCopies("promote", copyOf, Errors.MemberNotEnoughStarted);
+    if (usable.length + 1 >= quorumOf(others.length + 1)) return;
+    throw this.#rejectForCopies("promote", copyOf, Errors.MemberNotEnoughStarted);
   }
 
-  #rejectForCopies(action: string, copyOf: CopyStates, error: RpcError): RpcError {
+  #rejectForCopies(action: string, copyOf: CopyStates, error: RpcError): RpcFailure {
     const { members, memberId } = this.#deps;
     const copies = members.all().map(({ id }) => `${idText(id)}: ${copyOf(id)}`);
     const message = `rejecting member ${action} request; not enough usable copies of the data`;
-    return this.#reject(message, { "local-member-id": idText(memberId), copies }, error);
+    const fields = { "local-member-id": idText(memberId), copies };
+    return new RpcFailure(this.#reject(message, fields, error));
   }
 
   /**

@@ -15,11 +15,12 @@ import { assert } from "../../base/assert.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import type { Task, TaskScope } from "../../io/task.ts";
+import { attemptRpc, type Task, type TaskScope } from "../../io/task.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText } from "../../state/members.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
+import { RpcError } from "../../wire/status.ts";
 import type { Leadership } from "../cluster/leadership.ts";
 import type { PeerStatus } from "../cluster/peer-status.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -120,7 +121,7 @@ export class LeaderDiskMonitor {
 
   /** Transfers leadership if a follower can do better. */
   *#tryTransfer(reason: Reason): Task {
-    const { clock, log, metrics, raft, leadership, diskLatency } = this.#deps;
+    const { clock, log, metrics, memberId, raft, leadership, diskLatency } = this.#deps;
     this.#isTransferring = true;
     try {
       const followers = yield* this.#pollFollowers();
@@ -136,13 +137,15 @@ export class LeaderDiskMonitor {
         "transferee-member-id": idText(to),
         "recent-wal-sync-ms": diskLatency.history().slice(0, COMPARED_SECONDS).join(),
       });
-      const error = yield* leadership.handOver(to);
-      if (error === null) {
-        this.#gaveUpAtMs = clock.monotonicMs();
-        metrics.leadershipTransfers.with(reason).add();
-      } else {
+      const error = yield* attemptRpc(leadership.handOver(to));
+      if (error instanceof RpcError) {
+        const fields = { "local-member-id": idText(memberId), error: error.message };
+        log.warn("leadership transfer failed", fields);
         this.#nextSlowCheckMs = clock.monotonicMs() + SLOW_RETRY_DELAY_MS;
         this.#nextStallCheckMs = clock.monotonicMs() + STALLED_RETRY_DELAY_MS;
+      } else {
+        this.#gaveUpAtMs = clock.monotonicMs();
+        metrics.leadershipTransfers.with(reason).add();
       }
     } finally {
       this.#isTransferring = false;

@@ -11,7 +11,7 @@
 
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
-import { runJob, type Task, type TaskScope } from "../../io/task.ts";
+import { attemptRpc, runJob, type Task, type TaskScope } from "../../io/task.ts";
 import type { Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
@@ -20,7 +20,7 @@ import {
   encodeTimeSeriesResponse,
 } from "../../wire/generated/messages/quorate.ts";
 import { displayName } from "../../wire/health-report.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { Code, RpcError, RpcFailure } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { MemberOptions } from "../options.ts";
 import { callPeer, type IncomingCall } from "../peer-rpc.ts";
@@ -69,14 +69,14 @@ export class Diagnostics {
    * request fails.
    */
   fetch(request: DiagnosticsRequest, done: (response: Uint8Array | RpcError) => void): void {
-    this.#deps.tasks.serve("diagnostics", this.#fetch(request), done, Errors.Stopped);
+    this.#deps.tasks.serve("diagnostics", attemptRpc(this.#fetch(request)), done, Errors.Stopped);
   }
 
-  *#fetch({ report, memberId, token }: DiagnosticsRequest): Task<Uint8Array | RpcError> {
+  *#fetch({ report, memberId, token }: DiagnosticsRequest): Task<Uint8Array> {
     const { members } = this.#deps;
     if (memberId === 0n || memberId === this.#deps.memberId) return yield* this.#encode(report);
     const member = members.find(memberId);
-    if (member === undefined) return Errors.MemberNotFound;
+    if (member === undefined) throw new RpcFailure(Errors.MemberNotFound);
     const response = yield* callPeer(this.#deps, {
       peer: member,
       method: "Diagnostics",
@@ -86,7 +86,7 @@ export class Diagnostics {
     });
     if (!(response instanceof PeerError)) return response.report;
     const message = `etcdserver: failed to query ${displayName(member)}: ${response.message}`;
-    return new RpcError(Code.Unavailable, message);
+    throw new RpcFailure(new RpcError(Code.Unavailable, message));
   }
 
   handleDiagnostics({ request, respond, reject }: IncomingCall<"Diagnostics">): void {

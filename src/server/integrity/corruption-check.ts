@@ -47,7 +47,7 @@ interface CorruptionCheckDeps {
   readonly tasks: TaskScope;
   readonly log: Logger;
   readonly state: State;
-  readonly hashKv: (revision: number) => Task<KeyValueHash | RpcError>;
+  readonly hashKv: (revision: number) => Task<KeyValueHash>;
   readonly network: Pick<Network, "request">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
@@ -217,10 +217,8 @@ export class CorruptionCheck {
   }
 
   /** Computes HashKV at the current revision. @throws RpcFailure */
-  *#hash(): Task<KeyValueHash> {
-    const hash = yield* this.#deps.hashKv(this.#deps.state.mvcc.currentRevision);
-    if (hash instanceof RpcError) throw new RpcFailure(hash);
-    return hash;
+  #hash(): Task<KeyValueHash> {
+    return this.#deps.hashKv(this.#deps.state.mvcc.currentRevision);
   }
 
   /** Fetches the hashes of `members`, except for this one. */

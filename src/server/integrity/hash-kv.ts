@@ -16,7 +16,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { BulkOptions } from "../../storage/bulk.ts";
 import type { RecordList } from "../../storage/record-list.ts";
 import { Errors } from "../../wire/errors.ts";
-import type { RpcError } from "../../wire/status.ts";
+import { RpcFailure } from "../../wire/status.ts";
 import { toInternalError } from "../replication/internal-error.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 
@@ -36,29 +36,37 @@ type Pacing = Pick<BulkOptions, "pace">;
 /**
  * Computes HashKV at a revision, or at the current revision for 0. Compactions beyond that revision
  * wait for it.
+ * @throws RpcFailure
  */
 export function* hashKv(
   deps: HashDeps,
   requested: number,
   pacing: Pacing = {},
-): Task<KeyValueHash | RpcError> {
+): Task<KeyValueHash> {
   const { clock, state, backend, metrics, log } = deps;
   const { mvcc, hashes } = state;
   const beganMs = clock.monotonicMs();
-  const known = hashes.find(requested) ?? checkHashRevision(mvcc, requested);
-  if (known !== null) return known;
+  const known = hashes.find(requested);
+  if (known !== undefined) return known;
+  const rejection = checkHashRevision(mvcc, requested);
+  if (rejection !== null) throw new RpcFailure(rejection);
   const revision = requested === 0 ? mvcc.currentRevision : requested;
   // The job sees only committed records. Nothing may be pinned yet, because a snapshot installation
   // holds back commits while it waits for the pins.
   yield* waitFor((resume) => backend.commit(resume));
   const error = checkHashRevision(mvcc, revision);
   if (error === Errors.Compacted && requested === 0) return yield* hashKv(deps, 0, pacing);
-  if (error !== null) return hashes.find(revision) ?? error;
+  if (error !== null) {
+    const stored = hashes.find(revision);
+    if (stored === undefined) throw new RpcFailure(error);
+    return stored;
+  }
   const job = new KeyValueHashJob(mvcc, revision);
   try {
     const hash = yield* attempt(hashCommitted(deps, job, pacing));
     metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
-    return hash instanceof Error ? toInternalError(log, hash) : hash;
+    if (hash instanceof Error) throw new RpcFailure(toInternalError(log, hash));
+    return hash;
   } finally {
     job.close();
   }

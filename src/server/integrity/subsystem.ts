@@ -4,7 +4,6 @@ import type { Pacer } from "../../io/pacer.ts";
 import type { Task } from "../../io/task.ts";
 import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { MemberReport } from "../../wire/generated/messages/quorate.ts";
-import type { RpcError } from "../../wire/status.ts";
 import type { InternalWriter } from "../admission/internal-write.ts";
 import type { MemberCore } from "../core.ts";
 import type { ReplicationSubsystem } from "../replication/subsystem.ts";
@@ -28,7 +27,7 @@ export interface IntegritySubsystem {
   readonly quarantine: Quarantine;
   /** Undefined unless the member was started in quarantine. */
   readonly repair: Repair | undefined;
-  readonly hashKv: (revision: number) => Task<KeyValueHash | RpcError>;
+  readonly hashKv: (revision: number) => Task<KeyValueHash>;
   report(): Pick<
     MemberReport,
     "quarantined" | "repairError" | "disputedBy" | "withheldFrom" | "unverifiedCopies"

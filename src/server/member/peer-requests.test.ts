@@ -21,7 +21,7 @@ import {
   decodeLeaseKeepAliveResponse,
   encodeLeaseKeepAliveRequest,
 } from "../../wire/generated/messages/rpc-lease.ts";
-import type { RpcError } from "../../wire/status.ts";
+import { type RpcError, RpcFailure } from "../../wire/status.ts";
 import { LeaseClock } from "../leases/clock.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import { ServerMetrics } from "../server-metrics.ts";
@@ -80,9 +80,10 @@ class Peer {
       rpc: { handle: () => assert.fail("unexpected request") },
       tasks: new TaskScope(),
       hashKv: (revision) =>
-        waitFor((resume) =>
-          resume(checkHashRevision(state.mvcc, revision) ?? hashOf(state, revision)),
-        ),
+        waitFor((resume) => {
+          const error = checkHashRevision(state.mvcc, revision);
+          resume(error === null ? hashOf(state, revision) : new RpcFailure(error));
+        }),
       metrics: new ServerMetrics(),
       auth: { checkAdminCall: () => this.denial },
     });

@@ -16,7 +16,7 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, PeerRequest, PeerResponse } from "../../io/io.ts";
-import type { Task, TaskScope } from "../../io/task.ts";
+import { attemptRpc, type Task, type TaskScope } from "../../io/task.ts";
 import { idText, type Members } from "../../state/members.ts";
 import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import type { State } from "../../state/state.ts";
@@ -36,7 +36,7 @@ import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 
 interface PeerRequestsDeps {
-  readonly hashKv: (revision: number) => Task<KeyValueHash | RpcError>;
+  readonly hashKv: (revision: number) => Task<KeyValueHash>;
   readonly tasks: TaskScope;
   readonly clock: Clock;
   readonly log: Logger;
@@ -215,7 +215,7 @@ export class PeerRequests {
       };
       respond(this.#withClusterId(jsonResponse(200, JSON.stringify(body))));
     };
-    tasks.serve("HashKV", hashKv(revision), onHash, Errors.Stopped);
+    tasks.serve("HashKV", attemptRpc(hashKv(revision)), onHash, Errors.Stopped);
   }
 
   #lease(path: string, request: PeerRequest, respond: Respond): void {

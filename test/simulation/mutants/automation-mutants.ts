@@ -103,7 +103,7 @@ export const automationMutants: readonly Mutant[] = [
     name: "counts a quarantined member as a copy in a removal",
     violates: /^a removal leaves a majority of usable copies/,
     inject: () =>
-      replace(ReconfigCheck.prototype, "checkRemovalCopies", () => () => returning(null)),
+      replace(ReconfigCheck.prototype, "checkRemovalCopies", () => () => returning(undefined)),
   },
   {
     name: "starts on a cloned disk",
