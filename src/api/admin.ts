@@ -259,7 +259,7 @@ function quotaUsage({ prefixQuotas }: AdminDeps): QuotaUsageInit[] {
   return prefixQuotas.states.map(({ prefix, quota, tracker }) => {
     const used = { prefix: latin1Bytes(prefix), bytes: tracker.bytes(), keys: tracker.keys() };
     // A string is the reason why the quota is not enforced.
-    if (typeof quota === "string") return { ...used, problem: quota };
+    if (quota instanceof Error) return { ...used, problem: quota.message };
     return { ...used, maxBytes: limit(quota.maxBytes), maxKeys: limit(quota.maxKeys) };
   });
 }

@@ -192,10 +192,10 @@ test("a quota is updated when its key changes, and an invalid quota is listed wi
   fixture.setQuota("/a/", "much");
   fixture.setQuota("/b", "1");
   assert.deepEqual(
-    fixture.quotas.states.map(({ prefix, quota }) => [prefix, typeof quota]),
+    fixture.quotas.states.map(({ prefix, quota }) => [prefix, quota instanceof Error]),
     [
-      ["/a/", "string"],
-      ["/b", "string"],
+      ["/a/", true],
+      ["/b", true],
     ],
   );
   assert.equal(fixture.rejection("/a/k"), undefined);

@@ -45,7 +45,7 @@ interface QuotaState {
   /** The limits as written in the quota's key. */
   readonly limits: string;
   /** The quota, or the reason why it is not enforced. */
-  readonly quota: PrefixQuota | string;
+  readonly quota: PrefixQuota | Error;
   readonly tracker: PrefixUsageTracker;
 }
 
@@ -81,7 +81,7 @@ export class PrefixQuotas {
   /** Samples the usage of every quota, so that the health report can forecast when it is full. */
   sampleUsage(): void {
     for (const { quota, tracker } of this.states)
-      if (typeof quota !== "string") tracker.sampleUsage();
+      if (!(quota instanceof Error)) tracker.sampleUsage();
   }
 
   /**
@@ -104,7 +104,7 @@ export class PrefixQuotas {
     const before = new Map(this.#states.map((state) => [state.prefix, state]));
     this.#states = [];
     for (const { name, value } of settings) this.#add(name, value, before.get(name));
-    const enforced = this.#states.filter(({ quota }) => typeof quota !== "string");
+    const enforced = this.#states.filter(({ quota }) => !(quota instanceof Error));
     // Keep the space accounting from merging these prefixes' counters into their parents'.
     this.#mvcc.spaceUsage.setProtectedPrefixes(enforced.map(({ prefix }) => prefix));
     // Start measuring now, because scanning a large prefix takes several event-loop iterations.
@@ -114,15 +114,16 @@ export class PrefixQuotas {
   #add(prefix: string, limits: string, before: QuotaState | undefined): void {
     const isTooMany = this.#states.length >= MAX_QUOTAS;
     const quota = isTooMany
-      ? `there are more than ${MAX_QUOTAS} quotas`
+      ? new Error(`there are more than ${MAX_QUOTAS} quotas`)
       : parseQuota(prefix, limits);
     const tracker = before?.tracker ?? new PrefixUsageTracker(this.#mvcc, prefix, this.#clock);
     this.#states.push({ prefix, limits, quota, tracker });
-    const isUnchanged = before?.limits === limits && typeof before.quota === typeof quota;
-    if (isUnchanged) return;
+    const wasEnforced = !(before?.quota instanceof Error);
+    const isEnforced = !(quota instanceof Error);
+    if (before?.limits === limits && wasEnforced === isEnforced) return;
     const fields = { prefix: Buffer.from(latin1Bytes(prefix)).toString(), limits };
-    if (typeof quota !== "string") this.#log.info("prefix quota is enforced", fields);
-    else this.#log.warn("prefix quota is not enforced", { ...fields, problem: quota });
+    if (isEnforced) this.#log.info("prefix quota is enforced", fields);
+    else this.#log.warn("prefix quota is not enforced", { ...fields, problem: quota.message });
   }
 }
 
@@ -185,7 +186,7 @@ export class QuotaReservation implements Waiter {
     const key = latin1(bytes, putView.keyStart, putView.keyEnd);
     if (key.startsWith(CONTROL_PREFIX)) return true;
     for (const { quota, tracker } of this.#states) {
-      if (typeof quota === "string" || !key.startsWith(quota.prefix)) continue;
+      if (quota instanceof Error || !key.startsWith(quota.prefix)) continue;
       this.#reservedPuts.push({ tracker, key });
       const exceeded = tracker.reserve(quota, key, putView.valueEnd - putView.valueStart);
       if (exceeded === null) continue;

@@ -6,7 +6,7 @@ test("a quota limits bytes, keys or both", () => {
   const none = Number.POSITIVE_INFINITY;
   const limits = (text: string) => {
     const quota = parseQuota("/a/", text);
-    assert.ok(typeof quota !== "string", text);
+    assert.ok(!(quota instanceof Error), text);
     return [quota.prefix, quota.maxBytes, quota.maxKeys];
   };
   assert.deepEqual(limits("200M:50000"), ["/a/", 200 * 1024 ** 2, 50_000]);
@@ -17,9 +17,10 @@ test("a quota limits bytes, keys or both", () => {
 
 test("an invalid quota is rejected with the reason", () => {
   for (const text of ["", ":", "3X", "-1", "1M:x", "1:2:3", "1.5G", "9".repeat(16)]) {
-    assert.equal(parseQuota("/a/", text), "the quota must be BYTES[K|M|G][:KEYS] or :KEYS", text);
+    const expected = new Error("the quota must be BYTES[K|M|G][:KEYS] or :KEYS");
+    assert.deepEqual(parseQuota("/a/", text), expected, text);
   }
   for (const prefix of ["", "/a"]) {
-    assert.equal(parseQuota(prefix, "1"), "the prefix must end with a slash");
+    assert.deepEqual(parseQuota(prefix, "1"), new Error("the prefix must end with a slash"));
   }
 });

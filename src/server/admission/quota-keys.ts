@@ -26,11 +26,12 @@ export interface PrefixQuota {
 const UNITS: Readonly<Record<string, number>> = { "": 1, K: 1024, M: 1024 ** 2, G: 1024 ** 3 };
 const LIMITS = /^(?:(\d{1,15})([KMG]?))?(?::(\d{1,15}))?$/;
 
-/** Parses a quota. Returns the reason if it is invalid. The strings are Latin-1, like keys. */
-export function parseQuota(prefix: string, limits: string): PrefixQuota | string {
-  if (prefix === "" || !prefix.endsWith("/")) return "the prefix must end with a slash";
+/** Parses a quota. Returns an Error if it is invalid. The strings are Latin-1, like keys. */
+export function parseQuota(prefix: string, limits: string): PrefixQuota | Error {
+  if (prefix === "" || !prefix.endsWith("/")) return new Error("the prefix must end with a slash");
   const [, bytes = "", unit = "", keys = ""] = LIMITS.exec(limits) ?? [];
-  if (bytes === "" && keys === "") return "the quota must be BYTES[K|M|G][:KEYS] or :KEYS";
+  if (bytes === "" && keys === "")
+    return new Error("the quota must be BYTES[K|M|G][:KEYS] or :KEYS");
   return {
     prefix,
     maxBytes: bytes === "" ? Number.POSITIVE_INFINITY : Number(bytes) * UNITS[unit]!,

@@ -486,7 +486,7 @@ export class Health {
     const { prefixQuotas } = this.#deps.admission;
     return prefixQuotas.states.flatMap(({ prefix, quota, tracker }): Resource[] => {
       // A string is the reason why the quota is not enforced.
-      if (typeof quota === "string") return [];
+      if (quota instanceof Error) return [];
       const scope = printable(Buffer.from(prefix, "latin1").toString());
       const evaluate = (measure: "bytes" | "keys", limit: number): Resource[] => {
         if (!Number.isFinite(limit)) return [];

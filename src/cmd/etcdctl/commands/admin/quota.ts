@@ -127,7 +127,7 @@ mirrors like any other key. If authentication is enabled, only root can change i
       }
       const key = bytesOf(QUOTA_KEY_PREFIX + prefix);
       const quota = parseQuota(latin1(key, QUOTA_KEY_PREFIX.length, key.length), limits);
-      if (typeof quota === "string") throw badArguments(`${quota}: ${prefix} ${limits}`);
+      if (quota instanceof Error) throw badArguments(`${quota.message}: ${prefix} ${limits}`);
       if (!yes.value) await confirmIfExceeded(session, quota);
       const kv = new Kv(await session.client());
       const response = await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
