@@ -13,7 +13,7 @@
 // revision, and the backend does not commit.
 
 import { assert } from "../base/assert.ts";
-import type { Job } from "../base/job.ts";
+import { type Job, GeneratorJob } from "../base/job.ts";
 import { Errors } from "../wire/errors.ts";
 import {
   decodeClusterMemberAttrSetRequest,
@@ -49,7 +49,7 @@ import {
   putCostBytes,
   txnCostBytes,
 } from "./accounting/quota.ts";
-import { LeaseCheckJob } from "./auth/permissions.ts";
+import { PendingLeaseCheck } from "./auth/permissions.ts";
 import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/requests.ts";
 import { DeleteLeaseKeysJob } from "./lease/leases.ts";
 import { compareMajorMinor, idText, isVersion } from "./members.ts";
@@ -171,17 +171,16 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
   const isAwaited = state.isAwaited(proposal.idHigh, proposal.idLow48);
   if (!isAwaited && handler.isReadOnly) return;
 
-  outcome.error =
+  const rejection =
     checkAdmin(state, field) ??
     checkCorruptAlarm(state, field) ??
     checkNoSpaceAlarm(state, field, data, start, end) ??
     state.authorizer.check(proposal, field, data, start, end);
-  // The authorizer returns a job instead of an error if it needs more time to check a lease's keys.
-  if (outcome.error instanceof LeaseCheckJob) {
-    outcome.continuation = applyAfterLeaseCheck(outcome.error, state, data, outcome);
-    outcome.error = null;
+  if (rejection instanceof PendingLeaseCheck) {
+    outcome.continuation = applyAfterLeaseCheck(rejection, state, data, outcome);
     return;
   }
+  outcome.error = rejection;
   if (outcome.error !== null) return;
   outcome.fitsQuota =
     state.quota.isAvailable(costUpperBound(field, end - start)) ||
@@ -194,11 +193,12 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
  * then retries the request.
  */
 function applyAfterLeaseCheck(
-  leaseCheck: LeaseCheckJob,
+  { steps }: PendingLeaseCheck,
   state: State,
   data: Uint8Array,
   outcome: ApplyOutcome,
 ): Job {
+  const leaseCheck = new GeneratorJob(steps);
   const step = (): boolean => {
     if (!leaseCheck.step()) return false;
     // If the retried request returns a job of its own, that job replaces this one.

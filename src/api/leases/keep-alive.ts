@@ -21,7 +21,7 @@ import { Fifo } from "../../base/fifo.ts";
 import type { Renewal } from "../../server/leases/clock.ts";
 import type { RenewalCaller } from "../../server/leases/forwarding.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
-import { LeaseCheckJob } from "../../state/auth/permissions.ts";
+import { type Authorization, PendingLeaseCheck } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import { decodeLeaseKeepAliveRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../wire/generated/services.ts";
@@ -29,8 +29,11 @@ import { sizeBig, sizeNumber, writeBig, writeNumber } from "../../wire/protobuf/
 import type { StreamCall, StreamHandler } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { hasElectionTimeoutElapsed } from "../common/context.ts";
-import { runJobForCall } from "../common/run-for-call.ts";
+import { runStepsForCall } from "../common/run-for-call.ts";
 import type { Lessor } from "./lessor.ts";
+
+/** The lease's TTL in seconds, an error, or work to do before the renewal is repeated. */
+type RenewalResult = number | RpcError | PendingLeaseCheck;
 
 const ID_TAG = 2 << 3;
 const TTL_TAG = 3 << 3;
@@ -105,8 +108,7 @@ export class KeepAliveCall implements StreamHandler {
     this.#charge();
   }
 
-  /** Records the result of a renewal: its TTL in seconds, or an error. */
-  complete(renewal: PipelinedRenewal, result: number | RpcError): void {
+  complete(renewal: PipelinedRenewal, result: RenewalResult): void {
     if (renewal.result !== undefined) return;
     renewal.result = result;
     renewal.completedAtMs = this.member.clock.monotonicMs();
@@ -169,8 +171,7 @@ export class KeepAliveCall implements StreamHandler {
     const renewal = this.#window.first;
     if (renewal?.result === undefined || this.#isCheckingPermissions) return false;
     const { result } = renewal;
-    // A LeaseCheckJob is an RpcError that means "run this job, then check the permissions again".
-    if (result instanceof LeaseCheckJob) {
+    if (result instanceof PendingLeaseCheck) {
       this.#runPermissionCheck(result);
     } else if (typeof result !== "number") {
       this.onCancel();
@@ -187,10 +188,10 @@ export class KeepAliveCall implements StreamHandler {
    * Runs the job that checks the user's permissions on a lease with many keys, and then restarts
    * the renewals that needed this kind of check. A stream runs only one of these jobs at a time.
    */
-  #runPermissionCheck(job: LeaseCheckJob): void {
+  #runPermissionCheck({ steps }: PendingLeaseCheck): void {
     this.#isCheckingPermissions = true;
-    runJobForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, job, () => {
-      this.#restart(({ result }) => result instanceof LeaseCheckJob);
+    runStepsForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, steps, () => {
+      this.#restart(({ result }) => result instanceof PendingLeaseCheck);
       this.#isCheckingPermissions = false;
       this.#pump();
     });
@@ -233,7 +234,7 @@ export class KeepAliveCall implements StreamHandler {
 class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
   readonly id: bigint;
   /** The TTL in seconds or an error; undefined while the renewal is in flight. */
-  result: number | RpcError | undefined;
+  result: RenewalResult | undefined;
   isStarted = false;
   completedAtMs = 0;
   /** The revision for the response header: the store's revision before the renewal. */
@@ -303,7 +304,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
     } else {
       const rejection = this.#authorize();
       if (rejection === null) leaseClock.renew(this.id, this);
-      else this.fail(rejection);
+      else this.#stream.complete(this, rejection);
     }
   }
 
@@ -316,7 +317,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
     const { member, call, isClosed } = this.#stream;
     const rejection = this.#authorize();
     if (rejection === null) member.leaseForwarding.renew(this.id, call.remoteAddress, this);
-    else if (isRejectionFinal || isClosed) this.fail(rejection);
+    else if (isRejectionFinal || isClosed) this.#stream.complete(this, rejection);
     else this.#requestReadIndex();
   }
 
@@ -324,7 +325,7 @@ class PipelinedRenewal implements Renewal, RenewalCaller, ReadWaiter {
    * Returns the reason why the renewal must not proceed, or null if there is none. Records the
    * header's revision.
    */
-  #authorize(): RpcError | null {
+  #authorize(): Authorization {
     const { member, call, isClosed } = this.#stream;
     this.revision = member.mvcc.currentRevision;
     return isClosed ? Errors.Canceled : member.auth.checkRenewal(call, this.id);

@@ -21,7 +21,7 @@
 
 import type { TaskScope } from "../../io/task.ts";
 import { requestCostBytes } from "../../state/apply.ts";
-import { type AuthInfo, LeaseCheckJob, NO_USER } from "../../state/auth/permissions.ts";
+import { type AuthInfo, NO_USER, PendingLeaseCheck } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { InternalRaftRequest_DESCRIPTOR } from "../../wire/generated/descriptors/raft-internal.ts";
@@ -328,8 +328,8 @@ export class Admission implements InternalWriter {
     const authInfo = auth.authInfoOf(call);
     const mayBeStale = auth.isEnabled && !hasCaughtUp && reads.mayBeStale;
     let denial = state.authorizer.check(authInfo, field, bytes, start, end);
-    // A LeaseCheckJob is not a denial. It means that the lease has too many keys to check now.
-    if (denial === null || denial instanceof LeaseCheckJob) {
+    // Apply finishes the check of a lease that has too many keys to check now.
+    if (denial === null || denial instanceof PendingLeaseCheck) {
       denial = controlKeys.check(authInfo, field, bytes, start, end, mayBeStale);
     }
     if (denial !== null) {

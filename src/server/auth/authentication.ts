@@ -10,7 +10,12 @@ import type { Clock, Random } from "../../io/io.ts";
 import { type Task, waitFor } from "../../io/task.ts";
 import { clientNetworkOf } from "../../net/remote-address.ts";
 import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
-import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
+import {
+  type AuthInfo,
+  type Authorization,
+  NO_USER,
+  PendingLeaseCheck,
+} from "../../state/auth/permissions.ts";
 import { simpleTokenText } from "../../state/auth/requests.ts";
 import type { Access } from "../../state/auth/role-permissions.ts";
 import type { State } from "../../state/state.ts";
@@ -131,9 +136,10 @@ export class Authentication implements AuthStoreListener {
   ): RpcError | null {
     if (!this.isEnabled) return null;
     const authInfo = this.identify(call);
-    return authInfo instanceof RpcError
-      ? authInfo
-      : this.#deps.state.authorizer.check(authInfo, field, bytes, start, end);
+    if (authInfo instanceof RpcError) return authInfo;
+    const result = this.#deps.state.authorizer.check(authInfo, field, bytes, start, end);
+    // Only writes involve leases, and they are not served here. Fail closed anyway.
+    return result instanceof PendingLeaseCheck ? Errors.PermissionDenied : result;
   }
 
   /**
@@ -173,7 +179,7 @@ export class Authentication implements AuthStoreListener {
    * Returns an error if the caller is not allowed to renew a lease, and null otherwise. The user
    * needs permission for all keys of the lease.
    */
-  checkRenewal(call: CallCredentials, lease: bigint): RpcError | null {
+  checkRenewal(call: CallCredentials, lease: bigint): Authorization {
     if (!this.isEnabled) return null;
     const { leases, permissions } = this.#deps.state;
     const authInfo = this.identify(call);

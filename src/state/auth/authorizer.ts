@@ -5,7 +5,7 @@
 //
 // Its decisions must match etcd's exactly, or a cluster with both etcd and Quorate members would
 // diverge. Each `check*` method returns the error to reject the request with, or null if the
-// request is allowed.
+// request is allowed. A request that involves a lease may also get a `PendingLeaseCheck`.
 
 import { decodeLeaseRevokeRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -22,7 +22,7 @@ import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 import type { Leases } from "../lease/leases.ts";
 import { viewCompare } from "../txn/txn-plan.ts";
 import type { AuthStore } from "./auth-store.ts";
-import type { AuthInfo, PermissionChecker } from "./permissions.ts";
+import type { AuthInfo, Authorization, PermissionChecker } from "./permissions.ts";
 import type { Access } from "./role-permissions.ts";
 
 const put = new PutView();
@@ -50,9 +50,7 @@ export class Authorizer {
 
   /**
    * Authorizes the request `bytes[start … end)`, whose `RequestField` is `field`. Administrative
-   * requests are not covered; see `PermissionChecker.checkAdmin`. The returned error may be a
-   * `LeaseCheckJob` (a subclass of RpcError), which means that the keys attached to a lease have
-   * not been checked yet. Run that job, then call this method again.
+   * requests are not covered; see `PermissionChecker.checkAdmin`.
    */
   check(
     user: AuthInfo,
@@ -60,7 +58,7 @@ export class Authorizer {
     bytes: Uint8Array,
     start: number,
     end: number,
-  ): RpcError | null {
+  ): Authorization {
     if (!this.#authStore.isEnabled) return null;
     switch (field) {
       case RequestField.Put:
@@ -80,7 +78,7 @@ export class Authorizer {
     }
   }
 
-  checkPut(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
+  checkPut(user: AuthInfo, bytes: Uint8Array, start: number, end: number): Authorization {
     viewPut(bytes, start, end, put);
     const { keyStart, keyEnd, lease, prevKv } = put;
     // A put has no `range_end`, so the offsets of that field are passed as 0, 0.
@@ -92,7 +90,7 @@ export class Authorizer {
   }
 
   /** Attaching a key to a lease requires the same permission as revoking the lease. */
-  checkAttach(user: AuthInfo, lease: bigint): RpcError | null {
+  checkAttach(user: AuthInfo, lease: bigint): Authorization {
     return this.#permissions.checkLease(user, this.#leases.find(lease));
   }
 
@@ -108,7 +106,7 @@ export class Authorizer {
     return this.#checkSpan(user, "read", bytes, deletion);
   }
 
-  #checkTxn(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
+  #checkTxn(user: AuthInfo, bytes: Uint8Array, start: number, end: number): Authorization {
     const txn = new TxnCursor(bytes, start, end);
     while (txn.nextLeaf()) {
       const error =
@@ -134,7 +132,7 @@ export class Authorizer {
     bytes: Uint8Array,
     start: number,
     end: number,
-  ): RpcError | null {
+  ): Authorization {
     switch (field) {
       case OpField.Put:
         return this.checkPut(user, bytes, start, end);

@@ -2,10 +2,10 @@
 // returns the error to reject the request with, or null. A user's permissions are computed lazily
 // from their roles and cached until any user or role changes.
 
-import type { Job } from "../../base/job.ts";
+import type { Steps } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { Errors } from "../../wire/errors.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { RpcError } from "../../wire/status.ts";
 import type { Lease } from "../lease/leases.ts";
 import { type AuthStore, ROOT } from "./auth-store.ts";
 import { type Access, GrantedKeys, OPEN_END, type Role } from "./role-permissions.ts";
@@ -79,10 +79,9 @@ export class PermissionChecker {
   /**
    * Checks that the user may revoke the lease or attach keys to it. That requires write access to
    * all its keys, because revoking deletes them. If there are too many keys to check in one step,
-   * the returned error is a `LeaseCheckJob` (a subclass of RpcError). The caller must then run that
-   * job and call this method again.
+   * it returns a `PendingLeaseCheck`.
    */
-  checkLease(user: AuthInfo, lease: Lease | undefined): RpcError | null {
+  checkLease(user: AuthInfo, lease: Lease | undefined): Authorization {
     if (lease === undefined || !this.#authStore.isEnabled) return null;
     return this.checkAdmin(user) === null ? null : this.#leasePermissions.check(user, lease);
   }
@@ -142,12 +141,14 @@ export function coversKeys(
 // therefore cached per user, and only keys attached since the last check are examined. If many keys
 // have been attached since then, the decision is deferred:
 //
-//   check() ─► null             allowed
-//           ─► RpcError         rejected
-//           ─► LeaseCheckJob    run this job, then call check() again
+//   check() ─► null                allowed
+//           ─► RpcError            rejected
+//           ─► PendingLeaseCheck   run its steps, then call check() again
 
-/** Keys checked in one step: less than a millisecond. */
-const KEYS_PER_STEP = 1000;
+/** The cost of checking one key. */
+const KEY_COST_US = 0.5;
+/** The maximum number of keys that `check` examines itself. */
+const MAX_INLINE_KEYS = 1000;
 /** The maximum number of users whose results are cached for one lease. */
 const MAX_CACHED_USERS = 100;
 
@@ -161,34 +162,25 @@ interface LeaseCheckResult {
 
 type SlotCheck = (slot: number) => RpcError | null;
 
-/**
- * Checks many keys incrementally. It extends RpcError so that a caller that does not run the job
- * rejects the request (fails closed).
- */
-export class LeaseCheckJob extends RpcError implements Job {
-  readonly #slots: Iterator<number>;
-  readonly #checkSlot: SlotCheck;
-  readonly #onAllowed: () => void;
+/** Null if a request is allowed. Anything else means that it must not proceed, at least not yet. */
+export type Authorization = RpcError | PendingLeaseCheck | null;
 
-  constructor(slots: Iterable<number>, check: SlotCheck, onAllowed: () => void) {
-    super(Code.Unavailable, "etcdserver: the keys of the lease are not checked yet");
-    this.#slots = slots[Symbol.iterator]();
-    this.#checkSlot = check;
-    this.#onAllowed = onAllowed;
-  }
+/** Means that a lease has too many keys to check now. Run `steps`, and then authorize again. */
+export class PendingLeaseCheck {
+  readonly steps: Steps;
 
-  step(): boolean {
-    for (let remaining = KEYS_PER_STEP; remaining > 0; remaining--) {
-      const { value: slot, done } = this.#slots.next();
-      if (done === true) {
-        this.#onAllowed();
-        return true;
-      }
-      // A denial also ends the job. The next call to `check()` reports the error.
-      if (this.#checkSlot(slot) !== null) return true;
-    }
-    return false;
+  constructor(steps: Steps) {
+    this.steps = steps;
   }
+}
+
+function* checkSlots(slots: Iterable<number>, check: SlotCheck, onAllowed: () => void): Steps {
+  for (const slot of slots) {
+    // A denial also ends the job. The next authorization reports the error.
+    if (check(slot) !== null) return;
+    yield KEY_COST_US;
+  }
+  onAllowed();
 }
 
 class LeasePermissions {
@@ -206,7 +198,7 @@ class LeasePermissions {
     this.#checkSlot = checkSlot;
   }
 
-  check(user: AuthInfo, lease: Lease): RpcError | null {
+  check(user: AuthInfo, lease: Lease): Authorization {
     const cached = this.#cachedResult(user, lease);
     const check: SlotCheck = (slot) => {
       const error = this.#checkSlot(user, slot);
@@ -236,9 +228,9 @@ class LeasePermissions {
     const onAllowed = (): void => {
       cached.totalAttachments = totalAttachments;
     };
-    if ((areAllTracked ? addedCount : keySlots.size) > KEYS_PER_STEP) {
+    if ((areAllTracked ? addedCount : keySlots.size) > MAX_INLINE_KEYS) {
       const checkAttached: SlotCheck = (slot) => (keySlots.has(slot) ? check(slot) : null);
-      return new LeaseCheckJob(uncheckedSlots, checkAttached, onAllowed);
+      return new PendingLeaseCheck(checkSlots(uncheckedSlots, checkAttached, onAllowed));
     }
     for (const slot of uncheckedSlots) {
       const error = keySlots.has(slot) ? check(slot) : null;

@@ -7,7 +7,11 @@ import { Job } from "../../../src/base/job.ts";
 import { ShardedMap } from "../../../src/base/sharded-map.ts";
 import { AuthStore } from "../../../src/state/auth/auth-store.ts";
 import { Authorizer } from "../../../src/state/auth/authorizer.ts";
-import { type AuthInfo, PermissionChecker } from "../../../src/state/auth/permissions.ts";
+import {
+  type AuthInfo,
+  PendingLeaseCheck,
+  PermissionChecker,
+} from "../../../src/state/auth/permissions.ts";
 import { AUTH_CHANGES, requiresAdmin } from "../../../src/state/auth/requests.ts";
 import type { Lease } from "../../../src/state/lease/leases.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
@@ -61,7 +65,9 @@ export class AuthModel {
   }
 
   check(authInfo: AuthInfo, field: number, request: Uint8Array): RpcError | null {
-    return this.#authorizer.check(authInfo, field, request, 0, request.length);
+    const result = this.#authorizer.check(authInfo, field, request, 0, request.length);
+    if (result instanceof PendingLeaseCheck) throw new Error("a lease has too many keys to model");
+    return result;
   }
 
   /** Applies an auth request. Ignores all other request types. */
