@@ -39,7 +39,7 @@ import {
 } from "./protocol.ts";
 
 /** The interval of announcements and of attempts at promotion. */
-const PERIOD_MS = 1000;
+export const JOIN_PERIOD_MS = 1000;
 /** A learner logs why it was not promoted each time that this many attempts have failed. */
 const ATTEMPTS_PER_WARNING = 10;
 /**
@@ -156,7 +156,7 @@ export class JoinService {
   *#watchPeers(): Task {
     const { clock, members, memberId, network } = this.#deps;
     for (;;) {
-      yield* sleep(clock, PERIOD_MS);
+      yield* sleep(clock, JOIN_PERIOD_MS);
       const nowMs = clock.monotonicMs();
       this.#disconnectedSinceMs = new Map(
         members
@@ -308,7 +308,7 @@ export class JoinService {
     const { clock, log, members, memberId } = this.#deps;
     let failureCount = 0;
     while (members.find(memberId)?.isLearner !== false) {
-      yield* sleep(clock, PERIOD_MS);
+      yield* sleep(clock, JOIN_PERIOD_MS);
       const self = members.find(memberId);
       // Wait until this member has received its own addition and has published its name.
       if (!self?.isLearner || self.name === "") continue;

@@ -33,6 +33,7 @@ import { type JoinedCluster, type MemberOptions, requestTimeoutMs } from "../opt
 import { textResponse } from "../peer-http.ts";
 import { EvictedData } from "./evicted-data.ts";
 import { IdentityFile, type JoinIdentity } from "./identity-file.ts";
+import { JOIN_PERIOD_MS } from "./join-service.ts";
 import { Ownership } from "./ownership.ts";
 import {
   haveSameUrls,
@@ -54,6 +55,8 @@ const RETRY_MS = 500;
  */
 const BOOTSTRAP_DELAY_MS = 5000;
 const LOG_INTERVAL_MS = 10_000;
+
+assert(2 * JOIN_PERIOD_MS < BOOTSTRAP_DELAY_MS, "one lost announcement lets a second cluster form");
 /**
  * Announcements add no more peers once this many are known. Clusters rarely have more than seven
  * members.
