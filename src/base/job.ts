@@ -28,6 +28,17 @@ import { assert } from "./assert.ts";
  */
 export type Steps<Result = void> = Generator<number, Result, void>;
 
+/**
+ * Work that reads a whole file, usually on a worker thread (storage/bulk.ts). It is paced by bytes
+ * instead of by CPU time, so it yields the number of bytes read since its last yield, or 0 if a
+ * page is not cached. It may also yield a message for the main thread, and receives the reply.
+ */
+export type BulkSteps<Result = void, Message = never, Reply = void> = Generator<
+  number | Message,
+  Result,
+  Reply
+>;
+
 /** The cost of one step. Yielding it always ends the current step. */
 export const STEP_US = 500;
 

@@ -15,7 +15,7 @@
 
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
-import type { Job } from "../base/job.ts";
+import type { BulkSteps, Job } from "../base/job.ts";
 import type { File, WorkerSession } from "../io/io.ts";
 import type { JobQueue } from "../io/job-queue.ts";
 import { attempt, finish, type Task } from "../io/task.ts";
@@ -31,16 +31,6 @@ const MAX_BATCH_BYTES = 8 << 20;
 const MIN_BATCHES_PER_FILE = 8;
 /** The bytes to read in one step. That takes about 0.5 ms if the values are 256 bytes each. */
 export const BULK_STEP_BYTES: number = 256 << 10;
-
-/**
- * Yields the number of bytes read since the last yield, 0 if `tryNonBlocking` has failed, or a
- * message for the main thread, in which case the `yield` returns the reply.
- */
-export type BulkSteps<Result, Message = never, Reply = void> = Generator<
-  number | Message,
-  Result,
-  Reply
->;
 
 /**
  * A job, which must be listed in daemon/bulk/worker.ts. Its arguments, result, messages and replies

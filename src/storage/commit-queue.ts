@@ -10,6 +10,7 @@
 import { dirname } from "node:path/posix";
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
+import type { Steps } from "../base/job.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { BackendMetrics, type BackendOptions } from "./backend-options.ts";
 import { Batch, ChunkAllocator, type RecordBatch, sortedChanges } from "./batch.ts";
@@ -376,9 +377,8 @@ export class CommitQueue {
     const options = { store: this.#store, clock: this.#clock, metrics: this.metrics, done };
     this.#isCommitting = true;
     const { defragmentation } = this;
-    const fill = (tx: Tx): Generator<number, void> =>
-      fillFromBatch(tx, batch, missingBuckets, this.checksums);
-    const fillAndMove = function* (tx: Tx): Generator<number, void> {
+    const fill = (tx: Tx): Steps => fillFromBatch(tx, batch, missingBuckets, this.checksums);
+    const fillAndMove = function* (tx: Tx): Steps {
       yield* fill(tx);
       yield* defragmentation.relocatePages(tx);
     };
@@ -528,15 +528,10 @@ interface CommitJobOptions {
   readonly done: (error: Error | null) => void;
 }
 
-/**
- * Applies changes to the transaction. Yields the cost since the previous yield, in microseconds.
- */
-export type Filler = (tx: Tx) => Generator<number, void>;
-
 export class CommitJob {
   readonly tx: Tx;
   readonly #options: CommitJobOptions;
-  readonly #fillSteps: Generator<number, void>;
+  readonly #fillSteps: Steps;
   readonly #startedMs: number;
   #writingSinceMs = 0;
   #runs: Run[] = [];
@@ -550,7 +545,8 @@ export class CommitJob {
   #isFinished = false;
   #failure: Error | null = null;
 
-  constructor(options: CommitJobOptions, fill: Filler) {
+  /** `fill` applies the changes to the transaction. */
+  constructor(options: CommitJobOptions, fill: (tx: Tx) => Steps) {
     this.#options = options;
     this.tx = options.store.db.begin();
     this.#fillSteps = fill(this.tx);
@@ -715,7 +711,7 @@ function* fillFromBatch(
   batch: Batch,
   missingBuckets: readonly string[],
   checksums: RunningChecksums,
-): Generator<number, void> {
+): Steps {
   const delta: Checksums = { records: 0, metadata: 0 };
   // Removes a replaced or deleted entry from `delta`.
   const subtract = (bucket: string, old: Inode | undefined): void => {
@@ -738,18 +734,13 @@ function* fillFromBatch(
   }
   if (batch.records.count > 0 || !batch.deletedRecords.isEmpty) {
     const tree = tx.bucket(Bucket.key, APPEND_FILL_FACTOR);
-    for (const count of deleteRecords(tx, tree, batch.deletedRecords.all, delta))
-      yield count * COST_CHANGE;
+    yield* deleteRecords(tx, tree, batch.deletedRecords.all, delta);
     yield* appendRecords(tree, batch.records, delta);
   }
   checksums.writeTo(tx, delta);
 }
 
-function* appendRecords(
-  tree: Tree,
-  records: RecordBatch,
-  sums: Checksums,
-): Generator<number, void> {
+function* appendRecords(tree: Tree, records: RecordBatch, sums: Checksums): Steps {
   let cost = 0;
   let untilFlush = FLUSH_RECORDS;
   for (let i = 0; i < records.count; i++) {

@@ -2,13 +2,14 @@
 // keys that may differ between members with the same state.
 
 import { crc32c } from "../base/crc32c.ts";
+import type { BulkSteps } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { BucketView, VisitEntry } from "./bolt/bucket.ts";
 import { View } from "./bolt/db.ts";
 import type { Meta } from "./bolt/meta.ts";
 import { ELEMENT_BYTES, type PageSource } from "./bolt/page.ts";
 import { ReusedMemory, scanBucket } from "./bolt/scan.ts";
-import { BULK_STEP_BYTES, type BulkJob, type BulkSteps, whenCached } from "./bulk.ts";
+import { BULK_STEP_BYTES, type BulkJob, whenCached } from "./bulk.ts";
 import { Bucket, isTombstoneJournalKey, MetaKey } from "./schema.ts";
 
 const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(

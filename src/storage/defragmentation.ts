@@ -193,7 +193,7 @@ export class Defragmentation {
   }
 
   /** Moves some pages, as the last change of a commit. */
-  *relocatePages(tx: Tx): Generator<number, void> {
+  *relocatePages(tx: Tx): Steps {
     if (!this.needsCommit) return;
     const store = this.#deps.store();
     if (this.#store !== store) {

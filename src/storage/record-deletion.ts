@@ -8,6 +8,7 @@
 // - After a cache miss, the following deletions are attempted anyway, so that the disk fetches many
 //   leaves concurrently. Those that missed are retried in the next round.
 
+import type { Steps } from "../base/job.ts";
 import type { RecordDeletion } from "./batch.ts";
 import { compareBytes } from "./bolt/page.ts";
 import type { Tree } from "./bolt/tree.ts";
@@ -19,17 +20,18 @@ import { Bucket } from "./schema.ts";
 const ROUND_DELETIONS = 256;
 const ROUND_MISSES = 64;
 const ROUND_NODES = 128;
+const DELETION_COST_US = 1.5;
 
 /**
- * Deletes records from the `key` bucket and subtracts them from `sums`. Yields the number of
- * deletions after each round. The caller should then wait for the pages that were not cached.
+ * Deletes records from the `key` bucket and subtracts them from `sums`. Yields after each round.
+ * The caller should then wait for the pages that were not cached.
  */
 export function* deleteRecords(
   tx: Tx,
   tree: Tree,
   deletions: readonly RecordDeletion[],
   sums: Checksums,
-): Generator<number, void> {
+): Steps {
   let retries: RecordDeletion[] = [];
   for (let next = 0; next < deletions.length || retries.length > 0; ) {
     const added = deletions.slice(next, next + ROUND_DELETIONS - retries.length);
@@ -45,7 +47,7 @@ export function* deleteRecords(
       const mayTry = retries.length < ROUND_MISSES && tx.nodesTouched < workEnd;
       if (!mayTry || !tx.tryNonBlocking(deleteNext)) retries.push(round[at++]!);
     }
-    yield round.length - retries.length;
+    yield (round.length - retries.length) * DELETION_COST_US;
   }
 }
 

@@ -3,6 +3,7 @@
 // snapshot transfer, backups and the offline tools all use this module.
 
 import { CorruptionError } from "../base/corruption-error.ts";
+import type { BulkSteps } from "../base/job.ts";
 import { keyChecksum } from "../base/key-checksum.ts";
 import { latin1 } from "../base/latin1.ts";
 import { decodeRole, decodeUser } from "../wire/generated/messages/auth.ts";
@@ -13,7 +14,7 @@ import { type CheckOptions, checkStateSteps } from "./bolt/check.ts";
 import { View } from "./bolt/db.ts";
 import type { Meta } from "./bolt/meta.ts";
 import type { PageSource } from "./bolt/page.ts";
-import { type BulkJob, type BulkSteps, whenCached } from "./bulk.ts";
+import { type BulkJob, whenCached } from "./bulk.ts";
 import {
   addEntry,
   type Checksums,
@@ -48,9 +49,8 @@ type RecordObserver = (
 ) => void;
 
 /**
- * Verifies `view`, and yields the number of bytes read since the previous yield, or 0 if it has to
- * wait for a page to be loaded. Returns the problems found and the computed sums, which are
- * meaningful only if there are no problems.
+ * Verifies `view`. Returns the problems found and the computed sums, which are meaningful only if
+ * there are no problems.
  */
 export function* verifySteps(
   source: PageSource,
@@ -59,7 +59,7 @@ export function* verifySteps(
     observe,
     ...options
   }: Omit<CheckOptions, "visit"> & { observe?: RecordObserver | undefined } = {},
-): Generator<number, { problems: string[]; sums: Checksums }> {
+): BulkSteps<{ problems: string[]; sums: Checksums }> {
   const sums = { records: 0, metadata: 0 };
   try {
     let stored: Checksums | undefined;
@@ -159,7 +159,7 @@ function* verifyState(
   source: PageSource,
   meta: Meta,
   observe?: RecordObserver,
-): Generator<number, Verified> {
+): BulkSteps<Verified> {
   const view = View.open(source, meta);
   const steps = verifySteps(source, view, { maxProblems: 1, observe });
   let bytes = 0;

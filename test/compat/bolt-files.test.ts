@@ -5,6 +5,7 @@ import { spawnSync } from "node:child_process";
 import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import type { Steps } from "../../src/base/job.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
@@ -15,7 +16,8 @@ import type { BackendSnapshot } from "../../src/storage/backend-snapshot.ts";
 import { checkState } from "../../src/storage/bolt/check.ts";
 import { emptyFile, type View } from "../../src/storage/bolt/db.ts";
 import { scanBucket } from "../../src/storage/bolt/scan.ts";
-import { CommitJob, type Filler } from "../../src/storage/commit-queue.ts";
+import type { Tx } from "../../src/storage/bolt/tx.ts";
+import { CommitJob } from "../../src/storage/commit-queue.ts";
 import { MetaKey } from "../../src/storage/schema.ts";
 import { openStore, type Store } from "../../src/storage/store.ts";
 import { stockBinaries } from "../../tools/stock.ts";
@@ -49,7 +51,7 @@ function open(path: string): Store {
   return openStore({ disk, path });
 }
 
-function commit(store: Store, fill: Filler): Promise<void> {
+function commit(store: Store, fill: (tx: Tx) => Steps): Promise<void> {
   return new Promise((resolve, reject) => {
     const done = (error: Error | null) => (error === null ? resolve() : reject(error));
     new CommitJob({ store, clock, metrics: new BackendMetrics(), done }, fill).start();

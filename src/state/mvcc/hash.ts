@@ -16,13 +16,14 @@
 // revision 0 stores a hash for revision 0. A later request for revision 0, which normally means the
 // current revision, returns that stored hash.
 
+import type { BulkSteps } from "../../base/job.ts";
 import { assert } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { View } from "../../storage/bolt/db.ts";
 import type { Meta } from "../../storage/bolt/meta.ts";
-import type { BulkJob, BulkSteps } from "../../storage/bulk.ts";
+import type { BulkJob } from "../../storage/bulk.ts";
 import { scanRecords } from "../../storage/overlay.ts";
 import {
   ByteBuffer,

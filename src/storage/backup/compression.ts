@@ -11,8 +11,9 @@
 import { createHash } from "node:crypto";
 import { pipeline } from "node:stream";
 import { createGunzip, gzipSync } from "node:zlib";
+import type { BulkSteps } from "../../base/job.ts";
 import type { PageSource } from "../bolt/page.ts";
-import { BULK_STEP_BYTES, type BulkJob, type BulkSteps, whenCached } from "../bulk.ts";
+import { BULK_STEP_BYTES, type BulkJob, whenCached } from "../bulk.ts";
 
 export const COMPRESSED_SUFFIX = ".gz";
 

@@ -8,7 +8,7 @@
 // it reuses its buffers.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
-import { Job } from "../../base/job.ts";
+import { type BulkSteps, Job } from "../../base/job.ts";
 import { readBucketHeader } from "./bucket.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import { FREELIST_ABSENT, type Meta } from "./meta.ts";
@@ -56,14 +56,13 @@ export function checkState(source: PageSource, meta: Meta, free?: readonly Span[
 
 /**
  * Checks the committed state that `meta` describes. Returns the problems found, each with its page
- * and offset. Yields the size of each page read, in bytes, or 0 if the next page must first be
- * fetched from disk.
+ * and offset.
  */
 export function* checkStateSteps(
   source: PageSource,
   meta: Meta,
   options: CheckOptions,
-): Generator<number, string[]> {
+): BulkSteps<string[]> {
   const { free } = options;
   const checker = new StateChecker(source, meta, options);
   checker.markInUse(/* first */ 0, /* count */ 2, "meta");
@@ -134,7 +133,7 @@ class StateChecker {
     else this.markInUse(page, 1 + header.overflow, "freelist");
   }
 
-  checkBucket(name: string, root: number, depth: number): Generator<number, void> {
+  checkBucket(name: string, root: number, depth: number): BulkSteps {
     return this.#checkSubtree(
       { bucket: name, lastKey: null, leafDepth: -1 },
       root,
@@ -163,7 +162,7 @@ class StateChecker {
     low: Uint8Array | null,
     high: Uint8Array | null,
     depth: number,
-  ): Generator<number, void> {
+  ): BulkSteps {
     let page: Page | null;
     for (;;) {
       const loaded = this.#load(id, depth);
@@ -274,7 +273,7 @@ class StateChecker {
     return hasBuckets;
   }
 
-  *#checkSubBuckets(page: Page, depth: number): Generator<number, void> {
+  *#checkSubBuckets(page: Page, depth: number): BulkSteps {
     for (let i = 0; i < page.count && !this.#isAtLimit; i++) {
       if (page.elementFlags(i) !== BUCKET_ELEMENT) continue;
       const name = Buffer.from(keyOf(page, i)).toString();

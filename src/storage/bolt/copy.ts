@@ -2,6 +2,7 @@
 // underfilled pages. The caller chooses the size of each target transaction, and must keep the view
 // pinned (so that its pages are not reused) until the copy is complete.
 
+import type { Steps } from "../../base/job.ts";
 import type { BucketView, VisitEntry } from "./bucket.ts";
 import type { View } from "./db.ts";
 import { type ScanMemory, scanBucket } from "./scan.ts";
@@ -19,7 +20,7 @@ const BYTE_COST_US = 0.0005;
 
 /**
  * Appends about `maxBytes` of entries, starting at `from`. Returns the key to resume at, or null at
- * the end of the bucket. Yields the estimated cost of each chunk, in microseconds.
+ * the end of the bucket.
  */
 function* copyBucket(
   tree: Tree,
@@ -27,7 +28,7 @@ function* copyBucket(
   from: Uint8Array | null,
   maxBytes: number,
   memory: ScanMemory,
-): Generator<number, Uint8Array | null> {
+): Steps<Uint8Array | null> {
   let next = from;
   let remainingBytes = maxBytes;
   while (remainingBytes > 0) {
@@ -68,7 +69,7 @@ export class DatabaseCopier {
   }
 
   /** Appends about `maxBytes` to the target, stopping early at the end of a bucket. */
-  *copyNext(tx: Tx, maxBytes: number): Generator<number, void> {
+  *copyNext(tx: Tx, maxBytes: number): Steps {
     const name = this.#names[this.#bucketIndex]!;
     const tree = tx.bucket(name, COPY_FILL_FACTOR);
     const bucket = this.#view.bucket(name)!;

@@ -14,6 +14,7 @@
 // order, keeping its position across transactions. The pages that it frees follow the usual rule:
 // they are reused only when neither the previous commit nor a reader needs them.
 
+import type { Steps } from "../../base/job.ts";
 import type { Db } from "./db.ts";
 import type { Span } from "./free-pages.ts";
 import type { Relocation } from "./tree.ts";
@@ -64,7 +65,7 @@ export class Shrinker {
    * caller pause. Each yield reports a cost of 0 µs, because the caller derives the cost of this
    * work from `tx.nodesTouched`.
    */
-  *step(tx: Tx, maxWork: number): Generator<number, void> {
+  *step(tx: Tx, maxWork: number): Steps {
     // First serialize ("spill", as in bbolt) the leaves that the transaction has modified.
     while (!tx.spillLeaves(STEP_WORK)) yield 0;
     if (this.#sweep === undefined || this.#sweep.bucketIndex === this.#sweep.bucketNames.length) {
