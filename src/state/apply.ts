@@ -13,7 +13,7 @@
 // revision, and the backend does not commit.
 
 import { assert } from "../base/assert.ts";
-import { type Job, GeneratorJob } from "../base/job.ts";
+import { GeneratorJob, type Job, type Steps } from "../base/job.ts";
 import { Errors } from "../wire/errors.ts";
 import {
   decodeClusterMemberAttrSetRequest,
@@ -51,7 +51,7 @@ import {
 } from "./accounting/quota.ts";
 import { PendingLeaseCheck } from "./auth/permissions.ts";
 import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/requests.ts";
-import { DeleteLeaseKeysJob } from "./lease/leases.ts";
+import { deleteLeaseKeys, type Lease } from "./lease/leases.ts";
 import { compareMajorMinor, idText, isVersion } from "./members.ts";
 import { KeyValueList } from "./mvcc/key-value-list.ts";
 import { ApplyOutcome } from "./outcome.ts";
@@ -394,22 +394,21 @@ const leaseGrant: Handler["handle"] = (state, bytes, start, end, outcome) => {
 
 /** Deletes all keys of the lease in one revision, in byte order. */
 const leaseRevoke: Handler["handle"] = (state, bytes, start, end, outcome) => {
-  const { mvcc, leases } = state;
-  const lease = leases.find(decodeLeaseRevokeRequest(bytes, start, end).id);
+  const lease = state.leases.find(decodeLeaseRevokeRequest(bytes, start, end).id);
   if (lease === undefined) {
     outcome.error = Errors.LeaseNotFound;
     return undefined;
   }
-  mvcc.begin();
-  const job = new DeleteLeaseKeysJob(mvcc, lease);
-  const step = (): boolean => {
-    if (!job.step()) return false;
-    leases.remove(lease);
-    mvcc.end();
-    return true;
-  };
-  return step() ? undefined : { step };
+  const job = new GeneratorJob(revoke(state, lease));
+  return job.step() ? undefined : job;
 };
+
+function* revoke({ mvcc, leases }: State, lease: Lease): Steps {
+  mvcc.begin();
+  yield* deleteLeaseKeys(mvcc, lease);
+  leases.remove(lease);
+  mvcc.end();
+}
 
 const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, end, { term }) => {
   const request = decodeLeaseCheckpointRequest(bytes, start, end);

@@ -8,7 +8,7 @@
 //
 // As in etcd, the lock and election services report errors with the gRPC code Unknown.
 
-import type { Steps } from "../../base/job.ts";
+import { type Steps, STEP_US, type Steps } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { WriteAdmission } from "../../server/admission/admission.ts";
@@ -47,7 +47,7 @@ import {
 import type { Caller, Method, UnaryCall } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { hasElectionTimeoutElapsed, type ServiceContext } from "../common/context.ts";
-import { type FailableCall, runJobForCall } from "../common/run-for-call.ts";
+import { type FailableCall, runStepsForCall } from "../common/run-for-call.ts";
 import { unaryRpc } from "../common/send.ts";
 
 /** What the Lock and Election services need from the member. */
@@ -473,16 +473,21 @@ export function searchQueue(
   }: { readonly prefix: string; readonly beforeRevision?: number | undefined },
   then: (found: QueueKey | undefined) => void,
 ): void {
-  const { mvcc } = member;
   const bytes = encodeRangeRequest(queueRangeRequest(latin1Bytes(prefix), beforeRevision));
+  runStepsForCall(member, call, "lock queue search", findFirstKey(member, bytes), then);
+}
+
+function* findFirstKey({ mvcc }: ServiceContext, request: Uint8Array): Steps<QueueKey | undefined> {
   const view = new RangeView();
-  viewRange(bytes, 0, bytes.length, view);
+  viewRange(request, 0, request.length, view);
   const result = new RangeResult();
-  const reader = openRange(mvcc, bytes, view, result, mvcc.currentRevision);
-  const job = { step: () => reader.step(KEYS_PER_STEP), close: () => reader.close() };
-  runJobForCall(member, call, "lock queue search", job, () => {
-    then(result.kvs.count === 0 ? undefined : queueKey(result.kvs.at(0)));
-  });
+  const reader = openRange(mvcc, request, view, result, mvcc.currentRevision);
+  try {
+    while (!reader.step(KEYS_PER_STEP)) yield STEP_US;
+  } finally {
+    reader.close();
+  }
+  return result.kvs.count === 0 ? undefined : queueKey(result.kvs.at(0));
 }
 
 function queueKey(kv: Uint8Array): QueueKey {

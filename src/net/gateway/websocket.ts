@@ -7,6 +7,7 @@
 import type { IncomingMessage } from "node:http";
 import type { Duplex } from "node:stream";
 import type { WebSocket, WebSocketServer } from "ws";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { MemoryAccount } from "../../io/shared-budget.ts";
 import { type Requester, stallMeter } from "../../io/stall-meter.ts";
@@ -132,13 +133,15 @@ export class WebSocketOutput implements GatewayOutput {
       account.charge(length);
     });
     const pendingInput: Uint8Array[] = [];
-    const step = (): boolean => {
-      const text = pendingInput[0]!;
-      if (text.length > CHUNK_BYTES) pendingInput[0] = text.subarray(CHUNK_BYTES);
-      else pendingInput.shift();
-      sink.onText(text.subarray(0, CHUNK_BYTES));
-      return pendingInput.length === 0;
-    };
+    function* passInput(): Steps {
+      while (pendingInput.length > 0) {
+        const text = pendingInput[0]!;
+        if (text.length > CHUNK_BYTES) pendingInput[0] = text.subarray(CHUNK_BYTES);
+        else pendingInput.shift();
+        sink.onText(text.subarray(0, CHUNK_BYTES));
+        if (pendingInput.length > 0) yield STEP_US;
+      }
+    }
     const done = (): void => {
       account.charge(-receivedBytes);
       receivedBytes = 0;
@@ -152,7 +155,7 @@ export class WebSocketOutput implements GatewayOutput {
       webSocket.pause();
       const label = { operation: "WebSocket", peer };
       // `stallMeter` times this callback, in order to report event-loop stalls.
-      stallMeter.run(() => queue.run({ step }, label, done));
+      stallMeter.run(() => queue.runSteps(passInput(), label, done));
     });
     webSocket.on("error", () => sink.onClose());
     webSocket.on("close", () => sink.onClose());

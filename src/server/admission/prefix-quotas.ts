@@ -35,8 +35,8 @@ import { type Setting, SettingKeys } from "./setting-keys.ts";
  * with the reason why they are ignored.
  */
 const MAX_QUOTAS_LISTED: number = 2 * MAX_QUOTAS;
-/** Reservations to release per step, which takes about 0.1 ms. */
-const RELEASES_PER_STEP = 512;
+/** The cost of releasing one reserved put, with a margin. */
+const RELEASE_COST_US = 1;
 
 const putView = new PutView();
 
@@ -47,6 +47,11 @@ interface QuotaState {
   /** The quota, or the reason why it is not enforced. */
   readonly quota: PrefixQuota | Error;
   readonly tracker: PrefixUsageTracker;
+}
+
+interface ReservedPut {
+  readonly tracker: PrefixUsageTracker;
+  readonly key: string;
 }
 
 export class PrefixQuotas {
@@ -137,7 +142,7 @@ export class QuotaReservation implements Waiter {
   readonly #states: readonly QuotaState[];
   readonly #clock: Clock;
   readonly #waiter: Waiter;
-  #reservedPuts: { readonly tracker: PrefixUsageTracker; readonly key: string }[] = [];
+  #reservedPuts: ReservedPut[] = [];
 
   constructor(states: readonly QuotaState[], clock: Clock, waiter: Waiter) {
     this.#states = states;
@@ -205,16 +210,15 @@ export class QuotaReservation implements Waiter {
   #release(isApplied: boolean): void {
     const reservedPuts = this.#reservedPuts;
     this.#reservedPuts = [];
-    const step = (): boolean => {
-      for (const { tracker, key } of reservedPuts.splice(-RELEASES_PER_STEP))
-        tracker.release(key, isApplied);
-      return reservedPuts.length === 0;
-    };
-    this.#clock.jobs.internal.run(
-      { step },
-      { operation: "prefix quota release", peer: null },
-      () => {},
-    );
+    const label = { operation: "prefix quota release", peer: null };
+    this.#clock.jobs.internal.runSteps(releasePuts(reservedPuts, isApplied), label, () => {});
+  }
+}
+
+function* releasePuts(puts: readonly ReservedPut[], isApplied: boolean): Steps {
+  for (const { tracker, key } of puts) {
+    tracker.release(key, isApplied);
+    yield RELEASE_COST_US;
   }
 }
 

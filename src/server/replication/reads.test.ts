@@ -3,13 +3,14 @@ import { test } from "node:test";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { RecordingLog } from "../../../test/support/net/peers.ts";
+import { STEP_US } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import { Reads } from "./reads.ts";
-import { RESPONSES_PER_STEP } from "./response-queue.ts";
+import { RESPONSE_COST_US } from "./response-queue.ts";
 
-const PER_SLICE = MAX_STEPS_PER_SLICE * RESPONSES_PER_STEP;
+const PER_SLICE = (MAX_STEPS_PER_SLICE * STEP_US) / RESPONSE_COST_US;
 
 test("reads in a later slice wait for a partially applied entry to finish", () => {
   const clock = new ManualClock();

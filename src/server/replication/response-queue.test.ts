@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { STEP_US } from "../../base/job.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
-import { RESPONSES_PER_STEP, ResponseQueue } from "./response-queue.ts";
+import { RESPONSE_COST_US, ResponseQueue } from "./response-queue.ts";
 
-const PER_SLICE = MAX_STEPS_PER_SLICE * RESPONSES_PER_STEP;
+const PER_SLICE = (MAX_STEPS_PER_SLICE * STEP_US) / RESPONSE_COST_US;
 
 test("thousands of responses are sent in order, over several iterations", () => {
   const clock = new ManualClock();

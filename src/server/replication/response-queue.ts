@@ -2,12 +2,12 @@
 // end of a ReadIndex round or a leader change, can complete 100,000 requests. Their responses are
 // sent in order, in short steps between which the event loop can do other work.
 
-import type { Job } from "../../base/job.ts";
+import type { Steps } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 
-/** The number of responses to send per step, which takes up to 0.5 ms. */
-export const RESPONSES_PER_STEP = 256;
+/** The cost of sending one response. */
+export const RESPONSE_COST_US = 2;
 
 interface Group<Item> {
   readonly items: readonly Item[];
@@ -15,7 +15,7 @@ interface Group<Item> {
   next: number;
 }
 
-export class ResponseQueue<Item> implements Job {
+export class ResponseQueue<Item> {
   readonly #jobs: JobQueue;
   readonly #groups: Group<Item>[] = [];
   #isRunning = false;
@@ -33,7 +33,7 @@ export class ResponseQueue<Item> implements Job {
     this.#groups.push({ items, respond, next: 0 });
     if (this.#isRunning) return;
     this.#isRunning = true;
-    this.#jobs.run(this, { operation: "queued responses", peer: null }, () => {
+    this.#jobs.runSteps(this.#respondToAll(), { operation: "queued responses", peer: null }, () => {
       this.#isRunning = false;
     });
   }
@@ -43,14 +43,13 @@ export class ResponseQueue<Item> implements Job {
     return this.#groups.splice(0).flatMap(({ items, next }) => items.slice(next));
   }
 
-  step(): boolean {
-    for (let remaining = RESPONSES_PER_STEP; remaining > 0; remaining--) {
-      const group = this.#groups[0];
-      if (group === undefined) return true;
+  *#respondToAll(): Steps {
+    while (this.#groups.length > 0) {
+      const group = this.#groups[0]!;
       const item = group.items[group.next++]!;
       if (group.next === group.items.length) this.#groups.shift();
       group.respond(item);
+      if (this.#groups.length > 0) yield RESPONSE_COST_US;
     }
-    return this.#groups.length === 0;
   }
 }

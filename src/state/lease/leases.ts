@@ -13,7 +13,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { sortIndexes } from "../../base/incremental-sort.ts";
-import { GeneratorJob, type Job, type Steps } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
 import {
   Bucket,
@@ -319,42 +319,23 @@ class LeaseEpoch {
   }
 }
 
-// Incrementally deletes all keys of a lease within the open transaction. Keys are deleted in byte
-// order, so that all members assign the same sub-revisions to the deletions.
-
-export class DeleteLeaseKeysJob implements Job {
-  readonly #mvcc: Mvcc;
-  readonly #slots: Uint32Array;
-  readonly #attached: Iterator<number>;
-  readonly #sort: GeneratorJob<Uint32Array>;
-  #collected = 0;
-  #deleted = 0;
-
-  constructor(mvcc: Mvcc, lease: Lease) {
-    const slots = new Uint32Array(lease.keySlots.size);
-    const { index } = mvcc;
-    this.#mvcc = mvcc;
-    this.#slots = slots;
-    this.#attached = lease.keySlots.keys();
-    this.#sort = new GeneratorJob(
-      sortIndexes(slots.length, (a, b) =>
-        index.keyOf(slots[a]!) < index.keyOf(slots[b]!) ? -1 : 1,
-      ),
-    );
+/**
+ * Deletes all keys of a lease within the open transaction. Keys are deleted in byte order, so that
+ * all members assign the same sub-revisions to the deletions.
+ */
+export function* deleteLeaseKeys(mvcc: Mvcc, lease: Lease): Steps {
+  const { index, keysPerStep, writeKeysPerStep } = mvcc;
+  const slots = new Uint32Array(lease.keySlots.size);
+  let count = 0;
+  for (const slot of lease.keySlots.keys()) {
+    if (count > 0 && count % keysPerStep === 0) yield STEP_US;
+    slots[count++] = slot;
   }
-
-  step(): boolean {
-    const slots = this.#slots;
-    const count = this.#mvcc.keysPerStep;
-    if (this.#collected < slots.length) {
-      const end = Math.min(slots.length, this.#collected + count);
-      while (this.#collected < end) slots[this.#collected++] = this.#attached.next().value!;
-      if (end < slots.length) return false;
-    }
-    if (!this.#sort.step()) return false;
-    const order = this.#sort.result;
-    const end = Math.min(slots.length, this.#deleted + this.#mvcc.writeKeysPerStep);
-    while (this.#deleted < end) this.#mvcc.deleteSlot(slots[order[this.#deleted++]!]!);
-    return end === slots.length;
+  const order = yield* sortIndexes(slots.length, (a, b) =>
+    index.keyOf(slots[a]!) < index.keyOf(slots[b]!) ? -1 : 1,
+  );
+  for (let at = 0; at < order.length; at++) {
+    if (at > 0 && at % writeKeysPerStep === 0) yield STEP_US;
+    mvcc.deleteSlot(slots[order[at]!]!);
   }
 }
