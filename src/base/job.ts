@@ -135,8 +135,3 @@ export class GeneratorJob<Result = void> implements Job {
     assert(done === true, "a closed job yielded in a finally block");
   }
 }
-
-/** Adapts a cursor whose `step` does about 0.5 ms of work and returns true when it is done. */
-export function* stepsOf(step: () => boolean): Steps {
-  while (!step()) yield STEP_US;
-}

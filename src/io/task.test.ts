@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { InvariantError } from "../base/assert.ts";
-import { STEP_US, type Steps, stepsOf } from "../base/job.ts";
+import { STEP_US, type Steps } from "../base/job.ts";
 import {
   acquire,
   all,
@@ -203,15 +203,18 @@ test("a job takes no step after cancellation, and its errors reach the task", ()
   const { clock, log, step, tasks } = setUp();
   const label = { operation: "test", peer: null };
   let stepCount = 0;
-  const endless = (): boolean => {
-    if (++stepCount === 20) handle.cancel();
-    return false;
-  };
-  const broken = (): boolean => {
+  function* endless(): Steps {
+    for (;;) {
+      if (++stepCount === 20) handle.cancel();
+      yield STEP_US;
+    }
+  }
+  function* broken(): Steps {
+    yield 0;
     throw new Error("bad page");
-  };
-  const handle = tasks.spawn("endless", runJob(clock.jobs.internal, stepsOf(endless), label));
-  const failing = runJob(clock.jobs.internal, stepsOf(broken), label);
+  }
+  const handle = tasks.spawn("endless", runJob(clock.jobs.internal, endless(), label));
+  const failing = runJob(clock.jobs.internal, broken(), label);
   tasks.spawn("broken", attempt(step("broken", failing)));
   clock.advance(1);
   assert.deepEqual([stepCount, log], [20, ["broken caught", "broken cleaned up"]]);

@@ -18,7 +18,6 @@
 //
 // Neither applies to a watcher whose client does not read, because a blocked stream has no work.
 
-import { stepsOf } from "../base/job.ts";
 import { Counter, exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
 import { type JobLabel, SLICE_MS } from "../io/job-queue.ts";
@@ -223,7 +222,7 @@ export class WatchScheduler {
 
   *#callListeners(): Task {
     this.#isCallingListeners = true;
-    const steps = stepsOf(() => this.#store.callListeners());
+    const steps = this.#store.callPendingListeners();
     yield* runJob(this.#clock.jobs.clients, steps, LISTENER_JOB_LABEL);
     this.#isCallingListeners = false;
     this.wake();

@@ -4,6 +4,7 @@ import { AppliedState, bytes } from "../../test/model/applied-state.ts";
 import { AuthFixture } from "../../test/model/auth-fixture.ts";
 import { MemoryStore } from "../../test/model/memory-store.ts";
 import { stateOptions } from "../../test/model/model-checker.ts";
+import { GeneratorJob } from "../base/job.ts";
 import { AuthKey, Bucket, MetaKey, revisionBytes } from "../storage/schema.ts";
 import {
   AlarmAction,
@@ -29,7 +30,8 @@ test("opening in steps reports its progress", () => {
   for (let n = 0; n < 100; n++) s.put(`${n % 7}`, `${n}`);
   const opening = State.startLoading(stateOptions(s.store));
   const progress: number[] = [];
-  while (!opening.step(30)) progress.push(opening.recordCount);
+  const job = new GeneratorJob(opening.load(30));
+  while (!job.step()) progress.push(opening.recordCount);
   assert.deepEqual([...new Set(progress)], [0, 30, 60, 90, 100]);
   assert.equal(opening.state.mvcc.currentRevision, 101);
   assert.equal(opening.state.mvcc.index.liveCount, 7);
@@ -53,8 +55,9 @@ test("a received snapshot is loaded in small steps while reads see the old state
   const s = new AppliedState();
   s.put("old", "1");
   const loader = s.state.prepareReplacement(store);
+  const job = new GeneratorJob(loader.load(100));
   let steps = 0;
-  for (let read = 0; !loader.step(100); steps++) {
+  for (let read = 0; !job.step(); steps++) {
     assert.ok(loader.recordCount - read <= 100 && visited <= 500);
     read = loader.recordCount;
     visited = 0;

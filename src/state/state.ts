@@ -12,7 +12,7 @@
 
 import { assert } from "../base/assert.ts";
 import type { CorruptionError } from "../base/corruption-error.ts";
-import { GeneratorJob, STEP_US, type Steps } from "../base/job.ts";
+import { Job, type Steps } from "../base/job.ts";
 import type { HashKey } from "../base/keyed-hash.ts";
 import type { Logger } from "../base/log.ts";
 import { Bucket, MetaKey } from "../storage/schema.ts";
@@ -98,9 +98,6 @@ export interface ConfChangeOutcome {
   readonly change: ConfChange;
 }
 
-/** The number of records that `State.open` reads per step. */
-const RESTORE_STEP_RECORDS = 10_000;
-
 export class State {
   readonly records: RecordStore;
   readonly mvcc: Mvcc;
@@ -137,16 +134,16 @@ export class State {
     );
   }
 
-  /** Loads the state synchronously. `onProgress` receives the number of records read so far. */
-  static open(options: StateOptions, onProgress?: (recordCount: number) => void): State {
-    const loader = new StateLoader(options, new State(options));
-    while (!loader.step(RESTORE_STEP_RECORDS)) onProgress?.(loader.recordCount);
+  /** Loads the state synchronously. */
+  static open(options: StateOptions): State {
+    const loader = State.startLoading(options);
+    Job.runSync(loader.load());
     return loader.state;
   }
 
   /**
    * Starts loading the state incrementally. If an index checkpoint (a saved copy of the key index)
-   * is given, only the records written after it are read. `step` throws IndexCheckpointError if the
+   * is given, only the records written after it are read. `load` throws IndexCheckpointError if the
    * checkpoint is unusable.
    */
   static startLoading(options: StateOptions, checkpoint?: CheckpointSource): StateLoader {
@@ -290,7 +287,7 @@ function newMvcc(options: StateOptions, records: RecordStore, leases: Leases): M
 
 const LOW_48 = (1n << 48n) - 1n;
 
-/** Loads a State incrementally. `state` is complete once `step` has returned true. */
+/** Loads a State incrementally. `state` is complete once `load` has returned. */
 export class StateLoader {
   readonly state: State;
   readonly #keySpaceLoader: KeySpaceLoader;
@@ -330,11 +327,9 @@ export class StateLoader {
     return this.#keySpaceLoader.canCheckpoint;
   }
 
-  /** Reads about `budget` records. Returns true when the state is complete. */
-  step(budget: number): boolean {
-    if (!this.#keySpaceLoader.step(budget)) return false;
+  *load(recordsPerStep?: number): Steps {
+    yield* this.#keySpaceLoader.load(recordsPerStep);
     this.state.finishRestore(this.#keySpaceLoader.unfinishedCompactions);
-    return true;
   }
 }
 
@@ -346,10 +341,6 @@ export class KeySpaceLoader {
   readonly leases: Leases;
   readonly authStore: AuthStore;
   readonly #restore: Restore;
-  readonly #job = new GeneratorJob(this.#load());
-  /** The number of records to read in the current step. */
-  #recordBudget = 0;
-  #isReadingRecords = false;
 
   /** Loads `mvcc.records` into `mvcc`, `leases` and `authStore`, which must all be empty. */
   constructor(
@@ -365,12 +356,10 @@ export class KeySpaceLoader {
     this.#restore = new Restore(mvcc, log, checkpoint);
   }
 
-  /**
-   * Does one step of the work that needs only the checkpoint, not the records. Returns true when
-   * done.
-   */
-  preloadCheckpoint(): boolean {
-    return this.#restore.loadCheckpointSection() && this.mvcc.index.fillHashTableStep();
+  /** Does the part of `load` that needs only the checkpoint, not the records. It is optional. */
+  *preloadCheckpoint(): Steps {
+    yield* this.#restore.loadCheckpoint();
+    yield* this.mvcc.index.fillHashTable();
   }
 
   /** The number of records read so far. */
@@ -396,27 +385,14 @@ export class KeySpaceLoader {
   }
 
   get canCheckpoint(): boolean {
-    return this.#isReadingRecords && this.#restore.canCheckpoint;
+    return this.#restore.canCheckpoint;
   }
 
-  /** Reads about `budget` records. Returns true when loading is complete. */
-  step(budget: number): boolean {
-    this.#recordBudget = budget;
-    return this.#job.step();
-  }
-
-  *#load(): Steps {
+  *load(recordsPerStep?: number): Steps {
     const restore = this.#restore;
     yield* this.leases.restore(this.mvcc.records);
     yield* this.authStore.restore(this.mvcc.records);
-    while (!restore.loadCheckpointSection()) yield STEP_US;
-    yield STEP_US;
-    restore.acceptCheckpoint();
-    this.#isReadingRecords = true;
-    do yield STEP_US;
-    while (!restore.step(this.#recordBudget));
-    this.#isReadingRecords = false;
-    yield STEP_US;
+    yield* restore.load(recordsPerStep);
     yield* restore.finish(this.leases, this.leases.exists);
   }
 }

@@ -290,8 +290,7 @@ export class ModelChecker {
       else assert.equal(state.hashes.find(revision), hash);
       return;
     }
-    const job = new KeyValueHashJob(state.mvcc, revision);
-    while (!job.step(2));
+    const result = Job.runSync(new KeyValueHashJob(state.mvcc, revision).run(2));
     const at = revision === 0 ? model.revision : revision;
     // As in etcd, if a compaction at this revision would keep no records, the hash depends on which
     // records have been deleted so far.
@@ -302,7 +301,7 @@ export class ModelChecker {
       /* isCompaction */ false,
       this.#recordNames(),
     );
-    assert.deepEqual(job.result(), {
+    assert.deepEqual(result, {
       hash: crc,
       compactRevision: model.compactRevision,
       revision: at,

@@ -8,7 +8,7 @@
 //
 // As in etcd, the lock and election services report errors with the gRPC code Unknown.
 
-import { type Steps, STEP_US, type Steps } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { WriteAdmission } from "../../server/admission/admission.ts";

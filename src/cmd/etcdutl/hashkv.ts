@@ -1,6 +1,7 @@
 // `etcdutl hashkv` computes the same hash as `etcdctl endpoint hashkv`, but offline and without
 // modifying the file. As on a server, an interrupted compaction is treated as complete.
 
+import { Job } from "../../base/job.ts";
 import type { CommandBody } from "../../cli/command.ts";
 import { NodeRandom, randomHashKey } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
@@ -19,7 +20,6 @@ import { Exit } from "../common/exit.ts";
 import { boxTable, field, type View } from "../common/printers.ts";
 import { PANIC_EXIT_CODE, type UtlSession } from "./utl-session.ts";
 
-const HASH_BATCH = 10_000;
 const COMPACTION_BATCH = 1000;
 
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
@@ -31,9 +31,7 @@ function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
   }
   const error = checkHashRevision(mvcc, revision);
   if (error !== null) return error;
-  const job = new KeyValueHashJob(mvcc, revision);
-  while (!job.step(HASH_BATCH));
-  return job.result();
+  return Job.runSync(new KeyValueHashJob(mvcc, revision).run());
 }
 
 function hashView({ hash, revision, compactRevision }: KeyValueHash): View {

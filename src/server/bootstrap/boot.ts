@@ -19,7 +19,7 @@ import { CorruptionError } from "../../base/corruption-error.ts";
 import { formatDurationMs } from "../../base/duration-text.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
-import { STEP_US, type Steps } from "../../base/job.ts";
+import { GeneratorJob, STEP_US, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Io } from "../../io/io.ts";
@@ -114,8 +114,6 @@ const CORRUPTION_SYMPTOMS = [
   RangeError,
   TypeError,
 ];
-/** Records to read before yielding, which takes a few milliseconds. */
-const RECORDS_PER_STEP = 5000;
 /** Time between two log lines about the progress of loading the key index. */
 const PROGRESS_LOG_INTERVAL_MS = 1000;
 /**
@@ -482,7 +480,8 @@ function* loadStateFrom(
   let loggedAtMs = beganMs;
   let checkpointAfterMs = FIRST_CHECKPOINT_MS;
   let firstRevision = 0;
-  while (!loader.step(RECORDS_PER_STEP)) {
+  const job = new GeneratorJob(loader.load());
+  while (!job.step()) {
     const nowMs = clock.monotonicMs();
     const tookMs = nowMs - beganMs;
     const revision = loader.state.mvcc.currentRevision;

@@ -1,12 +1,10 @@
 // Computes HashKV (state/mvcc/hash.ts) on a running member, as a bulk job (storage/bulk.ts).
 
-import { stepsOf } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { attempt, runJob, type Task, waitFor } from "../../io/task.ts";
 import {
   checkHashRevision,
-  type HashScope,
   type KeyValueHash,
   KeyValueHashJob,
   keyValueHashJob,
@@ -19,9 +17,6 @@ import { Errors } from "../../wire/errors.ts";
 import { RpcFailure } from "../../wire/status.ts";
 import { toInternalError } from "../replication/internal-error.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-
-/** Keys per step: half a millisecond of work. */
-const STEP_KEYS = 500;
 
 interface HashDeps {
   readonly clock: Clock;
@@ -78,12 +73,10 @@ function* hashCommitted(
   job: KeyValueHashJob,
   pacing: Pacing,
 ): Task<KeyValueHash> {
-  let scope: HashScope | undefined;
-  const step = (): boolean => (scope = job.findScope(STEP_KEYS)) !== undefined;
-  if (!step())
-    yield* runJob(clock.jobs.clients, stepsOf(step), { operation: "HashKV", peer: null });
+  const label = { operation: "HashKV", peer: null };
+  const scope = yield* runJob(clock.jobs.clients, job.findScope(), label);
   const reply = (list: RecordList): Uint8Array => job.findKept(list);
   // `runBulk` pins the records before anything else can run.
   job.allowCompaction();
-  return yield* backend.runBulk(keyValueHashJob, scope!, { ...pacing, reply });
+  return yield* backend.runBulk(keyValueHashJob, scope, { ...pacing, reply });
 }

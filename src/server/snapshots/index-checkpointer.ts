@@ -16,7 +16,7 @@
 
 import { dirname } from "node:path/posix";
 import { assert } from "../../base/assert.ts";
-import { type Steps, stepsOf } from "../../base/job.ts";
+import { GeneratorJob, STEP_US, type Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly } from "../../io/io.ts";
 import {
@@ -127,8 +127,7 @@ export class IndexCheckpointer {
    */
   #buildHashTable(): void {
     const { clock, tasks, state } = this.#deps;
-    const { index } = state.mvcc;
-    const steps = stepsOf(() => index.fillHashTableStep());
+    const steps = state.mvcc.index.fillHashTable();
     const operation = "key hash table";
     tasks.spawn(operation, runJob(clock.jobs.internal, steps, { operation, peer: null }));
   }
@@ -155,19 +154,21 @@ export class IndexCheckpointer {
 
   /** Deletes the journal entries that no checkpoint needs. */
   *#trimJournal(): Task {
-    const { clock, state, backend } = this.#deps;
-    const step = (): boolean => {
-      const journal = state.mvcc.tombstoneJournal;
-      if (this.#isSaving) return true;
-      if (backend.checkpointId === 0) journal.checkpointRevision = Infinity;
-      return journal.trim(backend);
-    };
-    yield* runJob(clock.jobs.internal, stepsOf(step), {
-      operation: "tombstone journal",
-      peer: null,
-    });
+    const label = { operation: "tombstone journal", peer: null };
+    yield* runJob(this.#deps.clock.jobs.internal, this.#deleteJournalEntries(), label);
     if (!this.#isSaving && this.#journalFill > JOURNAL_DISCARD_FACTOR)
       discardCheckpoint(this.#deps);
+  }
+
+  *#deleteJournalEntries(): Steps {
+    const { state, backend } = this.#deps;
+    while (!this.#isSaving) {
+      // A snapshot installation may replace the journal between steps.
+      const journal = state.mvcc.tombstoneJournal;
+      if (backend.checkpointId === 0) journal.checkpointRevision = Infinity;
+      if (journal.trim(backend)) return;
+      yield STEP_US;
+    }
   }
 
   /** Writes the final checkpoint at shutdown, after the last write. */
@@ -237,11 +238,13 @@ export class IndexCheckpointer {
   *#write(checkpoint: IndexCheckpointWriter, path: string): Task {
     const { clock, disk } = this.#deps;
     const writer = new PartsWriter(disk, path);
+    const sections: Uint8Array[] = [];
+    const job = new GeneratorJob(checkpoint.run((section) => sections.push(section)));
     try {
-      while (checkpoint.isValid && !checkpoint.isDone) {
-        const sections = checkpoint.step();
+      while (!job.isDone) {
+        job.step();
         if (sections.length === 0 && this.#isShuttingDown) continue;
-        for (const section of sections) yield* writer.write(section);
+        for (const section of sections.splice(0)) yield* writer.write(section);
         yield* waitFor<number>((resume) => clock.jobs.internal.enqueue(resume));
       }
       if (checkpoint.isValid) yield* writer.finish();

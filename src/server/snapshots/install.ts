@@ -24,7 +24,6 @@
 // needs a method to clear the cache, which `State.replace` must call.
 
 import { assert } from "../../base/assert.ts";
-import { stepsOf } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Done } from "../../io/io.ts";
 import {
@@ -156,11 +155,7 @@ export class SnapshotInstaller {
       const checkpoint = new PartsReader(disk, checkpointPath(dataDir, checkpointId));
       this.#preloaded = new IncomingIndex(state, checkpointId, checkpoint);
       const { keys } = this.#preloaded;
-      yield* runJob(
-        clock.jobs.internal,
-        stepsOf(() => keys.preloadCheckpoint()),
-        JOB_LABEL,
-      );
+      yield* runJob(clock.jobs.internal, keys.preloadCheckpoint(), JOB_LABEL);
       yield* this.#transferEnded.until(() => this.#hasTransferEnded);
       yield* sleep(clock, PRELOAD_TTL_MS);
       removeUnusedCheckpoint(this.#deps, checkpointId);
@@ -319,10 +314,10 @@ export class SnapshotInstaller {
 
   *#load(incoming: IncomingIndex, store: Store): Task<IncomingIndex> {
     const { clock, options } = this.#deps;
-    const step = (): boolean => incoming.keys.step(options.keysPerStep ?? RECORDS_PER_STEP);
+    const steps = incoming.keys.load(options.keysPerStep ?? RECORDS_PER_STEP);
     incoming.store = store;
     try {
-      yield* runJob(clock.jobs.internal, stepsOf(step), JOB_LABEL);
+      yield* runJob(clock.jobs.internal, steps, JOB_LABEL);
       return incoming;
     } finally {
       incoming.close();

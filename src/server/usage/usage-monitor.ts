@@ -2,7 +2,7 @@
 // series for forecasts and charts. Sizes per prefix are tracked by the state machine
 // (state/accounting). This module adds everything that depends on a clock.
 
-import { STEP_US, type Steps, stepsOf } from "../../base/job.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import { runJob, sleep, type Task, type TaskScope } from "../../io/task.ts";
@@ -34,8 +34,6 @@ const MIN_SCAN_CACHE_MS = 5000;
  */
 const SCAN_CACHE_MS_PER_KEY = 0.06;
 const MAX_SCAN_CACHE_MS = 300_000;
-/** Keys to scan per step. This takes about 0.5 ms with a cold CPU cache. */
-const KEYS_PER_SCAN_STEP = 5000;
 
 /** The measurements of the process that are recorded as time series. */
 interface ProcessSample {
@@ -134,8 +132,7 @@ export class UsageMonitor {
   *#scan(): Task {
     const { clock, state } = this.#deps;
     const scan = new TopKeysScan(state.mvcc);
-    const steps = stepsOf(() => scan.step(KEYS_PER_SCAN_STEP));
-    yield* runJob(clock.jobs.internal, steps, { operation: "key usage scan", peer: null });
+    yield* runJob(clock.jobs.internal, scan.run(), { operation: "key usage scan", peer: null });
     this.#cachedScan = { result: scan, atMs: clock.monotonicMs() };
     const responses = respondToEach(this.#scanWaiters.splice(0), scan);
     yield* runJob(clock.jobs.internal, responses, { operation: "key usage responses", peer: null });

@@ -3,6 +3,7 @@
 
 import { Heap } from "../../base/heap.ts";
 import { humanSize, percent } from "../../base/human-size.ts";
+import type { Steps } from "../../base/job.ts";
 import {
   COLUMN_COUNT,
   Column,
@@ -109,6 +110,9 @@ export function largestPrefixesText(space: SpaceUsage): string {
 
 /** Length of the lists of largest and most frequently written keys. */
 const TOP_KEY_COUNT = 20;
+/** The cost of scanning one key with a cold CPU cache. */
+const KEY_COST_US = 0.1;
+const KEYS_PER_YIELD = 1000;
 
 export interface ScannedKey {
   readonly key: string;
@@ -132,17 +136,24 @@ export class TopKeysScan {
   readonly #mvcc: Mvcc;
   readonly #largest = new Heap<Candidate>((a, b) => a.weight < b.weight);
   readonly #mostWritten = new Heap<Candidate>((a, b) => a.weight < b.weight);
-  #next = 0;
 
   constructor(mvcc: Mvcc) {
     this.#mvcc = mvcc;
   }
 
-  /** Scans about `budget` keys. Returns true when all keys are scanned. */
-  step(budget: number): boolean {
+  /** Scans all keys. The other methods return the result afterward. */
+  *run(): Steps {
+    for (let next = 0; next < this.#mvcc.spaceUsage.slotCount; ) {
+      const end = Math.min(this.#mvcc.spaceUsage.slotCount, next + KEYS_PER_YIELD);
+      this.#scanSlots(next, end);
+      yield (end - next) * KEY_COST_US;
+      next = end;
+    }
+  }
+
+  #scanSlots(start: number, end: number): void {
     const { spaceUsage, index } = this.#mvcc;
-    const end = Math.min(spaceUsage.slotCount, this.#next + budget);
-    for (let slot = this.#next; slot < end; slot++) {
+    for (let slot = start; slot < end; slot++) {
       const bytes = spaceUsage.sizeOf(slot);
       if (bytes === 0) continue;
       const node = spaceUsage.nodeOf(slot);
@@ -155,8 +166,6 @@ export class TopKeysScan {
         offer(this.#mostWritten, slot, index.history.foundVersion);
       }
     }
-    this.#next = end;
-    return end === spaceUsage.slotCount;
   }
 
   /** Returns the keys with the largest values, largest first. */

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AppliedState, bytes } from "../../../test/model/applied-state.ts";
 import { hashOf } from "../../../test/model/hash-of.ts";
+import { Job } from "../../base/job.ts";
 import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeCompactionEntry } from "../../wire/generated/messages/quorate.ts";
@@ -196,12 +197,12 @@ test("an incremental hash blocks compaction and ignores later writes", () => {
   const expected = hashOf(s.state, 15);
   const job = s.state.startHashKv(15);
   assert.ok(job instanceof KeyValueHashJob);
-  job.step(1);
+  const steps = job.run(/* recordsPerStep */ 1);
+  steps.next();
   s.compact(20);
   while (s.state.compaction.step() !== "blocked") assert.ok(s.state.compaction.current);
   for (let n = 0; n < 5; n++) s.put("new", `${n}`);
-  while (!job.step(3));
-  assert.deepEqual(job.result(), expected);
+  assert.deepEqual(Job.runSync(steps), expected);
   assert.notEqual(s.state.compaction.step(), "blocked");
 });
 

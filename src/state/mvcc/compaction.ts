@@ -30,6 +30,7 @@
 // clients have requested.
 
 import { assert } from "../../base/assert.ts";
+import { GeneratorJob } from "../../base/job.ts";
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
@@ -135,7 +136,7 @@ export class Compaction {
   /** The number of records that the last step processed. */
   #stepRecordCount = 0;
   readonly #jobs: CompactionJob[] = [];
-  #hashJob: KeyValueHashJob | undefined;
+  #hashJob: GeneratorJob<KeyValueHash> | undefined;
   /** The keys of the current round. They are out of `KeyIndex.dueKeys` until they are trimmed. */
   #keys = new RevisionHeap("keys");
   /** The records of the current round that are not deleted yet. A tombstone has size 0. */
@@ -348,10 +349,12 @@ export class Compaction {
 
   #hash(job: CompactionJob): boolean {
     const { revision, previousRevision } = job;
-    this.#hashJob ??= new KeyValueHashJob(this.#mvcc, revision, { previousRevision });
     this.#stepRecordCount = Math.min(HASH_STEP_RECORDS, this.#batchLimit);
-    if (!this.#hashJob.step(this.#stepRecordCount)) return false;
-    job.hash = this.#hashJob.result();
+    this.#hashJob ??= new GeneratorJob(
+      new KeyValueHashJob(this.#mvcc, revision, { previousRevision }).run(this.#stepRecordCount),
+    );
+    if (!this.#hashJob.step()) return false;
+    job.hash = this.#hashJob.result;
     this.#hashJob = undefined;
     return true;
   }
@@ -474,7 +477,7 @@ export class Compaction {
     const keys = this.#keys;
     // After an index checkpoint is loaded, keys cannot be removed until all of them have been added
     // to the index's hash table.
-    if (!index.fillHashTableStep()) return false;
+    if (!new GeneratorJob(index.fillHashTable()).step()) return false;
     for (let remaining = keysPerStep; remaining > 0 && keys.count > 0; remaining--) {
       keys.pop();
       index.compact(keys.slot, revision);

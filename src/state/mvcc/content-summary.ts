@@ -10,7 +10,6 @@ import { KeyIndex } from "./key-index.ts";
 import { Mvcc } from "./mvcc.ts";
 import { Restore } from "./restore.ts";
 
-const RECORDS_PER_STEP = 10_000;
 const NO_LEASES = { isAnyAttached: false, attach(): void {}, detach(): void {} };
 
 export interface ContentSummary {
@@ -50,7 +49,7 @@ export function loadMvccFromFile(
   const index = new KeyIndex(hashKey);
   const mvcc = new Mvcc({ records, leases: NO_LEASES, index, onChanges() {} });
   const restore = new Restore(mvcc, silentLogger);
-  while (!restore.step(RECORDS_PER_STEP));
+  Job.runSync(restore.load());
   Job.runSync(restore.finish(NO_LEASES, /* leaseExists */ () => true));
   return { mvcc, unfinishedCompactions: restore.unfinishedCompactions };
 }

@@ -16,10 +16,10 @@
 // revision 0 stores a hash for revision 0. A later request for revision 0, which normally means the
 // current revision, returns that stored hash.
 
-import type { BulkSteps } from "../../base/job.ts";
 import { assert } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
+import { type BulkSteps, STEP_US, type Steps } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { View } from "../../storage/bolt/db.ts";
 import type { Meta } from "../../storage/bolt/meta.ts";
@@ -120,14 +120,16 @@ export class HashStorage {
 }
 
 /** The arguments of `KeyValueHasher`. */
-export interface HashScope {
+interface HashScope {
   readonly compactRevision: number;
   readonly revision: number;
   readonly isKeepSetEmpty: boolean;
 }
 
-/** Records per step of `keyValueHashJob`: half a millisecond of work. */
+/** Records per step: half a millisecond of work. */
 const STEP_RECORDS = 500;
+/** Keys per step of the search for a kept revision. */
+const STEP_KEYS = 1024;
 /** The size of the records that may wait for a reply from the main thread. */
 const MAX_WAITING_BYTES = 2 << 20;
 /** The approximate size of a record in a page, apart from its value. */
@@ -203,7 +205,7 @@ function* hashRecords(
 
 /**
  * The part of a hash that needs the key index. A member calls `findScope`, and then `findKept` for
- * the messages of `keyValueHashJob`. `step` does all the work on the calling thread instead. The
+ * the messages of `keyValueHashJob`. `run` does all the work on the calling thread instead. The
  * job blocks compaction until it is done or closed.
  */
 export class KeyValueHashJob {
@@ -211,12 +213,6 @@ export class KeyValueHashJob {
   readonly #compactRevision: number;
   readonly #revision: number;
   readonly #keepSet: KeepSet;
-  readonly #slots = new Uint32Array(1024);
-  /** Undefined until we know whether the keep set is empty. */
-  #scope: HashScope | undefined;
-  #fromKey = "";
-  #steps: ReturnType<typeof hashRecords> | undefined;
-  #result: KeyValueHash | undefined;
   /** False for a compaction's own hash, which must block neither it nor a snapshot install. */
   readonly #isPinning: boolean;
   /** Undefined once the job is closed. */
@@ -232,51 +228,46 @@ export class KeyValueHashJob {
     this.#compactRevision = compaction?.previousRevision ?? mvcc.compactRevision;
     this.#revision = revision === 0 && !isCompaction ? mvcc.currentRevision : revision;
     this.#keepSet = new KeepSet(mvcc.index, this.#revision, /* withTombstones */ isCompaction);
-    // Without a compaction the keep set has no effect.
-    if (this.#compactRevision <= 0) this.#setScope(/* isKeepSetEmpty */ true);
     this.#isPinning = !isCompaction;
     if (this.#isPinning) mvcc.pins.add(ALL_REVISIONS);
   }
 
-  /** Processes about `budget` keys or records. Returns true when done. */
-  step(budget: number): boolean {
-    if (this.#pinnedRevision === undefined) return true;
-    if (this.#scope === undefined) {
-      this.findScope(budget);
-      return false;
+  /** Computes the hash, and closes the job. */
+  *run(recordsPerStep: number = STEP_RECORDS): Steps<KeyValueHash> {
+    try {
+      const steps = hashRecords(this.#mvcc.records, yield* this.findScope(), recordsPerStep);
+      let next = steps.next();
+      while (next.done !== true) {
+        if (typeof next.value === "number") {
+          yield STEP_US;
+          next = steps.next();
+        } else next = steps.next(this.findKept(next.value));
+      }
+      return next.value;
+    } finally {
+      this.close();
     }
-    this.#steps ??= hashRecords(this.#mvcc.records, this.#scope, budget);
-    let next = this.#steps.next();
-    while (next.done !== true && typeof next.value !== "number") {
-      next = this.#steps.next(this.findKept(next.value));
-    }
-    if (next.done !== true) return false;
-    this.#result = next.value;
-    this.close();
-    return true;
   }
 
-  result(): KeyValueHash {
-    assert(this.#result !== undefined, "the hash is not complete", this.#revision);
-    return this.#result;
+  *findScope(): Steps<HashScope> {
+    const compactRevision = this.#compactRevision;
+    // Without a compaction the keep set has no effect.
+    const isKeepSetEmpty = compactRevision <= 0 || !(yield* this.#isAnyKept());
+    return { compactRevision, revision: this.#revision, isKeepSetEmpty };
   }
 
-  /**
-   * Searches about `budget` keys for any kept revision. Returns the scope once it knows whether the
-   * keep set is empty.
-   */
-  findScope(budget: number): HashScope | undefined {
-    const index = this.#mvcc.index;
-    const slots = this.#slots;
-    for (let left = budget; left > 0 && this.#scope === undefined; left -= slots.length) {
-      const count = index.collect(this.#fromKey, undefined, slots, slots.length);
+  *#isAnyKept(): Steps<boolean> {
+    const { index } = this.#mvcc;
+    const slots = new Uint32Array(STEP_KEYS);
+    for (let fromKey = ""; ; ) {
+      const count = index.collect(fromKey, undefined, slots, slots.length);
       const isAnyKept = slots
         .subarray(0, count)
         .some((slot) => this.#keepSet.findKeptRevision(slot));
-      if (isAnyKept || count < slots.length) this.#setScope(/* isKeepSetEmpty */ !isAnyKept);
-      else this.#fromKey = `${index.keyOf(slots[count - 1]!)}\0`;
+      if (isAnyKept || count < slots.length) return isAnyKept;
+      fromKey = `${index.keyOf(slots[count - 1]!)}\0`;
+      yield STEP_US;
     }
-    return this.#scope;
   }
 
   /** Replies to a message of `hashRecords`. */
@@ -304,11 +295,6 @@ export class KeyValueHashJob {
     if (this.#pinnedRevision !== undefined && this.#isPinning)
       this.#mvcc.pins.remove(this.#pinnedRevision);
     this.#pinnedRevision = undefined;
-  }
-
-  #setScope(isKeepSetEmpty: boolean): void {
-    const compactRevision = this.#compactRevision;
-    this.#scope = { compactRevision, revision: this.#revision, isKeepSetEmpty };
   }
 }
 

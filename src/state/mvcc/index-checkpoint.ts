@@ -17,6 +17,7 @@
 // also delete records that the replay would have read; see tombstone-journal.ts.
 
 import { assert } from "../../base/assert.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { Column, MAX_PREFIX_NODES } from "../accounting/prefix-tree.ts";
 import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
@@ -108,12 +109,10 @@ export class IndexCheckpointWriter {
   /** The lowest key that is not copied yet. */
   #resumeKey = "";
   #keyCount = 0;
-  /** The next node of a long history that is only partly copied, or 0. */
-  #nextHistoryNode = 0;
   /** True if compaction may have freed the nodes of a history that was partly copied. */
   #hasLostNodes = false;
-  #sections: Uint8Array[] = [];
-  isDone = false;
+  /** The completed sections that `run` has not passed on yet. */
+  readonly #sections: Uint8Array[] = [];
 
   /** Must be called between transactions. See `Head` for `compactedRevision`. */
   constructor(
@@ -150,24 +149,34 @@ export class IndexCheckpointWriter {
     );
   }
 
-  /** Copies some keys and returns any completed sections. Sets `isDone` after the last section. */
-  step(): Uint8Array[] {
-    const { index } = this.#mvcc;
-    const wasCompacted = index.compactCount !== this.#compactCount;
-    if (this.#nextHistoryNode === 0) {
+  /** Passes each section to `write`. Ends early if the checkpoint becomes invalid. */
+  *run(write: (section: Uint8Array) => void): Steps {
+    while (this.isValid) {
       // Compaction may have freed some of the listed slots.
-      if (this.#next === this.#end || wasCompacted) this.#collect();
-      if (this.#end > 0) this.#copyKeys();
-      else this.#finish();
-    } else if (wasCompacted) this.#hasLostNodes = true;
-    else {
-      const first = this.#nextHistoryNode;
-      this.#nextHistoryNode = index.history.copyNodes(first, this.#history, STEP_NODES);
-      this.#countCopiedHistory(this.#slots[this.#next - 1]!);
+      if (this.#next === this.#end || this.#wasCompacted) this.#collect();
+      const isLast = this.#end === 0;
+      if (isLast) this.#finish();
+      const uncopiedNode = isLast ? 0 : this.#copyKeys();
+      for (const section of this.#sections.splice(0)) write(section);
+      if (isLast) return;
+      yield STEP_US;
+      yield* this.#copyLongHistory(uncopiedNode);
     }
-    const sections = this.#sections;
-    this.#sections = [];
-    return sections;
+  }
+
+  /** Copies the rest of the last key's history, from `firstNode`, which is 0 if nothing is left. */
+  *#copyLongHistory(firstNode: number): Steps {
+    for (let node = firstNode; node !== 0 && this.isValid; ) {
+      this.#hasLostNodes = this.#wasCompacted;
+      if (this.#hasLostNodes) return;
+      node = this.#index.history.copyNodes(node, this.#history, STEP_NODES);
+      this.#countCopiedHistory(this.#slots[this.#next - 1]!);
+      yield STEP_US;
+    }
+  }
+
+  get #wasCompacted(): boolean {
+    return this.#index.compactCount !== this.#compactCount;
   }
 
   #collect(): void {
@@ -194,9 +203,9 @@ export class IndexCheckpointWriter {
   /**
    * Copies the collected keys, stopping at the end of the section or at a key with a long history.
    * It copies one field of all keys before the next field, so that the CPU can overlap the cache
-   * misses of several keys.
+   * misses of several keys. Returns the first history node that it did not copy, or 0.
    */
-  #copyKeys(): void {
+  #copyKeys(): number {
     const { index, spaceUsage, checksums } = this.#mvcc;
     const slots = this.#slots;
     const first = this.#next;
@@ -204,9 +213,9 @@ export class IndexCheckpointWriter {
     const slotOffset = this.#keyCount - first;
     const last = Math.min(this.#end, first + SECTION_KEYS - (this.#keyCount % SECTION_KEYS));
     let end = first;
-    while (end < last && this.#nextHistoryNode === 0) {
-      // `copyRow` returns the first history node that it did not copy, or 0 if it copied them all.
-      this.#nextHistoryNode = index.history.copyRow(
+    let uncopiedNode = 0;
+    while (end < last && uncopiedNode === 0) {
+      uncopiedNode = index.history.copyRow(
         slots[end]!,
         this.#history,
         slotOffset + end,
@@ -236,6 +245,7 @@ export class IndexCheckpointWriter {
     this.#next = end;
     this.#keyCount = slotOffset + end;
     if (this.#keyCount % SECTION_KEYS === 0) this.#endSection(SECTION_KEYS);
+    return uncopiedNode;
   }
 
   #endSection(count: number): void {
@@ -275,7 +285,6 @@ export class IndexCheckpointWriter {
       checksumSum: this.#checksumSum,
     };
     this.#sections.push(jsonSection(Kind.Tail, tail));
-    this.isDone = true;
   }
 }
 

@@ -15,7 +15,7 @@
 // etcd.
 
 import { assert } from "../../base/assert.ts";
-import { STEP_US, type Steps } from "../../base/job.ts";
+import { Job, STEP_US, type Steps } from "../../base/job.ts";
 import { type HashKey, keyedHash } from "../../base/keyed-hash.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
@@ -277,7 +277,7 @@ export class KeyIndex {
     }
     if (!this.#keepsOrder) {
       // Lookups have no B+ tree to fall back to, so complete the hash table now.
-      while (!this.fillHashTableStep());
+      Job.runSync(this.fillHashTable());
       return;
     }
     const slots = new Uint32Array(count);
@@ -286,11 +286,18 @@ export class KeyIndex {
   }
 
   /**
-   * Adds a batch of checkpointed keys to the hash table. Returns true once all are added. Until
-   * then, no key may be removed. Startup does not have to wait for this, because a lookup that
-   * misses in the incomplete hash table falls back to the B+ tree.
+   * Adds the checkpointed keys to the hash table. No key may be removed until all are added.
+   * Startup does not have to wait for this, because a lookup that misses in the incomplete hash
+   * table falls back to the B+ tree. The index holds the progress, so any run continues the others.
    */
-  fillHashTableStep(): boolean {
+  *fillHashTable(): Steps {
+    while (this.#hashedEnd < this.#loadedEnd) {
+      this.#hashNextSlots();
+      yield STEP_US;
+    }
+  }
+
+  #hashNextSlots(): void {
     const first = this.#hashedEnd;
     const count = Math.min(HASH_SLOTS_PER_STEP, this.#loadedEnd - first);
     const hashes = new Int32Array(count);
@@ -298,7 +305,6 @@ export class KeyIndex {
     // A separate loop lets the CPU overlap the cache misses of several keys.
     for (let i = 0; i < count; i++) this.#table.insert(hashes[i]!, first + i);
     this.#hashedEnd += count;
-    return this.#hashedEnd === this.#loadedEnd;
   }
 
   /** Copies the key of a slot to slot `to` of `target`. */

@@ -29,6 +29,11 @@ import type { Tombstone } from "./tombstone-journal.ts";
 
 /** The cost of attaching one key to its lease. */
 const ATTACHMENT_COST_US = 1;
+/**
+ * The default size of a step, which takes a few milliseconds. It suits startup and offline tools,
+ * which have no clients to delay. Short steps are slower, because each restarts the read-ahead.
+ */
+const STEP_RECORDS = 5000;
 /** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
 const SPOT_CHECK_KEYS = 64;
 
@@ -52,8 +57,8 @@ export class Restore {
   /** The revision at which the next step continues the scan. */
   #fromMain = 1;
   #fromSub = 0;
-  /** The tombstones that the checkpoint lacks and that compaction has deleted since. */
-  #journal: Generator<Tombstone[], void> | undefined;
+  /** True while `load` reads the journal and the records. */
+  #isReadingRecords = false;
   /** Up to this revision, records that the checkpoint lacks may have been deleted. */
   #gapsUntilMain = 0;
   recordCount = 0;
@@ -75,29 +80,44 @@ export class Restore {
   }
 
   /**
-   * Loads one section of the checkpoint without reading any records. Returns true if there is
-   * nothing more to load.
+   * Loads the checkpoint without reading any records. Continues where an earlier run has stopped.
    *
    * @throws IndexCheckpointError if the checkpoint is truncated or malformed
    */
-  loadCheckpointSection(): boolean {
+  *loadCheckpoint(): Steps {
     const loader = this.#loader;
-    if (loader === undefined || loader.isDone) return true;
-    const section = this.#checkpoint!();
-    if (section === undefined) throw new IndexCheckpointError("the checkpoint is truncated");
-    loader.add(section, (slot, lease) => this.#leaseIds.set(slot, lease));
-    return false;
+    while (loader !== undefined && !loader.isDone) {
+      const section = this.#checkpoint!();
+      if (section === undefined) throw new IndexCheckpointError("the checkpoint is truncated");
+      loader.add(section, (slot, lease) => this.#leaseIds.set(slot, lease));
+      yield STEP_US;
+    }
   }
 
   /**
-   * Reads about `budget` records, and returns true when none remain. Call `acceptCheckpoint` first.
+   * Loads the checkpoint, if there is one, and the records that it lacks. `finish` must follow.
+   *
+   * @throws IndexCheckpointError if the checkpoint is unusable
    */
-  step(budget: number): boolean {
-    const tombstones = this.#journal?.next().value;
-    if (tombstones !== undefined) {
+  *load(recordsPerStep: number = STEP_RECORDS): Steps {
+    const { records, tombstoneJournal } = this.#mvcc;
+    yield* this.loadCheckpoint();
+    yield STEP_US;
+    this.#acceptCheckpoint();
+    this.#isReadingRecords = true;
+    yield STEP_US;
+    // The journal has the tombstones that the checkpoint lacks and that compaction has deleted.
+    for (const tombstones of this.#loader === undefined ? [] : tombstoneJournal.read(records)) {
       for (const tombstone of tombstones) this.#addDeletedTombstone(tombstone);
-      return false;
+      yield STEP_US;
     }
+    while (!this.#readRecords(recordsPerStep)) yield STEP_US;
+    this.#isReadingRecords = false;
+    yield STEP_US;
+  }
+
+  /** Reads about `budget` records, and returns true when none remain. */
+  #readRecords(budget: number): boolean {
     let remaining = budget;
     let isDone = true;
     this.#mvcc.records.scanRecords(
@@ -123,7 +143,8 @@ export class Restore {
 
   /** True if there is new progress to checkpoint and the scan is at a revision boundary. */
   get canCheckpoint(): boolean {
-    return this.recordCount > 0 && this.#fromMain > this.#mvcc.currentRevision;
+    const isAtBoundary = this.#fromMain > this.#mvcc.currentRevision;
+    return this.#isReadingRecords && this.recordCount > 0 && isAtBoundary;
   }
 
   /**
@@ -139,10 +160,7 @@ export class Restore {
       const writer = new IndexCheckpointWriter(mvcc, this.#leaseIds, this.#compactedRevision, {
         isComplete: false,
       });
-      while (!writer.isDone) {
-        for (const section of writer.step()) write(section);
-        yield STEP_US;
-      }
+      yield* writer.run(write);
     } finally {
       index.continueRestore();
     }
@@ -181,14 +199,13 @@ export class Restore {
    *
    * @throws IndexCheckpointError if it does not match
    */
-  acceptCheckpoint(): void {
+  #acceptCheckpoint(): void {
     const loader = this.#loader;
     if (loader === undefined) return;
     this.#fromMain = loader.revision + 1;
-    const { index, records, tombstoneJournal } = this.#mvcc;
+    const { index } = this.#mvcc;
     const [finished, scheduled] = this.#compactRevisions as [number, number];
     if (scheduled > loader.compactedRevision) this.#gapsUntilMain = scheduled;
-    this.#journal = tombstoneJournal.read(records);
     if (loader.compactedRevision > finished) {
       throw new IndexCheckpointError(
         "the checkpoint's compact revision does not match the database",

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { AppliedState } from "../../../test/model/applied-state.ts";
+import { Job } from "../../base/job.ts";
 import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
 import { COLUMN_COUNT, Column, PrefixTree, ROOT } from "../accounting/prefix-tree.ts";
 
@@ -146,7 +147,7 @@ function run(steps: readonly Step[], options: { checksEachStep: boolean }): void
         break;
       case "reopen": {
         const loader = applied.state.prepareReplacement(applied.store);
-        while (!loader.step(7));
+        Job.runSync(loader.load(7));
         applied.state.replace(loader);
         break;
       }

@@ -16,6 +16,7 @@
 // entries.
 
 import { assert } from "../../base/assert.ts";
+import { STEP_US, type Steps } from "../../base/job.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
 import type { TxnChanges } from "../mvcc/changes.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
@@ -60,7 +61,7 @@ export class WatchableStore {
   readonly #synced: SyncedWatchers;
   readonly #catchUp: CatchUp;
   readonly #listeners = new KeyListeners();
-  /** True if `callListeners` has work to do. */
+  /** True if `callPendingListeners` has work to do. */
   hasPendingListeners = false;
   #watcherCount = 0;
 
@@ -309,15 +310,19 @@ export class WatchableStore {
   }
 
   /** Calls some of the listeners that have pending events. Returns true when none are left. */
-  callListeners(): boolean {
+  #callListeners(): boolean {
     this.#listeners.step(this.#mvcc.keysPerStep);
     this.hasPendingListeners = this.#listeners.hasPending;
     return !this.hasPendingListeners;
   }
 
+  *callPendingListeners(): Steps {
+    while (!this.#callListeners()) yield STEP_US;
+  }
+
   #notifyListeners(): void {
     if (this.hasPendingListeners || !this.#listeners.hasPending) return;
-    if (!this.callListeners()) this.#deps.onWork();
+    if (!this.#callListeners()) this.#deps.onWork();
   }
 
   /**

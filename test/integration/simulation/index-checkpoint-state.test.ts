@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Job } from "../../../src/base/job.ts";
+import { GeneratorJob, Job } from "../../../src/base/job.ts";
 import { COLUMN_COUNT, ROOT } from "../../../src/state/accounting/prefix-tree.ts";
 import { KeyValueHashJob } from "../../../src/state/mvcc/hash.ts";
 import {
@@ -22,7 +22,7 @@ function open(store: MemoryStore, sections: readonly Uint8Array[]): AppliedState
   const copy = store.copy();
   let next = 0;
   const loading = State.startLoading(stateOptions(copy), () => sections[next++]?.slice());
-  while (!loading.step(7));
+  Job.runSync(loading.load(7));
   return Object.assign(Object.create(AppliedState.prototype) as AppliedState, {
     store: copy,
     state: loading.state,
@@ -67,13 +67,12 @@ function contentOf({ state, store }: AppliedState): Record<string, unknown> {
     for (const child of spaceUsage.tree.childrenOf(node)) visit(child);
   };
   visit(ROOT);
-  const hash = new KeyValueHashJob(mvcc, 0);
-  while (!hash.step(1000));
+  const hash = Job.runSync(new KeyValueHashJob(mvcc, 0).run());
   return {
     keys,
     rows,
     records: store.recordCount,
-    hash: hash.result(),
+    hash: hash,
     checksum: mvcc.checksums.sum,
     live: [index.liveCount, index.countLive("/b", "/c"), index.countLive("/a", undefined)],
     revisions: [mvcc.currentRevision, mvcc.compactRevision],
@@ -118,6 +117,7 @@ class Workload {
   readonly #random: SimRandom;
   readonly #keyCount: number;
   #writer: IndexCheckpointWriter | undefined;
+  #writing: GeneratorJob | undefined;
   #sections: Uint8Array[] = [];
   /** The last complete checkpoint. */
   saved: { readonly sections: readonly Uint8Array[]; readonly revision: number } | undefined;
@@ -156,13 +156,15 @@ class Workload {
   #save(): void {
     this.#writer ??= this.applied.state.startIndexCheckpoint();
     if (this.#writer === undefined) return;
-    this.#sections.push(...this.#writer.step());
-    const { isDone, isValid, revision } = this.#writer;
+    this.#writing ??= new GeneratorJob(this.#writer.run((section) => this.#sections.push(section)));
+    const isDone = this.#writing.step();
+    const { isValid, revision } = this.#writer;
     if (isDone && isValid) {
       this.saved = { sections: this.#sections, revision };
       this.applied.state.mvcc.tombstoneJournal.checkpointRevision = revision;
     }
     if (!isDone && isValid) return;
+    this.#writing = undefined;
     this.#writer = undefined;
     this.#sections = [];
   }
@@ -217,8 +219,9 @@ function interruptStartup(
     stateOptions(store.copy()),
     sections && (() => sections[next++]?.slice()),
   );
+  const job = new GeneratorJob(loading.load(7));
   for (let n = 0; n < steps || !loading.canCheckpoint; n++) {
-    if (loading.step(7)) return sections;
+    if (job.step()) return sections;
   }
   const saved: Uint8Array[] = [];
   Job.runSync(loading.writeCheckpoint((part) => saved.push(part)));
@@ -253,7 +256,7 @@ test("a checkpoint that is compacted further than the database is rejected", () 
   const save = (): Uint8Array[] => {
     const writer = applied.state.startIndexCheckpoint()!;
     const sections: Uint8Array[] = [];
-    while (!writer.isDone) sections.push(...writer.step());
+    Job.runSync(writer.run((section) => sections.push(section)));
     return sections;
   };
   for (let n = 0; n < 10; n++) applied.put("a", `${n}`);
@@ -271,8 +274,7 @@ test("a multi-section checkpoint is correct despite concurrent writes", () => {
   }
   const writer = applied.state.startIndexCheckpoint()!;
   const sections: Uint8Array[] = [];
-  while (!writer.isDone) {
-    sections.push(...writer.step());
+  for (const _ of writer.run((section) => sections.push(section))) {
     for (let n = 0; n < 50; n++) applied.put(`/${n}/${random.below(40_000)}`, "new");
   }
   assert.ok(sections.length > 6, `${sections.length} sections`);
@@ -295,8 +297,9 @@ test("a compaction can run at any point of a checkpoint", () => {
     for (let n = 0; n < 2000; n++) applyRandomWrite(applied, random, 3000);
     const writer = applied.state.startIndexCheckpoint()!;
     const sections: Uint8Array[] = [];
-    for (let step = 0; !writer.isDone; step++) {
-      sections.push(...writer.step());
+    const job = new GeneratorJob(writer.run((section) => sections.push(section)));
+    for (let step = 0; !job.isDone; step++) {
+      job.step();
       for (let n = 0; n < 20; n++) applyRandomWrite(applied, random, 3000);
       if (step < delaySteps) continue;
       applied.compact(applied.state.mvcc.currentRevision);
@@ -313,7 +316,7 @@ test("a key that one transaction deleted twice stays deleted after a crash durin
   const applied = new AppliedState({ compactionBatchLimit: 1 });
   const writer = applied.state.startIndexCheckpoint()!;
   const sections: Uint8Array[] = [];
-  while (!writer.isDone) sections.push(...writer.step());
+  Job.runSync(writer.run((section) => sections.push(section)));
   applied.put("a");
   const deletion = { requestDeleteRange: { key: bytes("a"), rangeEnd: bytes("\0") } };
   applied.txn({ success: [deletion, { requestPut: { key: bytes("a") } }, deletion] });
@@ -332,9 +335,10 @@ test("a checkpoint is abandoned if compaction frees a history that it has copied
   const applied = new AppliedState({ compactionBatchLimit: 1000 });
   for (let n = 0; n < 5000; n++) applied.put("hot");
   const writer = applied.state.startIndexCheckpoint()!;
-  writer.step();
+  const job = new GeneratorJob(writer.run(() => {}));
+  job.step();
   applied.compact(applied.state.mvcc.currentRevision);
   applied.finishCompaction();
-  writer.step();
+  job.step();
   assert.equal(writer.isValid, false);
 });
