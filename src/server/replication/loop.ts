@@ -387,11 +387,10 @@ function isConfChange(entry: Entry): boolean {
 }
 
 // Defers messages that only carry a new commit index, so that the index can be piggybacked on the
-// next entries, which a leader under load sends a moment later. A separate message costs the
-// leader a write and each follower a Ready cycle. With a single client, such messages were a third of
-// all messages. A follower that needs the index to respond to a client still gets it immediately
-// (raft/replication.ts). The cost is that watchers on other members see a change a few milliseconds
-// later.
+// next entries, which a leader under load sends a moment later. A separate message costs the leader
+// a write, and each follower a Ready cycle. A follower that needs the index to respond to a client
+// still gets it immediately (raft/replication.ts). The cost is that watchers on other members see a
+// change a few milliseconds later.
 //
 // The leader defers only while it sends batches of entries at most 5 ms apart. If no entries follow
 // within 5 ms of a commit, it sends the commit index in a separate message.
