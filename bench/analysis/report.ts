@@ -49,7 +49,7 @@ interface Chart {
 
 const OBJECTS_CHART: Chart = {
   title: "Throughput with Kubernetes objects (higher is better)",
-  conditions: "Mutual TLS, three watchers with prev_kv. Bars are relative to etcd.",
+  conditions: "Mutual TLS, three watchers. Bars are relative to etcd.",
   isRelative: true,
 };
 

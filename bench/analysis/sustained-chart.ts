@@ -110,7 +110,7 @@ ${text(20, 32, title, ' font-size="16" font-weight="bold"')}
 ${legend(width - 180, "stock", "etcd")}
 ${legend(width - 110, "quorate", "Quorate")}
 ${columns.join("\n")}
-${text(20, height - 46, "100,000 objects of 10 KB, three watchers with prev_kv, and a compaction and three full lists every 30 seconds.", SMALL)}
+${text(20, height - 46, "100,000 objects of 10 KB, three watchers, and a compaction and three full lists every 30 seconds.", SMALL)}
 ${text(20, height - 30, "Only Quorate also takes backups and scrubs its database. Servers and clients share one host.", SMALL)}
 ${text(20, height - 14, provenance, SMALL)}
 </svg>

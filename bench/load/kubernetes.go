@@ -1,5 +1,5 @@
 // The traffic of Kubernetes API servers. Each of the --conns connections stands for one API server,
-// and holds a watch with prev_kv on --prefix.
+// and holds a watch on --prefix.
 //
 //	kube-update  updates --keys objects with compare-and-swap transactions
 //	kube-create  creates objects with the same transaction, and deletes them afterwards
@@ -145,7 +145,7 @@ func countEvents(ctx context.Context, connections []*clientv3.Client) *atomic.In
 		// A linearizable read first, so that a follower has applied all earlier writes.
 		_, err := c.Get(ctx, "/")
 		fail(err)
-		responses := c.Watch(ctx, *prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+		responses := c.Watch(ctx, *prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 		<-responses
 		go func() {
 			for response := range responses {

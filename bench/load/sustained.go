@@ -7,10 +7,10 @@
 //	sustained  runs for --periods periods, and prints one line of JSON at the end of each
 //
 // In a sustained run, the API servers update random objects with compare-and-swap transactions at
-// --rate (0 means unlimited), and watch all of them with prev_kv. Each period begins with a
-// compaction to the revision at which the previous period began. With --lists, each API server also
-// lists all objects once per period, as it does to check its cache. A separate client writes a
-// small Lease object 50 times a second, to measure the latency that nodes see.
+// --rate (0 means unlimited), and watch all of them. Each period begins with a compaction to the
+// revision at which the previous period began. With --lists, each API server also lists all objects
+// once per period, as it does to check its cache. A separate client writes a small Lease object 50
+// times a second, to measure the latency that nodes see.
 
 package main
 
@@ -357,7 +357,7 @@ func watchUntilError(c *clientv3.Client, delivered *atomic.Int64) error {
 		return err
 	}
 	err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
-		Key: []byte(*prefix), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(*prefix)), PrevKv: true, StartRevision: delivered.Load() + 1,
+		Key: []byte(*prefix), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(*prefix)), StartRevision: delivered.Load() + 1,
 	}}})
 	isCanceled := false
 	kv := func(_ *skimmer, field protowire.Number, value int64) {

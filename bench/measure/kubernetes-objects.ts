@@ -1,5 +1,5 @@
 // Measures the traffic that Kubernetes API servers send (load/kubernetes.go): large values over
-// mutual TLS, written with compare-and-swap transactions and watched with prev_kv.
+// mutual TLS, written with compare-and-swap transactions and watched without prev_kv.
 //
 // For each topology, an etcd cluster and a Quorate cluster are started and warmed up once. The
 // rounds then alternate between the two clusters, and the cluster that is not measured is idle.
@@ -158,9 +158,7 @@ async function measure(
  */
 async function measureBare(bench: Bench, workload: Workload, tls: Certificate): Promise<number> {
   const { operation, valueBytes, clients, rate } = workload;
-  // An update event carries two values: the new one and prev_kv.
-  const valuesSent = { update: 2 * API_SERVERS, create: API_SERVERS, list: PAGE_OBJECTS };
-  const responseBytes = valuesSent[operation] * valueBytes;
+  const responseBytes = (operation === "list" ? PAGE_OBJECTS : API_SERVERS) * valueBytes;
   const isDurable = operation !== "list";
   const request = new Uint8Array(isDurable ? valueBytes : 1);
   const sizes = { requestBytes: request.length, responseBytes };
