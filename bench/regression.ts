@@ -13,6 +13,7 @@ import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { ROOT } from "../tools/paths.ts";
 import { compareRatios } from "./analysis/regression-verdict.ts";
+import { apiServerFlags } from "./harness/api-servers.ts";
 import { BenchCluster } from "./harness/cluster-servers.ts";
 import { capture, type Load, median, runLoad } from "./harness/loads.ts";
 import { buildTools, put, range, type Tools, txn } from "./harness/scenarios.ts";
@@ -47,14 +48,11 @@ function single(name: string, load: (tools: Tools, endpoint: string) => Load): W
 async function updateObjects({ load }: Tools, cluster: BenchCluster): Promise<number> {
   const output = await capture(load, [
     "kube-update",
-    `--endpoint=${cluster.endpoints.join(",")}`,
-    `--pids=${cluster.pids.join(",")}`,
+    ...apiServerFlags(cluster),
     "--prefix=/registry/pods/",
     "--val-size=10000",
     "--keys=2000",
-    "--conns=3",
     "--clients=100",
-    "--rate=0",
     "--seconds=1.2",
   ]);
   return (JSON.parse(output) as { cpuMicros: number }).cpuMicros;

@@ -43,9 +43,9 @@ import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./meas
 import { measureCompaction } from "./measure/compaction.ts";
 import { measureGrayFailures } from "./measure/gray-failures.ts";
 import { measureKubernetes } from "./measure/kubernetes.ts";
+import { measureKubernetesMix } from "./measure/kubernetes-mix.ts";
 import { measureKubernetesObjects, TOPOLOGIES } from "./measure/kubernetes-objects.ts";
 import { measureLeases } from "./measure/leases.ts";
-import { measureLowLoad } from "./measure/low-load.ts";
 import {
   measureDefragmentation,
   measureMillionKeys,
@@ -54,6 +54,7 @@ import {
   measureRevisions,
 } from "./measure/maintenance.ts";
 import { measureMemory } from "./measure/memory.ts";
+import { measureRealLoads, type RealLoadOptions } from "./measure/real-loads.ts";
 import { measureScale } from "./measure/scale.ts";
 import { measureSecurity } from "./measure/security.ts";
 import { measureServerBound } from "./measure/server-bound.ts";
@@ -67,6 +68,10 @@ const SOURCE_BINARIES = join(root, "bin");
 
 /** After 30,000 requests, Quorate still used 25% more CPU, because V8 was still optimizing. */
 const WARM_UP_SECONDS = 4;
+
+const DEFAULT_ROUND_SECONDS = 1.2;
+/** At a fixed rate, a round needs more time to collect enough requests. */
+const ROUND_SECONDS: Record<string, number> = { "real-loads": 3, "kubernetes-mix": 10 };
 
 /** Arguments that select several groups. */
 const SUITES: Record<string, readonly string[]> = {
@@ -89,7 +94,11 @@ type Benchmark = readonly [
   measure: (bench: Bench) => Promise<Row[]> | AsyncIterable<Row[]>,
 ];
 
-function benchmarks(args: readonly string[], certificate: Certificate): Benchmark[] {
+function benchmarks(
+  args: readonly string[],
+  realLoads: RealLoadOptions,
+  certificate: Certificate,
+): Benchmark[] {
   return [
     ...SCENARIOS.map(
       (scenario): Benchmark => [scenario.group, (bench) => compare(bench, scenario, certificate)],
@@ -105,7 +114,8 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ["failover", measureFailover],
     ["catch-up", measureCatchUp],
     ["latency", measureHighRtt],
-    ["low-load", measureLowLoad],
+    ["real-loads", (bench) => measureRealLoads(bench, realLoads, certificate)],
+    ["kubernetes-mix", (bench) => measureKubernetesMix(bench, certificate)],
     ["first-puts", measureFirstPuts],
     ["new-cluster", measureNewCluster],
     ["index-rebuild", measureIndexRebuild],
@@ -134,12 +144,16 @@ async function main(): Promise<void> {
   const option = (name: string): string | undefined =>
     args.includes(name) ? args.splice(args.indexOf(name), 2)[1] : undefined;
   const rounds = Number(option("--rounds") ?? 5);
-  const seconds = Number(option("--seconds") ?? 1.2);
+  const secondsOption = option("--seconds");
+  const realLoads = {
+    rows: option("--rows")?.split(","),
+    ageSeconds: Number(option("--age") ?? 120),
+  };
   let binariesDir = option("--binaries");
   const groups = args.flatMap((arg) => SUITES[arg] ?? [arg]);
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-"));
   try {
-    const selected = benchmarks(args, makeCertificate(directory)).filter(([group]) =>
+    const selected = benchmarks(args, realLoads, makeCertificate(directory)).filter(([group]) =>
       groups.length === 0 ? !OPT_IN_GROUPS.includes(group) : groups.includes(group),
     );
     if (selected.length === 0) throw new Error(`unknown benchmark group: ${args.join(" ")}`);
@@ -150,6 +164,7 @@ async function main(): Promise<void> {
       if (!isSource) binariesDir ??= buildRelease(join(directory, "release"));
       const binaries = binariesIn(isSource ? SOURCE_BINARIES : resolve(binariesDir!));
       const run = describeRun(binaries);
+      const seconds = Number(secondsOption ?? ROUND_SECONDS[group] ?? DEFAULT_ROUND_SECONDS);
       const measured = measure({ binaries, tools, rounds, seconds });
       for await (const batch of measured instanceof Promise ? [measured] : measured) {
         const rows = batch.map((row) => ({ group, ...row, ...run }));

@@ -2,7 +2,7 @@
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { formatResults, mergeResults, parseResults, type StoredRow } from "./results.ts";
-import { formatValue, type Row, round } from "./rows.ts";
+import { formatValue, type Row, round, SHORTFALL } from "./rows.ts";
 import { renderSustainedChart } from "./sustained-chart.ts";
 
 /** Matches the text between the two markers of a generated section. */
@@ -17,6 +17,10 @@ const isSustainedRow = ({ group }: StoredRow): boolean => group.startsWith("sust
 
 /** And the cases of `gray-failures`. */
 const isGrayRow = ({ group }: StoredRow): boolean => group === "gray-failures";
+
+/** And the workloads at real rates. */
+const isRealLoadRow = ({ group }: StoredRow): boolean =>
+  group === "real-loads" || group === "kubernetes-mix";
 
 /** Groups left out of the table: their baseline is not etcd, or they have a row for every RPC. */
 const DATA_ONLY_GROUPS = ["cli", "stalls"];
@@ -71,6 +75,7 @@ export function generateFiles(): Map<string, string> {
   const rows = parseResults(read("results.tsv"));
   const objects = rows.filter(isObjectsRow);
   const page = read("RESULTS.md")
+    .replace(section("real-loads"), () => renderTable(rows.filter(isRealLoadRow)))
     .replace(section("objects"), () => renderObjectsTable(objects))
     .replace(section("sustained"), () => renderTable(rows.filter(isSustainedRow)))
     .replace(section("gray-failures"), () => renderTable(rows.filter(isGrayRow)))
@@ -103,6 +108,7 @@ export function selectRows(rows: readonly StoredRow[]): StoredRow[] {
       !isObjectsRow(row) &&
       !isSustainedRow(row) &&
       !isGrayRow(row) &&
+      !isRealLoadRow(row) &&
       !Number.isNaN(row.baseline),
   );
   return compared.filter(
@@ -166,7 +172,18 @@ export function renderTable(rows: readonly StoredRow[]): string {
   ]);
   const header = ["Workload", "Metric", "etcd", "Quorate", "Quorate ÷ etcd", "Target", "Measured"];
   const alignment = ["---", "---", "--:", "--:", "--:", "--:", "---"];
-  return markdownTable([header, alignment, ...lines]);
+  return markdownTable([header, alignment, ...lines]) + rows.map(overloadWarning).join("");
+}
+
+/** Returns a paragraph if the row shows that a server fell behind a fixed rate, or else "". */
+function overloadWarning({ workload, metric, baseline, quorate }: Row): string {
+  if (metric !== SHORTFALL.metric) return "";
+  const overloaded = Object.entries({ etcd: baseline, Quorate: quorate })
+    .filter(([, percent]) => percent > SHORTFALL.maxPercent)
+    .map(([name]) => name);
+  if (overloaded.length === 0) return "";
+  const problem = `${workload}: ${overloaded.join(" and ")} did not sustain the offered rate.`;
+  return `\n**${problem}** These rows describe an overloaded host, not the cost at that rate.\n`;
 }
 
 /** Renders a horizontal bar chart. The background is opaque so that it works on dark pages too. */

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { generateFiles, selectRows } from "./report.ts";
+import { generateFiles, renderTable, selectRows } from "./report.ts";
 import { formatResults, mergeResults, parseResults, type StoredRow } from "./results.ts";
-import { rowsFor } from "./rows.ts";
+import { rowsFor, SHORTFALL } from "./rows.ts";
 
 /** Returns a row whose baseline is 1. */
 function row(
@@ -35,6 +35,13 @@ test("the table omits a secondary metric unless it is behind etcd or misses its 
   const behind = row("Put", "RSS", "MB", 2);
   const missed = row("Put", "CPU per request", "µs", 0.5, { maxRatio: 0.4 });
   assert.deepEqual(selectRows([PUT, PUT_P99, behind, missed, RANGE]), [PUT, behind, missed, RANGE]);
+});
+
+test("the table names each server that did not sustain the offered rate", () => {
+  const sustained = row("Mix", SHORTFALL.metric, "%", SHORTFALL.maxPercent);
+  assert.doesNotMatch(renderTable([PUT, sustained]), /did not sustain/);
+  assert.match(renderTable([{ ...sustained, baseline: 30 }]), /Mix: etcd did not sustain/);
+  assert.match(renderTable([{ ...sustained, quorate: 30 }]), /Mix: Quorate did not sustain/);
 });
 
 test("the table and the charts match results.tsv (regenerate with npm run bench -- report)", () => {

@@ -20,7 +20,7 @@ export interface Bench {
   readonly binaries: Binaries;
   readonly tools: Tools;
   readonly rounds: number;
-  /** The duration of one throughput measurement. */
+  /** The duration of one round for one server. */
   readonly seconds: number;
 }
 
@@ -35,6 +35,12 @@ export interface Target {
   /** An upper bound for Quorate's result minus the baseline, in the row's unit. */
   readonly maxExcess?: number | undefined;
 }
+
+/**
+ * The row of a fixed-rate workload with the share of the offered writes that were not completed. A
+ * small shortfall is normal, because some writes are in flight when a round ends.
+ */
+export const SHORTFALL = { metric: "shortfall from the offered rate", maxPercent: 2 } as const;
 
 type Values = Readonly<Record<ServerKind, number>>;
 

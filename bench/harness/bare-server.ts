@@ -5,8 +5,8 @@
 //   node bare-server.ts OPTIONS_AS_JSON
 
 import { constants, fsyncSync, openSync, readFileSync, writeFileSync, writev } from "node:fs";
-import { createServer, type Socket } from "node:net";
-import { createServer as createTlsServer } from "node:tls";
+import type { Socket } from "node:net";
+import { createServer } from "node:tls";
 import type { BareServerOptions } from "./servers.ts";
 
 const FILE_BYTES = 64 << 20;
@@ -51,17 +51,11 @@ function serve(socket: Socket): void {
   });
 }
 
-const server =
-  tls === undefined
-    ? createServer({ noDelay: true }, serve)
-    : createTlsServer(
-        {
-          noDelay: true,
-          cert: readFileSync(tls.certFile),
-          key: readFileSync(tls.keyFile),
-          // The cipher that Go clients prefer.
-          ciphers: "TLS_AES_128_GCM_SHA256",
-        },
-        serve,
-      );
-server.listen(port, "127.0.0.1", () => process.send!("listening"));
+const options = {
+  noDelay: true,
+  cert: readFileSync(tls.certFile),
+  key: readFileSync(tls.keyFile),
+  // The cipher that Go clients prefer.
+  ciphers: "TLS_AES_128_GCM_SHA256",
+};
+createServer(options, serve).listen(port, "127.0.0.1", () => process.send!("listening"));

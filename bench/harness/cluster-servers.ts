@@ -29,6 +29,8 @@ interface ClusterOptions {
   readonly members?: number;
   /** Enables mutual TLS for clients and peers. The certificate is its own CA. */
   readonly tls?: Certificate;
+  /** Enables mutual TLS only for peers. */
+  readonly peerTls?: Certificate;
   readonly flags?: readonly string[];
   /** Added round-trip time between members. Client connections are not delayed. */
   readonly rttMs?: number;
@@ -57,9 +59,20 @@ export function sumMetric(metrics: string, name: string, ...labelTexts: string[]
   return total;
 }
 
+function peerTlsFlags({ certFile, keyFile }: Certificate): string[] {
+  return [
+    `--peer-cert-file=${certFile}`,
+    `--peer-key-file=${keyFile}`,
+    `--peer-trusted-ca-file=${certFile}`,
+    "--peer-client-cert-auth",
+  ];
+}
+
 export class BenchCluster {
   readonly kind: ServerKind;
   readonly members: readonly ClusterMember[];
+  /** The certificate that clients must present and trust, if any. */
+  readonly tls: Certificate | undefined;
   readonly #cluster: ProcessCluster;
   readonly #directory: string;
   /** By member index. Empty if memory is not limited. */
@@ -68,22 +81,29 @@ export class BenchCluster {
   static async start(
     kind: ServerKind,
     binaries: Binaries,
-    { members = 3, tls, flags = [], rttMs = 0, firstProgram }: ClusterOptions = {},
+    { members = 3, tls, peerTls, flags = [], rttMs = 0, firstProgram }: ClusterOptions = {},
   ): Promise<BenchCluster> {
     const directory = mkdtempSync(join(tmpdir(), `quorate-bench-cluster-${kind}-`));
     const programs = Array<string>(members).fill(binaryOf(kind, binaries));
     if (firstProgram !== undefined) programs[0] = firstProgram;
     const cluster = await ProcessCluster.start(directory, programs, {
-      flags: ["--log-level=error", ...flags],
+      flags: ["--log-level=error", ...(peerTls ? peerTlsFlags(peerTls) : []), ...flags],
+      hasPeerTlsFlags: peerTls !== undefined,
       tls: tls && { trustedFile: tls.certFile, filesOf: () => tls },
       peerLinks: rttMs > 0 ? { rttMs } : "direct",
       hasDefaultTimeouts: true,
     });
-    return new BenchCluster(kind, cluster, directory);
+    return new BenchCluster(kind, cluster, directory, tls);
   }
 
-  private constructor(kind: ServerKind, cluster: ProcessCluster, directory: string) {
+  private constructor(
+    kind: ServerKind,
+    cluster: ProcessCluster,
+    directory: string,
+    tls?: Certificate,
+  ) {
     this.kind = kind;
+    this.tls = tls;
     this.members = cluster.members;
     this.#cluster = cluster;
     this.#directory = directory;
@@ -133,6 +153,11 @@ export class BenchCluster {
   /** Returns the cumulative user and system CPU time of all running members. */
   cpuSeconds(): number {
     return this.pids.reduce((seconds, pid) => seconds + cpuSeconds(pid), 0);
+  }
+
+  /** Returns the sum of the running members' resident set sizes. */
+  residentBytes(): number {
+    return this.pids.reduce((bytes, pid) => bytes + statusBytes(pid, "VmRSS"), 0);
   }
 
   /** Returns the largest resident set size of any member since the last `resetPeakBytes`. */

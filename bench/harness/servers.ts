@@ -58,7 +58,7 @@ export interface BareServerOptions {
   readonly responseBytes: number;
   /** True if the server syncs each request to disk before it responds. */
   readonly isDurable: boolean;
-  readonly tls?: Certificate;
+  readonly tls: Certificate;
 }
 
 const CLOCK_TICKS_PER_SECOND = 100;

@@ -1,5 +1,5 @@
-// The traffic of Kubernetes API servers. Each of the --conns connections stands for one API server,
-// and holds a watch on --prefix.
+// The traffic of Kubernetes API servers at an unlimited rate. Each of the --conns connections stands
+// for one API server, and holds a watch on --prefix.
 //
 //	kube-update  updates --keys objects with compare-and-swap transactions
 //	kube-create  creates objects with the same transaction, and deletes them afterwards
@@ -47,7 +47,10 @@ func kubernetes(kind string, connections []*clientv3.Client) {
 	watchers := connections
 	switch kind {
 	case "kube-update":
-		objects, sent := loadPods(connections, value), make([]int, *clients)
+		if *keys%*clients != 0 {
+			fail(fmt.Errorf("--keys must be a multiple of --clients, because each object has one writer"))
+		}
+		objects, sent := loadObjects(connections, *prefix, *keys, value), make([]int, *clients)
 		send = func(c *clientv3.Client, worker int) error {
 			n := (sent[worker]**clients + worker) % len(objects)
 			sent[worker]++
@@ -59,7 +62,7 @@ func kubernetes(kind string, connections []*clientv3.Client) {
 			return (&object{key: podKey(int(created.Add(1)))}).update(c, value)
 		}
 	case "kube-list":
-		loadPods(connections, value)
+		loadObjects(connections, *prefix, *keys, value)
 		watchers = nil
 		send = func(c *clientv3.Client, _ int) error {
 			page, err := c.Get(ctx, *prefix, clientv3.WithPrefix(), clientv3.WithLimit(pageSize))
@@ -116,20 +119,20 @@ func kubernetes(kind string, connections []*clientv3.Client) {
 	}
 }
 
-// podKey scatters the keys, so that their order differs from the order in which they are written.
-func podKey(n int) string {
-	return fmt.Sprintf("%sns%d/pod-%08x", *prefix, n%50, uint32(n)*2654435761)
+func podKey(n int) string { return objectKey(*prefix, n) }
+
+// objectKey scatters the keys, so that their order differs from the order in which they are written.
+func objectKey(prefix string, n int) string {
+	return fmt.Sprintf("%sns%d/pod-%08x", prefix, n%50, uint32(n)*2654435761)
 }
 
-// loadPods returns the --keys objects, least recently written first. It creates the missing objects.
-func loadPods(connections []*clientv3.Client, value string) []object {
-	if *keys%*clients != 0 {
-		fail(fmt.Errorf("--keys must be a multiple of --clients, because each object has one writer"))
-	}
-	revisions := readRevisions(connections[0], *prefix)
-	objects := make([]object, *keys)
-	parallel(*clients, *keys, func(n int) {
-		objects[n] = object{podKey(n), revisions[podKey(n)]}
+// loadObjects returns count objects, least recently written first. It creates the missing objects.
+func loadObjects(connections []*clientv3.Client, prefix string, count int, value string) []object {
+	revisions := readRevisions(connections[0], prefix)
+	objects := make([]object, count)
+	parallel(*clients, count, func(n int) {
+		key := objectKey(prefix, n)
+		objects[n] = object{key, revisions[key]}
 		if objects[n].revision == 0 {
 			fail(objects[n].update(connections[n%len(connections)], value))
 		}
@@ -156,21 +159,12 @@ func countEvents(ctx context.Context, connections []*clientv3.Client) *atomic.In
 	return &events
 }
 
-// sendFor runs --clients workers, and returns their latencies in seconds. Together, the workers send
-// --rate requests per second, or as many as possible if --rate is 0.
+// sendFor runs --clients workers, and returns their latencies in seconds.
 func sendFor(duration time.Duration, connections []*clientv3.Client, send operation) []float64 {
 	start := time.Now()
 	latencies := make([][]float64, *clients)
 	parallel(*clients, *clients, func(worker int) {
-		for n := worker; ; n += *clients {
-			due := time.Since(start)
-			if *rate > 0 {
-				due = max(due, time.Duration(n)*time.Second/time.Duration(*rate))
-			}
-			if due >= duration {
-				return
-			}
-			time.Sleep(time.Until(start.Add(due)))
+		for time.Since(start) < duration {
 			sentAt := time.Now()
 			fail(send(connections[worker%len(connections)], worker))
 			latencies[worker] = append(latencies[worker], time.Since(sentAt).Seconds())

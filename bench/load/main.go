@@ -15,6 +15,7 @@
 //	enable-auth, login, login-flood  authentication workloads (login.go)
 //	objects, churn                   a Kubernetes-like data set (scale.go)
 //	kube-update, kube-create, kube-list  the traffic of Kubernetes API servers (kubernetes.go)
+//	kube-mix                         their writes at fixed rates (mix.go)
 //	pods, list-pods, sustained       the same without pauses, with compactions and lists (sustained.go)
 package main
 
@@ -51,7 +52,7 @@ var (
 	streams  = flag.Int("streams", 1000, "idle: number of watch streams")
 	pause    = flag.Duration("pause", 100*time.Millisecond, "behind: delay after each response")
 	ttl      = flag.Int64("ttl", 20, "expire, renew: lease TTL in seconds")
-	rate     = flag.Int("rate", 1000, "connect, login-flood, churn, kube-*, sustained, paced: operations per second")
+	rate     = flag.Int("rate", 1000, "connect, login-flood, churn, sustained, paced: operations per second")
 	timeout  = flag.Duration("timeout", 2*time.Second, "paced: deadline of each request")
 	compact  = flag.Duration("compact", 0, "churn: compaction interval; 0 disables compaction")
 	listing  = flag.Bool("lists", false, "churn, sustained: list all objects concurrently")
@@ -82,13 +83,11 @@ func main() {
 		paced(config)
 		return
 	}
-	connections := make([]*clientv3.Client, *conns)
-	for i := range connections {
-		config.Endpoints = []string{endpoints[i%len(endpoints)]}
-		c, err := clientv3.New(config)
-		fail(err)
-		connections[i] = c
+	if kind == "kube-mix" {
+		mix(config, endpoints)
+		return
 	}
+	connections := dial(config, endpoints)
 	value := strings.Repeat("v", *valSize)
 	switch kind {
 	case "idle":
@@ -193,6 +192,18 @@ func main() {
 	}
 	group.Wait()
 	report(time.Since(start).Seconds(), latencies, failed)
+}
+
+// dial opens --conns connections, each to one of the endpoints.
+func dial(config clientv3.Config, endpoints []string) []*clientv3.Client {
+	connections := make([]*clientv3.Client, *conns)
+	for i := range connections {
+		config.Endpoints = []string{endpoints[i%len(endpoints)]}
+		c, err := clientv3.New(config)
+		fail(err)
+		connections[i] = c
+	}
+	return connections
 }
 
 // An object is a key and its mod_revision. Each object is written by only one worker.

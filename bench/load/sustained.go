@@ -82,6 +82,15 @@ func podPut(key []byte, n int) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
 }
 
+// compareAndSwap returns the transaction with which an API server writes an object.
+func compareAndSwap(key []byte, modRevision int64, put *pb.RequestOp) *pb.TxnRequest {
+	return &pb.TxnRequest{
+		Compare: []*pb.Compare{{Key: key, Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: modRevision}}},
+		Success: []*pb.RequestOp{put},
+		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key}}}},
+	}
+}
+
 // kvOf bypasses the client's Op type, which copies each value.
 func kvOf(c *clientv3.Client) pb.KVClient { return pb.NewKVClient(c.ActiveConnection()) }
 
@@ -277,11 +286,7 @@ func (p *controlPlane) update(c *clientv3.Client, worker int, revisions []int64)
 		}
 		n := worker + mathrand.IntN(*keys / *clients)**clients
 		key, sentAt := []byte(podKey(n)), time.Now()
-		r, err := kv.Txn(context.Background(), &pb.TxnRequest{
-			Compare: []*pb.Compare{{Key: key, Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: revisions[n]}}},
-			Success: []*pb.RequestOp{podPut(key, n)},
-			Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key}}}},
-		}, grpc.WaitForReady(true))
+		r, err := kv.Txn(context.Background(), compareAndSwap(key, revisions[n], podPut(key, n)), grpc.WaitForReady(true))
 		switch {
 		case err != nil:
 			p.recordFailure("an update", err)
@@ -341,7 +346,7 @@ func (p *controlPlane) list(c *clientv3.Client, delay time.Duration) {
 // watch stores the revision of each event in delivered. If the watch ends, it skips to the present.
 func (p *controlPlane) watch(c *clientv3.Client, delivered *atomic.Int64) {
 	for {
-		err := watchUntilError(c, delivered)
+		err := watchUntilError(c, *prefix, delivered.Load()+1, delivered.Store)
 		fmt.Fprintln(os.Stderr, "a watch ended:", err)
 		p.record(func(s *periodStats) { s.canceledWatches++ })
 		time.Sleep(retryDelay)
@@ -349,7 +354,8 @@ func (p *controlPlane) watch(c *clientv3.Client, delivered *atomic.Int64) {
 	}
 }
 
-func watchUntilError(c *clientv3.Client, delivered *atomic.Int64) error {
+// watchUntilError calls onEvent with the revision of each event.
+func watchUntilError(c *clientv3.Client, prefix string, startRevision int64, onEvent func(revision int64)) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	stream, err := pb.NewWatchClient(c.ActiveConnection()).Watch(ctx, skimming...)
@@ -357,12 +363,12 @@ func watchUntilError(c *clientv3.Client, delivered *atomic.Int64) error {
 		return err
 	}
 	err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
-		Key: []byte(*prefix), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(*prefix)), StartRevision: delivered.Load() + 1,
+		Key: []byte(prefix), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(prefix)), StartRevision: startRevision,
 	}}})
 	isCanceled := false
 	kv := func(_ *skimmer, field protowire.Number, value int64) {
 		if field == kvModRevision {
-			delivered.Store(value)
+			onEvent(value)
 		}
 	}
 	event := func(r *skimmer, field protowire.Number, size int64) {

@@ -1,5 +1,6 @@
-// Measures the traffic that Kubernetes API servers send (load/kubernetes.go): large values over
-// mutual TLS, written with compare-and-swap transactions and watched without prev_kv.
+// Saturates a cluster with one kind of request that Kubernetes API servers send
+// (load/kubernetes.go). Values are large, travel over mutual TLS, and are written with
+// compare-and-swap transactions and watched. kubernetes-mix.ts has their traffic at real rates.
 //
 // For each topology, an etcd cluster and a Quorate cluster are started and warmed up once. The
 // rounds then alternate between the two clusters, and the cluster that is not measured is idle.
@@ -8,6 +9,7 @@ import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "node:tls";
 import { type Bench, type Row, rowsFor } from "../analysis/rows.ts";
+import { API_SERVERS, apiServerFlags, QUOTA_FLAG } from "../harness/api-servers.ts";
 import { BenchCluster } from "../harness/cluster-servers.ts";
 import { capture, median } from "../harness/loads.ts";
 import {
@@ -20,12 +22,9 @@ import {
 } from "../harness/servers.ts";
 
 const BARE_PORT = 26800;
-const API_SERVERS = 3;
 const PAGE_OBJECTS = 500;
 /** The duration of each workload in the warm-up round. */
 const WARM_UP_SECONDS = 3;
-/** The largest quota that Kubernetes recommends. Neither server comes close to it. */
-const QUOTA_BYTES = 8 * 2 ** 30;
 
 interface Workload {
   readonly name: string;
@@ -35,8 +34,6 @@ interface Workload {
   readonly objects: number;
   /** The number of concurrent requests. */
   readonly clients: number;
-  /** Requests per second. If absent, the clients send as fast as they can. */
-  readonly rate?: number;
   /** The target for one member: Quorate's CPU time per request divided by etcd's. */
   readonly maxCpuRatio: number;
 }
@@ -56,7 +53,6 @@ const WORKLOADS: readonly Workload[] = [
     maxCpuRatio: 0.45,
   },
   { ...PODS, name: "List of 500 × 10 KB", operation: "list", clients: 4, maxCpuRatio: 0.45 },
-  { ...PODS, name: "Update, 10 KB at 500/s", rate: 500, maxCpuRatio: 0.55 },
 ];
 
 interface Topology {
@@ -81,7 +77,7 @@ export async function measureKubernetesObjects(
   tls: Certificate,
 ): Promise<Row[]> {
   const samples = WORKLOADS.map((): Record<ServerKind, Sample[]> => ({ stock: [], quorate: [] }));
-  const options = { ...topology, tls, flags: [`--quota-backend-bytes=${QUOTA_BYTES}`] };
+  const options = { ...topology, tls, flags: [QUOTA_FLAG] };
   const start = (kind: ServerKind) => BenchCluster.start(kind, bench.binaries, options);
   await withBothServers(start, async (clusters) => {
     for (let round = 0; round <= bench.rounds; round++) {
@@ -90,7 +86,7 @@ export async function measureKubernetesObjects(
         process.stderr.write(`Kubernetes objects, ${topology.name}, ${phase}, ${kind} …\n`);
         const seconds = round === 0 ? WARM_UP_SECONDS : bench.seconds;
         for (const [index, workload] of WORKLOADS.entries()) {
-          const sample = await measure({ ...bench, seconds }, clusters[kind], workload, tls);
+          const sample = await measure({ ...bench, seconds }, clusters[kind], workload);
           if (round > 0) samples[index]![kind].push(sample);
         }
       }
@@ -103,16 +99,13 @@ export async function measureKubernetesObjects(
     const medianOf = (field: keyof Sample) => (kind: ServerKind) =>
       median(samples[index]![kind].map((sample) => sample[field]));
     const onlyQuorate = (quorate: number) => ({ stock: Number.NaN, quorate });
-    const isPaced = workload.rate !== undefined;
-    if (!isPaced) rows.push(row("throughput", "ops/s", medianOf("rate")));
     rows.push(
+      row("throughput", "ops/s", medianOf("rate")),
       row("CPU per request", "µs", medianOf("cpuMicros"), {
         maxRatio: isSingle ? workload.maxCpuRatio : undefined,
       }),
       row("main-thread CPU", "µs", onlyQuorate(medianOf("mainThreadMicros")("quorate"))),
-      row("p99 latency", "ms", medianOf("p99Ms"), {
-        maxRatio: isSingle && isPaced ? 1 : undefined,
-      }),
+      row("p99 latency", "ms", medianOf("p99Ms")),
       row("peak RSS", "MB", medianOf("peakMegabytes")),
     );
     if (isSingle) {
@@ -126,23 +119,16 @@ export async function measureKubernetesObjects(
 async function measure(
   bench: Bench,
   cluster: BenchCluster,
-  { operation, valueBytes, objects, clients, rate = 0 }: Workload,
-  { certFile, keyFile }: Certificate,
+  { operation, valueBytes, objects, clients }: Workload,
 ): Promise<Sample> {
   cluster.resetPeakBytes();
   const output = await capture(bench.tools.load, [
     `kube-${operation}`,
-    `--endpoint=${cluster.endpoints.join(",")}`,
-    `--pids=${cluster.pids.join(",")}`,
-    `--cacert=${certFile}`,
-    `--cert=${certFile}`,
-    `--key=${keyFile}`,
+    ...apiServerFlags(cluster),
     `--prefix=/registry/pods-${objects}x${valueBytes}/`,
     `--val-size=${valueBytes}`,
     `--keys=${objects}`,
-    `--conns=${API_SERVERS}`,
     `--clients=${clients}`,
-    `--rate=${rate}`,
     `--seconds=${bench.seconds}`,
   ]);
   const peakMegabytes = cluster.peakBytes() / 1e6;
@@ -157,7 +143,7 @@ async function measure(
  * watchers would receive. For a list, it only sends back one page of objects.
  */
 async function measureBare(bench: Bench, workload: Workload, tls: Certificate): Promise<number> {
-  const { operation, valueBytes, clients, rate } = workload;
+  const { operation, valueBytes, clients } = workload;
   const responseBytes = (operation === "list" ? PAGE_OBJECTS : API_SERVERS) * valueBytes;
   const isDurable = operation !== "list";
   const request = new Uint8Array(isDurable ? valueBytes : 1);
@@ -170,14 +156,12 @@ async function measureBare(bench: Bench, workload: Workload, tls: Certificate): 
   });
   const socket = connect({ host: "127.0.0.1", port: BARE_PORT, ca: readFileSync(tls.certFile) });
   socket.setNoDelay();
-  const startMs = performance.now();
   let [sent, receivedBytes] = [0, 0];
   const send = (): void => {
-    const due = rate === undefined ? Infinity : ((performance.now() - startMs) * rate) / 1000;
-    const limit = Math.min(due, Math.floor(receivedBytes / responseBytes) + clients);
+    const limit = Math.floor(receivedBytes / responseBytes) + clients;
     for (; sent < limit; sent++) socket.write(request);
   };
-  const timer = setInterval(send, 1);
+  send();
   socket.on("data", (bytes: Buffer) => {
     receivedBytes += bytes.length;
     send();
@@ -186,7 +170,6 @@ async function measureBare(bench: Bench, workload: Workload, tls: Certificate): 
   const [cpuBefore, sentBefore] = [server.cpuSeconds(), sent];
   await sleep(1000 * bench.seconds);
   const micros = ((server.cpuSeconds() - cpuBefore) / (sent - sentBefore)) * 1e6;
-  clearInterval(timer);
   socket.destroy();
   await server.stop();
   return micros;
