@@ -48,6 +48,9 @@ export interface BackupOptions {
   readonly ageRecipients?: readonly string[];
   /** Overrides `CHECK_INTERVAL_MS` (backup/backup-store.ts), for short simulations. */
   readonly checkIntervalMs?: number;
+  /** Override the limits in backup/archive-writer.ts, for short simulations. */
+  readonly maxBatchSegments?: number;
+  readonly maxDirectoryFiles?: number;
 }
 
 export type AutoCompaction =

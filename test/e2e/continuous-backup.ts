@@ -16,7 +16,14 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { Client } from "../../src/client/rpc/client.ts";
+import { openDestination } from "../../src/daemon/backup/destination.ts";
 import { withArchivedRange } from "../../src/daemon/backup/read-range.ts";
+import {
+  listSegments,
+  readCatalog,
+  type Segment,
+} from "../../src/server/backup/archive-catalog.ts";
+import { covers } from "../../src/server/backup/archive-layout.ts";
 import { stockPrograms } from "../compat/stock-etcd.ts";
 import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
@@ -58,7 +65,26 @@ async function untilStatus(endpoint: string, isExpected: (text: string) => boole
 const isArchiving = (count: number) => (text: string) =>
   text.match(/continuous: \d+m?s ago/g)?.length === count && !text.includes("backup is behind");
 
-/** Writes a new key every 10 ms, and records the acknowledged writes. */
+/** Waits until a segment has been replaced by a merged one. */
+async function untilMerged(location: string): Promise<void> {
+  const source = await openDestination({ location });
+  const seen = new Map<string, Segment>();
+  const isMerged = async (): Promise<boolean> => {
+    const runs = (await readCatalog(source)).flatMap((timeline) => timeline.runs);
+    const current = await listSegments(source, runs);
+    for (const segment of current) seen.set(segment.path, segment);
+    return [...seen.values()].some((old) => {
+      const siblings = current.filter(({ directory }) => directory === old.directory);
+      return (
+        siblings.every(({ path }) => path !== old.path) &&
+        siblings.some((other) => covers(other, old))
+      );
+    });
+  };
+  await until(isMerged, { next: () => sleep(2000), waitMs: 120_000 });
+}
+
+/** Writes a new key every 10 ms, so that merges are frequent. Records the acknowledged writes. */
 function startWriter(endpoints: string[]) {
   const client = new Client({ endpoints });
   const acknowledged: { key: string; revision: number; unixMs: number }[] = [];
@@ -66,7 +92,7 @@ function startWriter(endpoints: string[]) {
   const finished = (async () => {
     for (let count = 0; !isStopped; count++) {
       const key = `/w/${count}`;
-      const request = { key: Buffer.from(key), value: Buffer.from(`value of ${key}`) };
+      const request = { key: Buffer.from(key), value: Buffer.alloc(2000, `value of ${key}`) };
       const response = await client.kv.put(request, { timeoutMs: 2000 }).catch(() => undefined);
       const revision = response?.header?.revision;
       if (revision !== undefined) acknowledged.push({ key, revision, unixMs: Date.now() });
@@ -117,6 +143,8 @@ async function destroyAndRestoreFromS3(): Promise<void> {
     });
   }
   await untilStatus(endpoint, isArchiving(3));
+  Object.assign(process.env, s3.env);
+  await untilMerged(s3.location);
   await run(stock.etcdctl, `--endpoints=${endpoint}`, "lease", "grant", "3600");
   await cluster.members[1]!.stop("SIGKILL");
   cluster.members[1]!.start(flags);
@@ -156,7 +184,6 @@ async function destroyAndRestoreFromS3(): Promise<void> {
   assert.equal(past.revision, duringOutage.revision + 1_000_000);
   assert.ok(past.keys.has(duringOutage.key));
 
-  Object.assign(process.env, s3.env);
   const identityFiles = [join(root, "backup.key")];
   const source = { location: s3.location, timeline: ranges[0].timeline, identityFiles };
   const target = { revision: duringOutage.revision };
@@ -197,7 +224,7 @@ async function archiveUnderEtcdLeader(): Promise<void> {
   await run("age", "-d", "-i", "backup.key", "-o", "decrypted.db.gz", join(location, first!));
   await run("gunzip", "decrypted.db.gz");
   await run(stock.etcdutl, "snapshot", "status", "decrypted.db");
-  const segments = files.filter((name) => /-r2-.*\.seg\.age$/.test(name));
+  const segments = files.filter((name) => /-r2-[^/]*\.seg\.age$/.test(name));
   for (const name of [...later, ...segments]) truncateSync(join(location, name), 250);
   const restore = backup("restore", location, IDENTITY, "--output=never.db");
   await assert.rejects(restore, /the last recoverable point is revision 1 /);

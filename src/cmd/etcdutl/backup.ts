@@ -129,8 +129,8 @@ function rangesView(timelines: readonly Timeline[]): View {
 }
 
 export const listCommand: CommandBody<UtlSession> = {
-  long: `Lists the revisions and times that can be restored. The command reads only file names, so it needs
-no decryption key. To check the contents of the files, use "backup verify".
+  long: `Lists the revisions and times that can be restored. The command reads only names, so it needs no
+decryption key. To find missing or corrupted files, use "backup verify".
 
 Each row is a range of restorable revisions. If a row shows no end time, --to-time cannot select a
 point in that range, so use --to-revision. MEMBERS counts the members whose files are at this
@@ -172,10 +172,10 @@ ${LOCATION_HELP}`,
         const selected = verifiesAll ? all : [selectTimeline(all, id, /* target */ undefined)];
         for (const timeline of selected) {
           badFiles.clear();
-          const problems = await verifyTimeline(deps, timeline);
+          const { problems, segmentCount } = await verifyTimeline(deps, timeline);
           const count = problems.length + badFiles.size;
           const backups = countOf(timeline.backups.length, "full backup");
-          const segments = countOf(timeline.segments.length, "segment");
+          const segments = countOf(segmentCount, "segment");
           const result = count === 0 ? "OK" : countOf(count, "problem");
           lines.push(`Timeline ${timeline.id}: ${backups}, ${segments}: ${result}\n`);
           for (const problem of problems) lines.push(`  ${problem}\n`);

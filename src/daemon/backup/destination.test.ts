@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { readFileSync, writeFileSync } from "node:fs";
+import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
@@ -62,6 +62,16 @@ test("an encrypted archive without a key fails with one error", async (t) => {
     /backups are encrypted; set --age-identity/,
   );
   assert.equal(options.onBadFile.mock.callCount(), 0);
+});
+
+test("a subdirectory is removed with its last file, but the destination itself is not", async () => {
+  const location = join(root, "nested");
+  const files = await openDestination({ location });
+  for (const path of ["a/b/1", "a/b/2"]) await files.write(path, Readable.from([]));
+  await files.remove("a/b/1");
+  assert.deepEqual(await files.list("a/b"), ["2"]);
+  await files.remove("a/b/2");
+  assert.deepEqual(readdirSync(location), []);
 });
 
 test("a failed write leaves no file, and listings are sorted and paged", async () => {

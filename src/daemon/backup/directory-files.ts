@@ -13,8 +13,11 @@ export function directoryFiles(root: string): FileStore {
   return {
     async list(directory, { after = "", limit = Infinity } = {}) {
       try {
-        const names = fs.readdirSync(join(root, directory));
-        return names
+        // One pass can miss both a merged segment, which another process adds meanwhile, and the
+        // files that it replaces. A second pass then sees the merged one.
+        const path = join(root, directory);
+        const names = new Set([...fs.readdirSync(path), ...fs.readdirSync(path)]);
+        return [...names]
           .filter((name) => name > after)
           .sort()
           .slice(0, limit);
@@ -40,7 +43,7 @@ export function directoryFiles(root: string): FileStore {
         }
         fs.renameSync(partial, target);
       } catch (error) {
-        fs.rmSync(partial, { force: true });
+        removeFile(root, `${path}.part`);
         throw error;
       }
       // Make the directory entries of the file and of any newly created directories durable.
@@ -50,8 +53,20 @@ export function directoryFiles(root: string): FileStore {
       }
     },
 
-    remove: async (path) => fs.rmSync(join(root, path), { force: true }),
+    remove: async (path) => removeFile(root, path),
   };
+}
+
+/** Also removes the file's directories if they are empty, as a bucket would, but never `root`. */
+function removeFile(root: string, path: string): void {
+  fs.rmSync(join(root, path), { force: true });
+  try {
+    for (let parent = dirname(path); parent !== "."; parent = dirname(parent)) {
+      fs.rmdirSync(join(root, parent));
+    }
+  } catch {
+    // The directory has other files. Whatever else prevents its removal is harmless too.
+  }
 }
 
 export async function* readLocalFile(path: string): AsyncGenerator<Uint8Array> {

@@ -5,6 +5,6 @@ export interface FileStore {
   list(directory: string, options?: ListOptions): Promise<string[]>;
   read(path: string): AsyncIterable<Uint8Array>;
   write(path: string, content: AsyncIterable<Uint8Array>): Promise<void>;
-  /** Removes a file. It is not an error if the file does not exist. */
+  /** Removes a file, and subdirectories that become empty. The file need not exist. */
   remove(path: string): Promise<void>;
 }

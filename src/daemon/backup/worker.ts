@@ -32,7 +32,7 @@ const destination = openDestination(workerData as DestinationOptions);
 // error.
 destination.catch(() => {});
 
-/** Buffered chunks by file path. Has at most one entry, because uploads of segments are serial. */
+/** Buffered chunks by file path. Has at most one entry for an upload, and one for a merge. */
 const heldChunks = new Map<string, Uint8Array[]>();
 
 async function execute(request: StoreRequest): Promise<string[]> {

@@ -8,13 +8,17 @@
 // The members of a timeline have the same log, so their files are interchangeable: a restore can
 // start from one member's full backup and continue with another member's segments. Files of
 // different timelines are never combined.
+//
+// The catalog does not know the individual segments, because it must stay small for any retention
+// period. It knows runs of them (archive-layout.ts), and `listSegments` finds the files of a run.
 
 import { assert } from "../../base/assert.ts";
 import { countOf } from "../../base/english.ts";
 import { maxOf } from "../../base/lists.ts";
 import { isoTime } from "../../io/system-clock.ts";
+import { ARCHIVE_DIRECTORY, parseDirectoryName, runsOf, summaryOf } from "./archive-layout.ts";
 import { type BackupFile, parseBackupName } from "./backup-files.ts";
-import { ARCHIVE_DIRECTORY, parseSegmentName, type SegmentInfo } from "./segment.ts";
+import { parseSegmentName, type SegmentInfo } from "./segment.ts";
 
 /** Read access to a destination. Files are decrypted as they are read. */
 export interface ArchiveSource {
@@ -33,8 +37,13 @@ export interface FullBackup extends BackupFile {
   readonly index: number;
 }
 
-export interface Segment extends SegmentInfo {
+/** One or more consecutive segments in one directory. */
+export interface Run extends SegmentInfo {
   readonly memberId: string;
+  readonly directory: string;
+}
+
+export interface Segment extends Run {
   readonly path: string;
 }
 
@@ -48,7 +57,7 @@ export interface Timeline {
   /** From oldest to newest. */
   readonly backups: FullBackup[];
   /** Sorted by `fromIndex`. */
-  readonly segments: Segment[];
+  readonly runs: Run[];
 }
 
 interface Period {
@@ -79,7 +88,7 @@ const BACKUP_TIME = /^\d{8}T\d{6}Z-/;
 const NAME_RESOLUTION_MS = 1000;
 
 /**
- * Lists a destination's backups and segments by timeline, ignoring unrelated files. Calls
+ * Lists a destination's backups and runs by timeline, ignoring unrelated files. Calls
  * `onBadFile` for the first file that looks like a backup but has an unknown name format, because
  * such files may hold the newest data.
  */
@@ -90,7 +99,7 @@ export async function readCatalog(
   const unrecognized: string[] = [];
   const timelines = new Map<string, Timeline>();
   const timelineOf = (id: string, clusterId: string): Timeline => {
-    if (!timelines.has(id)) timelines.set(id, { id, clusterId, backups: [], segments: [] });
+    if (!timelines.has(id)) timelines.set(id, { id, clusterId, backups: [], runs: [] });
     return timelines.get(id)!;
   };
   for (const name of await source.list("")) {
@@ -107,21 +116,76 @@ export async function readCatalog(
   for (const owner of await source.list(ARCHIVE_DIRECTORY)) {
     const [, clusterId, memberId = ""] = OWNER_IDS.exec(owner) ?? [];
     if (clusterId === undefined) continue;
-    const directory = `${ARCHIVE_DIRECTORY}/${owner}`;
-    for (const name of await source.list(directory)) {
-      const info = parseSegmentName(name);
-      const path = `${directory}/${name}`;
-      if (info === undefined) unrecognized.push(path);
-      else timelineOf(info.timeline, clusterId).segments.push({ ...info, memberId, path });
+    const member = { memberId, root: `${ARCHIVE_DIRECTORY}/${owner}` };
+    for (const run of await readRuns(source, member, unrecognized)) {
+      timelineOf(run.timeline, clusterId).runs.push(run);
     }
   }
   reportUnrecognized(unrecognized, onBadFile);
-  for (const { backups, segments } of timelines.values()) {
+  for (const { backups, runs } of timelines.values()) {
     backups.sort((a, b) => a.index - b.index || a.unixMs - b.unixMs);
-    segments.sort((a, b) => a.fromIndex - b.fromIndex);
+    runs.sort((a, b) => a.fromIndex - b.fromIndex);
   }
   const startMs = ({ backups }: Timeline): number => backups[0]?.unixMs ?? Number.MAX_VALUE;
   return [...timelines.values()].sort((a, b) => startMs(a) - startMs(b));
+}
+
+/** Returns a member's runs, and adds the paths with an unknown format to `unrecognized`. */
+async function readRuns(
+  source: ArchiveSource,
+  { memberId, root }: { readonly memberId: string; readonly root: string },
+  unrecognized: string[],
+): Promise<Run[]> {
+  const directories = (await source.list(root)).flatMap((name) => {
+    const directory = parseDirectoryName(name);
+    if (directory === undefined) unrecognized.push(`${root}/${name}`);
+    return directory ?? [];
+  });
+  const runs: Run[] = [];
+  for (const [at, { name, timeline }] of directories.entries()) {
+    const directory = `${root}/${name}`;
+    // Retention deletes files from a timeline's oldest directory, so its summary is outdated.
+    const summary = runs.at(-1)?.timeline === timeline ? summaryOf(directories, at) : undefined;
+    const found = summary ? [summary] : runsOf(await listFiles(source, directory, unrecognized));
+    for (const run of found) runs.push({ ...run, memberId, directory });
+  }
+  return runs;
+}
+
+/**
+ * Returns the segments in the directories of `runs`, sorted by `fromIndex`. They can differ from
+ * the runs, because files may have been added, merged or deleted. Reports unknown names like
+ * `readCatalog`.
+ */
+export async function listSegments(
+  source: ArchiveSource,
+  runs: readonly Run[],
+  onBadFile?: OnBadFile,
+): Promise<Segment[]> {
+  const unrecognized: string[] = [];
+  const segments: Segment[] = [];
+  const byDirectory = new Map(runs.map((run) => [run.directory, run]));
+  for (const { directory, memberId, timeline } of byDirectory.values()) {
+    for (const name of await listFiles(source, directory, unrecognized)) {
+      const info = parseSegmentName(name);
+      if (info?.timeline !== timeline) continue;
+      segments.push({ ...info, memberId, directory, path: `${directory}/${name}` });
+    }
+  }
+  reportUnrecognized(unrecognized, onBadFile);
+  return segments.sort((a, b) => a.fromIndex - b.fromIndex);
+}
+
+async function listFiles(
+  source: ArchiveSource,
+  directory: string,
+  unrecognized: string[],
+): Promise<string[]> {
+  const names = await source.list(directory);
+  for (const name of names) {
+    if (parseSegmentName(name) === undefined) unrecognized.push(`${directory}/${name}`);
+  }
+  return names;
 }
 
 function reportUnrecognized(paths: readonly string[], onBadFile: OnBadFile | undefined): void {
@@ -137,10 +201,10 @@ function reportUnrecognized(paths: readonly string[], onBadFile: OnBadFile | und
  * Returns the shortest sequence of segments that extends the log as far as possible beyond `index`.
  * `segments` must be sorted by `fromIndex`.
  */
-export function segmentsToReplay(segments: readonly Segment[], index: number): Segment[] {
-  const chain: Segment[] = [];
+export function segmentsToReplay<T extends Run>(segments: readonly T[], index: number): T[] {
+  const chain: T[] = [];
   for (let at = 0, reached = index; ; ) {
-    let best: Segment | undefined;
+    let best: T | undefined;
     for (; at < segments.length && segments[at]!.fromIndex <= reached; at++) {
       if (segments[at]!.toIndex > (best?.toIndex ?? reached)) best = segments[at];
     }
@@ -150,17 +214,17 @@ export function segmentsToReplay(segments: readonly Segment[], index: number): S
   }
 }
 
-export function recoverableRanges({ backups, segments }: Timeline): RecoverableRange[] {
+export function recoverableRanges({ backups, runs }: Timeline): RecoverableRange[] {
   const ranges: RecoverableRange[] = [];
   for (const firstBackup of backups) {
     // Skip a backup that the previous range already covers. A backup without `base` was taken
     // without continuous backup, so it always forms its own range.
     if (firstBackup.base !== undefined && firstBackup.index <= (ranges.at(-1)?.toIndex ?? -1))
       continue;
-    const last = segmentsToReplay(segments, firstBackup.index).at(-1);
+    const last = segmentsToReplay(runs, firstBackup.index).at(-1);
     const toIndex = last?.toIndex ?? firstBackup.index;
-    const included = segments.filter(
-      (segment) => segment.toIndex >= firstBackup.index && segment.toIndex <= toIndex,
+    const included = runs.filter(
+      (run) => run.toIndex >= firstBackup.index && run.toIndex <= toIndex,
     );
     ranges.push({
       firstBackup,
@@ -173,12 +237,12 @@ export function recoverableRanges({ backups, segments }: Timeline): RecoverableR
   return ranges;
 }
 
-function periodsOf(segments: readonly Segment[], firstBackup: FullBackup): Period[] {
-  // `toMs` is 0 if the member was never known to be up to date during the segment.
-  const windows = segments
+function periodsOf(runs: readonly Run[], firstBackup: FullBackup): Period[] {
+  // `toMs` is 0 if the member was never known to be up to date during the run.
+  const windows = runs
     .filter(({ toMs }) => toMs > 0)
     .map(({ fromIndex, fromMs, toMs }) => {
-      // The early part of a segment may precede the full backup.
+      // The early part of a run may precede the full backup.
       const backupMs = fromIndex < firstBackup.index ? firstBackup.unixMs + NAME_RESOLUTION_MS : 0;
       return { fromMs: Math.min(toMs, Math.max(fromMs, backupMs)), toMs };
     })
@@ -235,15 +299,18 @@ function ambiguityError(problem: string, candidates: readonly Timeline[]): Error
  * cloned without the members noticing: two diverging histories then share a timeline ID, and
  * checksums do not reveal it, because each history is valid by itself.
  */
-export function describeFork({ id, segments }: Timeline): string | undefined {
+export function describeFork(segments: readonly (Run | Segment)[]): string | undefined {
   const sorted = segments
     .filter(({ fromIndex, toIndex }) => toIndex > fromIndex)
     .sort((a, b) => a.toIndex - b.toIndex || b.term - a.term);
   const at = sorted.findIndex(({ term }, at) => at > 0 && term < sorted[at - 1]!.term);
   if (at < 0) return undefined;
+  const [earlier, later] = [sorted[at - 1]!, sorted[at]!].map((run) =>
+    "path" in run ? run.path : run.directory,
+  );
   return (
-    `timeline ${id} contains two histories, because data directories were rolled back or copied: ` +
-    `${sorted[at - 1]!.path} contradicts ${sorted[at]!.path}; ` +
+    `timeline ${sorted[at]!.timeline} contains two histories, because data directories were ` +
+    `rolled back or copied: ${earlier} contradicts ${later}; ` +
     "copy the files of one history to another location, and restore from there"
   );
 }
@@ -253,12 +320,12 @@ export function describeFork({ id, segments }: Timeline): string | undefined {
  * count as part of the timeline, so that a missing file cannot redirect a restore to another
  * timeline.
  */
-function spansTarget({ backups, segments }: Timeline, target: RestoreTarget | undefined): boolean {
+function spansTarget({ backups, runs }: Timeline, target: RestoreTarget | undefined): boolean {
   if (target === undefined) return true;
   const [wanted, values] =
     "revision" in target
-      ? [target.revision, [...backups, ...segments].map(({ revision }) => revision)]
-      : [target.unixMs, segments.flatMap(({ fromMs, toMs }) => (toMs > 0 ? [fromMs, toMs] : []))];
+      ? [target.revision, [...backups, ...runs].map(({ revision }) => revision)]
+      : [target.unixMs, runs.flatMap(({ fromMs, toMs }) => (toMs > 0 ? [fromMs, toMs] : []))];
   return values.some((value) => value <= wanted) && values.some((value) => value >= wanted);
 }
 
@@ -267,11 +334,11 @@ function spansTarget({ backups, segments }: Timeline, target: RestoreTarget | un
  * leave no gap, so only the operator can confirm that it is the cluster's last state. `endMs` is
  * the latest time that the files cover. `doubts` lists any evidence that there was a later state.
  */
-export function describeEnd({ backups, segments }: Timeline): { endMs: number; doubts: string[] } {
+export function describeEnd({ backups, runs }: Timeline): { endMs: number; doubts: string[] } {
   const newest = backups.at(-1);
   assert(newest !== undefined, "the timeline has no full backup");
   const doubts: string[] = [];
-  if (newest.base !== undefined && !segments.some(({ toIndex }) => toIndex >= newest.index)) {
+  if (newest.base !== undefined && !runs.some(({ toIndex }) => toIndex >= newest.index)) {
     doubts.push(
       `${newest.name} was taken with continuous backup, but no later segment is under ` +
         `${ARCHIVE_DIRECTORY}/; this location may be incomplete`,
@@ -286,7 +353,7 @@ export function describeEnd({ backups, segments }: Timeline): { endMs: number; d
         `recreated or a clock was wrong; to restore it, set --to-revision ${highest.revision}`,
     );
   }
-  const endTimes = segments.map(({ toMs }) => toMs);
+  const endTimes = runs.map(({ toMs }) => toMs);
   return { endMs: maxOf(endTimes, newest.unixMs), doubts };
 }
 

@@ -1,97 +1,102 @@
-// Searches and prunes the directory in which this member stores its continuous-backup segments,
-// which are files of archived Raft entries (segment.ts). A segment's name starts with its timeline
-// and its last Raft index. A timeline is the ID of one history of the cluster; a restore starts a
-// new one. The directory gains up to 21,600 files a day, so it is read in pages, and only as far as
-// necessary.
+// Searches and prunes the directories in which this member stores its continuous-backup segments,
+// which are files of archived Raft entries (archive-layout.ts). Both list only the directories that
+// they have to examine, so their cost does not depend on the retention period.
 
 import type { Task } from "../../io/task.ts";
+import {
+  ARCHIVE_DIRECTORY,
+  parseDirectoryName,
+  type SegmentDirectory,
+  summaryOf,
+} from "./archive-layout.ts";
 import type { BackupFile } from "./backup-files.ts";
 import { type BackupStore, listNames, removeFiles } from "./backup-store.ts";
 import type { FormerMemberCleanup } from "./former-members.ts";
-import { ARCHIVE_DIRECTORY, parseSegmentName, type SegmentInfo, segmentPrefix } from "./segment.ts";
+import { parseSegmentName, type SegmentInfo } from "./segment.ts";
 
 /** The number of names that one S3 request returns. Parsing them takes about 1 ms. */
 const PAGE_SIZE = 1000;
+/** Longer than the interval of an idle member's uploads, so that its last segment is not pruned. */
+const IDLE_MARGIN_MS = 10 * 60_000;
 
-/**
- * Returns the last segment of a timeline, or undefined if there is none or if it ends before the
- * Raft index `minIndex`.
- */
-export function* findLastSegment(
+/** Returns the directories of one timeline, or of all, under a member's `root`, sorted by name. */
+export function* listDirectories(
   store: BackupStore,
-  directory: string,
-  { timeline, minIndex }: { readonly timeline: string; readonly minIndex: number },
-): Task<SegmentInfo | undefined> {
-  let last: SegmentInfo | undefined;
-  for (let after = segmentPrefix(timeline, minIndex); ; ) {
-    const names = yield* listNames(store, directory, { after, limit: PAGE_SIZE });
-    const timelineNames = names.filter((name) => name.startsWith(`${timeline}-`));
-    for (const name of timelineNames) last = parseSegmentName(name) ?? last;
-    if (timelineNames.length < PAGE_SIZE) return last;
-    after = timelineNames.at(-1)!;
+  root: string,
+  timeline?: string,
+): Task<SegmentDirectory[]> {
+  const prefix = timeline === undefined ? "" : `${timeline}-`;
+  const directories: SegmentDirectory[] = [];
+  for (let after = prefix; ; ) {
+    const page = yield* listNames(store, root, { after, limit: PAGE_SIZE });
+    const names = page.filter((name) => name.startsWith(prefix));
+    for (const name of names) {
+      const directory = parseDirectoryName(name);
+      if (directory !== undefined) directories.push(directory);
+    }
+    if (names.length < PAGE_SIZE) return directories;
+    after = names.at(-1)!;
   }
 }
 
-/** How far a search for missing segments has come. */
-export interface ChainCursor {
-  /** No entry is missing up to this index. */
-  readonly index: number;
-  /** The last name that was read. Absent at the start of a search, and after its last page. */
-  readonly after?: string;
+/** Returns the paths of a timeline's directories that may have entries after `index`. */
+export function* directoriesAfter(
+  store: BackupStore,
+  root: string,
+  { timeline, index }: { readonly timeline: string; readonly index: number },
+): Task<string[]> {
+  const directories = yield* listDirectories(store, root, timeline);
+  return directories
+    .filter((_, at) => (summaryOf(directories, at)?.toIndex ?? Infinity) > index)
+    .map(({ name }) => `${root}/${name}`);
 }
 
-/** Reads one page of a timeline's names, and advances `cursor` over the segments that connect. */
-export function* followChain(
-  store: BackupStore,
-  directory: string,
-  { timeline, cursor }: { readonly timeline: string; readonly cursor: ChainCursor },
-): Task<ChainCursor> {
-  const after = cursor.after ?? segmentPrefix(timeline, cursor.index + 1);
-  const names = yield* listNames(store, directory, { after, limit: PAGE_SIZE });
-  const timelineNames = names.filter((name) => name.startsWith(`${timeline}-`));
-  let { index } = cursor;
-  for (const info of timelineNames.flatMap((name) => parseSegmentName(name) ?? [])) {
-    if (info.fromIndex <= index) index = Math.max(index, info.toIndex);
+/** Returns the index up to which the segments in `directory` continue the log after `index`. */
+export function* followChain(store: BackupStore, directory: string, index: number): Task<number> {
+  const names = yield* listNames(store, directory);
+  let reached = index;
+  for (const { fromIndex, toIndex } of names.flatMap((name) => parseSegmentName(name) ?? [])) {
+    if (fromIndex <= reached) reached = Math.max(reached, toIndex);
   }
-  return timelineNames.length < PAGE_SIZE ? { index } : { index, after: timelineNames.at(-1)! };
+  return reached;
 }
 
 /**
  * Deletes the segments that no restore can use, because they cannot be replayed on top of any of
  * the `retained` full backups. Partly written segments (`.part` files) follow the same rule.
  * Segments that end at `keepFromMs` or later are kept in any case.
+ *
+ * It deletes a timeline's files from the oldest on, and stops at the first one that is needed.
+ * Readers rely on that: only the oldest directory can have less than its summary says.
  */
 export function* pruneSegments(
   store: BackupStore,
-  directory: string,
+  root: string,
   retained: readonly BackupFile[],
   keepFromMs: number = Infinity,
 ): Task {
-  // For each timeline, the Raft index of its oldest retained backup. A backup's `base` is its
-  // position in a timeline, if it has one.
-  const oldestIndexes = new Map<string, number>();
-  for (const { timeline, index } of retained.flatMap(({ base }) => base ?? [])) {
-    oldestIndexes.set(timeline, Math.min(index, oldestIndexes.get(timeline) ?? index));
-  }
-  for (let after = ""; ; ) {
-    const names = yield* listNames(store, directory, { after, limit: PAGE_SIZE });
-    if (names.length === 0) return;
+  const finishedTimelines = new Set<string>();
+  for (const { name: directory, timeline } of yield* listDirectories(store, root)) {
+    if (finishedTimelines.has(timeline)) continue;
+    // A backup's `base` is its position in a timeline, if it has one.
+    const backups = retained.filter(({ base }) => base?.timeline === timeline);
     const expired: string[] = [];
-    after = names.at(-1)!;
-    for (const name of names) {
+    for (const name of yield* listNames(store, `${root}/${directory}`)) {
       const info = parseSegmentName(name.replace(/\.part$/, ""));
-      if (info === undefined) continue;
-      const oldestIndex = oldestIndexes.get(info.timeline) ?? Infinity;
-      if (info.toIndex >= oldestIndex || info.toMs >= keepFromMs) {
-        // This segment and the later ones of its timeline are still needed. Skip to the next
-        // timeline: "~" sorts after all names of this one.
-        after = `${info.timeline}~`;
+      if (info?.timeline !== timeline) continue;
+      if (info.toMs >= keepFromMs || backups.some((backup) => isNeededBy(backup, info))) {
+        finishedTimelines.add(timeline);
         break;
       }
-      expired.push(`${directory}/${name}`);
+      expired.push(`${root}/${directory}/${name}`);
     }
     yield* removeFiles(store, expired);
   }
+}
+
+function isNeededBy({ base, unixMs }: BackupFile, { toIndex, toMs }: SegmentInfo): boolean {
+  // The index of an idle cluster never changes, so its empty segments must expire by their time.
+  return toIndex === base!.index ? toMs >= unixMs - IDLE_MARGIN_MS : toIndex > base!.index;
 }
 
 /** Like `pruneSegments`, for the directories that removed members have left behind. */

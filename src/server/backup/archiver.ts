@@ -6,14 +6,14 @@
 // - A timeline is the ID of one history of the cluster. A restore starts a new one (timeline.ts).
 // - The destination is where the backups are stored, and the archive is the segments in it.
 //
-//   apply ─► SegmentRecorder ─► queue ─► BackupStore
+//   apply ─► SegmentRecorder ─► queue ─► ArchiveWriter ─► BackupStore
 //
 // Every member archives its own log, in its own directory, whatever its role. That takes more
 // storage than archiving only on the leader, but it needs no handover after an election, no locking
 // between two members that both believe they lead, and no destination that all members share.
 //
 // Invariants:
-// - Segments are uploaded one at a time, in log order, and are never modified.
+// - Segments are uploaded one at a time, in log order. They are merged later, but never modified.
 // - Apply never waits for the destination. If the queue overflows, it is dropped and a new chain
 //   starts. That chain can be replayed only on top of a full backup that is no older than the
 //   chain's start.
@@ -40,7 +40,6 @@ import {
   type Task,
   type TaskHandle,
   type TaskScope,
-  waitFor,
 } from "../../io/task.ts";
 import { payloadBytes } from "../../raft/log.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -50,26 +49,25 @@ import { Records } from "../../storage/local-record-table.ts";
 import type { ArchiveHealth } from "../../wire/generated/messages/quorate.ts";
 import type { BackupOptions } from "../options.ts";
 import {
-  type ChainCursor,
-  findLastSegment,
+  directoriesAfter,
   followChain,
   pruneFormerSegments,
   pruneSegments,
 } from "./archive-directory.ts";
+import { ARCHIVE_DIRECTORY } from "./archive-layout.ts";
+import { ArchiveWriter } from "./archive-writer.ts";
 import { type BackupFile, ownerName } from "./backup-files.ts";
 import type { BackupSource, Comparison } from "./backup-source.ts";
 import {
   type BackupStore,
   CHECK_INTERVAL_MS,
   catchError,
-  fileSuffix,
   isS3Location,
   listNames,
-  removeFiles,
 } from "./backup-store.ts";
 import type { DiskReserve } from "./disk-reserve.ts";
 import type { FormerMemberCleanup } from "./former-members.ts";
-import { ARCHIVE_DIRECTORY, type SegmentInfo, segmentName } from "./segment.ts";
+import type { SegmentInfo } from "./segment.ts";
 import {
   type Chain,
   type RecorderDeps,
@@ -90,13 +88,6 @@ const SEGMENT_INTERVAL_MS = 4000;
  * older than this. The limit allows for a few failed uploads.
  */
 const MAX_RECOVERY_POINT_AGE_MS = 30_000;
-/**
- * After this number of check intervals without an entry, the member uploads its empty segment only
- * once per check interval. That segment only extends the times that a restore can name, but every 4
- * seconds, it would cost 8 million PUT requests a year. The delay covers an operator who writes,
- * notes the time, and tests a restore.
- */
-const IDLE_AFTER_CHECKS = 5;
 /** How long the truncation of the WAL waits for an upload. */
 const MAX_TRUNCATION_DELAY_MS = 5000;
 
@@ -129,6 +120,17 @@ interface StartupState {
   readonly checksum: number;
 }
 
+/** How far a search for missing segments has come. */
+interface SegmentSearch {
+  /** The search starts at this backup, and ends at `endIndex`. */
+  readonly backup: BackupFile;
+  readonly endIndex: number;
+  /** No entry is missing up to this index. */
+  index: number;
+  /** The directories that have not been listed yet. */
+  readonly directories: string[];
+}
+
 export class Archiver {
   readonly uploadedBytes: Counter = new Counter();
   /** How often the queue has overflowed. */
@@ -137,6 +139,7 @@ export class Archiver {
   readonly #deps: ArchiverDeps;
   readonly #directory: string;
   readonly #recorder: SegmentRecorder;
+  readonly #writer: ArchiveWriter;
   /** Notified whenever a task may be able to continue. */
   readonly #changed = new Condition();
   #timeline: string | undefined;
@@ -155,13 +158,10 @@ export class Archiver {
   #isComparing = false;
   /** True once other members have confirmed the data that this member started with. */
   #isConfirmedByPeers = false;
-  #lastUpload:
-    | { readonly info: SegmentInfo; readonly path: string; readonly atMs: number }
-    | undefined;
-  /** When a segment with entries was last uploaded, on the monotonic clock like `atMs`. */
-  #lastEntryUploadMs = Number.NEGATIVE_INFINITY;
+  /** `atMs` is on the monotonic clock. */
+  #lastUpload: { readonly info: SegmentInfo; readonly atMs: number } | undefined;
   /** Where the next call of `findMissingSegment` continues, if `backup` is still the newest. */
-  #search: { readonly backup: BackupFile; readonly cursor: ChainCursor } | undefined;
+  #search: SegmentSearch | undefined;
   /**
    * The newest uploaded segment that a restore can reach. A segment is reachable if a full backup
    * was taken at a Raft index within its chain. Segments without a time window (a period in which
@@ -187,6 +187,8 @@ export class Archiver {
     this.#timeline = dataDir.records.read(Records.timeline);
     this.#mayContinueChain = dataDir.records.read(Records.lastBackup) !== undefined;
     this.#recorder = new SegmentRecorder(deps, (segment) => this.#enqueue(segment));
+    const checkDiskSpace = (bytes: number): Task => this.#checkDiskSpace(bytes);
+    this.#writer = new ArchiveWriter({ ...deps, root: this.#directory, checkDiskSpace });
     const { firstIndex, lastIndex } = raft;
     const length = lastIndex - firstIndex + 1;
     this.#startupState = {
@@ -280,8 +282,8 @@ export class Archiver {
 
   /**
    * Checks that the segments from the newest full backup to the recovery point still exist. If one
-   * does not, it starts a new chain and describes the loss. A call lists only one page of names,
-   * and the next call continues from there, because a day has up to 21,600 segments.
+   * does not, it starts a new chain and describes the loss. A call lists only one directory of
+   * segments, and the next call continues from there.
    * @throws Error if the destination fails
    */
   *findMissingSegment(): Task<string | undefined> {
@@ -289,17 +291,28 @@ export class Archiver {
     const backup = fullBackups().latest;
     const point = this.#recoveryPoint;
     if (point === undefined || backup?.base === undefined) return undefined;
-    const { timeline, index } = backup.base;
+    const { index } = backup.base;
     if (point.index <= index) return undefined;
-    const start = this.#search?.backup === backup ? this.#search.cursor : { index };
-    const cursor = yield* followChain(store, this.#directory, { timeline, cursor: start });
+    if (this.#search?.backup !== backup) {
+      const { path, run } = this.#writer.directory!;
+      const directories =
+        run.fromIndex <= index
+          ? [path]
+          : yield* directoriesAfter(store, this.#directory, backup.base);
+      this.#search = { backup, endIndex: point.index, index, directories };
+    }
+    const search = this.#search;
+    const [directory] = search.directories;
+    if (directory !== undefined) search.index = yield* followChain(store, directory, search.index);
+    search.directories.shift();
+    if (search.index < search.endIndex && search.directories.length > 0) return undefined;
+    this.#search = undefined;
     // The segments that precede a newer full backup may have been pruned during the listing.
     if (fullBackups().latest !== backup || this.#recoveryPoint === undefined) return undefined;
-    const isFinished = cursor.after === undefined;
-    this.#search = isFinished ? undefined : { backup, cursor };
-    if (!isFinished || cursor.index >= point.index) return undefined;
+    if (search.index >= search.endIndex) return undefined;
+    this.#writer.discardSummary();
     this.#abandonChain();
-    return `the segment after log index ${cursor.index} has disappeared from the destination`;
+    return `the segment after log index ${search.index} has disappeared from the destination`;
   }
 
   health(): ArchiveHealth {
@@ -412,16 +425,15 @@ export class Archiver {
     this.#changed.notify();
   }
 
-  /** True if the archive has every entry, and the next empty segment is not due yet. */
+  /**
+   * True if the archive has every entry, and the next empty segment is not due yet. That segment
+   * only extends the times that a restore can name, so it is uploaded once per check interval.
+   */
   #isIdle(): boolean {
     const { backend, clock, options } = this.#deps;
     if (!this.#isCaughtUp || this.#recoveryPoint?.index !== backend.appliedIndex) return false;
     const intervalMs = options.checkIntervalMs ?? CHECK_INTERVAL_MS;
-    const nowMs = clock.monotonicMs();
-    return (
-      nowMs - this.#lastEntryUploadMs > IDLE_AFTER_CHECKS * intervalMs &&
-      nowMs - this.#lastUpload!.atMs < intervalMs - SEGMENT_INTERVAL_MS
-    );
+    return clock.monotonicMs() - this.#lastUpload!.atMs < intervalMs - SEGMENT_INTERVAL_MS;
   }
 
   *#confirmCaughtUp(): Task<true> {
@@ -488,34 +500,22 @@ export class Archiver {
   }
 
   *#upload(segment: SealedSegment): Task {
-    const { clock, store, options } = this.#deps;
+    const { clock } = this.#deps;
     const info = { ...segment.info, timeline: this.#timeline!, chainStart: segment.chain.start };
-    const path = `${this.#directory}/${segmentName(info)}${fileSuffix(options)}`;
-    yield* this.#checkDiskSpace(segment.sizeBytes);
-    yield* waitFor<null>((done) => store.put(path, segment.buildContent(info), done));
-    this.uploadedBytes.add(segment.sizeBytes);
+    const { sizeBytes } = segment;
+    yield* this.#writer.put({ info, content: segment.buildContent(info), sizeBytes });
+    this.uploadedBytes.add(sizeBytes);
     // The chain may have ended in the meantime.
     if (this.#queue[0] !== segment) return;
     this.queuedBytes -= this.#queue.shift()!.sizeBytes;
     assert(this.queuedBytes >= 0, `the archive queue has ${this.queuedBytes} bytes`);
-    const previous = this.#lastUpload;
-    this.#lastUpload = { info, path, atMs: clock.monotonicMs() };
+    this.#lastUpload = { info, atMs: clock.monotonicMs() };
     this.#recordLocalDelay();
-    // `fromIndex` is exclusive, so a segment with `fromIndex === toIndex` has no entries.
-    if (info.toIndex > info.fromIndex) this.#lastEntryUploadMs = clock.monotonicMs();
     const isReliable = segment.chain === this.#recorder.chain && this.#isDataTrusted;
     if (segment.windowEndMs !== undefined && isReliable && this.#hasFullBackup(info)) {
       const { toIndex: index, revision } = info;
       this.#recoveryPoint = { index, revision, endMs: segment.windowEndMs };
     }
-    const isSuperseded =
-      previous !== undefined &&
-      previous.info.fromIndex === previous.info.toIndex &&
-      previous.info.fromIndex === info.fromIndex &&
-      previous.info.fromMs === info.fromMs;
-    // The previous segment has no entries, and the new one covers its time window, so delete it. If
-    // that fails, the empty segment is harmless and is pruned later.
-    if (isSuperseded) yield* attempt(removeFiles(store, [previous.path]));
   }
 
   /** @throws DiskSpaceError if the destination shares a nearly full disk with the member's data */
@@ -539,6 +539,8 @@ export class Archiver {
       // Catching up requires a quorum, so afterward there are peers to ask for their timeline.
       yield* source.awaitCaughtUp();
       const timeline = yield* chooseTimeline(this.#deps, abandoned);
+      // The member may have archived this timeline before it lost its record of it.
+      yield* this.#writer.open(timeline);
       dataDir.records.write(Records.timeline, timeline);
       this.#timeline = timeline;
     }
@@ -548,12 +550,11 @@ export class Archiver {
 
   /** Continues the timeline's last chain if possible. Returns false if the timeline has forked. */
   *#continueTimeline(timeline: string): Task<boolean> {
-    const { store, log, maxQueueBytes } = this.#deps;
+    const { log, maxQueueBytes } = this.#deps;
     const startup = this.#startupState!;
     const { chain, firstIndex, entries, appliedIndex } = startup;
-    const minIndex = firstIndex - 1;
-    const last = yield* findLastSegment(store, this.#directory, { timeline, minIndex });
-    if (last === undefined) return true;
+    const last = yield* this.#writer.open(timeline);
+    if (last === undefined || last.toIndex < firstIndex - 1) return true;
     // An entry is durable in the WAL before it is archived. If the log lacks the last archived
     // entry, the data directory must be an old copy.
     if (last.toIndex >= firstIndex && entries[last.toIndex - firstIndex]?.term !== last.term) {

@@ -9,10 +9,7 @@ import type { BackupOptions } from "../options.ts";
 /** A `BackupStore` encrypts the files whose names end with this suffix, in the age file format. */
 export const ENCRYPTED_SUFFIX = ".age";
 
-/**
- * How often a member checks that its files still exist. S3 charges for every listing, and a
- * directory with a week of segments takes about 100 ms to read.
- */
+/** How often a member checks that its files still exist. S3 charges for every listing. */
 export const CHECK_INTERVAL_MS = 60_000;
 
 export interface ListOptions {
@@ -32,6 +29,7 @@ export interface BackupStore {
    * copying it.
    */
   putFile(path: string, localPath: string, done: Done): void;
+  /** Removes the files in this order, and any subdirectory that is empty as a result. */
   remove(paths: readonly string[], done: Done): void;
 }
 

@@ -9,14 +9,13 @@ import { planFormerMemberCleanup } from "./former-members.ts";
 const MINUTE_MS = 60_000;
 const DAY_MS = 24 * 60 * MINUTE_MS;
 
-/** Returns a member whose last write is six minutes old, and follows its last full backup. */
+/** Returns a member whose last write follows its last full backup. */
 function idleCluster(): ArchivedCluster {
   const cluster = new ArchivedCluster(1, 1);
   for (let count = 0; count < 2; count++) {
     cluster.put(cluster.leader!, "key", "value");
     cluster.world.runFor(15_000);
   }
-  cluster.world.runFor(6 * MINUTE_MS);
   return cluster;
 }
 

@@ -11,7 +11,13 @@ import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { describeEnd, readCatalog, recoverableRanges, type Segment } from "./archive-catalog.ts";
+import {
+  describeEnd,
+  listSegments,
+  readCatalog,
+  recoverableRanges,
+  type Segment,
+} from "./archive-catalog.ts";
 import { recover, verifyTimeline } from "./recovery.ts";
 import { decodeSegment, SegmentWriter } from "./segment.ts";
 import { SegmentRecorder } from "./segment-recorder.ts";
@@ -36,9 +42,13 @@ function archivedCluster(size: number): ArchivedCluster {
   return cluster;
 }
 
+async function allSegments({ bucket }: ArchivedCluster): Promise<Segment[]> {
+  const [timeline] = await readCatalog(bucket);
+  return listSegments(bucket, timeline!.runs);
+}
+
 async function segmentAt(cluster: ArchivedCluster, revision: number): Promise<Segment> {
-  const [timeline] = await readCatalog(cluster.bucket);
-  return timeline!.segments.find(
+  return (await allSegments(cluster)).find(
     (segment) => segment.revision === revision && segment.toIndex > segment.fromIndex,
   )!;
 }
@@ -46,7 +56,8 @@ async function segmentAt(cluster: ArchivedCluster, revision: number): Promise<Se
 async function verify(cluster: ArchivedCluster): Promise<string[]> {
   cluster.badFiles.clear();
   const [timeline] = await readCatalog(cluster.bucket);
-  return [...(await verifyTimeline(cluster.recoveryDeps(), timeline!)), ...cluster.badFiles];
+  const { problems } = await verifyTimeline(cluster.recoveryDeps(), timeline!);
+  return [...problems, ...cluster.badFiles];
 }
 
 test("a bad segment fails the restore and names the last recoverable point", async () => {
@@ -129,14 +140,14 @@ test("a replayed database does not refer to the member's index checkpoint", asyn
   });
 });
 
-test("an idle cluster advances its recovery point without accumulating files", async () => {
+test("an idle cluster advances its recovery point with one file a minute", async () => {
   const cluster = archivedCluster(1);
   const member = cluster.member(1);
   cluster.world.runFor(20_000);
-  const count = cluster.bucket.files.size;
+  const count = (await allSegments(cluster)).length;
   cluster.world.runFor(60_000);
-  assert.ok(cluster.bucket.files.size <= count + 1);
-  assert.equal(await cluster.restore({ unixMs: member.clock.wallMs() - 5000 }), 21);
+  assert.ok((await allSegments(cluster)).length <= count + 1);
+  assert.equal(await cluster.restore({ unixMs: member.clock.wallMs() - 65_000 }), 21);
   const future = { unixMs: member.clock.wallMs() + 1 };
   await assert.rejects(cluster.restore(future), /last recoverable point before it is \d{4}-/);
   await assert.rejects(cluster.restore({ revision: 22 }), /the archive ends before it/);
@@ -174,7 +185,7 @@ for (const seconds of [1, 25]) {
     const unixMs = cluster.member(1).clock.wallMs();
     cluster.world.runFor(1000 * seconds);
     writeRound(cluster);
-    cluster.world.runFor(40_000 - 1000 * seconds);
+    cluster.world.runFor(100_000 - 1000 * seconds);
     await assert.rejects(cluster.restore({ unixMs }), /the members' clocks disagree/);
   });
 }
@@ -196,7 +207,7 @@ test("a member's timestamps are not trusted if its catch-up confirmation took to
 test("a restore continues with the other members' segments if one member has diverged", async () => {
   const cluster = archivedCluster(3);
   const { files } = cluster.bucket;
-  const { segments } = (await readCatalog(cluster.bucket))[0]!;
+  const segments = await allSegments(cluster);
   const { memberId } = await segmentAt(cluster, 11);
   for (const segment of segments) {
     if (segment.memberId !== memberId || segment.revision < 11) continue;
@@ -255,7 +266,7 @@ test("a member that is killed just after a WAL snapshot continues its chain of s
     cluster.awaitArchived();
   }
   const [timeline] = await readCatalog(cluster.bucket);
-  assert.equal(new Set(timeline!.segments.map(({ chainStart }) => chainStart)).size, 1);
+  assert.equal(new Set(timeline!.runs.map(({ chainStart }) => chainStart)).size, 1);
   assert.deepEqual(await verify(cluster), []);
 });
 
@@ -271,7 +282,7 @@ test("a power loss just after a full backup does not end the chain", async () =>
     cluster.awaitArchived();
   }
   const [timeline] = await readCatalog(cluster.bucket);
-  assert.equal(new Set(timeline!.segments.map(({ chainStart }) => chainStart)).size, 1);
+  assert.equal(new Set(timeline!.runs.map(({ chainStart }) => chainStart)).size, 1);
 });
 
 test("resuming after an outage and a restart encodes the backlog in short steps", (t) => {
@@ -307,6 +318,7 @@ test("resuming after an outage and a restart encodes the backlog in short steps"
 test("the recovery point keeps aging after the wall clock steps backward", () => {
   const cluster = new ArchivedCluster(1, 1);
   cluster.bucket.status = "down";
+  cluster.put(cluster.leader!, "key", "value");
   cluster.world.machine(1n).clock.skewMs = -3_600_000;
   cluster.world.runFor(40_000);
   const { ageMs, failing } = cluster.member(1).archiver!.health();
@@ -390,7 +402,7 @@ test("retention deletes only segments that precede the oldest full backup", asyn
   const [timeline] = await readCatalog(cluster.bucket);
   const [oldest, ...newer] = timeline!.backups;
   assert.equal(newer.length, 1);
-  assert.ok(timeline!.segments.every(({ toIndex }) => toIndex >= oldest!.index));
+  assert.ok((await allSegments(cluster)).every(({ toIndex }) => toIndex >= oldest!.index));
   assert.deepEqual(await verify(cluster), []);
   await cluster.restore({ revision: oldest!.revision + 1 });
   await assert.rejects(cluster.restore({ revision: 2 }), /the first recoverable point is revision/);
@@ -562,7 +574,7 @@ for (const [what, pattern] of [
   ["everything", /./],
   ["the full backups", /\.db\.gz$/],
   ["the segments", /\.seg$/],
-  ["one segment", /-r11-.*\.seg$/],
+  ["one segment", /-r11-[^/]*\.seg$/],
 ] as const) {
   test(`after ${what} disappeared, the reported recovery point can be restored`, async () => {
     const cluster = new ArchivedCluster(1, 1);
@@ -579,21 +591,18 @@ for (const [what, pattern] of [
   });
 }
 
-test("the search for missing segments continues across pages, and starts over at the end", () => {
-  const cluster = new ArchivedCluster(1, 1);
+test("the search for missing segments continues across directories, and starts over", () => {
+  const backup = { ...CONTINUOUS_BACKUP, maxDirectoryFiles: 1 };
+  const cluster = new ArchivedCluster(1, 1, { backup });
   const { files } = cluster.bucket;
   writeRound(cluster);
   cluster.world.runFor(20_000);
-  writeRound(cluster);
-  const paths = [...files.keys()].filter((path) => /-r11-.*\.seg$/.test(path));
-  // Fill more than a page with names that sort just before those segments.
-  const prefix = /^.*\/[0-9a-f]+-\d+-/.exec(paths[0]!)![0];
-  for (let count = 0; count < 1500; count++) files.set(`${prefix}-${count}`, new Uint8Array(0));
+  for (let round = 0; round < 3; round++) writeRound(cluster);
   const backups = cluster.member(1).backups!;
-  cluster.world.runFor(150_000);
+  cluster.world.runFor(300_000);
   assert.equal(backups.lostAgoMs, 0);
-  for (const path of paths) files.delete(path);
-  assert.ok(cluster.world.runUntil(() => backups.lostAgoMs > 0, 190_000));
+  for (const path of files.keys()) if (/-r16-[^/]*\.seg$/.test(path)) files.delete(path);
+  assert.ok(cluster.world.runUntil(() => backups.lostAgoMs > 0, 900_000));
 });
 
 test("the archive pauses before it uses the disk space of the WAL, and then resumes", () => {

@@ -5,28 +5,27 @@
 //
 // A restore either reaches its target exactly or fails with an error that names the last
 // recoverable point. If a file is unreadable, the restore continues with another member's files, or
-// starts from an older full backup.
+// starts from an older full backup. It lists only the directories between that backup and its
+// target.
 
 import { maxOf } from "../../base/lists.ts";
 import { isoTime } from "../../io/system-clock.ts";
 import {
-  type ArchiveSource,
   describeFork,
   type FullBackup,
   formatRestorePoint,
+  listSegments,
   type OnBadFile,
   type RestoreTarget,
+  type Run,
   recoverableRanges,
   type Segment,
   segmentsToReplay,
   type Timeline,
 } from "./archive-catalog.ts";
 import { type ReplayDeps, Replayer } from "./replayer.ts";
-import { type ArchivedEntry, decodeSegment } from "./segment.ts";
+import { readSegments } from "./segment-reader.ts";
 import { MAX_CONFIRMATION_AGE_MS } from "./segment-recorder.ts";
-
-/** The number of segments to download concurrently. Most are small, so latency dominates. */
-const READ_AHEAD = 16;
 
 export interface RecoveryDeps extends ReplayDeps {
   /** Called for each file that is unusable. The recovery may still succeed without it. */
@@ -66,18 +65,32 @@ export async function recover(
   target: RestoreTarget | undefined,
 ): Promise<Replayer> {
   // A timeline has forked if its segments come from two diverging Raft logs.
-  const fork = describeFork(timeline);
-  if (fork !== undefined) throw new Error(fork);
-  return recoverTo(deps, timeline, await goalOf(deps, timeline, target));
+  rejectFork(timeline.runs);
+  return recoverTo(deps, timeline, await goalOf(deps, timeline, target), () => true);
 }
 
-async function recoverTo(deps: RecoveryDeps, timeline: Timeline, goal: Goal): Promise<Replayer> {
+function rejectFork(runs: readonly Run[]): void {
+  const fork = describeFork(runs);
+  if (fork !== undefined) throw new Error(fork);
+}
+
+async function recoverTo(
+  deps: RecoveryDeps,
+  timeline: Timeline,
+  goal: Goal,
+  isUsable: (run: Run) => boolean,
+): Promise<Replayer> {
   const candidates = timeline.backups.filter((backup) => backup[goal.by] <= goal.value);
   for (const backup of candidates.sort((a, b) => a[goal.by] - b[goal.by]).reverse()) {
     const replayer = await openBackup(deps, backup);
     if (replayer === undefined) continue;
+    let segments: Segment[] = [];
     try {
-      await replay(deps, replayer, timeline.segments, goal);
+      const listed = await listSegments(deps.source, runsToList(timeline, backup.index, goal));
+      // The files have more terms in their names than the runs.
+      rejectFork(listed);
+      segments = listed.filter(isUsable);
+      await replay(deps, replayer, { segments, lastIndex: lastIndexOf(timeline) }, goal);
       return replayer;
     } catch (error) {
       await replayer.close();
@@ -85,12 +98,11 @@ async function recoverTo(deps: RecoveryDeps, timeline: Timeline, goal: Goal): Pr
       // The member that archived this segment may have diverged from the cluster, so start again
       // without this segment and that member's later ones.
       const bad = error.segment;
-      const segments = timeline.segments.filter(
-        ({ memberId, toIndex }) => memberId !== bad.memberId || toIndex <= bad.fromIndex,
-      );
-      if (segmentsToReplay(segments, bad.fromIndex).length === 0) throw error;
+      const isStillUsable = (run: Run): boolean =>
+        isUsable(run) && (run.memberId !== bad.memberId || run.toIndex <= bad.fromIndex);
+      if (segmentsToReplay(segments.filter(isStillUsable), bad.fromIndex).length === 0) throw error;
       deps.onBadFile(bad.path, error.cause as Error);
-      return recoverTo(deps, { ...timeline, segments }, goal);
+      return recoverTo(deps, timeline, goal, isStillUsable);
     }
   }
   const next = timeline.backups.find((backup) => backup[goal.by] > goal.value);
@@ -105,49 +117,75 @@ async function recoverTo(deps: RecoveryDeps, timeline: Timeline, goal: Goal): Pr
   throw new Error(`cannot restore ${goal.text}: ${reason}${advice}`);
 }
 
+/** Returns the runs that can have entries between `index` and the goal. */
+function runsToList({ runs }: Timeline, index: number, goal: Goal): Run[] {
+  // The index of a revision is not known, but it is no higher than the end of a run that has
+  // reached it. Each member has its own bound, because a diverged one may have wrong revisions.
+  const endIndexes = new Map<string, number>();
+  return runs.filter(({ memberId, fromIndex, toIndex, revision }) => {
+    if (toIndex < index || fromIndex >= (endIndexes.get(memberId) ?? Infinity)) return false;
+    const hasReachedGoal = (goal.by === "index" ? toIndex : revision) >= goal.value;
+    if (hasReachedGoal && !endIndexes.has(memberId)) endIndexes.set(memberId, toIndex);
+    return true;
+  });
+}
+
 /**
  * Reads every file of a timeline, and replays every recoverable range from its oldest full backup.
  * Reports unusable files to `onBadFile`, and returns the other problems. Skips the segments if no
  * full backup is usable.
  */
-export async function verifyTimeline(deps: RecoveryDeps, timeline: Timeline): Promise<string[]> {
+export async function verifyTimeline(
+  deps: RecoveryDeps,
+  timeline: Timeline,
+): Promise<{ problems: string[]; segmentCount: number }> {
   const backups: FullBackup[] = [];
   for (const backup of timeline.backups) {
     const replayer = await openBackup(deps, backup);
     if (replayer !== undefined) backups.push(backup);
     await replayer?.close();
   }
+  const listed = await listSegments(deps.source, timeline.runs, deps.onBadFile);
+  const segmentCount = listed.length;
   // Segments are useless without a full backup. The usual cause is a wrong key or a missing
   // permission, for which every segment would be reported too.
-  if (backups.length === 0) return ["the timeline has no readable full backup"];
+  if (backups.length === 0) {
+    return { problems: ["the timeline has no readable full backup"], segmentCount };
+  }
   const segments: Segment[] = [];
   let readCount = 0;
-  for await (const { segment, entries } of readAhead(deps.source, timeline.segments)) {
-    deps.onProgress?.(++readCount, timeline.segments.length, "checking segments");
+  for await (const { segment, entries } of readSegments(deps.source, listed)) {
+    deps.onProgress?.(++readCount, segmentCount, "checking segments");
     if (entries instanceof Error) deps.onBadFile(segment.path, entries);
     else segments.push(segment);
   }
-  const problems = missingSegmentProblems(timeline);
-  const fork = describeFork(timeline);
+  const problems = missingSegmentProblems(timeline.backups, listed);
+  const fork = describeFork(listed);
   if (fork !== undefined) problems.push(fork);
-  const ranges = recoverableRanges({ ...timeline, backups, segments });
+  const lastIndex = lastIndexOf(timeline);
+  const ranges = recoverableRanges({ ...timeline, backups, runs: segments });
   for (const { firstBackup, toIndex, toRevision } of ranges) {
     if (toIndex === firstBackup.index) continue;
     const goal = { by: "index", value: toIndex, text: `revision ${toRevision}` } as const;
     const replayer = await Replayer.open(deps, firstBackup);
-    await replay(deps, replayer, segments, goal).catch((error) => problems.push(error.message));
+    await replay(deps, replayer, { segments, lastIndex }, goal).catch((error) =>
+      problems.push(error.message),
+    );
     await replayer.close();
   }
   const last = ranges.at(-1)!;
-  if (last.toIndex < lastIndexOf(timeline)) {
+  if (last.toIndex < lastIndex) {
     const point = formatRestorePoint(last.toRevision, last.periods.at(-1)?.toMs ?? 0);
     problems.push(`the newest changes cannot be restored; the last recoverable point is ${point}`);
   }
-  return problems;
+  return { problems, segmentCount };
 }
 
 /** Finds the places where a member has uploaded segments that no longer exist. */
-function missingSegmentProblems({ backups, segments }: Timeline): string[] {
+function missingSegmentProblems(
+  backups: readonly FullBackup[],
+  segments: readonly Segment[],
+): string[] {
   const problems: string[] = [];
   const lastByMember = new Map<string, { readonly index: number; readonly revision: number }>();
   // Segments before a member's oldest full backup are deleted by its retention policy, so look for
@@ -166,8 +204,8 @@ function missingSegmentProblems({ backups, segments }: Timeline): string[] {
   return problems;
 }
 
-function lastIndexOf({ backups, segments }: Timeline): number {
-  const indexes = segments.map(({ toIndex }) => toIndex);
+function lastIndexOf({ backups, runs }: Timeline): number {
+  const indexes = runs.map(({ toIndex }) => toIndex);
   return maxOf(indexes, backups.at(-1)?.index ?? 0);
 }
 
@@ -178,7 +216,7 @@ async function goalOf(
 ): Promise<Goal> {
   if (target === undefined) {
     const text = "the newest state";
-    return timeline.segments.length > 0
+    return timeline.runs.length > 0
       ? { by: "index", value: lastIndexOf(timeline), text }
       : { by: "revision", value: timeline.backups.at(-1)!.revision, text };
   }
@@ -187,14 +225,14 @@ async function goalOf(
   }
   const { unixMs } = target;
   const text = `the state at ${isoTime(unixMs)}`;
-  const covering = timeline.segments.filter(({ fromMs, toMs }) => {
-    return fromMs <= unixMs && unixMs <= toMs;
-  });
+  const isCovering = ({ fromMs, toMs }: Run): boolean => fromMs <= unixMs && unixMs <= toMs;
+  const listed = await listSegments(deps.source, timeline.runs.filter(isCovering));
+  const covering = listed.filter(isCovering);
   // Each member records when it applied an entry, which is always after the entry was committed.
   // The highest index that any member had applied by the target time is therefore the closest to
   // the cluster's state at that time.
   let index = -1;
-  for await (const { segment, entries } of readAhead(deps.source, covering)) {
+  for await (const { segment, entries } of readSegments(deps.source, covering)) {
     if (entries instanceof Error) deps.onBadFile(segment.path, entries);
     else {
       const last = entries.findLast((entry) => entry.unixMs <= unixMs);
@@ -206,8 +244,9 @@ async function goalOf(
     if (conflict === undefined) return { by: "index", value: index, text };
     throw new Error(`cannot restore ${text}: ${conflict}; restore to a revision instead`);
   }
-  const segments = timeline.segments.filter((segment) => !covering.includes(segment));
-  const advice = nearestTimesText({ ...timeline, segments }, unixMs);
+  const runs = [...timeline.runs, ...listed].filter((run) => !isCovering(run));
+  runs.sort((a, b) => a.fromIndex - b.fromIndex);
+  const advice = nearestTimesText({ ...timeline, runs }, unixMs);
   const reason =
     covering.length === 0
       ? "the archive does not cover that time"
@@ -223,17 +262,16 @@ async function goalOf(
  */
 async function findClockConflict(
   { source, onBadFile }: RecoveryDeps,
-  { segments }: Timeline,
+  { runs }: Timeline,
   index: number,
   unixMs: number,
 ): Promise<string | undefined> {
-  const containing = segments.filter(
-    ({ fromIndex, toIndex }) => fromIndex < index && index <= toIndex,
-  );
+  const hasEntry = ({ fromIndex, toIndex }: Run): boolean => fromIndex < index && index <= toIndex;
+  const containing = (await listSegments(source, runs.filter(hasEntry))).filter(hasEntry);
   if (containing.every(({ toMs }) => toMs <= unixMs)) return undefined;
   const datings: { readonly segment: Segment; readonly appliedAtMs: number }[] = [];
   let earliestMs = unixMs;
-  for await (const { segment, entries } of readAhead(source, containing)) {
+  for await (const { segment, entries } of readSegments(source, containing)) {
     if (entries instanceof Error) {
       onBadFile(segment.path, entries);
       continue;
@@ -270,11 +308,14 @@ function openBackup(deps: RecoveryDeps, backup: FullBackup): Promise<Replayer | 
   return Replayer.open(deps, backup).catch((error) => void deps.onBadFile(backup.name, error));
 }
 
-/** Applies segments until the state is exactly at the goal. @throws Error otherwise */
+/**
+ * Applies segments until the state is exactly at the goal. The timeline ends at `lastIndex`.
+ * @throws Error otherwise
+ */
 async function replay(
   deps: RecoveryDeps,
   replayer: Replayer,
-  allSegments: readonly Segment[],
+  archive: { readonly segments: readonly Segment[]; readonly lastIndex: number },
   goal: Goal,
 ): Promise<void> {
   const isAtGoal = (): boolean => replayer[goal.by] === goal.value;
@@ -284,15 +325,15 @@ async function replay(
     const point = formatRestorePoint(revision, unixMs);
     return `cannot restore ${goal.text}: ${reason}; the last recoverable point is ${point}`;
   };
-  let segments = allSegments;
+  let { segments } = archive;
   while (!isAtGoal()) {
     const remaining = segmentsToReplay(segments, replayer.index);
     if (remaining.length === 0) {
-      const hasMore = allSegments.some(({ toIndex }) => toIndex > replayer.index);
+      const hasMore = archive.lastIndex > replayer.index;
       const reason = hasMore ? "a segment is missing or unusable" : "the archive ends before it";
       throw new Error(failureText(reason));
     }
-    for await (const { segment, entries } of readAhead(deps.source, remaining)) {
+    for await (const { segment, entries } of readSegments(deps.source, remaining)) {
       if (entries instanceof Error) {
         deps.onBadFile(segment.path, entries);
         segments = segments.filter((other) => other !== segment);
@@ -321,29 +362,4 @@ async function replay(
       deps.onProgress?.(replayer[goal.by] - start, goal.value - start, `at revision ${revision}`);
     }
   }
-}
-
-/** Yields the entries of each segment in order, or the reason why the segment is unusable. */
-async function* readAhead(
-  source: ArchiveSource,
-  segments: readonly Segment[],
-): AsyncGenerator<{ segment: Segment; entries: ArchivedEntry[] | Error }> {
-  const read = (segment: Segment) => readSegment(source, segment).catch((error: Error) => error);
-  const pending = segments.slice(0, READ_AHEAD).map(read);
-  for (const [at, segment] of segments.entries()) {
-    const entries = await pending.shift()!;
-    if (at + READ_AHEAD < segments.length) pending.push(read(segments[at + READ_AHEAD]!));
-    yield { segment, entries };
-  }
-}
-
-async function readSegment(source: ArchiveSource, segment: Segment): Promise<ArchivedEntry[]> {
-  // All information about an empty segment is in its name. Do not read the file, because a running
-  // member may have replaced it.
-  if (segment.fromIndex === segment.toIndex) return [];
-  const chunks: Uint8Array[] = [];
-  for await (const chunk of source.read(segment.path)) chunks.push(chunk);
-  const bytes = Buffer.concat(chunks);
-  // The state machine expects `slice` to copy, which it does not do for a Buffer.
-  return decodeSegment(segment, new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.length));
 }

@@ -146,12 +146,7 @@ export class SegmentRecorder {
     };
     this.#writer = new SegmentWriter();
     this.#fromIndex = this.#index;
-    if (window !== undefined) {
-      window.sealedMs = window.toMs;
-      // After an empty segment, keep the start of the window. The next segment then covers the same
-      // period too, so the empty one can be deleted.
-      if (hasEntries) window.fromMs = window.toMs;
-    }
+    if (window !== undefined) window.fromMs = window.sealedMs = window.toMs;
     const { sizeBytes } = writer;
     const windowEndMs = window?.endMs;
     const buildContent = writer.finish();

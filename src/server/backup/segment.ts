@@ -1,9 +1,8 @@
 // The segment files of continuous backup. A segment holds consecutive committed Raft entries of one
 // member, each with the time at which the member applied it.
 //
-//   archive/<cluster ID>-<member ID>/
-//     <timeline>-<to index>-<from index>-s<chain start>-t<term>-r<revision>-<from ms>-<to ms>.seg
-//
+//   name     <timeline>-<to index>-<to ms>-s<chain start>-t<term>-r<revision>-<from index>-
+//            <from ms>.seg, in a directory that archive-layout.ts describes
 //   file     magic, entries, SHA-256(SHA-256(magic, entries), name)
 //   entry    type (uint8), term (float64), Unix ms (float64), checksum (uint32), length (uint32),
 //            data; all numbers are big-endian
@@ -16,11 +15,9 @@
 
 import { createHash } from "node:crypto";
 import { gunzipSync } from "node:zlib";
+import type { Steps } from "../../base/job.ts";
 import type { Entry, EntryType } from "../../raft/ready.ts";
 import { isGzip } from "../../storage/backup/compression.ts";
-
-/** A subdirectory of the backup destination. It contains one directory of segments per member. */
-export const ARCHIVE_DIRECTORY = "archive";
 
 /** Change the version whenever the format or the meaning of the checksum changes. */
 const MAGIC = Buffer.from("quorate segment 1\n");
@@ -28,6 +25,8 @@ const ENTRY_HEADER_BYTES = 25;
 const DIGEST_BYTES = 32;
 /** Each chunk is hashed when it is full, which takes less than 1 ms. */
 const CHUNK_BYTES = 256 << 10;
+/** Copying and hashing run at this speed or faster. */
+const BYTES_PER_US = 256;
 /** Indexes are padded to this width, so that names sort in log order. */
 const INDEX_DIGITS = 16;
 
@@ -60,31 +59,38 @@ export interface ArchivedEntry extends Entry {
   readonly checksum: number;
 }
 
-const NAME = /^([0-9a-f]+)-(\d+)-(\d+)-s(\d+)-t(\d+)-r(\d+)-(\d+)-(\d+)\.seg(?:\.age)?$/;
+const NAME = /^([0-9a-f]+)-(.+)\.seg(?:\.age)?$/;
+const POSITION = /^(\d+)-(\d+)-s(\d+)-t(\d+)-r(\d+)-(\d+)-(\d+)$/;
 
-/** Returns the common prefix of the names of the segments that end at `toIndex`. */
-export function segmentPrefix(timeline: string, toIndex: number): string {
-  return `${timeline}-${String(toIndex).padStart(INDEX_DIGITS, "0")}`;
-}
-
+/** Names sort by their end, so a merged segment is next to the last one that it replaces. */
 export function segmentName(info: SegmentInfo): string {
-  const { timeline, fromIndex, toIndex, chainStart, term, revision, fromMs, toMs } = info;
-  const position = `${fromIndex}-s${chainStart}-t${term}-r${revision}`;
-  return `${segmentPrefix(timeline, toIndex)}-${position}-${fromMs}-${toMs}.seg`;
+  return `${info.timeline}-${positionText(info)}.seg`;
 }
 
 export function parseSegmentName(name: string): SegmentInfo | undefined {
   const match = NAME.exec(name);
+  return match === null ? undefined : parsePosition(match[1]!, match[2]!);
+}
+
+/** Returns the part of a name that follows the timeline. */
+export function positionText(info: SegmentInfo): string {
+  const { fromIndex, toIndex, chainStart, term, revision, fromMs, toMs } = info;
+  const end = `${String(toIndex).padStart(INDEX_DIGITS, "0")}-${toMs}`;
+  return `${end}-s${chainStart}-t${term}-r${revision}-${fromIndex}-${fromMs}`;
+}
+
+export function parsePosition(timeline: string, text: string): SegmentInfo | undefined {
+  const match = POSITION.exec(text);
   if (match === null) return undefined;
   return {
-    timeline: match[1]!,
-    toIndex: Number(match[2]),
-    fromIndex: Number(match[3]),
-    chainStart: Number(match[4]),
-    term: Number(match[5]),
-    revision: Number(match[6]),
+    timeline,
+    toIndex: Number(match[1]),
+    toMs: Number(match[2]),
+    chainStart: Number(match[3]),
+    term: Number(match[4]),
+    revision: Number(match[5]),
+    fromIndex: Number(match[6]),
     fromMs: Number(match[7]),
-    toMs: Number(match[8]),
   };
 }
 
@@ -99,7 +105,7 @@ export class SegmentWriter {
   #usedBytes = 0;
 
   constructor() {
-    this.#write(MAGIC);
+    this.write(MAGIC);
   }
 
   append({ type, term, data }: Entry, unixMs: number, checksum: number): void {
@@ -109,8 +115,8 @@ export class SegmentWriter {
     view.setFloat64(9, unixMs);
     view.setUint32(17, checksum);
     view.setUint32(21, data.length);
-    this.#write(this.#header);
-    this.#write(data);
+    this.write(this.#header);
+    this.write(data);
   }
 
   /**
@@ -123,7 +129,8 @@ export class SegmentWriter {
     return withDigest.bind(null, this.#chunks, this.#hash.digest());
   }
 
-  #write(bytes: Uint8Array): void {
+  /** Appends bytes that are already encoded. */
+  write(bytes: Uint8Array): void {
     this.sizeBytes += bytes.length;
     let rest = bytes;
     while (rest.length > CHUNK_BYTES - this.#usedBytes) {
@@ -142,6 +149,19 @@ export class SegmentWriter {
     this.#hash.update(chunk);
     this.#chunks.push(chunk);
   }
+}
+
+/** Copies the entries of consecutive segments, given as `finish` built them, into one segment. */
+export function* mergeSteps(contents: readonly (readonly Uint8Array[])[]): Steps<SegmentWriter> {
+  const writer = new SegmentWriter();
+  for (const content of contents) {
+    // The first chunk starts with the magic, and the last one is the digest.
+    for (const [at, chunk] of content.slice(0, -1).entries()) {
+      writer.write(at === 0 ? chunk.subarray(MAGIC.length) : chunk);
+      yield 1 + chunk.length / BYTES_PER_US;
+    }
+  }
+  return writer;
 }
 
 function withDigest(body: Uint8Array[], bodyDigest: Uint8Array, info: SegmentInfo): Uint8Array[] {

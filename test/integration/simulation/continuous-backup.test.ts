@@ -59,7 +59,12 @@ async function checkHistory(seed: number): Promise<void> {
   const size = seed % 5 === 0 ? 1 : 3;
   const hasOutages = seed % 3 > 0;
   const cluster = new ArchivedCluster(seed, size, {
-    backup: { ...CONTINUOUS_BACKUP, intervalMs: random.oneIn(2) ? 20_000 : 3_600_000 },
+    backup: {
+      ...CONTINUOUS_BACKUP,
+      intervalMs: random.oneIn(2) ? 20_000 : 3_600_000,
+      maxBatchSegments: 2 + (seed % 4),
+      maxDirectoryFiles: 6,
+    },
     snapshotCount: 5 + random.below(100),
     snapshotCatchupEntries: 5 + random.below(100),
     archiveQueueBytes: hasOutages && random.oneIn(2) ? 4000 : undefined,

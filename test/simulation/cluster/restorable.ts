@@ -96,7 +96,7 @@ async function checkMember(cluster: SimCluster, node: SimNode): Promise<void> {
       const backup = timeline.backups.find(
         ({ name }) => name === node.member!.backups!.latest!.name,
       );
-      return backup === undefined ? [] : { ...timeline, backups: [backup], segments: [] };
+      return backup === undefined ? [] : { ...timeline, backups: [backup], runs: [] };
     });
     await restoreAndCompare("full backup", newest, revision);
   }

@@ -366,6 +366,8 @@ function drawBackup(
     keepCount: random.pick([0, 1, 3]),
     isContinuous: features.has("archive"),
     checkIntervalMs: 10_000,
+    maxBatchSegments: 2,
+    maxDirectoryFiles: 4,
   };
 }
 

@@ -1,0 +1,182 @@
+// Stores a member's segments in directories (archive-layout.ts), and merges the small ones.
+//
+// The recovery point objective requires an upload every few seconds, which would leave 21,600 files
+// a day. So the writer keeps the latest uploaded segments in memory, as a batch. When the batch is
+// full, it uploads them again as one segment, and deletes the originals. It cannot merge files from
+// the destination instead, because a member has no key to decrypt them.
+//
+// Invariants:
+// - A segment is deleted only after the merged segment is durable, in the same directory. Readers
+//   accept overlapping segments, so a crash or an error during a merge only leaves extra files.
+// - A merge runs in the background, and never delays an upload.
+// - At most two batches and one merged copy are in memory.
+
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import { attempt, runJob, type Task, type TaskScope, waitFor } from "../../io/task.ts";
+import type { BackupOptions } from "../options.ts";
+import { listDirectories } from "./archive-directory.ts";
+import { continues, directoryName, joinRun, runsOf } from "./archive-layout.ts";
+import { type BackupStore, fileSuffix, listNames, removeFiles } from "./backup-store.ts";
+import { mergeSteps, type SegmentInfo, segmentName } from "./segment.ts";
+
+/** About 17 minutes of a member that is never idle. A restart leaves up to this many unmerged. */
+const MAX_BATCH_SEGMENTS = 256;
+/** Bounds the memory for merging. A busier member's files are large enough without it. */
+const MAX_BATCH_BYTES = 2 << 20;
+/** One S3 request lists a whole directory, even during a merge. Parsing it takes about 1 ms. */
+const MAX_DIRECTORY_FILES = 900;
+
+interface ArchiveWriterDeps {
+  readonly clock: Clock;
+  readonly tasks: TaskScope;
+  readonly log: Logger;
+  readonly options: BackupOptions;
+  readonly store: BackupStore;
+  /** The member's directory. */
+  readonly root: string;
+  /** @throws Error if a file of this size must not be written */
+  readonly checkDiskSpace: (bytes: number) => Task;
+}
+
+interface EncodedSegment {
+  readonly info: SegmentInfo;
+  readonly content: readonly Uint8Array[];
+  readonly sizeBytes: number;
+}
+
+interface OpenDirectory {
+  readonly path: string;
+  run: SegmentInfo;
+  fileCount: number;
+}
+
+export class ArchiveWriter {
+  readonly #deps: ArchiveWriterDeps;
+  /** Undefined until the first upload since startup. */
+  #directory: OpenDirectory | undefined;
+  /** The number of the newest directory, and what the name of the next one will say about it. */
+  #number = 0;
+  #summary: SegmentInfo | undefined;
+  /** Consecutive segments at the end of `#directory`. */
+  #batch: EncodedSegment[] = [];
+  #batchBytes = 0;
+  #isMerging = false;
+  #hasMergeFailed = false;
+
+  constructor(deps: ArchiveWriterDeps) {
+    this.#deps = deps;
+  }
+
+  /** The directory of the latest upload. */
+  get directory(): Readonly<OpenDirectory> | undefined {
+    return this.#directory;
+  }
+
+  /**
+   * Prepares to add to a timeline, and returns the run of it that ends at the highest index.
+   * @throws Error if the destination fails
+   */
+  *open(timeline: string): Task<SegmentInfo | undefined> {
+    const { store, root } = this.#deps;
+    const directories = yield* listDirectories(store, root, timeline);
+    const newest = directories.at(-1);
+    const runs = newest ? runsOf(yield* listNames(store, `${root}/${newest.name}`)) : [];
+    this.#number = newest?.number ?? 0;
+    this.#summary = runs.length === 1 ? runs[0] : undefined;
+    // A member archives some entries again after a restart, so an older run can end later.
+    let last: SegmentInfo | undefined;
+    for (const run of [...directories.flatMap(({ previous }) => previous ?? []), ...runs]) {
+      if (run.toIndex >= (last?.toIndex ?? 0)) last = run;
+    }
+    return last;
+  }
+
+  /**
+   * Stores the next segment. Calls must not overlap.
+   * @throws Error if the destination fails; the file may exist nevertheless
+   */
+  *put(segment: EncodedSegment): Task {
+    const { root, options } = this.#deps;
+    const { info } = segment;
+    const directory = this.#directory;
+    const maxFiles = options.maxDirectoryFiles ?? MAX_DIRECTORY_FILES;
+    if (directory && directory.fileCount < maxFiles && continues(directory.run, info)) {
+      yield* this.#store(directory.path, segment);
+      // A restore finds a forked timeline by the terms in the file names, so the segments on both
+      // sides of a change of term must remain the ends of files.
+      if (info.term === directory.run.term) this.#addToBatch(segment);
+      else this.#flushBatch();
+      directory.run = joinRun(directory.run, info);
+      directory.fileCount++;
+      this.#summary &&= directory.run;
+      return;
+    }
+    const number = this.#number + 1;
+    const path = `${root}/${directoryName({ ...info, number, previous: this.#summary })}`;
+    yield* this.#store(path, segment);
+    this.#flushBatch();
+    this.#directory = { path, run: info, fileCount: 1 };
+    this.#number = number;
+    this.#summary = info;
+  }
+
+  /** Makes readers list the current directory, because it may have lost files. */
+  discardSummary(): void {
+    this.#summary = undefined;
+  }
+
+  *#store(directory: string, { info, content, sizeBytes }: EncodedSegment): Task {
+    const { store, checkDiskSpace } = this.#deps;
+    yield* checkDiskSpace(sizeBytes);
+    yield* waitFor<null>((done) => store.put(this.#pathOf(directory, info), content, done));
+  }
+
+  #pathOf(directory: string, info: SegmentInfo): string {
+    return `${directory}/${segmentName(info)}${fileSuffix(this.#deps.options)}`;
+  }
+
+  #addToBatch(segment: EncodedSegment): void {
+    const maxSegments = this.#deps.options.maxBatchSegments ?? MAX_BATCH_SEGMENTS;
+    if (this.#batchBytes + segment.sizeBytes > MAX_BATCH_BYTES) this.#flushBatch();
+    if (segment.sizeBytes > MAX_BATCH_BYTES) return;
+    this.#batch.push(segment);
+    this.#batchBytes += segment.sizeBytes;
+    if (this.#batch.length >= maxSegments) this.#flushBatch();
+  }
+
+  /** Starts to merge the batch. It remains unmerged if the previous merge is still running. */
+  #flushBatch(): void {
+    const batch = this.#batch;
+    this.#batch = [];
+    this.#batchBytes = 0;
+    if (batch.length < 2 || this.#isMerging) return;
+    this.#isMerging = true;
+    this.#deps.tasks.spawn("archive merge", this.#mergeOrWarn(this.#directory!, batch));
+  }
+
+  *#mergeOrWarn(directory: OpenDirectory, batch: readonly EncodedSegment[]): Task {
+    const result = yield* attempt(this.#merge(directory, batch));
+    if (result instanceof Error && !this.#hasMergeFailed) {
+      this.#deps.log.warn("failed to merge backup segments", { error: result.message });
+    }
+    this.#hasMergeFailed = result instanceof Error;
+    this.#isMerging = false;
+  }
+
+  *#merge(directory: OpenDirectory, batch: readonly EncodedSegment[]): Task {
+    const { clock, store } = this.#deps;
+    const steps = mergeSteps(batch.map(({ content }) => content));
+    const label = { operation: "continuous backup", peer: null };
+    const writer = yield* runJob(clock.jobs.internal, steps, label);
+    const info = joinRun(batch[0]!.info, batch.at(-1)!.info);
+    const merged = { info, sizeBytes: writer.sizeBytes, content: writer.finish()(info) };
+    directory.fileCount++;
+    yield* this.#store(directory.path, merged);
+    // The merged segment has the name of a part if the other parts have no entries and no duration.
+    const replaced = batch.filter((part) => segmentName(part.info) !== segmentName(info));
+    const paths = replaced.map((part) => this.#pathOf(directory.path, part.info));
+    yield* removeFiles(store, paths);
+    directory.fileCount -= batch.length;
+  }
+}
