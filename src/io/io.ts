@@ -74,6 +74,8 @@ export interface Disk {
   isDirectory(path: string): boolean;
   /** Returns the available bytes on the file system that contains `path`, which must exist. */
   freeBytes(path: string): number;
+  /** Like `freeBytes`, for the number of files that can be created. Infinity without a limit. */
+  freeInodes(path: string): number;
   /** Returns the names in the directory, sorted. */
   list(directory: string): string[];
   /** Creates a directory and all missing parents, each with mode 0700. */

@@ -239,6 +239,10 @@ export class MemoryDisk implements Disk {
     return this.#entries.get(path) === "directory";
   }
 
+  freeInodes(): number {
+    return Number.POSITIVE_INFINITY;
+  }
+
   freeBytes(): number {
     return Number.POSITIVE_INFINITY;
   }

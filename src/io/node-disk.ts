@@ -127,6 +127,16 @@ export class NodeDisk implements Disk {
     }
   }
 
+  freeInodes(path: string): number {
+    try {
+      const { files, ffree } = fs.statfsSync(path);
+      // File systems without a fixed number of inodes, such as Btrfs, report a total of 0.
+      return files > 0 ? ffree : Number.POSITIVE_INFINITY;
+    } catch {
+      return Number.POSITIVE_INFINITY;
+    }
+  }
+
   list(directory: string): string[] {
     return this.#withSpareDescriptor("open", directory, () => fs.readdirSync(directory).sort());
   }

@@ -80,6 +80,10 @@ export class TrackedDisk implements Disk {
     return this.#disk.isDirectory(path);
   }
 
+  freeInodes(path: string): number {
+    return this.#disk.freeInodes(path);
+  }
+
   freeBytes(path: string): number {
     return this.#disk.freeBytes(path);
   }

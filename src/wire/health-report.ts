@@ -149,6 +149,7 @@ export function archiveText({ ageMs, revision }: ArchiveHealth): string {
 export function resourceName({ kind, scope }: Pick<Resource, "kind" | "scope">): string {
   if (kind === "memory") return "memory (RSS)";
   if (kind === "connections") return "connection count";
+  if (kind === "inodes") return `inode count of ${scope}`;
   return `${kind.replace("-", " ")} ${scope}`.trimEnd();
 }
 

@@ -141,7 +141,10 @@ test("a new member reports a full disk, and starts once there is space", async (
     const program = disk.wrap(OUR_ETCD, join(root, "start.sh"));
     disk.fill();
     const message = await failedStart(dataDir, ports, [], program);
-    assert.match(message, /no space left on device; free up disk space and restart the member$/);
+    assert.match(
+      message,
+      /no space left on device; free up disk space or inodes and restart the member$/,
+    );
     disk.resize(64 * MIB);
     removeLog(dataDir);
     const member = await MemberProcess.start(program, dataDir, ports);
@@ -167,7 +170,10 @@ test("an existing member reports a full disk, and starts once there is space", a
     const exited = failedStart(dataDir, ports, [], program);
     await writeOverHttp(ports, exited);
     const message = await exited;
-    assert.match(message, /no space left on device; free up disk space and restart the member$/);
+    assert.match(
+      message,
+      /no space left on device; free up disk space or inodes and restart the member$/,
+    );
     disk.resize(128 * MIB);
     removeLog(dataDir);
     const restarted = await MemberProcess.start(program, dataDir, ports);
@@ -198,7 +204,7 @@ test("no write is lost if the disk fills up under load", { timeout: 600_000 }, a
     );
     assert.match(
       message,
-      /^write \S+: no space left on device; free up disk space and restart the member/,
+      /^write \S+: no space left on device; free up disk space or inodes and restart the member/,
     );
   } finally {
     disk.unmount();

@@ -78,6 +78,7 @@ export class SimDisk implements Disk {
   #callsUntilPowerLoss = Infinity;
   /** The result of `freeBytes`. Tests set it; writes do not reduce it. */
   availableBytes: number = Number.POSITIVE_INFINITY;
+  availableInodes: number = Number.POSITIVE_INFINITY;
   /** If true, the OS page cache contains only pages that were prefetched. */
   hasColdCache = false;
   /** The prefetched page numbers. For simplicity, all files share this set. */
@@ -245,6 +246,10 @@ export class SimDisk implements Disk {
 
   isDirectory(path: string): boolean {
     return this.#find(path)?.kind === "directory";
+  }
+
+  freeInodes(): number {
+    return this.availableInodes;
   }
 
   freeBytes(): number {

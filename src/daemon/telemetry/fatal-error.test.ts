@@ -9,7 +9,8 @@ function errno(code: string): Error {
 
 test("a file error is logged with advice, even when it is the cause of another error", () => {
   const full = new FileError("write", "/d/0.wal", errno("ENOSPC"));
-  const text = "write /d/0.wal: no space left on device; free up disk space and restart the member";
+  const text =
+    "write /d/0.wal: no space left on device; free up disk space or inodes and restart the member";
   assert.equal(fatalErrorText(full), text);
   const outer = new Error(`cannot access data directory: ${full.message}`, { cause: full });
   assert.equal(fatalErrorText(outer), `cannot access data directory: ${text}`);

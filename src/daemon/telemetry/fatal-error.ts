@@ -4,7 +4,7 @@
 import { FileError } from "../../base/file-error.ts";
 
 const ADVICE: Readonly<Record<string, string>> = {
-  ENOSPC: "free up disk space and restart the member",
+  ENOSPC: "free up disk space or inodes and restart the member",
   EDQUOT: "free up disk space or raise the user's disk quota, and restart the member",
   EIO:
     "the disk may be failing: replace it, then replace this member " +

@@ -194,6 +194,7 @@ interface DiskMeasurement {
   readonly path: string;
   readonly usedBytes: number;
   readonly totalBytes: number;
+  readonly inodes?: { readonly used: number; readonly limit: number };
 }
 
 /**
@@ -219,9 +220,7 @@ export class DiskMonitor {
     const results = this.#directories.flatMap((directory) => this.#results.get(directory) ?? []);
     return results
       .filter((result) => result === results.find(({ device }) => device === result.device))
-      .map(({ path, usedBytes, totalBytes, atMs }) => {
-        return { path, usedBytes, totalBytes, ageMs: performance.now() - atMs };
-      });
+      .map(({ device: _, atMs, ...usage }) => ({ ...usage, ageMs: performance.now() - atMs }));
   }
 
   /**
@@ -244,10 +243,12 @@ export class DiskMonitor {
 async function measureDisk(path: string): Promise<DiskMeasurement | undefined> {
   try {
     const { dev: device } = await stat(path);
-    const { blocks, bavail, bfree, bsize } = await statfs(path);
+    const { blocks, bavail, bfree, bsize, files, ffree } = await statfs(path);
     // As in df, blocks reserved for root count as neither used nor available.
     const usedBytes = (blocks - bfree) * bsize;
-    return { device, path: resolve(path), usedBytes, totalBytes: usedBytes + bavail * bsize };
+    const totalBytes = usedBytes + bavail * bsize;
+    const inodes = { used: files - ffree, limit: files };
+    return { device, path: resolve(path), usedBytes, totalBytes, inodes };
   } catch {
     return undefined;
   }

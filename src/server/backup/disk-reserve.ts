@@ -1,6 +1,7 @@
-// Keeps backups from using the disk space that the WAL and the database need, because a member
-// exits if it cannot write them. Every write of a backup file is checked first, and fails if it
-// would use the reserve. No backup is deleted to make space: it may be the only copy of its data.
+// Keeps backups from using the disk space and the inodes that the WAL and the database need,
+// because a member exits if it cannot write them. Every write of a backup file is checked first,
+// and fails if it would use the reserve. No backup is deleted to make space: it may be the only
+// copy of its data.
 
 import { humanSize } from "../../base/human-size.ts";
 import type { Disk } from "../../io/io.ts";
@@ -16,6 +17,8 @@ const MIN_RETAINED_WAL_SEGMENTS = 5;
 const EXTRA_WAL_SEGMENTS = 2;
 /** The reserve lets the database double, or grow by this amount if it is smaller. */
 const MIN_DATABASE_GROWTH_BYTES = 128 << 20;
+/** Several times the number of WAL segments, snapshots and local records that a member keeps. */
+const RESERVED_INODES = 100;
 /** How much two consecutive measurements of one file system's free space may differ. */
 const MEASUREMENT_TOLERANCE_BYTES = 64 << 20;
 
@@ -51,7 +54,8 @@ export class DiskReserve {
     const { disk, dataDir } = this.#deps;
     const neededBytes = bytes + this.sizeBytes;
     return [dataDir.snapDirectory, dataDir.walDirectory].some(
-      (directory) => disk.freeBytes(directory) < neededBytes,
+      (directory) =>
+        disk.freeBytes(directory) < neededBytes || disk.freeInodes(directory) < RESERVED_INODES,
     );
   }
 
@@ -85,6 +89,14 @@ export class DiskReserve {
       }
     };
     checkReserve(what, bytes);
+    for (const { path } of candidates) {
+      const freeInodes = disk.freeInodes(path);
+      if (freeInodes >= RESERVED_INODES) continue;
+      throw new DiskSpaceError(
+        `not enough inodes for ${what}: ${RESERVED_INODES} are reserved for the WAL and the ` +
+          `database, but only ${freeInodes} are free in ${path}`,
+      );
+    }
     checkDiskSpace(disk, directory, what, bytes, /* reservedBytes */ 0);
     return (leftBytes) => checkReserve(`the rest of ${what}`, leftBytes);
   }

@@ -620,6 +620,18 @@ test("the archive pauses before it uses the disk space of the WAL, and then resu
   cluster.awaitArchived();
 });
 
+test("the archive pauses before it uses the last inodes of the data disk, and then resumes", () => {
+  const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } });
+  const { disk } = cluster.world.machine(1n);
+  disk.availableInodes = 50;
+  const archiver = cluster.member(1).archiver!;
+  cluster.put(cluster.leader!, "key", "value");
+  assert.ok(cluster.until(() => archiver.health().failing));
+  assert.match(archiver.health().lastError, /not enough inodes for continuous backup/);
+  disk.availableInodes = Number.POSITIVE_INFINITY;
+  cluster.awaitArchived();
+});
+
 test("a hanging destination delays only the first truncation of the WAL", () => {
   const cluster = new ArchivedCluster(1, 1, { snapshotCount: 10 });
   const member = cluster.member(1);

@@ -77,6 +77,8 @@ const MAX_BACKUP_DURATION_MS: number = 60 * 60_000;
 const LATENCY_WINDOW_MINUTES = 10;
 /** A median latency is reported only with at least this many samples, which take five minutes. */
 const MIN_LATENCY_SAMPLES = 30;
+/** Inodes rarely run out, so they are reported only from this usage on. */
+const MIN_INODE_RATIO = 0.5;
 
 assert(MAX_REPORT_GAP_MS < MAX_REPORT_AGE_MS, "a peer's report expires between two polls");
 
@@ -443,6 +445,16 @@ export class Health {
       // Only the data directory's file system has a time series.
       const growthPerMs = at === 0 ? timeSeries.trend("disk_used_bytes") : 0;
       resources.push(evaluateResource({ kind: "disk", scope, used, limit, growthPerMs, ageMs }));
+      const { inodes } = disk;
+      if (
+        inodes !== undefined &&
+        inodes.limit > 0 &&
+        inodes.used >= MIN_INODE_RATIO * inodes.limit
+      ) {
+        resources.push(
+          evaluateResource({ kind: "inodes", scope, unit: "count", ...inodes, ageMs }),
+        );
+      }
     }
     const memory = this.#deps.admission.memory.stats();
     if (memory !== undefined) {

@@ -533,6 +533,11 @@ export const RESOURCE_ADVICE: Readonly<Record<string, ResourceAdvice>> = {
     checks: [],
     runbook: "disk-space",
   },
+  inodes: {
+    impact: "Without a free inode, backups fail, and a member exits when it needs a new file.",
+    checks: [],
+    runbook: "disk-space",
+  },
   memory: {
     impact:
       "A member rejects new keys and leases when its RSS or its JavaScript heap is close to the limit, so that it is not OOM-killed.",
@@ -580,12 +585,13 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
   if (kind === "memory" && member !== undefined && exhaustedInMs === 0) {
     summary = `${displayName(member)} is low on memory and is rejecting new keys and leases`;
   }
-  const noun = kind === "connections" ? "connection" : "key";
+  const noun = { connections: "connection", inodes: "inode" }[kind] ?? "key";
   const usage =
     resource.unit === "count"
       ? `${numberText(used)} of ${countOf(limit, noun)}`
       : usageText(resource);
-  const diskCheck = kind === "disk" && member ? [onHost(`df -h ${shellWord(scope)}`, member)] : [];
+  const df = { disk: "df -h", inodes: "df -i" }[kind];
+  const diskCheck = df && member ? [onHost(`${df} ${shellWord(scope)}`, member)] : [];
   return newProblem(kind, {
     severity: resource.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
     memberId: member?.id ?? 0n,

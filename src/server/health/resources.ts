@@ -31,6 +31,8 @@ interface DiskUsage {
   readonly path: string;
   readonly usedBytes: number;
   readonly totalBytes: number;
+  /** The limit is 0 if the file system has no fixed number of inodes. */
+  readonly inodes?: { readonly used: number; readonly limit: number };
   /** Time since the measurement, which grows while the file system hangs. Default: 0. */
   readonly ageMs?: number;
 }
@@ -46,7 +48,7 @@ interface CertificateInUse {
 
 /** A usage measurement. See `Resource` for the meaning of `kind`, `scope` and `limit`. */
 interface Measurement {
-  readonly kind: "backend-quota" | "disk" | "memory" | "connections" | "prefix-quota";
+  readonly kind: "backend-quota" | "disk" | "inodes" | "memory" | "connections" | "prefix-quota";
   readonly scope?: string;
   readonly unit?: "bytes" | "count";
   readonly used: number;

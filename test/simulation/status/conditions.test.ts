@@ -395,6 +395,14 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       for (const node of [2, 3]) cluster.stats.set(node, { disks });
     },
   },
+  "inodes-nearly-used": {
+    description: "The data disk of m2 has space, but only 4 free inodes.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      const disk = { path: "/var/lib/etcd", usedBytes: 3e9, totalBytes: 20e9 };
+      cluster.stats.set(2, { disks: [{ ...disk, inodes: { used: 996, limit: 1000 } }] });
+    },
+  },
   "disk-usage-stale": {
     description: "The file system of m2's data directory was last measured five minutes ago.",
     status: "HEALTHY",
