@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember, bytes } from "../../test/integration/auth/auth-member.ts";
-import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { FakeUnary } from "../../test/support/fake-call.ts";
 import { Errors } from "../wire/errors.ts";
 import { encodeThrottleAddRequest } from "../wire/generated/messages/quorate.ts";
 import {

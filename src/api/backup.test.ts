@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { summarizeBackup } from "../../test/simulation/restoring.ts";
 import { SmallCluster } from "../../test/simulation/small-cluster.ts";
-import { FakeStream } from "../../test/simulation/watch/fake-call.ts";
+import { FakeStream } from "../../test/support/fake-call.ts";
 import { silentLogger } from "../base/log.ts";
 import type { Member } from "../server/member/member.ts";
 import { Errors } from "../wire/errors.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { FakeUnary } from "../../test/support/fake-call.ts";
 import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";

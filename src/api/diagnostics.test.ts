@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember } from "../../test/integration/auth/auth-member.ts";
 import { SmallCluster } from "../../test/simulation/small-cluster.ts";
-import { FakeStream, FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../test/support/fake-call.ts";
 import { startTask } from "../../test/support/run-task.ts";
 import { latin1 } from "../base/latin1.ts";
 import { silentLogger } from "../base/log.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { flipBitIn } from "../../test/simulation/corruption.ts";
 import { memberOptions } from "../../test/simulation/member-options.ts";
-import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { FakeUnary } from "../../test/support/fake-call.ts";
 import { ServedMember } from "../../test/simulation/watch/served-member.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
 import { addChecksum, keyChecksum } from "../base/key-checksum.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SmallCluster } from "../../test/simulation/small-cluster.ts";
-import { FakeStream, FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../test/support/fake-call.ts";
 import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { silentLogger } from "../base/log.ts";
 import { THROTTLE_PREFIX } from "../server/admission/throttle-keys.ts";

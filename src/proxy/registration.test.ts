@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeCluster } from "../../test/integration/client/fake-cluster.ts";
+import { FakeCluster } from "../../test/support/fake-cluster.ts";
 import { silentLogger } from "../base/log.ts";
 import { Errors } from "../wire/errors.ts";
 import { Registration } from "./registration.ts";

@@ -23,7 +23,7 @@ import { decodeWatchResponse } from "../../src/wire/generated/messages/rpc-watch
 import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { SimRandom } from "./sim-random.ts";
 import { SmallCluster } from "./small-cluster.ts";
-import { FakeWatchSink } from "./watch-sink.ts";
+import { FakeWatchSink } from "../support/watch-sink.ts";
 
 export const CONTINUOUS_BACKUP = {
   directory: "s3://bucket",

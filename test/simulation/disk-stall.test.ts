@@ -23,7 +23,7 @@ import type { HttpRequest } from "../../src/wire/rpc.ts";
 import { flipBitIn } from "./corruption.ts";
 import type { SimDisk } from "./sim-disk.ts";
 import { SmallCluster } from "./small-cluster.ts";
-import { FakeStream, FakeUnary } from "./watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../support/fake-call.ts";
 
 /** Leaves time to close the connections within 5 s of the hang. */
 const SHED_WITHIN_MS = 4500;

@@ -14,7 +14,7 @@ import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { Code } from "../../src/wire/status.ts";
 import { SEED } from "../support/seed.ts";
 import { SmallCluster } from "./small-cluster.ts";
-import { FakeStream, FakeUnary } from "./watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../support/fake-call.ts";
 
 const VALUE = "x".repeat(3000);
 const CLIENTS = 5;

@@ -18,7 +18,7 @@ import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import type { SimDisk } from "./sim-disk.ts";
 import { SmallCluster } from "./small-cluster.ts";
-import { FakeStream } from "./watch/fake-call.ts";
+import { FakeStream } from "../support/fake-call.ts";
 
 const TTL_SECONDS = 10;
 

@@ -26,7 +26,7 @@ import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { memberOptions } from "./member-options.ts";
 import { SimHasher } from "./sim-hasher.ts";
 import { urlOf } from "./sim-network.ts";
-import { FakeWatchSink } from "./watch-sink.ts";
+import { FakeWatchSink } from "../support/watch-sink.ts";
 import { SimWorld } from "./world.ts";
 
 const TIMEOUT_MS = 60_000;

@@ -18,7 +18,7 @@ import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import type { ResponseSource, ResponseStream } from "../../src/wire/rpc.ts";
 import { SEED } from "../support/seed.ts";
 import { SmallCluster } from "./small-cluster.ts";
-import { FakeUnary } from "./watch/fake-call.ts";
+import { FakeUnary } from "../support/fake-call.ts";
 
 const KEYS = 2500;
 const ALL = { key: Buffer.of(0), rangeEnd: Buffer.of(0), serializable: true };

@@ -12,7 +12,7 @@ import {
   type Responder,
   SkippingClock,
   type StreamResponder,
-} from "../integration/client/fake-cluster.ts";
+} from "./fake-cluster.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 
 export interface FakeSetup {

@@ -8,7 +8,7 @@ import {
   encodeTxnResponse,
   type TxnResponse,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
-import { FakeConnection, SkippingClock } from "../../../test/integration/client/fake-cluster.ts";
+import { FakeConnection, SkippingClock } from "../../../test/support/fake-cluster.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { commitOnce } from "./commit-once.ts";
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { CONTEXT_DEADLINE_EXCEEDED } from "../../../src/net/grpc/client-errors.ts";
 import { Errors } from "../../../src/wire/errors.ts";
-import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { FakeCluster } from "../../../test/support/fake-cluster.ts";
 
 // FakeCluster grants lease IDs from 0x10 upward, and a lock key ends in its hexadecimal lease ID.
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Errors } from "../../../src/wire/errors.ts";
-import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { FakeCluster } from "../../../test/support/fake-cluster.ts";
 import { until } from "../../../test/support/until.ts";
 
 test("a mirror keeps retrying when both its watch and its reload fail", async () => {

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { text } from "../../../src/client/rpc/bytes.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import { Code, RpcError } from "../../../src/wire/status.ts";
-import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { FakeCluster } from "../../../test/support/fake-cluster.ts";
 import { type Isolation, type Stm, transact } from "./stm.ts";
 
 const UNAVAILABLE = new RpcError(Code.Unavailable, "error reading from server: EOF");

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Errors } from "../../../src/wire/errors.ts";
-import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { FakeCluster } from "../../../test/support/fake-cluster.ts";
 
 test("a retried write has an unknown outcome even if its last attempt was rejected", async () => {
   const cluster = new FakeCluster();

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember, bytes } from "../../../test/integration/auth/auth-member.ts";
-import { FakeStream, FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../../test/support/fake-call.ts";
 import { AuthStore } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import { PermissionType } from "../../wire/generated/messages/auth.ts";

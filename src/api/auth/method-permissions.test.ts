@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
-import { FakeStream } from "../../../test/simulation/watch/fake-call.ts";
+import { FakeStream } from "../../../test/support/fake-call.ts";
 import { Errors } from "../../wire/errors.ts";
 import { METHODS, Paths } from "../../wire/generated/services.ts";
 import { METHOD_DECLARATIONS } from "../../wire/method-policy.ts";

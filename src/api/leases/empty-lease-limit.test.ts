@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AuthMember, bytes } from "../../../test/integration/auth/auth-member.ts";
-import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
+import { FakeUnary } from "../../../test/support/fake-call.ts";
 import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { heldBytes } from "../../../test/support/net/work-meter.ts";
 import {

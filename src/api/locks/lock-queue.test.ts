@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
+import { FakeUnary } from "../../../test/support/fake-call.ts";
 import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { encodeDeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeStream } from "../../../test/simulation/watch/fake-call.ts";
+import { FakeStream } from "../../../test/support/fake-call.ts";
 import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { decodeTxnResponse, encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";

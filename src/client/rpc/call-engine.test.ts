@@ -5,7 +5,7 @@ import {
   FakeConnection,
   type Responder,
   SkippingClock,
-} from "../../../test/integration/client/fake-cluster.ts";
+} from "../../../test/support/fake-cluster.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { FakeCluster } from "../../../test/support/fake-cluster.ts";
 import { CONTEXT_CANCELED } from "../../net/grpc/client-errors.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import { NOT_LEADER, SESSION_EXPIRED } from "../../wire/lock-queue.ts";

@@ -4,7 +4,7 @@ import {
   FakeConnection,
   type Responder,
   SkippingClock,
-} from "../../../test/integration/client/fake-cluster.ts";
+} from "../../../test/support/fake-cluster.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePutResponse, encodeRangeResponse } from "../../wire/generated/messages/rpc-kv.ts";

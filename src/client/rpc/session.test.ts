@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { FakeCluster } from "../../../test/support/fake-cluster.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { Session } from "./session.ts";

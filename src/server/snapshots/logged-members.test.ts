@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { unpackFolder } from "../../../test/integration/old-data/packed-folder.ts";
+import { unpackFolder } from "../../../test/support/packed-folder.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
 import { findRoot } from "../../../test/support/repository.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GoCases } from "../../../test/integration/auth/go-cases.ts";
+import { GoCases } from "../../../test/support/go-cases.ts";
 import { goSort } from "./go-sort.ts";
 
 interface Item {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GoCases } from "../../../test/integration/auth/go-cases.ts";
+import { GoCases } from "../../../test/support/go-cases.ts";
 import { PermissionTree } from "./permission-tree.ts";
 
 test("adjacent ranges jointly cover a range, but ranges with a gap do not", () => {

@@ -24,7 +24,7 @@ import {
   type WatchResponse,
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
 import { type ServedMember, startServedMember } from "../../simulation/watch/served-member.ts";
 import type { SimWorld } from "../../simulation/world.ts";
 

@@ -31,7 +31,7 @@ import {
 } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { Code } from "../../../src/wire/status.ts";
-import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
 import { startServedMember } from "../../simulation/watch/served-member.ts";
 import { AuthMember, bytes } from "./auth-member.ts";
 

@@ -10,7 +10,7 @@ import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { programPath } from "../../support/programs.ts";
 import { findRoot } from "../../support/repository.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import { unpackFolder } from "./packed-folder.ts";
+import { unpackFolder } from "../../support/packed-folder.ts";
 
 const LAST_REVISION = 17;
 

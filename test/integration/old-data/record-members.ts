@@ -19,7 +19,7 @@ import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { until } from "../../support/until.ts";
-import { packFolder } from "./packed-folder.ts";
+import { packFolder } from "../../support/packed-folder.ts";
 
 const ZOMBIE = 0xdeadn;
 

@@ -14,7 +14,7 @@ import type { Client } from "../../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { packFolder } from "./packed-folder.ts";
+import { packFolder } from "../../support/packed-folder.ts";
 
 const LEASE_SECONDS = 1_000_000_000;
 

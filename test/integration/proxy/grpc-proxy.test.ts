@@ -22,7 +22,7 @@ import {
 import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import { METHODS, Paths } from "../../../src/wire/generated/services.ts";
 import { Code } from "../../../src/wire/status.ts";
-import { FakeStream } from "../../simulation/watch/fake-call.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { freePort, freePorts } from "../../support/ports.ts";

@@ -13,7 +13,7 @@ import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
-import { FakeWatchSink } from "../../simulation/watch-sink.ts";
+import { FakeWatchSink } from "../../support/watch-sink.ts";
 import { countActions } from "./growth-workload.ts";
 
 const MIB = 1024 ** 2;

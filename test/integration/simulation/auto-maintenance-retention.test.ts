@@ -13,7 +13,7 @@ import { encodeRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.
 import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
-import { FakeWatchSink } from "../../simulation/watch-sink.ts";
+import { FakeWatchSink } from "../../support/watch-sink.ts";
 
 const QUOTA_BYTES = 4 << 20;
 const VALUE_BYTES = 4000;

@@ -14,7 +14,7 @@ import * as watch from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
 import { memberOptions } from "../../simulation/member-options.ts";
-import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
 import { ServedMember } from "../../simulation/watch/served-member.ts";
 import { SimWorld } from "../../simulation/world.ts";
 import { runTask } from "../../support/run-task.ts";

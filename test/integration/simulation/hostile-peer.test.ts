@@ -11,7 +11,7 @@ import { encodeEventsRequest } from "../../../src/wire/generated/messages/quorat
 import { PEER_METHODS } from "../../../src/wire/generated/peer-methods.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
-import { FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { FakeUnary } from "../../support/fake-call.ts";
 
 const FIELDS = ["revision", "watched", "etcdserver", "etcdcluster", "hash", "header", "id", "name"];
 const VALUES = ["null", "-1", "2.5", "1e999", '"x"', "[null]", '{"toString":1,"valueOf":1}'];

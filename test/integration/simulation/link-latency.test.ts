@@ -24,7 +24,7 @@ import { Paths } from "../../../src/wire/generated/services.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { RTT_20_MS } from "../../simulation/sim-network.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
-import { FakeStream } from "../../simulation/watch/fake-call.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 
 const TTL_SECONDS = 10;
 

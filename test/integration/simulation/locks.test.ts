@@ -25,7 +25,7 @@ import type { RpcError } from "../../../src/wire/status.ts";
 import { SimCall } from "../../simulation/cluster/sim-call.ts";
 import { NO_FAULTS } from "../../simulation/sim-network.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
-import { FakeStream } from "../../simulation/watch/fake-call.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 
 type Result = Uint8Array | RpcError;
 

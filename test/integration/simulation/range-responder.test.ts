@@ -27,7 +27,7 @@ import {
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
-import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
 import { startServedMember } from "../../simulation/watch/served-member.ts";
 
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };

@@ -13,7 +13,7 @@ import {
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
 import { startServedMember } from "../../simulation/watch/served-member.ts";
 
 const KEYS = 20_000;

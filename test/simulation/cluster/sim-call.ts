@@ -3,7 +3,7 @@
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
 import type { RpcError } from "../../../src/wire/status.ts";
-import { FakeUnary } from "../watch/fake-call.ts";
+import { FakeUnary } from "../../support/fake-call.ts";
 import { require } from "./violation.ts";
 
 type OnResponse = (response: Uint8Array | RpcError) => void;

@@ -31,7 +31,7 @@ import { encodeCampaignRequest } from "../../../src/wire/generated/messages/v3el
 import { encodeLockRequest } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { SimRandom } from "../sim-random.ts";
-import { FakeStream } from "../watch/fake-call.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 import { AuthWorkload } from "./auth-workload.ts";
 import type { SimCluster } from "./cluster.ts";
 import { ControlKeyWorkload } from "./control-keys.ts";

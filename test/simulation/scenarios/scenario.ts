@@ -61,7 +61,7 @@ import { Workload } from "../cluster/workload.ts";
 import { replace } from "../mutants/replace.ts";
 import type { Operation } from "../sim-disk.ts";
 import type { Fate } from "../sim-tree.ts";
-import { FakeStream } from "../watch/fake-call.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 import { type Command, parseCommand, requestOf } from "./command.ts";
 
 const LIMIT_MS = 60_000;

@@ -14,7 +14,7 @@ import {
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { AuthMember, bytes } from "../../integration/auth/auth-member.ts";
-import { FakeStream, FakeUnary } from "../watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
 
 const { Auth, KV, Lease } = Paths;
 const LEASE = 7n;

@@ -13,7 +13,7 @@ import { encodeWatchRequest } from "../../../src/wire/generated/messages/rpc-wat
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { ProtoError, Reader } from "../../../src/wire/protobuf/reader.ts";
 import { AuthMember } from "../../integration/auth/auth-member.ts";
-import { FakeStream } from "../watch/fake-call.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 
 const COUNT = 500_000;
 const MAX_DECODED = 50_000;

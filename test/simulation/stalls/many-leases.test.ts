@@ -9,7 +9,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { AuthMember } from "../../integration/auth/auth-member.ts";
-import { FakeUnary } from "../watch/fake-call.ts";
+import { FakeUnary } from "../../support/fake-call.ts";
 
 const LEASES = 40_000;
 /** A slice has up to eight steps, and a step visits up to 4,000 leases. */

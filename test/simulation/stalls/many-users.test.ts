@@ -13,7 +13,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-auth.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { AuthMember, bytes } from "../../integration/auth/auth-member.ts";
-import { FakeUnary } from "../watch/fake-call.ts";
+import { FakeUnary } from "../../support/fake-call.ts";
 
 const USERS = 20_000;
 const PERMISSIONS = 2000;

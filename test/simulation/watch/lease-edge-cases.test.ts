@@ -26,7 +26,7 @@ import {
 import { scaled } from "../../support/scale.ts";
 import { memberOptions } from "../member-options.ts";
 import { SimWorld } from "../world.ts";
-import { FakeStream } from "./fake-call.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 import { ServedMember, startServedMember } from "./served-member.ts";
 
 type Served = ReturnType<typeof startServedMember>;

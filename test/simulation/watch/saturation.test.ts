@@ -9,7 +9,7 @@ import type { MemberOptions } from "../../../src/server/options.ts";
 import { WatchFlag } from "../../../src/state/watch/watcher.ts";
 import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { SmallCluster } from "../small-cluster.ts";
-import { FakeWatchSink } from "../watch-sink.ts";
+import { FakeWatchSink } from "../../support/watch-sink.ts";
 import { SimWorld } from "../world.ts";
 
 const WRITERS = 100;

@@ -11,7 +11,7 @@ import type { MethodTable, StreamHandler } from "../../../src/wire/rpc.ts";
 import { memberOptions } from "../member-options.ts";
 import { SimHasher } from "../sim-hasher.ts";
 import { SimWorld } from "../world.ts";
-import { type FakeStream, FakeUnary } from "./fake-call.ts";
+import { type FakeStream, FakeUnary } from "../../support/fake-call.ts";
 
 const TIMEOUT_MS = 60_000;
 

@@ -12,7 +12,7 @@ import {
   type WatchResponse,
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import type { MethodTable, StreamHandler } from "../../../src/wire/rpc.ts";
-import { FakeStream } from "./fake-call.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 import type { WatchRecord } from "./guarantees.ts";
 
 export class ClientWatch implements WatchRecord {

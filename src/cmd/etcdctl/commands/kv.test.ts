@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Responder } from "../../../../test/integration/client/fake-cluster.ts";
+import type { Responder } from "../../../../test/support/fake-cluster.ts";
 import { run } from "../../../../test/support/fake-etcdctl.ts";
 import {
   decodeRangeRequest,

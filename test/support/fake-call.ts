@@ -2,8 +2,8 @@
 // them.
 
 import assert from "node:assert/strict";
-import { ClientInfo, type StreamCall, type UnaryCall } from "../../../src/wire/rpc.ts";
-import type { RpcError } from "../../../src/wire/status.ts";
+import { ClientInfo, type StreamCall, type UnaryCall } from "../../src/wire/rpc.ts";
+import type { RpcError } from "../../src/wire/status.ts";
 
 export class FakeStream implements StreamCall {
   readonly remoteAddress = "127.0.0.1:1";

@@ -1,22 +1,22 @@
 // A fake cluster with just enough MVCC, transactions, watches and leases to test locks, elections
 // and STM. Leases never expire on their own. Call `revoke` instead.
 
-import { utf8 } from "../../../packages/client/src/codec.ts";
-import { Scope } from "../../../packages/client/src/scope.ts";
-import { Store } from "../../../packages/client/src/store.ts";
-import { bytes, text } from "../../../src/client/rpc/bytes.ts";
-import { Client } from "../../../src/client/rpc/client.ts";
-import type { ClientOptions } from "../../../src/client/rpc/dial.ts";
-import type { Clock, Timer } from "../../../src/io/io.ts";
-import { createJobQueues, type JobQueues } from "../../../src/io/job-queue.ts";
-import type { ChannelState, Connection, SocketAddresses } from "../../../src/net/grpc/client.ts";
-import type { CallOptions, ClientStream, OpenCall } from "../../../src/net/grpc/client-call.ts";
+import { utf8 } from "../../packages/client/src/codec.ts";
+import { Scope } from "../../packages/client/src/scope.ts";
+import { Store } from "../../packages/client/src/store.ts";
+import { bytes, text } from "../../src/client/rpc/bytes.ts";
+import { Client } from "../../src/client/rpc/client.ts";
+import type { ClientOptions } from "../../src/client/rpc/dial.ts";
+import type { Clock, Timer } from "../../src/io/io.ts";
+import { createJobQueues, type JobQueues } from "../../src/io/job-queue.ts";
+import type { ChannelState, Connection, SocketAddresses } from "../../src/net/grpc/client.ts";
+import type { CallOptions, ClientStream, OpenCall } from "../../src/net/grpc/client-call.ts";
 import {
   CONTEXT_CANCELED,
   CONTEXT_DEADLINE_EXCEEDED,
-} from "../../../src/net/grpc/client-errors.ts";
-import { Errors } from "../../../src/wire/errors.ts";
-import { EventType, type KeyValue, newKeyValue } from "../../../src/wire/generated/messages/kv.ts";
+} from "../../src/net/grpc/client-errors.ts";
+import { Errors } from "../../src/wire/errors.ts";
+import { EventType, type KeyValue, newKeyValue } from "../../src/wire/generated/messages/kv.ts";
 import {
   decodePutRequest,
   decodeRangeRequest,
@@ -25,7 +25,7 @@ import {
   type RangeRequest,
   type RangeResponseInit,
   SortOrder,
-} from "../../../src/wire/generated/messages/rpc-kv.ts";
+} from "../../src/wire/generated/messages/rpc-kv.ts";
 import {
   decodeLeaseGrantRequest,
   decodeLeaseKeepAliveRequest,
@@ -33,7 +33,7 @@ import {
   encodeLeaseGrantResponse,
   encodeLeaseKeepAliveResponse,
   encodeLeaseRevokeResponse,
-} from "../../../src/wire/generated/messages/rpc-lease.ts";
+} from "../../src/wire/generated/messages/rpc-lease.ts";
 import {
   type Compare,
   CompareResult,
@@ -44,14 +44,14 @@ import {
   type ResponseOpInit,
   type TxnRequest,
   type TxnResponseInit,
-} from "../../../src/wire/generated/messages/rpc-txn.ts";
+} from "../../src/wire/generated/messages/rpc-txn.ts";
 import {
   decodeWatchRequest,
   encodeWatchResponse,
-} from "../../../src/wire/generated/messages/rpc-watch.ts";
-import { WatchPaths } from "../../../src/wire/generated/paths/watch.ts";
-import { SimRandom } from "../../simulation/sim-random.ts";
-import { until } from "../../support/until.ts";
+} from "../../src/wire/generated/messages/rpc-watch.ts";
+import { WatchPaths } from "../../src/wire/generated/paths/watch.ts";
+import { SimRandom } from "../simulation/sim-random.ts";
+import { until } from "./until.ts";
 
 interface Change {
   readonly revision: number;
