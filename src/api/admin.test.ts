@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { memberOptions } from "../../test/simulation/member-options.ts";
-import { ServedMember } from "../../test/simulation/watch/served-member.ts";
-import { SimWorld } from "../../test/simulation/world.ts";
+import type { MemberApi } from "../../test/simulation/member-api.ts";
+import { startSingleMember } from "../../test/simulation/test-cluster.ts";
 import type { MemberOptions } from "../server/options.ts";
 import {
   decodeForecastResponse,
@@ -40,12 +39,10 @@ const EMPTY = new Uint8Array(0);
 const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString();
 
 class Harness {
-  readonly world = new SimWorld(1);
-  readonly served: ServedMember;
+  readonly served: MemberApi;
 
   constructor(options: Partial<MemberOptions> = {}) {
-    const io = this.world.machine(1n).start();
-    this.served = new ServedMember(this.world, io, memberOptions(options)).start();
+    this.served = startSingleMember(options);
   }
 
   put(key: string, value: string, lease = 0n): void {
@@ -66,7 +63,7 @@ class Harness {
   usage(prefix = "", depth = 0) {
     const request = encodeUsageRequest({ prefix: Buffer.from(prefix), depth });
     // Wait until the cached key scan has expired.
-    this.world.runFor(6000);
+    this.served.world.runFor(6000);
     return this.served.invoke("/quoratepb.Admin/Usage", request, decodeUsageResponse);
   }
 }
@@ -125,7 +122,7 @@ test("usage points out many leases without keys, and events that are never delet
   for (let i = 1n; i <= 120n; i++) harness.grant(i);
   for (let minute = 0; minute < 50; minute++) {
     for (let i = 0; i < 30; i++) harness.put(`/events/e${minute}.${i}`, "event");
-    harness.world.runFor(60_000);
+    harness.served.world.runFor(60_000);
     if (minute < 10) {
       const early = harness.usage().findings.map(({ pattern }) => pattern);
       assert.ok(!early.includes("unexpired-events"), "a one-time import is not an event stream");
@@ -190,7 +187,7 @@ test("the forecast projects steady growth", () => {
   const harness = new Harness({ quotaBackendBytes: 100 << 20 });
   for (let minute = 0; minute < 30; minute++) {
     for (let i = 0; i < 10; i++) harness.put(`/data/${minute}.${i}`, "x".repeat(10_000));
-    harness.world.runFor(60_000);
+    harness.served.world.runFor(60_000);
   }
   const response = harness.served.invoke(
     "/quoratepb.Admin/Forecast",
@@ -210,7 +207,7 @@ test("the time series reports the requests in each interval", () => {
   const harness = new Harness();
   for (let step = 0; step < 10; step++) {
     if (step < 4) harness.put(`${step}`, "value");
-    harness.world.runFor(10_000);
+    harness.served.world.runFor(10_000);
   }
   const timeSeries = (window: string) => {
     const request = encodeTimeSeriesRequest({ window });
@@ -237,9 +234,9 @@ test("the maintenance log lists the actions of auto-maintenance", () => {
   const harness = new Harness({ autoMaintenance: "on", quotaBackendBytes: 2 << 20 });
   for (let i = 0; i < 400; i++) {
     harness.put("key", `${i}`.padEnd(10_000, "v"));
-    harness.world.runFor(50);
+    harness.served.world.runFor(50);
   }
-  harness.world.runFor(60_000);
+  harness.served.world.runFor(60_000);
   const response = harness.served.invoke(
     "/quoratepb.Admin/MaintenanceLog",
     EMPTY,
@@ -301,11 +298,11 @@ test("the revision at a time comes from the last sample before it, or is reporte
   const at = (ageMs: number) =>
     harness.served.invoke(path, request(ageMs), decodeRevisionAtResponse);
   const errorAt = (ageMs: number) => harness.served.invokeForError(path, request(ageMs));
-  harness.world.runFor(30_000);
+  harness.served.world.runFor(30_000);
   harness.put("a", "1");
-  harness.world.runFor(60_000);
+  harness.served.world.runFor(60_000);
   harness.put("a", "2");
-  harness.world.runFor(60_000);
+  harness.served.world.runFor(60_000);
   const quiet = at(90_000);
   assert.deepEqual([quiet.revision, quiet.nextRevision], [2, 2]);
   const gapMs = quiet.unixMs - quiet.sampleUnixMs;

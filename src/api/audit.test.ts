@@ -3,7 +3,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AuthMember, bytes } from "../../test/integration/auth/auth-member.ts";
+import { bytes } from "../../test/simulation/features/auth.ts";
+import { startMemberWithAuth } from "../../test/simulation/test-cluster.ts";
 import { FakeUnary } from "../../test/support/fake-call.ts";
 import { Errors } from "../wire/errors.ts";
 import { encodeThrottleAddRequest } from "../wire/generated/messages/quorate.ts";
@@ -16,7 +17,7 @@ import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { Audit, withAudit } from "./audit.ts";
 
-const authMember = new AuthMember();
+const authMember = startMemberWithAuth();
 const { member, methods, world } = authMember.served;
 let logged: string[] = [];
 const audit = new Audit({ add: (line) => void logged.push(line) }, () => 0);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { startSingleMember } from "../../test/simulation/test-cluster.ts";
 import { FakeUnary } from "../../test/support/fake-call.ts";
-import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";
 import type { CallerLimits } from "../config/flags.ts";
@@ -111,7 +111,7 @@ test("a user's limit is not reset by more users than the limiter or the statisti
 });
 
 test("of the requests that a limit rejects, only writes count as rejected writes", () => {
-  const served = startServedMember({ connectionLimits: { ...NONE, rate: 1 } });
+  const served = startSingleMember({ connectionLimits: { ...NONE, rate: 1 } });
   const clientInfo = new ClientInfo("10.0.0.7:1");
   const send = (path: string, request: Uint8Array): FakeUnary =>
     served.call(path, request, Object.assign(new FakeUnary(), { clientInfo }));

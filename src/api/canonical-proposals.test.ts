@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimRandom } from "../../test/simulation/sim-random.ts";
-import { startServedMember } from "../../test/simulation/watch/served-member.ts";
+import { startSingleMember } from "../../test/simulation/test-cluster.ts";
 import { scaled } from "../../test/support/scale.ts";
 import { SEED } from "../../test/support/seed.ts";
 import { unusualWrites } from "../../test/support/unusual-encodings.ts";
@@ -16,7 +16,7 @@ import { CanonicalForm } from "../wire/protobuf/canonical.ts";
 const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex");
 
 test("every write is proposed in its canonical encoding", (t) => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const { mock } = t.mock.method(Raft.prototype, "propose");
   const random = new SimRandom(SEED);
   const proposal = new Proposal();

@@ -1,11 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AuthMember } from "../../test/integration/auth/auth-member.ts";
-import { SmallCluster } from "../../test/simulation/small-cluster.ts";
-import { FakeStream, FakeUnary } from "../../test/support/fake-call.ts";
+import { startMemberWithAuth, TestCluster } from "../../test/simulation/test-cluster.ts";
+import { FakeStream, type FakeUnary } from "../../test/support/fake-call.ts";
 import { startTask } from "../../test/support/run-task.ts";
 import { latin1 } from "../base/latin1.ts";
-import { silentLogger } from "../base/log.ts";
 import { callPeer, type PeerCaller } from "../server/peer-rpc.ts";
 import { Errors } from "../wire/errors.ts";
 import {
@@ -21,34 +19,22 @@ import { encodeCompactionRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { encodeWatchRequest } from "../wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { Code } from "../wire/status.ts";
-import { Api } from "./api.ts";
 
 /** Starts three members and returns a function that calls a unary method on one of them. */
 function startCluster() {
-  const cluster = new SmallCluster(/* seed */ 1, /* size */ 3);
-  cluster.startAll();
-  assert.ok(cluster.awaitReady());
-  const methodsOf = (number: number) => new Api(cluster.member(number), silentLogger).methods;
-  const call = (number: number, path: string, request: Uint8Array): FakeUnary => {
-    const method = methodsOf(number).get(path);
-    assert.ok(method?.kind === "unary");
-    const unary = new FakeUnary();
-    method.handle(unary, request, 0, request.length);
-    assert.ok(cluster.until(() => unary.isDone));
-    return unary;
-  };
-  return { cluster, methodsOf, call };
+  const cluster = TestCluster.started({ size: 3 });
+  const call = (number: number, path: string, request: Uint8Array): FakeUnary =>
+    cluster.api(number).complete(path, request);
+  return { cluster, call };
 }
 
 test("one member reports another member's readers, watchers and expensive ranges", () => {
-  const { cluster, methodsOf, call } = startCluster();
+  const { cluster, call } = startCluster();
   cluster.putMany(cluster.member(2), 1001);
   assert.ok(cluster.awaitResponses());
   const all = { key: Buffer.from("k"), rangeEnd: Buffer.from("l") };
   for (const limit of [0, 0, 10]) call(2, Paths.KV.Range, encodeRangeRequest({ ...all, limit }));
-  const watch = methodsOf(2).get(Paths.Watch.Watch);
-  assert.ok(watch?.kind === "bidi-stream");
-  const stream = watch.open(new FakeStream(() => {}));
+  const stream = cluster.api(2).open(Paths.Watch.Watch, new FakeStream(() => {}));
   const create = encodeWatchRequest({ createRequest: all });
   for (let i = 0; i < 2; i++) stream.onMessage(create, 0, create.length);
   const activityOf = (memberId: bigint) =>
@@ -106,7 +92,7 @@ test("a time series request fails if the member is down or unknown", () => {
 });
 
 test("events and activity require an administrator on both the client and the peer port", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   const { id, clusterId, peerRequests } = authMember.served.member;
   for (const path of [Paths.Admin.Events, Paths.Admin.Activity]) {
     assert.equal(authMember.callForError("ann", path), Errors.PermissionDenied.message);

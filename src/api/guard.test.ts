@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { FakeStream } from "../../test/support/fake-call.ts";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";
 import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
-import type { StreamCall } from "../wire/rpc.ts";
 import type { RpcError } from "../wire/status.ts";
 import { Guard } from "./guard.ts";
 
@@ -43,12 +43,9 @@ class Harness extends ManualClock {
       open: () => ({ onMessage() {}, onEnd() {}, onCancel }),
     });
     for (let at = 0; at < count; at++) {
-      const call = {
-        isCanceled: false,
-        metadata: (name: string) => (name === "hasleader" ? hasLeader : undefined),
-        fail: (error: RpcError) => this.errors.push(error),
-      };
-      if (method.kind === "bidi-stream") method.open(call as unknown as StreamCall);
+      const call = new FakeStream(() => {}, { hasleader: hasLeader });
+      call.fail = (error) => void this.errors.push(error);
+      if (method.kind === "bidi-stream") method.open(call);
     }
   }
 }

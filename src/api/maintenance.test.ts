@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { startSingleMember } from "../../test/simulation/test-cluster.ts";
 import { FakeUnary } from "../../test/support/fake-call.ts";
-import { startServedMember } from "../../test/simulation/watch/served-member.ts";
 import { keyValueHashJob } from "../state/mvcc/hash.ts";
 import { databaseHashJob } from "../storage/database-hash.ts";
 import { Paths } from "../wire/generated/services.ts";
@@ -9,7 +9,7 @@ import { Paths } from "../wire/generated/services.ts";
 const { Maintenance } = Paths;
 
 test("a hash stops when its client disconnects, so that it does not block compaction", (t) => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const { mvcc, backend } = server.member;
   for (const job of [keyValueHashJob, databaseHashJob]) {
     t.mock.method(job, "run", function* () {
@@ -29,7 +29,7 @@ test("a hash stops when its client disconnects, so that it does not block compac
 });
 
 test("a read error while hashing the store fails only that call", (t) => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const { mvcc, backend } = server.member;
   const before = backend.readTxCount;
   for (const job of [keyValueHashJob, databaseHashJob]) {

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { startServedMember } from "../../test/simulation/watch/served-member.ts";
+import { startSingleMember } from "../../test/simulation/test-cluster.ts";
 import { decodePutResponse, encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
 import { Code } from "../wire/status.ts";
@@ -20,7 +20,7 @@ const MALFORMED: readonly (readonly [string, Uint8Array])[] = [
 
 for (const [what, message] of MALFORMED) {
   test(`all unary methods reject ${what}`, () => {
-    const server = startServedMember();
+    const server = startSingleMember();
     for (const [path, method] of server.methods) {
       if (method.kind !== "unary") continue;
       let rejection: string;

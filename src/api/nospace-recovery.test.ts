@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { startServedMember } from "../../test/simulation/watch/served-member.ts";
+import { startSingleMember } from "../../test/simulation/test-cluster.ts";
 import { encodeCompactionEntry } from "../wire/generated/messages/quorate.ts";
 import { decodePutResponse, encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
 import { encodeLeaseGrantRequest } from "../wire/generated/messages/rpc-lease.ts";
@@ -23,7 +23,7 @@ const EMPTY = new Uint8Array(0);
 
 /** Creates a member with `count` revisions of a large key. */
 function serverWithHistory(count: number) {
-  const server = startServedMember();
+  const server = startSingleMember();
   const value = Buffer.alloc(4000, "v");
   for (let i = 0; i < count; i++) {
     const request = encodePutRequest({ key: Buffer.from("key"), value });
@@ -82,7 +82,7 @@ test("a write over the quota is rejected only after the NOSPACE alarm is visible
     ["/etcdserverpb.Lease/LeaseGrant", encodeLeaseGrantRequest({ ttl: 60 })],
     ["/v3lockpb.Lock/Lock", encodeLockRequest({ name: Buffer.from("name") })],
   ] as const) {
-    const server = startServedMember({ quotaBackendBytes: 1 });
+    const server = startSingleMember({ quotaBackendBytes: 1 });
     const call = server.call(path, request);
     assert.equal(call.isDone, false, `${path} ${call.error?.message}`);
     assert.ok(server.world.runUntil(() => call.isDone, 60_000));

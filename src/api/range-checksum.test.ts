@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { flipBitIn } from "../../test/simulation/corruption.ts";
-import { memberOptions } from "../../test/simulation/member-options.ts";
+import { TestCluster } from "../../test/simulation/test-cluster.ts";
 import { FakeUnary } from "../../test/support/fake-call.ts";
-import { ServedMember } from "../../test/simulation/watch/served-member.ts";
-import { SimWorld } from "../../test/simulation/world.ts";
 import { addChecksum, keyChecksum } from "../base/key-checksum.ts";
 import { latin1Bytes } from "../base/latin1.ts";
 import {
@@ -25,9 +23,10 @@ import { Paths } from "../wire/generated/services.ts";
 const PATH = Paths.Admin.RangeChecksum;
 
 function start() {
-  const world = new SimWorld(1);
-  const machine = world.machine(1n);
-  const served = new ServedMember(world, machine.start(), memberOptions()).start();
+  const cluster = TestCluster.started({ size: 1 });
+  const { world } = cluster;
+  const { machine } = cluster.node(1);
+  const served = cluster.api(1);
   const send = (path: string, request: Uint8Array): void => served.invoke(path, request, () => {});
   const put = (key: string, value: string, lease = 0n): void =>
     send(

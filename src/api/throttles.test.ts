@@ -1,9 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { SmallCluster } from "../../test/simulation/small-cluster.ts";
+import { startSingleMember, TestCluster } from "../../test/simulation/test-cluster.ts";
 import { FakeStream, FakeUnary } from "../../test/support/fake-call.ts";
-import { startServedMember } from "../../test/simulation/watch/served-member.ts";
-import { silentLogger } from "../base/log.ts";
 import { THROTTLE_PREFIX } from "../server/admission/throttle-keys.ts";
 import {
   type ClientSelectorInit,
@@ -28,7 +26,6 @@ import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
 import { policyOf } from "../wire/method-policy.ts";
 import { ClientInfo } from "../wire/rpc.ts";
-import { Api } from "./api.ts";
 
 const TOO_MANY = "etcdserver: too many requests";
 const MINUTE_MS = 60_000;
@@ -42,26 +39,20 @@ const THROTTLED_METHODS = new Set(
 );
 
 class Harness {
-  readonly cluster: SmallCluster;
+  readonly cluster: TestCluster;
 
   constructor(size: number) {
-    this.cluster = SmallCluster.started(/* seed */ 1, size);
+    this.cluster = TestCluster.started({ size });
   }
 
   call(path: string, request: Uint8Array, clientInfo = OPERATOR, memberId = 1): FakeUnary {
     const call = Object.assign(new FakeUnary(), { clientInfo });
-    const method = new Api(this.cluster.member(memberId), silentLogger).methods.get(path);
-    assert.ok(method?.kind === "unary");
-    method.handle(call, request, 0, request.length);
-    assert.ok(this.cluster.until(() => call.isDone));
-    return call;
+    return this.cluster.api(memberId).complete(path, request, call);
   }
 
   stream(path: string, request: Uint8Array, clientInfo: ClientInfo, memberId: number): FakeStream {
     const call = Object.assign(new FakeStream(() => {}), { clientInfo });
-    const method = new Api(this.cluster.member(memberId), silentLogger).methods.get(path);
-    assert.ok(method?.kind === "server-stream");
-    method.handle(call, request, 0, request.length);
+    this.cluster.api(memberId).callServerStream(path, request, call);
     assert.ok(this.cluster.until(() => call.isCanceled));
     return call;
   }
@@ -211,7 +202,7 @@ test("reads that exceed their rate do not use up the rate for writes", () => {
 });
 
 test("a throttle selects an authenticated user, and expires while authentication is enabled", () => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const call = (path: string, request: Uint8Array, token?: string): FakeUnary => {
     const pending = server.call(path, request, new FakeUnary(token === undefined ? {} : { token }));
     assert.ok(server.world.runUntil(() => pending.isDone, MINUTE_MS));

@@ -6,7 +6,6 @@ import { test } from "node:test";
 import { type Fields, type Logger, silentLogger } from "../../src/base/log.ts";
 import { autoCompaction } from "../../src/daemon/config/auto-compaction.ts";
 import { TaskScope } from "../../src/io/task.ts";
-import { createMember } from "../../src/server/bootstrap/create-member.ts";
 import { AutoMaintenance } from "../../src/server/maintenance/auto-maintenance.ts";
 import type { AutoCompaction } from "../../src/server/options.ts";
 import type { Waiter } from "../../src/server/replication/proposals.ts";
@@ -21,9 +20,8 @@ import {
 } from "../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import type { RpcError } from "../../src/wire/status.ts";
-import { memberOptions } from "./member-options.ts";
 import { Schedule, SimClock } from "./sim-clock.ts";
-import { SimWorld } from "./world.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const MINUTE_MS = 60_000;
 const HOUR_MS = 60 * MINUTE_MS;
@@ -198,7 +196,8 @@ test("the longest and the shortest period work, and compaction can be disabled a
 
 /** Runs a member under a steady write load, and returns its log lines about compactions. */
 function runMember(setting: AutoCompaction | undefined, putsPerMinute: number, minutes: number) {
-  const world = new SimWorld(5);
+  const cluster = new TestCluster({ seed: 5, size: 1, options: { autoCompaction: setting } });
+  const { world } = cluster;
   const logged: string[] = [];
   const log: Logger = {
     ...silentLogger,
@@ -210,19 +209,10 @@ function runMember(setting: AutoCompaction | undefined, putsPerMinute: number, m
     },
     named: () => log,
   };
-  let readyMs = -1;
-  const running = createMember({
-    io: world.machine(1n).start(),
-    log,
-    options: { ...memberOptions(), autoCompaction: setting },
-    onFatal: (error) => assert.fail(error),
-    flushResponses: () => {},
-    onReady: () => {
-      readyMs = world.nowMs;
-    },
-  });
-  running.start();
-  assert.ok(world.runUntil(() => readyMs >= 0, MINUTE_MS));
+  cluster.log = log;
+  const running = cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  const readyMs = world.nowMs;
   const waiter = {
     settle: () => {},
     fail: (error: RpcError) => assert.fail(error.message),

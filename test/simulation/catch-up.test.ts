@@ -8,7 +8,7 @@ import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { listSegments } from "../../src/storage/wal/segment.ts";
 import { restartAsEtcd } from "./roles.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const WAL = "/data/member/wal";
 /** Almost nothing stays in memory, and 20 writes fill more than the WAL that is normally kept. */
@@ -22,19 +22,21 @@ const OPTIONS = {
 };
 const LARGE_DATABASE = { largeDatabaseBytes: 0, autoMaintenance: "on" } as const;
 
-class CatchUpCluster extends SmallCluster {
+/** Three members, one of which is about to lag. */
+class Fixture {
+  readonly cluster: TestCluster;
   readonly messages: string[] = [];
   /** The number of the follower that lags. */
   readonly laggard: number;
   #writeCount = 0;
 
   constructor(options: Partial<MemberOptions> = {}) {
-    super(1, 3, { ...OPTIONS, ...options });
     const record = (message: string): number => this.messages.push(message);
-    this.log = { ...silentLogger, info: record, warn: record };
-    this.startAll();
-    assert.ok(this.awaitReady() && this.awaitApplied());
-    this.laggard = this.numberOf(this.running.find((member) => member !== this.leader)!);
+    const log = { ...silentLogger, info: record, warn: record };
+    const cluster = TestCluster.started({ size: 3, log, options: { ...OPTIONS, ...options } });
+    assert.ok(cluster.awaitApplied());
+    this.cluster = cluster;
+    this.laggard = cluster.numberOf(cluster.followers[0]!);
   }
 
   get snapshotCount(): number {
@@ -43,127 +45,132 @@ class CatchUpCluster extends SmallCluster {
 
   /** Writes 1 KB at a time. */
   write(count: number): void {
+    const { cluster } = this;
     for (let at = 0; at < count; at++) {
-      this.put(this.leader!, `key${this.#writeCount++}`, "x".repeat(1000));
-      assert.ok(this.awaitResponses());
-      this.world.runFor(10);
+      cluster.put(cluster.leader!, `key${this.#writeCount++}`, "x".repeat(1000));
+      assert.ok(cluster.awaitResponses());
+      cluster.world.runFor(10);
     }
   }
 
-  diskOf(member: Member) {
-    return this.world.machine(BigInt(this.numberOf(member))).disk;
-  }
-
   segmentCount(member: Member): number {
-    return listSegments(this.diskOf(member), WAL).length;
+    return listSegments(this.cluster.diskOf(member), WAL).length;
   }
 
   assertCatchesUp(snapshotCount: number): void {
-    const member = this.start(this.laggard);
-    assert.ok(this.until(() => this.leader !== undefined) && this.awaitApplied());
-    assert.equal(member.mvcc.checksums.sum, this.leader!.mvcc.checksums.sum);
+    const { cluster } = this;
+    const member = cluster.start(this.laggard);
+    assert.ok(cluster.until(() => cluster.leader !== undefined) && cluster.awaitApplied());
+    assert.equal(member.mvcc.checksums.sum, cluster.leader!.mvcc.checksums.sum);
     assert.equal(this.snapshotCount, snapshotCount);
-    assert.deepEqual(this.failures, []);
+    assert.deepEqual(cluster.failures, []);
   }
 }
 
 test("one snapshot is enough, however much is written during its transfer", () => {
-  const cluster = new CatchUpCluster();
-  cluster.crash(cluster.laggard);
-  cluster.write(30);
-  const disk = cluster.diskOf(cluster.start(cluster.laggard));
+  const fixture = new Fixture();
+  const { cluster, laggard } = fixture;
+  cluster.crash(laggard);
+  fixture.write(30);
+  const disk = cluster.diskOf(cluster.start(laggard));
   const { syncMs } = disk;
-  assert.ok(cluster.until(() => cluster.snapshotCount === 1));
+  assert.ok(cluster.until(() => fixture.snapshotCount === 1));
   disk.syncMs = [2000, 2001];
-  cluster.write(100);
-  assert.ok(!cluster.messages.includes("applied snapshot"));
+  fixture.write(100);
+  assert.ok(!fixture.messages.includes("applied snapshot"));
   disk.syncMs = syncMs;
   assert.ok(cluster.awaitApplied());
-  assert.equal(cluster.snapshotCount, 1);
+  assert.equal(fixture.snapshotCount, 1);
   assert.ok(cluster.leader!.metrics.walEntriesSent.value >= 90);
   cluster.world.runFor(61_000);
-  assert.equal(cluster.segmentCount(cluster.leader!), OPTIONS.maxWals);
+  assert.equal(fixture.segmentCount(cluster.leader!), OPTIONS.maxWals);
 });
 
 test("a new leader continues from its own WAL", () => {
-  const cluster = new CatchUpCluster({ ...LARGE_DATABASE, maxWals: 5 });
+  const fixture = new Fixture({ ...LARGE_DATABASE, maxWals: 5 });
+  const { cluster, laggard } = fixture;
   const { leader } = cluster;
-  cluster.crash(cluster.laggard);
+  cluster.crash(laggard);
   // The other follower learns what to keep from its next status poll.
-  cluster.write(10);
+  fixture.write(10);
   cluster.world.runFor(11_000);
-  cluster.write(50);
+  fixture.write(50);
   cluster.world.runFor(61_000);
   cluster.crash(cluster.numberOf(leader!));
-  cluster.assertCatchesUp(0);
+  fixture.assertCatchesUp(0);
 });
 
 test("a leader serves the WAL that it wrote before it restarted", () => {
-  const cluster = new CatchUpCluster({ ...LARGE_DATABASE, maxWals: 0 });
-  cluster.crash(cluster.laggard);
+  const fixture = new Fixture({ ...LARGE_DATABASE, maxWals: 0 });
+  const { cluster, laggard } = fixture;
+  cluster.crash(laggard);
   for (let round = 0; round < 2; round++) {
-    cluster.write(20);
+    fixture.write(20);
     for (const at of cluster.running.map((member) => cluster.numberOf(member))) {
       cluster.crash(at);
       cluster.start(at);
     }
     assert.ok(cluster.awaitReady());
   }
-  cluster.assertCatchesUp(0);
+  fixture.assertCatchesUp(0);
 });
 
 test("a corrupted WAL is not sent", () => {
-  const cluster = new CatchUpCluster(LARGE_DATABASE);
-  cluster.crash(cluster.laggard);
-  cluster.write(30);
+  const fixture = new Fixture(LARGE_DATABASE);
+  const { cluster, laggard } = fixture;
+  cluster.crash(laggard);
+  fixture.write(30);
   const disk = cluster.diskOf(cluster.leader!);
   disk.flipBit(`${WAL}/${listSegments(disk, WAL)[3]!.name}`, 8 * 600);
-  cluster.assertCatchesUp(1);
+  fixture.assertCatchesUp(1);
 });
 
 for (const options of [LARGE_DATABASE, { snapshotCatchupEntries: 5000 }]) {
   test(`entries that might exceed the quota are not replayed: ${JSON.stringify(options)}`, () => {
-    const cluster = new CatchUpCluster({ ...options, maxWals: 0, quotaBackendBytes: 700_000 });
-    cluster.crash(cluster.laggard);
-    cluster.write(20);
-    cluster.assertCatchesUp(0);
-    cluster.crash(cluster.laggard);
-    cluster.write(220);
-    cluster.assertCatchesUp(1);
+    const fixture = new Fixture({ ...options, maxWals: 0, quotaBackendBytes: 700_000 });
+    const { cluster, laggard } = fixture;
+    cluster.crash(laggard);
+    fixture.write(20);
+    fixture.assertCatchesUp(0);
+    cluster.crash(laggard);
+    fixture.write(220);
+    fixture.assertCatchesUp(1);
   });
 }
 
 for (const runsEtcd of [false, true]) {
   test(`recent entries that exceed the quota are ${runsEtcd ? "not replayed to etcd" : "replayed"}`, () => {
-    const cluster = new CatchUpCluster({
+    const fixture = new Fixture({
       autoMaintenance: "on",
       snapshotCatchupEntries: 5000,
       maxWals: 0,
       quotaBackendBytes: 700_000,
     });
-    if (runsEtcd) restartAsEtcd(cluster, cluster.laggard);
+    const { cluster, laggard } = fixture;
+    if (runsEtcd) restartAsEtcd(cluster, laggard);
     cluster.world.runFor(11_000);
-    cluster.crash(cluster.laggard);
-    cluster.write(220);
-    cluster.assertCatchesUp(runsEtcd ? 1 : 0);
+    cluster.crash(laggard);
+    fixture.write(220);
+    fixture.assertCatchesUp(runsEtcd ? 1 : 0);
   });
 }
 
 test("a follower whose quota counts the whole file gets a snapshot, as from etcd", () => {
   for (const autoMaintenance of ["on", "off"] as const) {
-    const cluster = new CatchUpCluster({ ...LARGE_DATABASE, autoMaintenance });
-    if (autoMaintenance === "on") restartAsEtcd(cluster, cluster.laggard);
+    const fixture = new Fixture({ ...LARGE_DATABASE, autoMaintenance });
+    const { cluster, laggard } = fixture;
+    if (autoMaintenance === "on") restartAsEtcd(cluster, laggard);
     cluster.world.runFor(11_000);
-    cluster.crash(cluster.laggard);
-    cluster.write(30);
-    cluster.assertCatchesUp(1);
+    cluster.crash(laggard);
+    fixture.write(30);
+    fixture.assertCatchesUp(1);
   }
 });
 
-const LIMITS: Readonly<Record<string, (cluster: CatchUpCluster) => void>> = {
-  "the member has been silent for minutes": (cluster) => cluster.world.runFor(5 * 60_000),
-  "it exceeds the budget": (cluster) => cluster.write(60),
-  "the disk is nearly full": (cluster) => {
+const LIMITS: Readonly<Record<string, (fixture: Fixture) => void>> = {
+  "the member has been silent for minutes": ({ cluster }) => cluster.world.runFor(5 * 60_000),
+  "it exceeds the budget": (fixture) => fixture.write(60),
+  "the disk is nearly full": ({ cluster }) => {
     cluster.diskOf(cluster.leader!).availableBytes = 500e6;
   },
 };
@@ -171,22 +178,24 @@ const LIMITS: Readonly<Record<string, (cluster: CatchUpCluster) => void>> = {
 for (const [condition, reach] of Object.entries(LIMITS)) {
   test(`the WAL is not kept once ${condition}`, () => {
     const options = { ...LARGE_DATABASE, walCatchupBytes: 100_000, tickMs: 500, electionMs: 5000 };
-    const cluster = new CatchUpCluster(options);
-    cluster.crash(cluster.laggard);
-    cluster.write(50);
+    const fixture = new Fixture(options);
+    const { cluster, laggard } = fixture;
+    cluster.crash(laggard);
+    fixture.write(50);
     cluster.world.runFor(61_000);
-    assert.ok(cluster.segmentCount(cluster.leader!) > 10);
-    reach(cluster);
-    assert.ok(cluster.until(() => cluster.segmentCount(cluster.leader!) <= 4));
-    cluster.assertCatchesUp(1);
+    assert.ok(fixture.segmentCount(cluster.leader!) > 10);
+    reach(fixture);
+    assert.ok(cluster.until(() => fixture.segmentCount(cluster.leader!) <= 4));
+    fixture.assertCatchesUp(1);
   });
 }
 
 test("a follower's proposal is not lost in the snapshot that it is about to receive", () => {
-  const cluster = new CatchUpCluster();
-  cluster.crash(cluster.laggard);
-  cluster.write(30);
-  const member = cluster.start(cluster.laggard);
+  const fixture = new Fixture();
+  const { cluster, laggard } = fixture;
+  cluster.crash(laggard);
+  fixture.write(30);
+  const member = cluster.start(laggard);
   // In a real cluster, the comparison with the peers and the index checkpoint take this time.
   const { backend } = cluster.leader!;
   const { clock } = cluster.world.machine(BigInt(cluster.numberOf(cluster.leader!)));
@@ -200,6 +209,6 @@ test("a follower's proposal is not lost in the snapshot that it is about to rece
   assert.ok(cluster.until(() => isPreparing));
   cluster.put(member, "key", "value");
   assert.ok(cluster.awaitResponses());
-  assert.equal(cluster.snapshotCount, 1);
+  assert.equal(fixture.snapshotCount, 1);
   assert.deepEqual(cluster.failures, []);
 });

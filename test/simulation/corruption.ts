@@ -5,6 +5,7 @@ import type { Member } from "../../src/server/member/member.ts";
 import { ALL_RECORDS, type LocalRecord } from "../../src/storage/local-record-table.ts";
 import { LocalRecords } from "../../src/storage/local-records.ts";
 import type { SimDisk } from "./sim-disk.ts";
+import type { TestCluster } from "./test-cluster.ts";
 
 export const DATABASE = "/data/member/snap/db";
 export const PAGE_BYTES = 4096;
@@ -55,7 +56,9 @@ export function flipBitIn(disk: SimDisk, text: string, offset = 0, path: string 
 }
 
 /** Writes `a = 2` on one member, as if it had applied its last entry differently. */
-export function diverge({ mvcc, backend }: Member): void {
+export function diverge(cluster: TestCluster, member: Member): void {
+  const { mvcc, backend } = member;
+  cluster.checks.expectWrongData(cluster.numberOf(member));
   mvcc.begin();
   mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
   mvcc.end();

@@ -15,8 +15,9 @@ import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-t
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import type { RpcError } from "../../src/wire/status.ts";
 import { SEED } from "../support/seed.ts";
+import { SafetyRule } from "./safety-checks.ts";
 import { SimFile } from "./sim-disk.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const VALUE = "x".repeat(20_000);
 const REVISIONS = 100;
@@ -24,8 +25,8 @@ const SMALL_FILE_BYTES = (REVISIONS * VALUE.length) / 4;
 /** At its normal pace, a compaction would take hours. */
 const SLOW_COMPACTION = { compactionBatchLimit: 10, compactionSleepMs: 3600_000 };
 
-function clusterWithHistory(size: number, options: Partial<MemberOptions>): SmallCluster {
-  const cluster = SmallCluster.started(SEED, size, options);
+function clusterWithHistory(size: number, options: Partial<MemberOptions>): TestCluster {
+  const cluster = TestCluster.started({ seed: SEED, size, options });
   for (let n = 0; n < REVISIONS; n++) cluster.put(cluster.leader!, "key", VALUE);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   cluster.world.runFor(1000);
@@ -33,7 +34,7 @@ function clusterWithHistory(size: number, options: Partial<MemberOptions>): Smal
 }
 
 /** Compacts all history, and returns as soon as the leader has acknowledged that. */
-function compact(cluster: SmallCluster): void {
+function compact(cluster: TestCluster): void {
   const leader = cluster.leader!;
   const body = encodeCompactionRequest({ revision: leader.mvcc.currentRevision });
   let isAcknowledged = false;
@@ -47,7 +48,7 @@ function compact(cluster: SmallCluster): void {
 }
 
 /** Returns how many milliseconds the defragmentation took. */
-function defragment(cluster: SmallCluster, member: Member): number {
+function defragment(cluster: TestCluster, member: Member): number {
   const beganMs = cluster.world.nowMs;
   const results: (RpcError | null)[] = [];
   member.defragmenter.request((error) => results.push(error));
@@ -144,6 +145,7 @@ test("a shutdown fails a waiting defragmentation, and later ones", () => {
   const { defragmenter, mvcc } = cluster.member(1);
   const results: (RpcError | null)[] = [];
   mvcc.pins.add(ALL_REVISIONS);
+  cluster.checks.allow(SafetyRule.NoLeaks, "the test's pin must outlast the shutdown");
   compact(cluster);
   defragmenter.request((error) => results.push(error));
   cluster.stop(1);

@@ -2,8 +2,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Api } from "../../src/api/api.ts";
-import { silentLogger } from "../../src/base/log.ts";
 import { PeerError } from "../../src/io/peer-error.ts";
 import { RETRY_ELSEWHERE_ERROR } from "../../src/server/admission/admission.ts";
 import type { Member } from "../../src/server/member/member.ts";
@@ -20,77 +18,50 @@ import {
 import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { HttpRequest } from "../../src/wire/rpc.ts";
+import { FakeStream, type FakeUnary } from "../support/fake-call.ts";
 import { flipBitIn } from "./corruption.ts";
-import type { SimDisk } from "./sim-disk.ts";
-import { SmallCluster } from "./small-cluster.ts";
-import { FakeStream, FakeUnary } from "../support/fake-call.ts";
+import type { MemberApi } from "./member-api.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 /** Leaves time to close the connections within 5 s of the hang. */
 const SHED_WITHIN_MS = 4500;
-const WRITE_INTERVAL_MS = 250;
 
-class StallCluster extends SmallCluster {
-  constructor(size: number, options: Partial<MemberOptions> = {}) {
-    super(1, size, options);
-    this.startAll();
-    assert.ok(this.awaitReady());
-    this.world.runFor(1000);
-  }
-
-  get followers(): Member[] {
-    return this.running.filter((member) => member !== this.leader);
-  }
-
-  get shedCount(): number {
-    return this.running.reduce((sum, { diskHealth }) => sum + diskHealth.shedding.sheds.value, 0);
-  }
-
-  diskOf(member: Member): SimDisk {
-    return this.world.machine(BigInt(this.numberOf(member))).disk;
-  }
-
-  /** Hangs the member's disk, and makes a single write so that it can notice. */
-  hang(member: Member): void {
-    this.diskOf(member).hang();
-    this.put(this.leader!, "key", "value");
-  }
-
-  slowDownDatabase(member: Member, databaseSyncMs: number): void {
-    const disk = this.diskOf(member);
-    const { syncMs } = disk;
-    const countAndGetError = disk.countAndGetError.bind(disk);
-    disk.countAndGetError = (operation, path) => {
-      disk.syncMs = path.endsWith("/db") ? [databaseSyncMs, databaseSyncMs] : syncMs;
-      return countAndGetError(operation, path);
-    };
-  }
-
-  writeFor(durationMs: number, through: Member): void {
-    for (let ms = 0; ms < durationMs; ms += WRITE_INTERVAL_MS) {
-      this.put(through, `key${ms}`, "x".repeat(1000));
-      this.world.runFor(WRITE_INTERVAL_MS);
-    }
-  }
+function settledCluster(size: number, options: Partial<MemberOptions> = {}): TestCluster {
+  const cluster = TestCluster.started({ size, options });
+  cluster.world.runFor(1000);
+  return cluster;
 }
 
-function call(api: Api, path: string, request: Uint8Array = new Uint8Array(0)): FakeUnary {
-  const method = api.methods.get(path);
-  assert.ok(method?.kind === "unary");
-  const unary = new FakeUnary();
-  method.handle(unary, request, 0, request.length);
-  return unary;
+function shedCount({ running }: TestCluster): number {
+  return running.reduce((sum, { diskHealth }) => sum + diskHealth.shedding.sheds.value, 0);
 }
 
-async function probe(api: Api, url: string): Promise<number> {
+/** Hangs the member's disk, and makes a single write so that it can notice. */
+function hang(cluster: TestCluster, member: Member): void {
+  cluster.diskOf(member).hang();
+  cluster.put(cluster.leader!, "key", "value");
+}
+
+function slowDownDatabase(cluster: TestCluster, member: Member, databaseSyncMs: number): void {
+  const disk = cluster.diskOf(member);
+  const { syncMs } = disk;
+  const countAndGetError = disk.countAndGetError.bind(disk);
+  disk.countAndGetError = (operation, path) => {
+    disk.syncMs = path.endsWith("/db") ? [databaseSyncMs, databaseSyncMs] : syncMs;
+    return countAndGetError(operation, path);
+  };
+}
+
+async function probe(api: MemberApi, url: string): Promise<number> {
   const { pathname: path, searchParams: query } = new URL(url, "http://member");
   return (await api.health.handle({ method: "GET", path, query } as HttpRequest))!.status;
 }
 
 for (const role of ["follower", "leader"]) {
   test(`a ${role} with a hung disk sheds its clients, even in an idle cluster, and returns`, () => {
-    const cluster = new StallCluster(3);
+    const cluster = settledCluster(3);
     const member = role === "leader" ? cluster.leader! : cluster.followers[0]!;
-    cluster.hang(member);
+    hang(cluster, member);
     cluster.world.runFor(SHED_WITHIN_MS);
     assert.ok(member.status.isSheddingClients);
 
@@ -104,22 +75,20 @@ for (const role of ["follower", "leader"]) {
     cluster.diskOf(member).resume();
     cluster.world.runFor(1500);
     assert.ok(!member.diskHealth.failsHealthChecks);
-    assert.equal(cluster.shedCount, 1);
+    assert.equal(shedCount(cluster), 1);
     assert.equal(member.events.timesOf("disk-stall").length, 2);
   });
 }
 
 test("a stalled member fails its health checks, stays live, and still reports its status", async () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const member = cluster.followers[0]!;
-  const api = new Api(member, silentLogger);
+  const api = cluster.api(member);
   const statuses: ServingStatus[] = [];
-  const watch = api.methods.get(Paths.Health.Watch);
-  assert.ok(watch?.kind === "server-stream");
   const stream = new FakeStream((bytes) => statuses.push(decodeHealthCheckResponse(bytes).status));
-  watch.handle(stream, new Uint8Array(0), 0, 0);
+  api.callServerStream(Paths.Health.Watch, new Uint8Array(0), stream);
 
-  cluster.hang(member);
+  hang(cluster, member);
   cluster.world.runFor(500);
   const earlyProbe = probe(api, "/readyz/linearizable_read");
   cluster.world.runFor(SHED_WITHIN_MS);
@@ -127,11 +96,11 @@ test("a stalled member fails its health checks, stays live, and still reports it
   for (const url of ["/readyz", "/health"]) assert.equal(await probe(api, url), 503, url);
   for (const url of ["/livez", "/health?serializable=true"])
     assert.equal(await probe(api, url), 200, url);
-  const { status } = decodeHealthCheckResponse(call(api, Paths.Health.Check).response!);
+  const { status } = decodeHealthCheckResponse(api.call(Paths.Health.Check).response!);
   assert.equal(status, ServingStatus.NOT_SERVING);
   const put = encodePutRequest({ key: Buffer.from("key") });
-  assert.equal(call(api, Paths.KV.Put, put).error, RETRY_ELSEWHERE_ERROR);
-  const report = call(api, Paths.Admin.Status);
+  assert.equal(api.call(Paths.KV.Put, put).error, RETRY_ELSEWHERE_ERROR);
+  const report = api.call(Paths.Admin.Status);
   cluster.world.runFor(100);
   assert.ok(report.response !== undefined);
 
@@ -145,15 +114,15 @@ test("a stalled member fails its health checks, stays live, and still reports it
 });
 
 test("a leader with a hung disk is replaced within two election timeouts, even after a shared stall", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const { leader, followers } = cluster;
   const { term } = leader!.status;
-  for (const member of cluster.running) cluster.hang(member);
+  for (const member of cluster.running) hang(cluster, member);
   cluster.world.runFor(5000);
   for (const member of cluster.running) cluster.diskOf(member).resume();
   cluster.world.runFor(3000);
   assert.equal(leader!.status.term, term, "the shared stall caused an election");
-  cluster.hang(leader!);
+  hang(cluster, leader!);
   cluster.writeFor(2250, followers[0]!);
   assert.ok(followers.some(({ status }) => status.isLeader));
   assert.ok(!leader!.leaseClock.isPrimary);
@@ -161,11 +130,11 @@ test("a leader with a hung disk is replaced within two election timeouts, even a
 
 for (const role of ["follower", "leader"]) {
   test(`there is no leader if one member is down and the ${role}'s disk hangs`, () => {
-    const cluster = new StallCluster(3);
+    const cluster = settledCluster(3);
     const { leader, followers } = cluster;
     const [hung, healthy] = role === "leader" ? [leader, followers[0]] : [followers[0], leader];
     cluster.kill(cluster.numberOf(followers[1]!));
-    cluster.hang(hung!);
+    hang(cluster, hung!);
     cluster.world.runFor(2300);
     assert.ok(!cluster.world.runUntil(() => healthy!.status.hasLeader, 10_000));
     cluster.diskOf(hung!).resume();
@@ -175,13 +144,13 @@ for (const role of ["follower", "leader"]) {
 
 test("uniformly slow disks cause no election, and no failed request", () => {
   for (const syncMs of [300, 900, 1500]) {
-    const cluster = new StallCluster(3);
+    const cluster = settledCluster(3);
     const leader = cluster.leader!;
     const { term } = leader.status;
-    const api = new Api(leader, silentLogger);
+    const api = cluster.api(leader);
     for (const member of cluster.running) cluster.diskOf(member).syncMs = [syncMs, 1.2 * syncMs];
     for (const member of cluster.running) {
-      const read = call(api, Paths.KV.Range, encodeRangeRequest({ key: Buffer.from("key") }));
+      const read = api.call(Paths.KV.Range, encodeRangeRequest({ key: Buffer.from("key") }));
       cluster.writeFor(8000, member);
       assert.ok(read.response !== undefined, `${syncMs} ms`);
     }
@@ -190,29 +159,29 @@ test("uniformly slow disks cause no election, and no failed request", () => {
 });
 
 test("a leader whose database hangs gives way, although its WAL works", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const leader = cluster.leader!;
-  cluster.slowDownDatabase(leader, 600_000);
+  slowDownDatabase(cluster, leader, 600_000);
   cluster.writeFor(28_000, cluster.followers[0]!);
   assert.ok(leader.status.isSheddingClients && !leader.status.isLeader);
 });
 
 test("a member keeps its clients if the others are no quorum", () => {
   for (const size of [1, 2, 3]) {
-    const cluster = new StallCluster(size);
+    const cluster = settledCluster(size);
     const member = cluster.leader!;
     if (size === 3) cluster.kill(cluster.numberOf(cluster.followers[0]!));
-    cluster.hang(member);
+    hang(cluster, member);
     cluster.writeFor(25_000, member);
     assert.ok(member.diskHealth.stall.isStalled, `${size} members`);
-    assert.equal(cluster.shedCount, 0, `${size} members`);
+    assert.equal(shedCount(cluster), 0, `${size} members`);
   }
 });
 
 test("a member takes its clients back if the others lose their quorum", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const [member, other] = cluster.followers;
-  cluster.hang(member!);
+  hang(cluster, member!);
   assert.ok(cluster.until(() => member!.status.isSheddingClients));
   cluster.kill(cluster.numberOf(other!));
   cluster.world.runFor(10_000);
@@ -221,7 +190,7 @@ test("a member takes its clients back if the others lose their quorum", () => {
 
 test("no member sheds its clients if a shared disk stalls, although not at the same instant", () => {
   for (const offsetMs of [0, 500, 1000, 2500]) {
-    const cluster = new StallCluster(3);
+    const cluster = settledCluster(3);
     const leader = cluster.leader!;
     const [first, ...others] = cluster.running.map((member) => cluster.diskOf(member));
     first!.hang();
@@ -232,31 +201,31 @@ test("no member sheds its clients if a shared disk stalls, although not at the s
     cluster.writeFor(offsetMs, leader);
     first!.resume();
     cluster.writeFor(3000, leader);
-    assert.equal(cluster.shedCount, 0, `${offsetMs} ms apart`);
+    assert.equal(shedCount(cluster), 0, `${offsetMs} ms apart`);
   }
 });
 
 test("a member waits longer if all the others have recently stalled too", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const leader = cluster.leader!;
   const [member] = cluster.followers;
-  for (const one of cluster.running) cluster.hang(one);
+  for (const one of cluster.running) hang(cluster, one);
   cluster.world.runFor(3000);
   for (const one of cluster.running) cluster.diskOf(one).resume();
   cluster.world.runFor(10_000);
-  cluster.hang(member!);
+  hang(cluster, member!);
   cluster.writeFor(8000, leader);
-  assert.equal(cluster.shedCount, 0);
+  assert.equal(shedCount(cluster), 0);
   cluster.writeFor(2000, leader);
-  assert.equal(cluster.shedCount, 1);
+  assert.equal(shedCount(cluster), 1);
 });
 
 test("a stalled leader gives way even if its backlog has stopped all writes", () => {
   // This much memory limits the unapplied entries to 32 MiB.
-  const cluster = new StallCluster(3, { memoryBytes: 256 << 20 });
+  const cluster = settledCluster(3, { memoryBytes: 256 << 20 });
   const leader = cluster.leader!;
   const [follower] = cluster.followers;
-  cluster.hang(leader);
+  hang(cluster, leader);
   for (let sizeBytes = 1 << 20; sizeBytes >= 1; sizeBytes /= 4) {
     const value = "x".repeat(sizeBytes);
     const count = sizeBytes === 1 << 20 ? 32 : 4;
@@ -270,18 +239,18 @@ test("a stalled leader gives way even if its backlog has stopped all writes", ()
 });
 
 test("a stalled leader gives way even if the other disks are slow", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const leader = cluster.leader!;
   const { followers } = cluster;
   for (const follower of followers) cluster.diskOf(follower).syncMs = [800, 900];
-  cluster.hang(leader);
+  hang(cluster, leader);
   cluster.writeFor(10_000, followers[0]!);
   assert.ok(leader.status.isSheddingClients);
   assert.ok(cluster.until(() => followers.some(({ status }) => status.isLeader)));
 });
 
 test("a stalled leader gives way if a quarantined member completes the quorum", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const leader = cluster.leader!;
   const [healthy, corrupted] = cluster.followers;
   const node = cluster.numberOf(corrupted!);
@@ -298,7 +267,7 @@ test("a stalled leader gives way if a quarantined member completes the quorum", 
   cluster.world.runFor(3000);
   assert.ok(cluster.member(node).status.isQuarantined);
 
-  cluster.hang(leader);
+  hang(cluster, leader);
   cluster.world.runFor(SHED_WITHIN_MS + 1000);
   assert.ok(leader.status.isSheddingClients && healthy!.status.isLeader);
   cluster.world.runFor(10_000);
@@ -306,36 +275,36 @@ test("a stalled leader gives way if a quarantined member completes the quorum", 
 });
 
 test("long database commits do not keep a recovered member out of service", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const [member] = cluster.followers;
   const disk = cluster.diskOf(member!);
-  cluster.hang(member!);
+  hang(cluster, member!);
   assert.ok(cluster.until(() => member!.status.isSheddingClients));
-  cluster.slowDownDatabase(member!, 2800);
+  slowDownDatabase(cluster, member!, 2800);
   disk.resume();
   cluster.writeFor(15_000, cluster.leader!);
   assert.ok(!member!.status.isSheddingClients);
 });
 
 test("reads time out on a stalled member that keeps its clients", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const [member, other] = cluster.followers;
-  const api = new Api(member!, silentLogger);
-  cluster.hang(member!);
+  const api = cluster.api(member!);
+  hang(cluster, member!);
   cluster.world.runFor(100);
   cluster.kill(cluster.numberOf(other!));
-  const read = call(api, Paths.KV.Range, encodeRangeRequest({ key: Buffer.from("key") }));
+  const read = api.call(Paths.KV.Range, encodeRangeRequest({ key: Buffer.from("key") }));
   cluster.world.runFor(11_000);
   assert.ok(!member!.status.isSheddingClients);
   assert.equal(read.error, Errors.Timeout);
 });
 
 test("a stalled member that keeps its clients reports its status without a login", () => {
-  const cluster = new StallCluster(1);
+  const cluster = settledCluster(1);
   const member = cluster.leader!;
-  const api = new Api(member, silentLogger);
+  const api = cluster.api(member);
   const finish = (path: string, request?: Uint8Array): FakeUnary => {
-    const unary = call(api, path, request);
+    const unary = api.call(path, request);
     assert.ok(cluster.until(() => unary.isDone));
     return unary;
   };
@@ -344,13 +313,13 @@ test("a stalled member that keeps its clients reports its status without a login
   finish(Paths.Auth.UserGrantRole, encodeAuthUserGrantRoleRequest({ user: "root", role: "root" }));
   finish(Paths.Auth.AuthEnable);
   assert.ok(finish(Paths.Admin.Status).error !== undefined);
-  cluster.hang(member);
+  hang(cluster, member);
   assert.ok(cluster.until(() => member.diskHealth.stall.isStalled));
   assert.equal(finish(Paths.Admin.Status).error, undefined);
 });
 
 test("a slow disk that keeps completing operations is not stalled", () => {
-  const cluster = new StallCluster(3);
+  const cluster = settledCluster(3);
   const [member] = cluster.followers;
   cluster.diskOf(member!).syncMs = [2500, 3000];
   member!.diskHealth.subscribe(() => assert.fail("the disk counts as stalled"));
@@ -358,9 +327,9 @@ test("a slow disk that keeps completing operations is not stalled", () => {
 });
 
 test("a pause of the process is not a disk stall", () => {
-  const cluster = new StallCluster(1);
+  const cluster = settledCluster(1);
   const member = cluster.leader!;
-  cluster.hang(member);
+  hang(cluster, member);
   cluster.world.runFor(300);
   cluster.world.machine(1n).clock.pause(10_000);
   // The timers run before the completions are delivered.

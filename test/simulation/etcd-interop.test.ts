@@ -13,24 +13,24 @@ import {
 } from "../../src/wire/generated/messages/raft.ts";
 import { RecordingLog } from "../support/net/peers.ts";
 import { contentOf, replaceFile } from "./content-of.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const DATABASE = "/data/member/snap/db";
 const WAL = "/data/member/wal";
 
-function diskOf(cluster: SmallCluster, node: number): Disk {
+function diskOf(cluster: TestCluster, node: number): Disk {
   return cluster.world.machine(BigInt(node)).disk;
 }
 
 type LogEntry = WalContents["entries"][number];
 
 /** Returns all WAL entries of a member that has not taken a snapshot yet. */
-function logOf(cluster: SmallCluster, node: number): readonly LogEntry[] {
+function logOf(cluster: TestCluster, node: number): readonly LogEntry[] {
   return readLog(diskOf(cluster, node), WAL, NO_SNAPSHOT).contents.entries;
 }
 
 test("all initial members write identical bootstrap entries, sorted by member ID", () => {
-  const cluster = SmallCluster.started(1, 3);
+  const cluster = TestCluster.started({ size: 3 });
   const ids = cluster.running.map(({ id }) => id);
   const byId = [...ids].sort((a, b) => (a < b ? -1 : 1));
   assert.notDeepEqual(ids, byId, "the configured order must differ from the ID order");
@@ -56,7 +56,7 @@ test("all initial members write identical bootstrap entries, sorted by member ID
 
 test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
   const options = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
-  const cluster = SmallCluster.started(1, 3, options);
+  const cluster = TestCluster.started({ size: 3, options });
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(follower));
   const handlers = cluster.world.network.networkOf(machine)!.handlers!;
@@ -81,11 +81,14 @@ test("a snapshot has the membership in the format that etcd 3.6 needs", () => {
 
 /** Returns a stopped member, and a copy of its files from several snapshots earlier. */
 function stoppedWithOlderFiles(): {
-  cluster: SmallCluster;
+  cluster: TestCluster;
   disk: Disk;
   older: Map<string, Uint8Array>;
 } {
-  const cluster = new SmallCluster(1, 1, { snapshotCount: 5, snapshotCatchupEntries: 1 });
+  const cluster = new TestCluster({
+    size: 1,
+    options: { snapshotCount: 5, snapshotCatchupEntries: 1 },
+  });
   const disk = diskOf(cluster, 1);
   cluster.startAll();
   assert.ok(cluster.awaitReady());
@@ -125,7 +128,7 @@ test("startup fails if the WAL is older than the database, or missing", () => {
 });
 
 test("leader changes are logged with etcd's text", () => {
-  const cluster = new SmallCluster(1, 3);
+  const cluster = new TestCluster({ size: 3 });
   const log = new RecordingLog();
   cluster.log = log;
   cluster.startAll();

@@ -3,8 +3,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Api } from "../../src/api/api.ts";
-import { silentLogger } from "../../src/base/log.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
@@ -12,9 +10,9 @@ import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-t
 import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { Code } from "../../src/wire/status.ts";
+import { FakeStream, type FakeUnary } from "../support/fake-call.ts";
 import { SEED } from "../support/seed.ts";
-import { SmallCluster } from "./small-cluster.ts";
-import { FakeStream, FakeUnary } from "../support/fake-call.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const VALUE = "x".repeat(3000);
 const CLIENTS = 5;
@@ -27,7 +25,7 @@ const ALLOWANCE_BYTES = 100_000;
 
 /** Clients that write through the leader, which compacts once per period as Kubernetes does. */
 class Load {
-  readonly cluster: SmallCluster;
+  readonly cluster: TestCluster;
   readonly leader: Member;
   #writeCount = 0;
   #previousRevision = 1;
@@ -39,7 +37,7 @@ class Load {
       compactionBatchLimit: 1,
       compactionSleepMs: 0,
     };
-    this.cluster = SmallCluster.started(SEED, size, options);
+    this.cluster = TestCluster.started({ seed: SEED, size, options });
     this.leader = this.cluster.leader!;
     for (let client = 0; client < CLIENTS; client++) this.#write(`key${client}`);
   }
@@ -180,9 +178,7 @@ test("a snapshot whose client has stopped reading is aborted once it holds back 
   load.run(2);
   const call = new FakeStream(() => {});
   call.readsImmediately = false;
-  const method = new Api(leader, silentLogger).methods.get(Paths.Maintenance.Snapshot)!;
-  assert.ok(method.kind === "server-stream");
-  method.handle(call, new Uint8Array(0), 0, 0);
+  load.cluster.api(leader).callServerStream(Paths.Maintenance.Snapshot, new Uint8Array(0), call);
   load.run(4);
   const { pinnedBytes } = leader.backend;
   assert.ok(pinnedBytes > ALLOWANCE_BYTES);
@@ -209,16 +205,12 @@ test("earlier debt does not keep writes slow while a compaction waits for a read
 });
 
 test("a queued put that its client has canceled does not undo the client's next delete", () => {
-  const cluster = SmallCluster.started(SEED, 1);
+  const cluster = TestCluster.started({ seed: SEED, size: 1 });
   const leader = cluster.leader!;
   Object.defineProperty(leader.backend, "isNearlyOverloaded", { get: () => true });
-  const method = new Api(leader, silentLogger).methods.get(Paths.KV.Put)!;
-  assert.ok(method.kind === "unary");
   const put = (key: string): FakeUnary => {
-    const call = new FakeUnary();
     const request = encodePutRequest({ key: Buffer.from(key), value: Buffer.from(VALUE) });
-    method.handle(call, request, 0, request.length);
-    return call;
+    return cluster.api(leader).call(Paths.KV.Put, request);
   };
   put("awaited");
   const canceled = put("canceled");

@@ -5,17 +5,16 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Fields, silentLogger } from "../../src/base/log.ts";
 import { boot } from "../../src/server/bootstrap/boot.ts";
-import { createMember, type MemberDeps } from "../../src/server/bootstrap/create-member.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const PUTS = 6000;
 const VALUE_BYTES = 1500;
 const LIMIT_MS = 60_000;
 
 test("startup yields to the event loop while it reads a large WAL and database", () => {
-  const cluster = new SmallCluster(1, 1, { snapshotCount: 10 * PUTS });
+  const cluster = new TestCluster({ size: 1, options: { snapshotCount: 10 * PUTS } });
   const first = cluster.start(1);
   const { world } = cluster;
   let settled = 0;
@@ -33,28 +32,19 @@ test("startup yields to the event loop while it reads a large WAL and database",
   const { revision } = first.status;
   cluster.stop(1);
 
-  const deps: MemberDeps = {
-    io: world.machine(1n).start(),
-    options,
-    log,
-    onFatal: (error) => assert.fail(error),
-    flushResponses: () => {},
-    onReady: () => {},
-  };
-  const steps = boot(deps);
+  const steps = boot({ io: world.machine(1n).start(), options, log, onFatal: assert.fail });
   let yields = 0;
-  let step = steps.next();
-  for (; step.done !== true; step = steps.next()) yields++;
+  while (steps.next().done !== true) yields++;
   // Startup yields after every 4 MiB of WAL, which is read twice, and every 5,000 database records.
   assert.ok(yields >= 5, `${yields} yields`);
-  const member = createMember(deps, step.value);
+  cluster.kill(1);
+  const member = cluster.start(1);
   assert.equal(member.status.revision, revision);
-  member.start();
   assert.ok(world.runUntil(() => member.reads.isReady, LIMIT_MS));
 });
 
 test("the freelist scan logs its remaining time, and moves to the background after 5 s", () => {
-  const cluster = SmallCluster.started(1, 1);
+  const cluster = TestCluster.started({ size: 1 });
   const { options } = cluster.leader!;
   const log = silentLogger;
   cluster.putMany(cluster.leader!, 4000);

@@ -6,8 +6,6 @@ import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import { Api } from "../../src/api/api.ts";
-import { silentLogger } from "../../src/base/log.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import {
   decodeLeaseKeepAliveResponse,
@@ -16,14 +14,14 @@ import {
 } from "../../src/wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import type { SimDisk } from "./sim-disk.ts";
-import { SmallCluster } from "./small-cluster.ts";
 import { FakeStream } from "../support/fake-call.ts";
+import type { SimDisk } from "./sim-disk.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const TTL_SECONDS = 10;
 
-function clusterWithLeases(size: number): SmallCluster {
-  const cluster = SmallCluster.started(1, size);
+function clusterWithLeases(size: number): TestCluster {
+  const cluster = TestCluster.started({ size });
   // Until a member has ticked for a while, it cannot tell how recent a response is.
   cluster.world.runFor(1000);
   for (const id of [1n, 2n]) cluster.grant(cluster.leader!, id, TTL_SECONDS);
@@ -32,18 +30,16 @@ function clusterWithLeases(size: number): SmallCluster {
 }
 
 /** Starts a renewal, and runs for 40 ms. Returns a live array of the TTLs in the responses. */
-function renew(cluster: SmallCluster, member: Member, id: bigint): number[] {
+function renew(cluster: TestCluster, member: Member, id: bigint): number[] {
   const ttls: number[] = [];
-  const method = new Api(member, silentLogger).methods.get(Paths.Lease.LeaseKeepAlive);
-  assert.ok(method?.kind === "bidi-stream");
   const call = new FakeStream((bytes) => ttls.push(decodeLeaseKeepAliveResponse(bytes).ttl));
   const request = encodeLeaseKeepAliveRequest({ id });
-  method.open(call).onMessage(request, 0, request.length);
+  cluster.api(member).open(Paths.Lease.LeaseKeepAlive, call).onMessage(request, 0, request.length);
   cluster.world.runFor(40);
   return ttls;
 }
 
-function followerDisks(cluster: SmallCluster): SimDisk[] {
+function followerDisks(cluster: TestCluster): SimDisk[] {
   const followers = cluster.running.filter((member) => member !== cluster.leader);
   return followers.map((member) => cluster.world.machine(BigInt(cluster.numberOf(member))).disk);
 }
@@ -138,7 +134,7 @@ for (const pauseMs of [400, 950]) {
 }
 
 test("the leader does not keep revoked leases in memory", async () => {
-  const cluster = SmallCluster.started(1, 1);
+  const cluster = TestCluster.started({ size: 1 });
   const leader = cluster.leader!;
   const ids = Array.from({ length: 4000 }, (_, at) => BigInt(at + 1));
   for (const id of ids) cluster.grant(leader, id, 86_400);

@@ -4,8 +4,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../src/base/log.ts";
-import { createMember } from "../../src/server/bootstrap/create-member.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import type { ApplyOutcome } from "../../src/state/outcome.ts";
@@ -16,19 +14,20 @@ import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-t
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
 import { scaled } from "../support/scale.ts";
-import { memberOptions } from "./member-options.ts";
-import { SimWorld } from "./world.ts";
+import { TestCluster } from "./test-cluster.ts";
+import type { SimWorld } from "./world.ts";
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(10, 30));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);
 const CRASHES = 6;
 const KEYS = 8;
-const START_LIMIT_MS = 60_000;
 const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString();
 
 /** Returns small random limits, so that every run takes snapshots and commits batches. */
-function optionsFor(random: { below(bound: number): number }): MemberOptions {
-  return memberOptions({
+function optionsFor(random: { below(bound: number): number }): Partial<MemberOptions> {
+  return {
+    maxSnapshots: 2,
+    maxWals: 2,
     preVote: random.below(2) === 0,
     snapshotCount: 5 + random.below(60),
     snapshotCatchupEntries: random.below(20),
@@ -36,7 +35,7 @@ function optionsFor(random: { below(bound: number): number }): MemberOptions {
     backendBatchLimit: 1 + random.below(60),
     compactionBatchLimit: 1 + random.below(20),
     compactionSleepMs: 1,
-  });
+  };
 }
 
 /** A key's last acknowledged write, and the later writes whose outcome is unknown. */
@@ -49,22 +48,20 @@ interface KeyState {
 class Run {
   readonly world: SimWorld;
   readonly known = new Map<string, KeyState>();
-  readonly #options: MemberOptions;
+  readonly #cluster: TestCluster;
   #writes = 0;
   acknowledged = 0;
 
   constructor(seed: number) {
-    this.world = new SimWorld(seed);
-    this.#options = optionsFor(this.world.random.fork("options"));
+    this.#cluster = new TestCluster({ seed, size: 1 });
+    this.world = this.#cluster.world;
+    this.#cluster.configure(1, optionsFor(this.world.random.fork("options")));
   }
 
   play(): void {
-    const machine = this.world.machine(1n);
-    // Garbled writes are excluded: they count as corruption, and the member would fail to start.
-    machine.disk.fates = ["kept", "lost", "torn"];
     const random = this.world.random.fork("workload");
     for (let crash = 0; crash <= CRASHES; crash++) {
-      const member = this.#start(machine.start());
+      const member = this.#start();
       this.#verify(member);
       const puts = 5 + random.below(120);
       for (let at = 0; at < puts; at++) {
@@ -73,28 +70,14 @@ class Run {
         if (random.below(3) === 0) this.world.runFor(random.below(30) / 10);
       }
       this.world.runFor(random.below(250));
-      machine.crash();
+      this.#cluster.crash(1);
     }
-    this.#verify(this.#start(machine.start()));
+    this.#verify(this.#start());
   }
 
-  #start(io: ReturnType<ReturnType<SimWorld["machine"]>["start"]>): Member {
-    let isReady = false;
-    const member = createMember({
-      io,
-      log: silentLogger,
-      options: this.#options,
-      onFatal: (error) => assert.fail(error),
-      flushResponses: () => {},
-      onReady: () => {
-        isReady = true;
-      },
-    });
-    member.start();
-    assert.ok(
-      this.world.runUntil(() => isReady, START_LIMIT_MS),
-      "the member did not become ready",
-    );
+  #start(): Member {
+    const member = this.#cluster.start(1);
+    assert.ok(this.#cluster.awaitReady(), "the member did not become ready");
     return member;
   }
 
@@ -129,7 +112,7 @@ class Run {
     member.backend.commit(() => {
       problems = member.backend.checkIntegrity();
     });
-    this.world.runUntil(() => problems !== undefined, START_LIMIT_MS);
+    this.#cluster.until(() => problems !== undefined);
     assert.deepEqual(problems, []);
     const request = encodeRangeRequest({ key: Buffer.of(0), rangeEnd: Buffer.of(0) });
     const view = new RangeView();

@@ -7,7 +7,7 @@ import { QUOTA_KEY_PREFIX } from "../../src/server/admission/quota-keys.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
 
@@ -19,12 +19,12 @@ function rejection(member: Member, key: string): string | undefined {
   return admission.rejection?.message;
 }
 
-function started(seed: number): SmallCluster {
-  const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
+function started(seed: number): TestCluster {
+  const cluster = TestCluster.started({ seed, size: 3, options: SHORT_LOG });
   return cluster;
 }
 
-function settle(cluster: SmallCluster): void {
+function settle(cluster: TestCluster): void {
   assert.ok(cluster.awaitResponses());
   assert.ok(cluster.awaitApplied());
 }

@@ -6,13 +6,13 @@ import { test } from "node:test";
 import type { Member } from "../../src/server/member/member.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { RpcError } from "../../src/wire/status.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const LEASE = 7n;
 const TTL_SECONDS = 60;
 
 /** Proposes two no-op changes at once. Raft rejects the second because the first is pending. */
-function changeTwice(cluster: SmallCluster, leader: Member): string[] {
+function changeTwice(cluster: TestCluster, leader: Member): string[] {
   const { peerUrls } = leader.members.find(leader.id)!;
   const responses: string[] = [];
   for (let i = 0; i < 2; i++) {
@@ -25,11 +25,11 @@ function changeTwice(cluster: SmallCluster, leader: Member): string[] {
 }
 
 function clusterWithLease(size: number): {
-  cluster: SmallCluster;
+  cluster: TestCluster;
   leader: Member;
   remaining: () => number;
 } {
-  const cluster = SmallCluster.started(1, size);
+  const cluster = TestCluster.started({ size });
   const leader = cluster.leader!;
   cluster.grant(leader, LEASE, TTL_SECONDS);
   assert.ok(cluster.awaitResponses());

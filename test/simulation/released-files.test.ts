@@ -7,7 +7,8 @@ import { silentLogger } from "../../src/base/log.ts";
 import { TrackedDisk } from "../../src/io/tracked-disk.ts";
 import { SEED } from "../support/seed.ts";
 import { DATABASE, flipBitIn } from "./corruption.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { SafetyRule } from "./safety-checks.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const KEYS = 100;
 /** Longer than a rename, a directory sync and a shutdown together. */
@@ -17,7 +18,7 @@ const valueFor = (n: number): string => `<value ${n}>`.padEnd(4000, "a");
 const OPTIONS = { maxStartupReadBytes: 1, snapshotCount: 20, snapshotCatchupEntries: 5 };
 
 /** Slows down the prefetches of member `at`. Returns a function that lists its open files. */
-function slowDownPrefetches(cluster: SmallCluster, at: number): () => string[] {
+function slowDownPrefetches(cluster: TestCluster, at: number): () => string[] {
   const { disk } = cluster.world.machine(BigInt(at));
   const tracked = new TrackedDisk(
     Object.assign(Object.create(disk), { open: disk.open.bind(disk) }),
@@ -38,7 +39,7 @@ function slowDownPrefetches(cluster: SmallCluster, at: number): () => string[] {
 
 /** Returns a cluster with a stopped follower, which has missed all writes if `isBehind`. */
 function withStoppedFollower(isBehind: boolean) {
-  const cluster = new SmallCluster(SEED, 3, OPTIONS);
+  const cluster = new TestCluster({ seed: SEED, size: 3, options: OPTIONS });
   const warnings: string[] = [];
   cluster.log = { ...silentLogger, warn: (message) => warnings.push(message) };
   const openFiles = [1, 2, 3].map((at) => slowDownPrefetches(cluster, at));
@@ -62,7 +63,7 @@ function withStoppedFollower(isBehind: boolean) {
   return { cluster, at, stopAndCheck };
 }
 
-function assertCatchesUp(cluster: SmallCluster, at: number): void {
+function assertCatchesUp(cluster: TestCluster, at: number): void {
   assert.ok(cluster.until(() => cluster.member(at).mvcc.currentRevision > KEYS));
   assert.equal(cluster.read(cluster.member(at), "key50"), valueFor(50));
 }
@@ -107,6 +108,7 @@ test("a follower that stops while a reader delays its snapshot leaves no file op
   const { cluster, at, stopAndCheck } = withStoppedFollower(/* isBehind */ true);
   const { mvcc, tasks } = cluster.start(at);
   mvcc.pins.add(1);
+  cluster.checks.allow(SafetyRule.NoLeaks, "the test's pin must outlast the shutdown");
   assert.ok(cluster.until(() => tasks.runningNames.includes("snapshot installation")));
   cluster.world.runFor(2000);
   stopAndCheck(at);

@@ -9,7 +9,7 @@ import {
   encodeAlarmRequest,
 } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const ALARMS = [AlarmType.NOSPACE, AlarmType.CORRUPT];
 
@@ -20,7 +20,7 @@ function raiseAlarm(member: Member, memberID: bigint, type: AlarmType): void {
 }
 
 test("removing a member clears its alarms but not other alarms", () => {
-  const cluster = SmallCluster.started(1, 3);
+  const cluster = TestCluster.started({ size: 3 });
   cluster.world.runFor(6000);
   const leader = cluster.leader!;
   const victim = cluster.running.find((member) => member !== leader)!;
@@ -29,7 +29,6 @@ test("removing a member clears its alarms but not other alarms", () => {
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 4)));
   leader.membership.remove(victim.id, () => {});
   assert.ok(cluster.until(() => cluster.removed.has(victim)));
-  cluster.kill(cluster.numberOf(victim));
   assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 2)));
   for (const { alarms } of cluster.running.map(({ status }) => status)) {
     assert.ok(alarms.every(({ memberID }) => memberID === 1n));

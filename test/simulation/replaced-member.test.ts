@@ -8,7 +8,7 @@ import type { Member } from "../../src/server/member/member.ts";
 import type { MemberRecord as ClusterMember } from "../../src/state/members.ts";
 import { RpcError } from "../../src/wire/status.ts";
 import { NO_FAULTS, urlOf } from "./sim-network.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const OPTIONS = { snapshotCount: 50, snapshotCatchupEntries: 100, backendBatchIntervalMs: 100 };
 /** Members 1 to 3 form the cluster; member 4 replaces the removed one. */
@@ -18,7 +18,7 @@ const WRITERS = 8;
 const READY_WITHIN_MS = 3000;
 
 function awaitConfChange(
-  cluster: SmallCluster,
+  cluster: TestCluster,
   change: (done: (result: readonly ClusterMember[] | RpcError) => void) => void,
 ): readonly ClusterMember[] {
   let result: readonly ClusterMember[] | RpcError | undefined;
@@ -31,14 +31,14 @@ function awaitConfChange(
 }
 
 /** Starts closed-loop writers that run until the test ends. */
-function startWriters(cluster: SmallCluster, member: Member): void {
+function startWriters(cluster: TestCluster, member: Member): void {
   const next = (): void => cluster.put(member, "k", "v", next);
   for (let writer = 0; writer < WRITERS; writer++) next();
 }
 
 test("a replacement member becomes ready quickly under write load", () => {
   for (let seed = 1; seed <= 4; seed++) {
-    const cluster = new SmallCluster(seed, 3, OPTIONS);
+    const cluster = new TestCluster({ seed, size: 3, options: OPTIONS });
     cluster.world.network.faults = { ...NO_FAULTS, delayMs: [1, 3] };
     cluster.startAll();
     assert.ok(cluster.awaitReady());

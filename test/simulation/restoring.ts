@@ -19,7 +19,7 @@ import {
 import { copyBackup, openDatabase } from "../../src/storage/backup/backup.ts";
 import { restoreDataDir } from "../../src/storage/backup/restore.ts";
 import { runTask } from "../support/run-task.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { TestCluster } from "./test-cluster.ts";
 import type { SimMachine, SimWorld } from "./world.ts";
 
 interface Backup {
@@ -41,7 +41,7 @@ export function backupOf(count: number, hasLease = false): Backup {
   const name = `${count} ${hasLease}`;
   let backup = backupCache.get(name);
   if (backup !== undefined) return backup;
-  const source = new SmallCluster(1, 1);
+  const source = new TestCluster({ size: 1 });
   const member = source.start(1);
   assert.ok(source.awaitReady());
   const puts = Array.from({ length: count }, (_, at) => ({ key: `old${at % 9}`, value: `${at}` }));
@@ -109,7 +109,7 @@ export function restoreMember(
 }
 
 /** Applies --force-new-cluster to a stopped member's data directory. */
-export async function runForceNewCluster(cluster: SmallCluster, at: number): Promise<void> {
+export async function runForceNewCluster(cluster: TestCluster, at: number): Promise<void> {
   const { clock, disk } = cluster.world.machine(BigInt(at)).start();
   let isDone = false;
   const options = {
@@ -132,4 +132,6 @@ export async function runForceNewCluster(cluster: SmallCluster, at: number): Pro
     await new Promise((resolve) => setImmediate(resolve));
   }
   await forced;
+  const others = cluster.nodes.map(({ number }) => number).filter((number) => number !== at);
+  cluster.checks.beginHistory({ except: others });
 }

@@ -1,14 +1,14 @@
-// Changes the roles of members in a `SmallCluster`.
+// Changes the roles of members in a `TestCluster`.
 
 import assert from "node:assert/strict";
 import type { PeerHandlers } from "../../src/io/io.ts";
 import type { Member } from "../../src/server/member/member.ts";
 import { textResponse } from "../../src/server/peer-http.ts";
 import { PEER_RPC_PREFIX, type PeerMethod } from "../../src/server/peer-rpc.ts";
-import type { SmallCluster } from "./small-cluster.ts";
+import type { TestCluster } from "./test-cluster.ts";
 
 /** Restarts a member so that, like etcd, it runs no consistency check and reports no status. */
-export function restartAsEtcd(cluster: SmallCluster, at: number): Member {
+export function restartAsEtcd(cluster: TestCluster, at: number): Member {
   if (cluster.running.some(({ options }) => options.name === `m${at}`)) cluster.stop(at);
   const member = cluster.start(at, { consistencyCheckMs: 0 });
   for (const method of ["Report", "Checksums"] as const) {
@@ -31,7 +31,7 @@ export function interceptPeerMethod(
     (request.path === PEER_RPC_PREFIX + method ? intercept : handle)(request, respond);
 }
 
-export function moveLeader(cluster: SmallCluster, to: Member): void {
+export function moveLeader(cluster: TestCluster, to: Member): void {
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   cluster.leader!.leadership.move(to.id, () => {});
   assert.ok(cluster.until(() => cluster.leader === to));

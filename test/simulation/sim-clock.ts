@@ -14,6 +14,7 @@ export class Schedule {
   readonly #heap: SimEvent[] = [];
   #inserted = 0;
   #nowMs = 0;
+  #failure: Error | undefined;
   /** A running hash of all executed events, for verifying that a seed is deterministic. */
   hash = 0;
   eventCount = 0;
@@ -36,7 +37,13 @@ export class Schedule {
     this.#fold(event.order);
     this.#fold(event.atMs * 1000);
     event.task();
+    if (this.#failure !== undefined) throw this.#failure;
     return true;
+  }
+
+  /** Makes `step` throw after its event, where production code cannot catch the error. */
+  fail(error: Error): void {
+    this.#failure ??= error;
   }
 
   /** Returns the time of the next event, or Infinity. */

@@ -2,8 +2,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Api } from "../../src/api/api.ts";
-import { silentLogger } from "../../src/base/log.ts";
 import {
   decodeRangeResponse,
   encodeRangeRequest,
@@ -16,9 +14,9 @@ import {
 import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import type { ResponseSource, ResponseStream } from "../../src/wire/rpc.ts";
-import { SEED } from "../support/seed.ts";
-import { SmallCluster } from "./small-cluster.ts";
 import { FakeUnary } from "../support/fake-call.ts";
+import { SEED } from "../support/seed.ts";
+import { TestCluster } from "./test-cluster.ts";
 
 const KEYS = 2500;
 const ALL = { key: Buffer.of(0), rangeEnd: Buffer.of(0), serializable: true };
@@ -37,12 +35,12 @@ class SlowCall extends FakeUnary {
 }
 
 function start() {
-  const cluster = SmallCluster.started(SEED, 3, OPTIONS);
+  const cluster = TestCluster.started({ seed: SEED, size: 3, options: OPTIONS });
   const { world } = cluster;
   const leader = cluster.leader!;
   const follower = cluster.running.find((member) => member !== leader)!;
   const machine = BigInt(cluster.numberOf(follower));
-  const { methods } = new Api(follower, silentLogger);
+  const { methods } = cluster.api(follower);
   cluster.putMany(leader, KEYS);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   const send = <Call extends FakeUnary>(path: string, request: Uint8Array, call: Call): Call => {

@@ -23,7 +23,7 @@ import { encodeMessage } from "../../src/wire/protobuf/message-codec.ts";
 import { SteppedClock } from "../support/manual-clock.ts";
 import { TestServer } from "../support/net/test-server.ts";
 import { until } from "../support/until.ts";
-import { startServedMember } from "./watch/served-member.ts";
+import { startSingleMember } from "./test-cluster.ts";
 
 const ALL_KEYS = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
 const WATCH = { createRequest: { key: Buffer.from("watched") } };
@@ -91,7 +91,7 @@ function throwOnce(t: TestContext, [prototype, method]: Fault): void {
 }
 
 test("aborted and canceled calls", async (suite) => {
-  const served = startServedMember();
+  const served = startSingleMember();
   const { world, methods, member } = served;
   const { pins } = member.mvcc;
   const put = (key: string, sizeBytes: number): void => {

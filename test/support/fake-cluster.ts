@@ -11,10 +11,7 @@ import type { Clock, Timer } from "../../src/io/io.ts";
 import { createJobQueues, type JobQueues } from "../../src/io/job-queue.ts";
 import type { ChannelState, Connection, SocketAddresses } from "../../src/net/grpc/client.ts";
 import type { CallOptions, ClientStream, OpenCall } from "../../src/net/grpc/client-call.ts";
-import {
-  CONTEXT_CANCELED,
-  CONTEXT_DEADLINE_EXCEEDED,
-} from "../../src/net/grpc/client-errors.ts";
+import { CONTEXT_CANCELED, CONTEXT_DEADLINE_EXCEEDED } from "../../src/net/grpc/client-errors.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { EventType, type KeyValue, newKeyValue } from "../../src/wire/generated/messages/kv.ts";
 import {

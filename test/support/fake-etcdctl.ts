@@ -6,6 +6,7 @@ import { type Console, type OutputChunk, toBytes } from "../../src/cmd/common/co
 import { commandTree } from "../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../src/cmd/etcdctl/run.ts";
 import type { CtlDeps } from "../../src/cmd/etcdctl/session/ctl-session.ts";
+import { SimRandom } from "../simulation/sim-random.ts";
 import {
   type FakeCall,
   FakeConnection,
@@ -13,7 +14,6 @@ import {
   SkippingClock,
   type StreamResponder,
 } from "./fake-cluster.ts";
-import { SimRandom } from "../simulation/sim-random.ts";
 
 export interface FakeSetup {
   readonly respond?: Responder;

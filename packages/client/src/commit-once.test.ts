@@ -8,8 +8,8 @@ import {
   encodeTxnResponse,
   type TxnResponse,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
-import { FakeConnection, SkippingClock } from "../../../test/support/fake-cluster.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { FakeConnection, SkippingClock } from "../../../test/support/fake-cluster.ts";
 import { commitOnce } from "./commit-once.ts";
 
 const key = bytes("k");

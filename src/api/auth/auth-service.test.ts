@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
+import { startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import {
   decodeAuthStatusResponse,
   encodeAuthenticateRequest,
@@ -12,13 +12,13 @@ import { Code } from "../../wire/status.ts";
 
 test("Authenticate returns etcd's exact error while authentication is disabled", () => {
   const request = encodeAuthenticateRequest({ name: "root", password: "x" });
-  const error = startServedMember().invokeForError(Paths.Auth.Authenticate, request);
+  const error = startSingleMember().invokeForError(Paths.Auth.Authenticate, request);
   // Clients continue without a token only if the message is exactly this one.
   assert.equal(error, `${Code.FailedPrecondition} etcdserver: authentication is not enabled`);
 });
 
 test("a name long enough to crash etcd members is rejected before it is proposed", () => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const name = "x".repeat(32_769);
   const { appliedIndex } = server.member.status;
   for (const [path, request] of [
@@ -32,7 +32,7 @@ test("a name long enough to crash etcd members is rejected before it is proposed
 
 test("AuthStatus returns the auth revision", () => {
   const empty = new Uint8Array(0);
-  const status = startServedMember().invoke(Paths.Auth.AuthStatus, empty, decodeAuthStatusResponse);
+  const status = startSingleMember().invoke(Paths.Auth.AuthStatus, empty, decodeAuthStatusResponse);
   assert.equal(status.enabled, false);
   assert.equal(status.authRevision, 1);
   assert.equal(status.header?.revision, 1);

@@ -2,9 +2,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AuthMember, bytes } from "../../../test/integration/auth/auth-member.ts";
+import { AppliedState } from "../../../test/model/applied-state.ts";
+import type { AuthFeature } from "../../../test/simulation/features/auth.ts";
+import { bytes } from "../../../test/simulation/features/auth.ts";
+import { startMemberWithAuth } from "../../../test/simulation/test-cluster.ts";
 import { FakeStream, FakeUnary } from "../../../test/support/fake-call.ts";
-import { AuthStore } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import { PermissionType } from "../../wire/generated/messages/auth.ts";
 import {
@@ -40,7 +42,7 @@ test("a watch is canceled by every kind of permission revocation", () => {
     [Auth.RoleDelete, encodeAuthRoleDeleteRequest({ role: "ann" })],
     [Auth.RoleRevokePermission, revokePermission("a", "b")],
   ] as const) {
-    const authMember = new AuthMember();
+    const authMember = startMemberWithAuth();
     const { call, responses } = authMember.watch("ann", { key: bytes("a") });
     assert.equal(responses[0]?.canceled, false);
     authMember.mustCall("root", path, request);
@@ -49,11 +51,10 @@ test("a watch is canceled by every kind of permission revocation", () => {
 });
 
 test("installing a snapshot invalidates all tokens and cancels unauthorized watches", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   const { call } = authMember.watch("ann", { key: bytes("a") });
   const { authStore } = authMember.served.member.state;
-  const records = { get: () => undefined, put() {}, delete() {}, forEach() {} };
-  const installed = new AuthStore(records as never);
+  const installed = new AppliedState().state.authStore;
   installed.isEnabled = true;
   installed.revision = authStore.revision + 1;
   authStore.adopt(installed);
@@ -63,14 +64,14 @@ test("installing a snapshot invalidates all tokens and cancels unauthorized watc
 });
 
 test("an administrator's token with an outdated auth revision is rejected", () => {
-  const { auth } = new AuthMember().served.member;
+  const { auth } = startMemberWithAuth().served.member;
   assert.equal(auth.checkAdmin(auth.systemUser), null);
   const outdated = { ...auth.systemUser, authRevision: auth.systemUser.authRevision - 1 };
   assert.equal(auth.checkAdmin(outdated), Errors.AuthOldRevision);
 });
 
 test("a login fails if the password changes before its log entry is applied", () => {
-  const { served } = new AuthMember();
+  const { served } = startMemberWithAuth();
   const { authStore } = served.member.state;
   const { logIn } = authStore;
   authStore.logIn = (name, token) => {
@@ -84,7 +85,7 @@ test("a login fails if the password changes before its log entry is applied", ()
 });
 
 test("a lagging or leaderless member still rejects calls without the required role", (t) => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   const { member } = authMember.served;
   t.mock.getter(member.reads, "isReady", () => false);
   t.mock.method(member.reads, "wait", (waiter: { ready(): void }) => waiter.ready());
@@ -96,7 +97,7 @@ test("a lagging or leaderless member still rejects calls without the required ro
 });
 
 test("forbidden reads, locks and alarm changes are rejected before they reach the log", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   authMember.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
   authMember.permit("ann", PermissionType.WRITE, ["w", "x"]);
   const key = bytes("z");
@@ -119,8 +120,8 @@ test("forbidden reads, locks and alarm changes are rejected before they reach th
 });
 
 /** Returns a member whose lease has `count` keys that ann may write, and then the key "z". */
-function memberWithLease(count: number): AuthMember {
-  const authMember = new AuthMember();
+function memberWithLease(count: number): AuthFeature {
+  const authMember = startMemberWithAuth();
   authMember.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
   for (let from = 0; from < count; from += 100) {
     const success = Array.from({ length: Math.min(100, count - from) }, (_, at) => ({

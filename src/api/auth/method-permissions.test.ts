@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
+import type { AuthFeature } from "../../../test/simulation/features/auth.ts";
+import { startMemberWithAuth } from "../../../test/simulation/test-cluster.ts";
 import { FakeStream } from "../../../test/support/fake-call.ts";
 import { Errors } from "../../wire/errors.ts";
 import { METHODS, Paths } from "../../wire/generated/services.ts";
@@ -13,7 +14,7 @@ test("every method has a row in method-policy.ts", () => {
 });
 
 test("every method has a handler in its service in src/api/", () => {
-  const { methods } = new AuthMember().served;
+  const { methods } = startMemberWithAuth().served;
   const missing = [...METHODS.keys()].filter((path) => !methods.has(path));
   assert.deepEqual(missing, []);
 });
@@ -22,7 +23,7 @@ test("every method has a handler in its service in src/api/", () => {
 const SELF_ONLY_METHODS: ReadonlySet<string> = new Set([Paths.Auth.UserGet, Paths.Auth.RoleGet]);
 
 /** Calls a method with an empty request and returns its error. */
-function callForError(authMember: AuthMember, user: string, path: string): RpcError | undefined {
+function callForError(authMember: AuthFeature, user: string, path: string): RpcError | undefined {
   if (METHODS.get(path)!.kind === "unary") return authMember.call(user, path).error;
   const call = new FakeStream(() => {}, authMember.metadata(user));
   authMember.served.callServerStream(path, new Uint8Array(0), call);
@@ -31,7 +32,7 @@ function callForError(authMember: AuthMember, user: string, path: string): RpcEr
 }
 
 test("anonymous callers cannot call user methods, and users cannot call admin methods", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   for (const [path, { permission }] of Object.entries(METHOD_DECLARATIONS)) {
     // These streams are authorized per message, which the last test covers.
     if (permission === "messages") continue;
@@ -46,7 +47,7 @@ test("anonymous callers cannot call user methods, and users cannot call admin me
 });
 
 test("an invalid token is rejected by all methods that require authentication", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   authMember.metadata = () => ({ authorization: "Bearer abcdefghijklmnop.12" });
   for (const [path, { permission }] of Object.entries(METHOD_DECLARATIONS)) {
     if (permission === "messages") continue;
@@ -56,7 +57,7 @@ test("an invalid token is rejected by all methods that require authentication", 
 });
 
 test("streams that open without authentication check permissions on each message", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   const { responses } = authMember.watch("", { key: Buffer.from("a") });
   assert.equal(responses[0]!.canceled, true);
   assert.match(responses[0]!.cancelReason, /code = InvalidArgument desc = .* user name is empty$/);

@@ -2,8 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { AuthMember } from "../../../test/integration/auth/auth-member.ts";
-import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
+import { startMemberWithAuth, startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { findRoot } from "../../../test/support/repository.ts";
 import type { Member } from "../../server/member/member.ts";
@@ -14,7 +13,7 @@ import { usageMetrics } from "../metrics/metrics.ts";
 import { clientHttpHandler, startingHttpHandler } from "./endpoints.ts";
 import type { Metric } from "./exposition.ts";
 
-const { member: idleMember } = startServedMember();
+const { member: idleMember, health } = startSingleMember();
 
 function fetchPath(
   path: string,
@@ -28,7 +27,7 @@ function fetchPath(
     hasGateway: true,
     metrics: usageMetrics(member),
     member,
-    health: undefined as never,
+    health,
     processInfo: undefined as never,
   });
   const request: HttpRequest = {
@@ -71,7 +70,7 @@ async function scrape(member: Member): Promise<string> {
 
 test("metrics omit key and client names with authentication or possible DNS rebinding", async () => {
   const request = encodePutRequest({ key: Buffer.from("api/x"), value: Buffer.from("1") });
-  const open = startServedMember();
+  const open = startSingleMember();
   open.call(Paths.KV.Put, request);
   open.world.runFor(1000);
   const all = await scrape(open.member);
@@ -85,7 +84,7 @@ test("metrics omit key and client names with authentication or possible DNS rebi
     /* mayBeDnsRebinding */ true,
   );
   assert.doesNotMatch(String(rebindingResponse.body), /api|address="(?!\(names hidden)/);
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   authMember.mustCall("ann", Paths.KV.Put, request);
   const redacted = await scrape(authMember.served.member);
   assert.match(redacted, /^quorate_prefix_keys\{prefix="\(names hidden\)"\} 1$/m);
@@ -93,7 +92,7 @@ test("metrics omit key and client names with authentication or possible DNS rebi
 });
 
 test("every dashboard panel whose names can be hidden explains why", async () => {
-  const redacted = await scrape(new AuthMember().served.member);
+  const redacted = await scrape(startMemberWithAuth().served.member);
   const hidden = [...redacted.matchAll(/^(\w+)\{.*\(names hidden\)/gm)].map(([, name]) => name!);
   const dashboard = readFileSync(join(findRoot(), "deploy", "dashboard.json"), "utf8");
   const panels: { description: string }[] = JSON.parse(dashboard).panels;

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
+import { startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { bytes } from "../../client/rpc/bytes.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
@@ -41,7 +41,7 @@ function largeTxn(): TxnRequestInit {
 const nestedOf = ({ responseTxn }: ResponseOp): ResponseOp[] => responseTxn!.responses;
 
 test("a large transaction returns the correct result for each nested transaction", () => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const old = encodePutRequest({ key: keyOf(7), value: bytes("old") });
   const putCall = server.call(Paths.KV.Put, old);
   server.world.runUntil(() => putCall.isDone, 10_000);
@@ -66,7 +66,7 @@ test("a large transaction returns the correct result for each nested transaction
 });
 
 test("a transaction with duplicated protobuf fields is normalized before it is proposed", () => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const part = (key: string): Uint8Array =>
     encodeTxnRequest({ success: [{ requestPut: { key: bytes(key), value: bytes("1") } }] });
   const failure = encodeTxnRequest({ failure: [{ requestPut: { key: bytes("c") } }] });
@@ -82,7 +82,7 @@ test("a transaction with duplicated protobuf fields is normalized before it is p
 });
 
 test("oversized transactions are rejected without affecting concurrent ones", () => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const put = (at: number): RequestOpInit => ({ requestPut: { key: keyOf(at) } });
   const group = (from: number): RequestOpInit => ({
     requestTxn: { success: Array.from({ length: 120 }, (_, at) => put(from + at)) },

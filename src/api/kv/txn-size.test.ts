@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
+import { startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";
@@ -9,7 +9,7 @@ const KEYS = 8;
 const RANGES = 100;
 
 test("a transaction stops reading once its response exceeds the message size limit", () => {
-  const server = startServedMember();
+  const server = startSingleMember();
   const value = Buffer.alloc(1_000_000, "x");
   for (let at = 0; at < KEYS; at++) {
     const call = server.call(Paths.KV.Put, encodePutRequest({ key: Buffer.from(`k${at}`), value }));

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AuthMember, bytes } from "../../../test/integration/auth/auth-member.ts";
+import { bytes } from "../../../test/simulation/features/auth.ts";
+import { startMemberWithAuth, startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { FakeUnary } from "../../../test/support/fake-call.ts";
-import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { heldBytes } from "../../../test/support/net/work-meter.ts";
 import {
   EMPTY_LEASE_ALLOWANCE,
@@ -22,7 +22,7 @@ const { LeaseGrant, LeaseRevoke } = Paths.Lease;
 const grantOf = (id: number): Uint8Array => encodeLeaseGrantRequest({ id: BigInt(id), ttl: 9e9 });
 
 test("a user who hoards empty leases is rejected, and other users are not", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   const { member, world } = authMember.served;
   authMember.addUser("mallory", "password", undefined, "root");
   authMember.logIn("mallory", "password");
@@ -58,7 +58,7 @@ test("a user who hoards empty leases is rejected, and other users are not", () =
 });
 
 test("the estimated size of an empty lease matches the measured heap", () => {
-  const { member } = startServedMember();
+  const { member } = startSingleMember();
   const count = 10_000;
   const beforeBytes = heldBytes();
   for (let id = 1; id <= count; id++) member.state.leases.grant(BigInt(id), 9e9);
@@ -69,7 +69,7 @@ test("the estimated size of an empty lease matches the measured heap", () => {
 });
 
 test("the leases that Lock and Campaign grant count like any others", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   const { member } = authMember.served;
   member.memory.maxEmptyLeases = 0;
   const before = member.usage.clients.totalWrites;

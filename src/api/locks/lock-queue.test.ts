@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { FakeUnary } from "../../../test/support/fake-call.ts";
-import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { encodeDeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import {
@@ -22,7 +22,7 @@ const keyOf = (at: number): Buffer => Buffer.from(`queue/${String(at).padStart(6
 
 /** Creates the keys in descending batches, one revision per transaction. */
 function serverWithQueue() {
-  const server = startServedMember({ maxTxnOps: KEYS_PER_TXN });
+  const server = startSingleMember({ maxTxnOps: KEYS_PER_TXN });
   for (let first = KEYS - KEYS_PER_TXN; first >= 0; first -= KEYS_PER_TXN) {
     const success = Array.from({ length: KEYS_PER_TXN }, (_, at) => ({
       requestPut: { key: keyOf(first + at) },

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { startSingleMember } from "../../../test/simulation/test-cluster.ts";
 import { FakeStream } from "../../../test/support/fake-call.ts";
-import { startServedMember } from "../../../test/simulation/watch/served-member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { decodeTxnResponse, encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import {
@@ -15,7 +15,7 @@ const KEYS = 5000;
 // Fail either the first history read or the second, which starts in the middle of a revision.
 for (const readsBeforeError of [0, 1]) {
   test(`a history read error after ${readsBeforeError} slices fails only the affected stream`, () => {
-    const server = startServedMember({ maxTxnOps: KEYS });
+    const server = startSingleMember({ maxTxnOps: KEYS });
     const { mvcc, watch } = server.member;
     const success = Array.from({ length: KEYS }, (_, at) => {
       return { requestPut: { key: Buffer.from(`key ${at}`) } };

@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import {
   type FakeCall,
   FakeConnection,
   type Responder,
   SkippingClock,
 } from "../../../test/support/fake-cluster.ts";
-import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import {
   CLIENT_IS_CLOSING,

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
+import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import {
   FakeConnection,
   type Responder,
   SkippingClock,
 } from "../../../test/support/fake-cluster.ts";
-import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePutResponse, encodeRangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import { HealthPaths } from "../../wire/generated/paths/health.ts";

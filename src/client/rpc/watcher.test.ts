@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeConnection, SkippingClock } from "../../../test/support/fake-cluster.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { FakeConnection, SkippingClock } from "../../../test/support/fake-cluster.ts";
 import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeAuthenticateResponse } from "../../wire/generated/messages/rpc-auth.ts";

@@ -4,7 +4,7 @@ import { memberOptions } from "../../../test/simulation/member-options.ts";
 import { backupOf, restoreMember } from "../../../test/simulation/restoring.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
-import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { Job } from "../../base/job.ts";
@@ -30,7 +30,11 @@ async function doctor(disk: SimDisk, ...words: string[]): Promise<RunResult> {
 
 /** Returns the disk of a member that was stopped after some writes. */
 function stoppedMember(seed = 1): SimDisk {
-  const cluster = new SmallCluster(seed, 1, { snapshotCount: 100, snapshotCatchupEntries: 20 });
+  const cluster = new TestCluster({
+    seed,
+    size: 1,
+    options: { snapshotCount: 100, snapshotCatchupEntries: 20 },
+  });
   const member = cluster.start(1);
   assert.ok(cluster.awaitReady());
   for (let round = 0; round < 10; round++) {
@@ -65,7 +69,7 @@ test("doctor reports the contents and sizes of a healthy directory", async () =>
 
 test("doctor keeps no Map with an entry per key, which would fail at 2^24 keys", async (t) => {
   const keyCount = 2000;
-  const cluster = SmallCluster.started(1, 1);
+  const cluster = TestCluster.started({ size: 1 });
   cluster.putMany(cluster.member(1), keyCount);
   assert.ok(cluster.awaitResponses());
   cluster.stop(1);
@@ -78,7 +82,7 @@ test("doctor keeps no Map with an entry per key, which would fail at 2^24 keys",
 });
 
 test("doctor verifies the local records, and fails only if the member would not start", async () => {
-  const cluster = new SmallCluster(1, 1);
+  const cluster = new TestCluster({ size: 1 });
   const machine = cluster.world.machine(1n);
   const { disk } = machine;
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1));
@@ -128,7 +132,7 @@ test("doctor finds a changed byte in a database page", async () => {
 
 test("doctor reports a WAL and a database that do not match", async () => {
   const disk = stoppedMember();
-  const other = new SmallCluster(2, 1);
+  const other = new TestCluster({ seed: 2, size: 1 });
   const member = other.start(1);
   assert.ok(other.awaitReady());
   other.put(member, "k", "v");
@@ -140,22 +144,21 @@ test("doctor reports a WAL and a database that do not match", async () => {
   newDisk.remove(DATABASE);
   const file = newDisk.open(DATABASE, { mode: "create" });
   file.truncate(copy.length);
-  await new Promise<void>((resolve) => {
-    file.write(copy, 0, () => resolve());
-    other.world.runFor(1000);
-  });
+  file.writeBlocking(copy, 0);
   const { code, out } = await doctor(newDisk, "/data");
   assert.equal(code, 1);
   assert.match(out, /the WAL is older than the database/);
 });
 
 test("doctor accepts a member that was restored with --bump-revision", async () => {
-  const cluster = new SmallCluster(1, 1);
+  const cluster = new TestCluster({ size: 1 });
   const machine = cluster.world.machine(1n);
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1), { bumpRevision: 1e9 });
   const restored = await doctor(machine.disk, "/data");
   assert.equal(restored.code, 0, restored.out);
   assert.match(restored.out, /revision 1000000021, .* 9 keys/);
+  // The dry-run start leaves its files open until etcdutl exits.
+  machine.kill();
 
   const member = cluster.start(1);
   assert.ok(cluster.awaitReady());
@@ -169,7 +172,7 @@ test("doctor accepts a member that was restored with --bump-revision", async () 
 });
 
 test("doctor accepts a member with a separate WAL directory", async () => {
-  const cluster = SmallCluster.started(1, 1, { walDir: "/wal" });
+  const cluster = TestCluster.started({ size: 1, options: { walDir: "/wal" } });
   cluster.stop(1);
   const { disk } = cluster.world.machine(1n);
   assert.match((await doctor(disk, "/data")).out, /if the member has a --wal-dir, pass it/);
@@ -178,7 +181,10 @@ test("doctor accepts a member with a separate WAL directory", async () => {
 });
 
 test("doctor accepts a member that was killed while it installed a snapshot", async () => {
-  const cluster = SmallCluster.started(1, 3, { snapshotCount: 20, snapshotCatchupEntries: 5 });
+  const cluster = TestCluster.started({
+    size: 3,
+    options: { snapshotCount: 20, snapshotCatchupEntries: 5 },
+  });
   const at = cluster.numberOf(cluster.running.find((member) => member !== cluster.leader)!);
   cluster.stop(at);
   cluster.putMany(cluster.leader!, 100);
@@ -223,7 +229,10 @@ function startupError(disk: SimDisk): string | undefined {
 }
 
 test("doctor finds every flipped bit that prevents startup, and both errors suggest a fix", async () => {
-  const cluster = SmallCluster.started(1, 3, { snapshotCount: 100, snapshotCatchupEntries: 20 });
+  const cluster = TestCluster.started({
+    size: 3,
+    options: { snapshotCount: 100, snapshotCatchupEntries: 20 },
+  });
   cluster.grant(cluster.leader!, 7n, 1000);
   for (let at = 0; at < 200; at++) cluster.put(cluster.leader!, `key${at % 20}`, `${at}`);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());

@@ -2,11 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import {
-  ArchivedCluster,
-  CONTINUOUS_BACKUP,
-  SimBucket,
-} from "../../../test/simulation/archived-cluster.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { CONTINUOUS_BACKUP, SimBucket } from "../../../test/simulation/features/archive.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { runTask } from "../../../test/support/run-task.ts";
 import { type ArchiveSource, readCatalog, recoverableRanges } from "./archive-catalog.ts";
@@ -22,13 +19,13 @@ const EMPTY = new Uint8Array(0);
 
 /** Returns a single member whose newest full backup has its only key. */
 function startMember(limits: { maxBatchSegments: number; maxDirectoryFiles?: number }) {
-  const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, ...limits } });
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup: { ...CONTINUOUS_BACKUP, ...limits } } });
   writeSegments(cluster, 4);
   return cluster;
 }
 
 /** Makes one write in each of `count` upload intervals, and returns a time after each write. */
-function writeSegments(cluster: ArchivedCluster, count: number, value = "value"): number[] {
+function writeSegments(cluster: TestCluster, count: number, value = "value"): number[] {
   return Array.from({ length: count }, () => {
     cluster.put(cluster.leader!, "key", value);
     cluster.world.runFor(4000);
@@ -36,26 +33,26 @@ function writeSegments(cluster: ArchivedCluster, count: number, value = "value")
   });
 }
 
-function segmentPaths({ bucket }: ArchivedCluster): string[] {
+function segmentPaths({ archive: { bucket } }: TestCluster): string[] {
   return [...bucket.files.keys()].filter((path) => path.endsWith(".seg"));
 }
 
-async function assertVerified(cluster: ArchivedCluster, source: ArchiveSource = cluster.bucket) {
+async function assertVerified(cluster: TestCluster, source: ArchiveSource = cluster.archive.bucket) {
   const [timeline] = await readCatalog(source);
-  const { problems } = await verifyTimeline({ ...cluster.recoveryDeps(), source }, timeline!);
-  assert.deepEqual([...problems, ...cluster.badFiles], []);
+  const { problems } = await verifyTimeline({ ...cluster.archive.recoveryDeps(), source }, timeline!);
+  assert.deepEqual([...problems, ...cluster.archive.badFiles], []);
 }
 
 test("small segments are merged, and every revision and time can still be restored", async () => {
   const cluster = startMember({ maxBatchSegments: 10, maxDirectoryFiles: 14 });
   const times = writeSegments(cluster, 80);
-  cluster.awaitArchived();
+  cluster.archive.awaitArchived();
   const paths = segmentPaths(cluster);
   assert.ok(paths.length < 25, `${paths.length} files`);
   assert.ok(new Set(paths.map((path) => path.split("/")[2])).size > 1);
   for (const at of [0, 13, 45, 78]) {
-    assert.equal(await cluster.restore({ unixMs: times[at]! }), 6 + at);
-    await cluster.restore({ revision: 6 + at });
+    assert.equal(await cluster.archive.restore({ unixMs: times[at]! }), 6 + at);
+    await cluster.archive.restore({ revision: 6 + at });
   }
   await assertVerified(cluster);
   assert.equal(cluster.member(1).backups!.lostAgoMs, 0);
@@ -63,25 +60,25 @@ test("small segments are merged, and every revision and time can still be restor
 
 test("an idle member's empty segments are merged too", () => {
   const backup = { ...CONTINUOUS_BACKUP, checkIntervalMs: 10_000, maxBatchSegments: 8 };
-  const cluster = new ArchivedCluster(1, 1, { backup });
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup } });
   cluster.world.runFor(160_000);
-  assert.ok(cluster.bucket.requestCounts.put > 20 && segmentPaths(cluster).length < 12);
+  assert.ok(cluster.archive.bucket.requestCounts.put > 20 && segmentPaths(cluster).length < 12);
 });
 
 test("a merged segment has at most 2 MiB", async () => {
   const cluster = startMember({ maxBatchSegments: 100 });
   writeSegments(cluster, 8, "v".repeat(600 << 10));
-  cluster.awaitArchived();
-  const sizes = segmentPaths(cluster).map((path) => cluster.bucket.files.get(path)!.length);
+  cluster.archive.awaitArchived();
+  const sizes = segmentPaths(cluster).map((path) => cluster.archive.bucket.files.get(path)!.length);
   assert.ok(Math.max(...sizes) > 1 << 20 && Math.max(...sizes) <= 2 << 20, `${sizes}`);
-  assert.equal(await cluster.restore(), 13);
+  assert.equal(await cluster.archive.restore(), 13);
 });
 
 for (const request of ["put", "remove"] as const) {
   for (const fault of ["crash", "down", "lossy"] as const) {
     test(`no revision is lost if a merge's ${request} meets the fault "${fault}"`, async () => {
       const cluster = startMember({ maxBatchSegments: 8 });
-      const { bucket } = cluster;
+      const { bucket } = cluster.archive;
       const uploads = cluster.member(1).archiver!.uploadedBytes;
       let [lastPuts, lastBytes, lastUploadMs] = [bucket.requestCounts.put, uploads.value, 0];
       const hasBegun = (): boolean => {
@@ -101,9 +98,9 @@ for (const request of ["put", "remove"] as const) {
       } else bucket.status = fault;
       cluster.world.runFor(2000);
       bucket.status = "up";
-      cluster.awaitArchived();
+      cluster.archive.awaitArchived();
       writeSegments(cluster, 10);
-      cluster.awaitArchived();
+      cluster.archive.awaitArchived();
       assert.equal(recoverableRanges((await readCatalog(bucket))[0]!).length, 1);
       await assertVerified(cluster);
     });
@@ -114,8 +111,8 @@ test("a restore and a verification survive a merge of the files that they have l
   for (const operation of ["restore", "verify"]) {
     const cluster = startMember({ maxBatchSegments: 20 });
     writeSegments(cluster, 12);
-    cluster.awaitArchived();
-    const { bucket } = cluster;
+    cluster.archive.awaitArchived();
+    const { bucket } = cluster.archive;
     const listed = segmentPaths(cluster);
     let readCount = 0;
     const source: ArchiveSource = {
@@ -128,9 +125,9 @@ test("a restore and a verification survive a merge of the files that they have l
     if (operation === "verify") await assertVerified(cluster, source);
     else {
       const [timeline] = await readCatalog(source);
-      const replayer = await recover({ ...cluster.recoveryDeps(), source }, timeline!, undefined);
+      const replayer = await recover({ ...cluster.archive.recoveryDeps(), source }, timeline!, undefined);
       await replayer.close();
-      assert.deepEqual([replayer.revision, ...cluster.badFiles], [17]);
+      assert.deepEqual([replayer.revision, ...cluster.archive.badFiles], [17]);
     }
     assert.ok(listed.filter((path) => !bucket.files.has(path)).length > 10);
   }
@@ -210,13 +207,13 @@ test("listing a year takes at most twice the requests and segment names of one d
 
 test("a restore lists only the directories between its full backup and its target", async () => {
   const backup = { ...CONTINUOUS_BACKUP, intervalMs: 20_000, maxDirectoryFiles: 2 };
-  const cluster = new ArchivedCluster(1, 1, { backup });
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup } });
   const times = writeSegments(cluster, 80);
   for (const target of [undefined, { revision: 40 }, { unixMs: times[40]! }]) {
-    const { counts, source } = counting(cluster.bucket);
+    const { counts, source } = counting(cluster.archive.bucket);
     const [timeline] = await readCatalog(source);
     assert.ok(timeline!.runs.length >= 40);
-    const replayer = await recover({ ...cluster.recoveryDeps(), source }, timeline!, target);
+    const replayer = await recover({ ...cluster.archive.recoveryDeps(), source }, timeline!, target);
     await replayer.close();
     assert.ok(counts.requests <= 12, `${counts.requests} requests`);
   }

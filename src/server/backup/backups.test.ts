@@ -10,7 +10,7 @@ import {
 import { interceptPeerMethod } from "../../../test/simulation/roles.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { urlOf } from "../../../test/simulation/sim-network.ts";
-import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { TaskScope, waitFor } from "../../io/task.ts";
@@ -36,7 +36,7 @@ const backup = { directory: "/backups", intervalMs: INTERVAL_MS, keepCount: 3 };
 
 /** A single member with one key, and backups whose dependencies a test can manipulate. */
 class Harness {
-  readonly cluster: SmallCluster = SmallCluster.started(/* seed */ 1, /* size */ 1);
+  readonly cluster: TestCluster = TestCluster.started({ size: 1 });
   readonly member: Member = this.cluster.member(1);
   readonly disk: SimDisk = this.cluster.world.machine(1n).disk;
   readonly errorLogs: unknown[] = [];
@@ -124,7 +124,7 @@ function attemptsOf({ results }: Backups): number {
 }
 
 /** Loads the newest backup of member number `at`. */
-function restoreLatest(cluster: SmallCluster, at: number): ContentSummary {
+function restoreLatest(cluster: TestCluster, at: number): ContentSummary {
   const { name } = cluster.member(at).backups!.latest!;
   return summarizeBackup(cluster.world.machine(BigInt(at)).disk, `/backups/${name}`);
 }
@@ -151,7 +151,10 @@ test("the first backup is taken at startup, then one per interval, and old ones 
 
 for (const isLearner of [false, true]) {
   test(`a new ${isLearner ? "learner" : "voter"} takes no backup until it has caught up`, () => {
-    const cluster = SmallCluster.started(1, 3, { snapshotCount: 10, snapshotCatchupEntries: 5 });
+    const cluster = TestCluster.started({
+      size: 3,
+      options: { snapshotCount: 10, snapshotCatchupEntries: 5 },
+    });
     const leader = cluster.leader!;
     cluster.putMany(leader, 20);
     // The leader accepts a new member only after its peers have been connected for five seconds.
@@ -171,7 +174,7 @@ for (const isLearner of [false, true]) {
 }
 
 test("a member without a quorum reports that, and takes the backup when the quorum returns", () => {
-  const cluster = new SmallCluster(1, 3);
+  const cluster = new TestCluster({ size: 3 });
   const backups = cluster.start(1, { backup }).backups!;
   cluster.world.runFor(6 * MINUTE_MS);
   assert.match(backups.lastFailure ?? "", /has not caught up with a leader within 5/);
@@ -184,7 +187,7 @@ test("a member without a quorum reports that, and takes the backup when the quor
 test("a member that has diverged from its peers takes no backup, but its peers do", () => {
   // Without the periodic check, no alarm is raised: the backup must notice by itself.
   const options = { backup: { ...backup, intervalMs: 5000 }, consistencyCheckMs: 0 };
-  const cluster = SmallCluster.started(1, 3, options);
+  const cluster = TestCluster.started({ size: 3, options });
   cluster.putMany(cluster.leader!, 5);
   cluster.world.runFor(7000);
   const [diverged, healthy] = [1, 2].map((at) => cluster.member(at).backups!);
@@ -198,7 +201,7 @@ test("a member that has diverged from its peers takes no backup, but its peers d
 
 test("backups under constant write load match the member exactly", () => {
   const options = { backup: { ...backup, intervalMs: 20 }, backendBatchIntervalMs: 5 };
-  const cluster = SmallCluster.started(1, 3, options);
+  const cluster = TestCluster.started({ size: 3, options });
   let count = 0;
   const write = (): void => cluster.put(cluster.leader!, `key${count++ % 50}`, `${count}`, write);
   for (let writer = 0; writer < 4; writer++) write();
@@ -211,7 +214,10 @@ test("backups under constant write load match the member exactly", () => {
 });
 
 test("backups succeed under light, steady writes while a host does not respond", () => {
-  const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 5000 } });
+  const cluster = TestCluster.started({
+    size: 3,
+    options: { backup: { ...backup, intervalMs: 5000 } },
+  });
   const leader = cluster.leader!;
   const [lost, follower] = cluster.running.filter((member) => member !== leader);
   cluster.world.network.isolate(BigInt(cluster.numberOf(lost!)));
@@ -226,7 +232,10 @@ test("backups succeed under light, steady writes while a host does not respond",
 });
 
 test("a new cluster is backed up again whenever its key count doubles, but only at first", () => {
-  const cluster = SmallCluster.started(1, 1, { backup: { ...backup, keepCount: 7 } });
+  const cluster = TestCluster.started({
+    size: 1,
+    options: { backup: { ...backup, keepCount: 7 } },
+  });
   const member = cluster.member(1);
   const keysInBackupAfter = (keyCount: number): number => {
     cluster.putMany(member, keyCount);
@@ -239,7 +248,7 @@ test("a new cluster is backed up again whenever its key count doubles, but only 
 });
 
 test("a member that was restored with a bumped revision takes valid backups", () => {
-  const cluster = new SmallCluster(1, 1, { backup });
+  const cluster = new TestCluster({ size: 1, options: { backup } });
   const machine = cluster.world.machine(1n);
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1), { bumpRevision: 1e9 });
   const backups = cluster.start(1).backups!;
@@ -406,7 +415,10 @@ test("a backup that has disappeared is no longer reported, and is replaced", () 
 });
 
 test("deleted backups are reported for an hour, although they were replaced immediately", () => {
-  const cluster = SmallCluster.started(1, 1, { backup: { ...backup, intervalMs: YEAR_MS } });
+  const cluster = TestCluster.started({
+    size: 1,
+    options: { backup: { ...backup, intervalMs: YEAR_MS } },
+  });
   const { disk } = cluster.world.machine(1n);
   const problems = (): string[] => {
     let summaries: string[] | undefined;
@@ -428,7 +440,10 @@ test("deleted backups are reported for an hour, although they were replaced imme
 });
 
 test("a loss is reported even if the next backup precedes the next check", () => {
-  const cluster = SmallCluster.started(1, 1, { backup: { ...backup, intervalMs: 10_000 } });
+  const cluster = TestCluster.started({
+    size: 1,
+    options: { backup: { ...backup, intervalMs: 10_000 } },
+  });
   const backups = cluster.member(1).backups!;
   cluster.world.runFor(15_000);
   assert.equal(backups.lostAgoMs, 0);
@@ -439,7 +454,10 @@ test("a loss is reported even if the next backup precedes the next check", () =>
 });
 
 test("a loss is noticed while an attempt waits for a quorum", () => {
-  const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 10_000 } });
+  const cluster = TestCluster.started({
+    size: 3,
+    options: { backup: { ...backup, intervalMs: 10_000 } },
+  });
   const backups = cluster.member(1).backups!;
   assert.ok(cluster.until(() => backups.latest !== undefined));
   for (const at of [2, 3]) cluster.kill(at);
@@ -451,7 +469,7 @@ test("a loss is noticed while an attempt waits for a quorum", () => {
 
 for (const directory of ["/backups", "/elsewhere"]) {
   test(`at startup, an empty destination is a loss only if it has not changed (${directory})`, () => {
-    const cluster = SmallCluster.started(1, 1, { backup });
+    const cluster = TestCluster.started({ size: 1, options: { backup } });
     cluster.world.runFor(1000);
     cluster.stop(1);
     cluster.world.machine(1n).disk.remove("/backups");
@@ -478,7 +496,7 @@ test("a destination that stops responding between two backups is reported until 
 
 for (const isRestored of [true, false]) {
   test(`after ${isRestored ? "a restore" : "--force-new-cluster"}, older backups do not count`, async () => {
-    const cluster = SmallCluster.started(1, 1, { backup });
+    const cluster = TestCluster.started({ size: 1, options: { backup } });
     cluster.putMany(cluster.member(1), 2);
     cluster.world.runFor(15_000);
     cluster.kill(1);
@@ -486,6 +504,7 @@ for (const isRestored of [true, false]) {
     if (isRestored) {
       machine.disk.remove("/data");
       restoreMember(cluster.world, machine, backupOf(3), cluster.optionsOf(1));
+      cluster.checks.beginHistory();
     } else await runForceNewCluster(cluster, 1);
     const { backups, mvcc } = cluster.start(1);
     assert.ok(cluster.until(() => backups!.latest !== undefined));
@@ -496,7 +515,7 @@ for (const isRestored of [true, false]) {
 
 test("a backup that no peer can confirm does not displace the previous one", () => {
   const options = { backup: { ...backup, intervalMs: 5000, keepCount: 1 }, consistencyCheckMs: 0 };
-  const cluster = SmallCluster.started(1, 3, options);
+  const cluster = TestCluster.started({ size: 3, options });
   const namesOf = (at: number): string[] => cluster.world.machine(BigInt(at)).disk.list("/backups");
   cluster.world.runFor(7000);
   assert.equal(namesOf(1).length, 1);
@@ -510,7 +529,10 @@ test("a backup that no peer can confirm does not displace the previous one", () 
 });
 
 test("a member takes no backup while it cannot compare its data with a majority", (t) => {
-  const cluster = SmallCluster.started(1, 3, { backup: { ...backup, intervalMs: 5000 } });
+  const cluster = TestCluster.started({
+    size: 3,
+    options: { backup: { ...backup, intervalMs: 5000 } },
+  });
   const { backups, consistency } = cluster.member(1);
   cluster.world.runFor(2000);
   t.mock.method(consistency, "compareWithEachPeer", () =>
@@ -682,7 +704,7 @@ test("an unreadable page fails the backup, not the member", () => {
 });
 
 test("a member that stops at any point of a backup releases its database and its files", () => {
-  const cluster = SmallCluster.started(1, 3);
+  const cluster = TestCluster.started({ size: 3 });
   cluster.putMany(cluster.leader!, 5);
   assert.ok(cluster.awaitResponses());
   const at = cluster.numberOf(cluster.running.find((member) => member !== cluster.leader)!);

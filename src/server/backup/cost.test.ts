@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ArchivedCluster, CONTINUOUS_BACKUP } from "../../../test/simulation/archived-cluster.ts";
+import { CONTINUOUS_BACKUP } from "../../../test/simulation/features/archive.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { backupName, parseBackupName } from "./backup-files.ts";
 import { planFormerMemberCleanup } from "./former-members.ts";
 
@@ -10,8 +11,8 @@ const MINUTE_MS = 60_000;
 const DAY_MS = 24 * 60 * MINUTE_MS;
 
 /** Returns a member whose last write follows its last full backup. */
-function idleCluster(): ArchivedCluster {
-  const cluster = new ArchivedCluster(1, 1);
+function idleCluster(): TestCluster {
+  const cluster = TestCluster.started({ size: 1, archive: true });
   for (let count = 0; count < 2; count++) {
     cluster.put(cluster.leader!, "key", "value");
     cluster.world.runFor(15_000);
@@ -22,35 +23,36 @@ function idleCluster(): ArchivedCluster {
 test("an idle member makes four requests a minute, and its recovery point stays current", async () => {
   const cluster = idleCluster();
   const { archiver, clock } = cluster.member(1);
-  cluster.bucket.requestCounts = { list: 0, put: 0, remove: 0 };
+  cluster.archive.bucket.requestCounts = { list: 0, put: 0, remove: 0 };
   for (let elapsedMs = 0; elapsedMs < 10 * MINUTE_MS; elapsedMs += 1000) {
     cluster.world.runFor(1000);
     assert.ok(archiver!.health().ageMs < 10_000);
   }
-  const { list, put, remove } = cluster.bucket.requestCounts;
+  const { list, put, remove } = cluster.archive.bucket.requestCounts;
   assert.ok(list <= 20 && put <= 11 && remove <= 11, `${list}, ${put}, ${remove}`);
-  assert.equal(await cluster.restore({ unixMs: clock.wallMs() - 65_000 }), 3);
+  assert.equal(await cluster.archive.restore({ unixMs: clock.wallMs() - 65_000 }), 3);
   // The next write is archived as promptly as ever, together with the idle time before it.
   const beforeWriteMs = clock.wallMs() - 1;
   cluster.put(cluster.leader!, "key", "value");
   cluster.world.runFor(5000);
-  assert.equal(await cluster.restore({ unixMs: beforeWriteMs }), 3);
-  assert.equal(await cluster.restore(), 4);
+  assert.equal(await cluster.archive.restore({ unixMs: beforeWriteMs }), 3);
+  assert.equal(await cluster.archive.restore(), 4);
 });
 
 test("an idle member notices that its uploads fail", () => {
   const cluster = idleCluster();
-  cluster.bucket.status = "down";
+  cluster.archive.bucket.status = "down";
   assert.ok(cluster.world.runUntil(() => cluster.member(1).archiver!.health().failing, 95_000));
 });
 
 test("a removed member's files remain for one retention period, and other members' forever", async () => {
   const backup = { ...CONTINUOUS_BACKUP, intervalMs: 20_000, keepCount: 3 };
-  const cluster = new ArchivedCluster(1, 5, { backup });
+  const cluster = TestCluster.started({ size: 5, archive: true, options: { backup } });
   const leader = cluster.leader!;
   const [removed, stopped] = cluster.running.filter((member) => member !== leader);
   const countFiles = (id: bigint): number =>
-    [...cluster.bucket.files.keys()].filter((path) => path.includes(`-${id.toString(16)}`)).length;
+    [...cluster.archive.bucket.files.keys()].filter((path) => path.includes(`-${id.toString(16)}`))
+      .length;
   const writeFor = (durationMs: number): void => {
     for (let elapsedMs = 0; elapsedMs < durationMs; elapsedMs += 5000) {
       cluster.put(leader, "key", "value");
@@ -68,7 +70,7 @@ test("a removed member's files remain for one retention period, and other member
   writeFor(80_000);
   assert.deepEqual([countFiles(removed!.id), countFiles(stopped!.id)], [0, stoppedCount]);
   assert.ok(cluster.running.every(({ backups }) => backups!.lostAgoMs === 0));
-  assert.equal(await cluster.restore(), leader.mvcc.currentRevision);
+  assert.equal(await cluster.archive.restore(), leader.mvcc.currentRevision);
 });
 
 /** Takes daily backups for a year, with a new member ID every `lifetimeDays`. */

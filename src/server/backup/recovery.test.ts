@@ -1,12 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import {
-  ArchivedCluster,
-  CONTINUOUS_BACKUP,
-  keysOf,
-  SimBucket,
-} from "../../../test/simulation/archived-cluster.ts";
+import { CONTINUOUS_BACKUP, keysOf, SimBucket } from "../../../test/simulation/features/archive.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../../test/simulation/restoring.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { encodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
@@ -26,43 +22,43 @@ import { SegmentRecorder } from "./segment-recorder.ts";
  * Overwrites one key five times and waits until the writes are archived. Uses a single key because
  * a growing key count would trigger a full backup.
  */
-function writeRound(cluster: ArchivedCluster, value = "value"): void {
+function writeRound(cluster: TestCluster, value = "value"): void {
   for (let count = 0; count < 5; count++) cluster.put(cluster.leader!, "key", value);
   assert.ok(cluster.awaitResponses());
-  cluster.awaitArchived();
+  cluster.archive.awaitArchived();
 }
 
 /** Returns a cluster at revision 21, whose only full backups are at revision 1. */
-function archivedCluster(size: number): ArchivedCluster {
-  const cluster = new ArchivedCluster(1, size);
+function archivedCluster(size: number): TestCluster {
+  const cluster = TestCluster.started({ size, archive: true });
   for (let round = 0; round < 4; round++) writeRound(cluster);
-  for (const path of cluster.bucket.files.keys()) {
-    if (path.includes("-k1-")) cluster.bucket.files.delete(path);
+  for (const path of cluster.archive.bucket.files.keys()) {
+    if (path.includes("-k1-")) cluster.archive.bucket.files.delete(path);
   }
   return cluster;
 }
 
-async function allSegments({ bucket }: ArchivedCluster): Promise<Segment[]> {
+async function allSegments({ archive: { bucket } }: TestCluster): Promise<Segment[]> {
   const [timeline] = await readCatalog(bucket);
   return listSegments(bucket, timeline!.runs);
 }
 
-async function segmentAt(cluster: ArchivedCluster, revision: number): Promise<Segment> {
+async function segmentAt(cluster: TestCluster, revision: number): Promise<Segment> {
   return (await allSegments(cluster)).find(
     (segment) => segment.revision === revision && segment.toIndex > segment.fromIndex,
   )!;
 }
 
-async function verify(cluster: ArchivedCluster): Promise<string[]> {
-  cluster.badFiles.clear();
-  const [timeline] = await readCatalog(cluster.bucket);
-  const { problems } = await verifyTimeline(cluster.recoveryDeps(), timeline!);
-  return [...problems, ...cluster.badFiles];
+async function verify(cluster: TestCluster): Promise<string[]> {
+  cluster.archive.badFiles.clear();
+  const [timeline] = await readCatalog(cluster.archive.bucket);
+  const { problems } = await verifyTimeline(cluster.archive.recoveryDeps(), timeline!);
+  return [...problems, ...cluster.archive.badFiles];
 }
 
 test("a bad segment fails the restore and names the last recoverable point", async () => {
   const cluster = archivedCluster(1);
-  const { files } = cluster.bucket;
+  const { files } = cluster.archive.bucket;
   const [segment, next] = [await segmentAt(cluster, 11), await segmentAt(cluster, 16)];
   const { path } = segment;
   const bytes = files.get(path)!;
@@ -82,25 +78,25 @@ test("a bad segment fails the restore and names the last recoverable point", asy
     else files.set(path, replacement);
     for (const target of [undefined, { revision: 7 }, { unixMs: next.toMs }]) {
       await assert.rejects(
-        cluster.restore(target),
+        cluster.archive.restore(target),
         /last recoverable point is revision 6 \(\d{4}-/,
       );
     }
-    await cluster.restore({ revision: 6 });
+    await cluster.archive.restore({ revision: 6 });
     assert.match((await verify(cluster)).join(), /last recoverable point is revision 6 /);
   }
 });
 
 test("a restore falls back to another member's files, and verify still reports the bad files", async () => {
   const cluster = archivedCluster(3);
-  const { files } = cluster.bucket;
-  const { backups } = (await readCatalog(cluster.bucket))[0]!;
+  const { files } = cluster.archive.bucket;
+  const { backups } = (await readCatalog(cluster.archive.bucket))[0]!;
   files.set(backups.at(-1)!.name, files.get(backups.at(-1)!.name)!.subarray(0, -1));
   const [corrupted, missing] = [await segmentAt(cluster, 11), await segmentAt(cluster, 16)];
   files.set(corrupted.path, new Uint8Array(100));
   files.delete(missing.path);
-  assert.equal(await cluster.restore(), 21);
-  assert.deepEqual([...cluster.badFiles], [backups.at(-1)!.name, corrupted.path]);
+  assert.equal(await cluster.archive.restore(), 21);
+  assert.deepEqual([...cluster.archive.badFiles], [backups.at(-1)!.name, corrupted.path]);
   const [problem, ...badFiles] = await verify(cluster);
   assert.match(problem!, /^a segment is missing between revision 11 and archive/);
   assert.equal(badFiles.length, 2);
@@ -109,33 +105,47 @@ test("a restore falls back to another member's files, and verify still reports t
 test("unreadable files are not reported as missing, and verify stops after the full backups", async (t) => {
   const cluster = archivedCluster(1);
   const { toMs } = await segmentAt(cluster, 11);
-  t.mock.method(cluster.bucket, "read", () => {
+  t.mock.method(cluster.archive.bucket, "read", () => {
     throw new Error("HTTP 403");
   });
-  await assert.rejects(cluster.restore(), /failed to read the full backups that precede it/);
-  await assert.rejects(cluster.restore({ unixMs: toMs - 1 }), /failed to read the segments/);
+  await assert.rejects(
+    cluster.archive.restore(),
+    /failed to read the full backups that precede it/,
+  );
+  await assert.rejects(
+    cluster.archive.restore({ unixMs: toMs - 1 }),
+    /failed to read the segments/,
+  );
   const [problem, ...badFiles] = await verify(cluster);
   assert.equal(problem, "the timeline has no readable full backup");
   assert.equal(badFiles.length, 1);
 });
 
 test("a full backup under another backup's name is rejected", async () => {
-  const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, intervalMs: 3000 } });
+  const cluster = TestCluster.started({
+    size: 1,
+    archive: true,
+    options: { backup: { ...CONTINUOUS_BACKUP, intervalMs: 3000 } },
+  });
   for (let round = 0; round < 3; round++) writeRound(cluster);
-  const { backups } = (await readCatalog(cluster.bucket))[0]!;
-  const { files } = cluster.bucket;
+  const { backups } = (await readCatalog(cluster.archive.bucket))[0]!;
+  const { files } = cluster.archive.bucket;
   for (const { name } of backups.slice(1)) files.set(name, files.get(backups[0]!.name)!);
-  assert.equal(await cluster.restore(), 16);
-  assert.ok(cluster.badFiles.has(backups.at(-1)!.name));
+  assert.equal(await cluster.archive.restore(), 16);
+  assert.ok(cluster.archive.badFiles.has(backups.at(-1)!.name));
 });
 
 test("a replayed database does not refer to the member's index checkpoint", async () => {
   const backup = { ...CONTINUOUS_BACKUP, intervalMs: 3000 };
-  const cluster = new ArchivedCluster(1, 1, { backup, maxStartupReadBytes: 1 });
+  const cluster = TestCluster.started({
+    size: 1,
+    archive: true,
+    options: { backup, maxStartupReadBytes: 1 },
+  });
   cluster.world.runFor(15_000);
   assert.notEqual(cluster.leader!.backend.checkpointId, 0);
   for (let round = 0; round < 3; round++) writeRound(cluster);
-  await cluster.restore(undefined, ({ records }) => {
+  await cluster.archive.restore(undefined, ({ records }) => {
     assert.equal((records as Backend).checkpointId, 0);
   });
 });
@@ -147,14 +157,17 @@ test("an idle cluster advances its recovery point with one file a minute", async
   const count = (await allSegments(cluster)).length;
   cluster.world.runFor(60_000);
   assert.ok((await allSegments(cluster)).length <= count + 1);
-  assert.equal(await cluster.restore({ unixMs: member.clock.wallMs() - 65_000 }), 21);
+  assert.equal(await cluster.archive.restore({ unixMs: member.clock.wallMs() - 65_000 }), 21);
   const future = { unixMs: member.clock.wallMs() + 1 };
-  await assert.rejects(cluster.restore(future), /last recoverable point before it is \d{4}-/);
-  await assert.rejects(cluster.restore({ revision: 22 }), /the archive ends before it/);
+  await assert.rejects(
+    cluster.archive.restore(future),
+    /last recoverable point before it is \d{4}-/,
+  );
+  await assert.rejects(cluster.archive.restore({ revision: 22 }), /the archive ends before it/);
 });
 
 test("a restore to a time is exact, and ignores a partitioned member's late timestamps", async () => {
-  const cluster = new ArchivedCluster(1, 3);
+  const cluster = TestCluster.started({ size: 3, archive: true });
   const leader = cluster.leader!;
   const follower = cluster.running.find((member) => member !== leader)!;
   cluster.world.network.isolate(BigInt(cluster.numberOf(follower)));
@@ -164,19 +177,19 @@ test("a restore to a time is exact, and ignores a partitioned member's late time
     return Math.floor(leader.clock.wallMs()) - 500;
   });
   cluster.world.network.heal();
-  cluster.awaitArchived();
+  cluster.archive.awaitArchived();
   for (const at of [0, 1, 2, 20])
-    assert.equal(await cluster.restore({ unixMs: times[at]! }), at + 2);
-  for (const path of cluster.bucket.files.keys()) {
-    if (!path.includes(follower.id.toString(16))) cluster.bucket.files.delete(path);
+    assert.equal(await cluster.archive.restore({ unixMs: times[at]! }), at + 2);
+  for (const path of cluster.archive.bucket.files.keys()) {
+    if (!path.includes(follower.id.toString(16))) cluster.archive.bucket.files.delete(path);
   }
-  await assert.rejects(cluster.restore({ unixMs: times[20]! }), /does not cover that time/);
-  await cluster.restore({ revision: 22 });
+  await assert.rejects(cluster.archive.restore({ unixMs: times[20]! }), /does not cover that time/);
+  await cluster.archive.restore({ revision: 22 });
 });
 
 for (const seconds of [1, 25]) {
   test(`a restore to a time fails if a slow clock would add writes from ${seconds} s later`, async () => {
-    const cluster = new ArchivedCluster(1, 3);
+    const cluster = TestCluster.started({ size: 3, archive: true });
     cluster.kill(3);
     cluster.world.machine(3n).wallSkewMs = -30_000;
     cluster.start(3);
@@ -186,12 +199,12 @@ for (const seconds of [1, 25]) {
     cluster.world.runFor(1000 * seconds);
     writeRound(cluster);
     cluster.world.runFor(100_000 - 1000 * seconds);
-    await assert.rejects(cluster.restore({ unixMs }), /the members' clocks disagree/);
+    await assert.rejects(cluster.archive.restore({ unixMs }), /the members' clocks disagree/);
   });
 }
 
 test("a member's timestamps are not trusted if its catch-up confirmation took too long", () => {
-  const { clock, backend, mvcc } = new ArchivedCluster(1, 1).member(1);
+  const { clock, backend, mvcc } = TestCluster.started({ size: 1, archive: true }).member(1);
   const raft = { entryAt: () => undefined };
   const windowEnds: number[] = [];
   const recorder = new SegmentRecorder({ clock, raft, backend, mvcc }, ({ info }) => {
@@ -206,7 +219,7 @@ test("a member's timestamps are not trusted if its catch-up confirmation took to
 
 test("a restore continues with the other members' segments if one member has diverged", async () => {
   const cluster = archivedCluster(3);
-  const { files } = cluster.bucket;
+  const { files } = cluster.archive.bucket;
   const segments = await allSegments(cluster);
   const { memberId } = await segmentAt(cluster, 11);
   for (const segment of segments) {
@@ -217,45 +230,49 @@ test("a restore continues with the other members' segments if one member has div
     }
     files.set(segment.path, Buffer.concat(writer.finish()(segment)));
   }
-  assert.equal(await cluster.restore(), 21);
-  assert.deepEqual([...cluster.badFiles], [(await segmentAt(cluster, 11)).path]);
+  assert.equal(await cluster.archive.restore(), 21);
+  assert.deepEqual([...cluster.archive.badFiles], [(await segmentAt(cluster, 11)).path]);
 });
 
 test("a wrong value that a member overwrote within a segment does not block later points", async () => {
   const cluster = archivedCluster(1);
-  const { files } = cluster.bucket;
+  const { files } = cluster.archive.bucket;
   const segment = await segmentAt(cluster, 11);
   const writer = new SegmentWriter();
   for (const entry of decodeSegment(segment, files.get(segment.path)!)) {
     writer.append(entry, entry.unixMs, entry.checksum + Number(entry.index < segment.toIndex));
   }
   files.set(segment.path, Buffer.concat(writer.finish()(segment)));
-  assert.equal(await cluster.restore(), 21);
-  await assert.rejects(cluster.restore({ revision: 10 }), /checksum mismatch/);
+  assert.equal(await cluster.archive.restore(), 21);
+  await assert.rejects(cluster.archive.restore({ revision: 10 }), /checksum mismatch/);
 });
 
 test("a timeline that has forked is not restored", async () => {
   // With the same seed, the second cluster is like a copy of the first one's data directory.
-  const [cluster, copy] = [new ArchivedCluster(1, 1), new ArchivedCluster(1, 1)];
+  const [cluster, copy] = [
+    TestCluster.started({ size: 1, archive: true }),
+    TestCluster.started({ size: 1, archive: true }),
+  ];
   for (let round = 0; round < 2; round++) writeRound(cluster, "old");
   copy.kill(1);
   copy.start(1);
   assert.ok(copy.awaitReady());
   writeRound(copy, "new");
-  for (const [path, bytes] of copy.bucket.files) cluster.bucket.files.set(path, bytes);
-  await assert.rejects(cluster.restore({ revision: 4 }), /contains two histories/);
+  for (const [path, bytes] of copy.archive.bucket.files)
+    cluster.archive.bucket.files.set(path, bytes);
+  await assert.rejects(cluster.archive.restore({ revision: 4 }), /contains two histories/);
   assert.match((await verify(cluster)).join(), /contains two histories/);
 });
 
 test("a restore does not select another cluster that shares the destination", async () => {
   const cluster = archivedCluster(1);
-  const { files } = cluster.bucket;
+  const { files } = cluster.archive.bucket;
   files.set("abc-def-20260101T000000Z-r5-k1-t0123456789ab-i9-c1.db", new Uint8Array(0));
-  await assert.rejects(cluster.restore({ revision: 20 }), /backups of several clusters/);
+  await assert.rejects(cluster.archive.restore({ revision: 20 }), /backups of several clusters/);
 });
 
 test("a member that is killed just after a WAL snapshot continues its chain of segments", async () => {
-  const cluster = new ArchivedCluster(1, 1, { snapshotCount: 3 });
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { snapshotCount: 3 } });
   for (const delayMs of [20, 50, 100, 400]) {
     cluster.putMany(cluster.leader!, 10);
     assert.ok(cluster.awaitResponses());
@@ -263,15 +280,15 @@ test("a member that is killed just after a WAL snapshot continues its chain of s
     cluster.kill(1);
     cluster.start(1);
     assert.ok(cluster.awaitReady());
-    cluster.awaitArchived();
+    cluster.archive.awaitArchived();
   }
-  const [timeline] = await readCatalog(cluster.bucket);
+  const [timeline] = await readCatalog(cluster.archive.bucket);
   assert.equal(new Set(timeline!.runs.map(({ chainStart }) => chainStart)).size, 1);
   assert.deepEqual(await verify(cluster), []);
 });
 
 test("a power loss just after a full backup does not end the chain", async () => {
-  const cluster = new ArchivedCluster(1, 1);
+  const cluster = TestCluster.started({ size: 1, archive: true });
   for (let round = 0; round < 6; round++) {
     cluster.put(cluster.leader!, "key", "value");
     assert.ok(cluster.awaitResponses());
@@ -279,22 +296,22 @@ test("a power loss just after a full backup does not end the chain", async () =>
     cluster.crash(1);
     cluster.start(1);
     // Without peers, each restart takes a full backup.
-    cluster.awaitArchived();
+    cluster.archive.awaitArchived();
   }
-  const [timeline] = await readCatalog(cluster.bucket);
+  const [timeline] = await readCatalog(cluster.archive.bucket);
   assert.equal(new Set(timeline!.runs.map(({ chainStart }) => chainStart)).size, 1);
 });
 
 test("resuming after an outage and a restart encodes the backlog in short steps", (t) => {
   const cluster = archivedCluster(1);
-  cluster.bucket.status = "down";
+  cluster.archive.bucket.status = "down";
   for (let count = 0; count < 12; count++) {
     cluster.put(cluster.leader!, "key", "v".repeat(512 << 10));
     assert.ok(cluster.awaitResponses());
   }
   cluster.world.runFor(2000);
   cluster.kill(1);
-  cluster.bucket.status = "up";
+  cluster.archive.bucket.status = "up";
   const append = t.mock.method(SegmentWriter.prototype, "append");
   cluster.start(1);
   let maxPerIteration = 0;
@@ -312,12 +329,12 @@ test("resuming after an outage and a restart encodes the backlog in short steps"
     maxPerIteration <= MAX_STEPS_PER_SLICE,
     `${maxPerIteration} large entries in one iteration`,
   );
-  cluster.awaitArchived();
+  cluster.archive.awaitArchived();
 });
 
 test("the recovery point keeps aging after the wall clock steps backward", () => {
-  const cluster = new ArchivedCluster(1, 1);
-  cluster.bucket.status = "down";
+  const cluster = TestCluster.started({ size: 1, archive: true });
+  cluster.archive.bucket.status = "down";
   cluster.put(cluster.leader!, "key", "value");
   cluster.world.machine(1n).clock.skewMs = -3_600_000;
   cluster.world.runFor(40_000);
@@ -326,22 +343,26 @@ test("the recovery point keeps aging after the wall clock steps backward", () =>
 });
 
 test("a segment that was queued before a backward clock step reports its true age", () => {
-  const cluster = new ArchivedCluster(1, 1);
+  const cluster = TestCluster.started({ size: 1, archive: true });
   const archiver = cluster.member(1).archiver!;
-  cluster.bucket.status = "hanging";
+  cluster.archive.bucket.status = "hanging";
   cluster.put(cluster.leader!, "key", "value");
   cluster.world.runFor(40_000);
   cluster.world.machine(1n).clock.skewMs = -3_600_000;
   const uploadedBefore = archiver.uploadedBytes.value;
-  cluster.bucket.status = "up";
+  cluster.archive.bucket.status = "up";
   assert.ok(cluster.until(() => archiver.uploadedBytes.value > uploadedBefore));
   assert.ok(archiver.health().ageMs > 30_000, `the age is ${archiver.health().ageMs} ms`);
 });
 
 test("a hanging destination degrades the status, bounds the queue, and delays no write", async () => {
-  const cluster = new ArchivedCluster(1, 1, { archiveQueueBytes: 2000, snapshotCount: 10 });
+  const cluster = TestCluster.started({
+    size: 1,
+    archive: true,
+    options: { archiveQueueBytes: 2000, snapshotCount: 10 },
+  });
   const member = cluster.member(1);
-  cluster.bucket.status = "hanging";
+  cluster.archive.bucket.status = "hanging";
   for (let round = 0; round < 40; round++) {
     const startMs = cluster.world.nowMs;
     // The large values fill a segment, which overflows the queue.
@@ -360,33 +381,37 @@ test("a hanging destination degrades the status, bounds the queue, and delays no
   });
   assert.ok(cluster.until(() => reports.length > 0));
   assert.match(reports[0]!, /continuous-backup-failing/);
-  cluster.bucket.status = "up";
-  cluster.awaitArchived();
+  cluster.archive.bucket.status = "up";
+  cluster.archive.awaitArchived();
   assert.equal(member.archiver!.health().failing, false);
-  assert.equal(recoverableRanges((await readCatalog(cluster.bucket))[0]!).length, 2);
-  assert.equal(await cluster.restore(), 201);
+  assert.equal(recoverableRanges((await readCatalog(cluster.archive.bucket))[0]!).length, 2);
+  assert.equal(await cluster.archive.restore(), 201);
   await assert.rejects(
-    cluster.restore({ revision: 100 }),
+    cluster.archive.restore({ revision: 100 }),
     /last recoverable point is revision \d\d? /,
   );
 });
 
 test("a healthy destination is not blamed for the wait for a full backup", () => {
-  const cluster = new ArchivedCluster(1, 1, { archiveQueueBytes: 200 });
+  const cluster = TestCluster.started({
+    size: 1,
+    archive: true,
+    options: { archiveQueueBytes: 200 },
+  });
   const archiver = cluster.member(1).archiver!;
-  cluster.bucket.status = "down";
+  cluster.archive.bucket.status = "down";
   for (let count = 0; count < 10; count++) cluster.put(cluster.leader!, "key", "value");
   cluster.world.runFor(40_000);
   cluster.put(cluster.leader!, "key", "value");
   assert.ok(cluster.awaitResponses());
   // This seals a second segment, which overflows the queue.
   archiver.onSnapshotInstalled();
-  cluster.bucket.status = "up";
+  cluster.archive.bucket.status = "up";
   assert.ok(cluster.until(() => archiver.needsFullBackup));
   assert.ok(cluster.until(() => !archiver.needsFullBackup));
   assert.match(archiver.health().lastError, /^recovering .*waiting for a full backup/);
-  cluster.awaitArchived();
-  cluster.bucket.status = "hanging";
+  cluster.archive.awaitArchived();
+  cluster.archive.bucket.status = "hanging";
   cluster.put(cluster.leader!, "key", "value");
   cluster.world.runFor(35_000);
   assert.match(archiver.health().lastError, /^the destination is slow/);
@@ -394,42 +419,47 @@ test("a healthy destination is not blamed for the wait for a full backup", () =>
 
 test("retention deletes only segments that precede the oldest full backup", async () => {
   const backup = { ...CONTINUOUS_BACKUP, intervalMs: 10_000, keepCount: 2 };
-  const cluster = new ArchivedCluster(1, 1, { backup });
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup } });
   for (let round = 0; round < 12; round++) writeRound(cluster);
   const latest = cluster.member(1).backups!.latest;
   assert.ok(cluster.until(() => cluster.member(1).backups!.latest !== latest));
   cluster.world.runFor(5000);
-  const [timeline] = await readCatalog(cluster.bucket);
+  const [timeline] = await readCatalog(cluster.archive.bucket);
   const [oldest, ...newer] = timeline!.backups;
   assert.equal(newer.length, 1);
   assert.ok((await allSegments(cluster)).every(({ toIndex }) => toIndex >= oldest!.index));
   assert.deepEqual(await verify(cluster), []);
-  await cluster.restore({ revision: oldest!.revision + 1 });
-  await assert.rejects(cluster.restore({ revision: 2 }), /the first recoverable point is revision/);
+  await cluster.archive.restore({ revision: oldest!.revision + 1 });
+  await assert.rejects(
+    cluster.archive.restore({ revision: 2 }),
+    /the first recoverable point is revision/,
+  );
 });
 
 test("a listing that omits a retained full backup does not cost its segments", async () => {
   const backup = { ...CONTINUOUS_BACKUP, intervalMs: 10_000, keepCount: 20 };
-  const cluster = new ArchivedCluster(1, 1, { backup });
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup } });
   for (let round = 0; round < 3; round++) writeRound(cluster);
-  const { files } = cluster.bucket;
+  const { files } = cluster.archive.bucket;
   const hidden = [...files].filter(([path]) => !path.startsWith("archive/"));
   for (const [path] of hidden) files.delete(path);
   cluster.world.runFor(30_000);
   for (const [path, bytes] of hidden) files.set(path, bytes);
-  await cluster.restore({ revision: 3 });
+  await cluster.archive.restore({ revision: 3 });
 });
 
 test("files that look like backups but have an unknown name format are reported", async () => {
   const cluster = archivedCluster(1);
-  const { files } = cluster.bucket;
+  const { files } = cluster.archive.bucket;
   const reported = async (): Promise<string> => {
     const lines: string[] = [];
-    await readCatalog(cluster.bucket, (path, { message }) => lines.push(`${path}: ${message}`));
+    await readCatalog(cluster.archive.bucket, (path, { message }) =>
+      lines.push(`${path}: ${message}`),
+    );
     return lines.join("\n");
   };
   const { path } = await segmentAt(cluster, 21);
-  const { name } = (await readCatalog(cluster.bucket))[0]!.backups[0]!;
+  const { name } = (await readCatalog(cluster.archive.bucket))[0]!.backups[0]!;
   const add = (path: string) => files.set(path, new Uint8Array(0));
   for (const unrelated of ["2026-01-31.db", "README", `${name}.part`, `${path}.part`])
     add(unrelated);
@@ -445,13 +475,13 @@ test("files that look like backups but have an unknown name format are reported"
 
 test("the end of a timeline is in doubt if its segments are missing", async () => {
   const cluster = archivedCluster(1);
-  const end = async () => describeEnd((await readCatalog(cluster.bucket))[0]!);
+  const end = async () => describeEnd((await readCatalog(cluster.archive.bucket))[0]!);
   const { endMs, doubts } = await end();
   assert.deepEqual(doubts, []);
-  assert.ok(endMs >= cluster.history.get(21)!.unixMs - 1);
-  const { files } = cluster.bucket;
+  assert.ok(endMs >= cluster.archive.history.get(21)!.unixMs - 1);
+  const { files } = cluster.archive.bucket;
   for (const path of files.keys()) if (path.startsWith("archive/")) files.delete(path);
-  assert.equal(await cluster.restore(), 1);
+  assert.equal(await cluster.archive.restore(), 1);
   assert.match((await end()).doubts.join(), /this location may be incomplete/);
 });
 
@@ -466,42 +496,47 @@ test("the end of a timeline is in doubt if an earlier backup has a higher revisi
 
 test("full backups after gaps do not displace the scheduled ones", async () => {
   const backup = { ...CONTINUOUS_BACKUP, keepCount: 2 };
-  const cluster = new ArchivedCluster(1, 1, { backup, archiveQueueBytes: 200 });
+  const cluster = TestCluster.started({
+    size: 1,
+    archive: true,
+    options: { backup, archiveQueueBytes: 200 },
+  });
   writeRound(cluster);
   for (let gap = 0; gap < 3; gap++) {
-    cluster.bucket.status = "down";
+    cluster.archive.bucket.status = "down";
     for (let count = 0; count < 10; count++) cluster.put(cluster.leader!, "key", "value");
     cluster.world.runFor(5000);
     cluster.put(cluster.leader!, "key", "value");
     assert.ok(cluster.awaitResponses());
     // This seals a second segment, which overflows the queue.
     cluster.member(1).archiver!.onSnapshotInstalled();
-    cluster.bucket.status = "up";
-    cluster.awaitArchived();
+    cluster.archive.bucket.status = "up";
+    cluster.archive.awaitArchived();
   }
   cluster.world.runFor(5000);
   assert.equal(cluster.member(1).archiver!.overflows.value, 3);
-  assert.equal((await readCatalog(cluster.bucket))[0]!.backups.length, 3);
-  await cluster.restore({ revision: 4 });
+  assert.equal((await readCatalog(cluster.archive.bucket))[0]!.backups.length, 3);
+  await cluster.archive.restore({ revision: 4 });
 });
 
 /** Restores the recovery point that a member reports, from only that member's files. */
-async function restoreReportedPoint(cluster: ArchivedCluster, at: number): Promise<number> {
+async function restoreReportedPoint(cluster: TestCluster, at: number): Promise<number> {
   const { id, archiver } = cluster.member(at);
-  const { files } = cluster.bucket;
+  const { files } = cluster.archive.bucket;
   for (const path of files.keys()) if (!path.includes(id.toString(16))) files.delete(path);
-  return cluster.restore({ revision: archiver!.health().revision });
+  return cluster.archive.restore({ revision: archiver!.health().revision });
 }
 
 test("a diverged member archives nothing, and starts a new chain after its repair", async () => {
   const cluster = archivedCluster(3);
   // The helper has deleted the newest full backups, so wait for their replacements.
   cluster.world.runFor(15_000);
-  cluster.awaitArchived();
+  cluster.archive.awaitArchived();
   const diverged = cluster.running.find((member) => member !== cluster.leader)!;
   const at = cluster.numberOf(diverged);
   // Slot 1 belongs to no key, so the writes below do not undo the divergence.
   diverged.mvcc.checksums.set(1, 12345);
+  cluster.checks.expectWrongData(at);
   cluster.put(cluster.leader!, "key", "during");
   assert.ok(cluster.until(() => diverged.archiver!.health().failing));
   assert.equal(diverged.archiver!.health().ageMs, -1);
@@ -517,7 +552,7 @@ test("a diverged member archives nothing, and starts a new chain after its repai
 });
 
 test("a member that was right in a dispute archives the writes that were made during it", async () => {
-  const cluster = new ArchivedCluster(1, 3);
+  const cluster = TestCluster.started({ size: 3, archive: true });
   writeRound(cluster);
   const correct = cluster.leader!;
   const [diverged, absent] = cluster.running.filter((member) => member !== correct);
@@ -525,6 +560,7 @@ test("a member that was right in a dispute archives the writes that were made du
   cluster.put(correct, "key", "before");
   assert.ok(cluster.awaitResponses());
   diverged!.mvcc.checksums.set(1, 12345);
+  cluster.checks.expectWrongData(cluster.numberOf(diverged!));
   assert.ok(cluster.until(() => correct.consistency.mayHaveDiverged));
   cluster.world.runFor(1000);
   const uploadedBytes = correct.archiver!.uploadedBytes.value;
@@ -537,17 +573,18 @@ test("a member that was right in a dispute archives the writes that were made du
   cluster.world.runFor(30_000);
   writeRound(cluster, "after");
   assert.equal(await restoreReportedPoint(cluster, cluster.numberOf(correct)), 15);
-  for (const revision of [7, 8, 9]) await cluster.restore({ revision });
+  for (const revision of [7, 8, 9]) await cluster.archive.restore({ revision });
 });
 
 test("a member that was wrong in a dispute reports only what can be restored afterward", async () => {
-  const cluster = new ArchivedCluster(1, 3);
+  const cluster = TestCluster.started({ size: 3, archive: true });
   writeRound(cluster);
   cluster.world.runFor(15_000);
   const [wrong, absent] = cluster.running.filter((member) => member !== cluster.leader);
   const at = cluster.numberOf(wrong!);
   cluster.kill(cluster.numberOf(absent!));
   wrong!.mvcc.checksums.set(0, 12345);
+  cluster.checks.expectWrongData(at);
   cluster.put(cluster.leader!, "other", "value");
   cluster.world.runFor(15_000);
   // Overwriting the wrong value ends the dispute without a repair.
@@ -562,10 +599,10 @@ test("a member that was wrong in a dispute reports only what can be restored aft
 
 for (const size of [1, 3]) {
   test(`a restart needs a new full backup only without peers to confirm the data (${size})`, () => {
-    const cluster = new ArchivedCluster(1, size);
+    const cluster = TestCluster.started({ size, archive: true });
     cluster.kill(1);
     const { backups } = cluster.start(1);
-    cluster.awaitArchived();
+    cluster.archive.awaitArchived();
     assert.equal(backups!.isLatestSinceStartup, size === 1);
   });
 }
@@ -577,11 +614,11 @@ for (const [what, pattern] of [
   ["one segment", /-r11-[^/]*\.seg$/],
 ] as const) {
   test(`after ${what} disappeared, the reported recovery point can be restored`, async () => {
-    const cluster = new ArchivedCluster(1, 1);
+    const cluster = TestCluster.started({ size: 1, archive: true });
     writeRound(cluster);
     cluster.world.runFor(20_000);
     for (let round = 0; round < 2; round++) writeRound(cluster);
-    const { files } = cluster.bucket;
+    const { files } = cluster.archive.bucket;
     const backups = cluster.member(1).backups!;
     assert.equal(backups.lostAgoMs, 0);
     for (const path of files.keys()) if (pattern.test(path)) files.delete(path);
@@ -593,8 +630,8 @@ for (const [what, pattern] of [
 
 test("the search for missing segments continues across directories, and starts over", () => {
   const backup = { ...CONTINUOUS_BACKUP, maxDirectoryFiles: 1 };
-  const cluster = new ArchivedCluster(1, 1, { backup });
-  const { files } = cluster.bucket;
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup } });
+  const { files } = cluster.archive.bucket;
   writeRound(cluster);
   cluster.world.runFor(20_000);
   for (let round = 0; round < 3; round++) writeRound(cluster);
@@ -606,7 +643,11 @@ test("the search for missing segments continues across directories, and starts o
 });
 
 test("the archive pauses before it uses the disk space of the WAL, and then resumes", () => {
-  const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } });
+  const cluster = TestCluster.started({
+    size: 1,
+    archive: true,
+    options: { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } },
+  });
   const { disk } = cluster.world.machine(1n);
   cluster.world.runFor(1000);
   disk.availableBytes = 300 << 20;
@@ -617,11 +658,11 @@ test("the archive pauses before it uses the disk space of the WAL, and then resu
   assert.match(archiver.health().lastError, /not enough disk space for continuous backup/);
   assert.equal(archiver.uploadedBytes.value, uploadedBytes);
   disk.availableBytes = Number.POSITIVE_INFINITY;
-  cluster.awaitArchived();
+  cluster.archive.awaitArchived();
 });
 
 test("the archive pauses before it uses the last inodes of the data disk, and then resumes", () => {
-  const cluster = new ArchivedCluster(1, 1, { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } });
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } } });
   const { disk } = cluster.world.machine(1n);
   disk.availableInodes = 50;
   const archiver = cluster.member(1).archiver!;
@@ -629,13 +670,13 @@ test("the archive pauses before it uses the last inodes of the data disk, and th
   assert.ok(cluster.until(() => archiver.health().failing));
   assert.match(archiver.health().lastError, /not enough inodes for continuous backup/);
   disk.availableInodes = Number.POSITIVE_INFINITY;
-  cluster.awaitArchived();
+  cluster.archive.awaitArchived();
 });
 
 test("a hanging destination delays only the first truncation of the WAL", () => {
-  const cluster = new ArchivedCluster(1, 1, { snapshotCount: 10 });
+  const cluster = TestCluster.started({ size: 1, archive: true, options: { snapshotCount: 10 } });
   const member = cluster.member(1);
-  cluster.bucket.status = "hanging";
+  cluster.archive.bucket.status = "hanging";
   for (const waitMs of [6000, 500, 500]) {
     const previous = cluster.snapshotsOf(member).at(-1) ?? 0;
     cluster.putMany(member, 12);
@@ -645,17 +686,17 @@ test("a hanging destination delays only the first truncation of the WAL", () => 
 });
 
 test("login tokens are not archived", () => {
-  const cluster = new ArchivedCluster(1, 1);
+  const cluster = TestCluster.started({ size: 1, archive: true });
   const body = encodeInternalAuthenticateRequest({ name: "root", simpleToken: "secret-token" });
   const ignore = { settle() {}, fail() {} };
   cluster.member(1).admission.writeInternal(RequestField.Authenticate, body, ignore);
   writeRound(cluster, "stored-value");
-  const content = Buffer.concat([...cluster.bucket.files.values()]);
+  const content = Buffer.concat([...cluster.archive.bucket.files.values()]);
   assert.ok(content.includes("stored-value") && !content.includes("secret-token"));
 });
 
 /** Operations on a stopped member that make its history diverge from the archived one. */
-const BRANCHES: Record<string, (cluster: ArchivedCluster) => Promise<void> | void> = {
+const BRANCHES: Record<string, (cluster: TestCluster) => Promise<void> | void> = {
   "--force-new-cluster": (cluster) => runForceNewCluster(cluster, 1),
   "a restore": (cluster) => {
     const machine = cluster.world.machine(1n);
@@ -671,21 +712,22 @@ const BRANCHES: Record<string, (cluster: ArchivedCluster) => Promise<void> | voi
 
 for (const [name, branch] of Object.entries(BRANCHES)) {
   test(`${name} starts a new timeline under the same cluster ID`, async () => {
-    const cluster = new ArchivedCluster(1, 1);
+    const cluster = TestCluster.started({ size: 1, archive: true });
     writeRound(cluster, "old");
-    const oldKeys = cluster.keysAt(6);
+    const oldKeys = cluster.archive.keysAt(6);
     cluster.kill(1);
     await branch(cluster);
+    cluster.checks.beginHistory();
     const member = cluster.start(1);
     assert.ok(cluster.awaitReady());
-    cluster.awaitArchived();
+    cluster.archive.awaitArchived();
     writeRound(cluster, "new");
-    const timelines = await readCatalog(cluster.bucket);
+    const timelines = await readCatalog(cluster.archive.bucket);
     assert.equal(new Set(timelines.map(({ clusterId }) => clusterId)).size, 1);
-    await assert.rejects(cluster.restore({ revision: 6 }), /several timelines match/);
+    await assert.rejects(cluster.archive.restore({ revision: 6 }), /several timelines match/);
     const restored = [];
     for (const timeline of timelines) {
-      const replayer = await recover(cluster.recoveryDeps(), timeline, undefined);
+      const replayer = await recover(cluster.archive.recoveryDeps(), timeline, undefined);
       restored.push(keysOf(replayer.state));
       await replayer.close();
     }

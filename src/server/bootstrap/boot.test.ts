@@ -3,7 +3,7 @@ import { dirname } from "node:path/posix";
 import { test } from "node:test";
 import { DATABASE, zeroPagesWith } from "../../../test/simulation/corruption.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
-import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { Job } from "../../base/job.ts";
 import { type Fields, type Logger, silentLogger } from "../../base/log.ts";
@@ -170,7 +170,7 @@ test("bootstrap commits the schema before any entry is applied", () => {
 });
 
 test("a bug while loading an intact database is not reported as corruption", (t) => {
-  const cluster = SmallCluster.started(3, 3);
+  const cluster = TestCluster.started({ seed: 3, size: 3 });
   cluster.stop(1);
   const bug = new TypeError("undefined is not a function");
   t.mock.method(Backend.prototype, "setSizeInUseEstimate", () => {
@@ -184,7 +184,7 @@ test("a bug while loading an intact database is not reported as corruption", (t)
 });
 
 test("a leftover received database does not keep a corrupted one from being quarantined", () => {
-  const cluster = SmallCluster.started(3, 3, { snapshotCount: 5 });
+  const cluster = TestCluster.started({ seed: 3, size: 3, options: { snapshotCount: 5 } });
   cluster.putMany(cluster.leader!, 20);
   assert.ok(cluster.awaitApplied());
   cluster.stop(1);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimHasher } from "../../../test/simulation/sim-hasher.ts";
-import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { SEED } from "../../../test/support/seed.ts";
 import {
   type AuthUserAddRequestInit,
@@ -13,7 +13,7 @@ import { DEFAULT_AUTH } from "../options.ts";
 const withPassword = (rootPassword: string) => ({ auth: { ...DEFAULT_AUTH, rootPassword } });
 
 /** Asserts that every member requires authentication, and accepts `password` for root. */
-function assertRootPassword(cluster: SmallCluster, password: string): void {
+function assertRootPassword(cluster: TestCluster, password: string): void {
   assert.ok(cluster.awaitReady() && cluster.awaitApplied());
   for (const { state, clock } of cluster.running) {
     assert.ok(state.authStore.isEnabled && state.authStore.isRoot("root"));
@@ -28,7 +28,7 @@ function assertRootPassword(cluster: SmallCluster, password: string): void {
 }
 
 test("no member of a new cluster is ready before authentication is enabled", () => {
-  const cluster = new SmallCluster(SEED, 3, withPassword("secret"));
+  const cluster = new TestCluster({ seed: SEED, size: 3, options: withPassword("secret") });
   cluster.startAll();
   const isOpen = (): boolean =>
     cluster.running.some((member) => cluster.isReady(member) && !member.auth.isEnabled);
@@ -38,7 +38,7 @@ test("no member of a new cluster is ready before authentication is enabled", () 
 });
 
 test("members that crash after creating the root user finish the job when they restart", () => {
-  const cluster = new SmallCluster(SEED, 3, withPassword("secret"));
+  const cluster = new TestCluster({ seed: SEED, size: 3, options: withPassword("secret") });
   cluster.startAll();
   assert.ok(cluster.until(() => cluster.leader?.state.authStore.user("root") !== undefined));
   for (const at of [1, 2, 3]) cluster.crash(at);
@@ -47,7 +47,7 @@ test("members that crash after creating the root user finish the job when they r
 });
 
 test("the password is not applied again once authentication is enabled", () => {
-  const cluster = SmallCluster.started(SEED, 3, withPassword("first"));
+  const cluster = TestCluster.started({ seed: SEED, size: 3, options: withPassword("first") });
   cluster.crash(1);
   cluster.start(1, withPassword("second"));
   assertRootPassword(cluster, "first");
@@ -59,7 +59,7 @@ test("an existing root user gets the password, even one that was created without
     { name: "root", options: { noPassword: true } },
   ];
   for (const user of users) {
-    const cluster = SmallCluster.started(SEED, 1);
+    const cluster = TestCluster.started({ seed: SEED, size: 1 });
     const { admission, state } = cluster.member(1);
     const waiter = { settle() {}, fail() {} };
     admission.writeInternal(RequestField.AuthUserAdd, encodeAuthUserAddRequest(user), waiter);

@@ -3,12 +3,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { DAY_MS, MINUTE_MS } from "../../../test/simulation/features/status.ts";
 import { interceptPeerMethod } from "../../../test/simulation/roles.ts";
-import {
-  DAY_MS,
-  MINUTE_MS,
-  StatusCluster,
-} from "../../../test/simulation/status/status-cluster.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { Errors } from "../../wire/errors.ts";
 import { settingDifferences } from "../../wire/health-report.ts";
@@ -18,7 +15,7 @@ import { evaluateCluster } from "./problems.ts";
 import { evaluateResource } from "./resources.ts";
 
 test("every member of a healthy cluster gives the same report", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   for (const at of [1, 2, 3]) {
     const { status, faultTolerance, members, problems } = cluster.report(at);
     assert.deepEqual([status, faultTolerance, problems], ["HEALTHY", 1, []]);
@@ -35,8 +32,8 @@ test("every member of a healthy cluster gives the same report", () => {
 });
 
 test("a peer with another checksum format still has its health reported", () => {
-  const cluster = new StatusCluster(3);
-  cluster.stats.set(3, { connections: 1000 });
+  const cluster = TestCluster.started({ size: 3, status: true });
+  cluster.status.stats.set(3, { connections: 1000 });
   const { consistency } = cluster.member(3);
   const handleChecksums = consistency.handleChecksums.bind(consistency);
   consistency.handleChecksums = (call) =>
@@ -50,7 +47,7 @@ test("a peer with another checksum format still has its health reported", () => 
 });
 
 test("malformed responses, and responses from the wrong member, are ignored", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   const [m2, m3] = [cluster.member(2), cluster.member(3)];
   interceptPeerMethod(m3, "Report", (request, respond) => m2.peerRequests.handle(request, respond));
   const handleChecksums = m2.consistency.handleChecksums.bind(m2.consistency);
@@ -65,8 +62,8 @@ test("malformed responses, and responses from the wrong member, are ignored", ()
 });
 
 test("memory is RSS against the limit of the cgroup, even if the heap is fuller", () => {
-  const cluster = new StatusCluster(1);
-  cluster.stats.set(1, { rssBytes: 20e6 });
+  const cluster = TestCluster.started({ size: 1, status: true });
+  cluster.status.stats.set(1, { rssBytes: 20e6 });
   const memory = cluster
     .member(1)
     .health.resources(/* includePrefixQuotas */ false)
@@ -75,7 +72,7 @@ test("memory is RSS against the limit of the cgroup, even if the heap is fuller"
 });
 
 test("a member's name and URL cannot inject a command into the suggested fixes", () => {
-  const report = new StatusCluster(3).report(1);
+  const report = TestCluster.started({ size: 3, status: true }).report(1);
   const hostile = { name: "it's\nid", peerUrls: ["http://a;$(id):1"] };
   const down = { ...report.members[2]!, ...hostile, reachable: false, lastContactMs: DAY_MS };
   const { problems } = evaluateCluster({
@@ -92,7 +89,7 @@ test("a member's name and URL cannot inject a command into the suggested fixes",
 });
 
 test("a member that lags, or that responds but has no leader, is a problem", () => {
-  const report = new StatusCluster(3).report(1);
+  const report = TestCluster.started({ size: 3, status: true }).report(1);
   const [m1, m2, m3] = report.members;
   const { problems, faultTolerance } = evaluateCluster({
     ...report,
@@ -114,7 +111,7 @@ test("a member that lags, or that responds but has no leader, is a problem", () 
 });
 
 test("entries that are committed after a probe do not count as lag", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   cluster.report(1);
   cluster.putMany(cluster.member(1), 20);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
@@ -126,7 +123,7 @@ test("entries that are committed after a probe do not count as lag", () => {
 });
 
 test("a follower that is not receiving entries reports its own lag", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   cluster.world.network.cut(1n, 3n);
   cluster.putMany(cluster.member(1), 20);
   assert.ok(cluster.awaitResponses());
@@ -135,9 +132,9 @@ test("a follower that is not receiving entries reports its own lag", () => {
 });
 
 test("only administrators see clients, and only authenticated users see addresses", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   const client = { subject: "CN=payroll", source: "10.0.0.21", expiresUnixMs: cluster.wallMs };
-  cluster.setStats({ certificates: [{ kind: "client", ...client }] });
+  cluster.status.setStats({ certificates: [{ kind: "client", ...client }] });
   cluster.put(cluster.member(1), `${THROTTLE_PREFIX}user=payroll`, "rate=0");
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   const message = "dial tcp 10.0.0.13:2380: connect: connection refused";
@@ -160,21 +157,21 @@ test("only administrators see clients, and only authenticated users see addresse
 });
 
 test("an unauthenticated client sees no certificate subjects", () => {
-  const cluster = new StatusCluster(1);
+  const cluster = TestCluster.started({ size: 1, status: true });
   const member = { subject: "CN=db1.corp", source: "/pki/m.crt", expiresUnixMs: cluster.wallMs };
-  cluster.setStats({ certificates: [{ kind: "member", ...member }] });
+  cluster.status.setStats({ certificates: [{ kind: "member", ...member }] });
   assert.match(cluster.report(1, "user").summary, /db1\.corp/);
   assert.match(cluster.report(1, "unauthenticated").summary, /^the certificate expired/);
 });
 
 test("settings that may differ, or that only spell out a default, are not config drift", () => {
-  const cluster = new StatusCluster(3, { quotaBackendBytes: 0 });
+  const cluster = TestCluster.started({ size: 3, status: true, options: { quotaBackendBytes: 0 } });
   cluster.restart(3, { quotaBackendBytes: 2 ** 31, snapshotCount: 77, scrubIntervalMs: DAY_MS });
   assert.deepEqual(settingDifferences(cluster.report(1).members), []);
 });
 
 test("the warning about a repair clears after a day", () => {
-  const report = new StatusCluster(1).report(1);
+  const report = TestCluster.started({ size: 1, status: true }).report(1);
   const statusAfter = (lastRepairAgeMs: number): string => {
     const members = report.members.map((member) => ({
       ...member,
@@ -204,7 +201,7 @@ test("projected exhaustion is critical within a day, unless less than half is us
 });
 
 test("a growing prefix has a projected time to exhaustion", () => {
-  const cluster = new StatusCluster(1);
+  const cluster = TestCluster.started({ size: 1, status: true });
   const member = cluster.member(1);
   cluster.put(member, "quorate.io/quotas//jobs/", ":132");
   cluster.put(member, "quorate.io/quotas//idle/", ":132");
@@ -222,7 +219,11 @@ test("a growing prefix has a projected time to exhaustion", () => {
 });
 
 test("an import, and a member's catch-up with it, are not projected as growth", () => {
-  const cluster = new StatusCluster(3, { quotaBackendBytes: 4e6, tickMs: 1000, electionMs: 5000 });
+  const cluster = TestCluster.started({
+    size: 3,
+    status: true,
+    options: { quotaBackendBytes: 4e6, tickMs: 1000, electionMs: 5000 },
+  });
   cluster.put(cluster.member(1), "quorate.io/quotas//data/", ":400");
   cluster.world.runFor(30_000);
   cluster.kill(3);
@@ -237,8 +238,10 @@ test("an import, and a member's catch-up with it, are not projected as growth", 
 });
 
 test("failed requests stop counting after about a minute", () => {
-  const cluster = new StatusCluster(1);
-  cluster.setStats({ requests: { reads: 100, failedReads: 10, writes: 0, failedWrites: 0 } });
+  const cluster = TestCluster.started({ size: 1, status: true });
+  cluster.status.setStats({
+    requests: { reads: 100, failedReads: 10, writes: 0, failedWrites: 0 },
+  });
   cluster.world.runFor(50_000);
   assert.equal(cluster.report(1).summary, "10% of reads failed in the last minute.");
   cluster.world.runFor(25_000);
@@ -246,15 +249,15 @@ test("failed requests stop counting after about a minute", () => {
 });
 
 test("a single stall is not reported", () => {
-  const cluster = new StatusCluster(1);
+  const cluster = TestCluster.started({ size: 1, status: true });
   cluster.world.runFor(6 * MINUTE_MS);
-  cluster.setStats({ longestStallMs: 3000 });
+  cluster.status.setStats({ longestStallMs: 3000 });
   cluster.world.runFor(MINUTE_MS);
   assert.equal(cluster.report(1).status, "HEALTHY");
 });
 
 test("the status recovers when a failed backup is retried successfully", () => {
-  const cluster = new StatusCluster(1);
+  const cluster = TestCluster.started({ size: 1, status: true });
   cluster.kill(1);
   const { disk } = cluster.world.machine(1n);
   const makeDirectory = disk.makeDirectory.bind(disk);
@@ -273,11 +276,11 @@ test("the status recovers when a failed backup is retried successfully", () => {
 });
 
 test("concurrent requests share one report, and complete over several iterations", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   cluster.kill(3);
   cluster.world.runFor(5000);
   let measurements = 0;
-  cluster.setStats({
+  cluster.status.setStats({
     get connections() {
       return ++measurements;
     },
@@ -299,7 +302,7 @@ test("concurrent requests share one report, and complete over several iterations
 });
 
 test("requests for a report fail, instead of hanging, once the member's tasks are canceled", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   cluster.world.runFor(5000);
   const { health, tasks } = cluster.member(1);
   const results: unknown[] = [];
@@ -313,7 +316,7 @@ test("requests for a report fail, instead of hanging, once the member's tasks ar
 });
 
 test("an idle member sends only periodic requests, and a report tests new connections", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   const network = cluster.world.network.networkOf(1n)!;
   const sendRequest = network.request.bind(network);
   const expired = new PeerError("tls", "expired");

@@ -286,7 +286,13 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
   const clock = new ManualClock();
   const unreachableSinceMs = new Map<bigint, number>();
   const members = [1n, 2n, 3n, 4n].map(
-    (id) => ({ id, peerUrls: [`http://${id}`] }) as unknown as MemberRecord,
+    (id): MemberRecord => ({
+      id,
+      name: "",
+      peerUrls: [`http://${id}`],
+      clientUrls: [],
+      isLearner: false,
+    }),
   );
   const none = Number.POSITIVE_INFINITY;
   const responseOf = (id: number, message: RetentionResponse): PeerResponse => ({

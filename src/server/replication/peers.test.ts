@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { describe, it, test } from "node:test";
 import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { raftOf } from "../../../test/support/raft-node.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Network } from "../../io/io.ts";
 import { EntryType } from "../../raft/ready.ts";
@@ -50,7 +51,9 @@ class Fixture {
       network,
       members,
       log: { ...silentLogger, warn: (text) => void this.warnings.push(text) },
-      raft: { step: (message: Message) => void this.stepped.push(message) } as never,
+      raft: Object.assign(raftOf(), {
+        step: (message: Message) => void this.stepped.push(message),
+      }),
       memberId: LOCAL,
       clusterId: 7n,
       tickMs: 100,

@@ -3,9 +3,10 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { unpackFolder } from "../../../test/support/packed-folder.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
-import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
+import { MemoryConsole } from "../../../test/support/fake-etcdctl.ts";
+import { unpackFolder } from "../../../test/support/packed-folder.ts";
 import { findRoot } from "../../../test/support/repository.ts";
 import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
@@ -22,7 +23,7 @@ import { boot } from "../bootstrap/boot.ts";
 const DATABASE = "/data/member/snap/db";
 
 /** Writes `members` to the database of stopped member number `at`, as etcd would. */
-function tamper(cluster: SmallCluster, at: number, members: readonly MemberRecord[]): void {
+function tamper(cluster: TestCluster, at: number, members: readonly MemberRecord[]): void {
   const { disk } = cluster.world.machine(BigInt(at));
   const { clock } = cluster.world.machine(BigInt(at)).start();
   const backend = Backend.open({
@@ -46,8 +47,8 @@ function tamper(cluster: SmallCluster, at: number, members: readonly MemberRecor
 }
 
 /** Returns a stopped cluster of two, and its members. */
-function stoppedCluster(snapshotCount: number): [SmallCluster, readonly MemberRecord[]] {
-  const cluster = SmallCluster.started(1, 2, { snapshotCount });
+function stoppedCluster(snapshotCount: number): [TestCluster, readonly MemberRecord[]] {
+  const cluster = TestCluster.started({ size: 2, options: { snapshotCount } });
   cluster.putMany(cluster.leader!, 30);
   assert.ok(cluster.awaitResponses());
   assert.ok(cluster.awaitApplied());
@@ -99,7 +100,7 @@ test("a follower corrects the membership in a snapshot that Quorate did not writ
   };
   try {
     const options = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
-    const cluster = SmallCluster.started(1, 3, options);
+    const cluster = TestCluster.started({ size: 3, options });
     const leader = cluster.leader!;
     const follower = cluster.running.find((other) => other !== leader)!;
     cluster.world.network.isolate(BigInt(cluster.numberOf(follower)));
@@ -126,13 +127,14 @@ test("doctor reports the stale membership of etcd 3.5.17, and startup corrects i
   try {
     const dataDir = join(root, "m1");
     unpackFolder(join(findRoot(), "test/integration/old-data/members-3.5.json.gz"), dataDir);
-    const output: string[] = [];
     const world = { disk: new NodeDisk(), clock: new NodeClock(), random: new NodeRandom() };
-    const console = { out: (text: string) => output.push(text), err: () => {} };
-    const doctor = (): Promise<number> =>
-      runEtcdutl(["doctor", dataDir], { ...world, console: console as never });
-    assert.equal(await doctor(), 1);
-    const text = output.join("");
+    const doctor = async () => {
+      const console = new MemoryConsole();
+      const code = await runEtcdutl(["doctor", dataDir], { ...world, console });
+      return { code, text: console.output.toString() };
+    };
+    const { code, text } = await doctor();
+    assert.equal(code, 1);
     assert.match(
       text,
       /member dead is out of date in the database: according to the WAL, it was removed/,
@@ -151,8 +153,8 @@ test("doctor reports the stale membership of etcd 3.5.17, and startup corrects i
     assert.equal(members.find(({ name }) => name === "m2")!.peerUrls.length, 2);
     await new Promise<void>((resolve) => booted.backend.close(resolve));
     booted.wal.close();
-    output.length = 0;
-    assert.equal(await doctor(), 0, output.join(""));
+    const corrected = await doctor();
+    assert.equal(corrected.code, 0, corrected.text);
   } finally {
     rmSync(root, { recursive: true });
   }

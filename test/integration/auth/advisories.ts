@@ -24,8 +24,10 @@ import { Paths } from "../../../src/wire/generated/services.ts";
 import { METHOD_DECLARATIONS } from "../../../src/wire/method-policy.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import { OpField, TxnCursor, TxnPart } from "../../../src/wire/txn-cursor.ts";
+import type { AuthFeature } from "../../simulation/features/auth.ts";
+import { bytes } from "../../simulation/features/auth.ts";
 import { replace } from "../../simulation/mutants/replace.ts";
-import { AuthMember, bytes } from "./auth-member.ts";
+import { startMemberWithAuth } from "../../simulation/test-cluster.ts";
 
 interface Advisory {
   readonly name: string;
@@ -37,7 +39,7 @@ interface Advisory {
 
 const DENIED = "etcdserver: permission denied";
 
-function txn(fixture: AuthMember, user: string, op: RequestOpInit): string {
+function txn(fixture: AuthFeature, user: string, op: RequestOpInit): string {
   return fixture.callForError(user, Paths.KV.Txn, encodeTxnRequest({ success: [op] }));
 }
 
@@ -60,7 +62,7 @@ export const advisories: readonly Advisory[] = [
   {
     name: "CVE-2026-33413: methods that skip authorization",
     attempt() {
-      const fixture = new AuthMember();
+      const fixture = startMemberWithAuth();
       const promote = encodeMemberPromoteRequest({ id: 1n });
       assert.equal(fixture.callForError("ann", Paths.Cluster.MemberPromote, promote), DENIED);
       assert.equal(fixture.callForError("ann", Paths.Cluster.MemberList), "");
@@ -89,7 +91,7 @@ export const advisories: readonly Advisory[] = [
   {
     name: "CVE-2026-33343: a nested transaction bypasses RBAC",
     attempt() {
-      const fixture = new AuthMember();
+      const fixture = startMemberWithAuth();
       assert.equal(txn(fixture, "ann", nested(put("secret"))), DENIED);
       assert.equal(txn(fixture, "ann", nested(nested(put("secret")))), DENIED);
       assert.equal(txn(fixture, "ann", nested({ requestRange: { key: bytes("secret") } })), DENIED);
@@ -109,7 +111,7 @@ export const advisories: readonly Advisory[] = [
   {
     name: "CVE-2026-44283: a put in a transaction reads the old value and takes over a lease",
     attempt() {
-      const fixture = new AuthMember();
+      const fixture = startMemberWithAuth();
       const { state } = fixture.served.member;
       fixture.mustCall(
         "root",
@@ -142,7 +144,7 @@ export const advisories: readonly Advisory[] = [
   {
     name: "GHSA-xg4h-6gfc-h4m8: permission for one key allows watching all keys after it",
     attempt() {
-      const fixture = new AuthMember();
+      const fixture = startMemberWithAuth();
       for (const rangeEnd of ["\0", "z"]) {
         const create = { key: bytes("a"), rangeEnd: bytes(rangeEnd) };
         const [response] = fixture.watch("ann", create).responses;
@@ -165,7 +167,7 @@ export const advisories: readonly Advisory[] = [
     name: "nested transactions bypass the quota",
     attempt() {
       const quotaBackendBytes = 1 << 20;
-      const fixture = new AuthMember({ quotaBackendBytes });
+      const fixture = startMemberWithAuth({ quotaBackendBytes });
       const large = put("a", { value: new Uint8Array(quotaBackendBytes) });
       assert.match(txn(fixture, "ann", large), /database space exceeded$/);
       assert.match(txn(fixture, "ann", { requestTxn: { failure: [large] } }), /space exceeded$/);
@@ -194,7 +196,7 @@ export const advisories: readonly Advisory[] = [
         error: record,
         named: () => log,
       };
-      const fixture = new AuthMember({}, log);
+      const fixture = startMemberWithAuth({}, log);
       const token = fixture.logIn("ann", "ann-password");
       fixture.logIn("ann", "wrong-password");
       const change = { name: "ann", password: "new-password" };

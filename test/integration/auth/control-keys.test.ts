@@ -31,7 +31,9 @@ import {
 } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
-import { AuthMember, bytes } from "./auth-member.ts";
+import type { AuthFeature } from "../../simulation/features/auth.ts";
+import { bytes } from "../../simulation/features/auth.ts";
+import { startMemberWithAuth } from "../../simulation/test-cluster.ts";
 
 const { Auth, Election, KV, Lease, Lock, Maintenance } = Paths;
 const DENIED = "etcdserver: permission denied";
@@ -43,8 +45,8 @@ const rangeOf = (key: string, rangeEnd = "") => ({ key: bytes(key), rangeEnd: by
 const deletionOf = (key: string, rangeEnd = "") => encodeDeleteRangeRequest(rangeOf(key, rangeEnd));
 
 /** Adds the user app, who may read and write every key but is not root, and grants `LEASE`. */
-function memberWithApp(): AuthMember {
-  const fixture = new AuthMember();
+function memberWithApp(): AuthFeature {
+  const fixture = startMemberWithAuth();
   fixture.addUser("app", "app-password", ["\0", "\0"], /* by */ "root");
   fixture.logIn("app", "app-password");
   fixture.mustCall("app", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
@@ -52,7 +54,7 @@ function memberWithApp(): AuthMember {
 }
 
 /** Puts a key as an etcd member does, without checking for control keys. */
-function putThroughEtcd(fixture: AuthMember, request: PutRequestInit): void {
+function putThroughEtcd(fixture: AuthFeature, request: PutRequestInit): void {
   const { admission, auth } = fixture.served.member;
   const waiter = { settle() {}, fail: assert.ifError };
   admission.writeInternal(RequestField.Put, encodePutRequest(request), waiter, auth.systemUser);

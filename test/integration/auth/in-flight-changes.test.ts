@@ -31,9 +31,10 @@ import {
 } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { Code } from "../../../src/wire/status.ts";
+import type { AuthFeature } from "../../simulation/features/auth.ts";
+import { bytes } from "../../simulation/features/auth.ts";
+import { startMemberWithAuth, startSingleMember } from "../../simulation/test-cluster.ts";
 import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
-import { startServedMember } from "../../simulation/watch/served-member.ts";
-import { AuthMember, bytes } from "./auth-member.ts";
 
 const { Auth, KV, Lease, Lock, Election, Watch } = Paths;
 const INVALID = "etcdserver: invalid auth token";
@@ -45,7 +46,7 @@ const changePassword = (name: string, password: string): Uint8Array =>
   encodeAuthUserChangePasswordRequest({ name, password });
 
 test("a token expires five minutes after its last use", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   fixture.run(4 * MINUTE_MS);
   assert.equal(fixture.put("ann", "a"), "");
   fixture.run(4 * MINUTE_MS);
@@ -57,7 +58,7 @@ test("a token expires five minutes after its last use", () => {
 });
 
 test("a token from before a password change is no longer valid", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   fixture.mustCall("root", Auth.UserChangePassword, changePassword("ann", "other"));
   assert.equal(fixture.put("ann", "a"), INVALID);
   assert.match(fixture.logIn("ann", "ann-password"), /invalid user ID or password$/);
@@ -67,7 +68,7 @@ test("a token from before a password change is no longer valid", () => {
 
 test("any change to the auth store invalidates the JWTs that were issued before it", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
-  const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, tokens } });
+  const fixture = startMemberWithAuth({ auth: { ...DEFAULT_AUTH, tokens } });
   assert.equal(fixture.put("ann", "a"), "");
   fixture.mustCall("root", Auth.UserChangePassword, changePassword("ann", "other"));
   const old = "etcdserver: revision of auth store is old";
@@ -85,7 +86,7 @@ test("any change to the auth store invalidates the JWTs that were issued before 
 
 test("as in etcd, root's renewals continue with a JWT from before another user changed", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
-  const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, tokens } });
+  const fixture = startMemberWithAuth({ auth: { ...DEFAULT_AUTH, tokens } });
   fixture.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: 7n, ttl: 500 }));
   assert.equal(fixture.put("root", "a", { lease: 7n }), "");
   const calls = ["root", "ann"].map((user) => new FakeStream(() => {}, fixture.metadata(user)));
@@ -101,7 +102,7 @@ test("as in etcd, root's renewals continue with a JWT from before another user c
 test("a JWT with a newer auth revision than the restored cluster's must be renewed", () => {
   const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
   const options = { auth: { ...DEFAULT_AUTH, tokens } };
-  const [later, restored] = [new AuthMember(options), new AuthMember(options)];
+  const [later, restored] = [startMemberWithAuth(options), startMemberWithAuth(options)];
   later.mustCall("root", Auth.UserChangePassword, changePassword("ann", "other"));
   const token = later.logIn("ann", "other");
   const call = restored.served.call(
@@ -118,13 +119,13 @@ test("a JWT with a newer auth revision than the restored cluster's must be renew
 
 test("a watcher receives no more events after its user loses permission", () => {
   const range = { key: bytes("a"), rangeEnd: bytes("b") };
-  const revocations: readonly ((fixture: AuthMember) => void)[] = [
+  const revocations: readonly ((fixture: AuthFeature) => void)[] = [
     (fixture) =>
       fixture.mustCall("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "ann" })),
     (fixture) => fixture.permit("ann", PermissionType.WRITE, ["a", "b"]),
   ];
   for (const revoke of revocations) {
-    const fixture = new AuthMember();
+    const fixture = startMemberWithAuth();
     const annWatch = fixture.watch("ann", range);
     const rootWatch = fixture.watch("root", range);
     fixture.put("root", "a1");
@@ -141,7 +142,7 @@ test("a watcher receives no more events after its user loses permission", () => 
 });
 
 test("Observe and a waiting Lock call fail when their user is deleted", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   const grant = encodeLeaseGrantRequest({ id: 7n, ttl: 600 });
   fixture.mustCall("root", Lease.LeaseGrant, grant);
   const campaign = encodeCampaignRequest({ name: bytes("a"), lease: 7n, value: bytes("one") });
@@ -174,7 +175,7 @@ test("Observe and a waiting Lock call fail when their user is deleted", () => {
 });
 
 test("a watcher without a user must log in once authentication is enabled", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   fixture.mustCall("root", Auth.AuthDisable);
   const { call } = fixture.watch("", { key: bytes("a") });
   assert.equal(call.error, undefined);
@@ -183,7 +184,7 @@ test("a watcher without a user must log in once authentication is enabled", () =
 });
 
 test("the common name of a certificate is a user for gRPC, but not for the JSON gateway", () => {
-  const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
+  const fixture = startMemberWithAuth({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
   const range = encodeRangeRequest({ key: bytes("a") });
   const errorOf = (call: FakeUnary): string => {
     fixture.served.call(KV.Range, range, call);
@@ -201,14 +202,14 @@ test("the common name of a certificate is a user for gRPC, but not for the JSON 
   // A separate gateway that forwards its clients' requests under its own certificate.
   const forwarded = new FakeUnary({ "grpcgateway-accept": "*/*" }, "ann");
   assert.equal(errorOf(forwarded), NO_NAME);
-  const withoutFlag = new AuthMember();
+  const withoutFlag = startMemberWithAuth();
   const call = withoutFlag.served.call(KV.Range, range, new FakeUnary({}, "ann"));
   withoutFlag.run(100);
   assert.equal(call.error?.message, NO_NAME);
 });
 
 test("MemberPromote on a follower returns 'not leader' to an admin authenticated by certificate", (t) => {
-  const fixture = new AuthMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
+  const fixture = startMemberWithAuth({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
   const { member } = fixture.served;
   const promote = (): string => {
     const request = encodeMemberPromoteRequest({ id: 1n });
@@ -227,7 +228,7 @@ test("MemberPromote on a follower returns 'not leader' to an admin authenticated
 });
 
 test("expired leases are revoked, no matter which user owns their keys", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   fixture.mustCall("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: 7n, ttl: 5 }));
   assert.equal(fixture.put("ann", "a", { lease: 7n }), "");
   fixture.run(10_000);
@@ -235,7 +236,7 @@ test("expired leases are revoked, no matter which user owns their keys", () => {
 });
 
 test("a lease is visible to users who may read all its keys", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   const keys = (id: bigint): Uint8Array => encodeLeaseTimeToLiveRequest({ id, keys: true });
   for (const id of [7n, 8n]) {
     fixture.mustCall("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id, ttl: 500 }));
@@ -259,7 +260,7 @@ test("a lease is visible to users who may read all its keys", () => {
 });
 
 test("locks and elections need permission for their keys", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   const lock = (name: string): string =>
     fixture.callForError("ann", Lock.Lock, encodeLockRequest({ name: bytes(name) }));
   assert.equal(lock("a"), "");
@@ -280,7 +281,7 @@ test("locks and elections need permission for their keys", () => {
 });
 
 test("Lock and Election report authentication errors with code Unknown", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   const name = bytes("a");
   for (const [token, message] of Object.entries({ x: INVALID, "": NO_NAME })) {
     const metadata = token === "" ? {} : { token };
@@ -296,14 +297,14 @@ test("Lock and Election report authentication errors with code Unknown", () => {
 });
 
 test("users can see themselves and their roles", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   const get = (name: string): string =>
     fixture.callForError("ann", Auth.UserGet, encodeAuthUserGetRequest({ name }));
   assert.deepEqual([get("ann"), get("root"), get("bo")], ["", DENIED, DENIED]);
 });
 
 test("while authentication is disabled, tokens are ignored", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   const call = new FakeStream(() => {}, { token: "x" });
   member.open(Watch.Watch, call);
   const read = new FakeUnary({ token: "x" });
@@ -312,7 +313,7 @@ test("while authentication is disabled, tokens are ignored", () => {
 });
 
 test("messages that arrive while a stream is being authorized are charged to the stream", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   const { served } = fixture;
   const waiters: { ready(): void }[] = [];
   Object.defineProperty(served.member.reads, "isReady", { get: () => false });
@@ -330,7 +331,7 @@ test("messages that arrive while a stream is being authorized are charged to the
 });
 
 test("a burst of watch requests is queued while the stream is being authorized", () => {
-  const fixture = new AuthMember();
+  const fixture = startMemberWithAuth();
   const { served } = fixture;
   const waiters: { ready(): void }[] = [];
   Object.defineProperty(served.member.reads, "isReady", { get: () => false });

@@ -10,7 +10,9 @@ import {
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { encodeLockRequest } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { AuthMember, bytes } from "./auth-member.ts";
+import type { AuthFeature } from "../../simulation/features/auth.ts";
+import { bytes } from "../../simulation/features/auth.ts";
+import { startMemberWithAuth } from "../../simulation/test-cluster.ts";
 
 const { KV, Lock } = Paths;
 const DENIED = "etcdserver: permission denied";
@@ -26,8 +28,8 @@ const conditionalPut = (key: string, value = ""): Uint8Array =>
   });
 
 /** Sets a quota of "BYTES:KEYS" on the prefix "a/q/". The user mallory has no permissions. */
-function memberWithQuota(limits: string): AuthMember {
-  const fixture = new AuthMember();
+function memberWithQuota(limits: string): AuthFeature {
+  const fixture = startMemberWithAuth();
   fixture.addUser("mallory", "mallory-password", /* range */ undefined, /* by */ "root");
   fixture.logIn("mallory", "mallory-password");
   assert.equal(fixture.put("root", "quorate.io/quotas/a/q/", { value: bytes(limits) }), "");

@@ -7,10 +7,10 @@ import { test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
+import { unpackFolder } from "../../support/packed-folder.ts";
 import { programPath } from "../../support/programs.ts";
 import { findRoot } from "../../support/repository.ts";
 import { temporaryDirectory } from "../../support/temporary-directory.ts";
-import { unpackFolder } from "../../support/packed-folder.ts";
 
 const LAST_REVISION = 17;
 

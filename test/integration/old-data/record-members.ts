@@ -17,9 +17,9 @@ import { Backend } from "../../../src/storage/backend.ts";
 import { Bucket } from "../../../src/storage/schema.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess } from "../../support/member-process.ts";
+import { packFolder } from "../../support/packed-folder.ts";
 import { freePorts } from "../../support/ports.ts";
 import { until } from "../../support/until.ts";
-import { packFolder } from "../../support/packed-folder.ts";
 
 const ZOMBIE = 0xdeadn;
 

@@ -13,8 +13,8 @@ import { bytes } from "../../../src/client/rpc/bytes.ts";
 import type { Client } from "../../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess } from "../../support/member-process.ts";
-import { freePorts } from "../../support/ports.ts";
 import { packFolder } from "../../support/packed-folder.ts";
+import { freePorts } from "../../support/ports.ts";
 
 const LEASE_SECONDS = 1_000_000_000;
 

@@ -22,7 +22,7 @@ import { decodeBase64 } from "../../../src/wire/json/base64.ts";
 import { JsonMessageReader } from "../../../src/wire/json/message-reader.ts";
 import { JsonError } from "../../../src/wire/json/scanner.ts";
 import type { MessageDescriptor } from "../../../src/wire/protobuf/descriptor.ts";
-import { startServedMember } from "../../simulation/watch/served-member.ts";
+import { startSingleMember } from "../../simulation/test-cluster.ts";
 
 const SIZE = 512 * 1024;
 const MAX_CPU_MS = 3000;
@@ -117,7 +117,7 @@ test("headers are parsed in linear time", () => {
 });
 
 test("string fields in requests are parsed in linear time", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   const texts = ["1", "1.", ".", "http://a:1/", "http://[", "%", "@", "%25", ","].map(many);
   for (const text of texts) {
     const version = encodeDowngradeRequest({ version: `3.${text}x` });

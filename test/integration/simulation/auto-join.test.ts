@@ -9,10 +9,11 @@ import { JoinChannel, type JoinRequest } from "../../../src/server/auto-join/pro
 import type { MemberRecord } from "../../../src/state/members.ts";
 import { memberPaths } from "../../../src/storage/data-dir.ts";
 import type { HealthReport } from "../../../src/wire/generated/messages/quorate.ts";
-import { type Host, JoinCluster, Rule } from "../../simulation/auto-join/join-cluster.ts";
 import { overwriteFile } from "../../simulation/corruption.ts";
+import { type Host, Rule } from "../../simulation/features/auto-join.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 type Hosts = readonly [Host, Host, Host, Host];
 
@@ -20,22 +21,25 @@ type Hosts = readonly [Host, Host, Host, Host];
  * Returns `[cluster, ...hosts]` for a healthy cluster that has acknowledged some writes. The
  * founders (the initial members) are running, and the other hosts have not been started.
  */
-function bootstrapped(founders: number, others = 0): [JoinCluster, ...Hosts] {
-  const cluster = new JoinCluster(1, founders, others);
-  for (const host of cluster.hosts.slice(0, founders)) cluster.start(host);
+function bootstrapped(founders: number, others = 0): [TestCluster, ...Hosts] {
+  const cluster = new TestCluster({ size: founders, autoJoin: { spareHosts: others } });
+  for (const host of cluster.autoJoin.hosts.slice(0, founders)) host.start();
   assertHeals(cluster);
-  return [cluster, ...(cluster.hosts as Hosts)];
+  return [cluster, ...(cluster.autoJoin.hosts as Hosts)];
 }
 
-function assertHeals(cluster: JoinCluster): void {
-  assert.ok(cluster.awaitHealed());
-  assert.equal(cluster.checkWrites(), cluster.hosts.filter(({ isUp }) => isUp).length);
-  assert.deepEqual([...cluster.violations], []);
+function assertHeals(cluster: TestCluster): void {
+  assert.ok(cluster.autoJoin.awaitHealed());
+  assert.equal(
+    cluster.autoJoin.checkWrites(),
+    cluster.autoJoin.hosts.filter(({ isUp }) => isUp).length,
+  );
+  assert.deepEqual([...cluster.checks.violations], []);
 }
 
 /** Starts an empty host, and checks that it still waits for `reason` after the bootstrap delay. */
-function assertWaits(cluster: JoinCluster, host: Host, reason: RegExp): void {
-  if (!host.isUp) cluster.start(host);
+function assertWaits(cluster: TestCluster, host: Host, reason: RegExp): void {
+  if (!host.isUp) host.start();
   cluster.world.runFor(10_000);
   assert.equal(host.member, undefined);
   assert.match(host.waitReason, reason);
@@ -51,7 +55,7 @@ function recordOf(id: bigint, peerUrls = [urlOf(id)]): MemberRecord {
 }
 
 /** Sends a request from a stopped host to the machine `to`. Returns the error, or "". */
-function send(cluster: JoinCluster, from: Host, to: bigint, request: JoinRequest): string {
+function send(cluster: TestCluster, from: Host, to: bigint, request: JoinRequest): string {
   const channel = new JoinChannel(from.machine.start().network, from.options.autoJoin!.secret);
   let error: string | undefined;
   function* run(): Task {
@@ -64,9 +68,9 @@ function send(cluster: JoinCluster, from: Host, to: bigint, request: JoinRequest
 }
 
 /** Reboots hosts, and starts them on the other one of their volume and its bare mount point. */
-function toggleMounts(cluster: JoinCluster, ...hosts: Host[]): void {
-  for (const host of hosts) cluster.rebootAndToggleMount(host);
-  for (const host of hosts) cluster.start(host);
+function toggleMounts(cluster: TestCluster, ...hosts: Host[]): void {
+  for (const host of hosts) cluster.autoJoin.rebootAndToggleMount(host);
+  for (const host of hosts) host.start();
 }
 
 /** Copies the data directory of a stopped host, as cloning its disk image would. */
@@ -86,63 +90,63 @@ function cloneDataDir(source: Host, target: Host, path = source.options.dataDir)
 }
 
 test("a bootstrap waits for every founder, and for permission", () => {
-  const cluster = new JoinCluster(1, 3);
-  const [m1, m2, m3] = cluster.hosts as Hosts;
-  cluster.start(m2);
+  const cluster = new TestCluster({ size: 3, autoJoin: true });
+  const [m1, m2, m3] = cluster.autoJoin.hosts as Hosts;
+  m2.start();
   assertWaits(cluster, m1, /cannot tell whether a cluster exists \(m3: .*no such host/);
   m3.configureAutoJoin({ mayBootstrap: false });
-  cluster.start(m3);
+  m3.start();
   assertWaits(cluster, m1, /m3: it has --initial-cluster-state=existing/);
   m3.kill();
   m3.configureAutoJoin({ mayBootstrap: true });
   const { options } = m3;
   m3.options = { ...options, initialCluster: new Map([...options.initialCluster].slice(1)) };
-  cluster.start(m3);
+  m3.start();
   assertWaits(cluster, m1, /m3: its --initial-cluster differs/);
   m3.kill();
   m3.options = options;
-  cluster.start(m3);
+  m3.start();
   assertHeals(cluster);
 });
 
 test("stale reports that all founders are empty do not cause a second bootstrap", () => {
-  const cluster = new JoinCluster(1, 3);
-  const [m1, m2, m3] = cluster.hosts as Hosts;
+  const cluster = new TestCluster({ size: 3, autoJoin: true });
+  const [m1, m2, m3] = cluster.autoJoin.hosts as Hosts;
   const { world } = cluster;
   // m1 and m3 start the cluster while m2 is down. Then m1 loses its disk.
-  cluster.startAll();
+  cluster.autoJoin.startAll();
   assert.ok(world.runUntil(() => m1.member !== undefined, 10_000));
   m2.kill();
   assert.ok(world.runUntil(() => m3.member !== undefined, 10_000));
   m1.wipe();
   world.network.isolate(3n);
-  cluster.start(m2);
+  m2.start();
   assertWaits(cluster, m1, /cannot tell/);
   // In m1's next round, m2 responds immediately, and the probe of m3 is delayed.
-  m1.waitReason = "";
+  m1.node.waitReason = undefined;
   assert.ok(world.runUntil(() => m1.waitReason !== "", 10_000));
   world.network.heal();
   world.network.clog(1n, 3n, /* extraMs */ 1500, /* durationMs */ 1000);
   world.network.clog(2n, 3n, /* extraMs */ 1000, /* durationMs */ 1);
   m2.kill();
-  cluster.start(m2);
+  m2.start();
   // Before that probe arrives, m2 starts the existing cluster, and m3 loses its disk.
   assert.ok(world.runUntil(() => m2.member !== undefined, 1500));
   m3.wipe();
-  cluster.start(m3);
-  m1.waitReason = "";
+  m3.start();
+  m1.node.waitReason = undefined;
   world.runUntil(() => m1.waitReason !== "", 10_000);
   assert.match(m1.waitReason, /ready to bootstrap \(m2: it is a member of a cluster/);
-  assert.deepEqual([...cluster.violations], []);
+  assert.deepEqual([...cluster.checks.violations], []);
 });
 
 for (const size of [2, 3]) {
   test(`with one disk of ${size} left, the empty members wait and change nothing`, () => {
     const [cluster, m1] = bootstrapped(size);
-    const survivor = cluster.hosts.at(-1)!;
+    const survivor = cluster.autoJoin.hosts.at(-1)!;
     const ids = idsOf(survivor);
-    for (const host of cluster.hosts.slice(0, -1)) host.wipe();
-    cluster.startAll();
+    for (const host of cluster.autoJoin.hosts.slice(0, -1)) host.wipe();
+    cluster.autoJoin.startAll();
     assertWaits(cluster, m1, /the cluster has no quorum/);
     assert.deepEqual(idsOf(survivor), ids);
     survivor.kill();
@@ -152,10 +156,10 @@ for (const size of [2, 3]) {
 
 test("a wiped sole founder finds its cluster through the members that joined later", () => {
   const [cluster, m1] = bootstrapped(1, 2);
-  cluster.startAll();
+  cluster.autoJoin.startAll();
   assertHeals(cluster);
   m1.wipe();
-  cluster.start(m1);
+  m1.start();
   assertHeals(cluster);
 });
 
@@ -203,11 +207,12 @@ test("an admission with malformed URLs, or a malformed or old version, is reject
 });
 
 test("members without --auto-join reject admissions, and do not count as empty", () => {
-  const cluster = new JoinCluster(1, 3);
-  const [m1] = cluster.hosts as Hosts;
+  const cluster = new TestCluster({ size: 3, autoJoin: true });
+  const [m1] = cluster.autoJoin.hosts as Hosts;
   const { options } = m1;
-  for (const host of cluster.hosts) host.options = { ...host.options, autoJoin: undefined };
-  cluster.startAll();
+  for (const host of cluster.autoJoin.hosts)
+    host.options = { ...host.options, autoJoin: undefined };
+  cluster.autoJoin.startAll();
   assertHeals(cluster);
   m1.wipe();
   m1.options = options;
@@ -216,31 +221,32 @@ test("members without --auto-join reject admissions, and do not count as empty",
 
 test("a removed member returns only after its data was deleted", () => {
   const [cluster, m1, , m3] = bootstrapped(3);
+  cluster.checks.allow(Rule.NoRemoval, "an operator removes m3");
   const { id } = m3.member!;
   m3.kill();
   cluster.world.runFor(100);
   m1.member!.membership.remove(id, () => {});
-  assert.ok(cluster.awaitHealed());
-  cluster.start(m3);
+  assert.ok(cluster.autoJoin.awaitHealed());
+  m3.start();
   assert.ok(cluster.world.runUntil(() => !m3.isUp, 10_000));
-  assert.ok(cluster.violations.delete(Rule.NoRemoval));
+  assert.ok(cluster.checks.violations.delete(Rule.NoRemoval));
   assert.ok(m3.hasWal);
   m3.wipe();
-  cluster.start(m3);
+  m3.start();
   assertHeals(cluster);
 });
 
 test("a joiner whose ID is removed before it starts generates a new ID", () => {
   const [cluster, m1, , , m4] = bootstrapped(3, 1);
   const { members, membership } = m1.member!;
-  cluster.start(m4);
+  m4.start();
   assert.ok(cluster.world.runUntil(() => members.confState().learners.length > 0, 20_000));
   m4.kill();
   assert.ok(!m4.hasWal);
   cluster.world.runFor(100);
   membership.remove(members.confState().learners[0]!, () => {});
-  assert.ok(cluster.awaitHealed());
-  cluster.start(m4);
+  assert.ok(cluster.autoJoin.awaitHealed());
+  m4.start();
   assertHeals(cluster);
 });
 
@@ -253,57 +259,57 @@ test("a learner that an operator has added is not promoted", () => {
   const { options } = m2;
   const joined = { memberId, clusterId, members: members.all() };
   m2.options = { ...options, autoJoin: undefined, joined };
-  cluster.start(m2);
+  m2.start();
   cluster.world.runFor(2000);
   m2.kill();
   m2.options = options;
-  cluster.start(m2);
+  m2.start();
   cluster.world.runFor(10_000);
-  assert.equal(cluster.checkWrites(), 2);
+  assert.equal(cluster.autoJoin.checkWrites(), 2);
   assert.deepEqual(members.confState().learners, [memberId]);
 });
 
 test("a member that has lost only its WAL does not count as empty", () => {
-  const [cluster, m1] = bootstrapped(1);
+  const [, m1] = bootstrapped(1);
   m1.wipe([memberPaths(m1.options).wal]);
-  assert.throws(() => cluster.start(m1), /there is a database at .*, but no write-ahead log/);
+  assert.throws(() => m1.start(), /there is a database at .*, but no write-ahead log/);
 });
 
 test("an identity file that predates a startup without --auto-join does not hide a database", () => {
-  const cluster = new JoinCluster(1, 1);
-  const [m1] = cluster.hosts as Hosts;
+  const cluster = new TestCluster({ size: 1, autoJoin: true });
+  const [m1] = cluster.autoJoin.hosts as Hosts;
   const { options } = m1;
-  cluster.start(m1);
+  m1.start();
   m1.kill();
   m1.options = { ...options, autoJoin: undefined };
-  cluster.start(m1);
+  m1.start();
   assertHeals(cluster);
   m1.wipe([memberPaths(options).wal]);
   m1.options = options;
-  assert.throws(() => cluster.start(m1), /there is a database at .*, but no write-ahead log/);
+  assert.throws(() => m1.start(), /there is a database at .*, but no write-ahead log/);
 });
 
 test("a sole founder that was removed and wiped does not bootstrap a second cluster", () => {
   const [cluster, m1, m2] = bootstrapped(1, 2);
-  cluster.startAll();
+  cluster.autoJoin.startAll();
   assertHeals(cluster);
   const { id } = m1.member!;
   m1.wipe();
   cluster.world.runFor(6000);
   m2.member!.membership.remove(id, () => {});
-  assert.ok(cluster.awaitHealed());
-  cluster.start(m1);
+  assert.ok(cluster.autoJoin.awaitHealed());
+  m1.start();
   cluster.world.runFor(6000);
   assert.equal(m1.clusterId, m2.clusterId);
   assertHeals(cluster);
 });
 
 test("an announcement prevents a bootstrap even before its sender has been probed", () => {
-  const cluster = new JoinCluster(1, 2, 1);
-  const [m1, m2, m3] = cluster.hosts as Hosts;
+  const cluster = new TestCluster({ size: 2, autoJoin: { spareHosts: 1 } });
+  const [m1, m2, m3] = cluster.autoJoin.hosts as Hosts;
   const { world } = cluster;
-  cluster.start(m1);
-  cluster.start(m2);
+  m1.start();
+  m2.start();
   world.runFor(4500);
   assert.equal(send(cluster, m3, 2n, { action: "announce", members: [recordOf(3n)] }), "");
   // m2's probe of m3 is still pending when m1 asks m2 to prepare.
@@ -312,35 +318,35 @@ test("an announcement prevents a bootstrap even before its sender has been probe
 });
 
 test("a founder that was removed between preparing and starting joins under a new ID", () => {
-  const cluster = new JoinCluster(1, 3);
-  const [m1, , m3] = cluster.hosts as Hosts;
-  cluster.startAll();
+  const cluster = new TestCluster({ size: 3, autoJoin: true });
+  const [m1, , m3] = cluster.autoJoin.hosts as Hosts;
+  cluster.autoJoin.startAll();
   assert.ok(cluster.world.runUntil(() => m1.member !== undefined, 10_000));
   m3.kill();
   assert.ok(!m3.hasWal);
   cluster.world.runFor(6000);
   const { members, membership } = m1.member!;
   membership.remove(members.all().find(({ name }) => name === "m3")!.id, () => {});
-  assert.ok(cluster.awaitHealed());
-  cluster.start(m3);
+  assert.ok(cluster.autoJoin.awaitHealed());
+  m3.start();
   assertHeals(cluster);
 });
 
 test("an empty member joins a cluster that was restored on the other hosts", () => {
-  const cluster = new JoinCluster(1, 3);
+  const cluster = new TestCluster({ size: 3, autoJoin: true });
   const backup = backupOf(3);
-  for (const { machine, options } of cluster.hosts.slice(0, 2)) {
+  for (const { machine, options } of cluster.autoJoin.hosts.slice(0, 2)) {
     restoreMember(cluster.world, machine, backup, options);
   }
-  cluster.startAll();
+  cluster.autoJoin.startAll();
   assertHeals(cluster);
 });
 
 test("a learner that cannot be promoted logs the reason", () => {
   const [cluster, , m2] = bootstrapped(1, 1);
   const warnings: string[] = [];
-  cluster.loggerOf = () => ({ ...silentLogger, warn: (text) => void warnings.push(text) });
-  cluster.start(m2);
+  cluster.log = { ...silentLogger, warn: (text) => void warnings.push(text) };
+  m2.start();
   const self = () => m2.member?.members.find(m2.member.id);
   assert.ok(cluster.world.runUntil(() => self()?.name === "m2", 20_000));
   assert.ok(self()!.isLearner);
@@ -349,10 +355,10 @@ test("a learner that cannot be promoted logs the reason", () => {
 });
 
 test("without a secret, a peer cannot make a member contact a plaintext URL", () => {
-  const cluster = new JoinCluster(1, 1, 1);
-  const [m1, m2] = cluster.hosts as Hosts;
-  for (const host of cluster.hosts) host.configureAutoJoin({ secret: undefined });
-  cluster.start(m1);
+  const cluster = new TestCluster({ size: 1, autoJoin: { spareHosts: 1 } });
+  const [m1, m2] = cluster.autoJoin.hosts as Hosts;
+  for (const host of cluster.autoJoin.hosts) host.configureAutoJoin({ secret: undefined });
+  m1.start();
   const members = [recordOf(2n, ["https://m2:2380", "http://169.254.169.254:80"])];
   assert.match(send(cluster, m2, 1n, { action: "announce", members }), /must use TLS/);
   assertHeals(cluster);
@@ -369,19 +375,19 @@ test("a copy of another member's data directory does not start until it is claim
   cloneDataDir(m1, m2);
   const refusal = /belongs to the member m1=http:\/\/m1:2380, but .* specify m2=http:\/\/m2:2380/;
   const ownerPath = "/data/member/quorate-owner";
-  assert.throws(() => cluster.start(m2), refusal);
+  assert.throws(() => m2.start(), refusal);
   m2.kill();
   m2.machine.disk.flipBit(ownerPath, 0);
-  assert.throws(() => cluster.start(m2), /belongs to the member \(unknown\)/);
+  assert.throws(() => m2.start(), /belongs to the member \(unknown\)/);
   m2.kill();
   // A directory that was created without --auto-join has no such file.
   m2.machine.disk.remove(ownerPath);
-  assert.throws(() => cluster.start(m2), refusal);
+  assert.throws(() => m2.start(), refusal);
   m2.kill();
   overwriteFile(m2.machine.disk, ownerPath, Buffer.from("m2=http://m2:2380\n"));
-  cluster.start(m2);
-  assert.ok(cluster.awaitHealed());
-  assert.equal(cluster.checkWrites(), 1);
+  m2.start();
+  assert.ok(cluster.autoJoin.awaitHealed());
+  assert.equal(cluster.autoJoin.checkWrites(), 1);
 });
 
 test("a member that is listed by its host name starts after its address has changed", () => {
@@ -389,22 +395,22 @@ test("a member that is listed by its host name starts after its address has chan
   for (const address of ["10.0.0.1", "10.0.0.2"]) {
     m1.kill();
     m1.configureAutoJoin({ peerUrls: [`http://${address}:2380`], aliasUrls: [urlOf(1n)] });
-    cluster.start(m1);
+    m1.start();
     assertHeals(cluster);
   }
   // The host name does not resolve to the address of a clone.
   m1.kill();
   m1.configureAutoJoin({ peerUrls: ["http://10.0.0.3:2380"], aliasUrls: undefined });
-  assert.throws(() => cluster.start(m1), /belongs to the member m1=http:\/\/10\.0\.0\.2/);
+  assert.throws(() => m1.start(), /belongs to the member m1=http:\/\/10\.0\.0\.2/);
 });
 
 test("copies of a directory that has an ID but no data bootstrap with different IDs", () => {
-  const cluster = new JoinCluster(1, 3);
-  const [m1, m2, m3] = cluster.hosts as Hosts;
-  cluster.start(m1);
+  const cluster = new TestCluster({ size: 3, autoJoin: true });
+  const [m1, m2, m3] = cluster.autoJoin.hosts as Hosts;
+  m1.start();
   m1.kill();
   for (const host of [m2, m3]) cloneDataDir(m1, host);
-  cluster.startAll();
+  cluster.autoJoin.startAll();
   assertHeals(cluster);
 });
 
@@ -412,9 +418,9 @@ test("copies of a directory that has an ID but no data bootstrap with different 
 
 for (const walDir of [undefined, "/data/wal"]) {
   test(`a member that is mounted late rejoins every time (WAL directory: ${walDir})`, () => {
-    const cluster = new JoinCluster(1, 3, 0, { walDir });
-    const [m1, , m3] = cluster.hosts as Hosts;
-    cluster.startAll();
+    const cluster = new TestCluster({ size: 3, autoJoin: true, options: { walDir } });
+    const [m1, , m3] = cluster.autoJoin.hosts as Hosts;
+    cluster.autoJoin.startAll();
     assertHeals(cluster);
     for (let count = 0; count < 4; count++) {
       toggleMounts(cluster, m3);
@@ -438,27 +444,33 @@ for (const walDir of [undefined, "/data/wal"]) {
 }
 
 test("a member that has joined on the bare mount point switches to its volume", () => {
-  const cluster = new JoinCluster(1, 3, 0, { snapshotCount: 10, snapshotCatchupEntries: 5 });
-  const [m1, , m3] = cluster.hosts as Hosts;
+  const cluster = new TestCluster({
+    size: 3,
+    autoJoin: true,
+    options: { snapshotCount: 10, snapshotCatchupEntries: 5 },
+  });
+  const [m1, , m3] = cluster.autoJoin.hosts as Hosts;
   const { world } = cluster;
-  cluster.startAll();
+  cluster.autoJoin.startAll();
   assertHeals(cluster);
   toggleMounts(cluster, m3);
   assertHeals(cluster);
+  cluster.checks.allow(Rule.OneLogPerId, "the volume is mounted under a running process");
+  cluster.checks.allow(Rule.NoRemoval, "the volume is mounted under a running process");
   m3.toggleMount();
   // A member that kept running would install the leader's snapshot over the volume's database.
   world.network.isolate(3n);
   for (let count = 0; count < 50; count++) {
-    cluster.write(m1.member!);
+    cluster.autoJoin.write(m1.member!);
     world.runFor(200);
   }
   world.network.heal();
   world.runFor(5000);
   m3.crash();
-  cluster.start(m3);
-  assert.ok(cluster.awaitHealed());
+  m3.start();
+  assert.ok(cluster.autoJoin.awaitHealed());
   // The simulation attributes the last messages of the old process to the volume's log.
-  for (const rule of [Rule.OneLogPerId, Rule.NoRemoval]) cluster.violations.delete(rule);
+  for (const rule of [Rule.OneLogPerId, Rule.NoRemoval]) cluster.checks.violations.delete(rule);
   assertHeals(cluster);
   assert.deepEqual(evictedPaths(m3), ["/data/member.evicted-1"]);
 });
@@ -467,34 +479,36 @@ test("a sole member does not restart on a data directory that was emptied", () =
   const [cluster, m1] = bootstrapped(1);
   m1.toggleMount();
   cluster.world.runFor(2000);
-  assert.equal(cluster.rejoinCount, 0);
+  assert.equal(cluster.autoJoin.rejoinCount, 0);
 });
 
 test("a member rejoins even if its replacement was never added", () => {
   const [cluster, m1, m2, m3] = bootstrapped(3);
+  cluster.checks.allow(Rule.NoRemoval, "the test evicts m3");
   const { id } = m3.member!;
   m3.kill();
   cluster.world.runFor(6000);
   m1.member!.membership.evict(id, () => {});
-  assert.ok(cluster.awaitHealed());
+  assert.ok(cluster.autoJoin.awaitHealed());
   // The record of the eviction must survive a restart.
   for (const host of [m1, m2]) host.crash();
-  cluster.startAll();
-  assert.ok(cluster.awaitHealed());
-  assert.ok(cluster.violations.delete(Rule.NoRemoval));
+  cluster.autoJoin.startAll();
+  assert.ok(cluster.autoJoin.awaitHealed());
+  assert.ok(cluster.checks.violations.delete(Rule.NoRemoval));
   assertHeals(cluster);
 });
 
 test("an evicted member stays out after an operator has removed its replacement", () => {
   const [cluster, m1, , m3] = bootstrapped(3);
+  cluster.checks.allow(Rule.NoRemoval, "an operator removes m3's replacement");
   toggleMounts(cluster, m3);
   assertHeals(cluster);
   const { id } = m3.member!;
-  cluster.rebootAndToggleMount(m3);
+  cluster.autoJoin.rebootAndToggleMount(m3);
   cluster.world.runFor(6000);
   m1.member!.membership.remove(id, () => {});
-  assert.ok(cluster.awaitHealed());
-  cluster.start(m3);
+  assert.ok(cluster.autoJoin.awaitHealed());
+  m3.start();
   assert.ok(cluster.world.runUntil(() => !m3.isUp, 10_000));
   assert.ok(m3.hasWal);
   assert.deepEqual(evictedPaths(m3), []);
@@ -507,11 +521,11 @@ test("an evicted member keeps its data in place while there is no quorum or no d
   m2.kill();
   toggleMounts(cluster, m3);
   cluster.world.runFor(10_000);
-  assert.equal(cluster.rejoinCount, 0);
+  assert.equal(cluster.autoJoin.rejoinCount, 0);
   m3.machine.disk.availableBytes = 1 << 20;
-  cluster.start(m2);
+  m2.start();
   cluster.world.runFor(10_000);
-  assert.equal(cluster.rejoinCount, 0);
+  assert.equal(cluster.autoJoin.rejoinCount, 0);
   m3.machine.disk.availableBytes = Number.POSITIVE_INFINITY;
   assertHeals(cluster);
 });
@@ -530,14 +544,14 @@ test("no data is given up while too few of the other members have usable data", 
   quarantine = context.mock.method(health, "localReport", () => report);
   toggleMounts(cluster, m3);
   cluster.world.runFor(10_000);
-  assert.equal(cluster.rejoinCount, 0);
+  assert.equal(cluster.autoJoin.rejoinCount, 0);
   quarantine.mock.restore();
   assertHeals(cluster);
 });
 
 test("a member with data that was set aside never bootstraps a cluster", () => {
-  const cluster = new JoinCluster(1, 1);
-  const [m1] = cluster.hosts as Hosts;
+  const cluster = new TestCluster({ size: 1, autoJoin: true });
+  const [m1] = cluster.autoJoin.hosts as Hosts;
   m1.machine.disk.makeDirectory("/data/member.evicted-1");
   assertWaits(cluster, m1, /may not bootstrap because .* \/data\/member\.evicted-1/);
 });
@@ -555,14 +569,15 @@ test("two members that wait for their volumes use them as soon as they are mount
 
 test("the cluster that forms when all volumes are late does not displace the original", () => {
   const [cluster, m1] = bootstrapped(3);
+  cluster.checks.allow(Rule.OneCluster, "all hosts start on empty mount points");
   const ids = idsOf(m1);
-  toggleMounts(cluster, ...cluster.hosts);
-  assert.ok(cluster.awaitHealed());
-  for (const host of cluster.hosts) {
+  toggleMounts(cluster, ...cluster.autoJoin.hosts);
+  assert.ok(cluster.autoJoin.awaitHealed());
+  for (const host of cluster.autoJoin.hosts) {
     toggleMounts(cluster, host);
     cluster.world.runFor(10_000);
   }
-  assert.ok(cluster.violations.delete(Rule.OneCluster));
+  assert.ok(cluster.checks.violations.delete(Rule.OneCluster));
   assertHeals(cluster);
   assert.deepEqual(idsOf(m1), ids);
 });
@@ -571,12 +586,12 @@ test("the cluster that forms when all volumes are late does not displace the ori
 
 test("a learner that dies while joining makes way for the next joiner, and can return", () => {
   const [cluster, , m2, m3] = bootstrapped(1, 2);
-  cluster.start(m2);
+  m2.start();
   assert.ok(cluster.world.runUntil(() => m2.member !== undefined, 20_000));
   m2.kill();
   assertWaits(cluster, m3, /--max-learners is reached/);
   assertHeals(cluster);
-  cluster.start(m2);
+  m2.start();
   assertHeals(cluster);
 });
 

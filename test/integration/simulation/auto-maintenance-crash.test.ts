@@ -7,7 +7,7 @@ import { test } from "node:test";
 import type { Member } from "../../../src/server/member/member.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const ROUNDS = Number(process.env["AUTO_MAINTENANCE_CRASHES"] ?? 25);
 const TIMEOUT_MS = 600_000;
@@ -15,7 +15,7 @@ const OPTIONS = autoMaintenanceOptions(1 << 20);
 
 /** Writes until auto-maintenance has started. */
 function fill(
-  cluster: SmallCluster,
+  cluster: TestCluster,
   member: Member,
   values: Map<string, string>,
   round: number,
@@ -31,7 +31,7 @@ function fill(
 }
 
 test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hashes`, () => {
-  const cluster = new SmallCluster(7, 1, OPTIONS);
+  const cluster = new TestCluster({ seed: 7, size: 1, options: OPTIONS });
   const random = cluster.world.random.fork("crashes");
   const values = new Map<string, string>();
   const crashesByPhase = new Map<string, number>();

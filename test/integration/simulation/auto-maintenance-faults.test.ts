@@ -12,7 +12,7 @@ import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rp
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 import { FakeWatchSink } from "../../support/watch-sink.ts";
 import { countActions } from "./growth-workload.ts";
 
@@ -24,13 +24,13 @@ const VALUE_BYTES = 600;
 const KEYS = 40;
 const OPTIONS = autoMaintenanceOptions(MIB);
 
-function startedCluster(seed: number, size: number): SmallCluster {
-  const cluster = SmallCluster.started(seed, size, OPTIONS);
+function startedCluster(seed: number, size: number): TestCluster {
+  const cluster = TestCluster.started({ seed, size, options: OPTIONS });
   awaitLeader(cluster);
   return cluster;
 }
 
-function awaitLeader(cluster: SmallCluster): Member {
+function awaitLeader(cluster: TestCluster): Member {
   assert.ok(
     cluster.until(() => cluster.leader !== undefined),
     "no leader was elected",
@@ -39,7 +39,7 @@ function awaitLeader(cluster: SmallCluster): Member {
 }
 
 /** Writes `count` values that must all be acknowledged, reusing the same `KEYS` keys. */
-function fill(cluster: SmallCluster, member: Member, count: number): void {
+function fill(cluster: TestCluster, member: Member, count: number): void {
   for (let i = 0; i < count; i++) {
     cluster.put(member, `/jobs/k${i % KEYS}`, `${i} `.padEnd(VALUE_BYTES, "v"));
     assert.ok(cluster.awaitResponses());
@@ -47,7 +47,7 @@ function fill(cluster: SmallCluster, member: Member, count: number): void {
 }
 
 /** Checks that every member has a small, valid database and no NOSPACE alarm. */
-function assertMaintained(cluster: SmallCluster): void {
+function assertMaintained(cluster: TestCluster): void {
   for (const member of cluster.running) {
     assert.equal(member.state.alarms.isActive(AlarmType.NOSPACE), false);
     assert.ok(member.backend.sizeBytes < MIB, `${member.backend.sizeBytes}`);

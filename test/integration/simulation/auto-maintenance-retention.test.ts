@@ -12,7 +12,7 @@ import { RangeResult, range } from "../../../src/state/range/range.ts";
 import { encodeRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 import { FakeWatchSink } from "../../support/watch-sink.ts";
 
 const QUOTA_BYTES = 4 << 20;
@@ -20,8 +20,8 @@ const VALUE_BYTES = 4000;
 const MINUTE_MS = 60_000;
 const OPTIONS = autoMaintenanceOptions(QUOTA_BYTES);
 
-function startedCluster(seed: number, size: number): SmallCluster {
-  const cluster = SmallCluster.started(seed, size, OPTIONS);
+function startedCluster(seed: number, size: number): TestCluster {
+  const cluster = TestCluster.started({ seed, size, options: OPTIONS });
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   return cluster;
 }
@@ -29,7 +29,7 @@ function startedCluster(seed: number, size: number): SmallCluster {
 const usageOf = (member: Member): number => member.backend.sizeInUseBytes / QUOTA_BYTES;
 
 /** Overwrites a few keys until the leader's database uses this fraction of the quota. */
-function fillTo(cluster: SmallCluster, usage: number): void {
+function fillTo(cluster: TestCluster, usage: number): void {
   const leader = cluster.leader!;
   for (let i = 0; usageOf(leader) < usage; i++) {
     assert.ok(i < 10_000, `usage is stuck at ${usageOf(leader)} of the quota`);

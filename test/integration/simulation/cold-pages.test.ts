@@ -13,10 +13,9 @@ import * as txn from "../../../src/wire/generated/messages/rpc-txn.ts";
 import * as watch from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
-import { memberOptions } from "../../simulation/member-options.ts";
+import type { MemberApi } from "../../simulation/member-api.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
-import { ServedMember } from "../../simulation/watch/served-member.ts";
-import { SimWorld } from "../../simulation/world.ts";
 import { runTask } from "../../support/run-task.ts";
 
 const EMPTY = new Uint8Array(0);
@@ -48,9 +47,9 @@ class PullCall extends FakeUnary {
 
 /** A member with two versions of each key. */
 class Fixture {
-  readonly world = new SimWorld(1);
-  readonly machine = this.world.machine(1n);
-  served = this.#start();
+  readonly cluster = TestCluster.started({ size: 1 });
+  readonly world = this.cluster.world;
+  readonly machine = this.cluster.node(1).machine;
 
   constructor(keys: number, sizeOf: (i: number) => number) {
     // Disable the simulated OS page cache, so that every page misses once.
@@ -62,14 +61,15 @@ class Fixture {
     }
   }
 
-  #start(): ServedMember {
-    return new ServedMember(this.world, this.machine.start(), memberOptions()).start();
+  get served(): MemberApi {
+    return this.cluster.api(1);
   }
 
   /** Restarts the member, which clears its page cache and prefetched pages. */
   restart(isCold: boolean): void {
-    this.waitForCallback((done) => this.served.member.stop(done));
-    this.served = this.#start();
+    this.cluster.stop(1);
+    this.cluster.start(1);
+    assert.ok(this.cluster.awaitReady());
     // The backend's store is private, so capture it from the `pin` call that a snapshot makes.
     const pin = mock.method(Store.prototype, "pin");
     runTask(this.served.member.backend.openSnapshot(), this.world).close();

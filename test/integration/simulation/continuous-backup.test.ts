@@ -10,8 +10,9 @@ import { encodeCompactionEntry } from "../../../src/wire/generated/messages/quor
 import { encodeAuthRoleAddRequest } from "../../../src/wire/generated/messages/rpc-auth.ts";
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
-import { ArchivedCluster, CONTINUOUS_BACKUP } from "../../simulation/archived-cluster.ts";
+import { CONTINUOUS_BACKUP } from "../../simulation/features/archive.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 import { scaled } from "../../support/scale.ts";
 
 const STEPS = 120;
@@ -25,7 +26,7 @@ interface Creation {
   readonly exists: (state: State) => boolean;
 }
 
-function write(cluster: ArchivedCluster, random: SimRandom, creations: Creation[]): void {
+function write(cluster: TestCluster, random: SimRandom, creations: Creation[]): void {
   const { running } = cluster;
   if (running.length === 0) return;
   const member = running[random.below(running.length)]!;
@@ -58,16 +59,17 @@ async function checkHistory(seed: number): Promise<void> {
   const random = new SimRandom(seed);
   const size = seed % 5 === 0 ? 1 : 3;
   const hasOutages = seed % 3 > 0;
-  const cluster = new ArchivedCluster(seed, size, {
-    backup: {
-      ...CONTINUOUS_BACKUP,
-      intervalMs: random.oneIn(2) ? 20_000 : 3_600_000,
-      maxBatchSegments: 2 + (seed % 4),
-      maxDirectoryFiles: 6,
+  const cluster = TestCluster.started({
+    seed,
+    size,
+    archive: true,
+    options: {
+      backup: {
+...CONTINUOUS_BACKUP, intervalMs: random.oneIn(2) ? 20_000 : 3_600_000, maxBatchSegments: 2 + (seed % 4), maxDirectoryFiles: 6 },
+      snapshotCount: 5 + random.below(100),
+      snapshotCatchupEntries: 5 + random.below(100),
+      archiveQueueBytes: hasOutages && random.oneIn(2) ? 4000 : undefined,
     },
-    snapshotCount: 5 + random.below(100),
-    snapshotCatchupEntries: 5 + random.below(100),
-    archiveQueueBytes: hasOutages && random.oneIn(2) ? 4000 : undefined,
   });
   const creations: Creation[] = [];
   const stopped = new Set<number>();
@@ -89,13 +91,15 @@ async function checkHistory(seed: number): Promise<void> {
     } else if (fault === 2) cluster.world.network.isolate(BigInt(node));
     else if (fault < 7) repair();
     else if (fault < 9 && hasOutages) {
-      cluster.bucket.status = (["up", "up", "down", "lossy", "hanging"] as const)[random.below(5)]!;
+      cluster.archive.bucket.status = (["up", "up", "down", "lossy", "hanging"] as const)[
+        random.below(5)
+      ]!;
     }
   }
   repair();
-  cluster.bucket.status = "up";
+  cluster.archive.bucket.status = "up";
   cluster.world.runFor(20_000);
-  cluster.awaitArchived();
+  cluster.archive.awaitArchived();
 
   const check = (state: State): void => {
     for (const { index, exists } of creations) {
@@ -103,22 +107,22 @@ async function checkHistory(seed: number): Promise<void> {
     }
   };
   const lastRevision = cluster.member(1).mvcc.currentRevision;
-  assert.equal(await cluster.restore(undefined, check), lastRevision);
-  const timelines = await readCatalog(cluster.bucket);
+  assert.equal(await cluster.archive.restore(undefined, check), lastRevision);
+  const timelines = await readCatalog(cluster.archive.bucket);
   assert.equal(timelines.length, 1);
   const ranges = recoverableRanges(timelines[0]!);
   if (!hasOutages) assert.equal(ranges.length, 1, "only an outage may cause a gap");
   for (let count = 0; count < RESTORES; count++) {
     const revision = 1 + random.below(lastRevision);
-    const restored = cluster.restore({ revision }, check);
+    const restored = cluster.archive.restore({ revision }, check);
     if (ranges.some((one) => one.firstBackup.revision <= revision && revision <= one.toRevision)) {
       await restored;
     } else await assert.rejects(restored, /the last recoverable point is revision \d+/);
   }
   for (const { fromMs, toMs } of ranges.flatMap(({ periods }) => periods)) {
     const unixMs = fromMs + random.below(toMs - fromMs + 1);
-    const revision = await cluster.restore({ unixMs }, check);
-    const timeOf = (at: number): number | undefined => cluster.history.get(at)?.unixMs;
+    const revision = await cluster.archive.restore({ unixMs }, check);
+    const timeOf = (at: number): number | undefined => cluster.archive.history.get(at)?.unixMs;
     // A watcher may get an event slightly after the entry was applied.
     assert.ok((timeOf(revision) ?? 0) <= unixMs + 100, "the restore contains a later write");
     assert.ok(
@@ -126,7 +130,7 @@ async function checkHistory(seed: number): Promise<void> {
       "the restore is too old",
     );
   }
-  assert.deepEqual([...cluster.badFiles], []);
+  assert.deepEqual([...cluster.archive.badFiles], []);
 }
 
 for (let seed = 1; seed <= scaled(3, 200); seed++) {

@@ -21,7 +21,7 @@ import { hashOf } from "../../model/hash-of.ts";
 import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
 import type { SimDisk } from "../../simulation/sim-disk.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const KEYS = 200;
 const valueFor = (n: number): string => `<value ${n}>`.padEnd(2000, "a");
@@ -29,8 +29,8 @@ const VALUE_TO_CORRUPT = "<value 100>";
 /** Checkpoints the index at shutdown and skips the freelist scan, as for a large database. */
 const LARGE_DB_OPTIONS = { maxStartupReadBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
 
-function filledCluster(size: number, options: Partial<MemberOptions> = {}): SmallCluster {
-  const cluster = SmallCluster.started(1, size, { ...LARGE_DB_OPTIONS, ...options });
+function filledCluster(size: number, options: Partial<MemberOptions> = {}): TestCluster {
+  const cluster = TestCluster.started({ size, options: { ...LARGE_DB_OPTIONS, ...options } });
   cluster.put(cluster.leader!, "old", "<superseded>");
   cluster.put(cluster.leader!, "old", "new");
   cluster.grant(cluster.leader!, 0x4c454153455f4944n, 1000); // "LEASE_ID" in ASCII
@@ -40,12 +40,12 @@ function filledCluster(size: number, options: Partial<MemberOptions> = {}): Smal
   return cluster;
 }
 
-const diskOf = (cluster: SmallCluster, node: number): SimDisk =>
+const diskOf = (cluster: TestCluster, node: number): SimDisk =>
   cluster.world.machine(BigInt(node)).disk;
-const followerOf = (cluster: SmallCluster): number =>
+const followerOf = (cluster: TestCluster): number =>
   cluster.numberOf(cluster.running.find((member) => member !== cluster.leader)!);
 
-function assertRepaired(cluster: SmallCluster, node: number): void {
+function assertRepaired(cluster: TestCluster, node: number): void {
   const isRepaired = (): boolean =>
     diskOf(cluster, node).exists(`${DATABASE}.corrupted`) &&
     !cluster.member(node).status.isQuarantined &&
@@ -163,7 +163,7 @@ const failToOpenSnapshot = (): Task<BackendSnapshot> =>
   waitFor((resume) => resume(new Error("not now")));
 
 /** Returns a cluster with a member that stays quarantined, because no peer sends a snapshot. */
-function withQuarantined(): { cluster: SmallCluster; node: number; allowRepair: () => void } {
+function withQuarantined(): { cluster: TestCluster; node: number; allowRepair: () => void } {
   const cluster = filledCluster(3);
   const node = followerOf(cluster);
   const backends = cluster.running.map(({ backend }) => backend);
@@ -214,10 +214,7 @@ test("a stopping leader does not transfer leadership to a quarantined member", (
 });
 
 /** Runs an administrative operation, and returns what it passes to its callback. */
-function resultOf(
-  cluster: SmallCluster,
-  start: (done: (result: unknown) => void) => void,
-): unknown {
+function resultOf(cluster: TestCluster, start: (done: (result: unknown) => void) => void): unknown {
   const results: unknown[] = [];
   start((result) => void results.push(result));
   assert.ok(cluster.until(() => results.length > 0));
@@ -381,7 +378,7 @@ test("canceling a snapshot stops its verification", (t) => {
 });
 
 test("a restore with a revision bump causes no quarantine after a shutdown or a crash", () => {
-  const cluster = new SmallCluster(1, 3, LARGE_DB_OPTIONS);
+  const cluster = new TestCluster({ size: 3, options: LARGE_DB_OPTIONS });
   for (const node of [1, 2, 3]) {
     const machine = cluster.world.machine(BigInt(node));
     restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(node), {

@@ -13,15 +13,15 @@ import {
 } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
 import type { SimDisk } from "../../simulation/sim-disk.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const ALL = [1, 2, 3];
 const backup = { directory: "/backups", intervalMs: 3_600_000, keepCount: 2 };
 
-const diskOf = (cluster: SmallCluster, at: number): SimDisk =>
+const diskOf = (cluster: TestCluster, at: number): SimDisk =>
   cluster.world.machine(BigInt(at)).disk;
 
-function put(cluster: SmallCluster, value: string): void {
+function put(cluster: TestCluster, value: string): void {
   assert.ok(cluster.awaitReady() && cluster.until(() => cluster.leader !== undefined));
   cluster.put(cluster.leader!, "k", value);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
@@ -29,7 +29,7 @@ function put(cluster: SmallCluster, value: string): void {
 }
 
 /** Restores a backup elsewhere, and moves etcd's files into place. */
-function restoreInPlace(cluster: SmallCluster, at: number): void {
+function restoreInPlace(cluster: TestCluster, at: number): void {
   const machine = cluster.world.machine(BigInt(at));
   keepingRecords(machine.disk, () => {
     for (const path of ["/data", "/snapshot.db"]) machine.disk.remove(path);
@@ -51,22 +51,22 @@ function copyEtcdFiles(disk: SimDisk): () => void {
   };
 }
 
-function stoppedCluster(): SmallCluster {
-  const cluster = SmallCluster.started(1, 3);
+function stoppedCluster(): TestCluster {
+  const cluster = TestCluster.started({ size: 3 });
   put(cluster, "old");
   for (const at of ALL) cluster.stop(at);
   return cluster;
 }
 
 /** Leaves m1 with a record that excludes the other members. */
-async function forceOnFirst(cluster: SmallCluster): Promise<void> {
+async function forceOnFirst(cluster: TestCluster): Promise<void> {
   await runForceNewCluster(cluster, 1);
   cluster.start(1);
   put(cluster, "forced");
   cluster.stop(1);
 }
 
-function assertAllServe(cluster: SmallCluster): void {
+function assertAllServe(cluster: TestCluster): void {
   cluster.startAll();
   put(cluster, "new");
   for (const member of cluster.running) assert.equal(cluster.read(member, "k"), "new");
@@ -80,6 +80,7 @@ test("a new cluster with the same IDs forms after etcd's files were deleted", as
   for (const at of ALL) {
     for (const name of ["wal", "snap"]) diskOf(cluster, at).remove(`/data/member/${name}`);
   }
+  cluster.checks.beginHistory();
   assertAllServe(cluster);
 });
 
@@ -87,6 +88,7 @@ test("a restore in place admits the members that --force-new-cluster had removed
   const cluster = stoppedCluster();
   await forceOnFirst(cluster);
   for (const at of ALL) restoreInPlace(cluster, at);
+  cluster.checks.beginHistory();
   assertAllServe(cluster);
 });
 
@@ -95,6 +97,7 @@ test("putting a copy of etcd's files back undoes --force-new-cluster", async () 
   const putBack = copyEtcdFiles(diskOf(cluster, 1));
   await forceOnFirst(cluster);
   putBack();
+  cluster.checks.beginHistory();
   assertAllServe(cluster);
 });
 
@@ -109,17 +112,19 @@ test("so does a copy whose log is longer than the forced one", async () => {
   putShorterBack();
   await forceOnFirst(cluster);
   putLongerBack();
+  cluster.checks.beginHistory();
   assertAllServe(cluster);
 });
 
 test("a second restore in place of the same backup rejects the member that missed it", () => {
-  const cluster = new SmallCluster(1, 3);
+  const cluster = new TestCluster({ size: 3 });
   for (const at of ALL) restoreInPlace(cluster, at);
   cluster.startAll();
   put(cluster, "old");
   cluster.world.runFor(6000);
   for (const at of ALL) cluster.kill(at);
   for (const at of [1, 2]) restoreInPlace(cluster, at);
+  cluster.checks.beginHistory({ except: [3] });
   for (const at of [1, 2]) cluster.start(at);
   put(cluster, "new");
   cluster.kill(2);
@@ -130,7 +135,7 @@ test("a second restore in place of the same backup rejects the member that misse
 });
 
 test("a restart before the restored cluster has formed is not another restore", () => {
-  const cluster = new SmallCluster(1, 3);
+  const cluster = new TestCluster({ size: 3 });
   restoreInPlace(cluster, 1);
   const startOnce = (): unknown => {
     cluster.start(1);
@@ -142,12 +147,13 @@ test("a restart before the restored cluster has formed is not another restore", 
 });
 
 test("after a restore in place, the previous cluster's backup does not count", () => {
-  const cluster = SmallCluster.started(1, 1, { backup });
+  const cluster = TestCluster.started({ size: 1, options: { backup } });
   put(cluster, "old");
   const disk = diskOf(cluster, 1);
   assert.ok(cluster.until(() => contentOfRecord(disk, Records.lastBackup) !== undefined));
   cluster.stop(1);
   restoreInPlace(cluster, 1);
+  cluster.checks.beginHistory();
   cluster.start(1);
   assert.equal(contentOfRecord(disk, Records.lastBackup), undefined);
 });
@@ -161,7 +167,7 @@ test("a pending eviction does not set aside the data of another member", () => {
 });
 
 test("restored members run without any of their records", () => {
-  const cluster = new SmallCluster(1, 3);
+  const cluster = new TestCluster({ size: 3 });
   for (const at of ALL) restoreInPlace(cluster, at);
   cluster.startAll();
   put(cluster, "old");

@@ -11,7 +11,7 @@ import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const QUOTA_BYTES = 1 << 20;
 /** How many times the clients fill the quota. */
@@ -37,8 +37,8 @@ const FLOODS: readonly Flood[] = [
   { members: 3, writers: 9, keys: 5, valueBytes: 40_000, slowSyncMs: [20, 100] },
 ];
 
-function startedCluster(seed: number, size: number): SmallCluster {
-  const cluster = SmallCluster.started(seed, size, autoMaintenanceOptions(QUOTA_BYTES));
+function startedCluster(seed: number, size: number): TestCluster {
+  const cluster = TestCluster.started({ seed, size, options: autoMaintenanceOptions(QUOTA_BYTES) });
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   return cluster;
 }
@@ -78,7 +78,7 @@ FLOODS.forEach((flood, i) => {
 });
 
 /** Overwrites 20 keys with values of 5 KB, until `count` puts have succeeded or one has failed. */
-function overwrite(cluster: SmallCluster, count: number, pauseMs: number): void {
+function overwrite(cluster: TestCluster, count: number, pauseMs: number): void {
   for (let i = 0; i < count && cluster.failures.length === 0; i++) {
     cluster.put(cluster.running[i % 3]!, `/jobs/${i % 20}`, "v".repeat(5000));
     assert.ok(cluster.awaitResponses());
@@ -86,8 +86,12 @@ function overwrite(cluster: SmallCluster, count: number, pauseMs: number): void 
   }
 }
 
-function clusterWithRetention(autoCompaction: AutoCompaction): SmallCluster {
-  return SmallCluster.started(63, 3, { ...autoMaintenanceOptions(QUOTA_BYTES), autoCompaction });
+function clusterWithRetention(autoCompaction: AutoCompaction): TestCluster {
+  return TestCluster.started({
+    seed: 63,
+    size: 3,
+    options: { ...autoMaintenanceOptions(QUOTA_BYTES), autoCompaction },
+  });
 }
 
 test("history beyond the retention flag is compacted before a write is rejected", () => {
@@ -147,7 +151,7 @@ test("NOSPACE clears soon after space becomes reclaimable", () => {
 
 test("a backend that is slower than the WAL applies backpressure to writers", () => {
   const limit = 10;
-  const cluster = SmallCluster.started(7, 3, { backendBatchLimit: limit });
+  const cluster = TestCluster.started({ seed: 7, size: 3, options: { backendBatchLimit: limit } });
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   // A backend commit syncs twice, and a WAL write syncs once.
   for (const i of [1n, 2n, 3n]) cluster.world.machine(i).disk.syncMs = [20, 21];
@@ -174,7 +178,11 @@ test("a backend that is slower than the WAL applies backpressure to writers", ()
 });
 
 test("a put that exceeds the quota at apply time fails only after NOSPACE is raised", () => {
-  const cluster = SmallCluster.started(8, 3, { quotaBackendBytes: 100_000 });
+  const cluster = TestCluster.started({
+    seed: 8,
+    size: 3,
+    options: { quotaBackendBytes: 100_000 },
+  });
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   const request = encodePutRequest({ key: Buffer.from("key"), value: new Uint8Array(200_000) });

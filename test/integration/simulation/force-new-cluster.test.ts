@@ -6,10 +6,10 @@ import { test } from "node:test";
 import { contentOf, replaceFile } from "../../simulation/content-of.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 /** Forces a new cluster, and checks that the member is alone and has the acknowledged write. */
-async function assertContinuesAlone(cluster: SmallCluster, node: number): Promise<void> {
+async function assertContinuesAlone(cluster: TestCluster, node: number): Promise<void> {
   await runForceNewCluster(cluster, node);
   const member = cluster.start(node);
   assert.ok(cluster.awaitReady());
@@ -21,7 +21,7 @@ async function assertContinuesAlone(cluster: SmallCluster, node: number): Promis
 }
 
 test("a single member keeps every acknowledged write, however often it is killed", async () => {
-  const cluster = new SmallCluster(1, 1);
+  const cluster = new TestCluster({ size: 1 });
   let member = cluster.start(1);
   assert.ok(cluster.awaitReady());
   for (let kill = 1; kill <= 6; kill++) {
@@ -38,7 +38,7 @@ test("a single member keeps every acknowledged write, however often it is killed
 });
 
 test("the remaining member of a cluster keeps the last acknowledged write", async () => {
-  const cluster = SmallCluster.started(1, 3);
+  const cluster = TestCluster.started({ size: 3 });
   const leader = cluster.leader!;
   const node = cluster.numberOf(leader);
   cluster.put(leader, "k", "v");
@@ -48,7 +48,7 @@ test("the remaining member of a cluster keeps the last acknowledged write", asyn
 });
 
 test("an uncommitted removal of the remaining member is dropped", async () => {
-  const cluster = SmallCluster.started(1, 3, { strictReconfigCheck: false });
+  const cluster = TestCluster.started({ size: 3, options: { strictReconfigCheck: false } });
   const leader = cluster.leader!;
   const node = cluster.numberOf(leader);
   cluster.put(leader, "k", "v");
@@ -61,7 +61,7 @@ test("an uncommitted removal of the remaining member is dropped", async () => {
 });
 
 test("a WAL that is older than its database is rejected and left unchanged", async () => {
-  const cluster = new SmallCluster(1, 1);
+  const cluster = new TestCluster({ size: 1 });
   const { disk } = cluster.world.machine(1n);
   cluster.start(1);
   assert.ok(cluster.awaitReady());
@@ -77,7 +77,7 @@ test("a WAL that is older than its database is rejected and left unchanged", asy
 });
 
 /** Adds a member to member 1's cluster, and starts it as member 2. */
-function join(cluster: SmallCluster, isLearner: boolean): void {
+function join(cluster: TestCluster, isLearner: boolean): void {
   const { membership, members, clusterId } = cluster.member(1);
   let memberId = 0n;
   membership.add([urlOf(2n)], isLearner, (_, added) => {
@@ -91,7 +91,7 @@ test("a member that was killed while installing its first snapshot can force a n
   let interruptedCount = 0;
   for (let seed = 1; seed <= 12; seed++) {
     const shortLog = { snapshotCount: 50, snapshotCatchupEntries: 10, keysPerStep: 1 };
-    const cluster = new SmallCluster(seed, 1, shortLog);
+    const cluster = new TestCluster({ seed, size: 1, options: shortLog });
     const first = cluster.start(1);
     assert.ok(cluster.awaitReady());
     cluster.put(first, "k", "v");
@@ -112,7 +112,7 @@ test("a member that was killed while installing its first snapshot can force a n
 });
 
 test("a surviving learner becomes the voter of the new cluster", async () => {
-  const cluster = new SmallCluster(1, 1);
+  const cluster = new TestCluster({ size: 1 });
   cluster.start(1);
   assert.ok(cluster.awaitReady());
   join(cluster, /* isLearner */ true);
@@ -127,7 +127,7 @@ test("a surviving learner becomes the voter of the new cluster", async () => {
 });
 
 test("a restored member whose peers never start can force a new cluster", async () => {
-  const cluster = new SmallCluster(1, 3);
+  const cluster = new TestCluster({ size: 3 });
   const machine = cluster.world.machine(1n);
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1));
   const waiting = cluster.start(1);
@@ -142,7 +142,7 @@ test("a restored member whose peers never start can force a new cluster", async 
 });
 
 test("a forced cluster rejects an old member that joined while the survivor was down", async () => {
-  const cluster = SmallCluster.started(1, 3, { strictReconfigCheck: false });
+  const cluster = TestCluster.started({ size: 3, options: { strictReconfigCheck: false } });
   cluster.world.runFor(6000);
   cluster.kill(1);
   assert.ok(cluster.until(() => cluster.leader !== undefined));

@@ -12,7 +12,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 /** A day's load is compressed into four hours, because idle time is slow to simulate. */
 const DAY_MS = 4 * 3600_000;
@@ -36,7 +36,7 @@ interface Failure {
 }
 
 export class GrowthWorkload {
-  readonly cluster: SmallCluster;
+  readonly cluster: TestCluster;
   maxFileBytes = 0;
   /** The highest ratio of the file's size to its live and retained data. */
   maxRatio = 0;
@@ -44,7 +44,7 @@ export class GrowthWorkload {
   readonly errors: string[] = [];
 
   constructor(seed: number, size: number, options: Partial<MemberOptions> = {}) {
-    this.cluster = new SmallCluster(seed, size, { ...OPTIONS, ...options });
+    this.cluster = new TestCluster({ seed, size, options: { ...OPTIONS, ...options } });
     this.cluster.startAll();
     const { world } = this.cluster;
     assert.ok(

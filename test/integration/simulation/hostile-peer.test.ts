@@ -3,14 +3,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Api } from "../../../src/api/api.ts";
-import { silentLogger } from "../../../src/base/log.ts";
 import { PEER_RPC_PREFIX } from "../../../src/server/peer-rpc.ts";
 import { idText } from "../../../src/state/members.ts";
 import { encodeEventsRequest } from "../../../src/wire/generated/messages/quorate.ts";
 import { PEER_METHODS } from "../../../src/wire/generated/peer-methods.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 import { FakeUnary } from "../../support/fake-call.ts";
 
 const FIELDS = ["revision", "watched", "etcdserver", "etcdcluster", "hash", "header", "id", "name"];
@@ -41,7 +39,7 @@ const PATHS = [
 ];
 
 test("a member responds to every malformed peer request", () => {
-  const cluster = SmallCluster.started(/* seed */ 1, /* size */ 1);
+  const cluster = TestCluster.started({ size: 1 });
   const { id, clusterId } = cluster.member(1);
   const headers = { "x-etcd-cluster-id": idText(clusterId), "x-raft-to": idText(id) };
   let pendingCount = 0;
@@ -64,11 +62,11 @@ test("a member responds to every malformed peer request", () => {
 });
 
 test("a member keeps serving while a peer sends malformed responses", () => {
-  const cluster = SmallCluster.started(/* seed */ 1, /* size */ 3);
+  const cluster = TestCluster.started({ size: 3 });
   const member = cluster.leader!;
   const peerNumber = (cluster.numberOf(member) % 3) + 1;
   const request = encodeEventsRequest({ memberId: cluster.member(peerNumber).id });
-  const { methods } = new Api(member, silentLogger);
+  const { methods } = cluster.api(member);
   const headers = {
     "x-etcd-cluster-id": idText(member.clusterId),
     "x-server-from": idText(cluster.member(peerNumber).id),

@@ -5,15 +5,18 @@ import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { urlOf } from "../../simulation/sim-network.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
-function restore(cluster: SmallCluster, node: number): void {
-  const machine = cluster.world.machine(BigInt(node));
-  for (const path of ["/data", "/snapshot.db"]) machine.disk.remove(path);
-  restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(node));
+function restore(cluster: TestCluster, nodes: readonly number[]): void {
+  cluster.checks.beginHistory({ except: [1, 2, 3].filter((node) => !nodes.includes(node)) });
+  for (const node of nodes) {
+    const machine = cluster.world.machine(BigInt(node));
+    for (const path of ["/data", "/snapshot.db"]) machine.disk.remove(path);
+    restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(node));
+  }
 }
 
-function put(cluster: SmallCluster, value: string): void {
+function put(cluster: TestCluster, value: string): void {
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   cluster.put(cluster.leader!, "k", value);
   assert.ok(cluster.awaitResponses());
@@ -21,9 +24,9 @@ function put(cluster: SmallCluster, value: string): void {
 }
 
 /** Returns a stopped cluster with a higher term and a longer log than a restored one has. */
-function previousIncarnation(seed: number, isRestored: boolean): SmallCluster {
-  const cluster = new SmallCluster(seed, 3);
-  if (isRestored) for (const node of [1, 2, 3]) restore(cluster, node);
+function previousIncarnation(seed: number, isRestored: boolean): TestCluster {
+  const cluster = new TestCluster({ seed, size: 3 });
+  if (isRestored) restore(cluster, [1, 2, 3]);
   for (let term = 0; term < 4; term++) {
     cluster.startAll();
     assert.ok(cluster.awaitReady());
@@ -43,7 +46,7 @@ for (const [isRestored, title] of [
       const cluster = previousIncarnation(seed, isRestored);
       const warnings: string[] = [];
       cluster.log = { ...silentLogger, warn: (message) => warnings.push(message) };
-      for (const node of [1, 2]) restore(cluster, node);
+      restore(cluster, [1, 2]);
       for (const node of [1, 2]) cluster.start(node);
       assert.ok(cluster.awaitReady());
       put(cluster, "new");
@@ -68,7 +71,7 @@ for (const [isRestored, title] of [
 
 test("a restored member with a corrupted record does not start without its guard", () => {
   const cluster = previousIncarnation(1, /* isRestored */ false);
-  for (const node of [1, 2]) restore(cluster, node);
+  restore(cluster, [1, 2]);
   for (const node of [1, 2]) cluster.start(node);
   assert.ok(cluster.awaitReady());
   put(cluster, "new");
@@ -86,7 +89,11 @@ test("a restored member with a corrupted record does not start without its guard
 });
 
 test("restored members do not contact an old member with another ID, which could stop them", () => {
-  const cluster = SmallCluster.started(4, 3, { strictReconfigCheck: false });
+  const cluster = TestCluster.started({
+    seed: 4,
+    size: 3,
+    options: { strictReconfigCheck: false },
+  });
   const { membership, members, clusterId } = cluster.member(2);
   for (const node of [3, 1]) {
     const { id } = cluster.member(node);
@@ -108,11 +115,11 @@ test("restored members do not contact an old member with another ID, which could
   cluster.world.runFor(6000);
   for (const node of [2, 3]) cluster.kill(node);
 
-  for (const node of [1, 2]) restore(cluster, node);
+  restore(cluster, [1, 2]);
   const restored = [1, 2].map((node) => cluster.start(node));
   assert.ok(cluster.awaitReady());
   const recipients = new Set<bigint>();
-  cluster.world.network.onSent = ({ from, to }) => {
+  cluster.onSent = ({ from, to }) => {
     if (restored.some(({ id }) => id === from)) recipients.add(to);
   };
   cluster.start(3);
@@ -124,7 +131,7 @@ test("restored members do not contact an old member with another ID, which could
 
 test("a member that is restored late joins, even while another member is down", () => {
   const cluster = previousIncarnation(3, /* isRestored */ false);
-  for (const node of [1, 2, 3]) restore(cluster, node);
+  restore(cluster, [1, 2, 3]);
   for (const node of [1, 2]) cluster.start(node);
   assert.ok(cluster.awaitReady());
   cluster.kill(1);
@@ -146,7 +153,7 @@ test("a member that is restored late joins, even while another member is down", 
 
 test("two restored members that have never run at the same time elect a leader", () => {
   const cluster = previousIncarnation(5, /* isRestored */ true);
-  for (const node of [1, 2, 3]) restore(cluster, node);
+  restore(cluster, [1, 2, 3]);
   for (const node of [1, 2]) cluster.start(node);
   assert.ok(cluster.awaitReady());
   cluster.crash(2);

@@ -5,9 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Job } from "../../../src/base/job.ts";
 import { type Fields, silentLogger } from "../../../src/base/log.ts";
-import type { Io } from "../../../src/io/io.ts";
 import { boot } from "../../../src/server/bootstrap/boot.ts";
-import { createMember } from "../../../src/server/bootstrap/create-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { TombstoneJournal } from "../../../src/state/mvcc/tombstone-journal.ts";
 import { Backend } from "../../../src/storage/backend.ts";
@@ -22,16 +20,18 @@ import {
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { contentOf, replaceFile } from "../../simulation/content-of.ts";
-import { memberOptions } from "../../simulation/member-options.ts";
-import { SimWorld } from "../../simulation/world.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const TIMEOUT_MS = 60_000;
 const FOLDER = "/data/member";
 const DATABASE = `${FOLDER}/snap/db`;
 
+const OPTIONS = { backendBatchLimit: 25, maxStartupReadBytes: 1 };
+
 class Fixture {
-  readonly world = new SimWorld(17);
-  readonly machine = this.world.machine(1n);
+  readonly cluster = new TestCluster({ seed: 17, size: 1, options: OPTIONS });
+  readonly world = this.cluster.world;
+  readonly machine = this.cluster.node(1).machine;
   /** The fields of the log line that reports how the last startup built its index. */
   indexLoadFields: Fields = {};
   readonly warnings: string[] = [];
@@ -39,20 +39,17 @@ class Fixture {
   #writeCount = 0;
 
   constructor() {
-    this.machine.disk.fates = ["kept", "lost", "torn"];
+    this.cluster.onFatal = (_, error) => assert.ok(this.machine.disk.hasLostPower, error);
     this.start();
   }
 
-  start(io: Io = this.machine.start()): void {
+  start(): void {
     const info = (message: string, fields: Fields = {}): void => {
       if (message === "loaded the key index") this.indexLoadFields = fields;
     };
     const warn = (message: string): number => this.warnings.push(message);
-    const log = { ...silentLogger, info, warn };
-    const options = memberOptions({ backendBatchLimit: 25, maxStartupReadBytes: 1 });
-    const callbacks = { onFatal: () => {}, flushResponses: () => {}, onReady: () => {} };
-    this.member = createMember({ io, log, options, ...callbacks });
-    this.member.start();
+    this.cluster.log = { ...silentLogger, info, warn };
+    this.member = this.cluster.start(1);
     assert.ok(this.world.runUntil(() => this.member.reads.isReady, TIMEOUT_MS));
   }
 
@@ -86,7 +83,7 @@ class Fixture {
 
   stop(): boolean {
     let isStopped = false;
-    this.member.stop(() => {
+    this.cluster.node(1).stop(() => {
       isStopped = true;
     });
     const { disk } = this.machine;
@@ -131,7 +128,7 @@ function interruptCheckpoint(atShutdown: boolean, n: number, how: "crash" | "kil
     if (!disk.hasLostPower) throw error;
   }
   const calls = disk.calls.any - before;
-  fixture.machine[how]();
+  fixture.cluster[how](1);
   fixture.start();
   return {
     calls,
@@ -190,7 +187,7 @@ test("a compaction that is interrupted at any disk call leaves a usable checkpoi
     } catch (error) {
       if (!disk.hasLostPower) throw error;
     }
-    fixture.machine[n % 2 === 0 ? "crash" : "kill"]();
+    fixture.cluster[n % 2 === 0 ? "crash" : "kill"](1);
     fixture.start();
     assert.equal(fixture.indexLoadFields["checkpoint"], true, `interrupted at call ${n}`);
     compact(fixture);
@@ -211,7 +208,7 @@ test("a bit flip anywhere in the checkpoint causes a full scan", () => {
   for (let at = 0; at < saved.length; at += 1 + Math.floor(saved.length / 150)) {
     const corrupted = saved.slice();
     corrupted[at]! ^= 1 << (at % 8);
-    fixture.machine.kill();
+    fixture.cluster.kill(1);
     replaceFile(disk, path, corrupted);
     replaceFile(disk, DATABASE, database);
     fixture.start();
@@ -254,7 +251,7 @@ test("a killed member reads only the records after its checkpoint", () => {
   fixture.write(30);
   const content = fixture.content();
   fixture.world.runFor(1000);
-  fixture.machine.kill();
+  fixture.cluster.kill(1);
   fixture.start();
   const { records } = fixture.indexLoadFields;
   assert.ok(Number(records) <= 30, `${String(records)} records`);
@@ -300,7 +297,7 @@ test("a checkpoint survives the compaction of later records, and the next one en
   fixture.compact();
   const content = fixture.content();
   fixture.world.runFor(200);
-  fixture.machine.kill();
+  fixture.cluster.kill(1);
   fixture.start();
   assert.deepEqual(fixture.checkpointFiles(), files);
   assert.equal(fixture.indexLoadFields["checkpoint"], true);
@@ -352,7 +349,7 @@ test("a compaction on a full disk does not wait for a checkpoint", () => {
   fixture.compact();
   const content = fixture.content();
   fixture.world.runFor(1000);
-  fixture.machine.kill();
+  fixture.cluster.kill(1);
   fixture.start();
   assert.equal(fixture.indexLoadFields["checkpoint"], true);
   assert.equal(fixture.content(), content);
@@ -434,7 +431,7 @@ test("a startup that is killed repeatedly still makes progress", () => {
         linesAtCheckpoint = loggedRecordCounts.length;
     }
     fixture.world.runFor(100);
-    fixture.machine.kill();
+    fixture.cluster.kill(1);
   }
   fixture.start();
   assert.equal(fixture.indexLoadFields["checkpoint"], true);

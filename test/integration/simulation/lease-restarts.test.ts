@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const TTL_SECONDS = 900;
 const RESTART_EVERY_MS = 330_000;
@@ -11,7 +11,7 @@ const RESTARTS = 4;
 for (const size of [1, 3]) {
   test(`an unrenewed lease expires despite frequent restarts of a ${size}-member cluster`, () => {
     for (const seed of [1, 2]) {
-      const cluster = SmallCluster.started(seed, size);
+      const cluster = TestCluster.started({ seed, size });
       cluster.grant(cluster.running[0]!, 1n, TTL_SECONDS);
       cluster.grant(cluster.running[0]!, 2n, TTL_SECONDS);
       assert.ok(cluster.awaitResponses());

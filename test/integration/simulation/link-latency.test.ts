@@ -3,8 +3,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Api } from "../../../src/api/api.ts";
-import { silentLogger } from "../../../src/base/log.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { textResponse } from "../../../src/server/peer-http.ts";
 import {
@@ -22,21 +20,22 @@ import {
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import type { MemberApi } from "../../simulation/member-api.ts";
 import { RTT_20_MS } from "../../simulation/sim-network.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 import { FakeStream } from "../../support/fake-call.ts";
 
 const TTL_SECONDS = 10;
 
 function highLatencyCluster() {
-  const cluster = SmallCluster.started(1, 3);
+  const cluster = TestCluster.started({ size: 3 });
   Object.assign(cluster.world.network.faults, { delayMs: RTT_20_MS, reorders: false });
   const leader = cluster.leader!;
   const follower = cluster.running.find((member) => member !== leader)!;
   return { cluster, leader, follower };
 }
 
-function grantLeases(cluster: SmallCluster, count: number, ttlSeconds = TTL_SECONDS): bigint[] {
+function grantLeases(cluster: TestCluster, count: number, ttlSeconds = TTL_SECONDS): bigint[] {
   const ids = Array.from({ length: count }, (_, i) => BigInt(i + 1));
   for (const id of ids) {
     cluster.grant(cluster.leader!, id, ttlSeconds);
@@ -47,17 +46,15 @@ function grantLeases(cluster: SmallCluster, count: number, ttlSeconds = TTL_SECO
   return ids;
 }
 
-function openStream(member: Member, path: string, onResponse: (bytes: Uint8Array) => void) {
+function openStream(api: MemberApi, path: string, onResponse: (bytes: Uint8Array) => void) {
   const call = new FakeStream(onResponse);
-  const method = new Api(member, silentLogger).methods.get(path);
-  assert.ok(method?.kind === "bidi-stream");
-  const handler = method.open(call);
+  const handler = api.open(path, call);
   return { call, handler, send: (bytes: Uint8Array) => handler.onMessage(bytes, 0, bytes.length) };
 }
 
-function openKeepAlive(member: Member) {
+function openKeepAlive(api: MemberApi) {
   const responses: string[] = [];
-  const { call, handler, send } = openStream(member, Paths.Lease.LeaseKeepAlive, (bytes) => {
+  const { call, handler, send } = openStream(api, Paths.Lease.LeaseKeepAlive, (bytes) => {
     const { id, ttl } = decodeLeaseKeepAliveResponse(bytes);
     responses.push(`${id}:${ttl}`);
   });
@@ -68,7 +65,7 @@ function openKeepAlive(member: Member) {
 }
 
 /** Records the lease requests that a member receives. With `isEtcd` it has only etcd's paths. */
-function interceptLeaseRequests(cluster: SmallCluster, member: Member, isEtcd: boolean): string[] {
+function interceptLeaseRequests(cluster: TestCluster, member: Member, isEtcd: boolean): string[] {
   const paths: string[] = [];
   const handlers = cluster.world.network.networkOf(BigInt(cluster.numberOf(member)))!.handlers!;
   const handle = handlers.onRequest.bind(handlers);
@@ -91,7 +88,7 @@ for (const [where, maxRequests] of [
     const requests = interceptLeaseRequests(cluster, leader, where.includes("etcd"));
     const ids = grantLeases(cluster, 10_000);
     const { call, handler, responses, renew } = openKeepAlive(
-      where === "the leader" ? leader : follower,
+      cluster.api(where === "the leader" ? leader : follower),
     );
     ids[5000] = -7n; // A lease that does not exist.
     renew(ids);
@@ -110,7 +107,9 @@ for (const [where, maxRequests] of [
 test("no renewed lease expires when the leader fails", () => {
   const { cluster, leader, follower } = highLatencyCluster();
   const ids = grantLeases(cluster, 1000);
-  const streams = cluster.running.filter((member) => member !== leader).map(openKeepAlive);
+  const streams = cluster.running
+    .filter((member) => member !== leader)
+    .map((member) => openKeepAlive(cluster.api(member)));
   const rounds = 7;
   for (let round = 0; round < rounds; round++) {
     for (const [i, { renew }] of streams.entries()) renew(ids.slice(500 * i, 500 * (i + 1)));
@@ -138,7 +137,7 @@ test("a client that retries pending keepalives does not overload a slow etcd lea
     /* extraMs */ 380,
     /* durationMs */ 60_000,
   );
-  const { call, responses, renew } = openKeepAlive(follower);
+  const { call, responses, renew } = openKeepAlive(cluster.api(follower));
   // Like etcd's Go client, retry every pending keepalive twice a second.
   let sentCount = 0;
   for (let pending = ids; pending.length > 0 && call.error === undefined; ) {
@@ -175,7 +174,10 @@ test("a slow renewal neither delays other clients nor overstates the TTL of late
     if (id !== 1n) renewNow(id, renewal);
     else clock.after(Math.max(0, revokedMs - clock.monotonicMs()), () => renewal.renewed(0));
   };
-  const [blocked, other] = [openKeepAlive(follower), openKeepAlive(follower)];
+  const [blocked, other] = [
+    openKeepAlive(cluster.api(follower)),
+    openKeepAlive(cluster.api(follower)),
+  ];
   blocked.renew([...ids.slice(0, 2), 4n]);
   other.renew([3n]);
   cluster.world.runFor(500);
@@ -210,7 +212,7 @@ test("rejected watch requests on one stream share one wait to catch up with the 
   }
   assert.ok(cluster.until(() => follower.auth.isEnabled));
   let rejectedCount = 0;
-  const { send } = openStream(follower, Paths.Watch.Watch, (bytes) => {
+  const { send } = openStream(cluster.api(follower), Paths.Watch.Watch, (bytes) => {
     if (decodeWatchResponse(bytes).canceled) rejectedCount++;
   });
   for (let i = 0; i < 100; i++)

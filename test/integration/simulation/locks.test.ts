@@ -3,8 +3,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Api } from "../../../src/api/api.ts";
-import { silentLogger } from "../../../src/base/log.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import { encodeDeleteRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import {
@@ -24,7 +22,7 @@ import type { MethodTable } from "../../../src/wire/rpc.ts";
 import type { RpcError } from "../../../src/wire/status.ts";
 import { SimCall } from "../../simulation/cluster/sim-call.ts";
 import { NO_FAULTS } from "../../simulation/sim-network.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 import { FakeStream } from "../../support/fake-call.ts";
 
 type Result = Uint8Array | RpcError;
@@ -36,19 +34,17 @@ const PAUSE_MS = 20_000;
 const SHORT_PAUSE_MS = 6500;
 
 interface Fixture {
-  readonly cluster: SmallCluster;
+  readonly cluster: TestCluster;
   readonly leader: Member;
   readonly follower: Member;
   readonly api: ReadonlyMap<Member, MethodTable>;
 }
 
 function start(seed: number): Fixture {
-  const cluster = SmallCluster.started(seed, 3);
+  const cluster = TestCluster.started({ seed, size: 3 });
   const leader = cluster.leader!;
   const follower = cluster.running.find((member) => member !== leader)!;
-  const api = new Map(
-    cluster.running.map((member) => [member, new Api(member, silentLogger).methods]),
-  );
+  const api = new Map(cluster.running.map((member) => [member, cluster.api(member).methods]));
   return { cluster, leader, follower, api };
 }
 

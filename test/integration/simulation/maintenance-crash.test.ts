@@ -6,9 +6,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../../src/base/log.ts";
-import type { Io } from "../../../src/io/io.ts";
-import { createMember } from "../../../src/server/bootstrap/create-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import {
@@ -18,9 +15,9 @@ import {
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../../model/hash-of.ts";
-import { memberOptions } from "../../simulation/member-options.ts";
 import { PowerLoss } from "../../simulation/sim-disk.ts";
-import { SimWorld } from "../../simulation/world.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
+import type { SimWorld } from "../../simulation/world.ts";
 
 const TIMEOUT_MS = 60_000;
 const WRITES = 150;
@@ -29,23 +26,11 @@ const SNAP_DIR = "/data/member/snap";
 
 type Work = "compaction" | "defragmentation" | "both" | "startup";
 
-const options = (overrides: Partial<MemberOptions> = {}): MemberOptions =>
-  memberOptions({ backendBatchLimit: 25, compactionBatchLimit: 20, ...overrides });
+const OPTIONS = { backendBatchLimit: 25, compactionBatchLimit: 20 };
 
-function startMember(world: SimWorld, io: Io, config: MemberOptions): Member {
-  let isReady = false;
-  const member = createMember({
-    io,
-    log: silentLogger,
-    options: config,
-    onFatal: () => {},
-    flushResponses: () => {},
-    onReady: () => {
-      isReady = true;
-    },
-  });
-  member.start();
-  assert.ok(world.runUntil(() => isReady, TIMEOUT_MS));
+function startAndWait(cluster: TestCluster, options: Partial<MemberOptions> = {}): Member {
+  const member = cluster.start(1, options);
+  assert.ok(cluster.awaitReady());
   return member;
 }
 
@@ -114,35 +99,29 @@ interface Run {
 
 /** Interrupts the work at the n-th disk call, then restarts the member and completes it. */
 function run(work: Work, n: number, how: "crash" | "kill"): Run {
-  const world = new SimWorld(11);
-  const machine = world.machine(1n);
-  machine.disk.fates = ["kept", "lost", "torn"];
-  let member = startMember(world, machine.start(), options());
+  const cluster = new TestCluster({ seed: 11, size: 1, options: OPTIONS });
+  const { world } = cluster;
+  const { machine } = cluster.node(1);
+  cluster.onFatal = (_, error) => assert.ok(machine.disk.hasLostPower, error);
+  let member = startAndWait(cluster);
   write(world, member);
   if (work === "startup") {
     compact(world, member);
     awaitIdle(world, member);
-    let isStopped = false;
-    member.stop(() => {
-      isStopped = true;
-    });
-    assert.ok(world.runUntil(() => isStopped, TIMEOUT_MS));
     // Leaves a database with free pages and no running process.
-    machine.kill();
+    cluster.stop(1);
   }
-  const start = work === "startup" ? machine.start() : undefined;
   const before = machine.disk.calls.any;
   machine.disk.losePowerAt(n);
   try {
-    if (start !== undefined) {
-      startMember(world, start, options({ bootstrapDefragThresholdBytes: 1 }));
-    } else perform(world, member, work);
+    if (work === "startup") startAndWait(cluster, { bootstrapDefragThresholdBytes: 1 });
+    else perform(world, member, work);
   } catch (error) {
     if (!machine.disk.hasLostPower) throw error;
   }
   const calls = machine.disk.calls.any - before;
-  machine[how]();
-  member = startMember(world, machine.start(), options());
+  cluster[how](1);
+  member = startAndWait(cluster);
   assert.deepEqual(machine.disk.list(SNAP_DIR), ["db"]);
   awaitIdle(world, member);
   if (member.mvcc.compactRevision < COMPACT_AT) compact(world, member);

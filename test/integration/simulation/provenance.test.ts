@@ -5,7 +5,7 @@ import { test } from "node:test";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { DATABASE, diverge, flipBitIn, overwriteFile } from "../../simulation/corruption.ts";
 import { moveLeader, restartAsEtcd } from "../../simulation/roles.ts";
-import { StatusCluster } from "../../simulation/status/status-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const PROVENANCE = "/data/member/quorate-provenance";
 const SHORT_LOG = { snapshotCount: 20, snapshotCatchupEntries: 5 };
@@ -17,14 +17,18 @@ function withLagging(
   size: number,
   lagging: number[],
   options: Partial<MemberOptions> = {},
-): StatusCluster {
-  const cluster = new StatusCluster(size, { ...SHORT_LOG, ...options });
+): TestCluster {
+  const cluster = TestCluster.started({
+    size,
+    status: true,
+    options: { ...SHORT_LOG, ...options },
+  });
   for (const at of lagging) cluster.stop(at);
   write(cluster, 100);
   return cluster;
 }
 
-function write(cluster: StatusCluster, count: number): void {
+function write(cluster: TestCluster, count: number): void {
   for (let written = 0; written < count; written += 20) {
     cluster.putMany(cluster.leader!, 20);
     assert.ok(cluster.awaitResponses());
@@ -33,18 +37,18 @@ function write(cluster: StatusCluster, count: number): void {
 }
 
 /** Returns the members' values of the key "a", which is "2" if a member has diverged. */
-function valuesOf(cluster: StatusCluster, ...numbers: number[]): string {
+function valuesOf(cluster: TestCluster, ...numbers: number[]): string {
   return numbers.map((at) => cluster.read(cluster.member(at), "a")).join("");
 }
 
-function hasCaughtUp(cluster: StatusCluster, at: number): boolean {
+function hasCaughtUp(cluster: TestCluster, at: number): boolean {
   return cluster.read(cluster.member(at), "key0") !== undefined;
 }
 
 /**
  * Lets a stopped member catch up from the leader while the members in `unaware` cannot be asked.
  */
-function copyUnnoticed(cluster: StatusCluster, start: () => void, unaware: number[]): void {
+function copyUnnoticed(cluster: TestCluster, start: () => void, unaware: number[]): void {
   for (const at of unaware) cluster.stop(at);
   start();
   cluster.world.runFor(5000);
@@ -52,7 +56,7 @@ function copyUnnoticed(cluster: StatusCluster, start: () => void, unaware: numbe
 }
 
 /** Follows the runbook to discard the data of the given members. */
-function discard(cluster: StatusCluster, ...numbers: number[]): void {
+function discard(cluster: TestCluster, ...numbers: number[]): void {
   for (const at of numbers) {
     cluster.stop(at);
     const { disk } = cluster.world.machine(BigInt(at));
@@ -62,7 +66,7 @@ function discard(cluster: StatusCluster, ...numbers: number[]): void {
   for (const at of numbers) cluster.start(at);
 }
 
-function assertOnlyRepairsReported(cluster: StatusCluster): void {
+function assertOnlyRepairsReported(cluster: TestCluster): void {
   const codes = cluster.report(2).problems.map(({ code }) => code);
   assert.deepEqual([...new Set(codes)], ["member-repaired"]);
 }
@@ -70,7 +74,7 @@ function assertOnlyRepairsReported(cluster: StatusCluster): void {
 test("a diverged leader withholds snapshots and reports it, until an operator decides", () => {
   const cluster = withLagging(3, [3]);
   // No periodic comparison has noticed this when m3 asks for the snapshot.
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   cluster.start(3);
   cluster.world.runFor(SETTLE_MS);
   assert.ok(!hasCaughtUp(cluster, 3));
@@ -88,7 +92,7 @@ test("a diverged leader withholds snapshots and reports it, until an operator de
 
 test("a stopping leader does not wait for the member from which it withholds a snapshot", () => {
   const cluster = withLagging(3, [3]);
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   cluster.start(3);
   cluster.world.runFor(15_000);
   // Make m3 the member that has been connected longest.
@@ -105,7 +109,7 @@ test("a stopping leader does not wait for the member from which it withholds a s
 
 test("a dispute outlasts a power failure and the absence of the other member", () => {
   const cluster = withLagging(3, [3]);
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   write(cluster, 20);
   assert.ok(cluster.until(() => cluster.member(1).consistency.mayHaveDiverged));
   cluster.stop(2);
@@ -122,7 +126,7 @@ test("a dispute outlasts a power failure and the absence of the other member", (
 
 test("a corrupted record does not erase a dispute", () => {
   const cluster = withLagging(3, [3]);
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   write(cluster, 20);
   assert.ok(cluster.until(() => cluster.member(1).consistency.mayHaveDiverged));
   cluster.stop(2);
@@ -167,7 +171,7 @@ test("the recipient's objection stops a snapshot from a leader that has seen no 
   }
   moveLeader(cluster, cluster.member(1));
   cluster.stop(2);
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   write(cluster, 20);
   assert.ok(cluster.until(() => cluster.member(3).consistency.mayHaveDiverged));
   cluster.stop(3);
@@ -183,8 +187,9 @@ test("the recipient's objection stops a snapshot from a leader that has seen no 
 
 test("a copy made before anyone noticed does not outvote the correct member", () => {
   const cluster = withLagging(3, [3]);
+  cluster.checks.expectWrongData(3);
   copyUnnoticed(cluster, () => {
-    diverge(cluster.member(1));
+    diverge(cluster, cluster.member(1));
     cluster.start(3);
   }, [2]);
   // The copy is remembered across a power failure.
@@ -207,8 +212,9 @@ test("a copy made before anyone noticed does not outvote the correct member", ()
 
 test("an etcd member that received a snapshot is not a witness either", () => {
   const cluster = withLagging(3, [3]);
+  cluster.checks.expectWrongData(3);
   const startEtcd = (): void => {
-    diverge(cluster.member(1));
+    diverge(cluster, cluster.member(1));
     restartAsEtcd(cluster, 3);
   };
   copyUnnoticed(cluster, startEtcd, [2]);
@@ -225,16 +231,17 @@ test("a transfer in progress is aborted when the sender's data becomes disputed"
   assert.ok(cluster.until(() => mock.callCount() > 0));
   const [, source] = mock.calls[0]!.arguments;
   assert.ok(source!.read(0, new Uint8Array(100)) > 0);
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   cluster.report(1);
   assert.equal(source!.read(0, new Uint8Array(100)), 0);
 });
 
 test("a copy of a copy, and a repaired member, are not witnesses", () => {
   const cluster = withLagging(5, [4, 5]);
+  for (const at of [4, 5]) cluster.checks.expectWrongData(at);
   cluster.stop(2);
   cluster.stop(3);
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   cluster.start(4);
   cluster.start(5);
   assert.ok(cluster.awaitReady());
@@ -256,7 +263,7 @@ test("a cluster in which every database is a copy can still outvote a diverged m
   cluster.world.runFor(20_000);
   discard(cluster, 1);
   cluster.world.runFor(20_000);
-  diverge(cluster.member(2));
+  diverge(cluster, cluster.member(2));
   cluster.world.runFor(20_000);
   assert.equal(valuesOf(cluster, 1, 2, 3), "111");
 });
@@ -264,7 +271,7 @@ test("a cluster in which every database is a copy can still outvote a diverged m
 test("a member does not withdraw its objection by finding unrelated corruption", () => {
   const cluster = withLagging(3, [3]);
   cluster.put(cluster.leader!, "b", "<to be corrupted>");
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   cluster.world.runFor(15_000);
   flipBitIn(cluster.world.machine(2n).disk, "<to be corrupted>");
   assert.throws(() => cluster.read(cluster.member(2), "b"));
@@ -275,7 +282,7 @@ test("a member does not withdraw its objection by finding unrelated corruption",
 
 test("with --auto-repair=false, an outvoted member is reported and keeps its data", () => {
   const cluster = withLagging(3, [], { autoRepair: false });
-  diverge(cluster.member(2));
+  diverge(cluster, cluster.member(2));
   cluster.world.runFor(20_000);
   assert.equal(valuesOf(cluster, 1, 2, 3), "121");
   assert.equal(cluster.report(1).summary, "m2 has diverged from the majority.");

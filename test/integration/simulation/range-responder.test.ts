@@ -27,8 +27,8 @@ import {
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
 import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
+import { startSingleMember } from "../../simulation/test-cluster.ts";
 import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
-import { startServedMember } from "../../simulation/watch/served-member.ts";
 
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
 
@@ -75,7 +75,7 @@ class PullCall extends FakeUnary {
 
 /** Creates a member whose values cycle through the given sizes. */
 function filledMember(keys: number, valueBytes: readonly number[]) {
-  const member = startServedMember({ maxRequestBytes: 8 << 20 });
+  const member = startSingleMember({ maxRequestBytes: 8 << 20 });
   for (let i = 0; i < keys; i++) {
     // Values sort in a different order than their keys.
     const value = Buffer.alloc(valueBytes[i % valueBytes.length]!, (i * 31) % 251);
@@ -281,7 +281,7 @@ for (const [when, readable] of [
   ["a later", 2500],
 ] as const) {
   test(`an unreadable page in ${when} slice fails only the range`, () => {
-    const member = startServedMember({ maxTxnOps: 3000 });
+    const member = startSingleMember({ maxTxnOps: 3000 });
     const { mvcc } = member.member;
     const puts = Array.from({ length: 3000 }, (_, i) => {
       return { requestPut: { key: Buffer.from(`key ${i}`), value: Buffer.alloc(100) } };

@@ -10,47 +10,45 @@ import { diverge } from "../../simulation/corruption.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { interceptPeerMethod, moveLeader, restartAsEtcd } from "../../simulation/roles.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
-class RestoredCluster extends SmallCluster {
-  /** The startup errors by member number. */
-  readonly startupErrors: Map<number, string> = new Map();
-  readonly errors: string[] = [];
-
-  /** Restores member n from a backup with `counts[n - 1]` revisions. */
-  constructor(seed: number, counts: readonly number[], bumps: readonly number[] = []) {
-    super(seed, counts.length);
-    this.onFatal = (node, { message }) => {
-      this.startupErrors.set(node, message);
-      this.kill(node);
-    };
-    this.log = { ...silentLogger, error: (message) => this.errors.push(message) };
-    for (const [index, count] of counts.entries()) {
-      const machine = this.world.machine(BigInt(index + 1));
-      const more = { fileName: `backup-${index}.db`, bumpRevision: bumps[index] ?? 0 };
-      restoreMember(this.world, machine, backupOf(count), this.optionsOf(index + 1), more);
-    }
+/** Restores member n from a backup with `counts[n - 1]` revisions. Starts no member. */
+function restoredCluster(seed: number, counts: readonly number[], bumps: readonly number[] = []) {
+  const cluster = new TestCluster({ seed, size: counts.length });
+  /** By member number. */
+  const startupErrors = new Map<number, string>();
+  const errors: string[] = [];
+  cluster.onFatal = (node, { message }) => {
+    startupErrors.set(node, message);
+    cluster.kill(node);
+  };
+  cluster.log = { ...silentLogger, error: (message) => errors.push(message) };
+  for (const [index, count] of counts.entries()) {
+    const { machine } = cluster.node(index + 1);
+    const more = { fileName: `backup-${index}.db`, bumpRevision: bumps[index] ?? 0 };
+    restoreMember(cluster.world, machine, backupOf(count), cluster.optionsOf(index + 1), more);
   }
-
-  putAndWait(key: string): void {
-    this.put(this.leader!, key, "new");
-    assert.ok(this.awaitResponses());
-  }
+  return { cluster, startupErrors, errors };
 }
 
-function corruptMembers({ leader }: SmallCluster): bigint[] {
+function putAndWait(cluster: TestCluster, key: string): void {
+  cluster.put(cluster.leader!, key, "new");
+  assert.ok(cluster.awaitResponses());
+}
+
+function corruptMembers({ leader }: TestCluster): bigint[] {
   return leader!.state.alarms.list(AlarmType.CORRUPT).map(({ memberID }) => memberID);
 }
 
 test("members restored from the same backup under different names form a cluster", () => {
-  const cluster = new RestoredCluster(1, [20, 20, 20]);
+  const { cluster, startupErrors, errors } = restoredCluster(1, [20, 20, 20]);
   cluster.startAll();
   assert.ok(cluster.awaitReady());
-  cluster.putAndWait("a");
+  putAndWait(cluster, "a");
   assert.ok(cluster.awaitApplied());
   cluster.world.runFor(60_000);
   assert.deepEqual(new Set(cluster.running.map(({ status }) => status.revision)), new Set([22]));
-  assert.deepEqual([...cluster.startupErrors, ...cluster.errors, ...corruptMembers(cluster)], []);
+  assert.deepEqual([...startupErrors, ...errors, ...corruptMembers(cluster)], []);
 });
 
 test("members restored from different backups never form a cluster", () => {
@@ -63,15 +61,15 @@ test("members restored from different backups never form a cluster", () => {
     const isBumped = random.oneIn(3);
     const counts = isBumped ? [20, 20, 20] : draw(20, 21);
     const bumps = isBumped ? draw(0, 1000) : [0, 0, 0];
-    const cluster = new RestoredCluster(seed, counts, bumps);
+    const { cluster, startupErrors, errors } = restoredCluster(seed, counts, bumps);
     const { network } = cluster.world;
     if (random.oneIn(2)) network.isolate(BigInt(1 + random.below(3)));
     for (const node of [1, 2, 3]) {
       cluster.start(node);
       cluster.world.runFor(random.pick([0, 1, 5000]));
       // Members that are already running may accept writes and restart before the next one starts.
-      if (cluster.leader !== undefined) cluster.putAndWait("a");
-      if (random.oneIn(2) && !cluster.startupErrors.has(node)) {
+      if (cluster.leader !== undefined) putAndWait(cluster, "a");
+      if (random.oneIn(2) && !startupErrors.has(node)) {
         cluster.kill(node);
         cluster.start(node);
       }
@@ -85,15 +83,14 @@ test("members restored from different backups never form a cluster", () => {
       return `${counts[node]} + ${bumps[node]}`;
     });
     assert.ok(new Set(contents).size <= 1, name);
-    assert.ok(cluster.startupErrors.size > 0, name);
-    for (const text of cluster.startupErrors.values())
-      assert.match(text, /etcdutl snapshot restore/);
-    assert.deepEqual(cluster.errors, [], name);
+    assert.ok(startupErrors.size > 0, name);
+    for (const text of startupErrors.values()) assert.match(text, /etcdutl snapshot restore/);
+    assert.deepEqual(errors, [], name);
   }
 });
 
 test("members restored with the same keys but different leases do not form a cluster", () => {
-  const cluster = new SmallCluster(1, 3);
+  const cluster = new TestCluster({ size: 3 });
   const rejected = new Set<number>();
   cluster.onFatal = (node) => {
     rejected.add(node);
@@ -114,7 +111,7 @@ test("members restored with the same keys but different leases do not form a clu
 });
 
 test("a new member that was killed before the first election is not mistaken for a restored one", () => {
-  const cluster = new SmallCluster(1, 3, { snapshotCount: 1 });
+  const cluster = new TestCluster({ size: 3, options: { snapshotCount: 1 } });
   cluster.start(2);
   assert.ok(cluster.until(() => cluster.snapshotsOf(cluster.member(2)).length > 0));
   cluster.kill(2);
@@ -128,7 +125,7 @@ test("a new member that was killed before the first election is not mistaken for
 });
 
 test("a backup restored on only one member of a running cluster is rejected", () => {
-  const cluster = SmallCluster.started(2, 3);
+  const cluster = TestCluster.started({ seed: 2, size: 3 });
   for (const { key, value } of backupOf(20).puts) cluster.put(cluster.leader!, key, value);
   assert.ok(cluster.awaitResponses());
   cluster.kill(3);
@@ -146,14 +143,14 @@ test("a backup restored on only one member of a running cluster is rejected", ()
 });
 
 /** Returns three members that have stored `a = 1`. */
-function withOneKey(seed: number): SmallCluster {
-  const cluster = SmallCluster.started(seed, 3);
+function withOneKey(seed: number): TestCluster {
+  const cluster = TestCluster.started({ seed, size: 3 });
   cluster.put(cluster.leader!, "a", "1");
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
   return cluster;
 }
 
-function assertHealed(cluster: SmallCluster): void {
+function assertHealed(cluster: TestCluster): void {
   assert.deepEqual(corruptMembers(cluster), []);
   assert.deepEqual(
     cluster.running.map((member) => cluster.read(member, "a")),
@@ -164,7 +161,10 @@ function assertHealed(cluster: SmallCluster): void {
 test("a member that diverges from the majority repairs itself without an alarm", () => {
   for (const leaderDiverges of [false, true]) {
     const cluster = withOneKey(3);
-    diverge(cluster.running.find((member) => (member === cluster.leader) === leaderDiverges)!);
+    diverge(
+      cluster,
+      cluster.running.find((member) => (member === cluster.leader) === leaderDiverges)!,
+    );
     cluster.world.runFor(20_000);
     assertHealed(cluster);
   }
@@ -186,7 +186,7 @@ test("a mismatch that the next comparison does not confirm has no effect", () =>
 test("two members that disagree wait for the third to break the tie", () => {
   const cluster = withOneKey(3);
   cluster.stop(3);
-  diverge(cluster.member(1));
+  diverge(cluster, cluster.member(1));
   cluster.world.runFor(60_000);
   assert.deepEqual(corruptMembers(cluster), []);
   assert.ok(cluster.running.every(({ status }) => !status.isQuarantined));
@@ -198,22 +198,22 @@ test("two members that disagree wait for the third to break the tie", () => {
 test("without a healthy majority, the CORRUPT alarm is raised for the whole cluster", () => {
   const cluster = withOneKey(3);
   // Member 2 diverges twice, so that all three members differ.
-  for (const node of [1, 2, 2]) diverge(cluster.member(node));
+  for (const node of [1, 2, 2]) diverge(cluster, cluster.member(node));
   cluster.world.runFor(20_000);
   assert.deepEqual(corruptMembers(cluster), [0n]);
 });
 
 test("a member of another cluster at a failed member's address raises no alarm", () => {
   const [cluster, other] = ["a", "b"].map((initialClusterToken) => {
-    const created = new SmallCluster(3, 3, { initialClusterToken });
+    const created = new TestCluster({ seed: 3, size: 3, options: { initialClusterToken } });
     created.startAll();
     assert.ok(created.awaitReady());
     created.put(created.leader!, "a", "1");
     assert.ok(created.awaitResponses() && created.awaitApplied());
     return created;
-  }) as [SmallCluster, SmallCluster];
+  }) as [TestCluster, TestCluster];
   const [foreign] = other.running as [Member];
-  diverge(foreign);
+  diverge(other, foreign);
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   interceptPeerMethod(follower, "Checksums", (request, respond) =>
     foreign.peerRequests.handle(request, respond),
@@ -231,7 +231,10 @@ test("with an etcd member as the tiebreaker, Quorate is repaired and a diverged 
       if (isLeaderEtcd) moveLeader(cluster, etcd);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), [], "false alarm");
-      diverge(etcdDiverges ? etcd : cluster.running.findLast((member) => member !== etcd)!);
+      diverge(
+        cluster,
+        etcdDiverges ? etcd : cluster.running.findLast((member) => member !== etcd)!,
+      );
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), []);
       for (const member of cluster.running.filter((peer) => peer !== etcd)) {

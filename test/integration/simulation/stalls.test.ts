@@ -13,8 +13,8 @@ import {
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
+import { startSingleMember } from "../../simulation/test-cluster.ts";
 import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
-import { startServedMember } from "../../simulation/watch/served-member.ts";
 
 const KEYS = 20_000;
 const KEYS_PER_TXN = 100;
@@ -29,7 +29,7 @@ const TIMEOUT_MS = 600_000;
 
 /** Sends requests to a simulated member and counts what it does between two events. */
 class CountingClient implements HeavyClient {
-  readonly #member = startServedMember({ maxRequestBytes: 1_600_000 });
+  readonly #member = startSingleMember({ maxRequestBytes: 1_600_000 });
   /** The most work in one iteration, in keys looked up and read. */
   maxWork = 0;
   #work = 0;

@@ -9,13 +9,13 @@ import {
   decodeLeaseTimeToLiveResponse,
   type LeaseTimeToLiveResponse,
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const SEEDS = [1, 2, 3, 4, 5];
 
 test("three members elect one leader and converge", () => {
   for (const seed of SEEDS) {
-    const cluster = new SmallCluster(seed, 3);
+    const cluster = new TestCluster({ seed, size: 3 });
     cluster.startAll();
     assert.ok(cluster.awaitReady(), `seed ${seed}: not all members are ready`);
     const leaders = cluster.running.filter(
@@ -32,7 +32,7 @@ test("three members elect one leader and converge", () => {
 
 test("any member can crash and recover", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     for (let node = 1; node <= 3; node++) {
       cluster.crash(node);
       const rest = cluster.running;
@@ -54,7 +54,7 @@ test("any member can crash and recover", () => {
 
 test("if the leader's disk hangs, another member becomes the leader", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     const stuck = cluster.leader!;
     const { disk } = cluster.world.machine(BigInt(cluster.numberOf(stuck)));
     const { syncMs } = disk;
@@ -77,7 +77,7 @@ test("if the leader's disk hangs, another member becomes the leader", () => {
 
 test("if all disks are slow, the leader stays and writes succeed", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     const { term } = cluster.leader!.status;
     // As in etcd, a disk that lags the others by an election timeout can cause an election.
     for (const node of [1n, 2n, 3n]) cluster.world.machine(node).disk.syncMs = [1600, 2400];
@@ -96,7 +96,7 @@ test("if all disks are slow, the leader stays and writes succeed", () => {
 
 test("members with slow disks elect a leader", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     for (const node of [1n, 2n, 3n]) cluster.world.machine(node).disk.syncMs = [500, 2500];
     const { term } = cluster.leader!.status;
     const node = cluster.numberOf(cluster.leader!);
@@ -114,7 +114,7 @@ test("members with slow disks elect a leader", () => {
 
 test("followers learn of a commit immediately when idle, and within milliseconds under load", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     const leader = cluster.leader!;
     const follower = cluster.running.find((member) => member !== leader)!;
     const { schedule } = cluster.world;
@@ -142,7 +142,7 @@ test("followers learn of a commit immediately when idle, and within milliseconds
 });
 
 test("a follower that is far behind gets a few megabytes at a time", () => {
-  const cluster = SmallCluster.started(1, 3);
+  const cluster = TestCluster.started({ size: 3 });
   const leader = cluster.leader!;
   const member = cluster.running.find((peer) => peer !== leader)!;
   const { network } = cluster.world;
@@ -168,7 +168,7 @@ const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchI
 
 test("a member that was partitioned for a long time gets a snapshot, and its watchers miss no event", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
+    const cluster = TestCluster.started({ seed, size: 3, options: SHORT_LOG });
     const member = cluster.running.find((peer) => peer !== cluster.leader)!;
     const revisions = cluster.watchAll(member);
     const first = member.status.revision + 1;
@@ -199,7 +199,11 @@ test("a member that was partitioned for a long time gets a snapshot, and its wat
 });
 
 test("the leader sends a fresh index checkpoint with its snapshot", () => {
-  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, maxStartupReadBytes: 1 });
+  const cluster = TestCluster.started({
+    seed: 3,
+    size: 3,
+    options: { ...SHORT_LOG, maxStartupReadBytes: 1 },
+  });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const node = cluster.numberOf(member);
   cluster.world.network.isolate(BigInt(node));
@@ -226,7 +230,11 @@ test("the leader sends a fresh index checkpoint with its snapshot", () => {
 });
 
 test("the leader's index checkpoint is loaded while the snapshot is still arriving", () => {
-  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, maxStartupReadBytes: 1 });
+  const cluster = TestCluster.started({
+    seed: 3,
+    size: 3,
+    options: { ...SHORT_LOG, maxStartupReadBytes: 1 },
+  });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   const { network } = cluster.world;
@@ -266,7 +274,11 @@ test("the leader's index checkpoint is loaded while the snapshot is still arrivi
 });
 
 test("a checkpoint that is written during a snapshot installation is removed", () => {
-  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, maxStartupReadBytes: 1 });
+  const cluster = TestCluster.started({
+    seed: 3,
+    size: 3,
+    options: { ...SHORT_LOG, maxStartupReadBytes: 1 },
+  });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   cluster.world.network.isolate(machine);
@@ -289,7 +301,7 @@ test("a checkpoint that is written during a snapshot installation is removed", (
 });
 
 test("an interrupted snapshot transfer resumes instead of restarting", () => {
-  const cluster = SmallCluster.started(4, 3, SHORT_LOG);
+  const cluster = TestCluster.started({ seed: 4, size: 3, options: SHORT_LOG });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   cluster.world.network.isolate(machine);
@@ -313,7 +325,7 @@ test("an interrupted snapshot transfer resumes instead of restarting", () => {
 });
 
 test("a snapshot transfer is unaffected when a transfer from an earlier term ends", () => {
-  const cluster = SmallCluster.started(4, 3, SHORT_LOG);
+  const cluster = TestCluster.started({ seed: 4, size: 3, options: SHORT_LOG });
   const leader = cluster.leader!;
   const [member, other] = cluster.running.filter((peer) => peer !== leader) as [Member, Member];
   const machine = BigInt(cluster.numberOf(member));
@@ -347,7 +359,7 @@ test("a snapshot transfer is unaffected when a transfer from an earlier term end
 });
 
 test("a duplicate snapshot that arrives during the install is ignored", () => {
-  const cluster = SmallCluster.started(5, 3, SHORT_LOG);
+  const cluster = TestCluster.started({ seed: 5, size: 3, options: SHORT_LOG });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const node = cluster.numberOf(member);
   const { network } = cluster.world;
@@ -400,7 +412,7 @@ test("a duplicate snapshot that arrives during the install is ignored", () => {
 test("a follower that misses more than the catch-up entries gets a snapshot", () => {
   // As in etcd, each snapshot truncates the log in memory, however small --snapshot-count is.
   const options = { snapshotCount: 10, snapshotCatchupEntries: 5, backendBatchIntervalMs: 20 };
-  const cluster = SmallCluster.started(1, 3, options);
+  const cluster = TestCluster.started({ size: 3, options });
   const member = cluster.running.find((peer) => peer !== cluster.leader)!;
   const machine = BigInt(cluster.numberOf(member));
   const handlers = cluster.world.network.networkOf(machine)!.handlers!;
@@ -422,7 +434,7 @@ test("a follower that misses more than the catch-up entries gets a snapshot", ()
 
 test("a snapshot install survives a crash at any point", () => {
   for (let seed = 1; seed <= 10; seed++) {
-    const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
+    const cluster = TestCluster.started({ seed, size: 3, options: SHORT_LOG });
     const behind = cluster.running.findIndex((member) => member !== cluster.leader) + 1;
     cluster.crash(behind);
     cluster.putMany(cluster.leader!, 300);
@@ -440,7 +452,7 @@ test("a snapshot install survives a crash at any point", () => {
 
 test("a stopping leader transfers its leadership, so no election timeout is needed", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     cluster.world.runFor(10_000);
     const leader = cluster.leader!;
     const startMs = cluster.world.nowMs;
@@ -454,7 +466,7 @@ test("a stopping leader transfers its leadership, so no election timeout is need
 });
 
 test("leadership can be transferred to any voter, but not to unknown members", () => {
-  const cluster = SmallCluster.started(1, 3);
+  const cluster = TestCluster.started({ size: 3 });
   const leader = cluster.leader!;
   const other = cluster.running.find((peer) => peer !== leader)!;
   const results: (string | null)[] = [];
@@ -467,7 +479,7 @@ test("leadership can be transferred to any voter, but not to unknown members", (
 
 test("writes wait during a leadership transfer, whether or not it succeeds", () => {
   for (const isUp of [false, true]) {
-    const cluster = SmallCluster.started(1, 3);
+    const cluster = TestCluster.started({ size: 3 });
     const leader = cluster.leader!;
     const other = cluster.running.find((peer) => peer !== leader)!;
     if (!isUp) cluster.crash(cluster.numberOf(other));
@@ -481,7 +493,7 @@ test("writes wait during a leadership transfer, whether or not it succeeds", () 
 
 test("writes wait for a new leader when the leader is removed", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     cluster.world.runFor(10_000);
     const leader = cluster.leader!;
     const rest = cluster.running.filter((peer) => peer !== leader);
@@ -502,7 +514,7 @@ test("writes wait for a new leader when the leader is removed", () => {
 
 test("a removed member stops permanently, whether or not it is the leader", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     cluster.world.runFor(10_000);
     const removed = seed % 2 === 0 ? cluster.leader! : cluster.member(1);
     let result: unknown;
@@ -511,7 +523,6 @@ test("a removed member stops permanently, whether or not it is the leader", () =
     });
     assert.ok(cluster.until(() => cluster.removed.has(removed)));
     assert.equal((result as unknown[]).length, 2);
-    cluster.crash(cluster.numberOf(removed));
     const rest = cluster.running;
     const hasLeader = (): boolean => rest.some((peer) => peer === cluster.leader);
     assert.ok(cluster.until(hasLeader));
@@ -523,7 +534,7 @@ test("a removed member stops permanently, whether or not it is the leader", () =
 
 test("a lease lives as long as a client renews it, on any member", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3);
+    const cluster = TestCluster.started({ seed, size: 3 });
     const follower = cluster.running.find((peer) => peer !== cluster.leader)!;
     cluster.grant(follower, 7n, 3);
     assert.ok(cluster.awaitResponses());
@@ -570,7 +581,7 @@ test("a lease lives as long as a client renews it, on any member", () => {
 });
 
 test("a renewal that was forwarded to a failed leader reaches the new leader", () => {
-  const cluster = SmallCluster.started(1, 3);
+  const cluster = TestCluster.started({ size: 3 });
   const leader = cluster.leader!;
   const follower = cluster.running.find((peer) => peer !== leader)!;
   cluster.grant(follower, 7n, 60);
@@ -589,7 +600,7 @@ test("a renewal that was forwarded to a failed leader reaches the new leader", (
 
 test("a follower stores entries and votes while it installs a snapshot", () => {
   for (const seed of SEEDS) {
-    const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
+    const cluster = TestCluster.started({ seed, size: 3, options: SHORT_LOG });
     const [behind, other] = cluster.running.filter((peer) => peer !== cluster.leader);
     const node = cluster.numberOf(behind!);
     cluster.kill(node);

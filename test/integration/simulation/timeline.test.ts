@@ -3,21 +3,18 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { CONTINUOUS_BACKUP, SimBucket } from "../../simulation/archived-cluster.ts";
-import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { TestCluster } from "../../simulation/test-cluster.ts";
 
 const MEMBERS = [1, 2, 3];
 
-function startCluster(seed: number, members: readonly number[]): SmallCluster {
-  const cluster = new SmallCluster(seed, MEMBERS.length, { backup: CONTINUOUS_BACKUP });
-  const bucket = new SimBucket();
-  cluster.backupStore = (io) => bucket.storeFor(io);
+function startCluster(seed: number, members: readonly number[]): TestCluster {
+  const cluster = new TestCluster({ seed, size: MEMBERS.length, archive: true });
   for (const at of members) cluster.start(at);
   assert.ok(cluster.awaitReady());
   return cluster;
 }
 
-function assertOneTimeline(cluster: SmallCluster, context: string): void {
+function assertOneTimeline(cluster: TestCluster, context: string): void {
   cluster.world.runFor(20_000);
   const ids = new Set(cluster.running.map(({ archiver }) => archiver!.health().timeline));
   assert.match([...ids].join(), /^[0-9a-f]{12}$/, `${context}: the timelines are ${[...ids]}`);

@@ -9,8 +9,8 @@ import { EvictionMonitor } from "../../../src/server/auto-join/eviction-monitor.
 import { IdentityFile } from "../../../src/server/auto-join/identity-file.ts";
 import { JoinChannel, type PeerState } from "../../../src/server/auto-join/protocol.ts";
 import { Membership } from "../../../src/server/cluster/membership.ts";
+import { Rule } from "../features/auto-join.ts";
 import { combine, replace } from "../mutants/replace.ts";
-import { Rule } from "./join-cluster.ts";
 import { JoinSimulation } from "./simulation.ts";
 
 const MAX_SEEDS = 1000;
@@ -107,7 +107,7 @@ for (const { name, violates, inject } of MUTANTS) {
       } catch {
         // The bug has crashed a member. Only the violations before the crash count.
       }
-      if (simulation.cluster.violations.has(violates)) {
+      if (simulation.cluster.checks.violations.has(violates)) {
         context.diagnostic(`seed ${seed} violates "${violates}"`);
         return;
       }

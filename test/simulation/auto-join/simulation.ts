@@ -7,8 +7,9 @@
 // or be bootstrapped again after a total loss, but all other invariants must still hold.
 
 import { memberPaths } from "../../../src/storage/data-dir.ts";
+import { type Host, Rule } from "../features/auto-join.ts";
 import { SimRandom } from "../sim-random.ts";
-import { type Host, JoinCluster, Rule } from "./join-cluster.ts";
+import { TestCluster } from "../test-cluster.ts";
 
 /** The number of founders, and of hosts that are not listed in --initial-cluster. */
 const SHAPES = [
@@ -30,7 +31,7 @@ const WRITE_INTERVAL_MS = 400;
 const STARTUP_DISK_OPERATIONS = 90;
 
 export class JoinSimulation {
-  readonly cluster: JoinCluster;
+  readonly cluster: TestCluster;
   /** The number of wiped hosts that have become voters again. */
   replacementCount = 0;
   readonly #random: SimRandom;
@@ -48,9 +49,15 @@ export class JoinSimulation {
     // With a short log, learners catch up from a snapshot.
     const options = this.#random.oneIn(2) ? { snapshotCount: 20, snapshotCatchupEntries: 5 } : {};
     const maxLearners = this.#pick([1, 1, 2]);
-    this.cluster = new JoinCluster(seed, founders, others, { ...options, maxLearners });
+    this.cluster = new TestCluster({
+      seed,
+      size: founders,
+      autoJoin: { spareHosts: others },
+      options: { ...options, maxLearners, maxSnapshots: 2, maxWals: 2 },
+    });
+    this.cluster.checks.failsTest = false;
     this.cluster.world.network.faults.delayMs = [0.1, this.#pick([0.3, 20, 100])];
-    this.#founders = this.cluster.hosts.slice(0, founders);
+    this.#founders = this.cluster.autoJoin.hosts.slice(0, founders);
     this.#intact = new Set(this.#founders);
     this.#keepsMajority = !this.#random.oneIn(4);
     this.#hasLateMounts = this.#keepsMajority && this.#random.oneIn(2);
@@ -58,40 +65,42 @@ export class JoinSimulation {
 
   /** Returns the violations by rule. */
   run(): ReadonlyMap<string, string> {
-    const { cluster } = this;
-    const { world, hosts, violations } = cluster;
+    const { world, autoJoin, checks } = this.cluster;
+    const { hosts } = autoJoin;
+    const { violations } = checks;
     const maxGapMs = this.#pick(FAULT_GAPS_MS);
     for (const host of hosts) this.#startLater(host);
     for (let faultAtMs = 0; world.nowMs < FAULT_PHASE_MS; ) {
       this.#runFor(this.#random.between(0, WRITE_INTERVAL_MS));
       this.#recordReplacements();
       const { member } = this.#pick(hosts);
-      if (member !== undefined) this.#survivePowerLoss(() => cluster.write(member));
+      if (member !== undefined) this.#survivePowerLoss(() => autoJoin.write(member));
       if (world.nowMs < faultAtMs) continue;
       this.#injectFault();
       faultAtMs = world.nowMs + this.#random.between(0, maxGapMs);
     }
     world.network.heal();
     for (const { machine } of hosts) machine.disk.clearFaults();
-    cluster.startAll();
+    autoJoin.startAll();
     if (this.#keepsMajority) {
-      const isHealed = cluster.awaitHealed();
+      const isHealed = autoJoin.awaitHealed();
       this.#recordReplacements();
       // Try three times, because delayed messages can still cause an election that drops the
       // writes.
-      const isWritable = [1, 2, 3].some(() => cluster.checkWrites() === hosts.length);
+      const isWritable = [1, 2, 3].some(() => autoJoin.checkWrites() === hosts.length);
       if (!isHealed || !isWritable) {
         violations.set(Rule.Heals, hosts.map(({ waitReason }) => waitReason).join(" | "));
       }
     } else {
       world.runFor(20_000);
-      cluster.checkWrites((member, clusterId) => member.clusterId === clusterId);
+      autoJoin.checkWrites((member, clusterId) => member.clusterId === clusterId);
     }
     return violations;
   }
 
   #injectFault(): void {
-    const { world, hosts } = this.cluster;
+    const { world } = this.cluster;
+    const { hosts } = this.cluster.autoJoin;
     const { network } = world;
     const random = this.#random;
     const host = this.#pick(hosts);
@@ -123,7 +132,8 @@ export class JoinSimulation {
 
   /** Delivers old join requests again, as if they had been delayed for arbitrarily long. */
   #replayRequests(sender: Host): void {
-    const { world, sentRequests } = this.cluster;
+    const { world } = this.cluster;
+    const { sentRequests } = this.cluster.autoJoin;
     for (let count = Math.min(5, sentRequests.length); count > 0; count--) {
       const { url, request } = this.#pick(sentRequests);
       world.network.networkOf(sender.machine.id)?.request(url, request, () => {});
@@ -142,7 +152,7 @@ export class JoinSimulation {
     if (!this.#tryLoseData(host)) return;
     // The harness's own renames must not be interrupted.
     host.machine.disk.clearFaults();
-    this.cluster.rebootAndToggleMount(host);
+    this.cluster.autoJoin.rebootAndToggleMount(host);
   }
 
   /** Records that `host` loses its data, unless this run has to spare it. */
@@ -154,14 +164,14 @@ export class JoinSimulation {
     // founders form a second cluster if no other member can reach them, which is a documented
     // limitation.
     const isLastFounder = this.#founders.every((other) => (other === host) === !!other.clusterId);
-    if (isLastFounder && this.cluster.hosts.length > this.#founders.length) return false;
+    if (isLastFounder && this.cluster.autoJoin.hosts.length > this.#founders.length) return false;
     this.#intact.delete(host);
     this.#wiped.add(host);
     return true;
   }
 
   #recordReplacements(): void {
-    for (const host of this.cluster.hosts) {
+    for (const host of this.cluster.autoJoin.hosts) {
       if (![host, ...this.#intact].every((other) => other.seesAsVoter(host))) continue;
       this.#intact.add(host);
       if (this.#wiped.delete(host)) this.replacementCount++;
@@ -176,12 +186,13 @@ export class JoinSimulation {
       if (world.nowMs < FAULT_PHASE_MS && this.#random.oneIn(3)) {
         host.machine.disk.losePowerAt(1 + this.#random.below(STARTUP_DISK_OPERATIONS));
       }
-      this.cluster.start(host);
+      host.start();
     });
   }
 
   #runFor(durationMs: number): void {
-    const { world, hosts } = this.cluster;
+    const { world } = this.cluster;
+    const { hosts } = this.cluster.autoJoin;
     const hasLostPower = (): boolean => hosts.some(({ machine }) => machine.disk.hasLostPower);
     let isDone = false;
     world.schedule.after(durationMs, () => {
@@ -193,7 +204,7 @@ export class JoinSimulation {
   /** Runs `task`, and restarts the hosts that lose power in it. */
   #survivePowerLoss(task: () => void): void {
     const deadHosts = (): Host[] =>
-      this.cluster.hosts.filter(({ machine }) => machine.disk.hasLostPower);
+      this.cluster.autoJoin.hosts.filter(({ machine }) => machine.disk.hasLostPower);
     try {
       task();
     } catch (error) {

@@ -8,7 +8,7 @@ import type { Disk, Done, Io } from "../../../src/io/io.ts";
 import { type BackupStore, catchError } from "../../../src/server/backup/backup-store.ts";
 import { compressIfWorthwhile } from "../../../src/storage/backup/compression.ts";
 import { WAL_RESERVE_BYTES } from "../../../src/storage/disk-space.ts";
-import { SimBucket } from "../archived-cluster.ts";
+import { SimBucket } from "../features/archive.ts";
 import type { SimCluster } from "./cluster.ts";
 import { BACKUP_FAILED } from "./error-log-checker.ts";
 import type { Nemesis } from "./nemesis.ts";

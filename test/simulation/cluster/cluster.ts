@@ -3,11 +3,14 @@
 
 import { EventEmitter } from "node:events";
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
-import type { Io } from "../../../src/io/io.ts";
+import type { Logger } from "../../../src/base/log.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
 import { EntryType } from "../../../src/raft/ready.ts";
-import type { BackupStore } from "../../../src/server/backup/backup-store.ts";
-import { type MemberOptions, minLeaseTtlSeconds } from "../../../src/server/options.ts";
+import {
+  DEFAULT_AUTH,
+  type MemberOptions,
+  minLeaseTtlSeconds,
+} from "../../../src/server/options.ts";
 import { WAL_RESERVE_BYTES } from "../../../src/storage/disk-space.ts";
 import { memberOptions } from "../member-options.ts";
 import { urlOf } from "../sim-network.ts";
@@ -18,7 +21,7 @@ import { Divergence, KEEPS_CORRECT_COPIES } from "./divergence.ts";
 import { BACKUP_FAILED, ErrorLogChecker } from "./error-log-checker.ts";
 import { Oracle } from "./oracle.ts";
 import { RaftSafety } from "./raft-safety.ts";
-import { type NodeObserver, ProcessExit, SimNode } from "./sim-node.ts";
+import { type HostDeps, type NodeObserver, type ProcessIo, SimNode } from "./sim-node.ts";
 import type { Plan } from "./swarm.ts";
 import { Trace } from "./trace.ts";
 import { require, Violation } from "./violation.ts";
@@ -30,6 +33,19 @@ interface ClusterEvents {
   ready: [node: SimNode];
   /** A member has stopped gracefully, and its clients must close their streams. */
   stopped: [node: SimNode];
+}
+
+/** Thrown where the real process would exit, so that no later code runs. */
+class ProcessExit extends Error {
+  override name = "ProcessEnd";
+  readonly node: SimNode;
+  readonly generation: number;
+
+  constructor(node: SimNode, cause: Error) {
+    super(cause.message, { cause });
+    this.node = node;
+    this.generation = node.generation;
+  }
 }
 
 export class SimCluster implements NodeObserver {
@@ -103,7 +119,13 @@ export class SimCluster implements NodeObserver {
     machine.disk.hasColdCache = this.plan.hasColdCache;
     machine.disk.writeMs = this.plan.writeMs;
     machine.disk.syncMs = this.plan.syncMs;
-    return new SimNode(number, machine, options, this);
+    // Simulated clients identify themselves by their certificates.
+    const auth = {
+      ...DEFAULT_AUTH,
+      clientCertAuth: true,
+      rootPassword: options.auth?.rootPassword,
+    };
+    return new SimNode(number, machine, { ...options, auth }, this);
   }
 
   count(label: string, amount = 1): void {
@@ -133,6 +155,7 @@ export class SimCluster implements NodeObserver {
       node.start();
       return true;
     } catch (error) {
+      node.kill();
       if (this.#thrown instanceof ProcessExit) this.#thrown = undefined;
       const reason = error instanceof ProcessExit ? error.cause : error;
       node.lastError = reason as Error;
@@ -233,8 +256,18 @@ export class SimCluster implements NodeObserver {
 
   // --- NodeObserver
 
-  backupStoreFor(io: Io): BackupStore {
-    return this.backupTarget.storeFor(io, (violation) => this.fail(violation));
+  depsFor(node: SimNode, io: ProcessIo): HostDeps {
+    const writer = (level: string) => (message: string, fields?: object) =>
+      this.logged(node, level, message, fields);
+    const log: Logger = {
+      debug() {},
+      info: writer("info"),
+      warn: writer("warn"),
+      error: writer("error"),
+      named: () => log,
+    };
+    const backupStore = this.backupTarget.storeFor(io, (violation) => this.fail(violation));
+    return { log, backupStore };
   }
 
   applying(node: SimNode, entry: Entry): void {
@@ -345,8 +378,11 @@ export class SimCluster implements NodeObserver {
     this.fail(new Violation("a stopped member holds no resources", detail));
   }
 
-  exited(end: ProcessExit): void {
-    this.#thrown ??= end;
+  exited(node: SimNode, error: Error): never {
+    const exit = new ProcessExit(node, error);
+    // Production code may catch it.
+    this.#thrown ??= exit;
+    throw exit;
   }
 
   #handleExit({ node, generation, cause }: ProcessExit): void {

@@ -2,7 +2,7 @@
 // member and term, and log matching. The history spans restarts, so a member that loses its term or
 // vote in a crash is caught by the messages that it sends afterward.
 
-import { createHash } from "node:crypto";
+import { crc32 } from "node:zlib";
 import type { Message } from "../../../src/wire/generated/messages/raft.ts";
 import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
 import { require } from "./violation.ts";
@@ -17,8 +17,8 @@ export class RaftSafety {
   /** The highest term that each member has sent: overall, and before its latest restart. */
   readonly #terms = new Map<bigint, number>();
   readonly #termsBefore = new Map<bigint, number>();
-  /** The content of each entry, by index and term. */
-  readonly #entries = new Map<number, string>();
+  /** The checksum of each entry, by index and term. */
+  readonly #entries = new Map<number, number>();
 
   sent(message: Message): void {
     const { type, from, to, term } = message;
@@ -81,13 +81,13 @@ export class RaftSafety {
     for (const { index, term, data } of entries) {
       const key = index * MAX_TERMS + term;
       const known = this.#entries.get(key);
-      const text = data.length > 64 ? digest(data) : Buffer.from(data).toString("latin1");
-      if (known === undefined) this.#entries.set(key, text);
-      else require(known === text, "index and term identify one entry", () => `${term}/${index}`);
+      const checksum = crc32(data);
+      if (known === undefined) this.#entries.set(key, checksum);
+      require((known ?? checksum) === checksum, "index and term identify one entry", () => {
+        return `${term}/${index}`;
+      });
     }
   }
 }
-
-const digest = (data: Uint8Array): string => createHash("sha1").update(data).digest("base64");
 
 const hex = (id: bigint): string => id.toString(16);

@@ -88,6 +88,7 @@ function requireRefusal(node: SimNode, path: string): void {
   try {
     node.start();
   } catch (error) {
+    node.kill();
     message = (error as Error).message;
   }
   require(message.includes(path), RULE, () =>

@@ -15,7 +15,7 @@ import {
   decodeRangeRequest,
   encodeRangeRequest,
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
-import { describe, keysOf, SimBucket } from "../archived-cluster.ts";
+import { describe, keysOf, SimBucket } from "../features/archive.ts";
 import { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { Nemesis } from "./nemesis.ts";

@@ -1,39 +1,28 @@
 // A simulated node: one machine and the successive member processes that run on it. It reports the
 // member's activity to an observer by wrapping methods of the instance, so production code needs no
-// test hooks.
+// test hooks. All simulated members start here, in the random simulation and in scripted tests.
 
 import { Api } from "../../../src/api/api.ts";
-import type { Logger } from "../../../src/base/log.ts";
-import type { Clock, Io } from "../../../src/io/io.ts";
+import type { Clock } from "../../../src/io/io.ts";
 import { type Task, TaskScope } from "../../../src/io/task.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
-import type { BackupStore } from "../../../src/server/backup/backup-store.ts";
 import { type OpenMemberDeps, openMember } from "../../../src/server/bootstrap/open-member.ts";
 import type { Member } from "../../../src/server/member/member.ts";
-import { type AuthOptions, DEFAULT_AUTH, type MemberOptions } from "../../../src/server/options.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
 import type { MethodTable } from "../../../src/wire/rpc.ts";
 import { SimHasher } from "../sim-hasher.ts";
 import { urlOf } from "../sim-network.ts";
 import type { SimMachine } from "../world.ts";
 import { findLeaks, TrackingClock } from "./leaks.ts";
 
-/** Thrown where the real process would exit, so that no later code runs. */
-export class ProcessExit extends Error {
-  override name = "ProcessEnd";
-  readonly node: SimNode;
-  readonly generation: number;
+export type ProcessIo = OpenMemberDeps["io"];
 
-  constructor(node: SimNode, cause: Error) {
-    super(cause.message, { cause });
-    this.node = node;
-    this.generation = node.generation;
-  }
-}
-
-const AUTH: AuthOptions = { ...DEFAULT_AUTH, clientCertAuth: true };
+/** What the daemon supplies to a member, apart from its I/O and its options. */
+export type HostDeps = Pick<OpenMemberDeps, "log" | "backupStore" | "processStats" | "memory">;
 
 export interface NodeObserver {
-  backupStoreFor(io: Io): BackupStore;
+  /** Called before a process opens its data directory. */
+  depsFor(node: SimNode, io: ProcessIo): HostDeps;
   /** Called before and after a member applies an entry. */
   applying(node: SimNode, entry: Entry): void;
   applied(node: SimNode, entry: Entry): void;
@@ -44,9 +33,8 @@ export interface NodeObserver {
   removed(node: SimNode): void;
   /** Called when the member needs a restart, for example to enter or leave quarantine. */
   restarting(node: SimNode): void;
-  logged(node: SimNode, level: string, message: string, fields: object | undefined): void;
-  /** Called on a fatal error. The error is also thrown, but production code may catch it. */
-  exited(end: ProcessExit): void;
+  /** Called on a fatal error, after which the real process would exit. */
+  exited(node: SimNode, error: Error): void;
   /** Called after a graceful stop, while the process still exists. */
   stopped(node: SimNode): void;
 }
@@ -59,7 +47,7 @@ export class SimNode {
   /** The member ID of the most recent process. */
   memberId: bigint | undefined;
   member: Member | undefined;
-  methods: MethodTable | undefined;
+  api: Api | undefined;
   /** True while the member accepts client requests. */
   isReady = false;
   /** The clients' calls that the member has not responded to. */
@@ -93,6 +81,10 @@ export class SimNode {
     return urlOf(this.machine.id);
   }
 
+  get methods(): MethodTable | undefined {
+    return this.api?.methods;
+  }
+
   get isUp(): boolean {
     return this.member !== undefined;
   }
@@ -103,8 +95,9 @@ export class SimNode {
   }
 
   /**
-   * Starts a member as the daemon does. Throws the startup error if the data directory is unusable.
-   * With --auto-join, the member may be created later, and an error then makes the process exit.
+   * Starts a member as the daemon does. Throws the startup error if the data directory is unusable,
+   * and the caller must then kill the process or cut its power. With --auto-join, the member may be
+   * created later, and an error is then reported as fatal.
    */
   start(): void {
     this.generation++;
@@ -112,27 +105,23 @@ export class SimNode {
     this.#isProcessKept = false;
     this.#clock = new TrackingClock(io.clock);
     let isSynchronous = true;
-    const fail = (error: Error): never => {
-      if (!isSynchronous) this.#exit(error);
-      this.kill();
-      throw error;
+    const fail = (error: Error): void => {
+      if (isSynchronous) throw error;
+      this.observer.exited(this, error);
     };
     new TaskScope().spawn("startup", this.#open(io, this.#clock, fail));
     isSynchronous = false;
   }
 
-  *#open(io: OpenMemberDeps["io"], clock: Clock, fail: (error: Error) => never): Task {
+  *#open(io: ProcessIo, clock: Clock, fail: (error: Error) => void): Task {
     try {
+      const hostDeps = this.observer.depsFor(this, io);
       const member = yield* openMember({
+        ...hostDeps,
         io: { ...io, clock },
-        log: this.#logger(),
-        options: {
-          ...this.options,
-          auth: { ...AUTH, rootPassword: this.options.auth?.rootPassword },
-        },
+        options: this.options,
         hasher: new SimHasher(io.clock),
-        backupStore: this.observer.backupStoreFor(io),
-        onFatal: (error) => this.#exit(error),
+        onFatal: (error) => this.observer.exited(this, error),
         flushResponses: () => {},
         onRemoved: () => this.observer.removed(this),
         onRestart: () => this.observer.restarting(this),
@@ -147,18 +136,12 @@ export class SimNode {
       this.#observe(member);
       this.member = member;
       this.memberId = member.id;
-      this.methods = new Api(member, this.#logger()).methods;
+      this.api = new Api(member, hostDeps.log);
       this.observer.opened(this);
       member.start();
     } catch (error) {
       fail(error as Error);
     }
-  }
-
-  #exit(error: Error): never {
-    const end = new ProcessExit(this, error);
-    this.observer.exited(end);
-    throw end;
   }
 
   /** Simulates a power failure. */
@@ -213,9 +196,10 @@ export class SimNode {
 
   #clearProcess(): void {
     this.member = undefined;
-    this.methods = undefined;
+    this.api = undefined;
     this.#disconnectClients();
     this.isStopping = false;
+    this.waitReason = undefined;
     this.#clock = undefined;
     this.#isProcessKept = false;
   }
@@ -234,18 +218,5 @@ export class SimNode {
       return reportApplied(apply.call(loopHooks, entry));
     };
     loopHooks.applyNextPart = () => reportApplied(applyNextPart.call(loopHooks));
-  }
-
-  #logger(): Logger {
-    const log = (level: string) => (message: string, fields?: object) =>
-      this.observer.logged(this, level, message, fields);
-    const logger: Logger = {
-      debug() {},
-      info: log("info"),
-      warn: log("warn"),
-      error: log("error"),
-      named: () => logger,
-    };
-    return logger;
   }
 }

@@ -30,8 +30,8 @@ import {
 import { encodeCampaignRequest } from "../../../src/wire/generated/messages/v3election.ts";
 import { encodeLockRequest } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import type { SimRandom } from "../sim-random.ts";
 import { FakeStream } from "../../support/fake-call.ts";
+import type { SimRandom } from "../sim-random.ts";
 import { AuthWorkload } from "./auth-workload.ts";
 import type { SimCluster } from "./cluster.ts";
 import { ControlKeyWorkload } from "./control-keys.ts";

@@ -49,6 +49,7 @@ import {
   decodeLeaseKeepAliveResponse,
   encodeLeaseKeepAliveRequest,
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
+import { FakeStream } from "../../support/fake-call.ts";
 import { SimCluster } from "../cluster/cluster.ts";
 import { recover, runFinalChecks } from "../cluster/final-checks.ts";
 import { SimCall } from "../cluster/sim-call.ts";
@@ -61,7 +62,6 @@ import { Workload } from "../cluster/workload.ts";
 import { replace } from "../mutants/replace.ts";
 import type { Operation } from "../sim-disk.ts";
 import type { Fate } from "../sim-tree.ts";
-import { FakeStream } from "../../support/fake-call.ts";
 import { type Command, parseCommand, requestOf } from "./command.ts";
 
 const LIMIT_MS = 60_000;

@@ -13,8 +13,9 @@ import {
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { AuthMember, bytes } from "../../integration/auth/auth-member.ts";
 import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
+import { bytes } from "../features/auth.ts";
+import { startMemberWithAuth } from "../test-cluster.ts";
 
 const { Auth, KV, Lease } = Paths;
 const LEASE = 7n;
@@ -25,15 +26,15 @@ const MAX_KEYS_PER_ITERATION = 9000;
 const LIMIT_MS = 60_000;
 
 /** A member with one large lease that users ann and bo can write. Counts the keys it examines. */
-class CountingMember extends AuthMember {
+class CountingMember {
+  readonly auth = startMemberWithAuth();
   #examined = 0;
 
   constructor() {
-    super();
-    this.addUser("bo", "bo-password", ["a", "b"], "root");
-    this.logIn("bo", "bo-password");
-    this.mustCall("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
-    const { index } = this.served.member.mvcc;
+    this.auth.addUser("bo", "bo-password", ["a", "b"], "root");
+    this.auth.logIn("bo", "bo-password");
+    this.auth.mustCall("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+    const { index } = this.auth.served.member.mvcc;
     const keyOf = index.keyOf.bind(index);
     index.keyOf = (slot) => {
       this.#examined++;
@@ -46,7 +47,7 @@ class CountingMember extends AuthMember {
     const success = Array.from({ length: count }, (_, at) => ({
       requestPut: { key: bytes(`a/${from + at}`), lease: LEASE },
     }));
-    this.mustCall("ann", KV.Txn, encodeTxnRequest({ success }));
+    this.auth.mustCall("ann", KV.Txn, encodeTxnRequest({ success }));
   }
 
   /** Runs until `isDone`. Returns the most keys examined in one event-loop iteration. */
@@ -57,7 +58,7 @@ class CountingMember extends AuthMember {
       this.#examined = 0;
       return isDone();
     };
-    assert.ok(this.served.world.runUntil(poll, LIMIT_MS));
+    assert.ok(this.auth.served.world.runUntil(poll, LIMIT_MS));
     return maxPerIteration;
   }
 
@@ -66,7 +67,7 @@ class CountingMember extends AuthMember {
    */
   callAs(user: string, path: string, request: Uint8Array): string {
     this.#examined = 0;
-    const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
+    const call = this.auth.served.call(path, request, new FakeUnary(this.auth.metadata(user)));
     const maxPerIteration = this.maxPerIteration(() => call.isDone);
     assert.ok(
       maxPerIteration <= MAX_KEYS_PER_ITERATION,
@@ -89,27 +90,27 @@ test("permissions on a lease's keys are checked in slices, and cached for existi
   assert.equal(member.callAs("bo", KV.Put, put), "");
   // Adding a role changes the auth revision, which invalidates the cached checks.
   const addRole = (name: string): void =>
-    member.mustCall("root", Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
+    member.auth.mustCall("root", Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
   addRole("one");
   assert.equal(member.callAs("ann", KV.Txn, txn), "");
   addRole("two");
   const ttls: number[] = [];
   const keepAlive = new FakeStream(
     (message) => ttls.push(decodeLeaseKeepAliveResponse(message.slice()).ttl),
-    member.metadata("bo"),
+    member.auth.metadata("bo"),
   );
   const renewal = encodeLeaseKeepAliveRequest({ id: LEASE });
-  member.served.open(Lease.LeaseKeepAlive, keepAlive).onMessage(renewal, 0, renewal.length);
+  member.auth.served.open(Lease.LeaseKeepAlive, keepAlive).onMessage(renewal, 0, renewal.length);
   assert.ok(member.maxPerIteration(() => ttls.length > 0) <= MAX_KEYS_PER_ITERATION);
   assert.deepEqual(ttls, [1e6]);
   addRole("three");
   const revoke = encodeLeaseRevokeRequest({ id: LEASE });
-  member.put("root", "secret", { lease: LEASE });
+  member.auth.put("root", "secret", { lease: LEASE });
   for (const request of [put, put]) {
     assert.equal(member.callAs("bo", KV.Put, request), "etcdserver: permission denied");
   }
   assert.equal(member.callAs("ann", Lease.LeaseRevoke, revoke), "etcdserver: permission denied");
-  member.put("root", "secret");
-  member.mustCall("ann", Lease.LeaseRevoke, revoke);
-  assert.equal(member.served.member.mvcc.index.liveCount, 1);
+  member.auth.put("root", "secret");
+  member.auth.mustCall("ann", Lease.LeaseRevoke, revoke);
+  assert.equal(member.auth.served.member.mvcc.index.liveCount, 1);
 });

@@ -12,14 +12,14 @@ import {
 import { encodeWatchRequest } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { ProtoError, Reader } from "../../../src/wire/protobuf/reader.ts";
-import { AuthMember } from "../../integration/auth/auth-member.ts";
 import { FakeStream } from "../../support/fake-call.ts";
+import { startMemberWithAuth } from "../test-cluster.ts";
 
 const COUNT = 500_000;
 const MAX_DECODED = 50_000;
 
 test("a request with too many elements is rejected before they are decoded", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   let read = 0;
   const { enter, int32, string } = Reader.prototype;
   Reader.prototype.enter = function () {

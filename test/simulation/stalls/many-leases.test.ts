@@ -8,8 +8,8 @@ import {
   encodeLeaseRevokeRequest,
 } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { AuthMember } from "../../integration/auth/auth-member.ts";
 import { FakeUnary } from "../../support/fake-call.ts";
+import { startMemberWithAuth } from "../test-cluster.ts";
 
 const LEASES = 40_000;
 /** A slice has up to eight steps, and a step visits up to 4,000 leases. */
@@ -17,7 +17,7 @@ const MAX_LEASES_PER_ITERATION = 33_000;
 const LIMIT_MS = 60_000;
 
 test("requests that scan all leases do so in slices", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   const { leases } = authMember.served.member.state;
   for (let at = 1; at <= LEASES; at++) leases.grant(BigInt(at), 1000 + ((at * 7919) % LEASES));
   let visited = 0;

@@ -12,8 +12,9 @@ import {
   encodeAuthUserGetRequest,
 } from "../../../src/wire/generated/messages/rpc-auth.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { AuthMember, bytes } from "../../integration/auth/auth-member.ts";
 import { FakeUnary } from "../../support/fake-call.ts";
+import { bytes } from "../features/auth.ts";
+import { startMemberWithAuth } from "../test-cluster.ts";
 
 const USERS = 20_000;
 const PERMISSIONS = 2000;
@@ -24,7 +25,7 @@ const LIMIT_MS = 60_000;
 const { Auth } = Paths;
 
 test("deleting a role with many users, and listing users, are done in slices", () => {
-  const authMember = new AuthMember();
+  const authMember = startMemberWithAuth();
   const { world, member } = authMember.served;
   const { authStore: accounts, records } = member.state;
   accounts.addRole("common");

@@ -17,10 +17,11 @@ import {
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { ClientInfo } from "../../../src/wire/rpc.ts";
 import { diverge, flipBitIn } from "../corruption.ts";
+import { DAY_MS, MINUTE_MS } from "../features/status.ts";
 import { backupOf, restoreMember, runForceNewCluster } from "../restoring.ts";
 import { urlOf } from "../sim-network.ts";
+import { TestCluster } from "../test-cluster.ts";
 import { assertGolden } from "./golden.ts";
-import { DAY_MS, MINUTE_MS, StatusCluster } from "./status-cluster.ts";
 
 interface Condition {
   readonly description: string;
@@ -30,7 +31,7 @@ interface Condition {
   readonly size?: number;
   readonly options?: Partial<MemberOptions>;
   readonly flags?: readonly string[];
-  readonly inject: (cluster: StatusCluster) => void | Promise<void>;
+  readonly inject: (cluster: TestCluster) => void | Promise<void>;
 }
 
 const EXIT_CODES = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
@@ -45,7 +46,7 @@ const EXPIRED = new PeerError(
 );
 
 /** Lets every member probe the others, applies a fault, and lets `seconds` pass. */
-function injectAndWait(cluster: StatusCluster, seconds: number, fault: () => void): void {
+function injectAndWait(cluster: TestCluster, seconds: number, fault: () => void): void {
   cluster.world.runFor(1000);
   for (const member of cluster.running) cluster.report(cluster.numberOf(member));
   fault();
@@ -69,7 +70,7 @@ function hangAndWait(seconds: number, ...members: readonly number[]): Condition[
     });
 }
 
-function corrupt(cluster: StatusCluster, node: number): void {
+function corrupt(cluster: TestCluster, node: number): void {
   cluster.put(cluster.leader!, "b", "<value>");
   cluster.world.runFor(1000);
   flipBitIn(cluster.world.machine(BigInt(node)).disk, "<value>");
@@ -77,17 +78,17 @@ function corrupt(cluster: StatusCluster, node: number): void {
   cluster.world.runFor(5000);
 }
 
-function throttle(cluster: StatusCluster, selector: string, limit: string): void {
+function throttle(cluster: TestCluster, selector: string, limit: string): void {
   cluster.put(cluster.member(1), THROTTLE_PREFIX + selector, limit);
   assert.ok(cluster.awaitResponses() && cluster.awaitApplied());
 }
 
-function partitionM1(cluster: StatusCluster): void {
+function partitionM1(cluster: TestCluster): void {
   cluster.elect(2);
   injectAndWait(cluster, 130, () => cluster.world.network.isolate(1n));
 }
 
-async function forceM1(cluster: StatusCluster): Promise<void> {
+async function forceM1(cluster: TestCluster): Promise<void> {
   cluster.elect(2);
   injectAndWait(cluster, 130, () => cluster.kill(1));
   cluster.world.network.isolate(1n);
@@ -98,7 +99,7 @@ async function forceM1(cluster: StatusCluster): Promise<void> {
 
 /** `days` gets half an hour of slack, because virtual time passes before the status is printed. */
 function certificate(
-  cluster: StatusCluster,
+  cluster: TestCluster,
   kind: "member" | "ca" | "client",
   subject: string,
   source: string,
@@ -108,7 +109,7 @@ function certificate(
   return { certificates: [{ kind, subject, source, expiresUnixMs }] };
 }
 
-function raiseAlarm(cluster: StatusCluster, alarm: AlarmType, node: number): void {
+function raiseAlarm(cluster: TestCluster, alarm: AlarmType, node: number): void {
   const memberID = cluster.member(node).id;
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
   const waiter = { settle: () => {}, fail: () => assert.fail("the alarm was not raised") };
@@ -116,7 +117,7 @@ function raiseAlarm(cluster: StatusCluster, alarm: AlarmType, node: number): voi
   cluster.world.runFor(100);
 }
 
-function addMember(cluster: StatusCluster, isLearner: boolean): void {
+function addMember(cluster: TestCluster, isLearner: boolean): void {
   cluster.world.runFor(10_000);
   cluster.member(1).membership.add([urlOf(4n)], isLearner, () => {});
   assert.ok(cluster.until(() => cluster.running.every((one) => one.members.all().length === 4)));
@@ -130,7 +131,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "m3 runs Go etcd.",
     status: "HEALTHY",
     inject: (cluster) => {
-      cluster.goMembers.add(3);
+      cluster.status.goMembers.add(3);
       const { handlers } = cluster.world.network.networkOf(3n)!;
       const handle = handlers!.onRequest.bind(handlers);
       handlers!.onRequest = (request, respond) => {
@@ -154,7 +155,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "m2 was killed 14 s ago, and the members are kubeadm's static pods.",
     status: "DEGRADED",
     inject: (cluster) => {
-      cluster.setStats({ supervisor: "kubeadm" });
+      cluster.status.setStats({ supervisor: "kubeadm" });
       killAndWait(14, 2)(cluster);
     },
   },
@@ -163,7 +164,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     size: 5,
     inject: (cluster) => {
-      cluster.setStats({ supervisor: "" });
+      cluster.status.setStats({ supervisor: "" });
       killAndWait(14, 5)(cluster);
     },
   },
@@ -186,7 +187,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "m2 and m3 were killed, so no login is possible and addresses are hidden.",
     status: "CRITICAL",
     inject: (cluster) => {
-      cluster.audience = "unauthenticated";
+      cluster.status.audience = "unauthenticated";
       killAndWait(130, 2, 3)(cluster);
     },
   },
@@ -219,7 +220,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     options: { tickMs: 1000, electionMs: 10_000 },
     inject: (cluster) => {
-      cluster.goMembers.add(3);
+      cluster.status.goMembers.add(3);
       injectAndWait(cluster, 31 * 60, () => cluster.world.network.isolate(3n));
     },
   },
@@ -230,6 +231,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject(cluster) {
       injectAndWait(cluster, 6, () => {});
       for (const node of [1, 2, 3]) cluster.kill(node);
+      cluster.checks.beginHistory({ except: [3] });
       for (const node of [1, 2]) {
         const machine = cluster.world.machine(BigInt(node));
         machine.disk.remove("/data");
@@ -274,6 +276,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     size: 1,
     flags: ["--endpoints=http://m1:2379,http://m1:12379,http://m2:2379"],
     inject: (cluster) => {
+      cluster.checks.beginHistory({ except: [1] });
       cluster.start(2, { initialCluster: new Map([["m2", [urlOf(1n)]]]) });
       cluster.world.runFor(2000);
     },
@@ -289,7 +292,10 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     flags: ONLY_M1,
     inject: (cluster) => {
-      cluster.stats.set(3, certificate(cluster, "member", "CN=m3", "/etc/etcd/peer.crt", -1));
+      cluster.status.stats.set(
+        3,
+        certificate(cluster, "member", "CN=m3", "/etc/etcd/peer.crt", -1),
+      );
       injectAndWait(cluster, 10, () => cluster.failProbes(1, 3, EXPIRED));
     },
   },
@@ -299,7 +305,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     flags: ONLY_M1,
     inject: (cluster) => {
       for (const node of [1, 2, 3]) {
-        cluster.stats.set(
+        cluster.status.stats.set(
           node,
           certificate(cluster, "member", `CN=m${node}`, "/etc/etcd/peer.crt", -1),
         );
@@ -314,24 +320,27 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "The CA that signed the members' certificates expires tomorrow.",
     status: "DEGRADED",
     inject: (cluster) =>
-      cluster.setStats(certificate(cluster, "ca", "CN=etcd-ca", "/etc/etcd/ca.crt", 1)),
+      cluster.status.setStats(certificate(cluster, "ca", "CN=etcd-ca", "/etc/etcd/ca.crt", 1)),
   },
   "client-certificate-expires-tomorrow": {
     description: "The certificate of a connected client expires tomorrow.",
     status: "DEGRADED",
     inject: (cluster) =>
-      cluster.setStats(certificate(cluster, "client", "CN=kube-apiserver", "10.0.0.21", 1)),
+      cluster.status.setStats(certificate(cluster, "client", "CN=kube-apiserver", "10.0.0.21", 1)),
   },
   "certificate-unreadable": {
     description: "m2's certificate file was overwritten with something else.",
     status: "CRITICAL",
     inject: (cluster) =>
-      void cluster.stats.set(2, certificate(cluster, "member", "", "/etc/etcd/m2.crt", Number.NaN)),
+      void cluster.status.stats.set(
+        2,
+        certificate(cluster, "member", "", "/etc/etcd/m2.crt", Number.NaN),
+      ),
   },
   diverged: {
     description: "m2 has a write that the others do not have.",
     status: "CRITICAL",
-    inject: (cluster) => diverge(cluster.member(2)),
+    inject: (cluster) => diverge(cluster, cluster.member(2)),
   },
   quarantined: {
     description: "m2 has found a flipped bit in its database and is waiting for a snapshot.",
@@ -392,7 +401,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     inject: (cluster) => {
       const disks = [{ path: "/var/lib/etcd", usedBytes: 19e9, totalBytes: 20e9 }];
-      for (const node of [2, 3]) cluster.stats.set(node, { disks });
+      for (const node of [2, 3]) cluster.status.stats.set(node, { disks });
     },
   },
   "inodes-nearly-used": {
@@ -408,25 +417,25 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "HEALTHY",
     inject: (cluster) => {
       const disk = { path: "/var/lib/etcd", usedBytes: 3e9, totalBytes: 20e9 };
-      cluster.stats.set(2, { disks: [{ ...disk, ageMs: 5 * MINUTE_MS }] });
+      cluster.status.stats.set(2, { disks: [{ ...disk, ageMs: 5 * MINUTE_MS }] });
     },
   },
   "memory-high": {
     description: "m2 is above the memory watermark for warnings, but below 90% of its limit.",
     status: "DEGRADED",
     inject: (cluster) =>
-      injectAndWait(cluster, 11, () => cluster.stats.set(2, { rssBytes: 1.6e9 })),
+      injectAndWait(cluster, 11, () => cluster.status.stats.set(2, { rssBytes: 1.6e9 })),
   },
   "memory-exhausted": {
     description: "m2 is rejecting new keys for lack of memory.",
     status: "CRITICAL",
     inject: (cluster) =>
-      injectAndWait(cluster, 11, () => cluster.stats.set(2, { rssBytes: 1.76e9 })),
+      injectAndWait(cluster, 11, () => cluster.status.stats.set(2, { rssBytes: 1.76e9 })),
   },
   "connections-nearly-exhausted": {
     description: "m1 has 950 of at most 1,000 connections.",
     status: "DEGRADED",
-    inject: (cluster) => void cluster.stats.set(1, { connections: 950 }),
+    inject: (cluster) => void cluster.status.stats.set(1, { connections: 950 }),
   },
   "prefix-quota-full": {
     description: "A prefix has reached its key quota.",
@@ -441,7 +450,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "Every write is failing, while ten times as many reads succeed.",
     status: "CRITICAL",
     inject: (cluster) =>
-      cluster.setStats({
+      cluster.status.setStats({
         requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },
       }),
   },
@@ -449,7 +458,9 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     description: "Three writes have failed on an idle cluster.",
     status: "HEALTHY",
     inject: (cluster) =>
-      cluster.setStats({ requests: { reads: 0, failedReads: 0, writes: 2, failedWrites: 1 } }),
+      cluster.status.setStats({
+        requests: { reads: 0, failedReads: 0, writes: 2, failedWrites: 1 },
+      }),
   },
   "throttle-blocking": {
     description: "A throttle blocks all writes of the only client.",
@@ -461,7 +472,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       for (const { rateLimiter } of cluster.running) {
         for (let n = 0; n < 400; n++) assert.ok(!rateLimiter.passesThrottles("write", origin, ""));
       }
-      cluster.setStats({
+      cluster.status.setStats({
         requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },
       });
     },
@@ -551,7 +562,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     size: 1,
     inject: (cluster) =>
-      injectAndWait(cluster, 600, () => cluster.setStats({ longestStallMs: 300 })),
+      injectAndWait(cluster, 600, () => cluster.status.setStats({ longestStallMs: 300 })),
   },
   "leader-flapping": {
     description: "The leader has been killed six times.",
@@ -622,9 +633,9 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
 for (const [name, condition] of Object.entries(CONDITIONS)) {
   test(`${name}: ${condition.description}`, async () => {
     const { description, status, size = 3, options, flags = [], inject } = condition;
-    const cluster = new StatusCluster(size, options);
+    const cluster = TestCluster.started({ size, status: true, options });
     await inject(cluster);
-    const { out, err, code } = await cluster.status(...flags);
+    const { out, err, code } = await cluster.status.run(...flags);
     assert.equal(err, "");
     // The IDs of added members and forced clusters depend on the time.
     assertGolden(name, description, {

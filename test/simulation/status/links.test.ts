@@ -3,14 +3,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { BLOCKED_ROUTE_CODES } from "../sim-network.ts";
-import { StatusCluster } from "./status-cluster.ts";
+import { TestCluster } from "../test-cluster.ts";
 
-function problemCodes(cluster: StatusCluster): string[] {
+function problemCodes(cluster: TestCluster): string[] {
   return cluster.report(1).problems.map(({ code }) => code);
 }
 
 test("a slow link whose delay varies around the retransmission timeout is not lossy", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   const { world } = cluster;
   world.runFor(12_000);
   for (let step = 0; step < 100; step++) {
@@ -21,7 +21,11 @@ test("a slow link whose delay varies around the retransmission timeout is not lo
 });
 
 test("a fault of the leader's network explains a follower's repeated snapshots", () => {
-  const cluster = new StatusCluster(3, { snapshotCount: 20, snapshotCatchupEntries: 5 });
+  const cluster = TestCluster.started({
+    size: 3,
+    status: true,
+    options: { snapshotCount: 20, snapshotCatchupEntries: 5 },
+  });
   const { world } = cluster;
   cluster.kill(3);
   cluster.putMany(cluster.member(1), 100);
@@ -37,7 +41,7 @@ test("a fault of the leader's network explains a follower's repeated snapshots",
 });
 
 test("a lossy link that falls silent is reported as blocked only if that lasts", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   const { world } = cluster;
   world.network.degrade(2n, 3n, { lossRatio: 0.2 });
   world.network.degrade(3n, 2n, { lossRatio: 0.2 });
@@ -50,7 +54,7 @@ test("a lossy link that falls silent is reported as blocked only if that lasts",
 });
 
 test("a slow peer is not reported as leaderless because of a stale report", () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   const { world } = cluster;
   const statusOfThird = () => cluster.report(2).members.find(({ name }) => name === "m3")!.status;
   world.network.cut(1n, 3n);
@@ -66,7 +70,7 @@ test("a slow peer is not reported as leaderless because of a stale report", () =
 
 for (const [cause, code] of Object.entries(BLOCKED_ROUTE_CODES)) {
   test(`the leader reports a link between followers that is blocked by: ${cause}`, () => {
-    const cluster = new StatusCluster(3);
+    const cluster = TestCluster.started({ size: 3, status: true });
     const { world } = cluster;
     world.runFor(3000);
     world.network.blockRoute(2n, 3n, code);

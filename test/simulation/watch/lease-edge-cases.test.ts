@@ -23,40 +23,37 @@ import {
   decodeLockResponse,
   encodeLockRequest,
 } from "../../../src/wire/generated/messages/v3lock.ts";
-import { scaled } from "../../support/scale.ts";
-import { memberOptions } from "../member-options.ts";
-import { SimWorld } from "../world.ts";
 import { FakeStream } from "../../support/fake-call.ts";
-import { ServedMember, startServedMember } from "./served-member.ts";
-
-type Served = ReturnType<typeof startServedMember>;
+import { scaled } from "../../support/scale.ts";
+import type { MemberApi } from "../member-api.ts";
+import { startSingleMember, TestCluster } from "../test-cluster.ts";
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const GRANT = "/etcdserverpb.Lease/LeaseGrant";
 const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
 
-function grant(member: ServedMember, id: bigint, ttl: number): number {
+function grant(member: MemberApi, id: bigint, ttl: number): number {
   return member.invoke(GRANT, encodeLeaseGrantRequest({ id, ttl }), decodeLeaseGrantResponse).ttl;
 }
 
-function ttlOf(member: ServedMember, id: bigint): number {
+function ttlOf(member: MemberApi, id: bigint): number {
   const request = encodeLeaseTimeToLiveRequest({ id });
   const path = "/etcdserverpb.Lease/LeaseTimeToLive";
   return member.invoke(path, request, decodeLeaseTimeToLiveResponse).ttl;
 }
 
-function put(member: ServedMember, key: string, lease: bigint): void {
+function put(member: MemberApi, key: string, lease: bigint): void {
   const request = encodePutRequest({ key: bytes(key), lease });
   member.invoke("/etcdserverpb.KV/Put", request, decodePutResponse);
 }
 
-function count(member: ServedMember): number {
+function count(member: MemberApi): number {
   const request = encodeRangeRequest({ key: bytes("\0"), rangeEnd: bytes("\0"), countOnly: true });
   return member.invoke("/etcdserverpb.KV/Range", request, decodeRangeResponse).count;
 }
 
 /** Opens a keep-alive stream and collects the TTLs of its responses. */
-function openKeepAlive(member: Served): { renew: (id: bigint) => void; ttls: number[] } {
+function openKeepAlive(member: MemberApi): { renew: (id: bigint) => void; ttls: number[] } {
   const ttls: number[] = [];
   const call = new FakeStream((message) => ttls.push(decodeLeaseKeepAliveResponse(message).ttl));
   const handler = member.open("/etcdserverpb.Lease/LeaseKeepAlive", call);
@@ -68,7 +65,7 @@ function openKeepAlive(member: Served): { renew: (id: bigint) => void; ttls: num
 }
 
 test("invalid IDs and TTLs are rejected or adjusted, as in etcd", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   assert.deepEqual([grant(member, 1n, 0), grant(member, 2n, -5), grant(member, 3n, 1)], [2, 2, 2]);
   assert.equal(grant(member, 4n, 9_000_000_000), 9_000_000_000);
   const grantError = (id: bigint, ttl: number): string =>
@@ -80,7 +77,7 @@ test("invalid IDs and TTLs are rejected or adjusted, as in etcd", () => {
 });
 
 test("clients that renew without reading are charged for their memory and do not block other renewals", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   grant(member, 1n, 30);
   const request = encodeLeaseKeepAliveRequest({ id: 7n });
   const slowClients = Array.from({ length: 110 }, () => {
@@ -103,7 +100,7 @@ test("clients that renew without reading are charged for their memory and do not
 
 test("a renewal after a revoke reports that the lease does not exist", () => {
   for (const isRenewedFirst of [true, false]) {
-    const member = startServedMember();
+    const member = startSingleMember();
     grant(member, 1n, 30);
     put(member, "k", 1n);
     const { renew, ttls } = openKeepAlive(member);
@@ -124,7 +121,7 @@ test("a renewal after a revoke reports that the lease does not exist", () => {
 });
 
 test("a renewal between expiry and its revoke does not bring the lease back", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   grant(member, 1n, 5);
   const { renew, ttls } = openKeepAlive(member);
   member.world.runUntil(() => member.member.leaseClock.remainingSeconds(lease(member)) === 0);
@@ -134,12 +131,14 @@ test("a renewal between expiry and its revoke does not bring the lease back", ()
   assert.equal(ttlOf(member, 1n), -1);
 });
 
-function lease(member: Served): Parameters<Served["member"]["leaseClock"]["remainingSeconds"]>[0] {
+function lease(
+  member: MemberApi,
+): Parameters<MemberApi["member"]["leaseClock"]["remainingSeconds"]>[0] {
   return member.member.state.leases.find(1n) ?? assert.fail("the lease expired early");
 }
 
 test("the lock of a dead client is released after the TTL, not before", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   for (const id of [1n, 2n]) grant(member, id, id === 1n ? 10 : 1000);
   const lock = (id: bigint): Uint8Array => encodeLockRequest({ name: bytes("l"), lease: id });
   const path = "/v3lockpb.Lock/Lock";
@@ -160,7 +159,7 @@ test("the lock of a dead client is released after the TTL, not before", () => {
 });
 
 test("a wall clock jump neither expires nor extends a lease", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   grant(member, 1n, 10);
   const before = ttlOf(member, 1n);
   for (const jumpMs of [86_400_000, -2 * 86_400_000]) {
@@ -174,9 +173,9 @@ test("a wall clock jump neither expires nor extends a lease", () => {
 });
 
 test("after a restart, many leases have their keys and expire in time", () => {
-  const world = new SimWorld(1);
-  const machine = world.machine(1n);
-  const first = new ServedMember(world, machine.start(), memberOptions()).start();
+  const cluster = TestCluster.started({ size: 1 });
+  const { world } = cluster;
+  const first = cluster.api(1);
   const LEASES = scaled(10_000, 100_000);
   const calls = Array.from({ length: LEASES }, (_, i) =>
     first.call(GRANT, encodeLeaseGrantRequest({ id: BigInt(i + 1), ttl: 600 })),
@@ -185,8 +184,8 @@ test("after a restart, many leases have their keys and expire in time", () => {
   assert.ok(calls.every((call) => call.response !== undefined));
   for (let i = 1; i <= 10; i++) put(first, `k${i}`, BigInt(i * 1000));
   world.runFor(1000);
-  machine.kill();
-  const second = new ServedMember(world, machine.start(), memberOptions()).start();
+  cluster.restart(1);
+  const second = cluster.api(1);
   const all = second.invoke(
     "/etcdserverpb.Lease/LeaseLeases",
     encodeLeaseLeasesRequest({}),

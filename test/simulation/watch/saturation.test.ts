@@ -8,8 +8,8 @@ import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { WatchFlag } from "../../../src/state/watch/watcher.ts";
 import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
-import { SmallCluster } from "../small-cluster.ts";
 import { FakeWatchSink } from "../../support/watch-sink.ts";
+import { TestCluster } from "../test-cluster.ts";
 import { SimWorld } from "../world.ts";
 
 const WRITERS = 100;
@@ -38,14 +38,14 @@ class Reader {
 
 /** Clients that update large values through the leader, each as fast as it gets responses. */
 class Load {
-  readonly cluster: SmallCluster;
+  readonly cluster: TestCluster;
   readonly leader: Member;
   writerCount = WRITERS;
   readonly #keyCount: number;
   #sentCount = 0;
 
   constructor(memberCount: number, keyCount: number, options: Partial<MemberOptions> = {}) {
-    this.cluster = SmallCluster.started(1, memberCount, options);
+    this.cluster = TestCluster.started({ size: memberCount, options });
     this.leader = this.cluster.leader!;
     this.#keyCount = keyCount;
     for (let at = 1; at <= memberCount; at++) {
@@ -125,7 +125,7 @@ test("writes yield to a watcher that the disk cannot serve at their full rate", 
 });
 
 test("a small write overtakes a flood of large ones on a follower", () => {
-  const cluster = SmallCluster.started(1, 2, { bulkWindowBytes: 100_000 });
+  const cluster = TestCluster.started({ size: 2, options: { bulkWindowBytes: 100_000 } });
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   let doneCount = 0;
   for (let at = 0; at < 100; at++) cluster.put(follower, `large${at}`, VALUE, () => doneCount++);

@@ -4,7 +4,6 @@
 // At the end, all clients drain their streams and every watch is checked against the history.
 
 import assert from "node:assert/strict";
-import type { Io } from "../../../src/io/io.ts";
 import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import type { ApplyOutcome } from "../../../src/state/outcome.ts";
@@ -28,13 +27,12 @@ import {
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import type { MethodTable } from "../../../src/wire/rpc.ts";
-import { memberOptions } from "../member-options.ts";
 import type { SimRandom } from "../sim-random.ts";
-import { SimWorld } from "../world.ts";
+import { TestCluster } from "../test-cluster.ts";
+import type { SimWorld } from "../world.ts";
 import { checkGuarantees } from "./guarantees.ts";
 import { History } from "./history.ts";
 import { KnownChanges } from "./known-changes.ts";
-import { ServedMember } from "./served-member.ts";
 import { type ClientWatch, WatchClient } from "./watch-client.ts";
 
 const INCARNATIONS = 3;
@@ -75,7 +73,7 @@ export class WatchSimulation {
   };
   member!: Member;
   readonly #random: SimRandom;
-  readonly #options: MemberOptions;
+  readonly #cluster: TestCluster;
   readonly #limits: Partial<WatchLimits>;
   readonly #loopIterationMs: number;
   #history = new History();
@@ -86,10 +84,11 @@ export class WatchSimulation {
   #valueCount = 0;
 
   constructor(seed: number) {
-    this.world = new SimWorld(seed);
+    this.#cluster = new TestCluster({ seed, size: 1 });
+    this.world = this.#cluster.world;
     const random = this.world.random.fork("limits");
     this.#random = this.world.random.fork("workload");
-    this.#options = optionsFor(random);
+    this.#cluster.configure(1, optionsFor(random));
     const delivery = random.fork("deliveries");
     this.#loopIterationMs = delivery.pick([0, 0.5, 3]);
     this.#limits = {
@@ -112,12 +111,8 @@ export class WatchSimulation {
   }
 
   play(): void {
-    const machine = this.world.machine(1n);
-    machine.disk.fates = ["kept", "lost", "torn"];
     for (let incarnation = 0; incarnation < INCARNATIONS; incarnation++) {
-      const io = machine.start();
-      machine.clock.loopIterationMs = this.#loopIterationMs;
-      this.#start(io);
+      this.#start();
       this.#resume();
       for (let step = 0; step < STEPS; step++) {
         this.#act();
@@ -126,21 +121,24 @@ export class WatchSimulation {
       if (incarnation === INCARNATIONS - 1) break;
       const known = new KnownChanges(this.#history.changes);
       for (const watch of this.#watches) checkGuarantees(watch, known);
-      machine.crash();
+      this.#cluster.crash(1);
     }
     this.#finish();
   }
 
-  #start(io: Io): void {
-    const served = new ServedMember(this.world, io, this.#options);
-    const { member } = served;
+  #start(): void {
+    const cluster = this.#cluster;
+    const member = cluster.start(1);
+    cluster.node(1).machine.clock.loopIterationMs = this.#loopIterationMs;
     Object.assign(member.watch.limits, this.#limits);
     this.member = member;
-    this.#methods = served.methods;
-    served.start(() => {
+    this.#methods = cluster.api(1).methods;
+    const isReady = (): boolean => {
       // After a restart the member first has the data on disk, then replays the log.
       if (member.status.revision >= this.#history.revision) this.#observe();
-    });
+      return cluster.isReady(member);
+    };
+    assert.ok(cluster.until(isReady), "the member did not become ready");
   }
 
   /** Reconnects the clients, which continue after the last event they have seen. */
@@ -358,8 +356,8 @@ export class WatchSimulation {
 }
 
 /** Returns small limits, so that rare situations happen in every run. */
-function optionsFor(random: SimRandom): MemberOptions {
-  return memberOptions({
+function optionsFor(random: SimRandom): Partial<MemberOptions> {
+  return {
     snapshotCount: 20 + random.below(100),
     snapshotCatchupEntries: random.below(20),
     backendBatchIntervalMs: 5 + random.below(100),
@@ -368,5 +366,5 @@ function optionsFor(random: SimRandom): MemberOptions {
     compactionSleepMs: 1,
     watchProgressNotifyMs: random.pick([20, 150, 600_000]),
     keysPerStep: random.fork("slices").pick([1, 2, 512]),
-  });
+  };
 }

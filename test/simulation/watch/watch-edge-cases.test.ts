@@ -13,20 +13,19 @@ import {
   encodeCompactionRequest,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import type { WatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
-import { startServedMember } from "./served-member.ts";
+import type { MemberApi } from "../member-api.ts";
+import { startSingleMember } from "../test-cluster.ts";
 import { WatchClient } from "./watch-client.ts";
-
-type Served = ReturnType<typeof startServedMember>;
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const key = bytes("k");
 
-function put(member: Served, value: Uint8Array = key): number {
+function put(member: MemberApi, value: Uint8Array = key): number {
   const request = encodePutRequest({ key, value });
   return member.invoke("/etcdserverpb.KV/Put", request, decodePutResponse).header!.revision;
 }
 
-function client(member: Served): WatchClient {
+function client(member: MemberApi): WatchClient {
   return new WatchClient(member.member, member.methods);
 }
 
@@ -35,7 +34,7 @@ function revisions(received: readonly { response: WatchResponse }[]): number[] {
 }
 
 test("a watcher that never reads uses bounded memory, and delays no other watcher", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   const [stuck, other] = [client(member), client(member)];
   stuck.call.readsImmediately = false;
   const [stuckWatch, otherWatch] = [stuck.watch({ key }), other.watch({ key })];
@@ -57,7 +56,7 @@ test("a watcher that never reads uses bounded memory, and delays no other watche
 });
 
 test("a watcher of a compacted revision is canceled with the compact revision", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   for (let i = 0; i < 5; i++) put(member);
   const request = encodeCompactionRequest({ revision: 4 });
   member.invoke("/etcdserverpb.KV/Compact", request, decodeCompactionResponse);
@@ -77,7 +76,7 @@ test("a watcher of a compacted revision is canceled with the compact revision", 
 });
 
 test("a watcher of a future revision gets no earlier events", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   const watch = client(member).watch({ key, startRevision: 5 });
   for (let i = 0; i < 5; i++) put(member);
   member.world.runFor(100);
@@ -85,7 +84,7 @@ test("a watcher of a future revision gets no earlier events", () => {
 });
 
 test("a stream reports progress only once all its watchers have reached their start revisions", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   const stream = client(member);
   const [now, later] = [stream.watch({ key }), stream.watch({ key, startRevision: 2 })];
   const isNotified = (): boolean => {
@@ -101,7 +100,7 @@ test("a stream reports progress only once all its watchers have reached their st
 });
 
 test("a stream with many watchers coalesces simultaneous progress requests", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   const stream = client(member);
   const watches = Array.from({ length: 1000 }, () => stream.watch({ key }));
   member.world.runFor(100);
@@ -111,7 +110,7 @@ test("a stream with many watchers coalesces simultaneous progress requests", () 
 });
 
 test("one stream can have 10,000 watchers with distinct IDs", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   const stream = client(member);
   const watches = Array.from({ length: 10_000 }, () => stream.watch({ key }));
   member.world.runFor(100);
@@ -128,7 +127,7 @@ test("one stream can have 10,000 watchers with distinct IDs", () => {
 });
 
 test("an invalid watcher gets one response with both created and canceled set, as in etcd", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   const stream = client(member);
   const first = stream.watch({ key, watchId: 7 });
   const rejected = [
@@ -158,7 +157,7 @@ test("an invalid watcher gets one response with both created and canceled set, a
 });
 
 test("catch-up responses carry the store's current revision, as in etcd", () => {
-  const member = startServedMember();
+  const member = startSingleMember();
   let current = 0;
   for (let i = 0; i < 1100; i++) current = put(member);
   const watch = client(member).watch({ key, startRevision: 1 });

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { StatusCluster } from "../../../../../test/simulation/status/status-cluster.ts";
+import { TestCluster } from "../../../../../test/simulation/test-cluster.ts";
 import { type FakeSetup, run } from "../../../../../test/support/fake-etcdctl.ts";
 import { encodeHealthReport } from "../../../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
@@ -41,9 +41,9 @@ function runStatus(first: Uint8Array[], second: Uint8Array[]) {
 }
 
 test("JSON has the merged status, the problems and every endpoint's result", async () => {
-  const cluster = new StatusCluster(3);
+  const cluster = TestCluster.started({ size: 3, status: true });
   cluster.kill(3);
-  const { out, code } = await cluster.status("-w", "json");
+  const { out, code } = await cluster.status.run("-w", "json");
   const { status, problems, endpoints } = JSON.parse(out);
   assert.deepEqual([code, status, problems[0].code], [1, "DEGRADED", "member-unreachable"]);
   assert.deepEqual(endpoints[2], {

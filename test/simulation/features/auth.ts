@@ -1,8 +1,6 @@
-// A simulated member with authentication enabled, and helpers that call it as a given user.
+// Authentication for a `TestCluster`, and helpers that call a member as a given user.
 
 import assert from "node:assert/strict";
-import { type Logger, silentLogger } from "../../../src/base/log.ts";
-import type { MemberOptions } from "../../../src/server/options.ts";
 import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import {
   decodeAuthenticateResponse,
@@ -25,10 +23,10 @@ import {
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
 import { FakeStream, FakeUnary } from "../../support/fake-call.ts";
-import { type ServedMember, startServedMember } from "../../simulation/watch/served-member.ts";
-import type { SimWorld } from "../../simulation/world.ts";
+import type { MemberApi } from "../member-api.ts";
+import type { TestCluster } from "../test-cluster.ts";
+import type { Feature } from "./feature.ts";
 
-const TIMEOUT_MS = 60_000;
 const { Auth, KV, Watch } = Paths;
 
 export const bytes = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text, "latin1"));
@@ -36,15 +34,24 @@ export const bytes = (text: string): Uint8Array => Uint8Array.from(Buffer.from(t
 /** The empty string stands for an unauthenticated client. */
 type UserName = string;
 
-export class AuthMember {
-  readonly served: ServedMember & { world: SimWorld };
-  /** The contents of all log entries. */
+export class AuthFeature implements Feature {
+  /** The number of the member that receives the calls. */
+  via = 1;
+  /** The contents of the log entries that m1's first process has applied since `setUp`. */
   readonly entries: Uint8Array[] = [];
+  readonly #cluster: TestCluster;
   readonly #tokens = new Map<UserName, string>();
 
+  constructor(cluster: TestCluster) {
+    this.#cluster = cluster;
+  }
+
+  get served(): MemberApi {
+    return this.#cluster.api(this.via);
+  }
+
   /** Creates two users: root, and ann, who may read and write all keys that begin with "a". */
-  constructor(options: Partial<MemberOptions> = {}, log: Logger = silentLogger) {
-    this.served = startServedMember(options, 1, log);
+  setUp(): void {
     const { loopHooks } = this.served.member;
     const { apply } = loopHooks;
     loopHooks.apply = (entry) => {
@@ -102,10 +109,7 @@ export class AuthMember {
 
   /** Makes a call as the user and waits for it to complete. */
   call(user: UserName, path: string, request: Uint8Array = new Uint8Array(0)): FakeUnary {
-    const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
-    this.served.world.runUntil(() => call.isDone, TIMEOUT_MS);
-    assert.ok(call.isDone, `${path} did not complete`);
-    return call;
+    return this.served.complete(path, request, new FakeUnary(this.metadata(user)));
   }
 
   metadata(user: UserName): Readonly<Record<string, string>> {
@@ -144,7 +148,7 @@ export class AuthMember {
   }
 
   run(ms: number): void {
-    this.served.world.runFor(ms);
+    this.#cluster.world.runFor(ms);
   }
 }
 

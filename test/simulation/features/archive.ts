@@ -1,29 +1,34 @@
-// A simulated cluster with continuous backup to a shared destination, and a model of its history.
+// Continuous backup of a `TestCluster` to a shared destination, and a model of its history.
 // The model is built from watch events and responses, so it does not depend on the archive's code.
 
 import assert from "node:assert/strict";
-import type { Done, Io } from "../../src/io/io.ts";
-import { MemoryDisk } from "../../src/io/memory-disk.ts";
-import { SystemClock } from "../../src/io/system-clock.ts";
+import type { Done, Io } from "../../../src/io/io.ts";
+import { MemoryDisk } from "../../../src/io/memory-disk.ts";
+import { SystemClock } from "../../../src/io/system-clock.ts";
 import {
   type ArchiveSource,
   type RestoreTarget,
   readCatalog,
   selectTimeline,
-} from "../../src/server/backup/archive-catalog.ts";
-import type { BackupStore } from "../../src/server/backup/backup-store.ts";
-import { type RecoveryDeps, recover } from "../../src/server/backup/recovery.ts";
-import type { Member } from "../../src/server/member/member.ts";
-import type { MemberOptions } from "../../src/server/options.ts";
-import { RangeResult, range } from "../../src/state/range/range.ts";
-import type { State } from "../../src/state/state.ts";
-import { decodeKeyValue, EventType, type KeyValue } from "../../src/wire/generated/messages/kv.ts";
-import { encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
-import { decodeWatchResponse } from "../../src/wire/generated/messages/rpc-watch.ts";
-import { RangeView, viewRange } from "../../src/wire/kv-requests.ts";
-import { SimRandom } from "./sim-random.ts";
-import { SmallCluster } from "./small-cluster.ts";
-import { FakeWatchSink } from "../support/watch-sink.ts";
+} from "../../../src/server/backup/archive-catalog.ts";
+import type { BackupStore } from "../../../src/server/backup/backup-store.ts";
+import { type RecoveryDeps, recover } from "../../../src/server/backup/recovery.ts";
+import type { Member } from "../../../src/server/member/member.ts";
+import { RangeResult, range } from "../../../src/state/range/range.ts";
+import type { State } from "../../../src/state/state.ts";
+import {
+  decodeKeyValue,
+  EventType,
+  type KeyValue,
+} from "../../../src/wire/generated/messages/kv.ts";
+import { encodeRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { decodeWatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { RangeView, viewRange } from "../../../src/wire/kv-requests.ts";
+import { FakeWatchSink } from "../../support/watch-sink.ts";
+import type { HostDeps, SimNode } from "../cluster/sim-node.ts";
+import { SimRandom } from "../sim-random.ts";
+import type { TestCluster } from "../test-cluster.ts";
+import type { Feature } from "./feature.ts";
 
 export const CONTINUOUS_BACKUP = {
   directory: "s3://bucket",
@@ -101,22 +106,27 @@ interface Revision {
   readonly changes: Map<string, string | undefined>;
 }
 
-export class ArchivedCluster extends SmallCluster {
+export class ArchiveFeature implements Feature {
   readonly bucket: SimBucket = new SimBucket();
   readonly history: Map<number, Revision> = new Map();
   /** The files that restores have reported as unusable. */
   readonly badFiles: Set<string> = new Set();
+  readonly #cluster: TestCluster;
 
-  constructor(seed: number, size: number, options: Partial<MemberOptions> = {}) {
-    super(seed, size, { backup: CONTINUOUS_BACKUP, ...options });
-    this.backupStore = (world) => this.bucket.storeFor(world);
-    this.startAll();
-    assert.ok(this.awaitReady());
+  constructor(cluster: TestCluster) {
+    this.#cluster = cluster;
+  }
+
+  setUp(): void {
     this.awaitArchived();
   }
 
-  override start(at: number, options: Partial<MemberOptions> = {}): Member {
-    const member = super.start(at, options);
+  depsFor(_: SimNode, io: Io): Partial<HostDeps> {
+    return { backupStore: this.bucket.storeFor(io) };
+  }
+
+  opened(node: SimNode): void {
+    const member = node.member!;
     const { history } = this;
     const sink = new FakeWatchSink((response) => {
       for (const { type, kv } of decodeWatchResponse(response).events) {
@@ -131,20 +141,20 @@ export class ArchivedCluster extends SmallCluster {
       member.watch.openStream(sink, () => {}),
       all,
     );
-    return member;
   }
 
   /** Waits until every running member has archived all changes made before this call. */
   awaitArchived(): void {
-    const startMs = this.world.nowMs;
+    const { world } = this.#cluster;
+    const startMs = world.nowMs;
     const isArchived = ({ archiver, mvcc }: Member): boolean => {
       const { ageMs, revision } = archiver!.health();
-      return ageMs >= 0 && ageMs < this.world.nowMs - startMs && revision === mvcc.currentRevision;
+      return ageMs >= 0 && ageMs < world.nowMs - startMs && revision === mvcc.currentRevision;
     };
     do {
-      assert.ok(this.world.nowMs - startMs < 900_000, "the archive has not caught up");
-      this.world.runFor(500);
-    } while (!this.running.every(isArchived));
+      assert.ok(world.nowMs - startMs < 900_000, "the archive has not caught up");
+      world.runFor(500);
+    } while (!this.#cluster.running.every(isArchived));
   }
 
   /** Returns the model's keys at a revision. */
