@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { CONTINUOUS_BACKUP, SimBucket } from "../../../test/simulation/features/archive.ts";
+import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { runTask } from "../../../test/support/run-task.ts";
 import { type ArchiveSource, readCatalog, recoverableRanges } from "./archive-catalog.ts";
@@ -19,7 +19,11 @@ const EMPTY = new Uint8Array(0);
 
 /** Returns a single member whose newest full backup has its only key. */
 function startMember(limits: { maxBatchSegments: number; maxDirectoryFiles?: number }) {
-  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup: { ...CONTINUOUS_BACKUP, ...limits } } });
+  const cluster = TestCluster.started({
+    size: 1,
+    archive: true,
+    options: { backup: { ...CONTINUOUS_BACKUP, ...limits } },
+  });
   writeSegments(cluster, 4);
   return cluster;
 }
@@ -37,9 +41,15 @@ function segmentPaths({ archive: { bucket } }: TestCluster): string[] {
   return [...bucket.files.keys()].filter((path) => path.endsWith(".seg"));
 }
 
-async function assertVerified(cluster: TestCluster, source: ArchiveSource = cluster.archive.bucket) {
+async function assertVerified(
+  cluster: TestCluster,
+  source: ArchiveSource = cluster.archive.bucket,
+) {
   const [timeline] = await readCatalog(source);
-  const { problems } = await verifyTimeline({ ...cluster.archive.recoveryDeps(), source }, timeline!);
+  const { problems } = await verifyTimeline(
+    { ...cluster.archive.recoveryDeps(), source },
+    timeline!,
+  );
   assert.deepEqual([...problems, ...cluster.archive.badFiles], []);
 }
 
@@ -125,7 +135,11 @@ test("a restore and a verification survive a merge of the files that they have l
     if (operation === "verify") await assertVerified(cluster, source);
     else {
       const [timeline] = await readCatalog(source);
-      const replayer = await recover({ ...cluster.archive.recoveryDeps(), source }, timeline!, undefined);
+      const replayer = await recover(
+        { ...cluster.archive.recoveryDeps(), source },
+        timeline!,
+        undefined,
+      );
       await replayer.close();
       assert.deepEqual([replayer.revision, ...cluster.archive.badFiles], [17]);
     }
@@ -141,8 +155,9 @@ test("a fork is found although both histories have been merged", async () => {
   copy!.start(1);
   assert.ok(copy!.awaitReady());
   writeSegments(copy!, 20, "new");
-  for (const [path, bytes] of copy!.bucket.files) cluster!.bucket.files.set(path, bytes);
-  await assert.rejects(cluster!.restore({ revision: 8 }), /contains two histories/);
+  for (const [path, bytes] of copy!.archive.bucket.files)
+    cluster!.archive.bucket.files.set(path, bytes);
+  await assert.rejects(cluster!.archive.restore({ revision: 8 }), /contains two histories/);
 });
 
 const TIMELINE = "0123456789ab";
@@ -213,7 +228,11 @@ test("a restore lists only the directories between its full backup and its targe
     const { counts, source } = counting(cluster.archive.bucket);
     const [timeline] = await readCatalog(source);
     assert.ok(timeline!.runs.length >= 40);
-    const replayer = await recover({ ...cluster.archive.recoveryDeps(), source }, timeline!, target);
+    const replayer = await recover(
+      { ...cluster.archive.recoveryDeps(), source },
+      timeline!,
+      target,
+    );
     await replayer.close();
     assert.ok(counts.requests <= 12, `${counts.requests} requests`);
   }

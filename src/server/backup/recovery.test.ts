@@ -662,7 +662,11 @@ test("the archive pauses before it uses the disk space of the WAL, and then resu
 });
 
 test("the archive pauses before it uses the last inodes of the data disk, and then resumes", () => {
-  const cluster = TestCluster.started({ size: 1, archive: true, options: { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } } });
+  const cluster = TestCluster.started({
+    size: 1,
+    archive: true,
+    options: { backup: { ...CONTINUOUS_BACKUP, directory: "/b" } },
+  });
   const { disk } = cluster.world.machine(1n);
   disk.availableInodes = 50;
   const archiver = cluster.member(1).archiver!;

@@ -65,7 +65,11 @@ async function checkHistory(seed: number): Promise<void> {
     archive: true,
     options: {
       backup: {
-...CONTINUOUS_BACKUP, intervalMs: random.oneIn(2) ? 20_000 : 3_600_000, maxBatchSegments: 2 + (seed % 4), maxDirectoryFiles: 6 },
+        ...CONTINUOUS_BACKUP,
+        intervalMs: random.oneIn(2) ? 20_000 : 3_600_000,
+        maxBatchSegments: 2 + (seed % 4),
+        maxDirectoryFiles: 6,
+      },
       snapshotCount: 5 + random.below(100),
       snapshotCatchupEntries: 5 + random.below(100),
       archiveQueueBytes: hasOutages && random.oneIn(2) ? 4000 : undefined,

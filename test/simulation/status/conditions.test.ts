@@ -409,7 +409,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     inject: (cluster) => {
       const disk = { path: "/var/lib/etcd", usedBytes: 3e9, totalBytes: 20e9 };
-      cluster.stats.set(2, { disks: [{ ...disk, inodes: { used: 996, limit: 1000 } }] });
+      cluster.status.stats.set(2, { disks: [{ ...disk, inodes: { used: 996, limit: 1000 } }] });
     },
   },
   "disk-usage-stale": {
