@@ -272,8 +272,9 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "records a snapshot with the commit index of later entries",
-    // One Ready must hold a snapshot and later entries, which takes a follower with a slow WAL.
-    overrides: SNAPSHOT_TO_SLOW_FOLLOWER,
+    // One Ready must hold a snapshot and later entries. That takes a follower with a slow WAL, but
+    // such a follower is silent, so the leader sends the entries only after a delayed response.
+    isScenarioOnly: true,
     inject: (cluster) => {
       cluster.events.on("opened", ({ member }) => {
         const { loopHooks, status } = member!;
