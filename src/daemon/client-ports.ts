@@ -263,6 +263,10 @@ export class ClientPorts {
     };
   }
 
+  cork(): void {
+    for (const server of this.#servers) server.cork();
+  }
+
   flush(): void {
     for (const server of this.#servers) server.flush();
   }

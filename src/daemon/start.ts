@@ -168,7 +168,7 @@ export class RunningMember {
         adjustClientBudget: (bytes) => this.#clientPorts.bufferBudget.setHeadroom(bytes),
       },
       onFatal: (error) => this.#fail(error),
-      flushResponses: () => this.#clientPorts.flush(),
+      responses: this.#clientPorts,
       onWaiting: (reason) => {
         this.#clientPorts.startupDelayReason = reason && `waiting to join a cluster: ${reason}`;
       },

@@ -36,6 +36,7 @@ export class Outbox {
   /** The connection that most recently completed a response. */
   #lastResponder: Flushable | null = null;
   #isImmediateScheduled = false;
+  #isCorked = false;
   readonly #delayed: Flushable[] = [];
 
   constructor(clock: Clock) {
@@ -46,7 +47,15 @@ export class Outbox {
     if (connection.isFlushScheduled) return;
     connection.isFlushScheduled = true;
     this.#dirty.push(connection);
-    this.#scheduleFlush();
+    if (!this.#isCorked) this.#scheduleFlush();
+  }
+
+  /**
+   * Announces a call of `flush` in this event-loop iteration. The fallback is then unnecessary, and
+   * would cost another iteration.
+   */
+  cork(): void {
+    this.#isCorked = true;
   }
 
   #scheduleFlush(): void {
@@ -91,6 +100,7 @@ export class Outbox {
    * remaining connections are flushed in the next event-loop iteration.
    */
   flush(): void {
+    this.#isCorked = false;
     const dirty = this.#dirty;
     if (dirty.length === 0) return;
     this.#dirty = [];

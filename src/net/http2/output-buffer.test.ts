@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import type { Clock } from "../../io/io.ts";
 import { createJobQueues } from "../../io/job-queue.ts";
 import { acquireOutputBuffer, OUTPUT_BUFFER_BYTES } from "../output-buffers.ts";
@@ -124,6 +125,19 @@ test("watch events are flushed before the response to the write that caused them
   outbox.add(watching!);
   outbox.flush();
   assert.deepEqual(order.slice(-2), ["watching", "second"]);
+});
+
+test("a corked outbox schedules no flush of its own until it has been flushed", (t) => {
+  const clock = new SteppedClock();
+  const immediates = t.mock.method(clock, "setImmediate").mock;
+  const outbox = new Outbox(clock);
+  const connection = { isFlushScheduled: false, isDelayed: false, flush: t.mock.fn() };
+  outbox.cork();
+  outbox.add(connection);
+  outbox.flush();
+  assert.deepEqual([connection.flush.mock.callCount(), immediates.callCount()], [1, 0]);
+  outbox.add(connection);
+  assert.equal(immediates.callCount(), 1);
 });
 
 test("the outbox flushes thousands of connections over several iterations", () => {

@@ -240,6 +240,11 @@ export class ClientServer {
     this.#exemptFromShedding = undefined;
   }
 
+  /** See `Outbox.cork`. */
+  cork(): void {
+    this.#outbox.cork();
+  }
+
   flush(): void {
     this.#outbox.flush();
   }

@@ -35,7 +35,7 @@ import { LoopCallbacks } from "../member/loop-callbacks.ts";
 import type { Member } from "../member/member.ts";
 import { servePeerMethods } from "../member/peer-methods.ts";
 import { PeerRequests } from "../member/peer-requests.ts";
-import { Reactions } from "../member/reactions.ts";
+import { Reactions, type ResponseOutput } from "../member/reactions.ts";
 import { MemberStatus } from "../member/status.ts";
 import { GRPC_OVERHEAD_BYTES, type MemberOptions } from "../options.ts";
 import { PauseMeter } from "../pause-meter.ts";
@@ -58,8 +58,7 @@ export interface MemberDeps extends MemberCallbacks, BackupHost {
   readonly io: Pick<Io, "clock" | "disk" | "random"> & Partial<Pick<Io, "network">>;
   readonly log: Logger;
   readonly options: MemberOptions;
-  /** Called after a batch of responses, so that the connections can flush them. */
-  readonly flushResponses: () => void;
+  readonly responses: ResponseOutput;
   /** If omitted, password logins fail. */
   readonly hasher?: PasswordHasher;
   /** If omitted, the resource usage of the process and its host is unknown. */
@@ -314,7 +313,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     peers,
     watchScheduler,
     events,
-    flushResponses: deps.flushResponses,
+    responses: deps.responses,
   });
   const applier = new Applier({
     ...core,

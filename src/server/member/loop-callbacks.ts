@@ -130,6 +130,10 @@ export class LoopCallbacks implements LoopHooks {
     return !this.#deps.state.members.downgrade.enabled;
   }
 
+  beginBatch(): void {
+    this.#deps.reactions.batchStarted();
+  }
+
   applied(): void {
     this.#deps.reactions.batchApplied();
   }

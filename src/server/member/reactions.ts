@@ -24,6 +24,14 @@ import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { EventLog } from "../usage/event-log.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 
+/** The output to clients, which lets the connections send the responses of a batch together. */
+export interface ResponseOutput {
+  /** Announces that `flush` follows in this event-loop iteration. */
+  cork(): void;
+  /** Writes the buffered responses to their sockets. */
+  flush(): void;
+}
+
 interface ReactionDeps {
   readonly memberId: bigint;
   readonly pauses: PauseMeter;
@@ -42,8 +50,7 @@ interface ReactionDeps {
   readonly peers: Peers;
   readonly watchScheduler: WatchScheduler;
   readonly events: EventLog;
-  /** Lets the connections send the responses of a batch together. */
-  readonly flushResponses: () => void;
+  readonly responses: ResponseOutput;
 }
 
 export class Reactions implements ApplyListener {
@@ -135,9 +142,20 @@ export class Reactions implements ApplyListener {
 
   // --- Batches
 
+  /** Entries are about to be applied, and `batchApplied` follows in this event-loop iteration. */
+  batchStarted(): void {
+    this.#deps.responses.cork();
+  }
+
   /** A batch of entries was applied, or a snapshot was installed. */
   batchApplied(): void {
-    if (this.#isQuarantined) return;
+    if (!this.#isQuarantined) this.#reactToBatch();
+    // Last, so that responses, reads and watch events share a socket write, and a new setting is in
+    // effect when its write is acknowledged.
+    this.#deps.responses.flush();
+  }
+
+  #reactToBatch(): void {
     const { replication, admission, maintenance } = this.#deps;
     replication.reads.notifyApplied();
     replication.appliedWait.notifyApplied();
@@ -146,9 +164,6 @@ export class Reactions implements ApplyListener {
     admission.throttles.refresh();
     maintenance.scheduler.checkAfterApply();
     admission.spaceAlarm.disarmForRemovedMember();
-    // Last, so that responses, reads and watch events share a socket write, and a new setting is in
-    // effect when its write is acknowledged.
-    this.#deps.flushResponses();
   }
 
   #deliverWatchEvents(): void {

@@ -60,6 +60,7 @@ class Fixture {
       },
       isOverloaded: false,
       whenReady: (task: () => void) => task(),
+      beginBatch: () => {},
       applied: () => {
         this.trace += " |";
       },

@@ -45,6 +45,8 @@ export interface ApplyHooks {
    * applied.
    */
   applyNextPart(): boolean;
+  /** Called before entries are applied immediately. `applied` follows in the same iteration. */
+  beginBatch(): void;
   /**
    * Called after a batch of entries, or a part of a large entry, was applied: sends responses and
    * resumes waiting reads.
@@ -117,7 +119,10 @@ export class ApplyQueue {
       return;
     }
     assert(!this.#isPartial, "an entry was applied before the previous one was complete");
-    if (this.#addedCount++ === 0) this.#sliceEndMs = this.#clock.monotonicMs() + SLICE_MS;
+    if (this.#addedCount++ === 0) {
+      this.#sliceEndMs = this.#clock.monotonicMs() + SLICE_MS;
+      this.#hooks.beginBatch();
+    }
     this.#isPartial = !this.#hooks.apply(entry);
     // Most entries that need more than one step still fit into this slice.
     for (let remaining = MAX_STEPS_PER_SLICE; this.#isPartial && remaining > 0; remaining--) {

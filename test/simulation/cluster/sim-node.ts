@@ -122,7 +122,7 @@ export class SimNode {
         options: this.options,
         hasher: new SimHasher(io.clock),
         onFatal: (error) => this.observer.exited(this, error),
-        flushResponses: () => {},
+        responses: { cork: () => {}, flush: () => {} },
         onRemoved: () => this.observer.removed(this),
         onRestart: () => this.observer.restarting(this),
         onWaiting: (reason) => {
