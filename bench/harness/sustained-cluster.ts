@@ -39,6 +39,8 @@ export interface Period {
   readonly cpuSeconds: number;
   readonly rssMegabytes: number;
   readonly databaseMegabytes: number;
+  /** The database without its free pages, just before the period's history is compacted. */
+  readonly inUseMegabytes: number;
   readonly leaderChanges: number;
   /** Completed since the traffic began, by the member that has completed the fewest. */
   readonly backups: number;
@@ -220,6 +222,7 @@ export class LoadedCluster {
 export type Cost = Record<"seconds" | "cpuSeconds", number>;
 
 const DATABASE_SIZE = "etcd_mvcc_db_total_size_in_bytes";
+const SIZE_IN_USE = "etcd_mvcc_db_total_size_in_use_in_bytes";
 const LEADER_CHANGES = "etcd_server_leader_changes_seen_total";
 const LAST_SCRUB = "quorate_scrub_last_success_timestamp_seconds";
 const LEADERSHIP_TRANSFERS = "quorate_leadership_transfers_total";
@@ -285,13 +288,15 @@ class Observer {
           sumMetric(latest, name, ...labelTexts) - sumMetric(first, name, ...labelTexts),
       );
     const backups = (result: string) => sinceStart("quorate_backups_total", `"${result}"`);
+    const megabytes = (name: string) =>
+      largest(this.#members.map(({ latest }) => sumMetric(latest, name))) / 1e6;
     const failovers = (name: string) => (this.#canFailOver ? sum(sinceStart(name)) : Number.NaN);
     return {
       leaderChanges,
       leadershipTransfers: failovers(LEADERSHIP_TRANSFERS),
       clientSheds: failovers(CLIENT_SHEDS),
-      databaseMegabytes:
-        largest(this.#members.map(({ latest }) => sumMetric(latest, DATABASE_SIZE))) / 1e6,
+      databaseMegabytes: megabytes(DATABASE_SIZE),
+      inUseMegabytes: megabytes(SIZE_IN_USE),
       backups: smallest(backups("good")),
       failedBackups: sum(backups("failed")),
       scrubs: smallest(this.#members.map(({ scrubs }) => scrubs)),
@@ -325,7 +330,7 @@ function describe(period: Period): string {
     `watch lag ${period.watchLagSeconds.toFixed(1)} s`,
     `CPU ${show("cpuSeconds")} s`,
     `RSS ${show("rssMegabytes")} MB`,
-    `database ${show("databaseMegabytes")} MB`,
+    `database ${show("databaseMegabytes")} MB (${show("inUseMegabytes")} MB in use)`,
     ...Object.entries(counts).flatMap(([name, count]) => (count > 0 ? [`${name} ${count}`] : [])),
   ].join(", ");
 }

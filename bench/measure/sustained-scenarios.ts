@@ -64,6 +64,10 @@ const LIMITED_MEMORY_RATE = 600;
 const RAMP_UP_PERIODS = 2;
 /** The first backup and scrub begin at startup, so only a second one shows that load permits it. */
 const MIN_COMPLETIONS = 2;
+/** Each backup pins pages, so frequent ones bring out the largest size of the database. */
+const MAX_BACKUP_INTERVAL_SECONDS = 300;
+/** The bound that docs/guides/sizing.md states. */
+const MAX_FILE_TO_IN_USE_RATIO = 2;
 const LARGE_LIVE_BYTES = 16e9;
 const LARGE_TOTAL_BYTES = 30e9;
 /** Above half of the quota, auto-maintenance would compact ahead of the API servers. */
@@ -321,10 +325,11 @@ async function measureUnlimited(
   const isQuorate = cluster.kind === "quorate";
   if (isQuorate) {
     // `growth` compares quarters of the run, so each quarter should have a backup.
+    const backupSeconds = Math.min(MAX_BACKUP_INTERVAL_SECONDS, Math.ceil(settings.seconds / 4));
     await cluster.restart({
       flagsOf: ({ dataDir }) => [
         `--backup-dir=${dataDir}-backups`,
-        `--backup-interval=${Math.ceil(settings.seconds / 4)}s`,
+        `--backup-interval=${backupSeconds}s`,
         "--backup-keep=1",
         `--scrub-interval=${2 * settings.periodSeconds}s`,
       ],
@@ -336,7 +341,14 @@ async function measureUnlimited(
   if (isQuorate) {
     const { backups, failedBackups, scrubs } = periods.at(-1)!;
     const lastQuarter = periods.slice(-Math.ceil(periods.length / 4));
+    const peak = (field: keyof Period): number => largest(column(periods, field));
     measurements.push(
+      [
+        "max database size relative to max size in use",
+        "×",
+        peak("databaseMegabytes") / peak("inUseMegabytes"),
+        { max: MAX_FILE_TO_IN_USE_RATIO },
+      ],
       ["completed backups per member", "", backups, { min: MIN_COMPLETIONS }],
       ["failed backups", "", failedBackups, { max: 0 }],
       ["completed scrubs per member", "", scrubs, { min: MIN_COMPLETIONS }],
