@@ -41,6 +41,7 @@ import {
 } from "./measure/cluster.ts";
 import { measureFirstPuts, measureIndexRebuild, measureNewCluster } from "./measure/cold.ts";
 import { measureCompaction } from "./measure/compaction.ts";
+import { measureContention } from "./measure/contention.ts";
 import { measureGrayFailures } from "./measure/gray-failures.ts";
 import { measureKubernetes } from "./measure/kubernetes.ts";
 import { measureKubernetesMix } from "./measure/kubernetes-mix.ts";
@@ -126,6 +127,7 @@ function benchmarks(
     ["memory", measureMemory],
     ["compaction", measureCompaction],
     ["stalls", measureStalls],
+    ["contention", (bench) => measureContention(bench, certificate)],
     ["reads", measureReads],
     ["parallel-reads", measureParallelReads],
     ["million", measureMillionKeys],

@@ -11,7 +11,7 @@
 //	paced    open-loop puts through one client of all endpoints (paced.go)
 //	renew    keep --total leases alive from one client (renew.go)
 //	connect  open --rate TLS connections per second (connect.go)
-//	idle, behind, expire             watch and lease workloads (watch.go)
+//	idle, behind, replay, expire     watch and lease workloads (watch.go)
 //	enable-auth, login, login-flood  authentication workloads (login.go)
 //	objects, churn                   a Kubernetes-like data set (scale.go)
 //	kube-update, kube-create, kube-list  the traffic of Kubernetes API servers (kubernetes.go)
@@ -95,6 +95,9 @@ func main() {
 		return
 	case "behind":
 		behind(connections[0], *pause)
+		return
+	case "replay":
+		replay(connections[0])
 		return
 	case "objects":
 		writeObjects(connections)

@@ -37,7 +37,7 @@ import (
 )
 
 var (
-	from        = flag.Int("from", 0, "pods: number of the first write")
+	from        = flag.Int("from", 0, "pods: number of the first write; replay: first revision")
 	batch       = flag.Int("batch", 1, "pods: puts per transaction")
 	period      = flag.Duration("period", 5*time.Minute, "sustained: time between two compactions")
 	periods     = flag.Int("periods", 3, "sustained: number of periods")
