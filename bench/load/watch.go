@@ -166,12 +166,11 @@ func parallel(workers, total int, work func(int)) {
 	group.Wait()
 }
 
-// replay watches --prefix from revision --from on, until it has received the --total following revisions.
+// replay watches --prefix from revision --from on, until it has received --total revisions.
 func replay(c *clientv3.Client) {
-	var delivered atomic.Int64
-	delivered.Store(int64(*from) - 1)
-	go func() { fail(watchUntilError(c, &delivered)) }()
-	for delivered.Load() < int64(*from+*total-1) {
-		time.Sleep(10 * time.Millisecond)
-	}
+	fail(watchUntilError(c, *prefix, int64(*from), func(revision int64) {
+		if revision >= int64(*from+*total) {
+			os.Exit(0)
+		}
+	}))
 }
