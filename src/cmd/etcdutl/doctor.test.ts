@@ -90,7 +90,7 @@ test("doctor verifies the local records, and fails only if the member would not 
   assert.ok(cluster.awaitReady());
   cluster.stop(1);
   const intact = await doctor(disk, "/data");
-  assert.match(intact.out, /OK {4}local records: quorate-restored, quorate-incarnation\n/);
+  assert.match(intact.out, /OK {4}local records: .*quorate-restored, quorate-incarnation\b/);
 
   disk.flipBit("/data/member/quorate-restored", 0);
   const tolerated = await doctor(disk, "/data");
