@@ -1,18 +1,9 @@
 // Lazy accessors for Node modules that are slow to load. A static import of a built-in module
-// evaluates all its exports; for node:http that includes fetch (70 ms on Node 26 instead of 6 ms).
-// `createRequire` would not help, because it loads Node's ESM loader.
+// evaluates all its exports. `createRequire` would not help, because it loads Node's ESM loader.
 
 // Fail early on older Node.js versions, where later failures would look like file corruption.
 if (process.getBuiltinModule === undefined) {
   throw new Error(`Node.js 20.19 or newer is required, but this is ${process.version}`);
-}
-
-export function nodeHttp(): typeof import("node:http") {
-  return process.getBuiltinModule("node:http");
-}
-
-export function nodeHttps(): typeof import("node:https") {
-  return process.getBuiltinModule("node:https");
 }
 
 export function nodeCrypto(): typeof import("node:crypto") {

@@ -26,7 +26,7 @@ const lookup: LookupFunction = (host, { all, family }, done) => {
   );
 };
 
-/** Returns the options for `net.connect`, `tls.connect` or `http.request` to reach a host. */
+/** Returns the options for `net.connect` or `tls.connect` to reach a host. */
 export function tcpOptions(host: string, port: number, localAddress?: string): TcpNetConnectOpts {
   const options = { host, port, lookup, autoSelectFamilyAttemptTimeout: ADDRESS_ATTEMPT_MS };
   if (localAddress === undefined) return options;

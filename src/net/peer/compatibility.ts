@@ -51,8 +51,8 @@ export function peerRequestHeaders(local: PeerHandlers): Record<string, string> 
 }
 
 /**
- * Encodes text as UTF-8 in a form that Node accepts as a header value. Peer URLs come from the
- * membership, where etcd allows almost any character. If Node rejected a character in the header,
+ * Encodes text as UTF-8 in a form that is valid as a header value. Peer URLs come from the
+ * membership, where etcd allows almost any character. If a character in the header were rejected,
  * this member could not open any peer connection.
  */
 function headerText(text: string): string {

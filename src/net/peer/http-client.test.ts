@@ -6,6 +6,7 @@ import assert from "node:assert/strict";
 import { type AddressInfo, createServer, type Socket } from "node:net";
 import { after, test } from "node:test";
 import type { PeerResponse } from "../../io/io.ts";
+import type { PeerError } from "../../io/peer-error.ts";
 import { all, toPromise } from "../../io/task.ts";
 import { HttpClient } from "./http-client.ts";
 
@@ -94,6 +95,36 @@ async function startCounting(): Promise<{ url: string; connectionCount: number }
   counter.url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   return counter;
 }
+
+test("a connection is reused if the response arrives before the write has completed", async () => {
+  // With TLS this happens even to small requests, because Node.js reports their completion late.
+  let connectionCount = 0;
+  const server = createServer((socket: Socket) => {
+    connectionCount++;
+    socket.on("error", () => {});
+    socket.on("data", (bytes) => {
+      if (bytes.includes("/")) socket.write(RESPONSE);
+    });
+  });
+  await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
+  closing.push(() => server.close());
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const client = newClient();
+  const large = { method: "POST", url, path: "/", body: Buffer.alloc(16 << 20), timeoutMs: 60_000 };
+  assert.ok(!((await toPromise(client.fetch(large))) instanceof Error));
+  assert.ok(!((await call(client, url, "GET", "/")) instanceof Error));
+  assert.equal(connectionCount, 1);
+});
+
+test("a path or header that could end its line is not sent", async () => {
+  const server = await startCounting();
+  const client = newClient();
+  for (const change of [{ path: "/a b" }, { headers: { authorization: "a\r\nOrigin: b" } }]) {
+    const response = await toPromise(client.fetch({ ...periodic(server.url), ...change }));
+    assert.equal((response as PeerError).kind, "local");
+  }
+  assert.equal(server.connectionCount, 0);
+});
 
 function periodic(url: string, path = "/") {
   return { method: "GET", url, path, timeoutMs: 60_000, isPeriodic: true };

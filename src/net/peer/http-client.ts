@@ -1,17 +1,14 @@
-// HTTP client for all peer traffic except rafthttp's long-lived streams: Raft messages sent as
-// individual POSTs (etcd's "pipeline"), snapshots, probes and other requests. Connections are
+// HTTP client for all peer traffic except rafthttp's long-lived streams and snapshots: Raft
+// messages sent as individual POSTs (etcd's "pipeline"), probes and other requests. Connections are
 // pooled, with a shorter idle timeout than etcd's server has. In an idle cluster, the periodic
 // requests keep one connection to each peer open (periodic-queue.ts).
 
-import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
-import type { ConnectionOptions, SecureContext } from "node:tls";
+import type { SecureContext } from "node:tls";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { attempt, type Task, waitFor } from "../../io/task.ts";
-import { nodeHttp, nodeHttps } from "../lazy-node.ts";
-import { tcpOptions } from "../tcp.ts";
-import { type DialOptions, peerAddress } from "./dial.ts";
-import { peerErrorOf } from "./network-error.ts";
+import { type DialOptions, type PeerAddress, peerAddress } from "./dial.ts";
+import { encodeHead, HttpConnection } from "./http-connection.ts";
 import type { PeerTls } from "./peer-tls.ts";
 import { PeriodicQueue } from "./periodic-queue.ts";
 
@@ -25,13 +22,9 @@ const IDLE_TIMEOUT_MS = 4000;
  * enough to keep them in the pool.
  */
 const MAX_IDLE_CONNECTIONS = 512;
-const AGENT_OPTIONS = {
-  keepAlive: true,
-  timeout: IDLE_TIMEOUT_MS,
-  maxFreeSockets: MAX_IDLE_CONNECTIONS,
-};
-/** Large enough for a member list and similar responses. */
-const MAX_RESPONSE_BYTES = 16 * 1024 * 1024;
+/** Of the periodic requests, only one in this many checks the certificate files for changes. */
+const PERIODIC_REQUESTS_PER_FILE_CHECK = 20;
+const NO_BODY = new Uint8Array(0);
 
 interface HttpCall extends PeerRequest {
   /** A peer URL. */
@@ -40,63 +33,61 @@ interface HttpCall extends PeerRequest {
   readonly timeoutMs: number;
 }
 
-interface SecurePool {
-  readonly agent: Agent;
-  readonly context: SecureContext | undefined;
+/** The connections to one URL. */
+interface Pool {
+  readonly address: PeerAddress;
+  /** The most recently used is last, so that the others expire if they are not needed. */
+  readonly idle: HttpConnection[];
+  /** The number of connections, idle or not. */
+  size: number;
 }
 
 export class HttpClient implements DialOptions {
   readonly tls: PeerTls | undefined;
   readonly localAddress: string | undefined;
   readonly #periodicQueue = new PeriodicQueue();
+  /** By URL. A pool is removed with its last connection. */
+  readonly #pools = new Map<string, Pool>();
+  readonly #connections = new Set<HttpConnection>();
+  /** The certificates that the connections in `#pools` use. */
+  #secureContext: SecureContext | undefined;
+  #periodicCount = 0;
   #isClosed = false;
-  #plainPool: Agent | null = null;
-  /** By host. Adding a pool removes those without connections. */
-  readonly #securePools = new Map<string, SecurePool>();
 
   constructor({ tls, localAddress }: DialOptions) {
     this.tls = tls;
     this.localAddress = localAddress;
+    this.#secureContext = tls?.currentContext();
   }
 
   /** Calls `done` once. Returns a function that cancels the call without calling `done`. */
   call(call: HttpCall, done: (response: PeerResponse | PeerError) => void): () => void {
-    let request: ClientRequest | undefined;
+    let abort: (() => void) | undefined;
     let leaveQueue: (() => void) | undefined;
     let isDone = false;
     const cancel = (): void => {
       isDone = true;
       clearTimeout(timer);
       leaveQueue?.();
-      request?.destroy();
+      abort?.();
     };
-    const finish = (response: PeerResponse | Error): void => {
+    const finish = (response: PeerResponse | PeerError): void => {
       if (isDone) return;
-      // The connection of a complete response returns to the pool.
-      if (!(response instanceof Error)) request = undefined;
       cancel();
-      done(response instanceof Error ? peerErrorOf(response, peerAddress(call.url)) : response);
+      done(response);
     };
     const timer = setTimeout(() => finish(new PeerError("timeout", "i/o timeout")), call.timeoutMs);
     const send = (canRetry: boolean): void => {
-      const { body, headers } = call;
-      // Set Content-Length explicitly, because a GET request can have a body only with this header.
-      const length = body === undefined ? {} : { "Content-Length": String(body.length) };
       try {
-        // A request that was queued or is being retried would otherwise reopen the pool.
-        if (this.#isClosed) throw new Error("use of closed network connection");
-        const opened = this.open(call, { ...headers, ...length });
-        request = opened;
-        opened.on("response", (response) => readResponse(response, finish));
-        opened.on("error", (error: Error & { code?: string }) => {
-          const isPooledConnectionReset = opened.reusedSocket && error.code === "ECONNRESET";
-          if (isPooledConnectionReset && canRetry && !isDone) send(/* canRetry */ false);
-          else finish(error);
+        abort = this.#send(call, (response, wasStale) => {
+          abort = undefined;
+          if (wasStale && canRetry) send(/* canRetry */ false);
+          else finish(response);
         });
-        opened.end(body);
       } catch (error) {
+        if (!(error instanceof PeerError)) throw error;
         // Never call `done` synchronously.
-        process.nextTick(finish, new PeerError("local", (error as Error).message));
+        process.nextTick(finish, error);
       }
     };
     // If a pooled connection is reset, an idempotent request is retried once. No other is, because
@@ -112,82 +103,74 @@ export class HttpClient implements DialOptions {
     return attempt(waitFor<PeerResponse>((resume) => this.call(call, resume)));
   }
 
-  /**
-   * Starts the request. The caller sends the body and listens for the response.
-   * @throws Error for an invalid URL or unreadable certificate files
-   */
-  open(call: HttpCall, headers: Readonly<Record<string, string>>): ClientRequest {
-    const address = peerAddress(call.url);
-    if (address.invalidReason !== null) throw new Error(address.invalidReason);
-    const destination =
-      address.socketPath === null
-        ? { ...tcpOptions(address.host, address.port, this.localAddress), headers: {} }
-        : { socketPath: address.socketPath, headers: { Host: address.authority } };
-    const options: RequestOptions = {
-      ...destination,
-      method: call.method,
-      path: call.path,
-      headers: { ...destination.headers, ...headers },
-    };
-    const bypassesPool = call.bypassesPool === true;
-    if (!address.isSecure) {
-      return nodeHttp().request({ ...options, agent: bypassesPool ? false : this.#plainAgent() });
-    }
-    const tls = this.tls?.clientOptions(address.host);
-    const agent = bypassesPool ? false : this.#secureAgent(address.host, tls);
-    return nodeHttps().request({ ...options, ...tls, agent });
-  }
-
+  /** Closes all connections. The requests in flight fail. */
   close(): void {
     this.#isClosed = true;
-    this.#plainPool?.destroy();
-    for (const { agent } of this.#securePools.values()) agent.destroy();
-  }
-
-  #plainAgent(): Agent {
-    this.#plainPool ??= new (nodeHttp().Agent)(AGENT_OPTIONS);
-    return this.#plainPool;
+    for (const { socket } of this.#connections) socket.destroy();
   }
 
   /**
-   * Returns an agent for the host and the current certificates. After a rotation, old connections
-   * and sessions are not reused, but requests in flight on them still finish.
-   *
-   * Each host has its own agent, because Node.js 24 reuses no connection whose
-   * `checkServerIdentity` is an option of the request only.
+   * Makes one attempt, and returns a function that aborts it.
+   * @throws PeerError if the request cannot be sent
    */
-  #secureAgent(host: string, tls: ConnectionOptions | undefined): Agent {
-    const pools = this.#securePools;
-    const pool = pools.get(host);
-    const context = tls?.secureContext;
-    if (pool !== undefined && pool.context === context) return pool.agent;
-    for (const [otherHost, { agent }] of pools) {
-      if (Object.keys({ ...agent.sockets, ...agent.freeSockets }).length === 0)
-        pools.delete(otherHost);
+  #send(
+    call: HttpCall,
+    done: (response: PeerResponse | PeerError, wasStale: boolean) => void,
+  ): () => void {
+    // A request that was queued or is being retried would otherwise reopen the pool.
+    if (this.#isClosed) throw new PeerError("local", "use of closed network connection");
+    const { url, body = NO_BODY } = call;
+    if (
+      call.isPeriodic !== true ||
+      ++this.#periodicCount % PERIODIC_REQUESTS_PER_FILE_CHECK === 0
+    ) {
+      this.#dropPoolsAfterRotation();
     }
-    const agent = new (nodeHttps().Agent)({ ...AGENT_OPTIONS, ...tls });
-    pools.set(host, { agent, context });
-    return agent;
+    const isPooled = call.bypassesPool !== true;
+    const existing = isPooled ? this.#pools.get(url) : undefined;
+    const pool = existing ?? { address: peerAddress(url), idle: [], size: 0 };
+    const head = encodeHead(pool.address, call, body.length);
+    if (isPooled) this.#pools.set(url, pool);
+    const connection = takeIdle(pool) ?? this.#connect(url, pool);
+    connection.send(body.length === 0 ? head : Buffer.concat([head, body]), (response) => {
+      const hasRoom = this.#pools.get(url) === pool && pool.idle.length < MAX_IDLE_CONNECTIONS;
+      if (hasRoom && connection.isOpen) pool.idle.push(connection);
+      else connection.close();
+      done(response, response instanceof PeerError && connection.wasStale);
+    });
+    return () => connection.close();
+  }
+
+  #connect(url: string, pool: Pool): HttpConnection {
+    const connection = new HttpConnection(pool.address, this);
+    this.#connections.add(connection);
+    pool.size++;
+    // The timer of a call keeps the process alive.
+    connection.socket.unref().setTimeout(IDLE_TIMEOUT_MS);
+    connection.socket.on("timeout", () => {
+      if (pool.idle.includes(connection)) connection.close();
+    });
+    connection.socket.on("close", () => {
+      this.#connections.delete(connection);
+      const at = pool.idle.indexOf(connection);
+      if (at >= 0) pool.idle.splice(at, 1);
+      if (--pool.size === 0 && this.#pools.get(url) === pool) this.#pools.delete(url);
+    });
+    return connection;
+  }
+
+  /** After a rotation, old connections are not reused, but requests in flight on them finish. */
+  #dropPoolsAfterRotation(): void {
+    const context = this.tls?.currentContext();
+    if (context === this.#secureContext) return;
+    this.#secureContext = context;
+    for (const { idle } of this.#pools.values()) for (const connection of idle) connection.close();
+    this.#pools.clear();
   }
 }
 
-/** Collects the whole response. */
-export function readResponse(
-  response: IncomingMessage,
-  done: (response: PeerResponse | Error) => void,
-): void {
-  const chunks: Buffer[] = [];
-  let bytes = 0;
-  response.on("data", (chunk: Buffer) => {
-    bytes += chunk.length;
-    if (bytes > MAX_RESPONSE_BYTES)
-      response.destroy(new PeerError("invalid-response", "response too large"));
-    else chunks.push(chunk);
-  });
-  response.on("end", () => {
-    const headers: Record<string, string> = {};
-    for (const [name, value] of Object.entries(response.headers)) headers[name] = String(value);
-    done({ status: response.statusCode ?? 0, headers, body: Buffer.concat(chunks) });
-  });
-  response.on("error", (error) => done(error));
+function takeIdle({ idle }: Pool): HttpConnection | undefined {
+  // A connection stays in the list from when it is closed until its "close" event.
+  while (idle.at(-1)?.isOpen === false) idle.pop();
+  return idle.pop();
 }

@@ -25,14 +25,11 @@ const SYSTEM_ERROR_CODE = /^E(AI_)?[A-Z]+$/;
 
 /** Converts the error of a connection to `address`. */
 export function peerErrorOf(error: SocketError, address: PeerAddress): PeerError {
-  if (error instanceof PeerError) return error;
   return new PeerError(kindOf(error, address), networkErrorText(error, address.text));
 }
 
 function kindOf({ code = "" }: SocketError, { isSecure }: PeerAddress): PeerErrorKind {
   if (SYSTEM_ERROR_CODE.test(code)) return SYSTEM_ERROR_KINDS[code] ?? "network";
-  // The codes of Node's HTTP parser.
-  if (code.startsWith("HPE_")) return "invalid-response";
   // OpenSSL's verification errors, such as CERT_REVOKED, have no common prefix.
   return isSecure ? "tls" : "network";
 }

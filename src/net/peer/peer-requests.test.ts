@@ -143,6 +143,24 @@ for (const [scheme, reply, kind] of [
   });
 }
 
+for (const [framing, reply] of [
+  ["is chunked", "Transfer-Encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n"],
+  ["ends with the connection", "\r\nok"],
+]) {
+  test(`a body that ${framing} is read after an informational response`, async () => {
+    const text = `HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n${reply}`;
+    const server = createServer((socket) =>
+      socket.on("error", () => {}).once("data", () => socket.end(text)),
+    );
+    await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
+    closing.push(() => server.close());
+    const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+    const response = await sendRequest(joiningTransport(), url, { method: "GET", path: "/" });
+    assert.ok(!(response instanceof Error));
+    assert.deepEqual([response.status, Buffer.from(response.body).toString()], [200, "ok"]);
+  });
+}
+
 test("a server may restart between two requests", async () => {
   const from = joiningTransport();
   const first = await startNode(0x1n, {}, await freePort());

@@ -82,12 +82,17 @@ export class PeerTls {
     else this.#acceptor.accept(socket);
   }
 
+  /** Returns the context of outgoing connections, which is replaced when its files change. */
+  currentContext(): SecureContext {
+    return this.#context.current();
+  }
+
   /** Returns the TLS options of a connection to `host`. */
-  clientOptions(host: string): ConnectionOptions & { readonly secureContext: SecureContext } {
+  clientOptions(host: string): ConnectionOptions {
     const { isSelfSigned } = this.#options;
     return {
       ...sniOption(host),
-      secureContext: this.#context.current(),
+      secureContext: this.currentContext(),
       rejectUnauthorized: !isSelfSigned,
       // Node calls this before sending any application data.
       checkServerIdentity: (_, { raw }) => {

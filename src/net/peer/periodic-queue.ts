@@ -32,7 +32,7 @@ export class PeriodicQueue {
     const leave = (): void => {
       if (!queue.delete(startOnce)) return;
       const [next] = queue;
-      // Node returns the connection to the pool only after the response's callbacks have run.
+      // The caller gets its response first, because it may be measuring the round trip.
       if (next !== undefined) setImmediate(next);
       else this.#queues.delete(url);
     };

@@ -5,17 +5,15 @@
 // The database is streamed in chunks with backpressure, so it is never fully in memory and a slow
 // peer only makes the transfer take longer.
 
-import type { ClientRequest } from "node:http";
 import { humanSize } from "../../base/human-size.ts";
-import type { SnapshotSink, SnapshotSource, Timer } from "../../io/io.ts";
+import type { PeerResponse, SnapshotSink, SnapshotSource, Timer } from "../../io/io.ts";
 import { type Message, MessageType } from "../../wire/generated/messages/raft.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import { sendPlainError } from "../http1/exchange.ts";
 import { hexId } from "./compatibility.ts";
 import { peerAddress } from "./dial.ts";
 import { messageRejection, sendResponse } from "./http-bodies.ts";
-import { readResponse } from "./http-client.ts";
-import { networkErrorText } from "./network-error.ts";
+import { encodeHead, HttpConnection } from "./http-connection.ts";
 import type { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
 import { checkPostResponse } from "./pipeline.ts";
@@ -61,7 +59,7 @@ export class SnapshotUpload {
   readonly #totalBytes: number;
   readonly #logFields: Readonly<Record<string, unknown>>;
   readonly #beganMs: number;
-  #request: ClientRequest | null = null;
+  #connection: HttpConnection | null = null;
   #positionBytes = 0;
   /** Reused for every chunk. */
   readonly #chunk = Buffer.allocUnsafeSlow(SEND_CHUNK_BYTES);
@@ -104,25 +102,18 @@ export class SnapshotUpload {
   #send(): void {
     const { context } = this.#deps;
     const envelope = this.#envelope();
-    const headers = {
-      ...context.requestHeaders(),
-      "Content-Type": "application/octet-stream",
-      "Content-Length": String(envelope.length + this.#database.sizeBytes),
-    };
-    // `open` ignores the call's `timeoutMs`. The stall timeout below applies instead.
-    const call = { method: "POST", url: this.#url, path: PATH, headers, timeoutMs: 0 } as const;
-    const request = context.client.open({ ...call, bypassesPool: true }, headers);
-    this.#request = request;
-    const address = peerAddress(this.#url).text;
-    request.setTimeout(STALL_TIMEOUT_MS, () => this.#finish("i/o timeout"));
-    request.on("error", (error) => this.#finish(networkErrorText(error, address)));
-    request.on("response", (response) =>
-      readResponse(response, (body) => {
-        if (body instanceof Error) this.#finish(body.message);
-        else this.#onResponse(body);
-      }),
+    const headers = { ...context.requestHeaders(), "Content-Type": "application/octet-stream" };
+    const address = peerAddress(this.#url);
+    const bodyBytes = envelope.length + this.#database.sizeBytes;
+    const head = encodeHead(address, { method: "POST", path: PATH, headers }, bodyBytes);
+    const connection = new HttpConnection(address, context.client);
+    this.#connection = connection;
+    connection.socket.setTimeout(STALL_TIMEOUT_MS, () => this.#finish("i/o timeout"));
+    connection.send(
+      Buffer.concat([head, envelope]),
+      (response) => this.#onResponse(response),
+      () => this.#writeChunk(),
     );
-    request.write(envelope, () => this.#writeChunk());
   }
 
   #envelope(): Uint8Array {
@@ -133,11 +124,12 @@ export class SnapshotUpload {
   }
 
   #writeChunk(): void {
-    if (this.#isDone) return;
+    // After a failed write, the connection reports the error.
+    if (this.#isDone || !this.#connection!.isOpen) return;
     const remainingBytes = this.#database.sizeBytes - this.#positionBytes;
     if (remainingBytes === 0) {
-      this.#request!.setTimeout(STALL_TIMEOUT_MS + this.#positionBytes / MIN_VERIFIED_BYTES_PER_MS);
-      this.#request!.end();
+      const verificationMs = this.#positionBytes / MIN_VERIFIED_BYTES_PER_MS;
+      this.#connection!.socket.setTimeout(STALL_TIMEOUT_MS + verificationMs);
       return;
     }
     const buffer = this.#chunk.subarray(0, remainingBytes);
@@ -159,7 +151,7 @@ export class SnapshotUpload {
     }
     this.#positionBytes += count;
     this.#logProgress();
-    this.#request!.write(buffer.subarray(0, count), () => this.#writeChunk());
+    this.#connection!.socket.write(buffer.subarray(0, count), () => this.#writeChunk());
   }
 
   #logProgress(): void {
@@ -174,9 +166,10 @@ export class SnapshotUpload {
     });
   }
 
-  #onResponse(response: Parameters<typeof checkPostResponse>[3]): void {
+  #onResponse(response: PeerResponse | Error): void {
     const { context, peerId } = this.#deps;
-    this.#finish(checkPostResponse(context, peerId, `${this.#url}${PATH}`, response));
+    if (response instanceof Error) this.#finish(response.message);
+    else this.#finish(checkPostResponse(context, peerId, `${this.#url}${PATH}`, response));
   }
 
   #finish(error: string | null): void {
@@ -185,7 +178,7 @@ export class SnapshotUpload {
     const { context, peerId, onDone } = this.#deps;
     const { clock, log, metrics, local } = context;
     this.#database.close();
-    if (error !== null) this.#request?.destroy();
+    this.#connection?.close();
     metrics.snapshotsSending.with(this.#peerIdHex).add(-1);
     if (error === null) {
       this.#deps.status.activate();

@@ -1,0 +1,195 @@
+// One outgoing HTTP/1.1 connection to a peer, which carries one request at a time.
+//
+// It uses the parser of our HTTP server instead of node:http. An idle member sends too few requests
+// for V8 to optimize that module's agent, streams and events, which cost more than the rest of a
+// request.
+
+import type { Socket } from "node:net";
+import type { PeerResponse } from "../../io/io.ts";
+import { PeerError } from "../../io/peer-error.ts";
+import {
+  type BodyFraming,
+  type HttpHeaders,
+  HttpParseError,
+  HttpReader,
+  type HttpReaderHooks,
+} from "../http1/http-reader.ts";
+import { UnreadBytes } from "../unread-bytes.ts";
+import { type DialOptions, dial, type PeerAddress } from "./dial.ts";
+import { peerErrorOf } from "./network-error.ts";
+
+/** Large enough for a member list and similar responses. */
+const MAX_RESPONSE_BYTES = 16 * 1024 * 1024;
+const RESPONSE_FIRST_BYTE = "H".charCodeAt(0);
+/** A path or a header value may come from a client, and must not be able to end its line. */
+const PATH = /^\/[!-~]*$/;
+const HEADER_VALUE = /^[\t\x20-\x7e\x80-\xff]*$/;
+
+interface RequestHead {
+  readonly method: string;
+  readonly path: string;
+  readonly headers?: Readonly<Record<string, string>>;
+}
+
+type Done = (response: PeerResponse | PeerError) => void;
+
+/**
+ * Encodes the head of a request whose body has `bodyBytes`.
+ * @throws PeerError if the address, the path or a header is invalid
+ */
+export function encodeHead(address: PeerAddress, head: RequestHead, bodyBytes: number): Buffer {
+  const { method, path, headers = {} } = head;
+  if (address.invalidReason !== null) throw new PeerError("local", address.invalidReason);
+  if (!PATH.test(path)) throw new PeerError("local", "invalid character in the request path");
+  let text = `${method} ${path} HTTP/1.1\r\n${headerLine("Host", address.authority)}`;
+  for (const name of Object.keys(headers)) text += headerLine(name, headers[name]!);
+  if (bodyBytes > 0 || method !== "GET") text += `Content-Length: ${bodyBytes}\r\n`;
+  return Buffer.from(`${text}\r\n`, "latin1");
+}
+
+function headerLine(name: string, value: string): string {
+  if (!HEADER_VALUE.test(value)) throw new PeerError("local", `invalid value of header ${name}`);
+  return `${name}: ${value}\r\n`;
+}
+
+export class HttpConnection implements HttpReaderHooks {
+  /** The caller may write the rest of a request's body to it, and set its timeout. */
+  readonly socket: Socket;
+  readonly #reader = new HttpReader(this);
+  /** Undefined between two requests. */
+  #done: Done | undefined;
+  #status = 0;
+  #headers: HttpHeaders = {};
+  #body = new UnreadBytes();
+  #isComplete = false;
+  #isPersistent = false;
+  #isReused = false;
+  #hasResponseBegun = false;
+  #isConnected = false;
+  /** The write that waits for the connection, so that nothing is sent to an unverified peer. */
+  #firstWrite: (() => void) | undefined;
+
+  /** Never throws. A failure to connect is the result of the first request. */
+  constructor(address: PeerAddress, options: DialOptions) {
+    this.socket = dial(address, options, {
+      onReady: () => {
+        this.#isConnected = true;
+        this.#firstWrite?.();
+        this.#firstWrite = undefined;
+      },
+      // The bytes are copied, because the response's body is a view of them.
+      onData: (bytes) => this.#receive(Buffer.from(bytes)),
+    });
+    this.socket.on("end", () => this.#onClosed());
+    this.socket.on("close", () => this.#onClosed());
+    this.socket.on("error", (error) => this.#fail(peerErrorOf(error, address)));
+  }
+
+  get isOpen(): boolean {
+    return !this.socket.destroyed;
+  }
+
+  /** After a failure: true if the peer may have closed the connection while it was idle. */
+  get wasStale(): boolean {
+    return this.#isReused && !this.#hasResponseBegun;
+  }
+
+  /**
+   * Sends a request. Calls `done` once and later, unless `close` is called first. If `bytes` is
+   * only the beginning of the request, `onWritten` continues it.
+   */
+  send(bytes: Uint8Array, done: Done, onWritten?: () => void): void {
+    this.#done = done;
+    if (this.#isConnected) this.socket.write(bytes, onWritten);
+    else this.#firstWrite = () => this.socket.write(bytes, onWritten);
+  }
+
+  close(): void {
+    this.#done = undefined;
+    this.socket.destroy();
+  }
+
+  // ── Called by the reader ──
+
+  onHead(firstLine: string, headers: HttpHeaders): BodyFraming {
+    const match = /^HTTP\/1\.([01]) (\d{3})(?: |$)/.exec(firstLine);
+    if (match === null) throw malformedResponse();
+    this.#status = Number(match[2]);
+    // An informational response precedes the real one.
+    if (this.#status < 200) return "another-head";
+    this.#headers = headers;
+    this.#body.wantedBytes = Math.min(Number(headers["content-length"] ?? 0), MAX_RESPONSE_BYTES);
+    this.#isPersistent = match[1] === "1" && !/\bclose\b/i.test(headers["connection"] ?? "");
+    return this.#status === 204 || this.#status === 304 ? "no-body" : "until-eof";
+  }
+
+  onBody(bytes: Uint8Array): void {
+    const sizeBytes = this.#body.available + bytes.length;
+    if (sizeBytes > MAX_RESPONSE_BYTES) throw new HttpParseError(400, "response too large");
+    this.#body.append(bytes);
+  }
+
+  onEnd(): void {
+    this.#isComplete = true;
+  }
+
+  #receive(bytes: Buffer): void {
+    // Bytes that no request has asked for would be taken for the response to the next one.
+    if (this.#done === undefined) {
+      this.close();
+      return;
+    }
+    try {
+      // The reader would wait for the end of a head that another protocol never sends.
+      if (!this.#hasResponseBegun && bytes[0] !== RESPONSE_FIRST_BYTE) throw malformedResponse();
+      this.#hasResponseBegun = true;
+      this.#reader.receive(bytes);
+    } catch (error) {
+      if (!(error instanceof HttpParseError)) throw error;
+      this.#fail(new PeerError("invalid-response", error.message));
+      return;
+    }
+    if (this.#isComplete) this.#respond();
+  }
+
+  #onClosed(): void {
+    if (this.#done === undefined) {
+      this.close();
+      return;
+    }
+    this.#isPersistent = false;
+    try {
+      this.#reader.receiveEnd();
+    } catch (error) {
+      if (!(error instanceof HttpParseError)) throw error;
+      this.#fail(new PeerError("network", "EOF"));
+      return;
+    }
+    this.#respond();
+  }
+
+  #respond(): void {
+    const done = this.#done!;
+    const { bytes, at, end } = this.#body;
+    const headers = this.#headers as PeerResponse["headers"];
+    const response = { status: this.#status, headers, body: bytes.subarray(at, end) };
+    this.#done = undefined;
+    this.#body = new UnreadBytes();
+    this.#isComplete = false;
+    this.#isReused = true;
+    this.#hasResponseBegun = false;
+    if (this.#isPersistent && this.#reader.unreadBytes === 0) this.#reader.next();
+    else this.close();
+    done(response);
+  }
+
+  #fail(error: PeerError): void {
+    const done = this.#done;
+    this.close();
+    done?.(error);
+  }
+}
+
+function malformedResponse(): HttpParseError {
+  return new HttpParseError(400, "malformed HTTP response");
+}
