@@ -24,6 +24,12 @@ export class RequestBodies {
 
   /** Calls `done` once, with an error if the body is too large, too slow or truncated. */
   read(exchange: Http1Exchange, maxBytes: number, done: (body: Uint8Array | Error) => void): void {
+    // Most periodic requests have no body, and need neither a timer nor an account.
+    const { "content-length": length = "0", "transfer-encoding": encoding } = exchange.headers;
+    if (length === "0" && encoding === undefined) {
+      done(new Uint8Array(0));
+      return;
+    }
     // Use one buffer rather than a list of chunks, because a client could send one byte per chunk.
     const input = new UnreadBytes();
     let isDone = false;
