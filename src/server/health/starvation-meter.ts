@@ -1,16 +1,24 @@
 // Measures how much of the time this member is ready to run but is not running: because of a CPU
 // quota, an overloaded host or hypervisor, swapping, or a debugger or signal that pauses it.
 //
-// It sleeps and checks how late it wakes up. The interval is random, because a fixed one falls into
-// step with a cgroup's period and then always wakes up on time. A delay that the process has spent
-// computing is not starvation; io/stall-meter.ts attributes those delays.
+// It checks how late timers fire. Normally that is the timer of Raft's ticks, which costs no extra
+// wakeup. But a fixed interval can fall into step with a cgroup's period, and then always fires on
+// time. The meter therefore also makes a spot check at a random time about once a second. After a
+// late one, it measures with random intervals instead of the ticks, until those are on time again.
+//
+// A delay that the process has spent computing is not starvation; io/stall-meter.ts attributes
+// those delays.
 
+import { every } from "../../io/every.ts";
 import type { Clock, Random } from "../../io/io.ts";
 import { sleep, type Task, type TaskScope } from "../../io/task.ts";
 import type { MemberOptions } from "../options.ts";
 
-/** The mean interval is the heartbeat interval, but at least this, to limit idle CPU usage. */
+/** The mean of the random intervals is the heartbeat interval, but at least this. */
 const MIN_INTERVAL_MS = 100;
+const SPOT_CHECK_INTERVAL_MS = 1000;
+/** The meter returns to the ticks after this many random intervals in a row have ended on time. */
+const PUNCTUAL_INTERVALS = 20;
 /** A healthy host under load delays a timer by up to this time. */
 const MAX_NORMAL_DELAY_MS = 20;
 /** A process that uses this fraction of a core is late because of its own work. */
@@ -26,6 +34,12 @@ interface StarvationMeterDeps {
   readonly cpuMs: (() => number) | undefined;
 }
 
+interface Sleep {
+  readonly fromMs: number;
+  readonly untilMs: number;
+  readonly fromCpuMs: number;
+}
+
 export class StarvationMeter {
   readonly #deps: StarvationMeterDeps;
   /** The delays within `STARVATION_WINDOW_MS`, oldest first. */
@@ -33,8 +47,8 @@ export class StarvationMeter {
   #unresponsiveMs = 0;
   /** When the meter last woke up late. */
   #lateAtMs = 0;
-  /** The current sleep. Undefined while the meter is not running. */
-  #sleep: { readonly fromMs: number; readonly untilMs: number } | undefined;
+  /** The sleep that is being measured. Undefined while the meter is not running. */
+  #sleep: Sleep | undefined;
 
   constructor(deps: StarvationMeterDeps) {
     this.#deps = deps;
@@ -77,28 +91,74 @@ export class StarvationMeter {
   }
 
   *#run(): Task {
-    const { clock, random, options, cpuMs = () => 0 } = this.#deps;
-    const meanMs = Math.max(MIN_INTERVAL_MS, options.tickMs);
     try {
       for (;;) {
-        const fromMs = clock.monotonicMs();
-        const fromCpuMs = cpuMs();
-        const intervalMs = meanMs / 2 + random.below(meanMs);
-        this.#sleep = { fromMs, untilMs: fromMs + intervalMs };
-        yield* sleep(clock, intervalMs);
-        const atMs = clock.monotonicMs();
-        const elapsedMs = atMs - fromMs;
-        const lateMs = elapsedMs - intervalMs;
-        if (lateMs <= MAX_NORMAL_DELAY_MS) continue;
-        // The delay may have begun at any time during the sleep.
-        this.#unresponsiveMs += elapsedMs;
-        this.#lateAtMs = atMs;
-        if (cpuMs() - fromCpuMs >= BUSY_CPU_RATIO * elapsedMs) continue;
-        this.#delays = [...this.#recentDelays(), { atMs, lateMs }];
+        yield* this.#measureTicks();
+        yield* this.#measureRandomIntervals();
       }
     } finally {
       this.#sleep = undefined;
     }
+  }
+
+  /** Returns when a spot check is late. */
+  *#measureTicks(): Task {
+    const { clock, options } = this.#deps;
+    this.#beginSleep(options.tickMs);
+    const ticks = every(clock, options.tickMs, () => {
+      this.#endSleep();
+      this.#beginSleep(options.tickMs);
+    });
+    try {
+      for (;;) {
+        const intervalMs = this.#randomIntervalMs(SPOT_CHECK_INTERVAL_MS);
+        const untilMs = clock.monotonicMs() + intervalMs;
+        yield* sleep(clock, intervalMs);
+        if (clock.monotonicMs() - untilMs > MAX_NORMAL_DELAY_MS) break;
+      }
+    } finally {
+      ticks.cancel();
+    }
+    // The same delay may have made a tick overdue.
+    this.#endSleep();
+  }
+
+  *#measureRandomIntervals(): Task {
+    const { clock, options } = this.#deps;
+    for (let punctualCount = 0; punctualCount < PUNCTUAL_INTERVALS; ) {
+      const intervalMs = this.#randomIntervalMs(Math.max(MIN_INTERVAL_MS, options.tickMs));
+      this.#beginSleep(intervalMs);
+      yield* sleep(clock, intervalMs);
+      punctualCount = this.#endSleep() ? 0 : punctualCount + 1;
+    }
+  }
+
+  #randomIntervalMs(meanMs: number): number {
+    return meanMs / 2 + this.#deps.random.below(meanMs);
+  }
+
+  #beginSleep(intervalMs: number): void {
+    const fromMs = this.#deps.clock.monotonicMs();
+    this.#sleep = { fromMs, untilMs: fromMs + intervalMs, fromCpuMs: this.#cpuMs() };
+  }
+
+  /** Records the delay and returns true if the current sleep has ended late. */
+  #endSleep(): boolean {
+    const { fromMs, untilMs, fromCpuMs } = this.#sleep!;
+    const atMs = this.#deps.clock.monotonicMs();
+    const lateMs = atMs - untilMs;
+    if (lateMs <= MAX_NORMAL_DELAY_MS) return false;
+    // The delay may have begun at any time during the sleep.
+    const elapsedMs = atMs - fromMs;
+    this.#unresponsiveMs += elapsedMs;
+    this.#lateAtMs = atMs;
+    const wasBusy = this.#cpuMs() - fromCpuMs >= BUSY_CPU_RATIO * elapsedMs;
+    if (!wasBusy) this.#delays = [...this.#recentDelays(), { atMs, lateMs }];
+    return true;
+  }
+
+  #cpuMs(): number {
+    return this.#deps.cpuMs?.() ?? 0;
   }
 
   #recentDelays(): { readonly atMs: number; readonly lateMs: number }[] {
