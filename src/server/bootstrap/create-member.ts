@@ -295,6 +295,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     electionMs: options.electionMs,
     configuredPeerUrls: options.initialCluster.get(options.name) ?? [],
     isRepairing,
+    onHeartbeat: (senderId) => health.links.onHeartbeat(senderId),
     handleRequest: (request, respond) => peerRequests.handle(request, respond),
     onRemoved: autoJoin ? () => autoJoin.evictionMonitor.onRemoved() : stopPermanently,
   });

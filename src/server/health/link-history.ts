@@ -37,6 +37,10 @@ export const HEARD_WITHIN_MS = 4500;
 export const SILENCE_LIMIT_MS = 5000;
 /** A late response makes further delays plausible for this long. */
 const SLUGGISH_FOR_MS = 15_000;
+/** A link is steady after this time without an irregular heartbeat or probe. */
+const STEADY_AFTER_MS = 20_000;
+/** A longer round trip is irregular, so that the median follows a link that is becoming slow. */
+const MAX_STEADY_ROUND_TRIP_MS = 75;
 
 assert(HEARD_WITHIN_MS < SILENCE_LIMIT_MS, "a full partition would look like a one-way link");
 
@@ -78,6 +82,19 @@ export class LinkHistory {
   #isDisrupted = false;
   /** When a response was last late, for any reason. */
   #lateAtMs: number = Number.NEGATIVE_INFINITY;
+  readonly #maxHeartbeatGapMs: number;
+  #heartbeatAtMs: number = Number.NEGATIVE_INFINITY;
+  /** When a heartbeat or a probe was last late. */
+  #irregularAtMs: number = Number.NEGATIVE_INFINITY;
+
+  constructor(maxHeartbeatGapMs: number) {
+    this.#maxHeartbeatGapMs = maxHeartbeatGapMs;
+  }
+
+  onHeartbeat(nowMs: number): void {
+    if (nowMs - this.#heartbeatAtMs > this.#maxHeartbeatGapMs) this.#irregularAtMs = nowMs;
+    this.#heartbeatAtMs = nowMs;
+  }
 
   onSent(sent: Instant): void {
     this.#waitingSince ??= sent;
@@ -98,6 +115,7 @@ export class LinkHistory {
     this.#responsiveSinceMs ??= now.atMs;
     this.#hasFailedOneWay = false;
     this.#addClockReading(sent, now, response);
+    if (now.atMs - since.atMs > MAX_STEADY_ROUND_TRIP_MS) this.#irregularAtMs = now.atMs;
     // The network is not to blame for the time that the peer took to start or restart.
     if (previous === undefined || response.uptimeMs < now.atMs - previous.atMs) return;
     const tookMs = now.atMs - since.atMs;
@@ -114,12 +132,24 @@ export class LinkHistory {
     return this.#recentDisruptions(nowMs).length > 0;
   }
 
+  /** True if Raft's heartbeats show that the link works, and no probe says otherwise. */
+  isSteady(nowMs: number): boolean {
+    return (
+      nowMs - this.#heartbeatAtMs <= this.#maxHeartbeatGapMs &&
+      nowMs - this.#irregularAtMs >= STEADY_AFTER_MS &&
+      this.#responsiveSinceMs !== undefined &&
+      !this.isSuspect(nowMs)
+    );
+  }
+
   /**
    * Reports whether the peer is responding, although another request that was sent at `sinceMs` has
-   * timed out: it has answered a probe since then, or it has been answering late.
+   * timed out: it has answered a probe since then, its link is steady, or it has been answering
+   * late.
    */
   isResponding(sinceMs: number, now: Instant): boolean {
     if (this.#lastResponse !== undefined && this.#lastResponse.atMs > sinceMs) return true;
+    if (this.#waitingSince === undefined && this.isSteady(now.atMs)) return true;
     return now.atMs - this.#lateAtMs < SLUGGISH_FOR_MS && this.#silentMs(now) < SILENCE_LIMIT_MS;
   }
 

@@ -1,9 +1,10 @@
 // Probes every peer once a second (`Peer.Probe` in proto/peer.proto), to measure the network
 // between the members and the offsets of their clocks. link-history.ts interprets the samples.
 //
-// Raft's heartbeats cannot serve as probes, because followers send none to each other. Neither can
-// etcd's probes (net/peer/prober.ts), because they do not tell a slow network from a slow peer. For
-// the same reason, the link to a member that runs etcd is not measured.
+// Raft's heartbeats cannot replace the probes, because followers send none to each other. But where
+// they arrive steadily, they show that the link works, and it is probed less often. etcd's probes
+// (net/peer/prober.ts) do not tell a slow network from a slow peer. For the same reason, the link
+// to a member that runs etcd is not measured.
 
 import { assert } from "../../base/assert.ts";
 import type { Clock, Network } from "../../io/io.ts";
@@ -21,11 +22,19 @@ const PROBE_INTERVAL_MS = 1000;
 /** A suspect link is probed this many times as often, so that 5% loss shows within seconds. */
 const SUSPECT_SPEEDUP = 5;
 const PROBE_TIMEOUT_MS = 3000;
+/**
+ * The time between two probes of a link that is steady or cannot be measured. It is short enough to
+ * keep the connection of the periodic requests open (net/peer/http-client.ts).
+ */
+const RELAXED_INTERVAL_MS = 3000;
+/** A lost heartbeat arrives with the next one at the earliest, which is a gap of two intervals. */
+const MAX_HEARTBEAT_GAP_TICKS = 1.8;
 
 assert(
   PROBE_TIMEOUT_MS + PROBE_INTERVAL_MS < HEARD_WITHIN_MS,
   "a peer that gets no responses would seem silent between two probes",
 );
+assert(RELAXED_INTERVAL_MS < HEARD_WITHIN_MS, "a steady peer would seem silent between two probes");
 
 interface LinkMonitorDeps {
   readonly clock: Clock;
@@ -44,6 +53,7 @@ export class LinkMonitor {
   readonly #intervalMs: number;
   /** The peers that are being probed. The history is undefined if the link cannot be measured. */
   readonly #links = new Map<bigint, LinkHistory | undefined>();
+  #isStarted = false;
 
   constructor(deps: LinkMonitorDeps) {
     this.#deps = deps;
@@ -52,7 +62,22 @@ export class LinkMonitor {
   }
 
   start(): void {
-    this.#deps.tasks.spawn("link monitor", this.#discoverPeers());
+    this.#isStarted = true;
+    this.discoverPeers();
+  }
+
+  /** Called when the membership may have changed. */
+  discoverPeers(): void {
+    const { tasks, members, memberId } = this.#deps;
+    if (!this.#isStarted) return;
+    for (const { id } of members.all()) {
+      if (id !== memberId && !this.#links.has(id)) tasks.spawn("link probes", this.#monitor(id));
+    }
+  }
+
+  /** Called for each of Raft's heartbeats, and for each response to one. */
+  onHeartbeat(senderId: bigint): void {
+    this.#links.get(senderId)?.onHeartbeat(this.#deps.clock.monotonicMs());
   }
 
   handleProbe({ senderId, respond }: IncomingCall<"Probe">): void {
@@ -78,29 +103,32 @@ export class LinkMonitor {
     return this.#links.get(id)?.isResponding(sinceMs, this.#now()) ?? false;
   }
 
-  *#discoverPeers(): Task {
-    const { clock, tasks, members, memberId } = this.#deps;
-    for (;;) {
-      yield* sleep(clock, this.#intervalMs);
-      for (const { id } of members.all()) {
-        if (id !== memberId && !this.#links.has(id)) tasks.spawn("link probes", this.#monitor(id));
-      }
-    }
-  }
-
   /** Probes a peer for as long as it is a member. */
   *#monitor(id: bigint): Task {
-    const { clock, members } = this.#deps;
-    this.#links.set(id, new LinkHistory());
+    const { clock, members, options } = this.#deps;
+    const newHistory = () => new LinkHistory(MAX_HEARTBEAT_GAP_TICKS * options.tickMs);
+    this.#links.set(id, newHistory());
     try {
+      yield* sleep(clock, this.#intervalMs);
       for (let peer = members.find(id); peer !== undefined; peer = members.find(id)) {
-        const link = yield* this.#probe(peer, this.#links.get(id) ?? new LinkHistory());
+        const link = yield* this.#probe(peer, this.#links.get(id) ?? newHistory());
         this.#links.set(id, link);
-        const speedup = link?.isSuspect(clock.monotonicMs()) ? SUSPECT_SPEEDUP : 1;
-        yield* sleep(clock, this.#intervalMs / speedup);
+        yield* this.#awaitNextProbe(link);
       }
     } finally {
       this.#links.delete(id);
+    }
+  }
+
+  /** Sleeps in normal intervals, so that a link that stops being steady is probed on time. */
+  *#awaitNextProbe(link: LinkHistory | undefined): Task {
+    const { clock } = this.#deps;
+    const intervalMs = this.#intervalMs;
+    const speedup = link?.isSuspect(clock.monotonicMs()) ? SUSPECT_SPEEDUP : 1;
+    yield* sleep(clock, intervalMs / speedup);
+    for (let dueMs = 2 * intervalMs; dueMs <= RELAXED_INTERVAL_MS; dueMs += intervalMs) {
+      if (link !== undefined && !link.isSteady(clock.monotonicMs())) return;
+      yield* sleep(clock, intervalMs);
     }
   }
 

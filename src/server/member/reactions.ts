@@ -135,6 +135,7 @@ export class Reactions implements ApplyListener {
     const { snapshots, peers, cluster, events } = this.#deps;
     snapshots.sender.onConfigurationChanged(outcome.index);
     peers.onConfChange(outcome);
+    this.#deps.health.links.discoverPeers();
     // The response is sent by `advanced`.
     cluster.membership.prepareResponse(outcome);
     events.membershipChanged(outcome);
@@ -197,6 +198,7 @@ export class Reactions implements ApplyListener {
     snapshots.checkpointer.onSnapshotInstalled();
     snapshots.log.onSnapshotInstalled(index);
     peers.onSnapshotInstalled();
+    this.#deps.health.links.discoverPeers();
     cluster.publisher.onSnapshotInstalled();
     backup.archiver?.onSnapshotInstalled();
     backup.backups?.onSnapshotInstalled();

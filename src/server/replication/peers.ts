@@ -49,6 +49,8 @@ export interface PeersDeps {
    * waiting to be repaired. It then accepts repair snapshots, which bypass Raft.
    */
   readonly isRepairing?: boolean;
+  /** Called for each heartbeat, and for each response to one. */
+  readonly onHeartbeat?: (senderId: bigint) => void;
   readonly handleRequest: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
   /** Called when this member has been removed from the cluster and must stop permanently. */
   readonly onRemoved: () => void;
@@ -291,6 +293,7 @@ export class Peers implements PeerHandlers {
     // A snapshot message is only valid together with its database, so it must arrive through
     // `onSnapshot` below.
     if (message.type === MessageType.MsgSnap) return;
+    if (isHeartbeatOrResponse(message)) this.#deps.onHeartbeat?.(message.from);
     if (message.type === MessageType.MsgProp) {
       this.#heldProposals.offer(message, this.#deps.clock.monotonicMs());
     } else this.#raft.step(message);
@@ -345,6 +348,10 @@ export class Peers implements PeerHandlers {
     }
     return true;
   }
+}
+
+function isHeartbeatOrResponse({ type }: Message): boolean {
+  return type === MessageType.MsgHeartbeat || type === MessageType.MsgHeartbeatResp;
 }
 
 function isAcknowledgment({ type, reject }: Message): boolean {
