@@ -136,8 +136,10 @@ export class PeerStatus {
 
   *#pollPeriodically(): Task {
     const { clock, members } = this.#deps;
-    for (;;) {
-      yield* sleep(clock, POLL_INTERVAL_MS);
+    // Stay out of step with the consistency check. Beside an etcd member, it follows its periodic
+    // requests with one for HashKV, and either that or this poll would open another connection.
+    for (let delayMs = POLL_INTERVAL_MS / 2; ; delayMs = POLL_INTERVAL_MS) {
+      yield* sleep(clock, delayMs);
       yield* this.#poll(this.#peers(), { timeoutMs: PERIODIC_TIMEOUT_MS, isPeriodic: true });
       for (const id of this.#lastContacts.keys()) {
         if (members.find(id) === undefined) this.#lastContacts.delete(id);

@@ -25,6 +25,11 @@ import { queryPeer } from "../peer-http.ts";
 
 /** Time between two checks (etcd: monitorVersionInterval). */
 const INTERVAL_MS = 4000;
+/**
+ * While no response could change the cluster version, the members are queried only this often, for
+ * the warnings about a member that is unreachable or has a higher version.
+ */
+const SETTLED_INTERVAL_MS = 60_000;
 
 interface VersionMonitorDeps {
   readonly clock: Clock;
@@ -85,10 +90,24 @@ export class VersionMonitor {
   }
 
   *#checkPeriodically(): Task {
+    const { clock } = this.#deps;
+    let checkedAtMs = clock.monotonicMs();
     for (;;) {
-      yield* sleep(this.#deps.clock, INTERVAL_MS);
+      yield* sleep(clock, INTERVAL_MS);
+      if (this.#isSettled && clock.monotonicMs() - checkedAtMs < SETTLED_INTERVAL_MS) continue;
+      checkedAtMs = clock.monotonicMs();
       this.check();
     }
+  }
+
+  /** True if the cluster has this member's version, which it cannot exceed under this leader. */
+  get #isSettled(): boolean {
+    const { members, storageVersion } = this.#deps.state;
+    const { clusterVersion, downgrade } = members;
+    if (clusterVersion === undefined || downgrade.enabled) return false;
+    return (
+      storageVersion === clusterVersion && compareMajorMinor(clusterVersion, ETCD_VERSION) >= 0
+    );
   }
 
   *#updateClusterVersion(): Task {

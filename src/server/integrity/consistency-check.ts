@@ -52,6 +52,8 @@ const HASH_PAUSE_MS = 30_000;
 const HASH_PAUSE_PER_BYTE_MS = 0.01;
 /** Time between two comparisons while a mismatch is unconfirmed or a dispute is open. */
 const URGENT_INTERVAL_MS = 1000;
+/** Members that agree and apply no entries are compared in only one of this many intervals. */
+const IDLE_INTERVALS = 6;
 /** Peers that do not respond within this time are left out of a comparison on demand. */
 const ON_DEMAND: PeerCallOptions = { timeoutMs: 1000 };
 const RESTORE_PROBE_RETRY_MS = 200;
@@ -61,7 +63,7 @@ interface ConsistencyCheckDeps {
   readonly tasks: TaskScope;
   readonly log: Logger;
   readonly state: State;
-  readonly network: Pick<Network, "request">;
+  readonly network: Pick<Network, "request" | "activeSinceMs">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly quarantine: Pick<Quarantine, "enter" | "phase" | "isEnabled">;
@@ -310,14 +312,49 @@ export class ConsistencyCheck {
 
   *#comparePeriodically(): Task {
     const { clock, intervalMs } = this.#deps;
+    let isUnanimous = false;
     for (;;) {
-      const isUrgent = this.#needsConfirmation || this.mayHaveDiverged;
-      yield* sleep(clock, isUrgent ? Math.min(intervalMs, URGENT_INTERVAL_MS) : intervalMs);
+      if (this.#isUrgent) yield* sleep(clock, Math.min(intervalMs, URGENT_INTERVAL_MS));
+      else yield* isUnanimous ? this.#sleepWhileUnchanged() : sleep(clock, intervalMs);
       const round = yield* this.#compareChecksums({ timeoutMs: intervalMs, isPeriodic: true });
       this.#checksumDetector.observe(round);
       if (round.peers.some(lacksChecksums)) yield* this.#compareHashesIfDue(round);
       else this.#hashKvDetector.reset();
+      isUnanimous = this.#isUnanimous(round);
     }
+  }
+
+  /** True if every member has this member's current data, and none of them has any doubt. */
+  #isUnanimous({ peers, copies }: Round): boolean {
+    const [own] = this.#localSamples([]);
+    const agrees = ({ samples: [current] = [], disputedBy }: PeerChecksums): boolean =>
+      disputedBy.length === 0 &&
+      own !== undefined &&
+      current?.index === own.index &&
+      hasSameData(current, own);
+    return peers.length === this.#peers().length && copies.size === 0 && peers.every(agrees);
+  }
+
+  /**
+   * Sleeps while another comparison would repeat the last one. A peer's data can change without a
+   * log entry, but then that peer either reconnects or notices the change itself.
+   */
+  *#sleepWhileUnchanged(): Task {
+    const { clock, network, state, intervalMs } = this.#deps;
+    const inputs = (): string => {
+      const connections = this.#peers().map(({ id }) => network.activeSinceMs(id));
+      const { currentRevision, checksums } = state.mvcc;
+      return [state.appliedIndex, currentRevision, checksums.sum, ...connections].join();
+    };
+    const compared = inputs();
+    for (let count = 1; ; count++) {
+      yield* sleep(clock, intervalMs);
+      if (count === IDLE_INTERVALS || this.#isUrgent || inputs() !== compared) return;
+    }
+  }
+
+  get #isUrgent(): boolean {
+    return this.#needsConfirmation || this.mayHaveDiverged;
   }
 
   get #needsConfirmation(): boolean {
