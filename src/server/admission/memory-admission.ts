@@ -127,7 +127,7 @@ const sampledSlots = new Uint32Array(SAMPLE_KEYS);
 interface MemoryAdmissionDeps {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
-  readonly mvcc: Pick<Mvcc, "index" | "indexBytes" | "spaceUsage">;
+  readonly mvcc: Pick<Mvcc, "index" | "indexBytes" | "spaceUsage" | "currentRevision">;
   /** If undefined, memory is unlimited. */
   readonly memory: ProcessMemory | undefined;
 }
@@ -157,6 +157,8 @@ export class MemoryAdmission {
   #nextMeasurementMs = Number.NEGATIVE_INFINITY;
   /** The size of the index at the last measurement. */
   #measuredIndexBytes = 0;
+  /** The revision at which the size of the index was last checked. */
+  #checkedRevision = 0;
 
   constructor(deps: MemoryAdmissionDeps) {
     this.#deps = deps;
@@ -203,6 +205,9 @@ export class MemoryAdmission {
   #measureIfDue(): void {
     const { clock, memory, mvcc } = this.#deps;
     const nowMs = clock.monotonicMs();
+    // Only writes make the index grow.
+    if (nowMs < this.#nextMeasurementMs && mvcc.currentRevision === this.#checkedRevision) return;
+    this.#checkedRevision = mvcc.currentRevision;
     const indexBytes = mvcc.indexBytes + mvcc.index.longKeyBytes;
     // Index growth triggers an early measurement, unless new keys are already being rejected. In
     // that case, it comes from writes that other members admitted, and measuring would not help.

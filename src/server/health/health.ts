@@ -474,12 +474,13 @@ export class Health {
   #backendQuota(): Resource {
     const { usage, state, options } = this.#deps;
     const now = usage.currentSizes();
-    const rates = usage.timeSeries.rates(now);
     const compactsAllHistory =
       options.autoMaintenance === "on" && options.autoCompaction === undefined;
     // If the store gets compacted, history does not accumulate, so project only the live data.
     const isCompacted = compactsAllHistory || state.mvcc.compactRevision > 0;
-    const growthPerMs = isCompacted ? rates.liveBytesPerMs : rates.inUseBytesPerMs;
+    const growthPerMs = isCompacted
+      ? usage.timeSeries.liveBytesPerMs(now)
+      : usage.timeSeries.inUseBytesPerMs(now);
     const recordCount = state.mvcc.index.liveCount;
     const compactedBytes = estimateDefragmentedBytes({
       liveBytes: now.liveBytes,

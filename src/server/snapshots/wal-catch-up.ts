@@ -57,6 +57,8 @@ const MAX_SILENCE_MS = 5 * 60_000;
 const READ_AHEAD_BATCHES = 8;
 /** The position in the WAL is kept for this long, in case the follower falls behind again. */
 const FEED_IDLE_MS = 10_000;
+/** Between two snapshots, what the followers need changes slowly. */
+const TICKS_PER_RELEASE = 10;
 
 const NO_FOLLOWERS: RaftStatus["progress"] = new Map();
 
@@ -100,6 +102,7 @@ export class WalCatchUp implements CompactedLog {
   readonly #snapshotCounts = new Map<bigint, number>();
   /** The newest snapshot record. The member itself does not need the WAL before it. */
   #snapshotIndex = 0;
+  #tickCount = 0;
   /** Entries up to this index are not sent, because reading them from the WAL has failed. */
   #unreadableIndex = 0;
   #isReadingTerms = false;
@@ -244,11 +247,15 @@ export class WalCatchUp implements CompactedLog {
   /** Called when the WAL has a snapshot record at `index`. */
   onSnapshotRecorded(index: number): void {
     this.#snapshotIndex = Math.max(this.#snapshotIndex, index);
-    this.tick();
+    this.#release();
+  }
+
+  tick(): void {
+    if (++this.#tickCount % TICKS_PER_RELEASE === 0) this.#release();
   }
 
   /** Releases the WAL segments that neither this member nor a follower needs. */
-  tick(): void {
+  #release(): void {
     const { wal, options, neededByPeers } = this.#deps;
     this.#checkFollowers();
     let index = this.#snapshotIndex;

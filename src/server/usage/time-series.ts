@@ -258,20 +258,28 @@ export class TimeSeries {
 
   /** Returns the recent sustained growth rates (growth.ts), up to `now`. */
   rates(now: SizeSample): GrowthRates {
-    const upToNow = (name: SeriesName, value: number): Reading[] => [
-      ...this.readings(name),
-      { atMs: now.atMs, value },
-    ];
-    const increasePerMs = (name: SeriesName, value: number): number =>
-      recentGrowthPerMs(cumulativeIncreases(upToNow(name, value)));
-    const revisions = upToNow("revision", now.revision);
+    const revisions = this.#readingsUpTo("revision", now.atMs, now.revision);
+    const history = this.#readingsUpTo("history_bytes", now.atMs, now.historyBytes);
     return {
       windowMs: Math.min(LONG_WINDOW_MS, now.atMs - revisions[0]!.atMs),
-      inUseBytesPerMs: increasePerMs("db_in_use_bytes", now.inUseBytes),
-      // Live data can shrink and grow again, so use the net change.
-      liveBytesPerMs: recentGrowthPerMs(upToNow("live_bytes", now.liveBytes)),
-      historyBytesPerMs: increasePerMs("history_bytes", now.historyBytes),
+      inUseBytesPerMs: this.inUseBytesPerMs(now),
+      liveBytesPerMs: this.liveBytesPerMs(now),
+      historyBytesPerMs: recentGrowthPerMs(cumulativeIncreases(history)),
       revisionsPerMs: recentGrowthPerMs(revisions),
     };
+  }
+
+  inUseBytesPerMs({ atMs, inUseBytes }: SizeSample): number {
+    const readings = this.#readingsUpTo("db_in_use_bytes", atMs, inUseBytes);
+    return recentGrowthPerMs(cumulativeIncreases(readings));
+  }
+
+  /** Live data can shrink and grow again, so this is the net change. */
+  liveBytesPerMs({ atMs, liveBytes }: SizeSample): number {
+    return recentGrowthPerMs(this.#readingsUpTo("live_bytes", atMs, liveBytes));
+  }
+
+  #readingsUpTo(name: SeriesName, atMs: number, value: number): Reading[] {
+    return [...this.readings(name), { atMs, value }];
   }
 }
