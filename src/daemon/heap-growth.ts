@@ -13,7 +13,7 @@
 // Do not use `vm.measureMemory` to request a collection. If a context is created while a
 // measurement is pending, V8's next full collection may never end.
 
-import { constants, PerformanceObserver } from "node:perf_hooks";
+import { constants, PerformanceObserver, performance } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { trimMemory } from "../io/libc.ts";
 import {
@@ -26,10 +26,19 @@ import {
 const GROWTH_FLOOR_BYTES = 64 * 1024 * 1024;
 /** With less allowed growth than this, V8 would spend most of its time collecting. */
 const MIN_GROWTH_PERCENT = 20;
-/** How often to update the growth percentage. V8 reads it at the end of each collection. */
-const PERIOD_MS = 1000;
+/**
+ * The minimum time between two updates of the growth percentage, which V8 reads at the end of each
+ * full collection. Updates follow collections of any kind, so an idle member needs few.
+ */
+const MIN_UPDATE_INTERVAL_MS = 1000;
 /** Less freed memory than this is not worth returning to the kernel. */
 const MIN_TRIM_BYTES = 16 * 1024 * 1024;
+/**
+ * An idle member trims as soon as it has freed this fraction of its RSS, because it will not reuse
+ * the memory. Most of it comes from startup and from V8's compilers.
+ */
+const IDLE_TRIM_RATIO = 0.01;
+const MAX_IDLE_UTILIZATION = 0.05;
 /** The minimum time between two trims, which cause page faults. */
 const TRIM_PERIOD_MS = 10_000;
 
@@ -94,35 +103,41 @@ export function heapGrowthPercent(usedBytes: number, freeBytes: number): number 
 
 /** Starts the timers that make these adjustments for the lifetime of the process. */
 export function startGcTuning(): void {
+  let updatedAtMs = 0;
   const updateGrowth = (): void => {
+    updatedAtMs = performance.now();
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
     const percent = heapGrowthPercent(heapUsedBytes, limitBytes - usedBytes);
     setFlagsFromString(`--heap-growing-percent=${percent}`);
   };
   updateGrowth();
-  setInterval(updateGrowth, PERIOD_MS).unref();
   const readBufferBytes = (): number => getHeapStatistics().external_memory;
   const buffers = new BufferCollector(readBufferBytes, collectYoungGeneration);
-  onFullCollection(() => buffers.start());
+  onCollections((hasFull) => {
+    if (hasFull) buffers.start();
+    if (performance.now() - updatedAtMs >= MIN_UPDATE_INTERVAL_MS) updateGrowth();
+  });
   startTrimming();
 }
 
-function onFullCollection(task: () => void): void {
+function onCollections(task: (hasFull: boolean) => void): void {
   const isFull = (entry: object): boolean =>
     (entry as { detail: { kind: number } }).detail.kind === constants.NODE_PERFORMANCE_GC_MAJOR;
-  const observer = new PerformanceObserver((list) => {
-    if (list.getEntries().some(isFull)) task();
-  });
+  const observer = new PerformanceObserver((list) => task(list.getEntries().some(isFull)));
   observer.observe({ type: "gc" });
 }
 
 /** Calls malloc_trim when the growth of unaccounted memory suggests that enough has been freed. */
 function startTrimming(): void {
   let minBytes = unaccountedMemoryBytes();
+  let loopTimes = performance.eventLoopUtilization();
   setInterval(() => {
+    const isIdle = performance.eventLoopUtilization(loopTimes).utilization < MAX_IDLE_UTILIZATION;
+    loopTimes = performance.eventLoopUtilization();
+    const idleTrimBytes = isIdle ? IDLE_TRIM_RATIO * process.memoryUsage.rss() : MIN_TRIM_BYTES;
     const bytes = unaccountedMemoryBytes();
     minBytes = Math.min(minBytes, bytes);
-    if (bytes - minBytes < MIN_TRIM_BYTES) return;
+    if (bytes - minBytes < Math.min(MIN_TRIM_BYTES, idleTrimBytes)) return;
     trimMemory();
     minBytes = unaccountedMemoryBytes();
   }, TRIM_PERIOD_MS).unref();
