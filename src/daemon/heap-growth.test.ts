@@ -11,6 +11,10 @@ test("the heap may double, and grow by at least 64 MiB", () => {
   assert.equal(heapGrowthPercent(8 * mebibyte, Infinity), 800);
 });
 
+test("the small heap of an idle member may only double", () => {
+  assert.equal(heapGrowthPercent(16 * mebibyte, Infinity, /* isIdle */ true), 100);
+});
+
 test("heap growth is limited to half of the free memory", () => {
   assert.equal(heapGrowthPercent(100 * mebibyte, 100 * mebibyte), 50);
   assert.equal(heapGrowthPercent(32 * mebibyte, 64 * mebibyte), 100);

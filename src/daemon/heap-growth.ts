@@ -38,6 +38,7 @@ const MIN_TRIM_BYTES = 16 * 1024 * 1024;
  * the memory. Most of it comes from startup and from V8's compilers.
  */
 const IDLE_TRIM_RATIO = 0.01;
+/** A member is idle if its event loop is active for less than this fraction of the time. */
 const MAX_IDLE_UTILIZATION = 0.05;
 /** The minimum time between two trims, which cause page faults. */
 const TRIM_PERIOD_MS = 10_000;
@@ -96,18 +97,31 @@ export class BufferCollector {
 }
 
 /** Returns the allowed growth as a percentage of the used heap. */
-export function heapGrowthPercent(usedBytes: number, freeBytes: number): number {
-  const growthBytes = Math.min(Math.max(usedBytes, GROWTH_FLOOR_BYTES), freeBytes / 2);
+export function heapGrowthPercent(usedBytes: number, freeBytes: number, isIdle = false): number {
+  // An idle member collects rarely even without the floor, and would slowly fill it with garbage.
+  const floorBytes = isIdle ? 0 : GROWTH_FLOOR_BYTES;
+  const growthBytes = Math.min(Math.max(usedBytes, floorBytes), freeBytes / 2);
   return Math.max(MIN_GROWTH_PERCENT, Math.ceil((100 * growthBytes) / usedBytes));
 }
 
-/** Starts the timers that make these adjustments for the lifetime of the process. */
+/** Returns a function that reports whether the event loop has been idle since its last call. */
+function idlenessMeter(): () => boolean {
+  let since = performance.eventLoopUtilization();
+  return () => {
+    const { active, idle } = performance.eventLoopUtilization(since);
+    since = performance.eventLoopUtilization();
+    return active < MAX_IDLE_UTILIZATION * (active + idle);
+  };
+}
+
+/** Makes these adjustments for the lifetime of the process. */
 export function startGcTuning(): void {
+  const wasIdle = idlenessMeter();
   let updatedAtMs = 0;
   const updateGrowth = (): void => {
     updatedAtMs = performance.now();
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
-    const percent = heapGrowthPercent(heapUsedBytes, limitBytes - usedBytes);
+    const percent = heapGrowthPercent(heapUsedBytes, limitBytes - usedBytes, wasIdle());
     setFlagsFromString(`--heap-growing-percent=${percent}`);
   };
   updateGrowth();
@@ -130,11 +144,9 @@ function onCollections(task: (hasFull: boolean) => void): void {
 /** Calls malloc_trim when the growth of unaccounted memory suggests that enough has been freed. */
 function startTrimming(): void {
   let minBytes = unaccountedMemoryBytes();
-  let loopTimes = performance.eventLoopUtilization();
+  const wasIdle = idlenessMeter();
   setInterval(() => {
-    const isIdle = performance.eventLoopUtilization(loopTimes).utilization < MAX_IDLE_UTILIZATION;
-    loopTimes = performance.eventLoopUtilization();
-    const idleTrimBytes = isIdle ? IDLE_TRIM_RATIO * process.memoryUsage.rss() : MIN_TRIM_BYTES;
+    const idleTrimBytes = wasIdle() ? IDLE_TRIM_RATIO * process.memoryUsage.rss() : MIN_TRIM_BYTES;
     const bytes = unaccountedMemoryBytes();
     minBytes = Math.min(minBytes, bytes);
     if (bytes - minBytes < Math.min(MIN_TRIM_BYTES, idleTrimBytes)) return;
