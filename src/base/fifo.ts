@@ -1,7 +1,7 @@
 // A FIFO queue with amortized O(1) operations. `Array.prototype.shift` is O(n) on long arrays.
 
 export class Fifo<Item> {
-  #items: Item[] = [];
+  #items: (Item | undefined)[] = [];
   #next = 0;
 
   get length(): number {
@@ -15,7 +15,7 @@ export class Fifo<Item> {
 
   /** Returns a copy of the items, oldest first. */
   toArray(): Item[] {
-    return this.#items.slice(this.#next);
+    return this.#items.slice(this.#next) as Item[];
   }
 
   push(item: Item): void {
@@ -24,7 +24,9 @@ export class Fifo<Item> {
 
   /** Removes and returns the first item, which must exist. */
   shift(): Item {
-    const item = this.#items[this.#next++]!;
+    const item = this.#items[this.#next]!;
+    // Drop the reference now, or the queue would keep up to twice its items alive.
+    this.#items[this.#next++] = undefined;
     if (this.#next * 2 >= this.#items.length) {
       this.#items = this.#items.slice(this.#next);
       this.#next = 0;

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { heldBytes } from "../../../test/support/net/work-meter.ts";
 import { PageFlag } from "./page.ts";
 import { PageCache, ReadAhead } from "./page-cache.ts";
 
@@ -106,4 +108,17 @@ test("a leaf of several pages is cached when it is read a second time", () => {
       assert.ok(record.length > valueSize && record.every((byte) => byte === id));
     }
   }
+});
+
+test("evicted slabs can be garbage collected", async () => {
+  // One and a half times the capacity for such leaves.
+  const ids = Array.from({ length: 480 }, (_, at) => 10 + 10 * at);
+  const cache = withOverflowLeaves(ids);
+  const slabs = ids.map((id) => new WeakRef(cache.page(id).bytes));
+  // A WeakRef keeps its target until the end of the current task.
+  await setImmediate();
+  heldBytes();
+  const evicted = slabs.filter((_, at) => cache.pageIfCached(ids[at]!) === undefined);
+  assert.ok(evicted.length > 100, `${evicted.length} leaves were evicted`);
+  assert.equal(evicted.filter((slab) => slab.deref() !== undefined).length, 0);
 });

@@ -10,6 +10,7 @@
 // second read. The first read goes through a scratch buffer (`transientPage`).
 
 import { allocUninitialized } from "../../base/alloc.ts";
+import { Fifo } from "../../base/fifo.ts";
 import {
   elementsProblem,
   headerProblem,
@@ -204,8 +205,8 @@ export class PageCache {
 class SlabQueue {
   readonly #limitBytes: number;
   readonly #slabBytes: number;
-  #slabs: Slab[] = [];
-  #oldestIndex = 0;
+  readonly #slabs = new Fifo<Slab>();
+  #newest: Slab | undefined;
   #totalBytes = 0;
 
   constructor(limitBytes: number, pageSize: number) {
@@ -217,30 +218,24 @@ class SlabQueue {
    * Returns a slab with `length` free bytes at `usedBytes`. An oversized page gets its own slab.
    */
   slabFor(length: number, pages: Map<number, Page | undefined>): Slab {
-    const last = this.#slabs[this.#slabs.length - 1];
+    const last = this.#newest;
     if (last !== undefined && last.usedBytes + length <= last.bytes.length) return last;
     const bytes = allocUninitialized(Math.max(this.#slabBytes, length));
     const slab: Slab = { bytes, view: viewOf(bytes), pageIds: [], usedBytes: 0 };
     this.#slabs.push(slab);
+    this.#newest = slab;
     this.#totalBytes += bytes.length;
-    while (this.#totalBytes > this.#limitBytes && this.#oldestIndex < this.#slabs.length - 1) {
-      this.#evictOldest(pages);
-    }
+    while (this.#totalBytes > this.#limitBytes && this.#slabs.length > 1) this.#evictOldest(pages);
     return slab;
   }
 
   #evictOldest(pages: Map<number, Page | undefined>): void {
-    const slab = this.#slabs[this.#oldestIndex]!;
-    this.#oldestIndex++;
+    const slab = this.#slabs.shift();
     this.#totalBytes -= slab.bytes.length;
     for (const id of slab.pageIds) {
       const page = pages.get(id);
       // Keep the entry if the page was invalidated and has since been loaded into a newer slab.
       if (page === undefined || page.bytes === slab.bytes) pages.delete(id);
-    }
-    if (this.#oldestIndex > this.#slabs.length / 2) {
-      this.#slabs = this.#slabs.slice(this.#oldestIndex);
-      this.#oldestIndex = 0;
     }
   }
 }
