@@ -6,11 +6,12 @@
 //   root ─► "/" ─► "registry/" ─► "pods/" ─► "default/"      the last node counts the key
 //
 // A node counts only the keys directly in it, and callers sum over subtrees. When the tree is full,
-// the smallest leaves are folded into their parents, which become *closed*: a closed node creates
-// no new children, and instead counts the keys of any subdirectory that has no node. When such a
-// key is removed, it is subtracted from the same closed node, so all sums stay exact and only small
-// prefixes lose detail. A closed node reopens once it is empty.
+// the leaves that take the least space are folded into their parents. Unless the leaf was empty,
+// its parent becomes *closed*: a closed node creates no new children, and instead counts the keys
+// of any subdirectory that has no node. When such a key is removed, it is subtracted from the same
+// closed node, so all sums stay exact. A closed node reopens once it is empty.
 import { assert } from "../../base/assert.ts";
+import { Heap } from "../../base/heap.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { pushAll } from "../../base/lists.ts";
 
@@ -205,9 +206,9 @@ export class PrefixTree {
     return this.#children[node]?.values() ?? [];
   }
 
-  /** Reports whether some subdirectories have been folded into this node. */
+  /** Reports whether this node may count keys of subdirectories that were folded into it. */
   hasFoldedChildren(node: number): boolean {
-    return this.#closed[node] === 1;
+    return this.#closed[node] === 1 && this.#holdsRecords(node);
   }
 
   /**
@@ -218,16 +219,20 @@ export class PrefixTree {
     this.pruneCount++;
     const newIds = Uint16Array.from({ length: this.#maxNodes }, (_, id) => id);
     const target = Math.floor(this.#maxNodes * PRUNE_TARGET_FRACTION);
+    const leaves = new Heap<number>((a, b) => (this.#bytesOf(a) - this.#bytesOf(b) || a - b) < 0);
+    const visit = (node: number): void => {
+      if (this.#isFoldable(node)) leaves.push(node);
+      for (const child of this.childrenOf(node)) visit(child);
+    };
+    visit(ROOT);
     while (this.#count > target) {
-      const leaves = this.#leaves();
+      const leaf = leaves.pop();
       const pinnedCount = this.#pinned.size + this.#protectedNodes.size;
-      assert(leaves.length > 0, "all leaves of the prefix tree are pinned", pinnedCount);
-      const weights = new Map(leaves.map((id) => [id, this.#weight(id)]));
-      leaves.sort((a, b) => weights.get(a)! - weights.get(b)! || a - b);
-      for (const leaf of leaves.slice(0, this.#count - target)) {
-        newIds[leaf] = this.#parents[leaf]!;
-        this.#fold(leaf);
-      }
+      assert(leaf !== undefined, "all leaves of the prefix tree are pinned", pinnedCount);
+      const parent = this.#parents[leaf]!;
+      newIds[leaf] = parent;
+      this.#fold(leaf);
+      if (this.#isFoldable(parent)) leaves.push(parent);
     }
     // A parent may have been folded after its child.
     for (let id = 0; id < newIds.length; id++) {
@@ -239,10 +244,8 @@ export class PrefixTree {
   }
 
   #add(parent: number, name: string): number | undefined {
-    if (this.#closed[parent] === 1) {
-      if (this.#holdsRecords(parent)) return undefined;
-      this.#closed[parent] = 0;
-    }
+    if (this.hasFoldedChildren(parent)) return undefined;
+    this.#closed[parent] = 0;
     assert(this.#count < this.#maxNodes, "prefix tree is full: nodes", this.#count);
     const id = this.#free.pop() ?? this.#names.length;
     // Copy the name, because a V8 substring would keep the whole key alive.
@@ -262,32 +265,20 @@ export class PrefixTree {
     return counters[row + Column.Keys]! + counters[row + Column.HistoryRecords]! > 0;
   }
 
-  #leaves(): number[] {
-    const result: number[] = [];
-    const visit = (node: number): void => {
-      const children = this.#children[node];
-      if (children === undefined || children.size === 0) {
-        const isKept = node === ROOT || this.#pinned.has(node) || this.#protectedNodes.has(node);
-        if (!isKept) result.push(node);
-      } else for (const child of children.values()) visit(child);
-    };
-    visit(ROOT);
-    return result;
+  #isFoldable(node: number): boolean {
+    const isKept = node === ROOT || this.#pinned.has(node) || this.#protectedNodes.has(node);
+    return !isKept && (this.#children[node]?.size ?? 0) === 0;
   }
 
-  #weight(node: number): number {
+  /** Past writes do not count, because they would let deleted prefixes displace live ones. */
+  #bytesOf(node: number): number {
     const row = node * COLUMN_COUNT;
-    const { counters } = this;
-    return (
-      counters[row + Column.LiveBytes]! +
-      counters[row + Column.HistoryBytes]! +
-      counters[row + Column.WrittenBytes]!
-    );
+    return this.counters[row + Column.LiveBytes]! + this.counters[row + Column.HistoryBytes]!;
   }
 
   #fold(leaf: number): void {
     const parent = this.#parents[leaf]!;
-    if (this.#holdsRecords(leaf) || this.#closed[leaf] === 1) this.#closed[parent] = 1;
+    if (this.#holdsRecords(leaf)) this.#closed[parent] = 1;
     const { counters } = this;
     const from = leaf * COLUMN_COUNT;
     for (let i = 0; i < COLUMN_COUNT; i++)

@@ -231,3 +231,24 @@ test("long names, deep paths and empty path parts are counted", () => {
   );
   assert.equal(tree.findExact("nowhere/"), undefined);
 });
+
+for (const levels of [1, 8]) {
+  test(`deleted prefixes of ${levels} levels displace no live prefix, however small`, () => {
+    const applied = new AppliedState();
+    applied.put("/secrets/system/token", "x");
+    for (let i = 0; i < 5000 / levels; i++) {
+      const key = `/secrets/${`ci-${i}/`.repeat(levels)}object`;
+      applied.put(key, "v".repeat(1000));
+      applied.delete(key);
+      if (i % 50 !== 49) continue;
+      applied.compact(applied.state.mvcc.currentRevision);
+      applied.finishCompaction();
+    }
+    applied.put("/secrets/new/object", "x");
+    const { tree } = applied.state.mvcc.spaceUsage;
+    assert.ok(tree.pruneCount > 0);
+    assert.notEqual(tree.findExact("/secrets/system/"), undefined);
+    assert.notEqual(tree.findExact("/secrets/new/"), undefined);
+    assertCountersMatchScan(applied);
+  });
+}

@@ -122,6 +122,16 @@ polled-lock /b/: keys came and went
   assert.equal((await run(["du", "a", "b"], usage)).code, 128);
 });
 
+test("du leaves out prefixes whose keys have been deleted and compacted", async () => {
+  const prefixes = [
+    { depth: 0, keys: 1, liveBytes: 100 },
+    { prefix: bytes("/gone/"), depth: 1, creates: 1, deletes: 1, writtenBytes: 900 },
+    { prefix: bytes("/live/"), depth: 1, keys: 1, liveBytes: 100 },
+  ];
+  const setup = byMethod({ Usage: () => encodeUsageResponse({ header, prefixes }) });
+  assert.deepEqual((await run(["du"], setup)).out.match(/\/\w+\//g), ["/live/"]);
+});
+
 test("du leaves out prefixes that contain only one other prefix", () => {
   const row = (prefix: string, depth: number, liveBytes: number, keys: number) =>
     Object.assign(newPrefixUsage(), { prefix: Buffer.from(prefix), depth, liveBytes, keys });

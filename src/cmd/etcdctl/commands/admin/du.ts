@@ -106,7 +106,10 @@ export function dbSizeText({ dbSize, dbSizeInUse, dbSizeQuota }: UsageResponse):
 
 /** Without `levels`, shows all rows of the response. */
 function usageView(response: UsageResponse, levels?: number): View {
-  const sorted = sortTree(response.prefixes);
+  // The response includes prefixes whose keys are gone, for their write counters.
+  const sorted = sortTree(response.prefixes).filter(
+    (row) => row.depth === 0 || totalBytes(row) > 0,
+  );
   const rows = levels === undefined ? sorted : foldTree(sorted, levels);
   return {
     ...messageView(response, UsageResponse_DESCRIPTOR),
