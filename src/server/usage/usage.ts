@@ -12,11 +12,13 @@ import {
 } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { SpaceUsage } from "../../state/mvcc/space-usage.ts";
+import { type FoldedPrefix, scanFoldedPrefixes } from "./folded-prefixes.ts";
 
 /** Number of prefixes to list in a warning. */
 const LARGEST_PREFIX_COUNT = 3;
 
 export interface PrefixRow {
+  /** The node that counts the keys directly under the prefix. */
   readonly node: number;
   readonly prefix: string;
   /** Levels below the requested prefix. */
@@ -31,8 +33,8 @@ export interface PrefixRow {
 
 /**
  * Returns the rows of `prefix` and up to `maxDepth` levels under it, in preorder. A row's sums
- * include all keys under its prefix, at any depth. Returns undefined if the prefix tree has no
- * separate node for `prefix`.
+ * include all keys under its prefix, at any depth. Returns undefined if `prefix` has no node in the
+ * prefix tree, and `scan` has not found it either.
  */
 export function prefixRows(
   space: SpaceUsage,
@@ -41,10 +43,16 @@ export function prefixRows(
   scan: TopKeysScan | undefined,
 ): PrefixRow[] | undefined {
   const node = prefix === "" ? ROOT : space.tree.findExact(prefix);
-  if (node === undefined) return undefined;
+  if (node === undefined) {
+    const parent = space.tree.find(prefix);
+    const parentRow = newRow(space, parent, space.tree.pathOf(parent), /* depth */ -1, scan);
+    const row = foldedRows(parentRow, scan).find((folded) => folded.prefix === prefix);
+    return row === undefined ? undefined : [row];
+  }
   const rows: PrefixRow[] = [];
   const visit = (row: PrefixRow): void => {
     if (row.depth <= maxDepth) rows.push(row);
+    if (row.depth < maxDepth) rows.push(...foldedRows(row, scan));
     for (const child of space.tree.childrenOf(row.node)) {
       const path = row.prefix + space.tree.nameOf(child);
       const childRow = newRow(space, child, path, row.depth + 1, scan);
@@ -75,6 +83,21 @@ function newRow(
     // A folded child is a prefix that has no node of its own and is counted in its parent.
     isTruncated: tree.hasFoldedChildren(node),
   };
+}
+
+/**
+ * Returns rows for the largest prefixes that are folded into `parent`, which must come from
+ * `newRow`. The scan may be minutes old, so their sums are capped at what the parent has now.
+ */
+function foldedRows(parent: PrefixRow, scan: TopKeysScan | undefined): PrefixRow[] {
+  if (scan === undefined || !parent.isTruncated) return [];
+  const remaining = parent.sums.slice();
+  const children = scan.foldedPrefixes.filter((folded) => folded.parent === parent.prefix);
+  return children.map(({ prefix, content, largestBytes, largestKey }) => {
+    const sums = remaining.map((sum, column) => Math.min(sum, content[column] ?? 0));
+    for (const [column, sum] of sums.entries()) remaining[column]! -= sum;
+    return { ...parent, prefix, depth: parent.depth + 1, sums, largestBytes, largestKey };
+  });
 }
 
 function addTo(row: PrefixRow, childRow: PrefixRow): void {
@@ -132,6 +155,7 @@ interface Candidate {
 export class TopKeysScan {
   /** Indexed by prefix tree node: the size of the largest value directly in that node. */
   readonly largestBytes: Uint32Array = new Uint32Array(MAX_PREFIX_NODES);
+  foldedPrefixes: readonly FoldedPrefix[] = [];
   readonly #largestSlot = new Uint32Array(MAX_PREFIX_NODES);
   readonly #mvcc: Mvcc;
   readonly #largest = new Heap<Candidate>((a, b) => a.weight < b.weight);
@@ -143,6 +167,7 @@ export class TopKeysScan {
 
   /** Scans all keys. The other methods return the result afterward. */
   *run(): Steps {
+    this.foldedPrefixes = yield* scanFoldedPrefixes(this.#mvcc);
     for (let next = 0; next < this.#mvcc.spaceUsage.slotCount; ) {
       const end = Math.min(this.#mvcc.spaceUsage.slotCount, next + KEYS_PER_YIELD);
       this.#scanSlots(next, end);

@@ -292,6 +292,11 @@ export class KeyHistory {
   firstObsoleteNode(slot: number, atMain: number): number {
     const lastRetained = this.findKeptByCompaction(slot, atMain);
     if (lastRetained !== 0) return this.#nextOf(lastRetained);
+    return this.firstNode(slot);
+  }
+
+  /** Returns the list node of the key's second newest revision, or 0. */
+  firstNode(slot: number): number {
     return this.#rows[slot >>> ROW_BITS]!.words[2 * (slot & ROW_MASK) * ROW_DOUBLES + LIST]!;
   }
 
