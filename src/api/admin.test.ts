@@ -31,7 +31,11 @@ import {
   decodeAlarmResponse,
   encodeAlarmRequest,
 } from "../wire/generated/messages/rpc-maintenance.ts";
-import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
+import {
+  decodeCompactionResponse,
+  encodeCompactionRequest,
+  encodeTxnRequest,
+} from "../wire/generated/messages/rpc-txn.ts";
 import { renderMetrics } from "./http/exposition.ts";
 import { usageMetrics } from "./metrics/metrics.ts";
 
@@ -115,6 +119,18 @@ test("usage points out a polled lock and a key that is rewritten often", () => {
     ["rewritten-key", "/service/batman/status"],
     ["polled-lock", "my-lock/"],
   ]);
+});
+
+test("usage stops pointing out a lock that is no longer polled", () => {
+  const harness = new Harness();
+  harness.grant(0x6f1an);
+  for (let i = 0; i < 150; i++) {
+    harness.put("my-lock/6f1a", "", 0x6f1an);
+    harness.delete("my-lock/6f1a");
+  }
+  assert.equal(harness.usage().findings.length, 1);
+  harness.served.world.runFor(10 * 60_000);
+  assert.deepEqual(harness.usage().findings, []);
 });
 
 test("usage points out many leases without keys, and events that are never deleted", () => {
@@ -288,6 +304,25 @@ test("usage metrics have bounded cardinality and aggregate the remainder", () =>
   assert.equal(sum, 50);
   assert.ok(keys.includes('quorate_prefix_keys{prefix="(other)"} 30'));
   assert.ok(lines.some((line) => /^quorate_client_writes_total\{.*\} 50$/.test(line)));
+});
+
+test("a deleted prefix loses its series, and its past writes do not move to the remainder", () => {
+  const harness = new Harness();
+  const metrics = usageMetrics(harness.served.member);
+  const series = (): string[] | null =>
+    [...renderMetrics(metrics, /* includeNames */ true)]
+      .join("")
+      .match(/(?<=^quorate_prefix_written_bytes_total).*/gm);
+  harness.put("/gone/key", "value");
+  assert.match(series()!.join(), /\/gone\//);
+  harness.delete("/gone/key");
+  harness.put("/live/key", "value");
+  const remaining = series()!.filter((line) => !line.includes("/gone/"));
+  const revision = harness.served.member.mvcc.currentRevision;
+  const request = encodeCompactionRequest({ revision, physical: true });
+  harness.served.invoke("/etcdserverpb.KV/Compact", request, decodeCompactionResponse);
+  assert.deepEqual(series(), remaining);
+  assert.ok(remaining.includes('{prefix="(other)"} 0'));
 });
 
 test("the revision at a time comes from the last sample before it, or is reported as unknown", () => {

@@ -161,6 +161,7 @@ function findings(member: AdminDeps, mostWritten: readonly ScannedKey[]): Findin
     leaseCount: state.leases.count,
     emptyLeaseCount: state.leases.emptyCount,
     consecutiveGrowthMinutes: usage.consecutiveGrowthMinutes,
+    recentLockAttempts: usage.recentLockAttempts,
   }).map((finding) => ({ ...finding, subject: latin1Bytes(finding.subject) }));
 }
 

@@ -555,11 +555,13 @@ export function usageMetrics(member: Member): Metric[] {
     ...counters({
       quorate_prefix_written_bytes_total: [
         "Total bytes written under a prefix.",
-        (includeNames) => prefixSamples(member, Column.WrittenBytes, includeNames),
+        monotonicRemainder((includeNames) =>
+          prefixSamples(member, Column.WrittenBytes, includeNames),
+        ),
       ],
       quorate_client_writes_total: [
         "Total write requests, by client.",
-        (includeNames) => writerSamples(member, includeNames),
+        monotonicRemainder((includeNames) => writerSamples(member, includeNames)),
       ],
       quorate_throttled_requests_total: [
         "Requests rejected by a throttle.",
@@ -756,6 +758,7 @@ function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean)
   // A prefix at the deepest level reports the total of its subtree. To avoid double counting, a
   // shorter prefix reports only the keys that are directly under it.
   const largest = rows
+    .filter(({ sums }) => sums[Column.Keys]! + sums[Column.HistoryRecords]! > 0)
     .map(({ node, prefix, depth, sums }) => ({
       prefix: prefix === "" ? "(no prefix)" : prefix,
       value:
@@ -792,6 +795,32 @@ function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Samp
   }
   const labels = { user: "", certificate: "", address: includeNames ? OTHER : HIDDEN, agent: "" };
   yield { labels, value: clients.totalWrites - shown };
+}
+
+/**
+ * Wraps a counter whose last sample is the remainder, `OTHER`, so that it counts only what happened
+ * while a name was not listed. Otherwise, it would jump by a name's whole count whenever that name
+ * enters or leaves the list, and `rate()` would show a burst.
+ */
+function monotonicRemainder(
+  read: (includeNames: boolean) => Iterable<Sample>,
+): (includeNames: boolean) => Iterable<Sample> {
+  let previous = new Map<string, number>();
+  let previousTotal = 0;
+  let remainder = 0;
+  return (includeNames) => {
+    if (!includeNames) return read(includeNames);
+    const listed = [...read(includeNames)];
+    const total = listed.reduce((sum, { value }) => sum + value, 0);
+    const { labels } = listed.pop()!;
+    const current = new Map(listed.map((sample) => [JSON.stringify(sample.labels), sample.value]));
+    let increase = total - previousTotal;
+    for (const [name, value] of current) increase -= Math.max(0, value - (previous.get(name) ?? 0));
+    remainder += Math.max(0, increase);
+    previous = current;
+    previousTotal = total;
+    return [...listed, { labels, value: remainder }];
+  };
 }
 
 /** Replaces non-printable bytes, because keys are binary and labels must be text. */

@@ -149,3 +149,22 @@ test("user agents that are reported alike share a row, so that no metric series 
   }
   assert.equal(clients.topWriters(9).length, 1);
 });
+
+test("current writers outrank past ones, which are eventually forgotten", () => {
+  const clients = new ClientTable(3);
+  const write = (host: string, count: number): void => {
+    const clientInfo = new ClientInfo(`${host}:1`);
+    for (let i = 0; i < count; i++) clients.recordWrite(clientInfo, "", WriteKind.Put, 1, 0);
+  };
+  const runFor = (hours: number): string[] => {
+    for (let minute = 0; minute < 60 * hours; minute++) {
+      write("new-1", 2);
+      write("new-2", 1);
+      clients.decayWriters();
+    }
+    return clients.topWriters(9).map(({ client }) => client.address);
+  };
+  for (const host of ["old-1", "old-2", "old-3"]) write(host, 10_000);
+  assert.deepEqual(runFor(12), ["new-1", "new-2", "old-3"]);
+  assert.deepEqual(runFor(36), ["new-1", "new-2"]);
+});

@@ -6,9 +6,10 @@
 // cannot displace the busiest writer, or vice versa. A row is in the table while it counts either.
 // If there is no room for another client:
 //
-//   write   The client replaces the writer with the fewest writes, and inherits that count as its
-//           error bound. This is the Space-Saving algorithm (Metwally et al., 2005). Every client
-//           with more than 1/MAX_CLIENTS of all writes is listed, however many others come and go.
+//   write   The client replaces the writer with the fewest recent writes, and inherits that count
+//           as its error bound. This is the Space-Saving algorithm (Metwally et al., 2005). Every
+//           client with more than 1/MAX_CLIENTS of the recent writes is listed, however many others
+//           come and go. The counts decay, so that past clients do not outrank the current ones.
 //   read    The client shares the overflow counters until `evictIdleReaders` makes room, because
 //           replacing a reader would cost a table scan on most reads.
 //
@@ -23,6 +24,11 @@ import { clientIdOf, identify } from "./client-identity.ts";
 /** The number of clients in each report: of writers, of readers and of watchers. */
 export const MAX_CLIENTS = 256;
 
+/** Exponential decay of the recent writes per minute. The half-life is 69 minutes. */
+const DECAY_PER_MINUTE = 0.99;
+/** A writer falls below this 23 hours after a single write, and 46 hours after a million. */
+const MIN_RECENT_WRITES = 1e-6;
+
 export const WriteKind = { Put: 0, Txn: 1, Delete: 2, Lease: 3 } as const;
 export type WriteKind = (typeof WriteKind)[keyof typeof WriteKind];
 
@@ -32,17 +38,19 @@ class WriteCounters {
   readonly counts: number[] = [0, 0, 0, 0];
   bytes = 0;
   rejected = 0;
-  /**
-   * The most writes that this client can have made before it got these counters. It is the weight
-   * of the writer that was evicted to make room.
-   */
+  /** Writes and rejections, with exponential decay. */
+  recentWrites = 0;
+  /** The weight of the writer that was evicted to make room, with the same decay. */
+  inheritedWeight: number;
+  /** An upper bound on the recent writes of this client before it got these counters. */
   readonly maxUncountedWrites: number;
   /** The time of the client's latest write. */
   lastMs = 0;
 
-  constructor(client: ClientSelector, maxUncountedWrites: number) {
+  constructor(client: ClientSelector, inheritedWeight: number) {
     this.client = client;
-    this.maxUncountedWrites = maxUncountedWrites;
+    this.inheritedWeight = inheritedWeight;
+    this.maxUncountedWrites = Math.round(inheritedWeight);
   }
 
   get writes(): number {
@@ -52,7 +60,7 @@ class WriteCounters {
 
   /** The writer with the lowest weight is evicted first. */
   get weight(): number {
-    return this.writes + this.maxUncountedWrites;
+    return this.recentWrites + this.inheritedWeight;
   }
 }
 
@@ -100,6 +108,7 @@ export class ClientTable {
   ): void {
     const writer = this.#writerOf(clientInfo, user);
     writer.counts[kind]!++;
+    writer.recentWrites++;
     writer.bytes += bytes;
     writer.lastMs = nowMs;
     this.totalWrites++;
@@ -111,23 +120,35 @@ export class ClientTable {
    * was never called for it, as when a throttle blocks all its writes.
    */
   recordRejectedWrite(clientInfo: ClientInfo, user: string): void {
-    this.#writerOf(clientInfo, user).rejected++;
+    const writer = this.#writerOf(clientInfo, user);
+    writer.rejected++;
+    writer.recentWrites++;
     this.rejectedWrites++;
   }
 
-  /** Returns the clients with the most writes, busiest first. */
+  /** Returns the busiest clients, ranked by their recent writes. */
   topWriters(limit: number): WriteCounters[] {
     const rows = [...this.#rows.values()].filter(({ writer }) => writer !== null);
-    rows.sort((a, b) => b.writer!.writes - a.writer!.writes || (a.id < b.id ? -1 : 1));
+    rows.sort((a, b) => b.writer!.recentWrites - a.writer!.recentWrites || (a.id < b.id ? -1 : 1));
     return rows.slice(0, limit).map(({ writer }) => writer!);
+  }
+
+  /** Ages the recent writes, and evicts the writers that have none left. Call it every minute. */
+  decayWriters(): void {
+    for (const row of this.#rows.values()) {
+      if (row.writer === null) continue;
+      row.writer.recentWrites *= DECAY_PER_MINUTE;
+      row.writer.inheritedWeight *= DECAY_PER_MINUTE;
+      if (row.writer.recentWrites < MIN_RECENT_WRITES) this.#removeWriter(row);
+    }
   }
 
   #writerOf(clientInfo: ClientInfo, user: string): WriteCounters {
     const row = this.#rowOf(clientInfo, user, lastWriteRow(clientInfo));
     clientInfo.lastWriteRow = row;
     if (row.writer !== null) return row.writer;
-    const maxUncountedWrites = this.#writerCount < this.#maxClients ? 0 : this.#evictWriter();
-    row.writer = new WriteCounters(row.client, maxUncountedWrites);
+    const inheritedWeight = this.#writerCount < this.#maxClients ? 0 : this.#evictWriter();
+    row.writer = new WriteCounters(row.client, inheritedWeight);
     this.#writerCount++;
     this.#rows.set(row.id, row);
     return row.writer;
@@ -143,10 +164,14 @@ export class ClientTable {
       lowestWeight = row.writer.weight;
     }
     assert(lightest !== undefined, "the client table has no writer to evict", this.#writerCount);
-    lightest.writer = null;
-    this.#writerCount--;
-    if (!lightest.isInTable) this.#rows.delete(lightest.id);
+    this.#removeWriter(lightest);
     return lowestWeight;
+  }
+
+  #removeWriter(row: ClientRow): void {
+    row.writer = null;
+    this.#writerCount--;
+    if (!row.isInTable) this.#rows.delete(row.id);
   }
 
   // --- Reads

@@ -23,6 +23,8 @@ import { TopKeysScan } from "./usage.ts";
 const SAMPLE_INTERVAL_MS = 10_000;
 /** How often to check which prefixes have gained keys. */
 const GROWTH_CHECK_INTERVAL_MS = 60_000;
+/** Exponential decay per check, which makes a steady count cover 10 minutes. */
+const LOCK_ATTEMPT_DECAY = 0.9;
 /**
  * Minimum time to cache the result of a key scan (usage.ts), because `etcdctl top` polls every
  * second.
@@ -71,6 +73,8 @@ export class UsageMonitor {
   readonly #startedMs: number;
   readonly #previousCreates = new Float64Array(MAX_PREFIX_NODES);
   readonly #growthMinutes = new Uint16Array(MAX_PREFIX_NODES);
+  /** The part of each node's `Column.LockCreates` that is no longer recent. */
+  readonly #oldLockAttempts = new Float64Array(MAX_PREFIX_NODES);
   #lastGrowthCheckMs = Number.NEGATIVE_INFINITY;
   #cachedScan: { readonly result: TopKeysScan; readonly atMs: number } | undefined;
   #scanWaiters: ((scan: TopKeysScan) => void)[] = [];
@@ -112,6 +116,11 @@ export class UsageMonitor {
    * the key prefix that `node` represents (state/accounting/prefix-tree.ts).
    */
   readonly consecutiveGrowthMinutes = (node: number): number => this.#growthMinutes[node]!;
+
+  readonly recentLockAttempts = (node: number): number => {
+    const { counters } = this.#deps.state.mvcc.spaceUsage.tree;
+    return counters[node * COLUMN_COUNT + Column.LockCreates]! - this.#oldLockAttempts[node]!;
+  };
 
   /** Calls `done` with a recent scan for the largest and the most frequently written keys. */
   scanTopKeys(done: (scan: TopKeysScan) => void): void {
@@ -190,18 +199,22 @@ export class UsageMonitor {
     });
     if (atMs - this.#lastGrowthCheckMs >= GROWTH_CHECK_INTERVAL_MS) {
       this.#lastGrowthCheckMs = atMs;
-      this.#updateGrowthMinutes();
+      this.#updatePrefixTrends();
+      this.clients.decayWriters();
       this.clients.evictIdleReaders();
     }
   }
 
-  #updateGrowthMinutes(): void {
+  #updatePrefixTrends(): void {
     const { counters, nodeIdLimit } = this.#deps.state.mvcc.spaceUsage.tree;
     for (let node = 0; node < nodeIdLimit; node++) {
       const creates = counters[node * COLUMN_COUNT + Column.Creates]!;
       const grew = creates > this.#previousCreates[node]!;
       this.#growthMinutes[node] = grew ? Math.min(0xffff, this.#growthMinutes[node]! + 1) : 0;
       this.#previousCreates[node] = creates;
+      // The count is negative if the node has been reused for another prefix.
+      const attempts = this.recentLockAttempts(node);
+      this.#oldLockAttempts[node]! += attempts - LOCK_ATTEMPT_DECAY * Math.max(0, attempts);
     }
   }
 }

@@ -5,7 +5,7 @@ import { Job } from "../../base/job.ts";
 import { Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
 import { CONTENT_COLUMNS } from "../../state/mvcc/space-usage.ts";
 import { scanFoldedPrefixes } from "./folded-prefixes.ts";
-import { prefixRows, TopKeysScan } from "./usage.ts";
+import { findPatterns, prefixRows, TopKeysScan } from "./usage.ts";
 
 function scanOf({ state: { mvcc } }: AppliedState): TopKeysScan {
   const scan = new TopKeysScan(mvcc);
@@ -66,4 +66,35 @@ test("the scan for prefixes without a node continues after a compaction within a
   assert.deepEqual([prefix, content[Column.Keys]], ["/tenants/hog/", 2]);
   const oldRecords = content[Column.HistoryRecords]!;
   assert.ok(oldRecords > 0 && oldRecords < 5000, `${oldRecords} old records`);
+});
+
+test("a new key that is written constantly outranks old keys with more versions", () => {
+  const applied = new AppliedState();
+  for (let i = 0; i < 20 * 1000; i++) applied.put(`old-${i % 20}`, "");
+  for (let i = 0; i < 900; i++) applied.put("new", "");
+  assert.equal(scanOf(applied).mostWritten()[0]!.key, "new");
+});
+
+test("a key is not reported as rewritten for its age, or after its history is gone", () => {
+  const keyWith = (key: string, version: number, modRevision: number) => {
+    return { key, bytes: 1, version, createRevision: 1, modRevision };
+  };
+  const findings = findPatterns({
+    space: new AppliedState().state.mvcc.spaceUsage,
+    currentRevision: 100e6,
+    compactRevision: 99e6,
+    mostWritten: [
+      keyWith("busy", 50e6, 100e6),
+      keyWith("stopped", 40e6, 98e6),
+      keyWith("hourly", 9000, 100e6),
+    ],
+    leaseCount: 0,
+    emptyLeaseCount: 0,
+    consecutiveGrowthMinutes: () => 0,
+    recentLockAttempts: () => 0,
+  });
+  assert.deepEqual(
+    findings.map(({ subject }) => subject),
+    ["busy"],
+  );
 });

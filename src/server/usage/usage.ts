@@ -4,6 +4,7 @@
 import { Heap } from "../../base/heap.ts";
 import { humanSize, percent } from "../../base/human-size.ts";
 import type { Steps } from "../../base/job.ts";
+import { pushAll } from "../../base/lists.ts";
 import {
   COLUMN_COUNT,
   Column,
@@ -52,7 +53,7 @@ export function prefixRows(
   const rows: PrefixRow[] = [];
   const visit = (row: PrefixRow): void => {
     if (row.depth <= maxDepth) rows.push(row);
-    if (row.depth < maxDepth) rows.push(...foldedRows(row, scan));
+    if (row.depth < maxDepth) pushAll(rows, foldedRows(row, scan));
     for (const child of space.tree.childrenOf(row.node)) {
       const path = row.prefix + space.tree.nameOf(child);
       const childRow = newRow(space, child, path, row.depth + 1, scan);
@@ -136,6 +137,11 @@ const TOP_KEY_COUNT = 20;
 /** The cost of scanning one key with a cold CPU cache. */
 const KEY_COST_US = 0.1;
 const KEYS_PER_YIELD = 1000;
+/**
+ * Keys are ranked by their writes per revision since their creation, because by version alone the
+ * oldest keys would always lead. A minimum age keeps a key that was just created from leading.
+ */
+const MIN_AGE_REVISIONS = 10_000;
 
 export interface ScannedKey {
   readonly key: string;
@@ -148,7 +154,7 @@ export interface ScannedKey {
 interface Candidate {
   /** The integer that identifies the key in the key index. */
   readonly slot: number;
-  /** The number by which keys are ranked: the size or the version. */
+  /** The number by which keys are ranked: the size or the write frequency. */
   readonly weight: number;
 }
 
@@ -177,7 +183,7 @@ export class TopKeysScan {
   }
 
   #scanSlots(start: number, end: number): void {
-    const { spaceUsage, index } = this.#mvcc;
+    const { spaceUsage, index, currentRevision } = this.#mvcc;
     for (let slot = start; slot < end; slot++) {
       const bytes = spaceUsage.sizeOf(slot);
       if (bytes === 0) continue;
@@ -188,7 +194,9 @@ export class TopKeysScan {
       }
       offer(this.#largest, slot, bytes);
       if (index.history.findNewest(slot)) {
-        offer(this.#mostWritten, slot, index.history.foundVersion);
+        const { foundVersion, foundCreateRevision } = index.history;
+        const ageRevisions = currentRevision - foundCreateRevision;
+        offer(this.#mostWritten, slot, foundVersion / Math.max(MIN_AGE_REVISIONS, ageRevisions));
       }
     }
   }
@@ -263,10 +271,13 @@ interface Finding {
 const MIN_REWRITES = 1000;
 /**
  * A key is reported only if its last write is among the newest 5% of all revisions, or among the
- * newest 100.
+ * newest 100, and has not been passed by a compaction.
  */
 const RECENT_REVISIONS_RATIO = 0.05;
+/** Minimum share of the revisions, because given enough time every key reaches `MIN_REWRITES`. */
+const MIN_REWRITE_SHARE = 0.01;
 const MAX_REWRITTEN_KEYS = 5;
+/** Within about 10 minutes (see `PatternInput.recentLockAttempts`). */
 const MIN_LOCK_ATTEMPTS = 100;
 /** A prefix is a polled lock only if at most this fraction of its created keys still exists. */
 const MAX_REMAINING_LOCKS_RATIO = 0.1;
@@ -294,6 +305,8 @@ interface PatternInput {
    * Returns the number of consecutive minutes in which keys were created under a prefix tree node.
    */
   readonly consecutiveGrowthMinutes: (node: number) => number;
+  /** Returns the number of lock keys that were created under a node in about 10 minutes. */
+  readonly recentLockAttempts: (node: number) => number;
 }
 
 export function findPatterns(input: PatternInput): Finding[] {
@@ -306,33 +319,38 @@ export function findPatterns(input: PatternInput): Finding[] {
 
 function rewrittenKeys(input: PatternInput): Finding[] {
   const { mostWritten, currentRevision, compactRevision } = input;
-  const minRevision = currentRevision - Math.max(100, currentRevision * RECENT_REVISIONS_RATIO);
+  const recentRevisions = Math.max(100, currentRevision * RECENT_REVISIONS_RATIO);
+  const minRevision = Math.max(compactRevision, currentRevision - recentRevisions);
+  const shareOf = ({ version, createRevision, modRevision }: ScannedKey): number =>
+    Math.min(1, version / Math.max(1, modRevision - createRevision + 1));
   return mostWritten
     .filter(({ version, modRevision }) => version >= MIN_REWRITES && modRevision >= minRevision)
+    .filter((scanned) => shareOf(scanned) >= MIN_REWRITE_SHARE)
     .slice(0, MAX_REWRITTEN_KEYS)
-    .map(({ key, version, createRevision, modRevision }) => {
+    .map((scanned) => {
+      const { key, version, createRevision } = scanned;
       const oldestRevision = Math.max(createRevision, compactRevision);
-      const share = Math.min(1, version / Math.max(1, modRevision - createRevision + 1));
       return {
         pattern: "rewritten-key" as const,
         subject: key,
         text:
           `written ${formatCount(version)} times since revision ${createRevision}, ` +
-          `${percent(share)} of all revisions since then; history starts at revision ${oldestRevision}`,
+          `${percent(shareOf(scanned))} of all revisions since then; history starts at revision ${oldestRevision}`,
         advice:
           "write the key less often, or let history be compacted (--auto-compaction-retention)",
       };
     });
 }
 
-function prefixPatterns({ space, consecutiveGrowthMinutes }: PatternInput): Finding[] {
+function prefixPatterns(input: PatternInput): Finding[] {
+  const { space, consecutiveGrowthMinutes, recentLockAttempts } = input;
   const { tree } = space;
   const findings: Finding[] = [];
   const visit = (node: number): void => {
     const at = node * COLUMN_COUNT;
     const counterOf = (column: number): number => tree.counters[at + column]!;
     const prefix = tree.pathOf(node);
-    if (isPolledLock(counterOf)) {
+    if (recentLockAttempts(node) >= MIN_LOCK_ATTEMPTS && isPolledLock(counterOf)) {
       findings.push({
         pattern: "polled-lock",
         subject: prefix,
@@ -365,7 +383,6 @@ function prefixPatterns({ space, consecutiveGrowthMinutes }: PatternInput): Find
 function isPolledLock(counterOf: (column: number) => number): boolean {
   const lockAttempts = counterOf(Column.LockCreates);
   return (
-    lockAttempts >= MIN_LOCK_ATTEMPTS &&
     lockAttempts >= 0.5 * counterOf(Column.Creates) &&
     counterOf(Column.Deletes) >= (1 - MAX_REMAINING_LOCKS_RATIO) * counterOf(Column.Creates) &&
     counterOf(Column.Keys) <= MAX_REMAINING_LOCKS_RATIO * lockAttempts
