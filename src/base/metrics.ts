@@ -93,6 +93,13 @@ export class Family<Metric> {
     return metric;
   }
 
+  /** Removes the series for which `isKept` is false. Their metrics are no longer exported. */
+  retain(isKept: (values: readonly string[], metric: Metric) => boolean): void {
+    for (const [key, { values, metric }] of this.#children) {
+      if (!isKept(values, metric)) this.#children.delete(key);
+    }
+  }
+
   children(): Iterable<{ values: readonly string[]; metric: Metric }> {
     return this.#children.values();
   }

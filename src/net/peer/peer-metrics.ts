@@ -7,6 +7,14 @@ import { Counter, exponentialBounds, Family, Gauge, Histogram } from "../../base
 const roundTripBounds = exponentialBounds(0.0001, 2, 16);
 const snapshotBounds = exponentialBounds(0.1, 2, 10);
 
+/**
+ * etcd keeps all series of a removed member, and sets its etcd_network_known_peers to 0. Only that
+ * one says anything, so it is kept for the most recently removed members, and the others are not.
+ */
+export const MAX_REMOVED_PEERS = 8;
+/** etcd's label for a snapshot whose sender has not been read yet. */
+export const UNKNOWN_SENDER = "UNKNOWN_SNAPSHOT_SENDER";
+
 const counters = (...labels: string[]) => new Family(labels, () => new Counter());
 const gauges = (...labels: string[]) => new Family(labels, () => new Gauge());
 const histograms = (bounds: number[], label: string) =>
@@ -29,4 +37,37 @@ export class PeerMetrics {
   readonly snapshotsReceiving: Family<Gauge> = gauges("From");
   readonly snapshotReceiveFailures: Family<Counter> = counters("From");
   readonly snapshotReceiveSeconds: Family<Histogram> = histograms(snapshotBounds, "From");
+  /** Oldest first. */
+  #removedIds: string[] = [];
+
+  /**
+   * Removes the series of a removed peer, and of any other ID that is not in `currentIds`. Those
+   * come from requests that outlast a removal, and from senders that never become members.
+   */
+  removePeer(localId: string, removedId: string, currentIds: readonly string[]): void {
+    this.knownPeers.with(localId, removedId).set(0);
+    this.#removedIds = [...this.#removedIds, removedId].slice(-MAX_REMOVED_PEERS);
+    const isCurrent = (values: readonly string[]): boolean =>
+      currentIds.includes(values.at(-1)!) || values[0] === UNKNOWN_SENDER;
+    this.knownPeers.retain(([, id], { value }) => value !== 0 || this.#removedIds.includes(id!));
+    // A gauge that is not 0 has yet to be decremented.
+    for (const family of [this.activePeers, this.snapshotsSending, this.snapshotsReceiving]) {
+      family.retain((values, { value }) => value !== 0 || isCurrent(values));
+    }
+    // `receivedFailures` is missing because its label is an address, as in etcd.
+    const totals = [
+      this.disconnectedPeers,
+      this.sentBytes,
+      this.receivedBytes,
+      this.sentFailures,
+      this.roundTripSeconds,
+      this.snapshotsSent,
+      this.snapshotSendFailures,
+      this.snapshotSendSeconds,
+      this.snapshotsReceived,
+      this.snapshotReceiveFailures,
+      this.snapshotReceiveSeconds,
+    ];
+    for (const family of totals) family.retain(isCurrent);
+  }
 }

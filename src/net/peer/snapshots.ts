@@ -16,6 +16,7 @@ import { messageRejection, sendResponse } from "./http-bodies.ts";
 import { encodeHead, HttpConnection } from "./http-connection.ts";
 import type { PeerActivity } from "./peer-activity.ts";
 import type { PeerContext } from "./peer-context.ts";
+import { UNKNOWN_SENDER } from "./peer-metrics.ts";
 import { checkPostResponse } from "./pipeline.ts";
 import { messageTypeName, sizeRaftMessage, writeRaftMessage } from "./raft-message.ts";
 import { MessageDecoder, writeLength } from "./stream-codecs.ts";
@@ -211,7 +212,6 @@ export class SnapshotUpload {
 const MAX_ENVELOPE_BYTES = 64 * 1024 * 1024;
 /** Size of the chunks written to the sink. */
 const WRITE_CHUNK_BYTES = 512 * 1024;
-const UNKNOWN_SENDER = "UNKNOWN_SNAPSHOT_SENDER";
 
 const NO_BYTES = Buffer.alloc(0);
 

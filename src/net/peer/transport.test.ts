@@ -11,7 +11,9 @@ import {
   startNode,
 } from "../../../test/support/net/peers.ts";
 import { until } from "../../../test/support/until.ts";
+import { Family } from "../../base/metrics.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
+import { MAX_REMOVED_PEERS } from "./peer-metrics.ts";
 
 const A = 0xaaaaaaaaaaaaaaaan;
 const B = 0xbn;
@@ -44,6 +46,30 @@ test("messages of all types arrive in order", async () => {
   await b.handlers.until(() => b.handlers.messages.some((one) => one.commit > 400));
   const appends = b.handlers.messages.filter((one) => one.type === MessageType.MsgApp);
   assert.ok(appends.length > 0);
+});
+
+test("a removed peer keeps only etcd_network_known_peers, until others have been removed", async () => {
+  const [a, b] = await pair();
+  await until(() => a.transport.activeSinceMs(B) !== undefined);
+  const familiesWith = (id: string): string[] =>
+    Object.entries(a.transport.metrics)
+      .filter(([, family]) => family instanceof Family)
+      .filter(([, family]) => [...family.children()].some(({ values }) => values.includes(id)))
+      .map(([name]) => name);
+  const addAndRemove = (id: bigint): void => {
+    a.transport.addPeer(id, ["http://127.0.0.1:1"]);
+    a.transport.removePeer(id);
+  };
+  const whileMember = familiesWith("b");
+  addAndRemove(0xcn);
+  assert.deepEqual(familiesWith("b"), whileMember);
+  assert.deepEqual(familiesWith("c"), ["knownPeers"]);
+  a.transport.removePeer(B);
+  b.transport.close();
+  assert.deepEqual(familiesWith("b"), ["knownPeers"]);
+  assert.equal(a.transport.metrics.knownPeers.with(A.toString(16), "b").value, 0);
+  for (let i = 0; i < MAX_REMOVED_PEERS; i++) addAndRemove(0x100n + BigInt(i));
+  assert.deepEqual([...familiesWith("b"), ...familiesWith("c")], []);
 });
 
 test("each direction has its own streams", async () => {

@@ -200,7 +200,8 @@ export class PeerTransport implements Network, RequestNetwork, PeerDirectory {
     }
     this.#peers.delete(id);
     peer.stop();
-    this.metrics.knownPeers.with(localId, hexId(id)).set(0);
+    const currentIds = [...this.#peers.keys(), ...this.#remotes.keys()].map(hexId);
+    this.metrics.removePeer(localId, hexId(id), currentIds);
     log.info("removed remote peer", fields);
   }
 

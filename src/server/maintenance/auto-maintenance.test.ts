@@ -352,6 +352,9 @@ test("the oldest revision of all peers wins, and an unreachable peer blocks comp
   assert.deepEqual(queryWith(paused), { revision: 40, watched: none, unknownReason: null });
   assert.equal(queryWith({}).unknownReason, null);
   assert.notEqual(queryWith(paused).unknownReason, null, "a response resets the five minutes");
+  members.splice(2, 1);
+  queryWith({});
+  assert.equal(unreachableSinceMs.size, 0, "a removed member is forgotten");
 });
 
 test("the write rate covers the last two seconds and falls to zero after a burst", () => {

@@ -451,6 +451,9 @@ export function retentionResponse({ revision, watched }: RetentionNeeds): Retent
 /** Queries all peers and returns the oldest revisions that any of them needs. */
 export function* queryRetention(query: RetentionQuery): Task<PeerRetentionNeeds> {
   const others = query.members.filter(({ id }) => id !== query.memberId);
+  for (const id of query.unreachableSinceMs.keys()) {
+    if (!others.some((peer) => peer.id === id)) query.unreachableSinceMs.delete(id);
+  }
   const needs = yield* all(others.map((peer) => queryNeeds(query, peer)));
   return needs.reduce(mergeNeeds, NO_NEEDS);
 }

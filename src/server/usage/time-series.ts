@@ -173,7 +173,8 @@ export class SampleRing {
     for (const histogram of histograms)
       histogram.counts.forEach((count, at) => void (counts[at]! += count));
     const before = this.#previousBucketCounts.get(name);
-    const added = counts.map((count, at) => count - (before?.[at] ?? 0));
+    // The counts decrease when the histogram of a removed peer disappears.
+    const added = counts.map((count, at) => Math.max(0, count - (before?.[at] ?? 0)));
     this.#previousBucketCounts.set(name, counts);
     const seconds = quantile(PERCENTILE, bounds, added);
     return seconds === undefined ? UNKNOWN : 1e6 * seconds;
