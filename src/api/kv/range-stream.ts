@@ -82,7 +82,6 @@ export function rangeStreamMethod(member: KvBackend): Method {
         call.fail(error);
         return { onCancel() {} };
       }
-      if (view.revision > 0) member.recordRead(view.revision);
       const stream = new RangeStream(member, call, request, view);
       const waiter = { ready: stream.start, fail: (reason: RpcError) => call.fail(reason) };
       if (view.serializable || member.reads.readyOrWait(waiter)) stream.start();
@@ -161,6 +160,7 @@ class RangeStream {
       this.#call.fail(rejection);
       return;
     }
+    if (this.#view.revision > 0) this.#member.recordRead(this.#view.revision);
     if (this.#isClosed || !this.#checkReadable()) return;
     this.#headerRevision = mvcc.readRevision;
     this.#lastSliceEndMs = clock.monotonicMs();

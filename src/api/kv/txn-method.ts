@@ -58,30 +58,31 @@ export function handleTxn(
     call.fail(check.error);
     return;
   }
-  // As for Range, keep automatic compaction from removing the revisions that are being read.
-  if (check.oldestRevision < Number.POSITIVE_INFINITY) {
-    member.recordRead(check.oldestRevision);
-  }
+  const oldestRevision = Number.isFinite(check.oldestRevision) ? check.oldestRevision : 0;
   // Re-encode in canonical form, so that apply never has to merge duplicated fields.
   const body = encodeTxnRequest(request);
   if (!check.isReadOnly) {
-    propose(member, call, body, 0, body.length, txnCostBytes(body, 0, body.length));
+    const costBytes = txnCostBytes(body, 0, body.length);
+    propose(member, call, body, 0, body.length, costBytes, oldestRevision);
     return;
   }
   const rejection = member.admission.checkThrottles("read", call);
   if (rejection !== null) {
     call.fail(rejection);
   } else if (check.isSerializable || member.reads.isReady) {
-    readTxn(member, call, body);
+    readTxn(member, call, body, oldestRevision);
   } else {
     member.reads.wait({
-      ready: () => readTxn(member, call, body),
+      ready: () => readTxn(member, call, body, oldestRevision),
       fail: (reason) => call.fail(reason),
     });
   }
 }
 
-/** Proposes a transaction. `costBytes` is the maximum size that it can add to the database. */
+/**
+ * Proposes a transaction. `costBytes` is the maximum size that it can add to the database, and
+ * `oldestRevision` is the oldest explicit revision that it reads, or 0.
+ */
 function propose(
   member: KvBackend,
   call: UnaryCall,
@@ -89,8 +90,9 @@ function propose(
   start: number,
   end: number,
   costBytes: number,
+  oldestRevision = 0,
 ): void {
-  const waiter = new TxnWaiter(member, call, end - start);
+  const waiter = new TxnWaiter(member, call, end - start, oldestRevision);
   member.admission.throttleAndWrite(call, RequestField.Txn, bytes, start, end, costBytes, waiter);
 }
 
@@ -99,11 +101,13 @@ class TxnWaiter implements Waiter {
   readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #requestBytes: number;
+  readonly #oldestRevision: number;
 
-  constructor(member: KvBackend, call: UnaryCall, requestBytes: number) {
+  constructor(member: KvBackend, call: UnaryCall, requestBytes: number, oldestRevision: number) {
     this.#member = member;
     this.#call = call;
     this.#requestBytes = requestBytes;
+    this.#oldestRevision = oldestRevision;
   }
 
   settle({ error, txn }: ApplyOutcome): void {
@@ -111,6 +115,7 @@ class TxnWaiter implements Waiter {
       this.fail(error);
       return;
     }
+    if (this.#oldestRevision > 0) this.#member.recordRead(this.#oldestRevision);
     sendTxn(this.#member, this.#call, txn!, (responseBytes) => {
       if (!this.#member.slowRequests.isSlow(this.proposedAtMs)) return;
       this.#member.slowRequests.warn(this.#call, {
@@ -347,17 +352,22 @@ function isFastPathOp(branch: Branch): boolean {
 const READ_ONLY_OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
 /** Runs the transaction if the caller may read its keys. `bytes` must not change meanwhile. */
-function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
+function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array, oldestRevision: number): void {
   if (member.mvcc.pins.isDraining) {
     member.reads.postpone({
-      ready: () => readTxn(member, call, bytes),
+      ready: () => readTxn(member, call, bytes, oldestRevision),
       fail: (reason) => call.fail(reason),
     });
     return;
   }
   const rejection = member.authorizeRead(call, RequestField.Txn, bytes, 0, bytes.length);
-  if (rejection === null) read(member, call, bytes);
-  else call.fail(rejection);
+  if (rejection !== null) {
+    call.fail(rejection);
+    return;
+  }
+  // As for Range, keep automatic compaction from removing the revisions that are being read.
+  if (oldestRevision > 0) member.recordRead(oldestRevision);
+  read(member, call, bytes);
 }
 
 function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {

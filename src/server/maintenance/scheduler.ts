@@ -147,7 +147,10 @@ export class MaintenanceScheduler {
    */
   recordRead(revision: number): void {
     const { clock, state } = this.#deps;
-    if (revision >= state.mvcc.compactRevision) this.#readers.record(revision, clock.monotonicMs());
+    const { compactRevision, currentRevision } = state.mvcc;
+    // A future revision needs no protection, and the leader rejects a report of an absurd one.
+    if (revision < compactRevision || revision > currentRevision) return;
+    this.#readers.record(revision, clock.monotonicMs());
   }
 
   #oldestReadRevision(nowMs: number): number {
