@@ -144,6 +144,7 @@ export class KvService {
       else
         member.reads.postpone(
           new RangeWaiter(this, call, new Uint8Array(bytes.subarray(start, end))),
+          end - start,
         );
       return;
     }

@@ -145,7 +145,8 @@ class RangeStream {
   readonly start = (): void => {
     const { mvcc, clock } = this.#member;
     if (mvcc.pins.isDraining) {
-      this.#member.reads.postpone({ ready: this.start, fail: (error) => this.#call.fail(error) });
+      const waiter = { ready: this.start, fail: (error: RpcError) => this.#call.fail(error) };
+      this.#member.reads.postpone(waiter, this.#request.length);
       return;
     }
     const request = this.#request;

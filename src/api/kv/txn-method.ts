@@ -352,12 +352,15 @@ function isFastPathOp(branch: Branch): boolean {
 const READ_ONLY_OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
 /** Runs the transaction if the caller may read its keys. `bytes` must not change meanwhile. */
-function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array, oldestRevision: number): void {
+function readTxn(
+  member: KvBackend,
+  call: UnaryCall,
+  bytes: Uint8Array,
+  oldestRevision: number,
+): void {
   if (member.mvcc.pins.isDraining) {
-    member.reads.postpone({
-      ready: () => readTxn(member, call, bytes, oldestRevision),
-      fail: (reason) => call.fail(reason),
-    });
+    const ready = (): void => readTxn(member, call, bytes, oldestRevision);
+    member.reads.postpone({ ready, fail: (reason) => call.fail(reason) }, bytes.length);
     return;
   }
   const rejection = member.authorizeRead(call, RequestField.Txn, bytes, 0, bytes.length);

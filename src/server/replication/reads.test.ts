@@ -7,7 +7,8 @@ import { STEP_US } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import { MAX_STEPS_PER_SLICE } from "../../io/job-queue.ts";
-import { Reads } from "./reads.ts";
+import { Errors } from "../../wire/errors.ts";
+import { MAX_POSTPONED_BYTES, Reads, type ReadWaiter } from "./reads.ts";
 import { RESPONSE_COST_US } from "./response-queue.ts";
 
 const PER_SLICE = (MAX_STEPS_PER_SLICE * STEP_US) / RESPONSE_COST_US;
@@ -121,4 +122,41 @@ test("ReadIndex IDs differ between retries, and between processes that start at 
   clock.advance(500);
   for (const reads of members) reads.tick();
   assert.equal(new Set(ids).size, 4);
+});
+
+test("postponed reads are limited, and can be postponed again until they are served", () => {
+  const reads = new Reads({
+    clock: new ManualClock(),
+    random: new SimRandom(1),
+    log: silentLogger,
+    state: { readableIndex: 5 },
+    options: { electionMs: 1000 },
+    wake() {},
+    metrics: { readIndexesFailed: new Counter(), slowReadIndexes: new Counter() },
+    raft: {
+      isOnlyVoterAndLeader: false,
+      lead: 1n,
+      commit: 5,
+      term: 1,
+      termAt: () => 1,
+      readIndex() {},
+    },
+  });
+  const requestBytes = 0.4 * MAX_POSTPONED_BYTES;
+  const outcomes: string[] = [];
+  let isDraining = true;
+  const waiter: ReadWaiter = {
+    ready() {
+      outcomes.push(isDraining ? "postponed" : "served");
+      if (isDraining && outcomes.length < 100) reads.postpone(waiter, requestBytes);
+    },
+    fail: (error) => outcomes.push(error.message),
+  };
+  for (let i = 0; i < 3; i++) reads.postpone(waiter, requestBytes);
+  assert.deepEqual(outcomes.splice(0), [Errors.RequestTooManyRequests.message]);
+  reads.notifyApplied();
+  assert.deepEqual(outcomes.splice(0), ["postponed", "postponed"]);
+  isDraining = false;
+  reads.notifyApplied();
+  assert.deepEqual(outcomes, ["served", "served"]);
 });

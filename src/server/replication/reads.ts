@@ -35,7 +35,7 @@ export interface ReadBarrier {
   readonly mayBeStale: boolean;
   readyOrWait(waiter: ReadWaiter): boolean;
   wait(waiter: ReadWaiter): void;
-  postpone(waiter: ReadWaiter): void;
+  postpone(waiter: ReadWaiter, requestBytes: number): void;
 }
 
 /**
@@ -64,6 +64,14 @@ interface Round {
 /** Delay before a ReadIndex request is resent (etcd: readIndexRetryTime). */
 const RETRY_MS = 500;
 
+/**
+ * Limits the memory of the reads that wait for a snapshot installation. They stay even if their
+ * clients give up, and a slow disk can make the wait long.
+ */
+export const MAX_POSTPONED_BYTES: number = 32 * 1024 * 1024;
+/** The memory of a waiting read, without its request. */
+const WAITER_BYTES = 1024;
+
 type ReadIndexRaft = Pick<
   Raft,
   "lead" | "isOnlyVoterAndLeader" | "commit" | "term" | "termAt" | "readIndex"
@@ -82,10 +90,11 @@ export class Reads implements ReadBarrier {
   #round: Round | undefined;
   /**
    * Confirmed reads whose Raft index has not been applied yet, in ascending order of that index.
-   * `postpone` adds a group with Raft index 0, for reads that wait only for a partially applied
-   * entry to complete.
+   * `#awaitReadable` adds a group with Raft index 0, for reads that wait only for a partially
+   * applied entry or a snapshot installation to complete.
    */
   #unapplied: { index: number; sinceMs: number; waiters: ReadWaiter[] }[] = [];
+  #postponedBytes = 0;
   readonly #responses: ResponseQueue<ReadWaiter>;
 
   constructor(deps: {
@@ -215,7 +224,9 @@ export class Reads implements ReadBarrier {
 
   /** Serves the reads whose index has been applied. */
   notifyApplied(): void {
-    while (this.#unapplied.length > 0 && this.#unapplied[0]!.index <= this.#state.readableIndex) {
+    // Count the groups first, because serving a read can postpone it again.
+    for (let count = this.#unapplied.length; count > 0; count--) {
+      if ((this.#unapplied[0]?.index ?? Infinity) > this.#state.readableIndex) return;
       const { index, waiters } = this.#unapplied.shift()!;
       const next = this.#unapplied[0]?.index ?? index;
       assert(index <= next, "waiting reads are not sorted by index (index, next)", index, next);
@@ -225,7 +236,8 @@ export class Reads implements ReadBarrier {
 
   readonly #serveRead = (waiter: ReadWaiter): void => {
     if (this.#state.readableIndex < 0) {
-      this.postpone(waiter);
+      // A large entry is applied in several steps, and `readableIndex` is -1 between them.
+      this.#awaitReadable(waiter);
       return;
     }
     try {
@@ -235,12 +247,33 @@ export class Reads implements ReadBarrier {
     }
   };
 
-  /**
-   * Postpones a read while an entry is partially applied. A large entry is applied in several
-   * steps, and `readableIndex` is -1 between them. Also used while a snapshot installation waits
-   * for readers.
-   */
-  postpone(waiter: ReadWaiter): void {
+  /** Postpones a read while a snapshot installation waits for readers. Fails it above the limit. */
+  postpone(waiter: ReadWaiter, requestBytes: number): void {
+    const sizeBytes = WAITER_BYTES + requestBytes;
+    if (this.#postponedBytes + sizeBytes > MAX_POSTPONED_BYTES) {
+      waiter.fail(Errors.RequestTooManyRequests);
+      return;
+    }
+    this.#postponedBytes += sizeBytes;
+    let isWaiting = true;
+    const release = (): void => {
+      // `fail` follows a `ready` that throws.
+      if (isWaiting) this.#postponedBytes -= sizeBytes;
+      isWaiting = false;
+    };
+    this.#awaitReadable({
+      ready: () => {
+        release();
+        waiter.ready();
+      },
+      fail: (error) => {
+        release();
+        waiter.fail(error);
+      },
+    });
+  }
+
+  #awaitReadable(waiter: ReadWaiter): void {
     const first = this.#unapplied[0];
     if (first?.index === 0) first.waiters.push(waiter);
     else
