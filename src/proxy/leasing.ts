@@ -66,6 +66,29 @@ interface CacheEntry {
   isReading: boolean;
 }
 
+/** The keys that were revoked within the last `REVOKE_BACKOFF_MS`. */
+export class RecentRevocations {
+  /** Oldest first. */
+  readonly #revokedAtMs = new Map<string, number>();
+
+  get size(): number {
+    return this.#revokedAtMs.size;
+  }
+
+  add(name: string, nowMs: number): void {
+    for (const oldest of this.#revokedAtMs.keys()) {
+      if (this.has(oldest, nowMs)) break;
+      this.#revokedAtMs.delete(oldest);
+    }
+    this.#revokedAtMs.delete(name);
+    this.#revokedAtMs.set(name, nowMs);
+  }
+
+  has(name: string, nowMs: number): boolean {
+    return nowMs - (this.#revokedAtMs.get(name) ?? Number.NEGATIVE_INFINITY) < REVOKE_BACKOFF_MS;
+  }
+}
+
 export class Leasing {
   readonly #upstream: CallEngine;
   readonly #kv: Kv;
@@ -77,7 +100,7 @@ export class Leasing {
   /** Indexed by `name`, which in this file always means a key as a Latin-1 string. */
   readonly #cache = new Map<string, CacheEntry>();
   /** When each key's leasing key was last revoked. */
-  readonly #revokedAtMs = new Map<string, number>();
+  readonly #recentRevocations = new RecentRevocations();
   readonly #inflightWrites = new Set<readonly WriteRange[]>();
   #resolveChanged: () => void = () => {};
   /** Resolves when the watch next reports a change to any leasing key. */
@@ -188,9 +211,7 @@ export class Leasing {
   }
 
   #canCache(name: string): boolean {
-    const revokedAtMs = this.#revokedAtMs.get(name) ?? Number.NEGATIVE_INFINITY;
-    if (this.#upstream.clock.monotonicMs() - revokedAtMs < REVOKE_BACKOFF_MS) return false;
-    this.#revokedAtMs.delete(name);
+    if (this.#recentRevocations.has(name, this.#upstream.clock.monotonicMs())) return false;
     return this.#cache.size < MAX_CACHED_KEYS;
   }
 
@@ -315,7 +336,7 @@ export class Leasing {
         const isRevoked = utf8(kv!.value) === REVOKE && kv!.lease === this.#session?.lease;
         if (isRevoked || type === EventType.DELETE) this.#cache.delete(name);
         if (!isRevoked) continue;
-        this.#revokedAtMs.set(name, this.#upstream.clock.monotonicMs());
+        this.#recentRevocations.add(name, this.#upstream.clock.monotonicMs());
         await this.#release(kv!);
       }
       const resolveChanged = this.#resolveChanged;
