@@ -18,7 +18,7 @@ import { DiagnosticsRequest_DESCRIPTOR } from "./descriptors/peer.ts";
 import { DiagnosticsResponse_DESCRIPTOR } from "./descriptors/peer.ts";
 
 export interface PeerMethods {
-  /** Measures the network and the clock offset between two members. Called once a second. */
+  /** Measures the network and the clock offset between two members. Called periodically. */
   readonly Probe: { readonly request: typeof ProbeRequest_DESCRIPTOR; readonly response: typeof ProbeResponse_DESCRIPTOR };
   /** Returns what the member reports about itself. */
   readonly Report: { readonly request: typeof ReportRequest_DESCRIPTOR; readonly response: typeof MemberReport_DESCRIPTOR };
