@@ -1,5 +1,6 @@
 // Serves GET /console, the web console (src/console), as a single self-contained HTML file. The
-// page calls the JSON gateway, so it has no privileges beyond its user's.
+// page calls the JSON gateway, so it has no privileges beyond its user's. The runbooks that it
+// links to are served as text under /console/runbooks/, because the browser may have no internet.
 //
 // The file is read at startup, because an upgrade may replace it while this process runs. The first
 // request fills in `WRITE_MODE_ATTRIBUTE` and compresses the page off the main thread.
@@ -8,7 +9,9 @@ import { createHash } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { promisify } from "node:util";
 import { gzip } from "node:zlib";
+import { plainText } from "../api/http/health-checks.ts";
 import { embeddedFile } from "../io/embedded-files.ts";
+import { loadRunbooks, type Runbooks } from "../io/runbooks.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../wire/rpc.ts";
 
 /** tools/bundle.ts writes the page next to the bundles. */
@@ -22,6 +25,8 @@ const PAGE: URL = new URL(
  * in the file. Setting it to `data-changes="here"` enables such writes.
  */
 const WRITE_MODE_ATTRIBUTE = 'data-changes=""';
+
+const RUNBOOK_PATH = /^\/console\/runbooks\/([\w-]+)\.md$/;
 
 interface Page {
   readonly plain: Uint8Array;
@@ -37,10 +42,17 @@ export function consoleHandler(mode: "off" | "read" | "write"): HttpHandler | un
   // If the file is missing, only requests for the page fail.
   file.catch(() => {});
   const pages = new Map<boolean, Promise<Page>>();
+  let runbooks: Runbooks | undefined;
   return (request) => {
     if (request.path === "/console/") return redirect("../console");
-    if (request.path !== "/console") return undefined;
+    const runbookName = RUNBOOK_PATH.exec(request.path)?.[1];
+    if (request.path !== "/console" && runbookName === undefined) return undefined;
     if (request.method !== "GET" && request.method !== "HEAD") return notAllowed;
+    if (runbookName !== undefined) {
+      runbooks ??= loadRunbooks();
+      if (!Object.hasOwn(runbooks, runbookName)) return undefined;
+      return plainText(200, runbooks[runbookName]!);
+    }
     const canWrite = mode === "write" && isLocalRequest(request);
     let page = pages.get(canWrite);
     if (page === undefined) {

@@ -17,7 +17,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { join } from "node:path";
-import { readRunbookFiles } from "../../src/cmd/etcdctl/commands/runbook.ts";
+import { readRunbookFiles } from "../../src/io/runbooks.ts";
 import { type PackageInfo, readPackageInfo } from "../bundle/licenses.ts";
 import { ON_DEMAND_BUNDLES } from "../bundle.ts";
 import { cacheDirectory, ROOT } from "../paths.ts";

@@ -288,7 +288,6 @@ function Warning(props: { readonly problem: Problem; readonly memberNames: reado
     ...checks.map((command) => ["Check", command] as const),
     ...fixes.map((command) => ["Fix", command] as const),
   ];
-  if (runbook !== undefined) commands.push(["Runbook", `etcdctl runbook ${runbook}`]);
   return (
     <article class="problem">
       <h3>
@@ -303,6 +302,14 @@ function Warning(props: { readonly problem: Problem; readonly memberNames: reado
           <CopyButton text={command} />
         </div>
       ))}
+      {runbook !== undefined && (
+        <div class="command">
+          <span class="note">Runbook</span>
+          <a href={`console/runbooks/${runbook}.md`} target="_blank" rel="noreferrer">
+            {runbook}
+          </a>
+        </div>
+      )}
     </article>
   );
 }

@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
 import { test } from "node:test";
-import { readRunbookFiles } from "../../../src/cmd/etcdctl/commands/runbook.ts";
+import { readRunbookFiles } from "../../../src/io/runbooks.ts";
 import { programPath } from "../../support/programs.ts";
 import { hostsFor, readDocument } from "./hosts.ts";
 
