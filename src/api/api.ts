@@ -173,7 +173,6 @@ function serviceMethods(member: Member): [string, Method][] {
       ...context,
       reads,
       admission,
-      alarms: state.alarms,
       throttles: member.throttles,
     }),
     ...authMethods({ ...context, reads, auth, admission, authStore: state.authStore }),

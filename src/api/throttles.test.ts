@@ -2,7 +2,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { startSingleMember, TestCluster } from "../../test/simulation/test-cluster.ts";
 import { FakeStream, FakeUnary } from "../../test/support/fake-call.ts";
+import { QUOTA_KEY_PREFIX } from "../server/admission/quota-keys.ts";
 import { THROTTLE_PREFIX } from "../server/admission/throttle-keys.ts";
+import type { MemberOptions } from "../server/options.ts";
+import { Errors } from "../wire/errors.ts";
 import {
   type ClientSelectorInit,
   decodeThrottleResponse,
@@ -17,11 +20,6 @@ import {
   encodeAuthUserGrantRoleRequest,
 } from "../wire/generated/messages/rpc-auth.ts";
 import { encodePutRequest, encodeRangeRequest } from "../wire/generated/messages/rpc-kv.ts";
-import {
-  AlarmAction,
-  AlarmType,
-  encodeAlarmRequest,
-} from "../wire/generated/messages/rpc-maintenance.ts";
 import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
 import { policyOf } from "../wire/method-policy.ts";
@@ -41,8 +39,8 @@ const THROTTLED_METHODS = new Set(
 class Harness {
   readonly cluster: TestCluster;
 
-  constructor(size: number) {
-    this.cluster = TestCluster.started({ size });
+  constructor(size: number, options: Partial<MemberOptions> = {}) {
+    this.cluster = TestCluster.started({ size, options });
   }
 
   call(path: string, request: Uint8Array, clientInfo = OPERATOR, memberId = 1): FakeUnary {
@@ -277,16 +275,27 @@ test("malformed throttle keys are ignored", () => {
   assert.deepEqual([harness.list(), harness.put(RUNAWAY)], [[], ""]);
 });
 
-test("during a NOSPACE alarm a throttle can be removed, and adding one explains the failure", () => {
-  const harness = new Harness(1);
-  const request = { selector: { user: "a" }, block: true };
-  harness.add(request);
-  const alarm = {
-    action: AlarmAction.ACTIVATE,
-    memberID: harness.cluster.member(1).id,
-    alarm: AlarmType.NOSPACE,
+test("throttles and prefix quotas can be changed while the backend quota is exhausted", () => {
+  const harness = new Harness(3, { quotaBackendBytes: 200_000, autoMaintenance: "off" });
+  const { cluster } = harness;
+  const put = (name: string, value: string): string => {
+    const request = encodePutRequest({ key: Buffer.from(name), value: Buffer.from(value) });
+    return harness.call(Paths.KV.Put, request, OPERATOR, 2).error?.message ?? "";
   };
-  harness.call(Paths.Maintenance.Alarm, encodeAlarmRequest(alarm));
-  assert.match(harness.add(request), /while the NOSPACE alarm is active/);
-  assert.equal(harness.remove(request.selector), "");
+  for (let n = 0; put(`/logs/${n}`, "x".repeat(20_000)) === ""; n++) cluster.world.runFor(200);
+  cluster.world.runFor(1000);
+  const request = { selector: { user: "a" }, block: true };
+  const changes = [
+    () => harness.add(request),
+    () => put(`${QUOTA_KEY_PREFIX}/logs/`, "100K"),
+    () => harness.remove(request.selector),
+  ];
+  for (const change of changes) {
+    assert.equal(change(), "");
+    cluster.world.runFor(1000);
+    for (const { status } of cluster.running) assert.equal(status.alarms.length, 1);
+  }
+  assert.equal(cluster.member(3).prefixQuotas.states.length, 1);
+  assert.equal(put(`${THROTTLE_PREFIX}large`, "x".repeat(20_000)), Errors.NoSpace.message);
+  assert.equal(harness.put(RUNAWAY), Errors.NoSpace.message);
 });

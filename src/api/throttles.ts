@@ -14,14 +14,12 @@ import {
 } from "../server/admission/throttle-keys.ts";
 import type { Throttles } from "../server/admission/throttles.ts";
 import type { ReadBarrier } from "../server/replication/reads.ts";
-import type { Alarms } from "../state/alarms.ts";
 import {
   type ClientSelector,
   encodeThrottleResponse,
   type ThrottleAddRequest,
 } from "../wire/generated/messages/quorate.ts";
 import { encodeDeleteRangeRequest, encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
-import { AlarmType } from "../wire/generated/messages/rpc-maintenance.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import type { Method, UnaryCall } from "../wire/rpc.ts";
@@ -33,7 +31,6 @@ import { afterReadBarrier, ProposalWaiter, sendBytes, unaryRpc } from "./common/
 interface ThrottleAdmin extends ServiceContext {
   readonly admission: WriteAdmission;
   readonly reads: ReadBarrier;
-  readonly alarms: Pick<Alarms, "isActive">;
   readonly throttles: Pick<Throttles, "active" | "refresh">;
 }
 
@@ -74,11 +71,6 @@ function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest
   } else if (!hasThrottle(member, selector) && member.throttles.active.length >= MAX_THROTTLES) {
     const message = `etcdserver: ${MAX_THROTTLES} throttles are already active; remove one first`;
     call.fail(new RpcError(Code.ResourceExhausted, message));
-  } else if (member.alarms.isActive(AlarmType.NOSPACE)) {
-    const message =
-      "etcdserver: cannot store a throttle while the NOSPACE alarm is active, which already " +
-      'rejects all puts; free space first ("etcdctl reclaim")';
-    call.fail(new RpcError(Code.FailedPrecondition, message));
   } else {
     // A duration of -1 means that the throttle never expires, and 0 selects the default.
     const expiresUnixMs =

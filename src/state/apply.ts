@@ -13,6 +13,7 @@
 // revision, and the backend does not commit.
 
 import { assert } from "../base/assert.ts";
+import { isControlKey } from "../base/control-prefix.ts";
 import { GeneratorJob, type Job, type Steps } from "../base/job.ts";
 import { Errors } from "../wire/errors.ts";
 import {
@@ -184,7 +185,8 @@ function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): vo
   if (outcome.error !== null) return;
   outcome.fitsQuota =
     state.quota.isAvailable(costUpperBound(field, end - start)) ||
-    state.quota.isAvailable(requestCostBytes(field, data, start, end));
+    state.quota.isAvailable(requestCostBytes(field, data, start, end)) ||
+    isSettingPut(field, data, start, end);
   outcome.continuation = handler.handle(state, data, start, end, outcome, isAwaited) ?? null;
 }
 
@@ -238,6 +240,19 @@ function checkNoSpaceAlarm(
 ): RpcError | null {
   if (!state.alarms.isActive(AlarmType.NOSPACE)) return null;
   return requestCostBytes(field, data, start, end) > 0 ? Errors.NoSpace : null;
+}
+
+/** Larger than any throttle or prefix quota. */
+const MAX_SETTING_PUT_BYTES = 4096;
+
+/**
+ * Reports whether a request puts a setting, such as a throttle. A setting may exceed the backend
+ * quota, because it is how an operator stops the client that has filled the database.
+ */
+export function isSettingPut(field: number, data: Uint8Array, start: number, end: number): boolean {
+  if (field !== RequestField.Put || end - start > MAX_SETTING_PUT_BYTES) return false;
+  viewPut(data, start, end, putView);
+  return isControlKey(data, putView.keyStart, putView.keyEnd);
 }
 
 /** Estimates the bytes that a request adds to the database. Requests that add no data cost 0. */

@@ -20,7 +20,7 @@
 // limits (--connection-limits, --user-limits) or prefix quotas are configured.
 
 import type { TaskScope } from "../../io/task.ts";
-import { requestCostBytes } from "../../state/apply.ts";
+import { isSettingPut, requestCostBytes } from "../../state/apply.ts";
 import { type AuthInfo, NO_USER, PendingLeaseCheck } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -296,8 +296,9 @@ export class Admission implements InternalWriter {
     const { state, spaceAlarm } = this.#deps;
     const form = canonicalFormOf(field);
     this.recordWrite(call, field, end - start);
-    if (!state.quota.isAvailable(costBytes)) spaceAlarm.raise(waiter);
-    else if (form.matches(bytes, start, end)) {
+    if (!state.quota.isAvailable(costBytes) && !isSettingPut(field, bytes, start, end)) {
+      spaceAlarm.raise(waiter);
+    } else if (form.matches(bytes, start, end)) {
       this.#authorize(call, field, bytes, start, end, waiter, /* hasCaughtUp */ false);
     } else {
       const request = form.convert(bytes, start, end);
@@ -324,7 +325,7 @@ export class Admission implements InternalWriter {
     waiter: Waiter,
     hasCaughtUp: boolean,
   ): void {
-    const { auth, state, reads, controlKeys } = this.#deps;
+    const { auth, state, reads, controlKeys, spaceAlarm } = this.#deps;
     const authInfo = auth.authInfoOf(call);
     const mayBeStale = auth.isEnabled && !hasCaughtUp && reads.mayBeStale;
     let denial = state.authorizer.check(authInfo, field, bytes, start, end);
@@ -341,7 +342,10 @@ export class Admission implements InternalWriter {
     if (admitted instanceof RpcError) {
       this.recordRejectedWrite(call);
       waiter.fail(admitted);
-    } else this.#propose(field, bytes, start, end, admitted, authInfo, call);
+      return;
+    }
+    if (spaceAlarm.isActive && isSettingPut(field, bytes, start, end)) spaceAlarm.suspend();
+    this.#propose(field, bytes, start, end, admitted, authInfo, call);
   }
 
   // This is a separate method because it creates closures. If they were in the caller, V8 would

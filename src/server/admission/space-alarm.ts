@@ -1,7 +1,7 @@
 // Raises the NOSPACE alarm through Raft, and disarms the alarms of removed members, which would
 // otherwise block all writes forever. etcd does not clear alarms when it applies a removal, so
 // disarming needs a separate log entry. At most one proposal to raise an alarm and one to disarm an
-// alarm are in flight.
+// alarm are in flight, apart from those of `suspend`.
 
 import type { Logger } from "../../base/log.ts";
 import { attempt, type Task, type TaskScope } from "../../io/task.ts";
@@ -43,10 +43,7 @@ export class SpaceAlarm {
    * find it on any member.
    */
   raise(request?: Waiter): void {
-    const { state, tasks } = this.#deps;
-    if (!this.#isRaising && !state.alarms.isActive(AlarmType.NOSPACE)) {
-      tasks.spawn("raise NOSPACE", this.#raise());
-    }
+    if (!this.#isRaising && !this.isActive) this.#deps.tasks.spawn("raise NOSPACE", this.#raise());
     if (request === undefined) return;
     if (this.#isRaising) this.#rejected.push(request);
     else request.fail(Errors.NoSpace);
@@ -68,6 +65,37 @@ export class SpaceAlarm {
       this.#isRaising = false;
       for (const request of this.#rejected.splice(0)) request.fail(Errors.NoSpace);
     }
+  }
+
+  get isActive(): boolean {
+    return this.#deps.state.alarms.isActive(AlarmType.NOSPACE);
+  }
+
+  /**
+   * Lets the request that is proposed next pass the alarm, by disarming the alarm before it and
+   * raising it again afterward. Apply cannot make an exception instead, because etcd members would
+   * reject the entry and diverge. Other writes that exceed the quota are still rejected before they
+   * are proposed.
+   */
+  suspend(): void {
+    const { state, tasks } = this.#deps;
+    for (const alarm of state.alarms.list(AlarmType.NOSPACE)) {
+      if (state.members.find(alarm.memberID) === undefined) continue;
+      tasks.spawn("suspend NOSPACE", attempt(this.#disarmBriefly(alarm)));
+    }
+  }
+
+  /** If this fails halfway, the next write that exceeds the quota raises the alarm again. */
+  *#disarmBriefly(alarm: AlarmMember): Task {
+    const propose = (action: AlarmAction) =>
+      proposeInternal(
+        this.#deps.admission,
+        RequestField.Alarm,
+        encodeAlarmRequest({ ...alarm, action }),
+      );
+    const disarmed = (yield* propose(AlarmAction.DEACTIVATE)).alarms;
+    // Something else may have disarmed it first, and then it has to stay disarmed.
+    if (disarmed.length > 0) yield* propose(AlarmAction.ACTIVATE);
   }
 
   /**
