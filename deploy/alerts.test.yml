@@ -31,12 +31,13 @@ tests:
         values: 0+600x120
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="+Inf"}'
         values: 0+600x120
-      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Put", grpc_code="OK"}'
-        values: 0+600x120
-      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Put", grpc_code="PermissionDenied"}'
-        values: 0+600x120
-      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Range", grpc_code="Unavailable"}'
-        values: 0+1x120
+      - { series: 'quorate_requests_total{job="etcd", instance="n1", type="write"}', values: 0+600x120 }
+      - { series: 'quorate_requests_failed_total{job="etcd", instance="n1", type="write"}', values: 0x120 }
+      - { series: 'quorate_requests_total{job="etcd", instance="n1", type="read"}', values: 0+1x120 }
+      - { series: 'quorate_requests_failed_total{job="etcd", instance="n1", type="read"}', values: 0+1x120 }
+      - { series: 'quorate_stall_seconds{job="etcd", instance="n1", operation="commit"}', values: 0.1x120 }
+      - { series: 'quorate_locked_out_clients{job="etcd", instance="n1"}', values: 0x120 }
+      - { series: 'quorate_restart_risks{job="etcd", instance="n1"}', values: 0x120 }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2h, exp_samples: [] }
 
@@ -257,16 +258,15 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, instance: n1, file: /a.crt, severity: critical }
             exp_annotations:
-              summary: A certificate in /a.crt on n1 has expired or is missing.
+              summary: A certificate in /a.crt on n1 has expired.
               runbook_url: docs/runbooks/certificates.md
 
-  - name: every write is throttled while many more reads succeed
+  - name: every write fails while many more reads succeed
     interval: 1m
     input_series:
-      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Range", grpc_code="OK"}'
-        values: 0+60000x30
-      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Txn", grpc_code="ResourceExhausted"}'
-        values: 0+600x30
+      - { series: 'quorate_requests_total{job="etcd", instance="n1", type="read"}', values: 0+60000x30 }
+      - { series: 'quorate_requests_total{job="etcd", instance="n1", type="write"}', values: 0+600x30 }
+      - { series: 'quorate_requests_failed_total{job="etcd", instance="n1", type="write"}', values: 0+600x30 }
     alert_rule_test:
       - alertname: EtcdMostRequestsFailing
         eval_time: 6m
@@ -276,13 +276,68 @@ tests:
               summary: 100% of writes are failing.
               runbook_url: docs/runbooks/failed-requests.md
 
+  - name: a follower is cut off, and later the leader cannot commit
+    interval: 1m
+    input_series:
+      - { series: 'up{job="etcd", instance="n1"}', values: 1x20 }
+      - { series: 'up{job="etcd", instance="n2"}', values: 1x20 }
+      - { series: 'up{job="etcd", instance="n3"}', values: 1x20 }
+      - { series: 'etcd_server_is_leader{job="etcd", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_stall_seconds{job="etcd", instance="n1", operation="commit"}', values: 0x9 60x10 }
+      - { series: 'quorate_stall_seconds{job="etcd", instance="n2", operation="commit"}', values: 60x20 }
+      - { series: 'quorate_stall_seconds{job="etcd", instance="n3", operation="apply"}', values: 0x14 60x5 }
+    alert_rule_test:
+      - { alertname: EtcdWritesStalled, eval_time: 5m }
+      - alertname: EtcdMemberNotServing
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n2, severity: warning }
+            exp_annotations:
+              summary: n2 has been failing its clients for 1m 0s.
+              runbook_url: docs/runbooks/not-serving.md
+      - alertname: EtcdWritesStalled
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { job: etcd, severity: critical }
+            exp_annotations:
+              summary: Writes have not been committing for 1m 0s.
+              runbook_url: docs/runbooks/not-serving.md
+      - { alertname: EtcdNoMemberServing, eval_time: 12m }
+      - alertname: EtcdNoMemberServing
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: { job: etcd, severity: critical }
+            exp_annotations:
+              summary: Every member that Prometheus can scrape is failing its clients.
+              runbook_url: docs/runbooks/not-serving.md
+
+  - name: a locked-out client and an unusable certificate file
+    interval: 1m
+    input_series:
+      - { series: 'quorate_locked_out_clients{job="etcd", instance="n1"}', values: 1x10 }
+      - { series: 'quorate_restart_risks{job="etcd", instance="n1"}', values: 1x10 }
+    alert_rule_test:
+      - alertname: EtcdClientLockedOut
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: etcd, severity: warning }
+            exp_annotations:
+              summary: A client that used to work is being rejected. "etcdctl status" names it.
+              runbook_url: docs/runbooks/locked-out-client.md
+      - { alertname: EtcdRestartUnsafe, eval_time: 2m }
+      - alertname: EtcdRestartUnsafe
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, severity: warning }
+            exp_annotations:
+              summary: n1 would fail to start, or split the cluster, if it were restarted.
+              runbook_url: docs/runbooks/unsafe-restart.md
+
   - name: some reads time out
     interval: 1m
     input_series:
-      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Range", grpc_code="OK"}'
-        values: 0+900x30
-      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Range", grpc_code="DeadlineExceeded"}'
-        values: 0+100x30
+      - { series: 'quorate_requests_total{job="etcd", instance="n1", type="read"}', values: 0+1000x30 }
+      - { series: 'quorate_requests_failed_total{job="etcd", instance="n1", type="read"}', values: 0+100x30 }
     alert_rule_test:
       - { alertname: EtcdMostRequestsFailing, eval_time: 20m }
       - alertname: EtcdRequestsFailing
@@ -450,8 +505,8 @@ tests:
     input_series:
       - { series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="n1"}', values: 0x70 }
       - { series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="n2"}', values: 30x70 }
-      - { series: 'process_start_time_seconds{job="etcd", instance="n1"}', values: 0x5 300x65 }
-      - { series: 'process_start_time_seconds{job="etcd", instance="n2"}', values: 0+60x4 240x65 }
+      - { series: 'quorate_recent_crashes{job="etcd", instance="n1"}', values: 0x5 1x65 }
+      - { series: 'quorate_recent_crashes{job="etcd", instance="n2"}', values: 0+1x4 4x65 }
       - { series: 'quorate_setting_info{job="etcd", instance="n1", flag="pre-vote", value="true"}', values: 1x70 }
       - { series: 'quorate_setting_info{job="etcd", instance="n2", flag="pre-vote", value="true"}', values: 1x70 }
       - { series: 'quorate_setting_info{job="etcd", instance="n1", flag="max-txn-ops", value="128"}', values: 1x70 }
@@ -469,7 +524,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: etcd, instance: n2, severity: warning }
             exp_annotations:
-              summary: n2 has restarted 4 times recently.
+              summary: n2 has crashed or been killed 4 times recently.
               runbook_url: docs/runbooks/member-down.md
       - alertname: EtcdConfigDrift
         eval_time: 65m

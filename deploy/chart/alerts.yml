@@ -11,6 +11,76 @@
 groups:
   - name: etcd
     rules:
+      # Symptoms: what clients experience, whatever the cause. The rules in the other sections
+      # explain a symptom, or warn of a future one.
+      - record: instance:quorate:stalled_commits:seconds
+        expr: |
+          max by (job, instance) (quorate_stall_seconds{operation="commit"}) > 5 # threshold: maxStallSeconds
+      - record: instance:quorate:stalled:seconds
+        expr: |
+          max by (job, instance) (quorate_stall_seconds) > 5 # threshold: maxStallSeconds
+      - alert: EtcdWritesStalled
+        expr: |
+          max by (job) (instance:quorate:stalled_commits:seconds)
+          unless on (job) (etcd_server_is_leader == 1 unless on (job, instance) instance:quorate:stalled_commits:seconds)
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: Writes have not been committing for {{ $value | humanizeDuration }}.
+          runbook_url: docs/runbooks/not-serving.md
+      - alert: EtcdNoMemberServing
+        expr: count by (job) (instance:quorate:stalled:seconds) >= count by (job) (up == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Every member that Prometheus can scrape is failing its clients.
+          runbook_url: docs/runbooks/not-serving.md
+      - alert: EtcdMemberNotServing
+        expr: instance:quorate:stalled:seconds
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has been failing its clients for {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbooks/not-serving.md
+      # Reads and writes are separate, because successful reads would hide that every write is failing.
+      - record: job:quorate:failed_requests:ratio5m
+        expr: |
+          (
+            sum by (job, type) (increase(quorate_requests_failed_total[5m]))
+            >= 10 # threshold: failedRequestsMinCount
+          )
+          / sum by (job, type) (increase(quorate_requests_total[5m]))
+      - alert: EtcdMostRequestsFailing
+        expr: |
+          job:quorate:failed_requests:ratio5m > 0.5 # threshold: failedRequestsCriticalRatio
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: &failing "{{ $value | humanizePercentage }} of {{ $labels.type }}s are failing."
+          runbook_url: docs/runbooks/failed-requests.md
+      - alert: EtcdRequestsFailing
+        expr: |
+          job:quorate:failed_requests:ratio5m > 0.05 # threshold: failedRequestsWarningRatio
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: *failing
+          runbook_url: docs/runbooks/failed-requests.md
+      - alert: EtcdClientLockedOut
+        expr: max by (job) (quorate_locked_out_clients) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A client that used to work is being rejected. "etcdctl status" names it.
+          runbook_url: docs/runbooks/locked-out-client.md
+      - alert: EtcdRestartUnsafe
+        expr: quorate_restart_risks > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} would fail to start, or split the cluster, if it were restarted."
+          runbook_url: docs/runbooks/unsafe-restart.md
+
       # Quorum and membership.
       - alert: EtcdNoQuorum
         expr: avg by (job) (up{job=~".*etcd.*"}) <= 0.5
@@ -66,12 +136,10 @@ groups:
           runbook_url: docs/runbooks/no-leader.md
       - alert: EtcdMemberRestarting
         expr: |
-          changes(
-            process_start_time_seconds{job=~".*etcd.*"}[15m] # threshold: restartsWindowMinutes
-          ) > 3 # threshold: restartsWarningCount
+          quorate_recent_crashes > 3 # threshold: restartsWarningCount
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has restarted {{ $value }} times recently."
+          summary: "{{ $labels.instance }} has crashed or been killed {{ $value }} times recently."
           runbook_url: docs/runbooks/member-down.md
       - alert: EtcdConfigDrift
         expr: count by (job, flag) (count by (job, flag, value) (quorate_setting_info)) > 1
@@ -248,7 +316,7 @@ groups:
         annotations:
           summary: &expiry >-
             A certificate in {{ $labels.file }} on {{ $labels.instance }}
-            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired or is missing{{ end }}.
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}.
           runbook_url: docs/runbooks/certificates.md
       - alert: EtcdCertificateExpiring
         expr: |
@@ -268,43 +336,6 @@ groups:
             The certificate of a client of {{ $labels.instance }} expires in
             {{ $value | humanizeDuration }}. "etcdctl status" names the client.
           runbook_url: docs/runbooks/certificates.md
-
-      # Requests. Reads and writes are separate, because successful reads would hide that every
-      # write is failing.
-      - record: job_code:quorate:requests:increase5m
-        expr: |
-          sum by (job, grpc_code) (increase(grpc_server_handled_total{job=~".*etcd.*",
-            grpc_method=~"Range|RangeStream"}[5m]))
-        labels: { type: read }
-      - record: job_code:quorate:requests:increase5m
-        expr: |
-          sum by (job, grpc_code) (increase(grpc_server_handled_total{job=~".*etcd.*",
-            grpc_method=~"Put|Txn|DeleteRange|LeaseGrant|LeaseRevoke"}[5m]))
-        labels: { type: write }
-      - record: job:quorate:failed_requests:ratio5m
-        expr: |
-          (
-            sum by (job, type) (job_code:quorate:requests:increase5m{
-              grpc_code=~"Unknown|DeadlineExceeded|ResourceExhausted|Internal|Unavailable|DataLoss"})
-            >= 10 # threshold: failedRequestsMinCount
-          )
-          / sum by (job, type) (job_code:quorate:requests:increase5m)
-      - alert: EtcdMostRequestsFailing
-        expr: |
-          job:quorate:failed_requests:ratio5m > 0.5 # threshold: failedRequestsCriticalRatio
-        for: 2m
-        labels: { severity: critical }
-        annotations:
-          summary: &failing "{{ $value | humanizePercentage }} of {{ $labels.type }}s are failing."
-          runbook_url: docs/runbooks/failed-requests.md
-      - alert: EtcdRequestsFailing
-        expr: |
-          job:quorate:failed_requests:ratio5m > 0.05 # threshold: failedRequestsWarningRatio
-        for: 10m
-        labels: { severity: warning }
-        annotations:
-          summary: *failing
-          runbook_url: docs/runbooks/failed-requests.md
 
       # Latency.
       - alert: EtcdSlowDisk

@@ -10,6 +10,11 @@ const HOUR_SECONDS = 3600;
 const DAY_SECONDS = 24 * HOUR_SECONDS;
 
 interface HealthThresholds {
+  /**
+   * How long commits, applies, reads or writes may wait or fail before that is a symptom. It
+   * outlasts an election, and equals etcdctl's default timeout.
+   */
+  readonly maxStallSeconds: number;
   /** The usage ratio that triggers a warning, because a burst could exhaust the resource. */
   readonly usageWarningRatio: number;
   /**
@@ -56,7 +61,7 @@ interface HealthThresholds {
   readonly leaderChangesWarningCount: number;
   readonly leaderChangesWindowMinutes: number;
   /**
-   * More than this number of restarts of one member within `restartsWindowMinutes` triggers a
+   * More than this number of crashes of one member within `restartsWindowMinutes` triggers a
    * warning. For the same time after a restart, members may have different settings.
    */
   readonly restartsWarningCount: number;
@@ -85,6 +90,7 @@ interface HealthThresholds {
 }
 
 export const THRESHOLDS: HealthThresholds = {
+  maxStallSeconds: 5,
   usageWarningRatio: 0.9,
   exhaustionWarningSeconds: 4 * DAY_SECONDS,
   exhaustionCriticalSeconds: DAY_SECONDS,

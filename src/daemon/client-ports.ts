@@ -33,18 +33,22 @@ import type { AccessRules } from "../net/http1/web-requests.ts";
 import { defaultLimits } from "../net/limits.ts";
 import type { PeerMetrics } from "../net/peer/peer-metrics.ts";
 import type { PeerTlsOptions } from "../net/peer/peer-tls.ts";
+import { remoteAddressOf } from "../net/remote-address.ts";
 import { bindAll, type Listener } from "../net/server/listener.ts";
 import { ClientServer, type ClientServerOptions } from "../net/server/server.ts";
+import { commonNameOf } from "../net/tls/certificate-checks.ts";
 import type { ExpiryMonitor } from "../net/tls/expiry-monitor.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { NOT_JOINED_ERROR } from "../server/admission/admission.ts";
+import type { Lockouts } from "../server/auth/lockouts.ts";
 import { isS3Location } from "../server/backup/backup-store.ts";
 import type { DiskHealthSubsystem } from "../server/disk/subsystem.ts";
 import type { ProcessStats } from "../server/health/resources.ts";
 import type { Member } from "../server/member/member.ts";
 import type { MemberStatus } from "../server/member/status.ts";
 import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
-import { NO_REQUESTS } from "../server/usage/request-window.ts";
+import { identify } from "../server/usage/client-identity.ts";
+import type { ClientSelector, RestartRisk } from "../wire/generated/messages/quorate.ts";
 import {
   type HttpHandler,
   type HttpResponse,
@@ -67,7 +71,6 @@ import {
   tlsMetrics,
 } from "./telemetry/metrics.ts";
 import { DiskMonitor, processInfo, processMetrics } from "./telemetry/process-info.ts";
-import { countRequests } from "./telemetry/request-counts.ts";
 import type { Tracing } from "./telemetry/tracing.ts";
 
 /** File descriptors reserved for files, not connections. Same as etcd's reservedInternalFDNum. */
@@ -135,7 +138,7 @@ export class ClientPorts {
   #startServers: ((admitsOnly?: RegExp) => void) | undefined;
   #statusTimer: Timer | undefined;
   #status: MemberStatus | undefined;
-  #grpcMetrics: GrpcMetrics | undefined;
+  #lockouts: Lockouts | undefined;
   readonly #supervisor: string;
 
   constructor(deps: ClientPortsDeps) {
@@ -182,8 +185,10 @@ export class ClientPorts {
     const { config } = loaded;
     const api = new Api(member, loaded.log);
     const serverInfo = { runtimeVersion: goVersionText(), featureGates: featureGateStates(config) };
-    const grpcMetrics = new GrpcMetrics(api.methods, config.metrics === "extensive");
-    this.#grpcMetrics = grpcMetrics;
+    const grpcMetrics = new GrpcMetrics(api.methods, {
+      measuresLatency: config.metrics === "extensive",
+      outcomes: member.metrics.requests,
+    });
     pushAll(this.#metrics, [
       ...memberMetrics({ member, health: api.health, guard: api.guard, serverInfo }),
       ...memoryMetrics(member.mvcc, this.bufferBudget),
@@ -227,6 +232,7 @@ export class ClientPorts {
       shedWhileStalled(servers, member.diskHealth);
     };
     this.#status = member.status;
+    this.#lockouts = member.lockouts;
     member.status.isJoining = true;
     this.#statusTimer = clock.after(STATUS_DELAY_MS, () => {
       // A member that joins an existing cluster has no member list until the leader replicates it.
@@ -254,13 +260,20 @@ export class ClientPorts {
       maxConnections: this.#limits().maxConnections,
       disks: this.#disks.poll(),
       certificates: this.#deps.security.expiry.inUse(),
-      requests: this.#grpcMetrics === undefined ? NO_REQUESTS : countRequests(this.#grpcMetrics),
+      restartRisks: this.#restartRisks(),
       supervisor: this.#supervisor,
       peerRoundTripSeconds: Array.from(
         this.#deps.peerMetrics.roundTripSeconds.children(),
         ({ metric }) => metric,
       ),
     };
+  }
+
+  #restartRisks(): RestartRisk[] {
+    const { loaded, security } = this.#deps;
+    const risks = security.expiry.errors().map((error) => ({ kind: "tls-files", error }));
+    if (loaded.config.forceNewCluster) risks.push({ kind: "force-new-cluster", error: "" });
+    return risks;
   }
 
   cork(): void {
@@ -329,9 +342,22 @@ export class ClientPorts {
       log: loaded.log,
       limits: this.#limits(),
       budget: this.bufferBudget,
-      onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) =>
-        security.expiry.trackClient(socket, certificate),
-      onRejected: (rejected: RejectedConnection) => this.#audit?.connectionRejected(rejected),
+      onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) => {
+        security.expiry.trackClient(socket, certificate);
+        this.#lockouts?.onAccepted({
+          credential: "certificate",
+          proof: certificate.fingerprint256,
+          identify: () => clientOf(remoteAddressOf(socket), commonNameOf(certificate)),
+        });
+      },
+      onRejected: (rejected: RejectedConnection) => {
+        this.#audit?.connectionRejected(rejected);
+        const { fingerprint: proof, remoteAddress, commonName, reason } = rejected;
+        this.#lockouts?.onRejected(
+          { credential: "certificate", proof, identify: () => clientOf(remoteAddress, commonName) },
+          reason,
+        );
+      },
     };
     const server = new ClientServer({ ...common, ...options });
     this.#servers.push(server);
@@ -361,6 +387,10 @@ function shedWhileStalled(servers: readonly ClientServer[], diskHealth: DiskHeal
   };
   diskHealth.subscribe(update);
   update();
+}
+
+function clientOf(remoteAddress: string, commonName: string): ClientSelector {
+  return identify({ remoteAddress, commonName, agent: "" }, /* user */ "");
 }
 
 function featureGateStates(config: EtcdConfig) {

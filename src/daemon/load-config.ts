@@ -62,6 +62,8 @@ export interface LoadedConfig {
   readonly autoJoin?: AutoJoinOptions | undefined;
   /** True if this member already has a WAL, in which case the initial cluster is ignored. */
   readonly memberInitialized: boolean;
+  /** True if the member is restarting inside its process. */
+  readonly isRestart?: boolean;
   /** The members of a new cluster. Empty if this member is initialized. */
   readonly initialCluster: ClusterUrls;
 }

@@ -51,7 +51,9 @@ export async function prepareStart(
 ): Promise<PreparedStart> {
   const { config, log, memberInitialized } = loaded;
   if (memberInitialized) {
-    if (config.forceNewCluster) await forceNewCluster({ ...deps, log, options: config });
+    if (config.forceNewCluster && !loaded.isRestart) {
+      await forceNewCluster({ ...deps, log, options: config });
+    }
     return { initialCluster: await clusterForRestart(config), joined: undefined };
   }
   if (config.autoJoin) {

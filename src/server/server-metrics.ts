@@ -2,8 +2,10 @@
 
 import { Counter, exponentialBounds, Family, Gauge, Histogram } from "../base/metrics.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
+import { RequestOutcomes } from "../wire/request-outcomes.ts";
 
 export class ServerMetrics {
+  readonly requests: RequestOutcomes = new RequestOutcomes();
   readonly proposalsFailed: Counter = new Counter();
   readonly leaderChangesSeen: Counter = new Counter();
   readonly leadershipTransfers: Family<Counter> = new Family(["reason"], () => new Counter());

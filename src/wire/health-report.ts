@@ -25,16 +25,19 @@ export type Runbook =
   | "database-space"
   | "disk-space"
   | "failed-requests"
+  | "locked-out-client"
   | "member-down"
   | "memory"
   | "network"
   | "no-fault-tolerance"
   | "no-leader"
+  | "not-serving"
   | "quorum-loss"
   | "runaway-client"
   | "slow-disk"
   | "split-brain"
-  | "stalled-disk";
+  | "stalled-disk"
+  | "unsafe-restart";
 
 interface ProblemOptions extends Partial<Pick<Problem, "memberId" | "checks" | "fixes">> {
   readonly severity: "WARNING" | "CRITICAL" | "UNKNOWN";

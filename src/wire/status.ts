@@ -36,6 +36,12 @@ export class RpcError {
   }
 }
 
+/**
+ * An error that says nothing about the member's health, although its code may suggest so. The
+ * request is malformed or too large, or exceeds a limit that applies only to its caller or prefix.
+ */
+export class CallerError extends RpcError {}
+
 /** Reports whether `error` equals `expected`. Compares messages, so it works for remote errors. */
 export function isError(error: unknown, expected: RpcError): boolean {
   return error instanceof RpcError && error.message === expected.message;

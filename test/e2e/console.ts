@@ -587,10 +587,9 @@ async function outOfSpace(browser: Browser): Promise<void> {
   };
   await assert.rejects(flood, { message: /database space exceeded/ });
   const page = await openPage(browser, member.endpoint);
-  await page
-    .getByText(/etcdctl reclaim/)
-    .first()
-    .waitFor();
+  await page.getByText(/The largest prefixes are \/logs\//).waitFor();
+  const runbookUrl = await page.evaluate<string>("document.querySelector('.problem a').href");
+  assert.match(await (await fetch(runbookUrl)).text(), /^# Database space/);
   await page.getByText(/^CRITICAL: the backend quota is exhausted/).waitFor();
   await screenshot(page, "no-space");
   await checkAccessibility(page);

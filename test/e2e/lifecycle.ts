@@ -155,9 +155,9 @@ const STEPS: Readonly<Record<string, Step>> = {
     await cluster.hosts.runRunbook("database-space");
   },
 
-  async "runaway-client"(cluster) {
+  async "runaway-client"(cluster, [n1]) {
     await cluster.hosts.runRunbook("runaway-client", "Throttle the client");
-    await cluster.expectStatus("DEGRADED", "runaway-client");
+    assert.match(await cluster.hosts.run(n1, "etcdctl status || true"), /^Throttles: +1 active/m);
     await cluster.hosts.diagnose("failed-requests");
     await cluster.hosts.runRunbook("runaway-client", "Remove the throttle");
   },

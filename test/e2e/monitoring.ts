@@ -32,6 +32,7 @@ const ALERT_TIMEOUT_MS = 20 * 60_000;
 /** Only promtool tests these rules, which need a cgroup, a particular fault or a long wait. */
 const NOT_INJECTED = [
   "EtcdBackupLost",
+  "EtcdClientLockedOut",
   "EtcdClockSkew",
   "EtcdConfigDrift",
   "EtcdCpuStarvation",
@@ -47,6 +48,7 @@ const NOT_INJECTED = [
   "EtcdPeerLinkLossy",
   "EtcdPeerLinkOneWay",
   "EtcdPeerLinkSlow",
+  "EtcdRestartUnsafe",
   "EtcdThrottleLongLived",
 ];
 const QUOTA = "--quota-backend-bytes=50000000";
@@ -210,6 +212,7 @@ async function partitionFollower(): Promise<void> {
     },
   );
   await untilFiring("EtcdMemberWithoutLeader", "a member is partitioned from the leader");
+  await untilFiring("EtcdMemberNotServing", "a member is partitioned from the leader");
   direct.close();
   cluster.heal();
   await cluster.untilHealthy(START_TIMEOUT_MS);
@@ -261,6 +264,8 @@ async function injectCriticalFaults(): Promise<void> {
   await cluster.members[2]!.stop();
   await untilFiring("EtcdNoQuorum", "a second member is killed");
   await untilFiring("EtcdNoLeader", "the last member steps down");
+  await untilFiring("EtcdWritesStalled", "the last member has no quorum");
+  await untilFiring("EtcdNoMemberServing", "the last member has no quorum");
   for (const member of cluster.members.slice(1)) {
     for (const other of cluster.members) if (other !== member) cluster.cut(member, other);
     member.start([QUOTA, "--force-new-cluster"]);

@@ -15,7 +15,7 @@ import {
   type UnaryMethod,
   unary,
 } from "../../wire/rpc.ts";
-import { Code, RpcError, RpcFailure } from "../../wire/status.ts";
+import { CallerError, Code, RpcError, RpcFailure } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
 
 /**
@@ -40,7 +40,7 @@ export interface Encoder<Init> {
 export function checkResponseSize(call: UnaryCall | StreamCall, sizeBytes: number): boolean {
   if (sizeBytes <= MAX_MESSAGE_BYTES) return true;
   const errorMessage = `grpc: trying to send message larger than max (${sizeBytes} vs. ${MAX_MESSAGE_BYTES})`;
-  call.fail(new RpcError(Code.ResourceExhausted, errorMessage));
+  call.fail(new CallerError(Code.ResourceExhausted, errorMessage));
   return false;
 }
 
@@ -134,7 +134,7 @@ export function failWith(
   else if (error instanceof RpcFailure) call.fail(error.rpcError);
   else if (error instanceof ProtoError) {
     const errorMessage = `grpc: error unmarshalling request: ${error.message}`;
-    call.fail(new RpcError(Code.Internal, errorMessage));
+    call.fail(new CallerError(Code.Internal, errorMessage));
   } else {
     const { remoteAddress } = call.clientInfo;
     call.fail(toInternalError(context.log, error, { method, "remote-addr": remoteAddress }));

@@ -219,8 +219,10 @@ class MetricsPage {
 
 /** Returns the variables in the format of Go's expvar: an object with one line per variable. */
 function debugVars(member: EndpointSource, processInfo: ProcessInfo): HttpResponse {
+  const { commandLine } = processInfo;
   const variables: [string, unknown][] = [
-    ["cmdline", processInfo.commandLine],
+    // This endpoint needs no login, and the flags show where the data and the backups are.
+    ["cmdline", member.auth.isEnabled ? commandLine.slice(0, 1) : commandLine],
     ["file_descriptor_limit", processInfo.fileDescriptorLimit()],
     ["memstats", processInfo.memoryStats()],
     ["raft.status", raftStatus(member.status.raftStatus())],

@@ -25,7 +25,7 @@ import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, RangeView, viewPut, viewRange } from "../../wire/kv-requests.ts";
 import type { UnaryCall } from "../../wire/rpc.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { CallerError, Code, RpcError } from "../../wire/status.ts";
 import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 import { runJobForCall } from "../common/run-for-call.ts";
 import { checkResponseSize, MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
@@ -411,7 +411,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   runJobForCall(member, call, METHOD, pinnedJob, respond);
 }
 
-const tooLarge = new RpcError(
+const tooLarge = new CallerError(
   Code.ResourceExhausted,
   `grpc: trying to send message larger than max (more than ${MAX_TXN_READ_BYTES})`,
 );

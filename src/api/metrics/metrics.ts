@@ -37,6 +37,7 @@ export function memberMetrics({ member, health, guard, serverInfo }: MetricDeps)
     ...leaseMetrics(member),
     ...integrityMetrics(member),
     ...usageMetrics(member),
+    ...symptomMetrics(member),
     ...statusMetrics(member),
     ...linkMetrics(member),
     ...jobMetrics(member),
@@ -609,6 +610,51 @@ function linkMetrics({ links, members }: Member): Metric[] {
       byPeer(({ clockOffsetMs }) => clockOffsetMs / 1000),
     ],
   });
+}
+
+/** The measurements behind the symptoms (server/health/symptoms.ts). */
+function symptomMetrics({ health, lockouts, metrics: { requests } }: Member): Metric[] {
+  const byType = (field: "total" | "failed") => (): Sample[] => [
+    { labels: { type: "read" }, value: requests.reads[field] },
+    { labels: { type: "write" }, value: requests.writes[field] },
+  ];
+  return [
+    ...gauges({
+      quorate_stall_seconds: [
+        "How long this member's commits, applies, linearizable reads or writes have been waiting or failing.",
+        () => {
+          const { commitMs, applyMs, readMs, writeMs } = health.stalls();
+          const stalls = { commit: commitMs, apply: applyMs, read: readMs, write: writeMs };
+          return Object.entries(stalls).map(([operation, durationMs]) => ({
+            labels: { operation },
+            value: durationMs / 1000,
+          }));
+        },
+      ],
+      quorate_locked_out_clients: [
+        "Number of clients that this member used to accept and now keeps rejecting, up to 10.",
+        () => lockouts.list().length,
+      ],
+      quorate_restart_risks: [
+        "Number of reasons why restarting this member would fail or split the cluster.",
+        () => health.restartRisks().length,
+      ],
+      quorate_recent_crashes: [
+        "How often this member has started without a graceful shutdown in the last 15 minutes.",
+        () => health.recentCrashes(),
+      ],
+    }),
+    ...counters({
+      quorate_requests_total: [
+        "Total key-value and lease requests that have ended.",
+        byType("total"),
+      ],
+      quorate_requests_failed_total: [
+        "Total requests that the member could not serve, or whose client gave up after a long wait.",
+        byType("failed"),
+      ],
+    }),
+  ];
 }
 
 /** The measurements behind `etcdctl status`, for alerts and dashboards. */

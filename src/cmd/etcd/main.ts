@@ -66,7 +66,7 @@ async function run(signals: StopSignals): Promise<void> {
         ...loadedConfig,
         // Start as an existing member, which ignores the initial cluster.
         memberInitialized: true,
-        config: { ...loadedConfig.config, forceNewCluster: false },
+        isRestart: true,
       }),
   };
   async function launch(settings: LoadedConfig): Promise<void> {

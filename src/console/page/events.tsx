@@ -23,6 +23,8 @@ const RECENT_EVENT_COUNT = 5;
 
 const FILTERS = [
   ["", "All"],
+  ["peer", "Member failures"],
+  ["quorum", "Quorum"],
   ["election", "Elections"],
   ["membership", "Membership"],
   ["compaction", "Compactions"],

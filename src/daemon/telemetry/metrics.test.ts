@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { basename } from "node:path";
 import { test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
@@ -16,12 +17,13 @@ test("each certificate's expiry time is exported as a metric", (t) => {
   t.after(() => expiry.close());
   const member = new CertificateAuthority(root).issue("member", { days: 50 });
   expiry.add("client", member);
-  const text = [
-    ...renderMetrics(tlsMetrics(expiry, new HandshakeQueue(clock)), /* includeNames */ false),
-  ].join("");
-  const found =
-    /^quorate_certificate_expiry_timestamp_seconds\{port="client",file="(.+)"\} (\S+)$/m.exec(text);
-  assert.equal(found?.[1], member.certFile);
+  const metrics = tlsMetrics(expiry, new HandshakeQueue(clock));
+  const series =
+    /^quorate_certificate_expiry_timestamp_seconds\{port="client",file="(.+)"\} (\S+)$/m;
+  const [found, redacted] = [true, false].map((includeNames) =>
+    series.exec([...renderMetrics(metrics, includeNames)].join("")),
+  );
+  assert.deepEqual([found?.[1], redacted?.[1]], [member.certFile, basename(member.certFile)]);
   const days = (Number(found![2]) - Date.now() / 1000) / 86_400;
   assert.ok(days > 49 && days < 51, `${days} days`);
 });

@@ -1,6 +1,7 @@
 // Defines the metrics of components that the daemon owns: transports, TLS, the audit log and the
 // event loop. The member's own metrics are in api/metrics/metrics.ts.
 
+import { basename } from "node:path";
 import {
   counters,
   gauges,
@@ -211,8 +212,8 @@ export function tlsMetrics(expiry: ExpiryMonitor, handshakes: HandshakeQueue): M
   return [
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
-        "Unix time at which the certificate in a file expires. For a bundle, this is the earliest expiry among the certificates in use. 0 if the file has no certificate.",
-        () => expiry.files().map(expirySample),
+        "Unix time at which the certificate in a file expires. For a bundle, this is the earliest expiry among the certificates in use. An unusable file does not replace the certificate in use.",
+        (includeNames) => expirySamples(expiry.files(), includeNames),
       ],
       quorate_client_certificate_expiry_timestamp_seconds: [
         "Earliest expiry among the certificates of connected clients.",
@@ -237,7 +238,14 @@ export function tlsMetrics(expiry: ExpiryMonitor, handshakes: HandshakeQueue): M
   ];
 }
 
-function expirySample({ port, source, expiresUnixMs }: CertificateExpiry): Sample {
-  // `expiresUnixMs` is NaN if the file has no certificate.
-  return { labels: { port, file: source }, value: expiresUnixMs / 1000 || 0 };
+/** A path can reveal the data directory, so without names the label is only the file's name. */
+function expirySamples(files: readonly CertificateExpiry[], includeNames: boolean): Sample[] {
+  // If two files get the same labels, the one that expires first is added last and wins.
+  const samples = new Map<string, Sample>();
+  const latestFirst = files.toSorted((a, b) => b.expiresUnixMs - a.expiresUnixMs);
+  for (const { port, source, expiresUnixMs } of latestFirst) {
+    const file = includeNames ? source : basename(source);
+    samples.set(`${port} ${file}`, { labels: { port, file }, value: expiresUnixMs / 1000 });
+  }
+  return [...samples.values()];
 }

@@ -4,6 +4,7 @@
 // the call's account in a shared memory budget (io/shared-budget.ts).
 
 import type { Evictable, MemoryAccount } from "../../io/shared-budget.ts";
+import { Errors } from "../../wire/errors.ts";
 import type { ServiceMethod } from "../../wire/generated/services.ts";
 import { JsonMessageReader } from "../../wire/json/message-reader.ts";
 import { JsonError } from "../../wire/json/scanner.ts";
@@ -132,7 +133,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     } else if (!this.#isDone) {
       const json = toJson(this.#responseDescriptor, message);
       this.metrics.sent(message.length);
-      this.#finish(/* endedByMethod */ true, Code.OK);
+      this.#finish(/* endedByMethod */ true, /* error */ null);
       this.#output.respond(json);
     }
   }
@@ -154,7 +155,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
       return { abort() {} };
     }
     this.metrics.sent(sizeBytes);
-    this.#finish(/* endedByMethod */ true, Code.OK);
+    this.#finish(/* endedByMethod */ true, /* error */ null);
     // Released when the call is closed.
     this.memoryAccount.charge(source.heldBytes ?? 0);
     this.#largeResponse = new LargeMessageConverter({
@@ -176,7 +177,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
 
   end(): void {
     if (this.#isDone) return;
-    this.#finish(/* endedByMethod */ true, Code.OK);
+    this.#finish(/* endedByMethod */ true, /* error */ null);
     this.#messages.afterPending(() => this.#output.end());
   }
 
@@ -203,7 +204,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
     this.#largeResponse?.close();
     this.#messages.close();
     this.memoryAccount.close();
-    if (!this.#isDone) this.#finish(/* endedByMethod */ false, Code.Canceled);
+    if (!this.#isDone) this.#finish(/* endedByMethod */ false, Errors.Canceled);
   }
 
   /** Called by `SharedBudget` when it needs to reclaim this call's memory. Aborts the response. */
@@ -219,7 +220,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   onError(error: unknown): void {
     const wasRunning = !this.#isDone;
     const steps = [
-      () => wasRunning && this.#finish(/* endedByMethod */ false, Code.Internal),
+      () => wasRunning && this.#finish(/* endedByMethod */ false, malformedResponse),
       () => this.close(),
       () =>
         wasRunning && this.#isUnary ? this.#output.fail(malformedResponse) : this.#output.abort(),
@@ -230,14 +231,14 @@ export class GatewayCall implements UnaryCall, StreamCall, Evictable {
   }
 
   #fail(error: RpcError, endedByMethod: boolean): void {
-    this.#finish(endedByMethod, error.code);
+    this.#finish(endedByMethod, error);
     if (this.#isUnary) this.#output.fail(error);
     else this.#messages.afterPending(() => this.#output.failStream(error));
   }
 
-  #finish(endedByMethod: boolean, code: Code): void {
+  #finish(endedByMethod: boolean, error: RpcError | null): void {
     this.#isDone = true;
-    this.metrics.end(code);
+    this.metrics.end(error, endedByMethod);
     this.#onDone(endedByMethod);
   }
 }

@@ -8,6 +8,7 @@ import { readUint32, writeUint32 } from "../../base/big-endian.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
+import { NOT_WAITING, type RequestCounter } from "../../wire/request-outcomes.ts";
 import {
   type ClientInfo,
   MAX_MESSAGE_BYTES,
@@ -88,6 +89,8 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
   #inflatedBytes = 0;
   /** When the call started. Set only if call durations are measured. */
   #beganMs = 0;
+  /** See `RequestCounter.recordAbandoned`. */
+  #waitingSince = NOT_WAITING;
 
   constructor(
     stream: Http2Stream,
@@ -197,6 +200,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
   #countResponse(sizeBytes: number): void {
     this.#countMessage(sizeBytes);
     this.#countCall(Code.OK);
+    this.#outcomes?.recordResponse(null);
   }
 
   sendMessageChunks(chunks: readonly Uint8Array[], sizeBytes: number): void {
@@ -225,6 +229,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     if (this.#isDone) return;
     this.#isDone = true;
     this.#countCall(Code.OK);
+    this.#outcomes?.recordResponse(null);
     const stream = this.#stream;
     if (stream.headersSent) {
       stream.sender.end(stream, grpcOk);
@@ -237,6 +242,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
   fail(error: RpcError): void {
     if (this.#isDone) return;
     this.#isDone = true;
+    this.#outcomes?.recordResponse(error);
     this.#sendErrorStatus(error);
   }
 
@@ -290,6 +296,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     if (this.#isDone) return;
     this.#isDone = true;
     this.#countCall(Code.Canceled);
+    this.#outcomes?.recordAbandoned(this.#waitingSince);
     this.#handler?.onCancel();
   }
 
@@ -298,7 +305,10 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     if (error instanceof ConnectionError) throw error;
     const wasRunning = !this.#isDone;
     this.#isDone = true;
-    if (wasRunning) this.#countCall(Code.Internal);
+    if (wasRunning) {
+      this.#countCall(Code.Internal);
+      this.#outcomes?.recordAbandoned(this.#waitingSince);
+    }
     closeAfterError(this.#context, error, [
       () => this.#stream.reset(ErrorCode.InternalError),
       () => wasRunning && this.#handler?.onCancel(),
@@ -348,6 +358,7 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     // Only a bidirectional stream takes more than one request. Other calls ignore extra messages.
     if (this.#hasRequest && method.kind !== "bidi-stream") return;
     this.#hasRequest = true;
+    this.#waitingSince = this.#outcomes?.now ?? NOT_WAITING;
     metrics.messagesReceived[this.#route.index]!++;
     metrics.receivedBytes.value += end - start;
     try {
@@ -364,7 +375,9 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
   /** Fails the call from the transport side. The handler sees a cancellation. */
   #cancel(error: RpcError): void {
     if (this.#isDone) return;
-    this.fail(error);
+    this.#isDone = true;
+    this.#outcomes?.recordAbandoned(this.#waitingSince);
+    this.#sendErrorStatus(error);
     this.#handler?.onCancel();
   }
 
@@ -379,8 +392,13 @@ export class GrpcCall implements UnaryCall, StreamCall, ResponseStream, StreamSi
     stream.sender.end(stream, { kind: "fields", fields });
   }
 
+  get #outcomes(): RequestCounter | undefined {
+    return this.#context.metrics.outcomes[this.#route.index];
+  }
+
   #countMessage(sizeBytes: number): void {
     const { metrics } = this.#context;
+    this.#waitingSince = NOT_WAITING;
     metrics.messagesSent[this.#route.index]!++;
     metrics.sentBytes.value += sizeBytes;
   }

@@ -2,8 +2,13 @@
 // are plain arrays indexed by method, which the metrics endpoint exports under those names.
 
 import { Counter, Family, Histogram } from "../../base/metrics.ts";
+import {
+  NOT_WAITING,
+  type RequestCounter,
+  type RequestOutcomes,
+} from "../../wire/request-outcomes.ts";
 import type { MethodTable } from "../../wire/rpc.ts";
-import type { Code } from "../../wire/status.ts";
+import { Code, type RpcError } from "../../wire/status.ts";
 
 export const CODE_COUNT = 17;
 /** In seconds. The default buckets of Go's Prometheus client. */
@@ -14,6 +19,11 @@ interface MethodName {
   readonly method: string;
   /** The value of the Prometheus label `grpc_type`. */
   readonly type: "unary" | "server_stream" | "bidi_stream";
+}
+
+interface GrpcMetricsOptions {
+  readonly measuresLatency?: boolean;
+  readonly outcomes?: RequestOutcomes;
 }
 
 const TYPES = {
@@ -38,8 +48,10 @@ export class GrpcMetrics {
   readonly handlingSecondsFamily: Family<Histogram> | null = null;
   /** The histograms of `handlingSecondsFamily`, by method. */
   readonly handlingSeconds: readonly Histogram[] | null = null;
+  /** By method. Undefined for a method whose requests do not affect the health status. */
+  readonly outcomes: readonly (RequestCounter | undefined)[];
 
-  constructor(table: MethodTable, measuresLatency = false) {
+  constructor(table: MethodTable, { measuresLatency = false, outcomes }: GrpcMetricsOptions = {}) {
     const methods = Array.from(table, ([path, { kind }]): MethodName => {
       const slash = path.lastIndexOf("/");
       return { service: path.slice(1, slash), method: path.slice(slash + 1), type: TYPES[kind] };
@@ -54,6 +66,7 @@ export class GrpcMetrics {
       );
     }
     this.methods = methods;
+    this.outcomes = [...table.keys()].map((path) => outcomes?.counterFor(path));
     this.started = new Float64Array(methods.length);
     this.handled = new Float64Array(methods.length * CODE_COUNT);
     this.messagesReceived = new Float64Array(methods.length);
@@ -67,6 +80,8 @@ export class GatewayCallMetrics {
   readonly #index: number;
   readonly #nowMs: () => number;
   #beganMs = -1;
+  /** See `RequestCounter.recordAbandoned`. */
+  #waitingSince = NOT_WAITING;
 
   constructor(metrics: GrpcMetrics, path: string, nowMs: () => number) {
     this.#metrics = metrics;
@@ -83,18 +98,24 @@ export class GatewayCallMetrics {
 
   received(bytes: number): void {
     this.begin();
+    this.#waitingSince = this.#metrics.outcomes[this.#index]?.now ?? NOT_WAITING;
     this.#metrics.messagesReceived[this.#index]!++;
     this.#metrics.receivedBytes.value += bytes;
   }
 
   sent(bytes: number): void {
+    this.#waitingSince = NOT_WAITING;
     this.#metrics.messagesSent[this.#index]!++;
     this.#metrics.sentBytes.value += bytes;
   }
 
   /** Records the call's status and duration, unless the request never reached a method handler. */
-  end(code: Code): void {
+  end(error: RpcError | null, endedByMethod: boolean): void {
     if (this.#beganMs < 0) return;
+    const outcomes = this.#metrics.outcomes[this.#index];
+    if (endedByMethod) outcomes?.recordResponse(error);
+    else outcomes?.recordAbandoned(this.#waitingSince);
+    const code = error?.code ?? Code.OK;
     this.#metrics.handled[this.#index * CODE_COUNT + code]!++;
     const seconds = (this.#nowMs() - this.#beganMs) / 1000;
     this.#metrics.handlingSeconds?.[this.#index]?.observe(seconds);

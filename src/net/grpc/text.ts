@@ -2,7 +2,7 @@
 // wording must match, because some clients compare it.
 
 import type { ProtoError } from "../../wire/protobuf/reader.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { CallerError, Code, RpcError } from "../../wire/status.ts";
 
 /** Milliseconds in each unit of a timeout. */
 export const TIMEOUT_UNIT_MS: Readonly<Record<string, number>> = {
@@ -100,7 +100,7 @@ export function decompressedTooLarge(maxBytes: number): RpcError {
 }
 
 export function tooLargeToSend(bytes: number, maxBytes: number): RpcError {
-  return new RpcError(
+  return new CallerError(
     Code.ResourceExhausted,
     `grpc: trying to send message larger than max (${bytes} vs. ${maxBytes})`,
   );

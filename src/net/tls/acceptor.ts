@@ -266,7 +266,8 @@ export class TlsAcceptor {
     if (reason === "EOF") log.debug(text, allFields);
     else log.warn(text, allFields);
     const commonName = certificate === undefined ? "" : commonNameOf(certificate);
-    this.#options.onRejected({ remoteAddress, commonName, reason });
+    const fingerprint = certificate?.fingerprint256 ?? "";
+    this.#options.onRejected({ remoteAddress, commonName, fingerprint, reason });
   }
 }
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
-import { rmSync, writeFileSync } from "node:fs";
+import { copyFileSync, rmSync, writeFileSync } from "node:fs";
 import { Socket } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -37,6 +37,7 @@ test("a warning is logged daily from 30 days before expiry until the file is rep
   ]);
   const renewed = authority.issue("renewed", { days: 100 });
   writeFileSync(member.certFile, renewed.cert);
+  copyFileSync(renewed.keyFile, member.keyFile);
   clock.advance(50 * DAY_MS);
   assert.equal(warnings.length, 2);
   const [file] = monitor.files();
@@ -79,13 +80,21 @@ test("the earliest expiry in a certificate chain is reported", (t) => {
   assert.deepEqual(daysLeft(monitor), ["member CN=intermediate 40"]);
 });
 
-test("a deleted certificate file is reported as containing no certificate", (t) => {
+test("unusable files are reported, and so is the expiry of the certificate still in use", (t) => {
   const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
   t.after(() => monitor.close());
-  const member = new CertificateAuthority(root, "issuer").issue("deleted");
+  const authority = new CertificateAuthority(root, "issuer");
+  const member = authority.issue("served", { days: 2 });
+  const renewed = authority.issue("renewed");
   monitor.add("peer", member);
   rmSync(member.certFile);
-  assert.deepEqual(daysLeft(monitor), ["member  NaN"]);
+  assert.match(monitor.errors().join(), /no such file/);
+  assert.deepEqual(daysLeft(monitor), ["member CN=served 2"]);
+  copyFileSync(renewed.certFile, member.certFile);
+  assert.match(monitor.errors().join(), /private key does not match/);
+  assert.deepEqual(daysLeft(monitor), ["member CN=served 2"]);
+  copyFileSync(renewed.keyFile, member.keyFile);
+  assert.deepEqual([monitor.errors(), daysLeft(monitor)], [[], ["member CN=renewed 100"]]);
 });
 
 test("during a CA rotation, the old CA is tracked until the member's certificate is reissued", (t) => {
@@ -95,7 +104,9 @@ test("during a CA rotation, the old CA is tracked until the member's certificate
   const member = old.issue("member");
   monitor.add("peer", { ...member, trustedCaFile });
   assert.deepEqual(daysLeft(monitor), ["member CN=member 100", "ca CN=old 40"]);
-  writeFileSync(member.certFile, next.issue("member").cert);
+  const reissued = next.issue("member");
+  copyFileSync(reissued.certFile, member.certFile);
+  copyFileSync(reissued.keyFile, member.keyFile);
   assert.deepEqual(daysLeft(monitor), ["member CN=member 100", "ca CN=next 300"]);
 });
 

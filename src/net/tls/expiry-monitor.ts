@@ -2,6 +2,9 @@
 // trusted CAs that are in use, and the certificates of connected clients. The result feeds the
 // health report, the metrics and a daily log warning.
 //
+// If a port's files are replaced with unusable ones, the port keeps its old certificates
+// (watched-files.ts). So does this monitor, which also reports that a startup would fail.
+//
 // During a CA rotation the trusted bundle holds both the old and the new CA. Reporting the bundle's
 // earliest or latest expiry would be misleading, because the old CA matters exactly as long as a
 // certificate that it signed is in use. A CA therefore counts as in use if it signed one of the
@@ -13,6 +16,7 @@ import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
+import { checkTlsFiles } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
 import { readTlsFile } from "./read-tls-file.ts";
 import { WatchedFiles } from "./watched-files.ts";
@@ -32,13 +36,12 @@ export interface CertificateExpiry {
   readonly source: string;
   /** For example "O=example, CN=etcd-ca". */
   readonly subject: string;
-  /** NaN if the file contains no certificate. */
   readonly expiresUnixMs: number;
 }
 
 interface PemFile {
   readonly path: string;
-  readonly certificates: WatchedFiles<X509Certificate[]>;
+  readonly certificates: readonly X509Certificate[];
 }
 
 interface PortFiles {
@@ -57,7 +60,7 @@ interface ConnectedClient {
 export class ExpiryMonitor {
   readonly #clock: Clock;
   readonly #log: Logger;
-  readonly #ports = new Map<string, PortFiles>();
+  readonly #ports = new Map<string, WatchedFiles<PortFiles>>();
   /**
    * Connected clients by certificate fingerprint. Entries are removed on disconnect, so the
    * connection limit bounds the size.
@@ -77,11 +80,14 @@ export class ExpiryMonitor {
 
   /** Monitors a port's certificate files. Warns of upcoming expiry now, and then once a day. */
   add(port: "client" | "peer", tls: TlsOptions): void {
-    const { certFile, clientCertFile = "", trustedCaFile = "" } = tls;
-    this.#ports.set(port, {
-      memberFiles: [certFile, clientCertFile].filter((path) => path !== "").map(watchFile),
-      caFile: trustedCaFile === "" ? undefined : watchFile(trustedCaFile),
-    });
+    const { certFile, keyFile, clientCertFile, clientKeyFile, trustedCaFile, crlFile } = tls;
+    const paths = [certFile, keyFile, clientCertFile, clientKeyFile, trustedCaFile, crlFile];
+    const files = new WatchedFiles(
+      paths.map((path) => path ?? ""),
+      () => readPortFiles(tls),
+      /* onError */ () => {},
+    );
+    this.#ports.set(port, files);
     for (const expiry of this.files()) if (expiry.port === port) this.#warn(expiry);
     this.#timer ??= this.#clock.after(DAY_MS, () => this.#warnDaily());
   }
@@ -100,7 +106,7 @@ export class ExpiryMonitor {
       ),
       issuer: this.#issuerOf(
         certificate,
-        this.#ports.get("client")?.caFile?.certificates.current(),
+        this.#ports.get("client")?.current().caFile?.certificates,
       ),
       connectionCount: 0,
     };
@@ -113,13 +119,14 @@ export class ExpiryMonitor {
 
   /** Returns, for each file of each port, the certificate in use that expires first. */
   files(): CertificateExpiry[] {
-    return [...this.#ports].flatMap(([port, { memberFiles, caFile }]) => {
-      const chains = memberFiles.map(({ certificates }) => certificates.current());
+    return [...this.#ports].flatMap(([port, files]) => {
+      const { memberFiles, caFile } = files.current();
+      const chains = memberFiles.map(({ certificates }) => certificates);
       const expiries = memberFiles.map(({ path }, at) =>
         describeExpiry("member", port, path, byExpiry(chains[at]!)[0]),
       );
       if (caFile === undefined) return expiries;
-      const bundle = caFile.certificates.current();
+      const bundle = caFile.certificates;
       const signed = [
         ...chains.flat(),
         ...(port === "client" ? this.#oneCertificatePerIssuer() : []),
@@ -129,6 +136,15 @@ export class ExpiryMonitor {
       const first = byExpiry(inUse)[0] ?? byExpiry(bundle).at(-1);
       return [...expiries, describeExpiry("ca", port, caFile.path, first)];
     });
+  }
+
+  /** Returns the errors with which a startup would reject the files as they are now. */
+  errors(): string[] {
+    const messages = [...this.#ports.values()].flatMap((files) => {
+      files.current();
+      return files.error?.message ?? [];
+    });
+    return [...new Set(messages)];
   }
 
   /** Returns the earliest-expiring certificates of connected clients, earliest first. */
@@ -194,8 +210,7 @@ export class ExpiryMonitor {
 
   #warn({ port, source, expiresUnixMs }: CertificateExpiry): void {
     const leftMs = expiresUnixMs - this.#clock.wallMs();
-    // The comparison is negated so that NaN (the file has no certificate) also returns early.
-    if (!(leftMs < 1000 * THRESHOLDS.certificateWarningSeconds)) return;
+    if (leftMs >= 1000 * THRESHOLDS.certificateWarningSeconds) return;
     const fields = { port, file: source, "not-after": new Date(expiresUnixMs).toISOString() };
     const days = Math.floor(leftMs / DAY_MS);
     if (days < 0) this.#log.warn("a TLS certificate has expired", fields);
@@ -203,19 +218,20 @@ export class ExpiryMonitor {
   }
 }
 
-function watchFile(path: string): PemFile {
-  const read = (): X509Certificate[] => {
-    try {
-      const pems = readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
-      return pems.map((pem) => new X509Certificate(pem));
-    } catch (error) {
-      // Running out of descriptors says nothing about the file, so keep the previous result.
-      if (["EMFILE", "ENFILE"].includes((error as NodeJS.ErrnoException).code ?? "")) throw error;
-      // A missing or malformed file must be reported, because the next startup would fail.
-      return [];
-    }
+/** @throws Error if a file is unusable, with the message that startup would fail with */
+function readPortFiles(tls: TlsOptions): PortFiles {
+  const { certFile, clientCertFile = "", trustedCaFile = "" } = tls;
+  // Without a CA file, `clientCertAuth` would load the system's CAs, which takes 100 ms.
+  checkTlsFiles({ ...tls, clientCertAuth: false });
+  return {
+    memberFiles: [certFile, clientCertFile].filter((path) => path !== "").map(readPemFile),
+    caFile: trustedCaFile === "" ? undefined : readPemFile(trustedCaFile),
   };
-  return { path, certificates: new WatchedFiles([path], read, /* onError */ () => {}) };
+}
+
+function readPemFile(path: string): PemFile {
+  const pems = readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
+  return { path, certificates: pems.map((pem) => new X509Certificate(pem)) };
 }
 
 function byExpiry(certificates: readonly X509Certificate[]): X509Certificate[] {

@@ -11,7 +11,12 @@ import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
 import { contextOptions } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
 
+/** Running out of file descriptors says nothing about the files. */
+const TRANSIENT_CODES: readonly (string | undefined)[] = ["EMFILE", "ENFILE"];
+
 export class WatchedFiles<Value> {
+  /** Why the files could not be used, as of the last call of `current`. */
+  error: Error | undefined;
   readonly #files: readonly string[];
   readonly #read: () => Value;
   readonly #onError: (error: NodeJS.ErrnoException) => void;
@@ -39,8 +44,11 @@ export class WatchedFiles<Value> {
     this.#lastStamp = stamp;
     try {
       this.#value = this.#read();
+      this.error = undefined;
     } catch (error) {
       // For example, only one file of a new key pair has been replaced so far.
+      if (TRANSIENT_CODES.includes((error as NodeJS.ErrnoException).code)) this.#lastStamp = "";
+      else this.error = error as Error;
       this.#onError(error as NodeJS.ErrnoException);
     }
     return this.#value;

@@ -31,7 +31,7 @@ import type { MethodPolicy } from "../../wire/method-policy.ts";
 import { CanonicalForm } from "../../wire/protobuf/canonical.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import type { Caller } from "../../wire/rpc.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { CallerError, Code, RpcError } from "../../wire/status.ts";
 import { OpField, TxnCursor, TxnPart } from "../../wire/txn-cursor.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import { type MemberOptions, scaleToMemory } from "../options.ts";
@@ -101,6 +101,12 @@ export const STALLED_ERROR: RpcError = new RpcError(
 export const RETRY_ELSEWHERE_ERROR: RpcError = new RpcError(
   Code.Unavailable,
   "there is no connection available",
+);
+
+/** The error of a throttle or a caller limit. To clients, it is the same as for backpressure. */
+export const THROTTLED_ERROR: RpcError = new CallerError(
+  Errors.RequestTooManyRequests.code,
+  Errors.RequestTooManyRequests.message,
 );
 
 /**
@@ -188,7 +194,7 @@ export class Admission implements InternalWriter {
         ? isWritingTxn(bytes, start, end)
         : method.throttledAs === "write";
     if (isWrite) this.recordRejectedWrite(call);
-    return Errors.RequestTooManyRequests;
+    return THROTTLED_ERROR;
   }
 
   /** Checks a call before its request is decoded. */
@@ -251,7 +257,7 @@ export class Admission implements InternalWriter {
     const { username } = auth.authInfoOf(call);
     if (rateLimiter.passesThrottles(kind, call.clientInfo, username)) return null;
     if (kind === "write") clients.recordRejectedWrite(call.clientInfo, username);
-    return Errors.RequestTooManyRequests;
+    return THROTTLED_ERROR;
   }
 
   /**

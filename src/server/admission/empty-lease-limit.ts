@@ -13,7 +13,7 @@ import type { Leases } from "../../state/lease/leases.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { decodeLeaseGrantRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import type { Caller } from "../../wire/rpc.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { CallerError, Code, type RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { userOrHost } from "../usage/client-identity.ts";
@@ -25,7 +25,7 @@ import type { MemoryAdmission } from "./memory-admission.ts";
  */
 export const EMPTY_LEASE_ALLOWANCE = 256;
 
-export const tooManyEmptyLeases: RpcError = new RpcError(
+export const tooManyEmptyLeases: RpcError = new CallerError(
   Code.ResourceExhausted,
   "etcdserver: too many leases without keys: attach keys to this client's leases or revoke them",
 );

@@ -23,7 +23,7 @@ import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, viewPut } from "../../wire/kv-requests.ts";
-import { Code, RpcError } from "../../wire/status.ts";
+import { CallerError, Code, type RpcError } from "../../wire/status.ts";
 import { OpField, TxnCursor } from "../../wire/txn-cursor.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { LONG_WINDOW_MS, recentGrowthPerMs } from "../usage/growth.ts";
@@ -197,7 +197,7 @@ export class QuotaReservation implements Waiter {
       if (exceeded === null) continue;
       const prefix = JSON.stringify(quota.prefix);
       const message = `etcdserver: quota of prefix ${prefix} exceeded: ${exceeded}`;
-      this.rejection = new RpcError(Code.ResourceExhausted, message);
+      this.rejection = new CallerError(Code.ResourceExhausted, message);
       return false;
     }
     return true;

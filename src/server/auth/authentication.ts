@@ -26,7 +26,9 @@ import type { Caller } from "../../wire/rpc.ts";
 import { RpcError, RpcFailure } from "../../wire/status.ts";
 import { type AuthOptions, DEFAULT_AUTH } from "../options.ts";
 import type { Waiter } from "../replication/proposals.ts";
+import { identify } from "../usage/client-identity.ts";
 import { JwtTokens } from "./jwt.ts";
+import type { Lockouts } from "./lockouts.ts";
 import { type PasswordHasher, Passwords } from "./passwords.ts";
 import { SimpleTokens } from "./simple-tokens.ts";
 
@@ -57,6 +59,7 @@ interface AuthenticationDeps {
   readonly admission: { writeInternal(field: number, request: Uint8Array, waiter: Waiter): void };
   readonly options: { readonly auth?: AuthOptions | undefined };
   readonly hasher: PasswordHasher | undefined;
+  readonly lockouts: Pick<Lockouts, "onAccepted" | "onRejected">;
   /** Called when a user has lost permissions. */
   readonly onPermissionsReduced: () => void;
 }
@@ -226,6 +229,7 @@ export class Authentication implements AuthStoreListener {
       return;
     }
     this.#passwords.check(name, password, callerNetworkOf(call), (error) => {
+      this.#recordLogin(call, name, password, error);
       if (error !== null) {
         const fields = { user: name.slice(0, MAX_LOGGED_NAME_LENGTH), error: error.message };
         log.warn("invalid authentication was requested", fields);
@@ -252,6 +256,25 @@ export class Authentication implements AuthStoreListener {
         fail: done,
       });
     });
+  }
+
+  #recordLogin(
+    { clientInfo }: CallCredentials,
+    name: string,
+    password: string,
+    error: RpcError | null,
+  ): void {
+    // An overloaded member has not checked the password.
+    if (error === Errors.RequestTooManyRequests) return;
+    const client = identify({ ...clientInfo, agent: "" }, name);
+    // A verified certificate identifies a client even if its own password has changed.
+    const proof =
+      clientInfo.commonName === ""
+        ? this.#passwords.digestOf(name, password)
+        : JSON.stringify(client);
+    const attempt = { credential: "password", proof, identify: () => client } as const;
+    if (error === null) this.#deps.lockouts.onAccepted(attempt);
+    else this.#deps.lockouts.onRejected(attempt, error.message);
   }
 
   // AuthStoreListener methods, called on every member.

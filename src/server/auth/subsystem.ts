@@ -3,12 +3,14 @@
 import type { MemberCore } from "../core.ts";
 import type { Waiter } from "../replication/proposals.ts";
 import { Authentication } from "./authentication.ts";
+import { Lockouts } from "./lockouts.ts";
 import type { PasswordHasher } from "./passwords.ts";
 import { Reauthorizer } from "./reauthorizer.ts";
 
 export interface AuthSubsystem {
   readonly auth: Authentication;
   readonly reauthorizer: Reauthorizer;
+  readonly lockouts: Lockouts;
 }
 
 interface AuthSubsystemDeps {
@@ -18,11 +20,13 @@ interface AuthSubsystemDeps {
 
 export function createAuth(core: MemberCore, { writer, hasher }: AuthSubsystemDeps): AuthSubsystem {
   const reauthorizer = new Reauthorizer(core);
+  const lockouts = new Lockouts(core.clock);
   const auth = new Authentication({
     ...core,
     admission: writer,
     hasher,
+    lockouts,
     onPermissionsReduced: () => reauthorizer.recheckAll(),
   });
-  return { auth, reauthorizer };
+  return { auth, reauthorizer, lockouts };
 }

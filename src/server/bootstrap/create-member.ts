@@ -137,7 +137,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   // --- The member's place in its cluster, and its fitness to serve
 
   const replication = createReplication(core);
-  const { auth, reauthorizer } = createAuth(core, { writer, hasher: deps.hasher });
+  const { auth, reauthorizer, lockouts } = createAuth(core, { writer, hasher: deps.hasher });
   const cluster: ClusterSubsystem = createCluster(core, {
     replication,
     writer,
@@ -188,8 +188,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     status,
     watch,
     processStats: deps.processStats,
-    onSample: (stats) => {
-      if (stats !== undefined) health.reporter.sampleRequests(stats.requests);
+    onSample: () => {
+      health.reporter.sampleRequests();
       admission.throttles.deleteExpired();
       admission.prefixQuotas.sampleUsage();
     },
@@ -246,6 +246,8 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
   const { backups, archiver } = backup;
   const health: HealthSubsystem = createHealth(core, {
     auth,
+    lockouts,
+    reads: replication.reads,
     usage,
     events,
     peerStatus,
@@ -395,7 +397,11 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
       events.start({ isQuarantined: isRepairing });
       lifecycle.start();
     },
-    stop: (done) => lifecycle.stop(done),
+    stop: (done) => {
+      // The quarantine and the repair have their own events.
+      if (!status.isQuarantined) events.stop();
+      lifecycle.stop(done);
+    },
     abandon: () => lifecycle.abandon(),
     id: memberId,
     clusterId,
@@ -419,6 +425,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.runSync(boot
     reads,
     auth,
     reauthorizer,
+    lockouts,
     admission: admission.chain,
     flowControl: admission.flowControl,
     writeQueue: admission.writeQueue,

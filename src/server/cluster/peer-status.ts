@@ -59,6 +59,8 @@ export type CopyState = "usable" | "disputed" | "outdated" | "quarantined" | "un
 export type CopyStates = (id: bigint) => CopyState;
 
 export class PeerStatus {
+  /** The highest index that any peer has reported as applied. */
+  highestAppliedIndex = 0;
   readonly #deps: PeerStatusDeps;
   readonly #lastContacts = new Map<bigint, PeerContact>();
 
@@ -176,6 +178,10 @@ export class PeerStatus {
       report: isError ? undefined : response,
     };
     this.#lastContacts.set(peer.id, contact);
+    this.highestAppliedIndex = Math.max(
+      this.highestAppliedIndex,
+      contact.report?.appliedIndex ?? 0,
+    );
     return contact;
   }
 }

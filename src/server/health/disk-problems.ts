@@ -5,11 +5,12 @@ import { quorumOf } from "../../raft/quorum.ts";
 import type { Problem } from "../../wire/generated/messages/quorate.ts";
 import { displayName, newProblem } from "../../wire/health-report.ts";
 import { HISTORY_SECONDS, isDiskSlow, SLOW_WRITE_MS, slowLatencies } from "../disk/disk-latency.ts";
-import { type Cluster, onHost, type ReportingMember } from "./observation.ts";
+import { type Cluster, namesOf, onHost, type ReportingMember } from "./observation.ts";
 
 export function stalledDiskProblems({ reporting, voters }: Cluster): Problem[] {
   const writers = voters.filter(({ reachable, report }) => reachable && !report?.diskStalled);
   const canCommit = writers.length >= quorumOf(voters.length);
+  const missing = voters.filter(({ reachable }) => !reachable);
   return reporting.flatMap((member) => {
     const { diskStalled, sheddingClients } = member.report;
     if (!diskStalled) return sheddingClients ? recoveringProblem(member) : [];
@@ -21,7 +22,13 @@ export function stalledDiskProblems({ reporting, voters }: Cluster): Problem[] {
         ? `${name} has disconnected its clients, and will return to service by itself when the disk recovers.`
         : `${name} is keeping its clients, because it has no evidence that other members can serve them better. Their requests may time out.`,
     ];
-    if (isBlocking) details.push("Too few voting members have a working disk for a quorum.");
+    if (isBlocking) {
+      details.push(
+        missing.length === 0
+          ? "Too few voting members have a working disk for a quorum."
+          : `The remaining members are too few for a quorum. Start or reconnect ${namesOf(missing)}.`,
+      );
+    }
     return newProblem("disk-stalled", {
       severity: isBlocking ? "CRITICAL" : "WARNING",
       memberId: member.id,

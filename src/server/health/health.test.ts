@@ -3,12 +3,14 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { inspect } from "node:util";
 import { DAY_MS, MINUTE_MS } from "../../../test/simulation/features/status.ts";
 import { interceptPeerMethod } from "../../../test/simulation/roles.ts";
 import { TestCluster } from "../../../test/simulation/test-cluster.ts";
 import { PeerError } from "../../io/peer-error.ts";
 import { Errors } from "../../wire/errors.ts";
 import { settingDifferences } from "../../wire/health-report.ts";
+import type { RpcError } from "../../wire/status.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
 import { CHECKSUM_FORMAT } from "../integrity/checksum-history.ts";
 import { evaluateCluster } from "./problems.ts";
@@ -66,7 +68,7 @@ test("memory is RSS against the limit of the cgroup, even if the heap is fuller"
   cluster.status.stats.set(1, { rssBytes: 20e6 });
   const memory = cluster
     .member(1)
-    .health.resources(/* includePrefixQuotas */ false)
+    .health.resources(/* includeNames */ false)
     .find(({ kind }) => kind === "memory")!;
   assert.deepEqual([memory.used, memory.limit], [20e6, 2e9]);
 });
@@ -239,9 +241,8 @@ test("an import, and a member's catch-up with it, are not projected as growth", 
 
 test("failed requests stop counting after about a minute", () => {
   const cluster = TestCluster.started({ size: 1, status: true });
-  cluster.status.setStats({
-    requests: { reads: 100, failedReads: 10, writes: 0, failedWrites: 0 },
-  });
+  cluster.status.recordRequests("reads", 90, /* error */ null);
+  cluster.status.recordRequests("reads", 10, Errors.Timeout);
   cluster.world.runFor(50_000);
   assert.equal(cluster.report(1).summary, "10% of reads failed in the last minute.");
   cluster.world.runFor(25_000);
@@ -333,4 +334,72 @@ test("an idle member sends only periodic requests, and a report tests new connec
     cluster.report(1).problems.map(({ summary }) => summary),
     ["the TLS handshake with m3 is failing"],
   );
+});
+
+test("only administrators see paths, and the errors of locked-out clients", () => {
+  const cluster = TestCluster.started({ size: 1, status: true });
+  const disks = ["/secret/data", "/secret/backups"].map((path) => ({
+    path,
+    usedBytes: 99,
+    totalBytes: 100,
+  }));
+  const source = "/secret/data/fixtures/peer/cert.pem";
+  cluster.status.setStats({
+    disks,
+    certificates: [{ kind: "member", subject: "", source, expiresUnixMs: cluster.wallMs }],
+    restartRisks: [{ kind: "tls-files", error: `open ${source}` }],
+  });
+  const { lockouts, health } = cluster.member(1);
+  const client = { user: "secret", certificateName: "", address: "", agent: "" };
+  const attempt = { credential: "password", proof: "1", identify: () => client } as const;
+  lockouts.onAccepted(attempt);
+  for (let count = 0; count < 3; count++) {
+    lockouts.onRejected(attempt, "secret");
+    cluster.world.runFor(3000);
+  }
+  const reveals = (value: unknown): boolean => inspect(value, { depth: null }).includes("secret");
+  const audiences = ["admin", "user", "unauthenticated"] as const;
+  const reports = audiences.map((audience) => cluster.report(1, audience));
+  assert.deepEqual(reports.map(reveals), [true, false, false]);
+  assert.ok(reports[2]!.problems.some(({ code }) => code === "client-locked-out"));
+  assert.ok(!reveals(health.resources(/* includeNames */ false)));
+});
+
+test("the event log shows member failures, quorum loss and the recovery", () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  for (const at of [3, 2]) {
+    cluster.kill(at);
+    cluster.world.runFor(10_000);
+  }
+  cluster.start(2);
+  cluster.world.runFor(10_000);
+  const textsOf = (at: number, wanted: string): string[] =>
+    cluster
+      .member(at)
+      .events.list()
+      .filter(({ kind }) => kind === wanted)
+      .map(({ text }) => text.replace(/\d+s$/, "N"));
+  assert.deepEqual(textsOf(1, "peer"), [
+    "m3 is unreachable",
+    "m2 is unreachable",
+    "m2 is reachable again after about N",
+  ]);
+  assert.deepEqual(textsOf(1, "quorum"), [
+    "Lost the quorum: writes are not committing",
+    "Regained the quorum after N",
+  ]);
+  assert.match(textsOf(2, "startup").at(-1)!, /crashed/);
+});
+
+test("a member whose few writes all fail is reported until one succeeds", () => {
+  const cluster = TestCluster.started({ size: 3, status: true });
+  const { writes } = cluster.member(2).metrics.requests;
+  const summaryAfter = (error: RpcError | null): string => {
+    writes.recordResponse(error);
+    cluster.world.runFor(10_000);
+    return cluster.report(1).summary;
+  };
+  assert.match(summaryAfter(Errors.Timeout), /can tolerate/);
+  assert.equal(summaryAfter(Errors.Timeout), "m2 is failing its clients' writes.");
+  assert.match(summaryAfter(/* error */ null), /can tolerate/);
 });

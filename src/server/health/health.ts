@@ -1,11 +1,11 @@
 // Builds the health report of the cluster as this member sees it. It works without a quorum.
 //
 //   each member's MemberReport ─┐
-//   probe results, checksums ───┼─► ClusterObservation ─► problems.ts ─► HealthReport
+//   probe results, checksums ───┼─► ClusterObservation ─► symptoms, causes ─► HealthReport
 //   alarms, prefix quotas ──────┘
 //
-// This file only gathers facts, and problems.ts interprets them. CONTRIBUTING.md has the steps to
-// report a new fact.
+// This file only gathers facts, and symptoms.ts and problems.ts interpret them. CONTRIBUTING.md has
+// the steps to report a new fact.
 //
 // Members exchange their reports through cluster/peer-status.ts.
 
@@ -28,16 +28,20 @@ import type {
   ArchiveHealth,
   BackupHealth,
   Certificate,
+  ClusterEvent,
   HealthReport,
   MemberHealth,
   MemberReport,
   Resource,
+  RestartRisk,
   Setting,
+  Stalls,
 } from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { AdmissionSubsystem } from "../admission/subsystem.ts";
+import type { Lockouts } from "../auth/lockouts.ts";
 import type { EvictedData } from "../auto-join/evicted-data.ts";
 import {
   MAX_REPORT_GAP_MS,
@@ -52,16 +56,20 @@ import type { IntegritySubsystem } from "../integrity/subsystem.ts";
 import { estimateDefragmentedBytes } from "../maintenance/policy.ts";
 import type { MaintenanceSubsystem } from "../maintenance/subsystem.ts";
 import type { MemberOptions } from "../options.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
 import type { SnapshotSubsystem } from "../snapshots/subsystem.ts";
 import type { EventLog } from "../usage/event-log.ts";
-import { NO_REQUESTS, type RequestTotals, RequestWindow } from "../usage/request-window.ts";
+import { RequestWindow } from "../usage/request-window.ts";
+import { largestPrefixesText } from "../usage/usage.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { Elections } from "./elections.ts";
 import type { LinkMonitor } from "./link-monitor.ts";
+import type { SpaceObservation } from "./observation.ts";
 import { evaluateCluster } from "./problems.ts";
 import { type Audience, redact } from "./redaction.ts";
-import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
+import { evaluateMemory, evaluateResource, type ProcessStats, withoutPaths } from "./resources.ts";
 import { sharedSettings } from "./settings.ts";
+import type { StallMonitor } from "./stall-monitor.ts";
 import type { StarvationMeter } from "./starvation-meter.ts";
 
 /** How long the results of a round of probes are reused, measured from the start of the round. */
@@ -99,7 +107,8 @@ export interface HealthSources {
   readonly snapshots: Pick<SnapshotSubsystem, "report">;
   readonly maintenance: Pick<MaintenanceSubsystem, "report">;
   readonly usage: Pick<UsageMonitor, "timeSeries" | "currentSizes" | "uptimeMs">;
-  readonly events: Pick<EventLog, "timesOf">;
+  readonly events: Pick<EventLog, "timesOf" | "list">;
+  readonly lockouts: Pick<Lockouts, "list">;
   readonly backups: BackupStatus | undefined;
   readonly archiver?: { health(): ArchiveHealth } | undefined;
   readonly peerStatus: Pick<PeerStatus, "poll" | "lastContact">;
@@ -118,6 +127,8 @@ interface HealthDeps extends HealthSources {
   readonly state: State;
   readonly backend: Backend;
   readonly raft: Raft;
+  readonly metrics: Pick<ServerMetrics, "requests">;
+  readonly stalls: Pick<StallMonitor, "report">;
   readonly links: Pick<LinkMonitor, "report" | "isResponding">;
   readonly starvation: Pick<StarvationMeter, "starvedRatio">;
   readonly elections: Pick<Elections, "leaderId" | "unplannedCount">;
@@ -156,8 +167,9 @@ export class Health {
   }
 
   /** Samples the cumulative request counts, for the failed-request rate. */
-  sampleRequests(totals: RequestTotals): void {
-    this.#requestWindow.sample(this.#deps.clock.monotonicMs(), totals);
+  sampleRequests(): void {
+    const { clock, metrics } = this.#deps;
+    this.#requestWindow.sample(clock.monotonicMs(), metrics.requests.totals());
   }
 
   /**
@@ -259,7 +271,11 @@ export class Health {
       certificates: (stats?.certificates ?? []).map((inUseCertificate) =>
         certificateOf(inUseCertificate, clock.wallMs()),
       ),
-      requests: this.#requestWindow.recent(stats?.requests ?? NO_REQUESTS),
+      requests: this.#requestWindow.recent(this.#deps.metrics.requests.totals()),
+      stalls: this.stalls(),
+      lockedOutClients: this.#deps.lockouts.list(),
+      restartRisks: this.restartRisks(stats),
+      recentCrashes: this.recentCrashes(),
       longestStallMs: this.#medianMs("longest_stall_us"),
       links: this.#deps.links.report(),
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),
@@ -275,13 +291,28 @@ export class Health {
     };
   }
 
-  /**
-   * Returns the resources of this member. The caller can leave out the prefix quotas, because they
-   * reveal key names.
-   */
-  resources(includePrefixQuotas: boolean): Resource[] {
+  stalls(): Stalls {
+    return this.#deps.stalls.report();
+  }
+
+  restartRisks(stats: ProcessStats | undefined = this.#deps.processStats?.()): RestartRisk[] {
+    // --force-new-cluster has no effect on a member without peers.
+    const hasPeers = this.#deps.state.members.all().length > 1;
+    return (stats?.restartRisks ?? []).filter(
+      ({ kind }) => hasPeers || kind !== "force-new-cluster",
+    );
+  }
+
+  /** Returns how many of the recent restarts did not follow a graceful shutdown. */
+  recentCrashes(): number {
+    return this.#recentRestarts().filter(({ failed }) => failed).length;
+  }
+
+  /** Returns the resources of this member. Without names, they reveal no key prefix and no path. */
+  resources(includeNames: boolean): Resource[] {
     const memberResources = this.#resources(this.#deps.processStats?.());
-    return includePrefixQuotas ? [...memberResources, ...this.#prefixQuotas()] : memberResources;
+    if (!includeNames) return withoutPaths(memberResources);
+    return [...memberResources, ...this.#prefixQuotas()];
   }
 
   /** Returns undefined if automatic backups are off. */
@@ -308,14 +339,20 @@ export class Health {
     const { events, clock } = this.#deps;
     const nowMs = Math.round(clock.wallMs());
     const repairs = events.timesOf("repair");
-    // The first startup is not a restart.
-    const restarts = events.timesOf("startup").slice(1);
-    const sinceMs = nowMs - 60_000 * THRESHOLDS.restartsWindowMinutes;
     return {
       repairCount: repairs.length,
       lastRepairAgeMs: Math.max(0, nowMs - (repairs.at(-1) ?? nowMs)),
-      recentRestarts: restarts.filter((atMs) => sinceMs < atMs && atMs <= nowMs).length,
+      recentRestarts: this.#recentRestarts().length,
     };
+  }
+
+  #recentRestarts(): ClusterEvent[] {
+    const { events, clock } = this.#deps;
+    const nowMs = Math.round(clock.wallMs());
+    const sinceMs = nowMs - 60_000 * THRESHOLDS.restartsWindowMinutes;
+    const startups = events.list().filter(({ kind }) => kind === "startup");
+    // The first startup is not a restart.
+    return startups.slice(1).filter(({ unixMs }) => sinceMs < unixMs && unixMs <= nowMs);
   }
 
   #evictedDataPaths(): string[] {
@@ -353,6 +390,7 @@ export class Health {
       isDivergenceDecided: probes.comparison.isDecided,
       prefixQuotas,
       alarms: state.alarms.list(AlarmType.NONE), // NONE selects all types.
+      space: state.alarms.isActive(AlarmType.NOSPACE) ? this.#space(audience) : undefined,
       leaderChanges: elections.unplannedCount,
       heartbeatMs: options.tickMs,
     });
@@ -472,27 +510,44 @@ export class Health {
    * key counts as used.
    */
   #backendQuota(): Resource {
-    const { usage, state, options } = this.#deps;
+    const { usage, state } = this.#deps;
     const now = usage.currentSizes();
-    const compactsAllHistory =
-      options.autoMaintenance === "on" && options.autoCompaction === undefined;
+    const compactsAllHistory = this.#compactsAllHistory;
     // If the store gets compacted, history does not accumulate, so project only the live data.
     const isCompacted = compactsAllHistory || state.mvcc.compactRevision > 0;
     const growthPerMs = isCompacted
       ? usage.timeSeries.liveBytesPerMs(now)
       : usage.timeSeries.inUseBytesPerMs(now);
-    const recordCount = state.mvcc.index.liveCount;
-    const compactedBytes = estimateDefragmentedBytes({
-      liveBytes: now.liveBytes,
-      historyBytes: 0,
-      recordCount,
-    });
     return evaluateResource({
       kind: "backend-quota",
-      used: compactsAllHistory ? Math.min(now.inUseBytes, compactedBytes) : now.inUseBytes,
+      used: compactsAllHistory ? this.#compactedBytes() : now.inUseBytes,
       limit: state.quota.quotaBytes,
       growthPerMs,
     });
+  }
+
+  get #compactsAllHistory(): boolean {
+    const { autoMaintenance, autoCompaction } = this.#deps.options;
+    return autoMaintenance === "on" && autoCompaction === undefined;
+  }
+
+  /** Estimates the size of the database after a full compaction and a defragmentation. */
+  #compactedBytes(): number {
+    const { liveBytes, inUseBytes } = this.#deps.usage.currentSizes();
+    const recordCount = this.#deps.state.mvcc.index.liveCount;
+    const estimate = estimateDefragmentedBytes({ liveBytes, historyBytes: 0, recordCount });
+    return Math.min(inUseBytes, estimate);
+  }
+
+  #space(audience: Audience): SpaceObservation | undefined {
+    const { quota, mvcc } = this.#deps.state;
+    if (!Number.isFinite(quota.quotaBytes)) return undefined;
+    return {
+      liveBytes: this.#compactedBytes(),
+      quotaBytes: quota.quotaBytes,
+      largestPrefixes: audience === "admin" ? largestPrefixesText(mvcc.spaceUsage) : "",
+      reclaimsAutomatically: this.#compactsAllHistory,
+    };
   }
 
   #prefixQuotas(): Resource[] {
@@ -514,15 +569,13 @@ export class Health {
 }
 
 function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: number): Certificate {
-  // The expiry time is NaN if the file contains no certificate.
-  const expiresUnixMs = inUse.expiresUnixMs || 0;
+  const { kind, subject, source, expiresUnixMs } = inUse;
   const leftSeconds = (expiresUnixMs - nowMs) / 1000;
   let severity = leftSeconds < THRESHOLDS.certificateWarningSeconds ? "WARNING" : "";
   // One client's certificate does not endanger the cluster.
-  if (inUse.kind !== "client" && leftSeconds < THRESHOLDS.certificateCriticalSeconds) {
+  if (kind !== "client" && leftSeconds < THRESHOLDS.certificateCriticalSeconds) {
     severity = "CRITICAL";
   }
-  const { kind, subject, source } = inUse;
   return { kind, subject: printable(subject), source: printable(source), expiresUnixMs, severity };
 }
 

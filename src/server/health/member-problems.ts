@@ -35,14 +35,14 @@ export function repairedProblems(cluster: Cluster): Problem[] {
 
 export function restartProblems(cluster: Cluster): Problem[] {
   return cluster.reporting.flatMap((member) => {
-    const { recentRestarts } = member.report;
-    if (recentRestarts <= THRESHOLDS.restartsWarningCount) return [];
+    const { recentCrashes } = member.report;
+    if (recentCrashes <= THRESHOLDS.restartsWarningCount) return [];
     return newProblem("member-restarting", {
       severity: "WARNING",
       memberId: member.id,
-      summary: `${displayName(member)} restarted ${recentRestarts} times in the last ${THRESHOLDS.restartsWindowMinutes} minutes`,
+      summary: `${displayName(member)} crashed or was killed ${recentCrashes} times in the last ${THRESHOLDS.restartsWindowMinutes} minutes`,
       details: [
-        "Unless an operator restarted it, it is crashing, being OOM-killed or failing a liveness probe.",
+        "It started each time without having shut down gracefully. The cause is not known.",
       ],
       checks: serviceChecks(cluster, member, "logs"),
       runbook: "member-down",

@@ -23,10 +23,22 @@ export interface ClusterObservation {
   readonly isDivergenceDecided?: boolean;
   readonly prefixQuotas: readonly Resource[];
   readonly alarms: readonly AlarmMember[];
+  /** Present while the NOSPACE alarm is active. */
+  readonly space?: SpaceObservation | undefined;
   /** See `Elections.unplannedCount`. */
   readonly leaderChanges: number;
   /** The reporter's heartbeat interval. */
   readonly heartbeatMs: number;
+}
+
+/** What fills the reporter's backend quota. */
+export interface SpaceObservation {
+  /** The estimated size of the database without its history and free pages. */
+  readonly liveBytes: number;
+  readonly quotaBytes: number;
+  /** See `largestPrefixesText`. Empty unless the report is for an administrator. */
+  readonly largestPrefixes: string;
+  readonly reclaimsAutomatically: boolean;
 }
 
 /** An observation, with the values that several rules derive from it. */
@@ -75,4 +87,18 @@ export function serviceChecks(
   const unit = shellWord(supervisor.slice("systemd:".length));
   const command = what === "status" ? `systemctl status ${unit}` : `journalctl -n 50 -u ${unit}`;
   return [onHost(command, member)];
+}
+
+/** Groups items by key, in the order of first appearance. */
+export function groupBy<Item>(
+  items: readonly Item[],
+  keyOf: (item: Item) => string,
+): [Item, ...Item[]][] {
+  const groups = new Map<string, [Item, ...Item[]]>();
+  for (const item of items) {
+    const group = groups.get(keyOf(item));
+    if (group === undefined) groups.set(keyOf(item), [item]);
+    else group.push(item);
+  }
+  return [...groups.values()];
 }

@@ -1,6 +1,9 @@
 // Turns the observations of one member, called the reporter, into a health status for the cluster
 // and a list of problems. The functions in this module have no side effects.
 //
+// Whether clients are affected is decided by the symptoms (symptoms.ts). The rules here are cause
+// checks. They explain a symptom or warn of a future one, and cannot improve the status.
+//
 // Wrong advice during an outage is worse than none, so every rule follows these conventions:
 //
 // - State what was observed and by which member. One member cannot distinguish a failed peer from a
@@ -30,12 +33,12 @@ import {
   memberNameById,
   newProblem,
   type Runbook,
-  requestTotals,
   resourceName,
   summarize,
   usageText,
 } from "../../wire/health-report.ts";
 import { ratesOf, selectorText, sumRejections } from "../admission/throttle-keys.ts";
+import { DISARM_WATERMARK } from "../maintenance/policy.ts";
 import { archiveProblems, backupProblems, lostBackupProblems } from "./backup-problems.ts";
 import { slowDiskProblems, stalledDiskProblems } from "./disk-problems.ts";
 import { clockProblems, starvationProblems } from "./host-problems.ts";
@@ -44,15 +47,19 @@ import { linkProblems } from "./network-problems.ts";
 import {
   type Cluster,
   type ClusterObservation,
+  groupBy,
   namesOf,
   onHost,
   type ReportingMember,
   serviceChecks,
 } from "./observation.ts";
-import { isHostFault, withoutSymptoms } from "./root-causes.ts";
+import { explainSymptoms, isHostFault } from "./root-causes.ts";
+import { findSymptoms } from "./symptoms.ts";
 
-/** Problems of equal severity are listed in this order, which puts causes before symptoms. */
-const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
+type CauseCheck = (cluster: Cluster) => Problem[];
+
+/** In the order in which they are listed, which puts a cause before its consequences. */
+const CAUSE_CHECKS: readonly CauseCheck[] = [
   quarantineProblems,
   stalledDiskProblems,
   quorumProblems,
@@ -73,7 +80,6 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   configDriftProblems,
   evictedDataProblems,
   throttleProblems,
-  failedRequestProblems,
   voterCountProblems,
   lostBackupProblems,
   backupProblems,
@@ -86,9 +92,13 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
  * take this long.
  */
 const REPLACE_AFTER_MS: number = 30 * 60_000;
+/** The alert EtcdThrottleLongLived waits for the same time. */
+const MAX_TEMPORARY_THROTTLE_MS: number = 2 * 3600_000;
 
+/** Tests pass no `causeChecks`, to show that the symptoms are enough to detect every outage. */
 export function evaluateCluster(
   observation: ClusterObservation,
+  causeChecks: readonly CauseCheck[] = CAUSE_CHECKS,
 ): Pick<HealthReport, "status" | "summary" | "faultTolerance" | "members" | "problems"> {
   const { reporterId, leaderId } = observation;
   const awaitingSnapshot = new Set(
@@ -108,7 +118,6 @@ export function evaluateCluster(
       reachable &&
       !["no leader", "quarantined", "stalled", "diverged", "needs snapshot"].includes(status),
   );
-  const faultTolerance = hasQuorum ? Math.max(0, dependable.length - quorum) : -1;
   const cluster: Cluster = {
     ...observation,
     members,
@@ -120,11 +129,16 @@ export function evaluateCluster(
         candidate.reachable && candidate.report !== undefined,
     ),
   };
-  const problems = withoutSymptoms(
-    RULES.flatMap((rule) => rule(cluster)),
-    cluster.leaderId,
+  const symptoms = findSymptoms(cluster);
+  const causes = causeChecks.flatMap((check) => check(cluster));
+  const problems = explainSymptoms({ symptoms, causes, leaderId });
+  const canCommit = !symptoms.some(({ code }) => code === "writes-stalled");
+  const faultTolerance = canCommit ? Math.max(0, dependable.length - quorum) : -1;
+  const degradedIds = new Set(
+    problems
+      .filter((problem) => isHostFault(problem) || problem.code === "member-not-serving")
+      .map(({ memberId }) => memberId),
   );
-  const degradedIds = new Set(problems.filter(isHostFault).map(({ memberId }) => memberId));
   for (const member of members) {
     if (member.status === "healthy" && degradedIds.has(member.id)) member.status = "degraded";
   }
@@ -274,7 +288,7 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
 
 function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Problem {
   const expired = (member.report?.certificates ?? []).filter(
-    ({ kind, expiresUnixMs }) => kind !== "client" && expiresUnixMs > 0 && expiresUnixMs <= unixMs,
+    ({ kind, expiresUnixMs }) => kind !== "client" && expiresUnixMs <= unixMs,
   );
   const name = displayName(member);
   const details = [
@@ -339,7 +353,9 @@ function replicationProblems(cluster: Cluster): Problem[] {
       return newProblem("raft-lag", {
         ...common,
         summary: `${name} is ${countOf(member.raftLag, "Raft entry", "Raft entries")} behind`,
-        details: ["It is catching up after an outage, or its disk, CPU or network is too slow."],
+        details: [
+          "It may be catching up after an outage, or its disk, CPU or network may be too slow.",
+        ],
         checks: ["etcdctl endpoint status --cluster -w table"],
         runbook: "slow-disk",
       });
@@ -491,23 +507,37 @@ function disputeDetails({ members, reporting }: Cluster): string[] {
   return details;
 }
 
-function noSpaceProblems({ members, alarms }: Cluster): Problem[] {
+function noSpaceProblems({ members, alarms, space }: Cluster): Problem[] {
   const raisedBy = alarms
     .filter(({ alarm }) => alarm === AlarmType.NOSPACE)
     .map(({ memberID }) => memberNameById({ members }, memberID));
   if (raisedBy.length === 0) return [];
-  return [
-    newProblem("no-space", {
-      severity: "CRITICAL",
-      summary: "the backend quota is exhausted, and writes are rejected",
-      details: [
-        `${listOf(raisedBy)} raised the NOSPACE alarm. Delete keys or raise the quota, then reclaim the space.`,
-      ],
-      checks: ["etcdctl du", "etcdctl top"],
-      fixes: ["etcdctl reclaim"],
-      runbook: "database-space",
-    }),
-  ];
+  const problem = newProblem("no-space", {
+    severity: "CRITICAL",
+    summary: "the backend quota is exhausted, and writes are rejected",
+    details: [`${listOf(raisedBy)} raised the NOSPACE alarm.`],
+    checks: ["etcdctl du", "etcdctl top"],
+    runbook: "database-space",
+  });
+  if (space === undefined) return [problem];
+  const { liveBytes, quotaBytes, largestPrefixes, reclaimsAutomatically } = space;
+  const live = `Live data takes ${usageText({ used: liveBytes, limit: quotaBytes, unit: "bytes" })}`;
+  if (liveBytes < DISARM_WATERMARK * quotaBytes) {
+    problem.details.push(`${live}, so compaction and defragmentation can free enough space.`);
+    problem.fixes.push("etcdctl reclaim");
+    return [problem];
+  }
+  problem.details.push(`${live}, which compaction cannot free.`);
+  if (largestPrefixes !== "") {
+    problem.details.push(`The largest prefixes are ${printable(largestPrefixes)}.`);
+  }
+  problem.details.push(
+    'Stop the growth with "etcdctl throttle add" or "etcdctl quota set", and then delete keys or raise the quota.',
+    reclaimsAutomatically
+      ? "The alarm then clears by itself."
+      : 'After that, clear the alarm with "etcdctl reclaim".',
+  );
+  return [problem];
 }
 
 interface ResourceAdvice {
@@ -591,7 +621,9 @@ function resourceProblem(resource: Resource, member: MemberHealth | undefined): 
       ? `${numberText(used)} of ${countOf(limit, noun)}`
       : usageText(resource);
   const df = { disk: "df -h", inodes: "df -i" }[kind];
-  const diskCheck = df && member ? [onHost(`${df} ${shellWord(scope)}`, member)] : [];
+  // `withoutPaths` replaces a path with a description in parentheses.
+  const path = scope.startsWith("(") ? "" : ` ${shellWord(scope)}`;
+  const diskCheck = df && member ? [onHost(df + path, member)] : [];
   return newProblem(kind, {
     severity: resource.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
     memberId: member?.id ?? 0n,
@@ -619,35 +651,22 @@ function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
   );
   return groups.map((group) => {
     const [{ member, certificate }] = group;
-    const { kind, expiresUnixMs, source } = certificate;
+    const { kind, expiresUnixMs } = certificate;
     const places = groupBy(group, (entry) => entry.certificate.source).map((sameSource) => {
       const { source } = sameSource[0].certificate;
       const names = namesOf(sameSource.map((entry) => entry.member));
       if (kind !== "client") return `${source} on ${names}`;
       return source === "" ? names : `${names} from ${source}`;
     });
-    const common = {
-      severity: certificate.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
-      memberId: member.id,
-      runbook: "certificates",
-    } as const;
-    if (expiresUnixMs === 0) {
-      return newProblem("certificate-unreadable", {
-        ...common,
-        summary: `${source} on ${displayName(member)} is missing or contains no certificate`,
-        details: [
-          ...(group.length > 1 ? [`Affected: ${listOf(places)}.`] : []),
-          "The member is still using the previous certificate, but would fail to start if it were restarted.",
-        ],
-      });
-    }
     const leftMs = expiresUnixMs - unixMs;
     const when =
       leftMs > 0
         ? `expires in ${shortDurationText(leftMs)}`
         : `expired ${shortDurationText(-leftMs)} ago`;
     return newProblem("certificate-expiry", {
-      ...common,
+      severity: certificate.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
+      memberId: member.id,
+      runbook: "certificates",
       summary: `the ${certificateName(certificate)} ${when}`,
       details: [
         kind === "client"
@@ -666,9 +685,13 @@ function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
   const ownEntries = reporting.filter(({ id }) => id === reporterId);
   const others = reporting.filter(({ id }) => id !== reporterId);
   const throttles = sumRejections([...ownEntries, ...others].map(({ report }) => report.throttles));
-  return throttles.map(({ selector, expiresInMs, rejected, ...limit }) => {
+  return throttles.flatMap(({ selector, expiresInMs, rejected, ...limit }) => {
     const client = selector === undefined ? "a client" : selectorText(selector);
     const rates = ratesOf(limit);
+    // A temporary rate limit is working as intended. A block may be an outage, if it matches the
+    // wrong client, and a lasting throttle is easily forgotten.
+    const isTemporary = expiresInMs >= 0 && expiresInMs <= MAX_TEMPORARY_THROTTLE_MS;
+    if (isTemporary && rates.every(([, rate]) => rate > 0)) return [];
     const effects = rates.map(([kind, rate]) => `${rate === 0 ? "blocking" : "limiting"} ${kind}s`);
     const allowed = rates.filter(([, rate]) => rate > 0).map(([kind, rate]) => countOf(rate, kind));
     const total = `The throttle limits matching clients to a total of ${allowed.join(" and ")} per second on each member.`;
@@ -684,34 +707,6 @@ function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
       checks: ["etcdctl throttle list"],
       fixes: selector === undefined ? [] : [`etcdctl throttle remove ${client}`],
       runbook: "runaway-client",
-    });
-  });
-}
-
-function failedRequestProblems({ members }: Cluster): Problem[] {
-  const totals = requestTotals(members);
-  // Evaluated separately, because successful reads would hide that every write is failing.
-  const kinds = [
-    ["write", "failedWrites", totals.writes],
-    ["read", "failedReads", totals.reads],
-  ] as const;
-  return kinds.flatMap(([noun, field, total]) => {
-    const failed = totals[field];
-    const ratio = failed / total;
-    if (failed < THRESHOLDS.failedRequestsMinCount) return [];
-    if (ratio <= THRESHOLDS.failedRequestsWarningRatio) return [];
-    const failing = members.filter((member) => requestTotals([member])[field] > 0);
-    return newProblem("failed-requests", {
-      severity: ratio > THRESHOLDS.failedRequestsCriticalRatio ? "CRITICAL" : "WARNING",
-      summary: `${percentOf(failed, total)} of ${noun}s failed in the last minute`,
-      details: [
-        `${numberText(failed)} of ${countOf(total, noun)} were rejected by a limit, timed out or ended with a server error.`,
-        ...(failing.length < members.length
-          ? [`All of them were sent to ${namesOf(failing)}.`]
-          : []),
-      ],
-      checks: noun === "write" ? ["etcdctl top"] : [],
-      runbook: "failed-requests",
     });
   });
 }
@@ -750,15 +745,4 @@ function latencyProblems(cluster: Cluster): Problem[] {
     );
   }
   return problems;
-}
-
-/** Groups items by key, in the order of first appearance. */
-function groupBy<Item>(items: readonly Item[], keyOf: (item: Item) => string): [Item, ...Item[]][] {
-  const groups = new Map<string, [Item, ...Item[]]>();
-  for (const item of items) {
-    const group = groups.get(keyOf(item));
-    if (group === undefined) groups.set(keyOf(item), [item]);
-    else group.push(item);
-  }
-  return [...groups.values()];
 }

@@ -10,15 +10,18 @@ import type {
   ArchiveHealth,
   BackupHealth,
   Certificate,
+  LockedOutClient,
   MemberHealth,
   MemberReport,
+  RestartRisk,
   Throttle,
 } from "../../wire/generated/messages/quorate.ts";
+import { withoutPaths } from "./resources.ts";
 
 /**
- * Who receives a report. Only an administrator sees key prefixes, the identity of clients, and the
- * location and errors of backups. An unauthenticated caller sees no addresses, certificate subjects
- * or checksums either.
+ * Who receives a report. Only an administrator sees key prefixes, the identity of clients, paths,
+ * and the errors of backups. An unauthenticated caller sees no addresses, certificate subjects or
+ * checksums either.
  */
 export type Audience = "admin" | "user" | "unauthenticated";
 
@@ -58,21 +61,21 @@ function adminsOnly(replacement = ""): (text: string) => string {
   return (text) => (text === "" ? text : replacement);
 }
 
-/** The error of a backup can contain key names, checksums and the backup location. */
-const BACKUP_ERROR = adminsOnly("visible to administrators only");
+/** An error can contain key names, checksums, paths and the names of clients. */
+const ADMIN_ERROR = adminsOnly("visible to administrators only");
 
 const ARCHIVE_HEALTH: Rules<ArchiveHealth> = {
   location: adminsOnly(),
   timeline: usersOnly(),
   ageMs: "public",
   revision: "public",
-  lastError: BACKUP_ERROR,
+  lastError: ADMIN_ERROR,
   failing: "public",
 };
 
 const BACKUP_HEALTH: Rules<BackupHealth> = {
   ageMs: "public",
-  lastError: BACKUP_ERROR,
+  lastError: ADMIN_ERROR,
   failing: "public",
   revision: "public",
   keyCount: "public",
@@ -86,7 +89,8 @@ const CERTIFICATE: Rules<Certificate> = {
   // A member's subject usually contains its host name.
   subject: (subject, audience, { kind }) =>
     kind !== "client" && audience === "user" ? subject : "",
-  source: (source, _, { kind }) => (kind === "client" ? "" : source),
+  // Self-signed certificates are in the data directory.
+  source: (source, _, { kind }) => (kind === "client" ? "" : basename(source)),
   expiresUnixMs: "public",
   severity: "public",
 };
@@ -99,6 +103,16 @@ const THROTTLE: Rules<Throttle> = {
   rejected: "public",
 };
 
+const LOCKOUT: Rules<LockedOutClient> = {
+  credential: "public",
+  client: () => undefined,
+  error: ADMIN_ERROR,
+  rejections: "public",
+  idleMs: "public",
+};
+
+const RESTART_RISK: Rules<RestartRisk> = { kind: "public", error: ADMIN_ERROR };
+
 const MEMBER_REPORT: Rules<MemberReport> = {
   version: "public",
   etcdVersion: "public",
@@ -108,7 +122,7 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   dbSize: "public",
   dbSizeInUse: "public",
   // Prefix quotas, which reveal key names, are not among a member's resources.
-  resources: "public",
+  resources: withoutPaths,
   certificates: (list, audience) => list.map((item) => applyRules(CERTIFICATE, item, audience)),
   requests: "public",
   longestStallMs: "public",
@@ -136,6 +150,10 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   repairCount: "public",
   lastRepairAgeMs: "public",
   recentRestarts: "public",
+  recentCrashes: "public",
+  stalls: "public",
+  lockedOutClients: (list, audience) => list.map((item) => applyRules(LOCKOUT, item, audience)),
+  restartRisks: (list, audience) => list.map((item) => applyRules(RESTART_RISK, item, audience)),
 };
 
 /** Replaces the message of a probe error, which can contain a host name or an address. */

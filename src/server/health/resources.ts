@@ -3,9 +3,8 @@
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Histogram } from "../../base/metrics.ts";
-import type { Resource } from "../../wire/generated/messages/quorate.ts";
+import type { Resource, RestartRisk } from "../../wire/generated/messages/quorate.ts";
 import type { MemoryStats } from "../admission/memory-admission.ts";
-import type { RequestTotals } from "../usage/request-window.ts";
 import { timeToLimitMs } from "../usage/usage.ts";
 
 /** Measurements of the process and its host. Absent in the simulator unless a test injects them. */
@@ -20,7 +19,7 @@ export interface ProcessStats {
   /** Each file system that the member writes to, starting with the data directory's. */
   readonly disks: readonly DiskUsage[];
   readonly certificates: readonly CertificateInUse[];
-  readonly requests: RequestTotals;
+  readonly restartRisks: readonly RestartRisk[];
   /** The round-trip times of the probes that this member sends, with one histogram per peer. */
   readonly peerRoundTripSeconds?: readonly Histogram[];
   /** See `MemberReport.supervisor` in proto/quorate.proto. */
@@ -42,7 +41,6 @@ interface CertificateInUse {
   readonly kind: "member" | "ca" | "client";
   readonly subject: string;
   readonly source: string;
-  /** NaN if the file contains no certificate. */
   readonly expiresUnixMs: number;
 }
 
@@ -58,6 +56,16 @@ interface Measurement {
   readonly growthPerMs?: number;
   /** Omitted if `used` is current. */
   readonly ageMs?: number;
+}
+
+/** Replaces the paths of disks, for a caller who may not know where the data and backups are. */
+export function withoutPaths(resources: readonly Resource[]): Resource[] {
+  const paths = resources.filter(({ kind }) => kind === "disk").map(({ scope }) => scope);
+  return resources.map((resource) => {
+    const at = paths.indexOf(resource.scope);
+    if (at < 0) return resource;
+    return { ...resource, scope: at === 0 ? "(data directory)" : `(file system ${at + 1})` };
+  });
 }
 
 /** Trends are measured over at most a day, so projections beyond a year are noise. */

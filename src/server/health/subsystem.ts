@@ -8,6 +8,8 @@ import { Diagnostics } from "./diagnostics.ts";
 import { Elections } from "./elections.ts";
 import { Health, type HealthSources } from "./health.ts";
 import { LinkMonitor } from "./link-monitor.ts";
+import { OutageRecorder } from "./outage-recorder.ts";
+import { StallMonitor, type StallMonitorDeps } from "./stall-monitor.ts";
 import { StarvationMeter } from "./starvation-meter.ts";
 
 export interface HealthSubsystem {
@@ -16,10 +18,14 @@ export interface HealthSubsystem {
   readonly links: LinkMonitor;
   readonly starvation: StarvationMeter;
   readonly elections: Elections;
+  readonly stalls: StallMonitor;
+  readonly outages: OutageRecorder;
 }
 
 interface HealthSubsystemDeps extends HealthSources {
   readonly auth: Pick<Authentication, "checkAdminCall">;
+  readonly reads: StallMonitorDeps["reads"];
+  readonly peerStatus: HealthSources["peerStatus"] & StallMonitorDeps["peerStatus"];
   readonly usage: UsageMonitor;
   readonly events: EventLog;
   readonly cpuMs: (() => number) | undefined;
@@ -31,8 +37,18 @@ export function createHealth(core: MemberCore, deps: HealthSubsystemDeps): Healt
   const starvation = new StarvationMeter({ ...core, random: random.fork("starvation"), cpuMs });
   const links = new LinkMonitor({ ...core, starvation });
   const elections = new Elections(core);
+  const stalls = new StallMonitor({ ...core, ...deps });
+  const outages = new OutageRecorder({ ...core, stalls, events });
   const instanceId = Buffer.from(random.fork("instance").bytes(8)).toString("hex");
-  const reporter = new Health({ ...core, ...deps, links, starvation, elections, instanceId });
+  const reporter = new Health({
+    ...core,
+    ...deps,
+    links,
+    starvation,
+    elections,
+    stalls,
+    instanceId,
+  });
   const diagnostics = new Diagnostics({ ...core, auth, usage, events });
-  return { reporter, diagnostics, links, starvation, elections };
+  return { reporter, diagnostics, links, starvation, elections, stalls, outages };
 }

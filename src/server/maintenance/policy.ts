@@ -78,7 +78,7 @@ const FILE_WATERMARK = 0.85;
 /** The fraction of the quota that a defragmentation due to `FILE_WATERMARK` must reclaim. */
 const MIN_NEAR_QUOTA_GAIN = 0.05;
 /** Disarm NOSPACE when less than this fraction of the quota is in use. */
-const DISARM_WATERMARK = 0.9;
+export const DISARM_WATERMARK = 0.9;
 /** The quota to assume for the watermarks when none is set: etcd's default. */
 const QUOTA_ASSUMED_BYTES: number = 2 * 1024 ** 3;
 /** Bytes that a record takes in a page besides its key and value. */

@@ -16,6 +16,7 @@ import type { RateLimiter } from "../admission/rate-limiter.ts";
 import type { Throttles } from "../admission/throttles.ts";
 import type { WriteQueue } from "../admission/write-queue.ts";
 import type { Authentication } from "../auth/authentication.ts";
+import type { Lockouts } from "../auth/lockouts.ts";
 import type { Reauthorizer } from "../auth/reauthorizer.ts";
 import type { Archiver } from "../backup/archiver.ts";
 import type { Backups } from "../backup/backups.ts";
@@ -87,6 +88,7 @@ export interface Member {
   readonly reads: Reads;
   readonly auth: Authentication;
   readonly reauthorizer: Reauthorizer;
+  readonly lockouts: Lockouts;
   readonly admission: Admission;
   readonly flowControl: FlowControl;
   readonly writeQueue: WriteQueue;

@@ -75,6 +75,8 @@ export class Reactions implements ApplyListener {
     snapshots.catchUp.tick();
     admission.memory.update();
     diskHealth.measure();
+    health.stalls.tick();
+    health.outages.tick();
     if (this.#isQuarantined) return;
     if (diskHealth.stall.isStalled) replication.reads.expireDuringStall();
     diskHealth.respond();

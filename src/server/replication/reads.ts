@@ -78,6 +78,8 @@ type ReadIndexRaft = Pick<
 >;
 
 export class Reads implements ReadBarrier {
+  /** How many groups of reads have been served after a wait. */
+  servedCount = 0;
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #raft: ReadIndexRaft;
@@ -148,6 +150,11 @@ export class Reads implements ReadBarrier {
     return raft.isOnlyVoterAndLeader && raft.termAt(raft.commit) === raft.term;
   }
 
+  /** When the oldest waiting reads began their current wait, or undefined if there are none. */
+  get waitingSinceMs(): number | undefined {
+    return this.#unapplied[0]?.sinceMs ?? this.#round?.startedAtMs;
+  }
+
   /** Returns true if the read may be served now. Otherwise `waiter` is called later. */
   readyOrWait(waiter: ReadWaiter): boolean {
     if (this.isReady) return true;
@@ -213,6 +220,7 @@ export class Reads implements ReadBarrier {
 
   #awaitApplied(index: number, waiters: ReadWaiter[]): void {
     if (this.#state.readableIndex >= index) {
+      this.servedCount++;
       this.#responses.add(waiters, this.#serveRead);
       return;
     }
@@ -230,6 +238,7 @@ export class Reads implements ReadBarrier {
       const { index, waiters } = this.#unapplied.shift()!;
       const next = this.#unapplied[0]?.index ?? index;
       assert(index <= next, "waiting reads are not sorted by index (index, next)", index, next);
+      this.servedCount++;
       this.#responses.add(waiters, this.#serveRead);
     }
   }

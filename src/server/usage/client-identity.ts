@@ -11,7 +11,10 @@ import type { Caller, ClientInfo } from "../../wire/rpc.ts";
 const MAX_NAME_LENGTH = 128;
 
 /** Returns the client's identity, in the form in which the admin API reports it. */
-export function identify(clientInfo: ClientInfo, user: string): ClientSelector {
+export function identify(
+  clientInfo: Pick<ClientInfo, "commonName" | "remoteAddress" | "agent">,
+  user: string,
+): ClientSelector {
   return {
     user,
     certificateName: truncateName(clientInfo.commonName),

@@ -29,7 +29,7 @@ const SERIAL_BYTES = 6;
 const EVENT_OFFSET: number = SERIAL_OFFSET + SERIAL_BYTES;
 /** Leaves room in a slot for the header and the event's other fields. */
 export const MAX_TEXT_BYTES = 900;
-/** Limits what startup reads. The event log uses fewer than half of these. */
+/** Limits what startup reads. The event log uses at most 600 of these. */
 const MAX_SLOTS = 1024;
 
 export interface StoredEvent {

@@ -1,6 +1,6 @@
 // A log of the events that explain a change in the web console's charts: restarts, repairs,
-// elections, membership changes, compactions, maintenance and backups. It survives a restart
-// (event-file.ts), so it also tells the health report about a member's repairs and restarts.
+// outages, elections, membership changes, compactions, maintenance and backups. It survives a
+// restart (event-file.ts), so it also tells the health report about repairs, restarts and crashes.
 //
 // Each kind of event has its own limit on the number of events kept, because Kubernetes compacts
 // every five minutes and would otherwise push out the one election that an operator is looking for.
@@ -20,8 +20,10 @@ import { EventFile, MAX_TEXT_BYTES, type StoredEvent } from "./event-file.ts";
 const MAX_EVENTS_PER_KIND = 50;
 
 type EventKind =
-  | ("startup" | "quarantine" | "repair" | "disk-stall")
+  | ("startup" | "shutdown" | "quarantine" | "repair" | "disk-stall" | "peer" | "quorum")
   | ("election" | "membership" | "compaction" | "maintenance" | "backup");
+
+const LIFECYCLE_KINDS: readonly string[] = ["startup", "shutdown", "quarantine", "repair"];
 
 type EventOptions = Partial<Pick<ClusterEvent, "sequence" | "failed">>;
 
@@ -54,9 +56,23 @@ export class EventLog {
     this.#deps.tasks.spawn("event log", this.#file.run());
     const last = this.list().findLast(({ kind }) => kind === "quarantine" || kind === "repair");
     const wasQuarantined = last?.kind === "quarantine";
-    if (isQuarantined === wasQuarantined) this.record("startup", "Member started");
+    if (isQuarantined === wasQuarantined) this.#recordStartup();
     else if (wasQuarantined) this.record("repair", "Repaired: the database was replaced");
     else this.record("quarantine", "Quarantined: the database is corrupted", { failed: true });
+  }
+
+  #recordStartup(): void {
+    const last = this.list().findLast(({ kind }) => LIFECYCLE_KINDS.includes(kind));
+    const hasCrashed = last?.kind === "startup" || last?.kind === "repair";
+    const text = hasCrashed
+      ? "Member started after it had crashed or was killed"
+      : "Member started";
+    this.record("startup", text, { failed: hasCrashed });
+  }
+
+  /** Called when a graceful shutdown begins, while events are still being written. */
+  stop(): void {
+    this.record("shutdown", "Member is shutting down");
   }
 
   /** Returns the retained events, oldest first. */

@@ -3,9 +3,9 @@
 import type { RequestCounts } from "../../wire/generated/messages/quorate.ts";
 
 /** Requests since startup. */
-export type RequestTotals = Readonly<RequestCounts>;
+type RequestTotals = Readonly<RequestCounts>;
 
-export const NO_REQUESTS: RequestTotals = { reads: 0, failedReads: 0, writes: 0, failedWrites: 0 };
+const NO_REQUESTS: RequestTotals = { reads: 0, failedReads: 0, writes: 0, failedWrites: 0 };
 
 /** The window is short, so that the health status recovers soon after the failures stop. */
 const WINDOW_MS = 60_000;

@@ -15,7 +15,6 @@ import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { ClientActivity } from "./client-activity.ts";
 import { ClientTable } from "./client-table.ts";
-import { NO_REQUESTS, type RequestTotals } from "./request-window.ts";
 import { type SizeSample, TimeSeries } from "./time-series.ts";
 import { TopKeysScan } from "./usage.ts";
 
@@ -43,7 +42,6 @@ interface ProcessSample {
   readonly cpuMs: number;
   readonly connections: number;
   readonly longestStallMs: number;
-  readonly requests: RequestTotals;
   readonly peerRoundTripSeconds?: readonly Histogram[];
   /** The data directory's file system is first. */
   readonly disks: readonly { readonly usedBytes: number }[];
@@ -62,7 +60,7 @@ interface UsageMonitorDeps {
   /** If undefined, the resource usage of the process is unknown. */
   readonly processStats: (() => ProcessSample) | undefined;
   /** Called after each sample, for other housekeeping at the same interval. */
-  readonly onSample: (stats: ProcessSample | undefined) => void;
+  readonly onSample: () => void;
 }
 
 export class UsageMonitor {
@@ -150,9 +148,8 @@ export class UsageMonitor {
   *#samplePeriodically(): Task {
     const { clock, processStats, onSample } = this.#deps;
     for (;;) {
-      const stats = processStats?.();
-      this.#sample(stats);
-      onSample(stats);
+      this.#sample(processStats?.());
+      onSample();
       yield* sleep(clock, SAMPLE_INTERVAL_MS);
     }
   }
@@ -163,7 +160,7 @@ export class UsageMonitor {
     const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.currentSizes();
     // -1 means that the measurement is not available.
     const { rssBytes = -1, cpuMs = -1, connections = -1, longestStallMs = 0 } = stats ?? {};
-    const requests = stats?.requests ?? NO_REQUESTS;
+    const requests = metrics.requests.totals();
     const writes = [...metrics.requestSeconds.family.children()].filter(
       ({ values: [kind, isOk] }) => (kind === "Put" || kind === "Txn") && isOk === "true",
     );

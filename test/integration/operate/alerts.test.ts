@@ -7,11 +7,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { parse } from "yaml";
 import { THRESHOLDS } from "../../../src/base/health-thresholds.ts";
-import {
-  FAILURE_CODES,
-  READ_METHODS,
-  WRITE_METHODS,
-} from "../../../src/daemon/telemetry/request-counts.ts";
+import { CRITICAL_ALERTS } from "../../support/critical-alerts.ts";
 import { findRoot } from "../../support/repository.ts";
 
 const PATH = join(findRoot(), "deploy/alerts.yml");
@@ -19,6 +15,8 @@ const text = readFileSync(PATH, "utf8");
 
 interface Rule {
   readonly alert?: string;
+  readonly expr: string;
+  readonly labels?: { readonly severity: string };
   readonly annotations?: { readonly runbook_url?: string };
 }
 
@@ -29,15 +27,20 @@ test("the alert thresholds match the server's (REWRITE=1 updates them)", () => {
     used.add(name);
     return `${values.get(name)}${suffix}`;
   });
+  // The member applies this window itself, to quorate_recent_crashes.
+  used.add("restartsWindowMinutes");
   assert.deepEqual([...used].sort(), [...values.keys()].sort());
   if (process.env["REWRITE"] === "1") writeFileSync(PATH, generated);
   else assert.equal(text, generated);
 });
 
-test("the alerts count the same requests as failed as the server does", () => {
-  const selectors = [...text.matchAll(/grpc_(?:method|code)=~"(.*?)"/g)].map(([, names]) => names);
-  const expected = [READ_METHODS, WRITE_METHODS, FAILURE_CODES].map((names) => names.join("|"));
-  assert.deepEqual(selectors, expected);
+test("the outage oracles evaluate the expressions of the real critical alerts", () => {
+  const rules: Rule[] = parse(text).groups[0].rules;
+  for (const [name, { expr }] of Object.entries(CRITICAL_ALERTS)) {
+    const rule = rules.find(({ alert }) => alert === name);
+    assert.equal(rule?.expr.trim().replace(/\s+/g, " "), expr);
+    assert.equal(rule?.labels?.severity, "critical", name);
+  }
 });
 
 test("every alert has a runbook and a promtool test", () => {
@@ -47,4 +50,9 @@ test("every alert has a runbook and a promtool test", () => {
     assert.match(annotations?.runbook_url ?? "", /^docs\/runbooks\/.+\.md$/, alert);
     assert.ok(tests.includes(`- alertname: ${alert}\n`), `${alert} never fires in a test`);
   }
+});
+
+test("every range of the dashboard holds several samples at a scrape interval of one minute", () => {
+  const dashboard = readFileSync(join(findRoot(), "deploy/dashboard.json"), "utf8");
+  assert.doesNotMatch(dashboard, /\[(\d+s|[1-3]m)\]/);
 });

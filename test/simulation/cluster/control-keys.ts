@@ -21,6 +21,7 @@ import {
 } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
+import { isError } from "../../../src/wire/status.ts";
 import { ENABLE_AUTH_REQUESTS } from "./auth-workload.ts";
 import type { SimCluster } from "./cluster.ts";
 import { type Result, SimClient } from "./sim-client.ts";
@@ -146,7 +147,8 @@ function undo(root: SimClient, done: Done): void {
   ] as const);
   root.send("remove the throttle", path, request, (result) => {
     cluster.count("check undoing a setting");
-    require(result !== Errors.RequestTooManyRequests, ROOT_CAN_UNDO, () => `${path} is throttled`);
+    require(!isError(result, Errors.RequestTooManyRequests), ROOT_CAN_UNDO, () =>
+      `${path} is throttled`);
     done(result);
   });
 }

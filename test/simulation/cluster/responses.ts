@@ -2,7 +2,11 @@
 // ID. A linearizable read must return a revision that was current at some point between the request
 // and the response. A serializable read may return any committed revision.
 
-import { RETRY_ELSEWHERE_ERROR, STALLED_ERROR } from "../../../src/server/admission/admission.ts";
+import {
+  RETRY_ELSEWHERE_ERROR,
+  STALLED_ERROR,
+  THROTTLED_ERROR,
+} from "../../../src/server/admission/admission.ts";
 import { QUARANTINED_ERROR } from "../../../src/server/replication/internal-error.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
@@ -68,6 +72,7 @@ const TRANSIENT_ERRORS: ReadonlySet<RpcError> = new Set([
   QUARANTINED_ERROR,
   RETRY_ELSEWHERE_ERROR,
   STALLED_ERROR,
+  THROTTLED_ERROR,
   Errors.RequestTooManyRequests,
   Errors.NotSupportedForLearner,
 ]);

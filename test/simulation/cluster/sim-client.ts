@@ -2,7 +2,9 @@
 // oracle. Requests and responses have network latency, so a response can arrive after the member
 // that sent it has crashed.
 
-import type { RpcError } from "../../../src/wire/status.ts";
+import type { Member } from "../../../src/server/member/member.ts";
+import { NOT_WAITING } from "../../../src/wire/request-outcomes.ts";
+import { Code, type RpcError } from "../../../src/wire/status.ts";
 import type { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
 import { trackRequestId } from "./request-ids.ts";
@@ -17,6 +19,14 @@ const LATENCY_MS: readonly [number, number] = [0.1, 1];
 /** Undefined if the outcome is unknown. */
 export type Result = Uint8Array | RpcError | undefined;
 
+function isOutage(result: Result): boolean {
+  if (result instanceof Uint8Array) return false;
+  return (
+    result === undefined ||
+    [Code.Unavailable, Code.DeadlineExceeded].some((code) => code === result.code)
+  );
+}
+
 export class SimClient {
   readonly number: number;
   readonly cluster: SimCluster;
@@ -29,6 +39,7 @@ export class SimClient {
   /** If set, large responses are streamed, and this returns the pause before each chunk. */
   nextPauseMs: (() => number) | undefined;
   lastSent: SentRequest | undefined;
+  timeoutMs: number = CLIENT_TIMEOUT_MS;
 
   constructor(number: number, cluster: SimCluster, random: SimRandom) {
     this.number = number;
@@ -70,9 +81,10 @@ export class SimClient {
       if (isDone) return;
       isDone = true;
       cluster.trace.add(`${sent.name} -> ${text}`);
+      if (isOutage(result)) cluster.count("unavailable");
       done(result);
     };
-    schedule.after(CLIENT_TIMEOUT_MS, () => end(undefined, "no response"));
+    schedule.after(this.timeoutMs, () => end(undefined, "no response"));
     schedule.after(this.random.between(...LATENCY_MS), () => {
       if (!node.isReady) {
         schedule.after(1, () => end(undefined, "connection refused"));
@@ -96,7 +108,9 @@ export class SimClient {
       const text = isResponse ? "ok" : response.message;
       cluster.world.schedule.after(this.random.between(...LATENCY_MS), () => end(response, text));
     };
+    const recordOutcome = this.#trackOutcome(member, sent);
     const call = this.#newCall(node, (response) => {
+      recordOutcome(response);
       node.openCalls.delete(call);
       if (isSynchronous) syncResponse = response;
       else onResponse(response);
@@ -106,6 +120,21 @@ export class SimClient {
     trackRequestId(sent, () => method.handle(call, request, 0, request.length));
     isSynchronous = false;
     if (syncResponse !== undefined) onResponse(syncResponse);
+  }
+
+  /** Counts how a request ends, as the transports do. Pass its response to the result. */
+  #trackOutcome(member: Member, sent: SentRequest): (response: Uint8Array | RpcError) => void {
+    const { world } = this.cluster;
+    let counter = member.metrics.requests.counterFor(sent.path);
+    const waitingSince = counter?.now ?? NOT_WAITING;
+    world.schedule.after(Math.max(0, sent.sentAtMs + this.timeoutMs - world.nowMs), () => {
+      counter?.recordAbandoned(waitingSince);
+      counter = undefined;
+    });
+    return (response) => {
+      counter?.recordResponse(response instanceof Uint8Array ? null : response);
+      counter = undefined;
+    };
   }
 
   #newCall(node: SimNode, done: (response: Uint8Array | RpcError) => void): SimCall {

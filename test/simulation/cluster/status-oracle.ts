@@ -5,7 +5,8 @@
 //   no fault                  HEALTHY
 //   a fault's first 30 s      nothing but its cause and its true symptoms
 //   from then on              its cause, and only what an operator should also know: an
-//                             election in progress, or a backup that the fault holds up
+//                             election in progress, a backup that the fault holds up, or its
+//                             effect on clients
 //   after it has ended        as in the first 30 s, and HEALTHY within 90 s
 
 import { THRESHOLDS } from "../../../src/base/health-thresholds.ts";
@@ -13,7 +14,8 @@ import {
   diagnose,
   type EndpointResult,
 } from "../../../src/cmd/etcdctl/commands/admin/status-diagnosis.ts";
-import type { Problem } from "../../../src/wire/generated/messages/quorate.ts";
+import type { Member } from "../../../src/server/member/member.ts";
+import type { HealthReport, Problem } from "../../../src/wire/generated/messages/quorate.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
 import { Violation } from "./violation.ts";
@@ -24,7 +26,7 @@ const CLEARED_WITHIN_MS = 90_000;
 const HELD_MS = 6000;
 const QUERY_INTERVAL_MS = 2000;
 /** etcdctl's default --command-timeout. */
-const QUERY_TIMEOUT_MS = 5000;
+export const QUERY_TIMEOUT_MS = 5000;
 /** A report can be based on probes that were sent this long before the query. */
 const REPORT_AGE_MS = 1000;
 
@@ -61,6 +63,7 @@ export class StatusOracle {
   /** The number of terms that have begun during faults and the recovery from them. */
   #electionsInFaults = 0;
   #termBeforeFault: number | undefined;
+  #failuresBeforeFault = 0;
   /** When the latest query was sent. */
   #queriedAtMs = 0;
 
@@ -83,6 +86,7 @@ export class StatusOracle {
   async expectDiagnosis(fault: Fault): Promise<void> {
     const { world } = this.#cluster;
     this.#termBeforeFault = this.#term;
+    this.#failuresBeforeFault = this.#failureCount;
     const deadlineMs = world.nowMs + DIAGNOSED_WITHIN_MS;
     while (world.nowMs < deadlineMs + HELD_MS) {
       const problems = await this.#nextProblems();
@@ -118,14 +122,27 @@ export class StatusOracle {
     for (const problem of problems) {
       if (problem === cause && problem.severity !== "CRITICAL") continue;
       if (this.#isTrueLeaderProblem(problem) || isBackupConsequence(fault, problem)) continue;
+      if (this.#isTrueSymptom(fault, problem)) continue;
       if (!isDue && isEarlySign(fault, problem)) continue;
       this.#reject("misattributed", fault.description, problem);
     }
   }
 
+  /** A symptom blames nothing. It is true if requests have failed, or it is about the victim. */
+  #isTrueSymptom(fault: Fault, problem: Problem): boolean {
+    const haveRequestsFailed = this.#failureCount > this.#failuresBeforeFault;
+    if (problem.code === "failed-requests") return haveRequestsFailed;
+    if (problem.code !== "member-not-serving" || problem.severity === "CRITICAL") return false;
+    return haveRequestsFailed || concerns(fault, problem);
+  }
+
+  get #failureCount(): number {
+    return this.#cluster.counts.get("unavailable") ?? 0;
+  }
+
   /** Any fault may cause an election, and a report that coincides with it has to say so. */
   #isTrueLeaderProblem({ code, memberId }: Problem): boolean {
-    const nodes = this.#endpoints;
+    const nodes = endpointsOf(this.#cluster);
     const leaderless = nodes.filter((node) => this.#leaderless.has(node));
     if (code === "no-leader") return leaderless.length > nodes.length / 2;
     return (
@@ -150,37 +167,14 @@ export class StatusOracle {
     this.#leaderless.clear();
     this.#observeUntil(() => false, REPORT_AGE_MS);
     this.#queriedAtMs = cluster.world.nowMs;
-    const nodes = this.#endpoints;
-    const results = new Map<SimNode, EndpointResult>();
-    const failed = (node: SimNode): EndpointResult => ({
-      endpoint: node.options.clientUrls[0]!,
-      failure: { kind: "connection", message: "no response" },
-    });
-    for (const node of nodes) {
-      const { member, isReady, options, machine } = node;
-      if (member === undefined || !isReady) {
-        results.set(node, failed(node));
-        continue;
-      }
-      machine.clock.whenAwake(() =>
-        member.health.report("admin", (report) => {
-          const endpoint = options.clientUrls[0]!;
-          results.set(node, "status" in report ? { endpoint, report } : failed(node));
-        }),
-      );
-    }
-    this.#observeUntil(() => results.size === nodes.length, QUERY_TIMEOUT_MS);
-    const { status, problems } = diagnose(nodes.map((node) => results.get(node) ?? failed(node)));
+    const query = queryStatus(cluster);
+    this.#observeUntil(query.isDone, QUERY_TIMEOUT_MS);
+    const { status, problems } = diagnose(query.results());
     cluster.trace.add(`status ${status} ${problems.map(({ summary }) => summary).join("; ")}`);
     // This warning is about the last 15 minutes, so it rightly outlasts the faults.
     const elections = this.#electionsInFaults + this.#term - (this.#termBeforeFault ?? this.#term);
     const wereFrequent = elections > THRESHOLDS.leaderChangesWarningCount;
     return problems.filter(({ code }) => !(code === "leader-changes" && wereFrequent));
-  }
-
-  /** The members' hosts, which an operator keeps in --endpoints. */
-  get #endpoints(): SimNode[] {
-    return this.#cluster.nodes.filter(({ staysDown }) => !staysDown);
   }
 
   get #term(): number {
@@ -196,6 +190,42 @@ export class StatusOracle {
       return isDone();
     }, limitMs);
   }
+}
+
+/** The members' hosts, which an operator keeps in --endpoints. */
+function endpointsOf({ nodes }: SimCluster): SimNode[] {
+  return nodes.filter(({ staysDown }) => !staysDown);
+}
+
+/** Requests every endpoint's report, as `etcdctl status` does. The caller runs the cluster. */
+export function queryStatus(
+  cluster: SimCluster,
+  transform = (report: HealthReport, _: Member): HealthReport => report,
+): { readonly isDone: () => boolean; readonly results: () => EndpointResult[] } {
+  const nodes = endpointsOf(cluster);
+  const results = new Map<SimNode, EndpointResult>();
+  const failed = (node: SimNode): EndpointResult => ({
+    endpoint: node.options.clientUrls[0]!,
+    failure: { kind: "connection", message: "no response" },
+  });
+  for (const node of nodes) {
+    const { member, isReady, options, machine } = node;
+    if (member === undefined || !isReady) {
+      results.set(node, failed(node));
+      continue;
+    }
+    machine.clock.whenAwake(() =>
+      member.health.report("admin", (report) => {
+        const endpoint = options.clientUrls[0]!;
+        const result = "status" in report && { endpoint, report: transform(report, member) };
+        results.set(node, result || failed(node));
+      }),
+    );
+  }
+  return {
+    isDone: () => results.size === nodes.length,
+    results: () => nodes.map((node) => results.get(node) ?? failed(node)),
+  };
 }
 
 function concerns({ nodes }: Fault, { memberId }: Problem): boolean {

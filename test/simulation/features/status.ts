@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import type { Audience } from "../../../src/server/health/redaction.ts";
 import type { ProcessStats } from "../../../src/server/health/resources.ts";
-import { NO_REQUESTS } from "../../../src/server/usage/request-window.ts";
 import { encodeHealthReport } from "../../../src/wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../../src/wire/status.ts";
 import { type FakeSetup, type RunResult, run } from "../../support/fake-etcdctl.ts";
@@ -60,6 +59,13 @@ export class StatusFeature implements Feature {
     for (const member of cluster.running) this.stats.set(cluster.numberOf(member), stats);
   }
 
+  /** Counts requests on all running members, as their transports would. */
+  recordRequests(type: "reads" | "writes", count: number, error: RpcError | null): void {
+    for (const { metrics } of this.#cluster.running) {
+      for (let n = 0; n < count; n++) metrics.requests[type].recordResponse(error);
+    }
+  }
+
   /** Runs `etcdctl status`, by default with the endpoints of all initial members. */
   run(...flags: readonly string[]): Promise<RunResult> {
     const hasEndpoints = flags.some((flag) => flag.startsWith("--endpoints"));
@@ -101,7 +107,7 @@ export class StatusFeature implements Feature {
       maxConnections: 1000,
       disks: [{ path: "/var/lib/etcd", usedBytes: 2e9, totalBytes: 20e9 }],
       certificates: [],
-      requests: NO_REQUESTS,
+      restartRisks: [],
       supervisor: "systemd:etcd",
       ...this.stats.get(at),
     };

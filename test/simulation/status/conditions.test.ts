@@ -6,9 +6,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { PeerError } from "../../../src/io/peer-error.ts";
 import { waitFor } from "../../../src/io/task.ts";
+import { THROTTLED_ERROR } from "../../../src/server/admission/admission.ts";
 import { THROTTLE_PREFIX } from "../../../src/server/admission/throttle-keys.ts";
 import type { ProcessStats } from "../../../src/server/health/resources.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
+import { Errors } from "../../../src/wire/errors.ts";
+import { MessageType } from "../../../src/wire/generated/messages/raft.ts";
 import {
   AlarmAction,
   AlarmType,
@@ -38,7 +41,7 @@ const EXIT_CODES = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
 const BACKUP = { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 };
 /** Measurements that depend on the timing of probes, which any change to the code can shift. */
 const SAMPLED_NUMBERS =
-  /(?<=response from m\d for |were delayed |by up to |m\d takes |for at least )\d+/g;
+  /(?<=response from m\d for |were delayed |by up to |m\d takes |for at least |by at least |none of them for )\d+/g;
 const ONLY_M1 = ["--endpoints=http://m1:2379"];
 const EXPIRED = new PeerError(
   "tls",
@@ -68,6 +71,15 @@ function hangAndWait(seconds: number, ...members: readonly number[]): Condition[
       for (const node of members) cluster.world.machine(BigInt(node)).disk.hang();
       cluster.put(cluster.member(1), "a", "2");
     });
+}
+
+/** Makes a member ignore one type of Raft message, which no cause check can detect. */
+function dropMessages(cluster: TestCluster, node: number, type: MessageType): void {
+  const handlers = cluster.world.network.networkOf(BigInt(node))!.handlers!;
+  const onMessage = handlers.onMessage.bind(handlers);
+  handlers.onMessage = (message, ...rest) => {
+    if (message.type !== type) onMessage(message, ...rest);
+  };
 }
 
 function corrupt(cluster: TestCluster, node: number): void {
@@ -330,12 +342,84 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   },
   "certificate-unreadable": {
     description: "m2's certificate file was overwritten with something else.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      const error = "tls: failed to find any PEM data in certificate input (m2.crt, m2.key)";
+      cluster.status.stats.set(2, { restartRisks: [{ kind: "tls-files", error }] });
+    },
+  },
+  "forgotten-force-flag": {
+    description: "m1 is still running with --force-new-cluster after members were added.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      void cluster.status.stats.set(1, {
+        restartRisks: [{ kind: "force-new-cluster", error: "" }],
+      }),
+  },
+  "client-locked-out": {
+    description: "For 20 s, m1 has been rejecting a password that it used to accept.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      const client = { user: "patroni", certificateName: "", address: "10.0.0.21", agent: "" };
+      const attempt = { credential: "password", proof: "1", identify: () => client } as const;
+      const { lockouts } = cluster.member(1);
+      lockouts.onAccepted(attempt);
+      for (let count = 0; count < 10; count++) {
+        lockouts.onRejected(attempt, Errors.AuthFailed.message);
+        cluster.world.runFor(2000);
+      }
+    },
+  },
+  "writes-stalled": {
+    description: "m3 is down, and m2 answers heartbeats but receives no entries.",
     status: "CRITICAL",
     inject: (cluster) =>
-      void cluster.status.stats.set(
-        2,
-        certificate(cluster, "member", "", "/etc/etcd/m2.crt", Number.NaN),
-      ),
+      injectAndWait(cluster, 20, () => {
+        cluster.kill(3);
+        dropMessages(cluster, 2, MessageType.MsgApp);
+        cluster.put(cluster.member(1), "a", "2");
+      }),
+  },
+  "member-not-applying": {
+    description: "m3 has missed one write for no known reason. The cluster has been idle since.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 30, () => {
+        dropMessages(cluster, 3, MessageType.MsgApp);
+        cluster.put(cluster.member(1), "a", "2");
+      }),
+  },
+  "member-not-reading": {
+    description: "m3 gets no read index for no known reason. Its only client gave up long ago.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      injectAndWait(cluster, 60, () => {
+        dropMessages(cluster, 3, MessageType.MsgReadIndexResp);
+        cluster.member(3).reads.wait({ ready() {}, fail() {} });
+      }),
+  },
+  "clean-restarts": {
+    description: "m2 has been restarted gracefully four times.",
+    status: "HEALTHY",
+    inject: (cluster) => {
+      for (let count = 0; count < 4; count++) {
+        cluster.stop(2);
+        cluster.start(2);
+        assert.ok(cluster.awaitReady() && cluster.awaitApplied());
+      }
+    },
+  },
+  "no-space-live-data": {
+    description: "The keys under /logs/ have filled the backend quota.",
+    status: "CRITICAL",
+    options: { quotaBackendBytes: 1e6, autoMaintenance: "on" },
+    inject: (cluster) => {
+      for (let n = 0; n < 10; n++) {
+        cluster.put(cluster.member(1), `/logs/${n}`, "x".repeat(95_000));
+        assert.ok(cluster.awaitResponses());
+      }
+      raiseAlarm(cluster, AlarmType.NOSPACE, 1);
+    },
   },
   diverged: {
     description: "m2 has a write that the others do not have.",
@@ -449,22 +533,22 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
   "writes-failing": {
     description: "Every write is failing, while ten times as many reads succeed.",
     status: "CRITICAL",
-    inject: (cluster) =>
-      cluster.status.setStats({
-        requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },
-      }),
+    inject: (cluster) => {
+      cluster.status.recordRequests("reads", 4000, /* error */ null);
+      cluster.status.recordRequests("writes", 400, Errors.Timeout);
+    },
   },
   "few-requests-failing": {
     description: "Three writes have failed on an idle cluster.",
     status: "HEALTHY",
-    inject: (cluster) =>
-      cluster.status.setStats({
-        requests: { reads: 0, failedReads: 0, writes: 2, failedWrites: 1 },
-      }),
+    inject: (cluster) => {
+      cluster.status.recordRequests("writes", 1, Errors.Timeout);
+      cluster.status.recordRequests("writes", 1, /* error */ null);
+    },
   },
   "throttle-blocking": {
     description: "A throttle blocks all writes of the only client.",
-    status: "CRITICAL",
+    status: "DEGRADED",
     inject: (cluster) => {
       const expires = Math.round(cluster.wallMs) + 45.5 * MINUTE_MS;
       throttle(cluster, "cn=kube-apiserver", `rate=0&expires=${expires}`);
@@ -472,9 +556,19 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       for (const { rateLimiter } of cluster.running) {
         for (let n = 0; n < 400; n++) assert.ok(!rateLimiter.passesThrottles("write", origin, ""));
       }
-      cluster.status.setStats({
-        requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },
-      });
+      cluster.status.recordRequests("writes", 400, THROTTLED_ERROR);
+    },
+  },
+  "throttle-limiting": {
+    description: "A client keeps retrying although a throttle limits it for an hour.",
+    status: "HEALTHY",
+    inject: (cluster) => {
+      const expires = Math.round(cluster.wallMs) + 60 * MINUTE_MS;
+      throttle(cluster, "user=shop", `rate=10&expires=${expires}`);
+      for (let second = 0; second < 10; second++) {
+        cluster.status.recordRequests("writes", 400, THROTTLED_ERROR);
+        cluster.world.runFor(1000);
+      }
     },
   },
   "throttle-forgotten": {

@@ -130,7 +130,7 @@ export class Admin {
   /**
    * Adds a throttle, which limits the writes or reads of the clients that match its selector. The
    * throttle applies on all members, and replaces any throttle with the same selector. A throttle
-   * is stored as a key, so this method needs a quorum, and fails while the NOSPACE alarm is active.
+   * is stored as a key, so this method needs a quorum.
    */
   throttleAdd(request: ThrottleAddRequestInit, options?: CallOptions): Promise<ThrottleResponse> {
     const method = unaryMethod("/quoratepb.Admin/ThrottleAdd", "write", ThrottleAddRequest_DESCRIPTOR, ThrottleResponse_DESCRIPTOR);

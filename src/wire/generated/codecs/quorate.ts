@@ -27,7 +27,10 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m probe_error_kind:18s", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i recent_crashes:64i stalls:65m locked_out_clients:66m* restart_risks:67m*", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Stalls_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR]);
+export const Stalls_DESCRIPTOR: MessageDescriptor<Stalls, StallsInit> = /* @__PURE__ */ describeMessage("quoratepb.Stalls", "proto3", "commit_ms:1i apply_ms:2i read_ms:3i write_ms:4i");
+export const LockedOutClient_DESCRIPTOR: MessageDescriptor<LockedOutClient, LockedOutClientInit> = /* @__PURE__ */ describeMessage("quoratepb.LockedOutClient", "proto3", "credential:1s client:2m error:3s rejections:4i idle_ms:5i", () => [ClientSelector_DESCRIPTOR]);
+export const RestartRisk_DESCRIPTOR: MessageDescriptor<RestartRisk, RestartRiskInit> = /* @__PURE__ */ describeMessage("quoratepb.RestartRisk", "proto3", "kind:1s error:2s");
 export const Setting_DESCRIPTOR: MessageDescriptor<Setting, SettingInit> = /* @__PURE__ */ describeMessage("quoratepb.Setting", "proto3", "flag:1s value:2s");
 export const PeerLink_DESCRIPTOR: MessageDescriptor<PeerLink, PeerLinkInit> = /* @__PURE__ */ describeMessage("quoratepb.PeerLink", "proto3", "member_id:1U round_trip_us:2i disruptions:3i longest_disruption_ms:4i silent_ms:5i responsive_ms:6i one_way:7t clock_offset_ms:8i");
 export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s age_ms:8i");
@@ -948,6 +951,10 @@ export interface MemberReport {
   repairCount: number;
   lastRepairAgeMs: number;
   recentRestarts: number;
+  recentCrashes: number;
+  stalls: Stalls | undefined;
+  lockedOutClients: LockedOutClient[];
+  restartRisks: RestartRisk[];
 }
 
 export interface MemberReportInit {
@@ -986,6 +993,10 @@ export interface MemberReportInit {
   readonly repairCount?: number | undefined;
   readonly lastRepairAgeMs?: number | undefined;
   readonly recentRestarts?: number | undefined;
+  readonly recentCrashes?: number | undefined;
+  readonly stalls?: StallsInit | Uint8Array | undefined;
+  readonly lockedOutClients?: readonly (LockedOutClientInit | Uint8Array)[] | undefined;
+  readonly restartRisks?: readonly (RestartRiskInit | Uint8Array)[] | undefined;
 }
 
 export function newMemberReport(): MemberReport {
@@ -1010,6 +1021,118 @@ export function writeMemberReport(m: MemberReportInit, target: Uint8Array, at: n
 
 export function encodeMemberReport(m: MemberReportInit): Uint8Array {
   return encodeMessage(MemberReport_DESCRIPTOR, m);
+}
+
+export interface Stalls {
+  commitMs: number;
+  applyMs: number;
+  readMs: number;
+  writeMs: number;
+}
+
+export interface StallsInit {
+  readonly commitMs?: number | undefined;
+  readonly applyMs?: number | undefined;
+  readonly readMs?: number | undefined;
+  readonly writeMs?: number | undefined;
+}
+
+export function newStalls(): Stalls {
+  return newMessage(Stalls_DESCRIPTOR);
+}
+
+export function decodeStalls(bytes: Uint8Array, start = 0, end: number = bytes.length): Stalls {
+  return readStalls(new Reader(bytes, start, end), newStalls());
+}
+
+export function readStalls(r: Reader, m: Stalls): Stalls {
+  return readMessage(r, Stalls_DESCRIPTOR, m);
+}
+
+export function sizeStalls(m: StallsInit): number {
+  return sizeMessage(Stalls_DESCRIPTOR, m);
+}
+
+export function writeStalls(m: StallsInit, target: Uint8Array, at: number): number {
+  return writeMessage(Stalls_DESCRIPTOR, m, target, at);
+}
+
+export function encodeStalls(m: StallsInit): Uint8Array {
+  return encodeMessage(Stalls_DESCRIPTOR, m);
+}
+
+export interface LockedOutClient {
+  credential: string;
+  client: ClientSelector | undefined;
+  error: string;
+  rejections: number;
+  idleMs: number;
+}
+
+export interface LockedOutClientInit {
+  readonly credential?: string | undefined;
+  readonly client?: ClientSelectorInit | Uint8Array | undefined;
+  readonly error?: string | undefined;
+  readonly rejections?: number | undefined;
+  readonly idleMs?: number | undefined;
+}
+
+export function newLockedOutClient(): LockedOutClient {
+  return newMessage(LockedOutClient_DESCRIPTOR);
+}
+
+export function decodeLockedOutClient(bytes: Uint8Array, start = 0, end: number = bytes.length): LockedOutClient {
+  return readLockedOutClient(new Reader(bytes, start, end), newLockedOutClient());
+}
+
+export function readLockedOutClient(r: Reader, m: LockedOutClient): LockedOutClient {
+  return readMessage(r, LockedOutClient_DESCRIPTOR, m);
+}
+
+export function sizeLockedOutClient(m: LockedOutClientInit): number {
+  return sizeMessage(LockedOutClient_DESCRIPTOR, m);
+}
+
+export function writeLockedOutClient(m: LockedOutClientInit, target: Uint8Array, at: number): number {
+  return writeMessage(LockedOutClient_DESCRIPTOR, m, target, at);
+}
+
+export function encodeLockedOutClient(m: LockedOutClientInit): Uint8Array {
+  return encodeMessage(LockedOutClient_DESCRIPTOR, m);
+}
+
+export interface RestartRisk {
+  kind: string;
+  error: string;
+}
+
+export interface RestartRiskInit {
+  readonly kind?: string | undefined;
+  readonly error?: string | undefined;
+}
+
+export function newRestartRisk(): RestartRisk {
+  return newMessage(RestartRisk_DESCRIPTOR);
+}
+
+export function decodeRestartRisk(bytes: Uint8Array, start = 0, end: number = bytes.length): RestartRisk {
+  return readRestartRisk(new Reader(bytes, start, end), newRestartRisk());
+}
+
+export function readRestartRisk(r: Reader, m: RestartRisk): RestartRisk {
+  return readMessage(r, RestartRisk_DESCRIPTOR, m);
+}
+
+export function sizeRestartRisk(m: RestartRiskInit): number {
+  return sizeMessage(RestartRisk_DESCRIPTOR, m);
+}
+
+export function writeRestartRisk(m: RestartRiskInit, target: Uint8Array, at: number): number {
+  return writeMessage(RestartRisk_DESCRIPTOR, m, target, at);
+}
+
+export function encodeRestartRisk(m: RestartRiskInit): Uint8Array {
+  return encodeMessage(RestartRisk_DESCRIPTOR, m);
 }
 
 export interface Setting {

@@ -128,6 +128,7 @@ function summaryLines(report: HealthReport): string {
   const lines = [
     ["Requests:", requestsText(report)],
     ...flowControlLines(report).map((line, at) => [at === 0 ? "Writes:" : "", line] as const),
+    ["Throttles:", throttlesText(report)],
     ["Disks:", unmeasuredDisksText(report)],
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
     ...rollingChangeLines(report).map((line, at) => [at === 0 ? "Settings:" : "", line] as const),
@@ -149,6 +150,13 @@ function requestsText({ members }: HealthReport): string {
     ...failureText(failedReads, reads, "read"),
   ];
   return parts.length === 0 ? "" : `${parts.join(" and ")} failed in the last minute`;
+}
+
+/** A temporary rate limit is not a problem, but it explains why a client is slow. */
+function throttlesText({ members, reporterId, problems }: HealthReport): string {
+  const count = members.find(({ id }) => id === reporterId)?.report?.throttles.length ?? 0;
+  const problemCount = problems.filter(({ code }) => code === "throttle-active").length;
+  return count > problemCount ? `${count} active; see "etcdctl throttle list"` : "";
 }
 
 function flowControlLines({ members }: HealthReport): string[] {

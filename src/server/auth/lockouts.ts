@@ -1,0 +1,114 @@
+// Detects clients that used to work and are now locked out, for example by a retired CA or a
+// changed password. Such a client sends no requests, so no error rate shows it.
+//
+// Anyone who can connect can fail a handshake or a login. A rejection therefore counts only if the
+// client presents a credential that this member has accepted before, which a port scanner or a
+// password guesser cannot do. The credentials are remembered in memory only, so a client that was
+// last accepted before the member's restart is not detected.
+
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { printable } from "../../base/printable.ts";
+import type { Clock } from "../../io/io.ts";
+import type { ClientSelector, LockedOutClient } from "../../wire/generated/messages/quorate.ts";
+
+/**
+ * The least recently accepted credential is forgotten first. None expires, because a client may
+ * keep one connection for years.
+ */
+export const MAX_CREDENTIALS = 1024;
+/** The number of rejected clients that are tracked, and therefore reported. */
+const MAX_REJECTED = 10;
+/** Fewer rejections may be a person who tries an old password. */
+const MIN_REJECTIONS = 3;
+/** A client has gone away after this long. gRPC clients back off for up to 144 s. */
+const FORGET_AFTER_MS = 150_000;
+
+/** A TLS handshake or a login. */
+export interface Attempt {
+  readonly credential: "certificate" | "password";
+  /** Identifies the credential. Only a client that has the credential can produce this value. */
+  readonly proof: string;
+  /** Called only if a client is locked out, because parsing a certificate is slow. */
+  readonly identify: () => ClientSelector;
+}
+
+interface Rejections {
+  readonly credential: Attempt["credential"];
+  readonly client: ClientSelector;
+  readonly error: string;
+  readonly count: number;
+  readonly firstMs: number;
+  readonly lastMs: number;
+  /** True if the client has been accepted with another credential since its last rejection. */
+  isSuperseded: boolean;
+}
+
+export class Lockouts {
+  readonly #clock: Pick<Clock, "monotonicMs">;
+  /** Proofs, least recently accepted first. */
+  readonly #accepted = new Set<string>();
+  /** By proof. */
+  readonly #rejected = new Map<string, Rejections>();
+
+  constructor(clock: Pick<Clock, "monotonicMs">) {
+    this.#clock = clock;
+  }
+
+  onAccepted({ credential, proof, identify }: Attempt): void {
+    this.#accepted.delete(proof);
+    this.#accepted.add(proof);
+    if (this.#accepted.size > MAX_CREDENTIALS) {
+      this.#accepted.delete(this.#accepted.values().next().value!);
+    }
+    this.#rejected.delete(proof);
+    if (this.#rejected.size === 0) return;
+    const client = JSON.stringify(identify());
+    for (const rejections of this.#rejected.values()) {
+      rejections.isSuperseded ||=
+        rejections.credential === credential && JSON.stringify(rejections.client) === client;
+    }
+  }
+
+  onRejected({ credential, proof, identify }: Attempt, error: string): void {
+    if (!this.#accepted.has(proof)) return;
+    const nowMs = this.#clock.monotonicMs();
+    this.#forgetIdle(nowMs);
+    const previous = this.#rejected.get(proof);
+    if (previous === undefined && this.#rejected.size >= MAX_REJECTED) return;
+    this.#rejected.set(proof, {
+      credential,
+      client: identify(),
+      error,
+      count: (previous?.count ?? 0) + 1,
+      firstMs: previous?.firstMs ?? nowMs,
+      lastMs: nowMs,
+      isSuperseded: false,
+    });
+  }
+
+  /** Returns the clients that are locked out now. */
+  list(): LockedOutClient[] {
+    const nowMs = this.#clock.monotonicMs();
+    this.#forgetIdle(nowMs);
+    return [...this.#rejected.values()]
+      .filter(isLockedOut)
+      .map(({ credential, client, error, count, lastMs }) => ({
+        credential,
+        client,
+        error: printable(error),
+        rejections: count,
+        idleMs: Math.round(nowMs - lastMs),
+      }));
+  }
+
+  #forgetIdle(nowMs: number): void {
+    for (const [proof, { lastMs }] of this.#rejected) {
+      if (nowMs - lastMs > FORGET_AFTER_MS) this.#rejected.delete(proof);
+    }
+  }
+}
+
+function isLockedOut({ count, firstMs, lastMs, isSuperseded }: Rejections): boolean {
+  const isPersistent = lastMs - firstMs > 1000 * THRESHOLDS.maxStallSeconds;
+  return count >= MIN_REJECTIONS && isPersistent && !isSuperseded;
+}

@@ -1,0 +1,150 @@
+// Measures for how long a member's commits, applies, reads and writes have been waiting or failing.
+// These are the symptoms (symptoms.ts) that clients notice, whatever their cause.
+//
+// The measurements are passive, so an idle cluster sends and writes nothing for them. They do not
+// need traffic either: no write can commit without a leader, and an entry that is stuck stays in
+// the log after its client has given up. Only a disk that hangs on an idle member goes unnoticed
+// until the next write.
+
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import type { Clock } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { Stalls } from "../../wire/generated/messages/quorate.ts";
+import type { PeerStatus } from "../cluster/peer-status.ts";
+import type { Reads, ReadWaiter } from "../replication/reads.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+
+/** A read that has waited this long counts as a failure, until it is served. */
+const LONG_READ_MS = 1000;
+/** Failures that are further apart are unrelated. Patroni writes every 10 s, and retries. */
+const MAX_FAILURE_GAP_MS = 30_000;
+
+const IGNORE_RESULT: ReadWaiter = { ready() {}, fail() {} };
+
+/** Reports whether a value of `Stalls` is long enough to be a symptom. */
+export function isStall(durationMs: number): boolean {
+  return durationMs > 1000 * THRESHOLDS.maxStallSeconds;
+}
+
+export interface StallMonitorDeps {
+  readonly clock: Pick<Clock, "monotonicMs">;
+  readonly raft: Pick<Raft, "commit" | "lastIndex" | "hasActiveLeader" | "isWriteOverdue">;
+  readonly backend: Pick<Backend, "appliedIndex">;
+  readonly metrics: Pick<ServerMetrics, "requests">;
+  readonly reads: Pick<Reads, "servedCount" | "waitingSinceMs" | "wait">;
+  readonly peerStatus: Pick<PeerStatus, "highestAppliedIndex">;
+}
+
+export class StallMonitor {
+  readonly #deps: StallMonitorDeps;
+  readonly #startedMs: number;
+  readonly #commits = new IndexLag();
+  readonly #applies = new IndexLag();
+  readonly #reads = new FailureStreak();
+  readonly #writes = new FailureStreak();
+  #failedWrites = 0;
+
+  constructor(deps: StallMonitorDeps) {
+    this.#deps = deps;
+    this.#startedMs = deps.clock.monotonicMs();
+  }
+
+  get commitMs(): number {
+    return this.#commits.durationMs;
+  }
+
+  /** Called once per heartbeat interval, even in quarantine. */
+  tick(): void {
+    const { clock, metrics, reads } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    metrics.requests.setUptime(nowMs - this.#startedMs);
+    this.#updateLags(nowMs);
+
+    // The request counters would not do for reads, because serializable ones keep succeeding.
+    const { waitingSinceMs } = reads;
+    this.#reads.update(nowMs, reads.servedCount, nowMs - (waitingSinceMs ?? nowMs) > LONG_READ_MS);
+    // The clients may have moved to other members, so find out when this one has recovered.
+    const needsProbe = isStall(this.#reads.durationMs) && waitingSinceMs === undefined;
+    if (needsProbe && !this.#isBlocked) reads.wait(IGNORE_RESULT);
+
+    const { succeeded, failed } = metrics.requests.writes;
+    this.#writes.update(nowMs, succeeded, failed > this.#failedWrites);
+    this.#failedWrites = failed;
+  }
+
+  report(): Stalls {
+    // A stall may have ended since the last tick.
+    this.#updateLags(this.#deps.clock.monotonicMs());
+    return {
+      commitMs: Math.round(this.#commits.durationMs),
+      applyMs: Math.round(this.#applies.durationMs),
+      readMs: Math.round(this.#reads.durationMs),
+      writeMs: Math.round(this.#writes.durationMs),
+    };
+  }
+
+  /** True if the next write could not commit through this member. */
+  get #isBlocked(): boolean {
+    const { raft } = this.#deps;
+    return !raft.hasActiveLeader || raft.isWriteOverdue;
+  }
+
+  #updateLags(nowMs: number): void {
+    const { raft, backend, peerStatus } = this.#deps;
+    // A blocked member counts as if the next write were already waiting.
+    this.#commits.update(nowMs, raft.commit, this.#isBlocked ? raft.commit + 1 : raft.lastIndex);
+    // A follower that receives no entries does not learn of their commit either.
+    const committed = Math.max(raft.commit, peerStatus.highestAppliedIndex);
+    this.#applies.update(nowMs, backend.appliedIndex, committed);
+  }
+}
+
+/**
+ * Measures how long an index takes to reach a goal that keeps moving. It times one value of the
+ * goal after the other, so it detects slow progress as well as none.
+ */
+class IndexLag {
+  durationMs = 0;
+  /** The value that is being timed, or 0 while the index is at its goal. */
+  #target = 0;
+  #sinceMs = 0;
+  /** How long the previous target took. Without it, a constant lag would appear as a sawtooth. */
+  #previousMs = 0;
+
+  update(nowMs: number, index: number, goal: number): void {
+    if (index >= goal) {
+      this.#target = 0;
+      this.durationMs = 0;
+      return;
+    }
+    // The goal moves back if a new leader truncates the log.
+    this.#target = Math.min(this.#target, goal);
+    if (index >= this.#target) {
+      this.#previousMs = this.#target === 0 ? 0 : nowMs - this.#sinceMs;
+      this.#target = goal;
+      this.#sinceMs = nowMs;
+    }
+    this.durationMs = Math.max(this.#previousMs, nowMs - this.#sinceMs);
+  }
+}
+
+/** Measures the time from the first to the latest of the failures since the last success. */
+class FailureStreak {
+  #successCount = 0;
+  #firstMs: number | undefined;
+  #lastMs = 0;
+
+  get durationMs(): number {
+    return this.#lastMs - (this.#firstMs ?? this.#lastMs);
+  }
+
+  update(nowMs: number, successCount: number, hasFailed: boolean): void {
+    const hasEnded = successCount > this.#successCount || nowMs - this.#lastMs > MAX_FAILURE_GAP_MS;
+    if (hasEnded) this.#firstMs = undefined;
+    this.#successCount = successCount;
+    if (!hasFailed) return;
+    this.#firstMs ??= nowMs;
+    this.#lastMs = nowMs;
+  }
+}

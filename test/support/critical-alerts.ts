@@ -1,0 +1,58 @@
+// Evaluates the conditions of the critical alerts that report an outage, without Prometheus.
+// test/integration/operate/alerts.test.ts checks that each `expr` is the one in deploy/alerts.yml.
+
+import { THRESHOLDS } from "../../src/base/health-thresholds.ts";
+
+/** A member's /metrics page, or undefined if the scrape has failed. */
+export type Scrape = string | undefined;
+
+interface Condition {
+  readonly expr: string;
+  readonly isMet: (pages: readonly string[], targetCount: number) => boolean;
+}
+
+/** Returns the values of the series whose name and labels start with `prefix`. */
+function valuesOf(page: string, prefix: string): number[] {
+  const lines = page.split("\n").filter((line) => line.startsWith(prefix));
+  return lines.map((line) => Number(line.slice(line.lastIndexOf(" "))));
+}
+
+function isStalled(page: string, labels = ""): boolean {
+  const seconds = valuesOf(page, `quorate_stall_seconds{${labels}`);
+  return seconds.some((value) => value > THRESHOLDS.maxStallSeconds);
+}
+
+const hasStalledCommits = (page: string): boolean => isStalled(page, 'operation="commit"');
+const isLeader = (page: string): boolean => valuesOf(page, "etcd_server_is_leader ")[0] === 1;
+
+export const CRITICAL_ALERTS: Readonly<Record<string, Condition>> = {
+  EtcdWritesStalled: {
+    expr:
+      "max by (job) (instance:quorate:stalled_commits:seconds) unless on (job) " +
+      "(etcd_server_is_leader == 1 unless on (job, instance) instance:quorate:stalled_commits:seconds)",
+    isMet: (pages) =>
+      pages.some(hasStalledCommits) &&
+      !pages.some((page) => isLeader(page) && !hasStalledCommits(page)),
+  },
+  EtcdNoMemberServing: {
+    expr: "count by (job) (instance:quorate:stalled:seconds) >= count by (job) (up == 1)",
+    isMet: (pages) => pages.length > 0 && pages.every((page) => isStalled(page)),
+  },
+  EtcdNoQuorum: {
+    expr: 'avg by (job) (up{job=~".*etcd.*"}) <= 0.5',
+    isMet: (pages, targetCount) => pages.length / targetCount <= 0.5,
+  },
+  EtcdNoLeader: {
+    expr: "max by (job) (etcd_server_has_leader) == 0",
+    isMet: (pages) =>
+      pages.length > 0 && pages.every((page) => valuesOf(page, "etcd_server_has_leader ")[0] === 0),
+  },
+};
+
+/** Returns the alerts whose condition is met, given one scrape of every member. */
+export function metCriticalAlerts(scrapes: readonly Scrape[]): string[] {
+  const pages = scrapes.filter((page) => page !== undefined);
+  return Object.keys(CRITICAL_ALERTS).filter((name) =>
+    CRITICAL_ALERTS[name]!.isMet(pages, scrapes.length),
+  );
+}
