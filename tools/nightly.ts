@@ -29,7 +29,7 @@ const JOBS: readonly Job[] = [
   {
     name: "parity",
     command: `${RELEASE_E2E} parity --seeds 20`,
-    needs: { nft: "nftables", strace: "strace" },
+    needs: { curl: "curl", nft: "nftables", strace: "strace" },
   },
   { name: "compat-full", command: `${FULL} npm run test:compat` },
   { name: "etcd-tests", command: `${RELEASE_E2E} etcd-tests`, needs: IPROUTE },

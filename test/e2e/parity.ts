@@ -1,7 +1,8 @@
 // Checks that clients are never clearly worse off with Quorate than with etcd. Each seed generates
 // a schedule of clients, faults and operator actions, which runs against stock etcd, the release
 // binaries and a mixed cluster. The three run side by side, so they see the same host noise.
-// Needs Go, root, strace, nftables, loop devices and memory cgroups.
+// The Quorate cluster then has a longer outage, which `etcdctl status` and the alerts must report.
+// Needs Go, root, curl, strace, nftables, loop devices and memory cgroups.
 //
 //   npm run test:e2e -- parity [OPTIONS] [SEED...]
 //
@@ -14,7 +15,7 @@
 
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { parseArgs } from "node:util";
 import { ROOT } from "../../tools/paths.ts";
@@ -58,6 +59,7 @@ checkFaultTools();
 const stock = stockBinaries("3.7");
 const tools = { etcdctl: stock["etcdctl"]!, clients: stockBinaries("parity-clients")["clients"]! };
 const candidateProgram = options.control ? stock["etcd"]! : join(releaseDirectory(), "etcd");
+const statusProgram = join(dirname(candidateProgram), "etcdctl");
 const seeds =
   positionals.length > 0
     ? positionals.map(Number)
@@ -118,6 +120,7 @@ async function compare(
         schedule: { ...schedule, episodes },
         programs,
         directory: path,
+        statusProgram: name === "quorate" && runs.length === 0 ? statusProgram : undefined,
         tools,
       });
       writeFileSync(join(path, "experiences.json"), JSON.stringify(experiences, null, 2));

@@ -23,6 +23,7 @@ import {
 import { MemoryCgroup } from "../../support/memory-cgroups.ts";
 import { CertificateAuthority } from "../../support/net/authority.ts";
 import { CLIENT_NAME, type ClusterMember, ProcessCluster } from "../../support/process-cluster.ts";
+import { checkOutage } from "./outage.ts";
 import {
   type Action,
   type Episode,
@@ -61,6 +62,8 @@ export interface RunOptions {
   readonly programs: readonly string[];
   /** Receives the members' logs. */
   readonly directory: string;
+  /** Quorate's etcdctl. If given, the run ends with a long outage, which must be reported. */
+  readonly statusProgram?: string | undefined;
   /** The paths of stock etcdctl and of test/compat/parity-clients. */
   readonly tools: { readonly etcdctl: string; readonly clients: string };
 }
@@ -98,12 +101,12 @@ export async function runSchedule(options: RunOptions): Promise<Outcome> {
     for (const [at, episode] of schedule.episodes.entries()) {
       experiences.push(await run.runEpisode(episode, `/episode${at}/`));
     }
+    if (options.statusProgram !== undefined) await run.runOutage(options.statusProgram);
     return { experiences };
   } catch (error) {
-    return {
-      experiences,
-      failure: `episode ${experiences.length + 1}: ${run.unexpectedExit() ?? errorText(error)}`,
-    };
+    const { length } = experiences;
+    const phase = length < schedule.episodes.length ? `episode ${length + 1}` : "long outage";
+    return { experiences, failure: `${phase}: ${run.unexpectedExit() ?? errorText(error)}` };
   } finally {
     await run.close();
   }
@@ -182,6 +185,17 @@ class Run {
     // The logs also show the alarms that Quorate has already disarmed.
     const alarms = Number(cluster.members.some(({ log }) => log.includes('"alarm raised"')));
     return { ...reports, ...operations, cluster: { metrics: { recoveryMs, alarms } } };
+  }
+
+  /** Repeats the episode with the most faults for longer. `close` ends them. */
+  async runOutage(etcdctl: string): Promise<void> {
+    const { episodes } = this.#options.schedule;
+    const { leader, faults } = episodes.toSorted((a, b) => b.faults.length - a.faults.length)[0]!;
+    if (faults.length === 0) return;
+    const { members } = this.#cluster;
+    await this.#cluster.makeLeader(members[leader]!);
+    await Promise.all(faults.map((fault) => this.#inject(fault)));
+    await checkOutage({ members, etcdctl, tls: this.#clientTls });
   }
 
   /** Describes a member that has exited although no fault stopped it. */

@@ -21,6 +21,7 @@ const USAGE = `Usage:
   npm run sim -- --seeds 1000 [--from 1] [--jobs 2] [--quiet] [--coverage] [--faults wipe]
   npm run sim -- 42 [--log full] [--until EVENT] [--without crash,txn] [--shrink]
   npm run sim -- --diagnosis [--incidents lossyLink,import]     only runs that check status
+  npm run sim -- --outages [--faults hungDisk,kill]             only runs with long outages
   npm run sim -- --mutants [--from 1] [--seeds 1000] [--only NAME]`;
 
 const DEFAULT_SEEDS = 40;
@@ -39,6 +40,7 @@ const { values, positionals } = parseArgs({
     log: { type: "string" },
     faults: { type: "string" },
     diagnosis: { type: "boolean" },
+    outages: { type: "boolean" },
     incidents: { type: "string" },
     without: { type: "string" },
     members: { type: "string" },
@@ -57,9 +59,10 @@ const firstLine = ({ message }: { readonly message: string }): string =>
   message.split("\n")[0]!.slice(0, 330);
 
 function parseOverrides(): PlanOverrides {
-  const { faults, without, members, duration, diagnosis, incidents } = values;
+  const { faults, without, members, duration, diagnosis, incidents, outages } = values;
   return {
     ...(diagnosis === undefined ? {} : { diagnosis }),
+    ...(outages === undefined ? {} : { outages }),
     ...(incidents === undefined ? {} : { diagnosis: true, incidents: incidents.split(",") }),
     ...(without === undefined ? {} : { without: without.split(",") }),
     ...(faults === undefined ? {} : { faults: faults.split(",") as FaultKind[] }),

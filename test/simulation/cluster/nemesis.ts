@@ -124,6 +124,10 @@ export class Nemesis {
     });
   }
 
+  #durationMs(usualRange: readonly [number, number]): number {
+    return this.random.between(...(this.#cluster.plan.faultMs ?? usualRange));
+  }
+
   #inject(kind: FaultKind): void {
     const cluster = this.#cluster;
     const random = this.random;
@@ -156,7 +160,7 @@ export class Nemesis {
         node.stop(() => this.restartLater(node));
         break;
       case "pause":
-        node.machine.pause(random.between(...random.pick(OUTAGE_MS)));
+        node.machine.pause(this.#durationMs(random.pick(OUTAGE_MS)));
         break;
       case "pauseIsolated":
         this.#pauseIsolated(node);
@@ -172,9 +176,7 @@ export class Nemesis {
         break;
       case "hungDisk":
         node.machine.disk.hang();
-        this.eventually(random.between(...random.pick(OUTAGE_MS)), () =>
-          node.machine.disk.resume(),
-        );
+        this.eventually(this.#durationMs(random.pick(OUTAGE_MS)), () => node.machine.disk.resume());
         break;
       case "slowMember":
         this.#slowDownLoop(node);
@@ -246,7 +248,7 @@ export class Nemesis {
   }
 
   restartLater(node: SimNode): void {
-    this.later(this.random.between(...this.random.pick(DOWN_MS)), () => this.#restart(node));
+    this.later(this.#durationMs(this.random.pick(DOWN_MS)), () => this.#restart(node));
   }
 
   #restart(node: SimNode): void {
@@ -278,7 +280,7 @@ export class Nemesis {
   #slowDown(node: SimNode): void {
     const { disk } = node.machine;
     disk.syncMs = [20, this.random.pick(SLOW_SYNC_MS)];
-    this.later(this.random.between(100, 5000), () => {
+    this.later(this.#durationMs([100, 5000]), () => {
       const { syncMs, laggardSyncMs } = this.#cluster.plan;
       disk.syncMs = node === this.#laggard ? laggardSyncMs : syncMs;
     });
@@ -286,16 +288,14 @@ export class Nemesis {
 
   #starve({ machine: { clock } }: SimNode): void {
     clock.starve(this.random.pick(DUTY_CYCLES));
-    this.eventually(this.random.between(...this.random.pick(OUTAGE_MS)), () =>
-      clock.starve(undefined),
-    );
+    this.eventually(this.#durationMs(this.random.pick(OUTAGE_MS)), () => clock.starve(undefined));
   }
 
   /** Simulates an overloaded member by making each event-loop iteration slow. */
   #slowDownLoop({ machine }: SimNode): void {
     const { clock } = machine;
     clock.loopIterationMs = this.random.pick(SLOW_ITERATION_MS);
-    this.later(this.random.between(500, 8000), () => {
+    this.later(this.#durationMs([500, 8000]), () => {
       clock.loopIterationMs = 0;
     });
   }
@@ -402,7 +402,7 @@ export class Nemesis {
         }
         return;
     }
-    this.later(random.between(...random.pick(OUTAGE_MS)), () => {
+    this.later(this.#durationMs(random.pick(OUTAGE_MS)), () => {
       this.#cluster.trace.add("heal");
       network.heal();
     });

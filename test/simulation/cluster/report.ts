@@ -62,7 +62,7 @@ export function runText({ plan, failure, table, trace, events, virtualMs, hash }
   lines.push(planText(plan), `\n${table}\n`);
   if (failure !== undefined) {
     lines.push(failure.error.stack ?? failure.error.message);
-    const mode = plan.checksDiagnosis ? " --diagnosis" : "";
+    const mode = plan.checksDiagnosis ? " --diagnosis" : plan.checksOutages ? " --outages" : "";
     lines.push(
       `\nreplay: npm run sim -- ${plan.seed}${mode} --log full   (or --shrink, --until ${events})`,
     );

@@ -49,7 +49,10 @@ export class RunStats {
     const counts = VERDICTS.map(
       (verdict) => `${this.#counts.get(`status ${verdict}`) ?? 0} ${verdict}`,
     );
-    return `status: ${counts.join(", ")}`;
+    const [verdicts, alerts] = ["status", "alerts"].map(
+      (what) => this.#counts.get(`check ${what} during an outage`) ?? 0,
+    );
+    return `status: ${counts.join(", ")}\noutages: ${verdicts} verdicts and ${alerts} scrapes checked`;
   }
 
   text(): string {

@@ -13,9 +13,8 @@ export async function shrink(
 ): Promise<string> {
   const rule = failed.failure!.rule;
   // Any override would otherwise turn a run that checks `status` into an ordinary one.
-  let overrides: PlanOverrides = failed.plan.checksDiagnosis
-    ? { ...given, diagnosis: true }
-    : given;
+  const { checksDiagnosis: diagnosis, checksOutages: outages } = failed.plan;
+  let overrides: PlanOverrides = diagnosis || outages ? { ...given, diagnosis, outages } : given;
   let events = failed.events;
   const attempt = async (candidate: PlanOverrides, what: string): Promise<boolean> => {
     const run = await simulate(seed, { overrides: candidate });

@@ -10,6 +10,7 @@ import { restoreFromBackups } from "./disaster-recovery.ts";
 import { recover, runFinalChecks } from "./final-checks.ts";
 import { checkDiagnoses } from "./incidents.ts";
 import { Nemesis } from "./nemesis.ts";
+import { checkOutages } from "./outages.ts";
 import { tableOf } from "./report.ts";
 import { checkBackupsAtEnd, checkBackupsPeriodically } from "./restorable.ts";
 import { drawPlan, type Plan, type PlanOverrides } from "./swarm.ts";
@@ -54,6 +55,7 @@ export async function simulate(seed: number, options: RunOptions = {}): Promise<
     nemesis.start();
     checkBackupsPeriodically(cluster, nemesis);
     if (plan.checksDiagnosis) await checkDiagnoses(cluster, options.overrides?.incidents);
+    else if (plan.checksOutages) await checkOutages(cluster);
     else await cluster.runAsync(cluster.plan.durationMs);
     nemesis.end();
     workload.end();

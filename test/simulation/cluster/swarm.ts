@@ -161,6 +161,12 @@ const LONG_DURATIONS_MS: readonly number[] = [120_000, 300_000, 600_000];
 
 /** The share of runs that check `etcdctl status` instead of combining faults (status-oracle.ts). */
 const DIAGNOSIS_RUN_ONE_IN = 5;
+/** The share of the other runs that check that outages are reported (outages.ts). */
+const OUTAGE_RUN_ONE_IN = 10;
+const OUTAGE_RUN_MS = 120_000;
+/** Most faults outlast the oracle's 30 s, and two or three are active at a time. */
+const OUTAGE_FAULT_MS: readonly [number, number] = [20_000, 80_000];
+const OUTAGE_FAULT_EVERY_MS = 15_000;
 /** These operations change what `status` should say, so only the oracle may cause such changes. */
 const NOT_IN_DIAGNOSIS_RUNS = [
   "members",
@@ -186,6 +192,8 @@ export interface Plan {
   readonly seed: number;
   /** If true, the status oracle injects the faults and decides how long the run lasts. */
   readonly checksDiagnosis: boolean;
+  /** If true, the run checks that `etcdctl status` and the alerts report every long outage. */
+  readonly checksOutages: boolean;
   readonly memberCount: number;
   /** Virtual time with workload and faults, not counting recovery and the final checks. */
   readonly durationMs: number;
@@ -202,6 +210,8 @@ export interface Plan {
   readonly faults: ReadonlySet<FaultKind>;
   /** The mean time between two faults. */
   readonly faultEveryMs: number;
+  /** If set, replaces the range from which each fault draws its duration. */
+  readonly faultMs?: readonly [number, number];
   readonly operations: readonly OperationKind[];
   /** The operations to draw from, each repeated according to its weight. */
   readonly weightedOperations: readonly OperationKind[];
@@ -234,13 +244,17 @@ export interface PlanOverrides {
   readonly diagnosis?: boolean;
   /** Replaces the incidents that such a run draws. */
   readonly incidents?: readonly string[];
+  /** Makes the run check that outages are reported. As for `diagnosis`, it is otherwise drawn. */
+  readonly outages?: boolean;
 }
 
 export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
   const root = new SimRandom(seed).fork("swarm");
-  const isDrawn =
-    Object.keys(overrides).length === 0 && root.fork("diagnosis").oneIn(DIAGNOSIS_RUN_ONE_IN);
-  if (overrides.diagnosis !== true && !isDrawn) return drawFrom(root, seed, overrides);
+  const isDrawn = (name: string, oneIn: number): boolean =>
+    Object.keys(overrides).length === 0 && root.fork(name).oneIn(oneIn);
+  const checksDiagnosis = overrides.diagnosis ?? isDrawn("diagnosis", DIAGNOSIS_RUN_ONE_IN);
+  const checksOutages = overrides.outages ?? isDrawn("outages", OUTAGE_RUN_ONE_IN);
+  if (!checksDiagnosis && !checksOutages) return drawFrom(root, seed, overrides);
   const without = [...(overrides.without ?? []), ...NOT_IN_DIAGNOSIS_RUNS];
   const members = overrides.members ?? root.fork("diagnosis members").pick([3, 3, 3, 5]);
   const options = {
@@ -251,8 +265,13 @@ export function drawPlan(seed: number, overrides: PlanOverrides = {}): Plan {
     archiveQueueBytes: undefined,
     ...overrides.options,
   };
-  const plan = drawFrom(root, seed, { diagnosis: true, without, members, options, faults: [] });
-  return { ...plan, checksDiagnosis: true };
+  // `diagnosis` selects the light load of a long run.
+  const common = { diagnosis: true, without, members, options };
+  if (checksDiagnosis)
+    return { ...drawFrom(root, seed, { ...common, faults: [] }), checksDiagnosis };
+  const timing = { durationMs: OUTAGE_RUN_MS, faultEveryMs: OUTAGE_FAULT_EVERY_MS };
+  const plan = drawFrom(root, seed, { ...timing, ...overrides, ...common });
+  return { ...plan, checksOutages, faultMs: OUTAGE_FAULT_MS };
 }
 
 function drawFrom(root: SimRandom, seed: number, overrides: PlanOverrides): Plan {
@@ -276,6 +295,7 @@ function drawFrom(root: SimRandom, seed: number, overrides: PlanOverrides): Plan
   return {
     seed,
     checksDiagnosis: false,
+    checksOutages: false,
     memberCount: overrides.members ?? memberCount,
     durationMs: overrides.durationMs ?? bootstrapMs + durationMs,
     clientCount,

@@ -1,16 +1,21 @@
-// Mutants that make `etcdctl status` wrong, one or more for each verdict of the status oracle.
+// Mutants that make `etcdctl status` wrong, one or more for each verdict of the status oracle and
+// for each rule of the outage oracle.
 
 import { Raft } from "../../../src/raft/raft.ts";
 import { Elections } from "../../../src/server/health/elections.ts";
 import { LinkHistory } from "../../../src/server/health/link-history.ts";
 import { LinkMonitor } from "../../../src/server/health/link-monitor.ts";
+import { StallMonitor } from "../../../src/server/health/stall-monitor.ts";
 import { StarvationMeter } from "../../../src/server/health/starvation-meter.ts";
-import type { PeerLink } from "../../../src/wire/generated/messages/quorate.ts";
+import { newStalls, type PeerLink } from "../../../src/wire/generated/messages/quorate.ts";
+import { RequestCounter } from "../../../src/wire/request-outcomes.ts";
 import type { PlanOverrides } from "../cluster/swarm.ts";
 import type { Mutant } from "./mutants.ts";
-import { replace, replaceGetter } from "./replace.ts";
+import { combine, replace, replaceGetter } from "./replace.ts";
 
 const during = (...incidents: string[]): PlanOverrides => ({ diagnosis: true, incidents });
+
+const hideStalls = (): (() => void) => replace(StallMonitor.prototype, "report", () => newStalls);
 
 export const statusMutants: readonly Mutant[] = [
   {
@@ -57,5 +62,22 @@ export const statusMutants: readonly Mutant[] = [
     overrides: during(),
     violates: /^status tells the truth \(false alarms\).*CRITICAL/,
     inject: () => replaceGetter(Elections.prototype, "leaderId", () => () => 0n),
+  },
+  {
+    name: "status relies on its cause checks to notice failing clients",
+    overrides: { outages: true, members: 1, faults: ["hungDisk"] },
+    violates: /^status is not HEALTHY while clients are failing/,
+    inject: () =>
+      combine(
+        replace(RequestCounter.prototype, "recordAbandoned", () => () => {}),
+        replace(RequestCounter.prototype, "recordResponse", () => () => {}),
+        hideStalls(),
+      ),
+  },
+  {
+    name: "no metric shows that commits have stopped",
+    overrides: { outages: true, members: 1, faults: ["hungDisk"] },
+    violates: /^a critical alert's condition is met while no write commits/,
+    inject: hideStalls,
   },
 ];
