@@ -13,7 +13,15 @@ import {
   encodeAuthUserGrantRoleRequest,
 } from "../wire/generated/messages/rpc-auth.ts";
 import { encodeDeleteRangeRequest, encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
-import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
+import {
+  encodeLeaseGrantRequest,
+  encodeLeaseRevokeRequest,
+} from "../wire/generated/messages/rpc-lease.ts";
+import {
+  CompareTarget,
+  encodeTxnRequest,
+  type TxnRequestInit,
+} from "../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { Audit, withAudit } from "./audit.ts";
 
@@ -112,6 +120,47 @@ test("a rejected request produces one short line regardless of its size", () => 
   const put = encodePutRequest({ key: bytes("secret"), value: new Uint8Array(100_000) });
   const [denied] = auditLines("ann", Paths.KV.Put, put);
   assert.deepEqual([denied.request, denied.code], [{ key: "secret" }, "PermissionDenied"]);
+});
+
+test("only the request that created a revision is logged with it", () => {
+  const key = bytes("a-leader");
+  const effectOf = (path: string, request: Uint8Array): unknown[] => {
+    const [{ branch, revision, code }] = auditLines("ann", path, request);
+    assert.equal(code, "OK");
+    return [branch, revision && Number(revision) - before];
+  };
+  const before = member.state.mvcc.currentRevision;
+  const isAbsent = [{ key, target: CompareTarget.CREATE, createRevision: 0 }];
+  const [put, get] = [[{ requestPut: { key } }], [{ requestRange: { key } }]];
+  const txn = (request: TxnRequestInit) => effectOf(Paths.KV.Txn, encodeTxnRequest(request));
+  assert.deepEqual(txn({ compare: isAbsent, success: put }), ["success", 1]);
+  assert.deepEqual(txn({ compare: isAbsent, success: put }), ["failure", undefined]);
+  assert.deepEqual(txn({ compare: isAbsent, success: get }), ["failure", undefined]);
+  assert.deepEqual(txn({ compare: isAbsent, failure: put }), ["failure", 2]);
+  const nested = [{ requestTxn: { compare: isAbsent, success: put } }];
+  assert.deepEqual(txn({ success: nested }), ["success", undefined]);
+
+  const deletion = encodeDeleteRangeRequest({ key });
+  assert.deepEqual(effectOf(Paths.KV.DeleteRange, deletion), [undefined, 3]);
+  assert.deepEqual(effectOf(Paths.KV.DeleteRange, deletion), [undefined, undefined]);
+  const grant = encodeLeaseGrantRequest({ id: 7n, ttl: 600 });
+  assert.deepEqual(effectOf(Paths.Lease.LeaseGrant, grant), [undefined, undefined]);
+  assert.deepEqual(effectOf(Paths.KV.Put, encodePutRequest({ key, lease: 7n })), [undefined, 4]);
+  const revocation = encodeLeaseRevokeRequest({ id: 7n });
+  assert.deepEqual(effectOf(Paths.Lease.LeaseRevoke, revocation), [undefined, 5]);
+});
+
+test("a write is logged with its revision even if its client has disconnected", () => {
+  logged = [];
+  const call = new FakeUnary(authMember.metadata("ann"));
+  const method = audited.get(Paths.KV.Put);
+  assert.ok(method?.kind === "unary");
+  const request = encodePutRequest({ key: bytes("a-unanswered") });
+  method.handle(call, request, 0, request.length);
+  call.isCanceled = true;
+  assert.ok(world.runUntil(() => logged.length > 0, 60_000));
+  const { revision, unanswered } = JSON.parse(logged[0]!);
+  assert.deepEqual([revision, unanswered], [String(member.state.mvcc.currentRevision), true]);
 });
 
 test("the user is logged even if this member learns of the token only after the call began", (t) => {

@@ -2,7 +2,7 @@
 // logged when it completes. A stream is logged when it opens and when it closes.
 //
 //   {"time":"2026-12-01T10:00:00.000Z","user":"ann","certificate":"ann","address":"10.0.0.7:40112",
-//    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"code":"OK"}
+//    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"revision":"7","code":"OK"}
 //
 // Lines have a bounded size. A request that might have taken effect is logged completely, so that a
 // client cannot hide an operation by padding its request. A long request is split into several
@@ -17,7 +17,14 @@ import { isoTime } from "../io/system-clock.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
 import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
-import type { Caller, Method, MethodTable, RejectedConnection, StreamCall } from "../wire/rpc.ts";
+import type {
+  Caller,
+  Method,
+  MethodTable,
+  RejectedConnection,
+  RequestEffect,
+  StreamCall,
+} from "../wire/rpc.ts";
 import { Code, type RpcError } from "../wire/status.ts";
 import { codeName } from "../wire/status-text.ts";
 import { type FormatLimits, formatRequest } from "./audit-request.ts";
@@ -217,8 +224,18 @@ function auditMethod(method: Method, audit: Audit, capture: Capture, path: strin
         kind: "unary",
         handle(call, bytes, start, end) {
           const request = capture(call, bytes, start, end);
-          const onEnded = (result: CallResult): void => audit.write(request, result);
-          method.handle(new ObservedUnaryCall(call, onEnded), bytes, start, end);
+          let branch = "";
+          let revision = "";
+          const onEffect = ({ createdRevision, succeeded }: RequestEffect): void => {
+            // The lock and election services use transactions too, which their clients never see.
+            if (path === Paths.KV.Txn && succeeded !== undefined) {
+              branch = `,"branch":"${succeeded ? "success" : "failure"}"`;
+            }
+            if (createdRevision !== 0) revision ||= `,"revision":"${createdRevision}"`;
+          };
+          const onEnded = (result: CallResult): void =>
+            audit.write(request, result, branch + revision);
+          method.handle(new ObservedUnaryCall(call, onEnded, onEffect), bytes, start, end);
         },
       };
     case "server-stream":

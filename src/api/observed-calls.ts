@@ -87,9 +87,11 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
 export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryCall {
   readonly sendChunks?: (chunks: readonly Uint8Array[], sizeBytes: number) => void;
   readonly sendFrom?: (sizeBytes: number, source: ResponseSource) => ResponseStream;
+  readonly onEffect: Caller["onEffect"];
 
-  constructor(inner: UnaryCall, onEnded: OnEnded) {
+  constructor(inner: UnaryCall, onEnded: OnEnded, onEffect: Caller["onEffect"] = inner.onEffect) {
     super(inner, onEnded);
+    this.onEffect = onEffect;
     // Expose the optional methods only if the transport has them, because handlers test for them.
     if (inner.sendChunks !== undefined) {
       this.sendChunks = (chunks, sizeBytes) => {

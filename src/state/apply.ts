@@ -99,6 +99,7 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
   );
   // Quorate's own lease checkpoints become invalid after a term that an etcd member may have led.
   state.leases.epoch.observeTerm(term);
+  outcome.previousRevision = state.mvcc.currentRevision;
   try {
     // A leader's first entry is empty.
     if (data.length > 0) applyRequest(state, data, outcome);

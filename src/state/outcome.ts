@@ -23,6 +23,8 @@ export class ApplyOutcome {
   error: RpcError | null = null;
   /** The revision for the response header. Valid even if there is an error. */
   revision = 0;
+  /** The revision before the entry. It equals `revision` if the entry changed no key. */
+  previousRevision = 0;
   /**
    * The reason why a committed entry was skipped as invalid, or null. All members skip the same
    * entries and cannot diverge, so a warning is sufficient.

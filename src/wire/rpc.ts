@@ -57,6 +57,17 @@ export interface RejectedConnection {
   readonly reason: string;
 }
 
+/** What a request did to the key space. */
+export interface RequestEffect {
+  /**
+   * The revision that the request created, or 0 if it changed no key. A response header cannot tell
+   * the two apart, because without a change it has the revision of the previous writer.
+   */
+  readonly createdRevision: number;
+  /** Whether a transaction's compares succeeded. Undefined for other requests. */
+  readonly succeeded: boolean | undefined;
+}
+
 export interface Caller {
   /** Returns a metadata value by its lower-case name ("token", "hasleader", …), or undefined. */
   metadata(name: string): string | undefined;
@@ -70,6 +81,8 @@ export interface Caller {
    * call has completed. Any further response is then dropped.
    */
   readonly isCanceled: boolean;
+  /** Set only if the call is audited. Called before the response, once per executed request. */
+  readonly onEffect?: ((effect: RequestEffect) => void) | undefined;
 }
 
 export interface ResponseBuffer {

@@ -387,8 +387,12 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   };
   const job = new TxnJob(mvcc, member.leaseExists, bytes, 0, bytes.length, READ_ONLY_OPTIONS);
   const respond = (): void => {
-    if (job.result instanceof RpcError) call.fail(job.result);
-    else sendTxn(member, call, job.result, recordStats);
+    if (job.result instanceof RpcError) {
+      call.fail(job.result);
+      return;
+    }
+    call.onEffect?.({ createdRevision: 0, succeeded: job.result.succeeded });
+    sendTxn(member, call, job.result, recordStats);
   };
   if (job.step()) {
     respond();

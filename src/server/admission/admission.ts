@@ -42,6 +42,7 @@ import type { ReadBarrier } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { type ClientTable, WriteKind } from "../usage/client-table.ts";
 import { type ControlKeys, onlyDeletesControlKeys } from "./control-keys.ts";
+import { EffectReporter } from "./effect-reporter.ts";
 import { type EmptyLeaseLimit, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import type { InternalWriter } from "./internal-write.ts";
 import { errorForMethod } from "./lock-errors.ts";
@@ -344,7 +345,9 @@ export class Admission implements InternalWriter {
       else waiter.fail(denial);
       return;
     }
-    const admitted = this.#applyPolicies(call, field, bytes, start, end, waiter);
+    const { onEffect } = call;
+    const reporting = onEffect === undefined ? waiter : new EffectReporter(waiter, onEffect);
+    const admitted = this.#applyPolicies(call, field, bytes, start, end, reporting);
     if (admitted instanceof RpcError) {
       this.recordRejectedWrite(call);
       waiter.fail(admitted);

@@ -118,6 +118,7 @@ test("audit records have the caller, keys and result, but no values or passwords
     via: "gateway",
     method: "/etcdserverpb.KV/Put",
     request: { key: "json" },
+    revision: "2",
     code: "OK",
   });
   const grant = { name: "as", perm: { permType: "WRITE", key: "a", range_end: "b" } };
