@@ -164,7 +164,7 @@ test("JSON gateway requests share their connection's limit, even with different 
       body: ignoreBody,
       respond: (status: number) => void statuses.push(status),
     };
-    gateway.handle(exchange as never);
+    gateway.handle(exchange as never, /* isCertificateLogin */ false);
     exchange.body.onData(Buffer.from("{}"));
     exchange.body.onEnd();
     clock.advance(1);

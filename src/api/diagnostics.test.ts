@@ -4,6 +4,7 @@ import { startMemberWithAuth, TestCluster } from "../../test/simulation/test-clu
 import { FakeStream, type FakeUnary } from "../../test/support/fake-call.ts";
 import { startTask } from "../../test/support/run-task.ts";
 import { latin1 } from "../base/latin1.ts";
+import { DEFAULT_AUTH } from "../server/options.ts";
 import { callPeer, type PeerCaller } from "../server/peer-rpc.ts";
 import { Errors } from "../wire/errors.ts";
 import {
@@ -92,7 +93,8 @@ test("a time series request fails if the member is down or unknown", () => {
 });
 
 test("events and activity require an administrator on both the client and the peer port", () => {
-  const authMember = startMemberWithAuth();
+  // The peer port is open to everyone, so a certificate name that arrives there proves nothing.
+  const authMember = startMemberWithAuth({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
   const { id, clusterId, peerRequests } = authMember.served.member;
   for (const path of [Paths.Admin.Events, Paths.Admin.Activity]) {
     assert.equal(authMember.callForError("ann", path), Errors.PermissionDenied.message);
@@ -105,7 +107,8 @@ test("events and activity require an administrator on both the client and the pe
   const outcomeOf = (report: string, memberId: bigint): string => {
     const peer = { id: memberId, peerUrls: ["http://m1:2380"] };
     let outcome = "no response";
-    startTask(callPeer(caller, { peer, method: "Diagnostics", request: { report } }), (result) => {
+    const request = { report, certificateName: "root" };
+    startTask(callPeer(caller, { peer, method: "Diagnostics", request }), (result) => {
       outcome = result instanceof Error ? result.message : "ok";
     });
     return outcome;

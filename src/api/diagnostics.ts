@@ -15,7 +15,8 @@ export function diagnosticsMethods(
 ): [string, Method][] {
   const respond = (call: UnaryCall, report: DiagnosticReport, memberId: bigint): void => {
     const token = call.metadata("token") ?? call.metadata("authorization");
-    diagnostics.fetch({ report, memberId, token }, (response) => {
+    const certificateName = call.clientInfo.commonName;
+    diagnostics.fetch({ report, memberId, token, certificateName }, (response) => {
       if (response instanceof RpcError) {
         call.fail(response);
         return;

@@ -222,7 +222,8 @@ export class ClientPorts {
     const usesCommonNameAuth = (): boolean =>
       tls.clientCertAuth && enableGrpcGateway && member.auth.isEnabled;
     const ownHostnames = config.advertiseClientUrls.map(({ hostname }) => hostname);
-    const access = { cors, hostWhitelist, ownHostnames, usesCommonNameAuth };
+    const hasConsole = consolePage !== undefined;
+    const access = { cors, hostWhitelist, ownHostnames, usesCommonNameAuth, hasConsole };
     const audit = this.#audit;
     const audited = audit === undefined ? api.methods : withAudit(api.methods, audit, member.auth);
     const methods = tracing === undefined ? audited : tracing.trace(audited);

@@ -46,6 +46,7 @@ import {
   type Resolve,
   withRetries,
 } from "./config/initial-cluster.ts";
+import { verifiesPeers } from "./config/port-tls.ts";
 import { removedFlagAdvice } from "./config/removed-flags.ts";
 import { inspectDataDirectory, isMemberInitialized } from "./data-directory.ts";
 import { createLogger, type LoggerOptions, type ProcessLogger } from "./telemetry/logger.ts";
@@ -630,6 +631,7 @@ export function memberOptions(
       tokens,
       simpleTokenTtlMs: (config.authTokenTtlSeconds || DEFAULT_TOKEN_TTL_SECONDS) * 1000,
       clientCertAuth: config.tls.clientCertAuth,
+      verifiesPeers: verifiesPeers(config),
       bcryptCost: bcryptCostOrDefault(config.bcryptCost, log),
       rootPassword,
     },

@@ -22,6 +22,8 @@ export interface AuthOptions {
   readonly simpleTokenTtlMs: number;
   /** Accept the common name of a verified client certificate as the user name. */
   readonly clientCertAuth: boolean;
+  /** True if the peer port admits only callers that have a certificate. Default: false. */
+  readonly verifiesPeers?: boolean;
   readonly bcryptCost: number;
   /** If set, the member is not ready until authentication is enabled. See root-password.ts. */
   readonly rootPassword?: string | undefined;

@@ -24,9 +24,11 @@ export class ClientInfo {
   readonly remoteAddress: string;
   /**
    * The common name in the client's verified certificate, or "" if there is none. As in etcd, it
-   * does not authenticate JSON gateway requests.
+   * does not authenticate JSON gateway requests, unless `isCertificateLogin` is set.
    */
   readonly commonName: string;
+  /** True for a gateway request from the console that `commonName` authenticates. */
+  isCertificateLogin = false;
   /** The `user-agent` of the first request. */
   agent: string;
   /**

@@ -8,20 +8,24 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { createRequire } from "node:module";
-import { connect } from "node:net";
+import { type AddressInfo, connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
 import { startEtcd } from "../../src/embed/start-etcd.ts";
+import { ClusterCertificates } from "../support/cluster-certificates.ts";
 import {
   type KubernetesObject,
   kubernetesValue,
   type Message,
 } from "../support/kubernetes-value.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
+import { CertificateAuthority } from "../support/net/authority.ts";
 import { freePorts } from "../support/ports.ts";
+import { CLIENT_NAME, ProcessCluster } from "../support/process-cluster.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const PLAYWRIGHT = "playwright-core@1.66.1";
@@ -503,6 +507,72 @@ async function renewSession(browser: Browser): Promise<void> {
   await member.stop();
 }
 
+/** Requests that a page can make without the server's consent, and some that need a preflight. */
+const ATTACKS = `async (base) => {
+  const body = JSON.stringify({ key: btoa("stolen") });
+  const post = (path, init) =>
+    fetch(base + path, { method: "POST", body, credentials: "include", ...init }).catch(() => {});
+  await post("/v3/kv/put", { mode: "no-cors" });
+  await post("/v3/kv/put", { headers: { "Quorate-Console": "1" } });
+  await post("/v3/kv/put", { mode: "no-cors", headers: { "Quorate-Console": "1" } });
+  const frame = new Uint8Array([0, 0, 0, 0, 3, 10, 1, 120]);
+  const grpc = { body: frame, headers: { "Content-Type": "application/grpc" } };
+  await post("/etcdserverpb.KV/Put", grpc);
+  await post("/etcdserverpb.KV/Put", { ...grpc, mode: "no-cors" });
+  const socket = new WebSocket(base.replace("https:", "wss:") + "/v3/kv/put");
+  socket.onopen = () => socket.send(body);
+  await new Promise((resolve) => (socket.onclose = socket.onmessage = resolve));
+}`;
+
+/** The setup of docs/guides/cluster.md, in which no user has a password. */
+async function certificateLogin(browser: Browser): Promise<void> {
+  const directory = mkdtempSync(join(folder, "tls-"));
+  const issuer = new CertificateAuthority(directory);
+  const tls = new ClusterCertificates(directory, issuer);
+  const cluster = await ProcessCluster.start(directory, [OUR_ETCD], { tls, flags: ["--cors=*"] });
+  const attacker = createServer((_, response) => response.end("attacker")).listen(0, "127.0.0.1");
+  try {
+    const { client, endpoint } = cluster.members[0]!;
+    for (const name of ["root", CLIENT_NAME]) {
+      await client.auth.userAdd({ name, options: { noPassword: true } });
+      await client.auth.userGrantRole({ user: name, role: "root" });
+    }
+    await client.auth.userAdd({ name: "guest", password: "words" });
+    await client.auth.authEnable();
+    const { certFile: certPath, keyFile: keyPath } = issuer.issue("root", { hosts: [] });
+    const clientCertificates = [{ origin: endpoint, certPath, keyPath }];
+    const page = await browser.newPage({ clientCertificates, ignoreHTTPSErrors: true });
+    page.setDefaultTimeout(TIMEOUT_MS);
+    await page.goto(`${endpoint}/console#/events`);
+    await page.getByText("Member started").waitFor();
+    await page.getByText("Switch user (root)").click();
+    await logIn(page, "guest", "words");
+    await page.getByText("Permission denied for user guest.").waitFor();
+    await page.getByText("Log out guest").click();
+    await page.getByText("Use the certificate of root").click();
+    await page.getByText("Member started").waitFor();
+
+    const revision = async () =>
+      (await client.kv.range({ key: Buffer.from("x") })).header!.revision;
+    const before = await revision();
+    const { port } = attacker.address() as AddressInfo;
+    // The first origin is same-site, and the second is cross-site.
+    for (const host of ["127.0.0.1", "localhost"]) {
+      await page.goto(`http://${host}:${port}/`);
+      await page.evaluate(`(${ATTACKS})(${JSON.stringify(endpoint)})`);
+      assert.equal(await revision(), before, host);
+    }
+    // The same requests do write if the console's origin sends them.
+    await page.goto(`${endpoint}/console`);
+    await page.evaluate(`(${ATTACKS})(${JSON.stringify(endpoint)})`);
+    assert.ok((await revision()) > before);
+    await page.close();
+  } finally {
+    attacker.close();
+    await cluster.close();
+  }
+}
+
 /** The only surviving member of three still serves its health report and its keys. */
 async function withoutQuorum(browser: Browser): Promise<void> {
   const cluster = await startEtcd({ members: 3, memory: true });
@@ -774,6 +844,7 @@ async function runScenarios(browser: Browser): Promise<void> {
     await step("another member's data is shown", () => inspectOtherMember(page, m2.client));
     await step("axe-core finds no violations on any page", () => checkAllPages(page));
     await step("an expired session can be renewed", () => renewSession(browser));
+    await step("a certificate logs in, but not for other sites", () => certificateLogin(browser));
     await step("a member without a quorum shows its own view", () => withoutQuorum(browser));
     await step("without a quorum, the status needs no login", () => lockedOut(browser));
     await step("the page reconnects after a restart", () => reconnect(browser));

@@ -3,6 +3,7 @@
 
 import { batch, computed, effect, signal } from "@preact/signals";
 import { capitalize } from "../format.ts";
+import { decodeBytes } from "../messages.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
 /** Enough to read 8 GiB from a slow disk. */
@@ -52,7 +53,11 @@ effect(() => {
   }
 });
 
-export const user = computed(() => session.value?.user);
+/** The name in the browser's client certificate, if the member accepts it as a login. */
+export const certificateUser = signal<string | undefined>(undefined);
+/** A password login takes precedence over the certificate, as it does on the server. */
+export const user = computed(() => session.value?.user ?? certificateUser.value);
+export const hasPasswordLogin = computed(() => session.value !== undefined);
 /** Whether the login form is shown, and why. */
 export const loginPrompt = signal<"none" | "required" | "expired">("none");
 /** Pages remount when this changes, because the new user may have other permissions. */
@@ -131,6 +136,7 @@ export async function* stream<T>(
 async function post(method: string, body: object, signal: AbortSignal): Promise<Response> {
   const token = session.peek()?.token;
   // A member that has not joined its cluster yet serves only requests with the console's header.
+  // A certificate login needs it too, and an Origin, which the page's referrer policy may suppress.
   const headers: Record<string, string> = { "Quorate-Console": "1" };
   if (token !== undefined) headers["Authorization"] = token;
   // The URL is relative because a proxy may serve the member under a path prefix.
@@ -138,11 +144,14 @@ async function post(method: string, body: object, signal: AbortSignal): Promise<
     method: "POST",
     headers,
     body: JSON.stringify(body),
+    referrerPolicy: "same-origin",
     signal,
   });
   const response = await trackConnection(request, signal);
   now.value = Date.now();
   connection.value = { lastResponseMs: now.peek(), isLost: false };
+  const name = response.headers.get("Quorate-Certificate-Name");
+  certificateUser.value = name === null ? undefined : new TextDecoder().decode(decodeBytes(name));
   if (response.ok) return response;
   throw handleErrorResponse(await trackConnection(response.text(), signal), token);
 }
@@ -188,8 +197,16 @@ function displayMessage(message: string, code: number): string {
 /** @throws ApiError if the member rejects the credentials */
 export async function logIn(name: string, password: string): Promise<void> {
   const { token } = await call<{ token: string }>("auth/authenticate", { name, password });
+  startSession({ user: name, token });
+}
+
+export function logInWithCertificate(): void {
+  startSession(undefined);
+}
+
+function startSession(next: Session | undefined): void {
   batch(() => {
-    session.value = { user: name, token };
+    session.value = next;
     loginPrompt.value = "none";
     loginCount.value++;
   });

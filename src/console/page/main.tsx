@@ -6,7 +6,19 @@ import { type ComponentType, render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { shortDurationText } from "../../base/duration-text.ts";
 import { type HealthReport, hexId, memberName } from "../messages.ts";
-import { canWrite, connection, logIn, loginCount, loginPrompt, logOut, now, user } from "./api.ts";
+import {
+  canWrite,
+  certificateUser,
+  connection,
+  hasPasswordLogin,
+  logIn,
+  logInWithCertificate,
+  loginCount,
+  loginPrompt,
+  logOut,
+  now,
+  user,
+} from "./api.ts";
 import { ClientsPage } from "./clients.tsx";
 import { Badge, ErrorMessage, Placeholder, QueryResult, severityOf } from "./components.tsx";
 import { EventsPage } from "./events.tsx";
@@ -51,7 +63,10 @@ function App() {
   const prompt = loginPrompt.value;
   // A fault tolerance of -1 means that the member has no quorum.
   const isLoginUnavailable =
-    prompt !== "none" && health.error === undefined && health.data?.fault_tolerance === -1;
+    prompt !== "none" &&
+    certificateUser.value === undefined &&
+    health.error === undefined &&
+    health.data?.fault_tolerance === -1;
   // After a session expires, the page stays visible below the login form.
   const isPageVisible = prompt === "none" || (prompt === "expired" && health.data !== undefined);
   // The `key` of `<main>` remounts the page after a login, because permissions may have changed.
@@ -139,9 +154,9 @@ function ConnectionStatus({ health }: { readonly health: HealthReport | undefine
           Read-only
         </span>
       )}
-      {user.value !== undefined && (
+      {user.value !== undefined && loginPrompt.value === "none" && (
         <button type="button" onClick={logOut}>
-          Log out {user.value}
+          {hasPasswordLogin.value ? `Log out ${user.value}` : `Switch user (${user.value})`}
         </button>
       )}
     </div>
@@ -184,6 +199,11 @@ function LoginForm() {
         <button type="submit" class="primary" disabled={isBusy}>
           Log in
         </button>
+        {certificateUser.value !== undefined && (
+          <button type="button" onClick={logInWithCertificate}>
+            Use the certificate of {certificateUser.value}
+          </button>
+        )}
         <ErrorMessage message={error} />
       </div>
     </form>

@@ -14,7 +14,7 @@ import { checkTlsFiles, openSslCiphers } from "../../net/tls/context.ts";
 import { requiresClientCertificate } from "../../net/tls/options.ts";
 import { catchError } from "../../server/backup/backup-store.ts";
 import { parseS3Location } from "../backup/location.ts";
-import { hasSecureClientUrl } from "./port-tls.ts";
+import { hasSecureClientUrl, verifiesPeers } from "./port-tls.ts";
 
 const MILLION = 1e6;
 /** Upper limit of the election timeout. A longer election would look like an outage. */
@@ -41,16 +41,14 @@ export function checkConfig(
 }
 
 function checkAutoJoin(config: EtcdConfig, values: FlagValues): string | undefined {
-  const { autoJoin, autoJoinSecretFile, peerTls, listenPeerUrls } = config;
+  const { autoJoin, autoJoinSecretFile } = config;
   if (!autoJoin) return undefined;
   // The default --initial-cluster lists only this member, so every member would bootstrap a cluster
   // of its own.
   if (!values.isSet("initial-cluster") || config.initialCluster === "") {
     return "--auto-join requires --initial-cluster, with the same value on every member";
   }
-  const verifiesPeers =
-    listenPeerUrls.every(isSecure) && peerTls.certFile !== "" && peerTls.trustedCaFile !== "";
-  if (verifiesPeers || autoJoinSecretFile !== "") return undefined;
+  if (verifiesPeers(config) || autoJoinSecretFile !== "") return undefined;
   return (
     "--auto-join requires authenticated peers; set --auto-join-secret-file, or use https for all " +
     "--listen-peer-urls with --peer-cert-file and --peer-trusted-ca-file"

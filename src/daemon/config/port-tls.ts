@@ -79,6 +79,11 @@ export function hasSecureClientUrl(config: EtcdConfig): boolean {
   return [...listenClientUrls, ...listenClientHttpUrls, ...listenMetricsUrls].some(isSecure);
 }
 
+/** Reports whether every peer connection needs a certificate from --peer-trusted-ca-file. */
+export function verifiesPeers({ listenPeerUrls, peerTls }: EtcdConfig): boolean {
+  return listenPeerUrls.every(isSecure) && peerTls.certFile !== "" && peerTls.trustedCaFile !== "";
+}
+
 /**
  * Removes all peer certificate restrictions, because members with self-signed certificates cannot
  * verify each other. etcd drops the restrictions silently, whereas we log a warning.

@@ -61,7 +61,7 @@ export class JsonGateway {
   }
 
   /** Returns false if the path does not belong to the gateway. */
-  handle(exchange: HttpExchange): boolean {
+  handle(exchange: HttpExchange, isCertificateLogin: boolean): boolean {
     const path = gatewayPath(exchange.url);
     if (path === undefined) return false;
     const output = new HttpOutput(exchange);
@@ -79,6 +79,7 @@ export class JsonGateway {
       network: exchange.network,
       metadata: (name) => gatewayMetadata(exchange.headers, name),
     };
+    peer.clientInfo.isCertificateLogin = isCertificateLogin;
     const opened = this.#startCall(route, output, peer, /* isEager */ false);
     if (opened === undefined) return true;
     const { call, incoming } = opened;
@@ -203,7 +204,7 @@ function gatewayPath(url: string): string | undefined {
 
 /**
  * Returns the client's identity. The certificate's common name is kept for throttling and logging,
- * but authentication ignores it, as in etcd.
+ * but as in etcd, authentication ignores it by default.
  */
 function requestClientInfo({ clientInfo, headers }: HttpExchange): ClientInfo {
   const info = new ClientInfo(

@@ -16,8 +16,11 @@ import { type HttpExchange, sendPlainError } from "./exchange.ts";
 
 /** JSON over HTTP (gateway/gateway.ts). */
 export interface Gateway {
-  /** Returns false if the path does not belong to the gateway. */
-  handle(exchange: HttpExchange): boolean;
+  /**
+   * Returns false if the path does not belong to the gateway. If `isCertificateLogin` is true, the
+   * client's certificate authenticates the request.
+   */
+  handle(exchange: HttpExchange, isCertificateLogin: boolean): boolean;
   /** Reports whether the request's path accepts a WebSocket. */
   acceptsWebSocket?(exchange: HttpExchange): boolean;
   /** Serves a WebSocket on a path that `acceptsWebSocket` has accepted. */
@@ -55,7 +58,14 @@ export class WebRequests {
       if (admit(access, exchange)) gateway?.handleWebSocket?.(exchange);
       return;
     }
-    if (!admit(access, exchange) || gateway?.handle(exchange) === true) return;
+    if (!admit(access, exchange)) return;
+    const isLogin = isCertificateLogin(access, exchange);
+    if (isLogin) {
+      // A page has no other way to learn which certificate its browser has sent.
+      const name = Buffer.from(exchange.clientInfo.commonName).toString("base64");
+      exchange.setHeader("Quorate-Certificate-Name", name);
+    }
+    if (gateway?.handle(exchange, isLogin) === true) return;
     if (!exchange.url.startsWith("/")) {
       sendPlainError(exchange, 400, "400 Bad Request");
       return;
@@ -176,9 +186,11 @@ export interface AccessRules {
   readonly ownHostnames?: readonly string[] | undefined;
   /**
    * Reports whether clients are authenticated by the common name in their certificate. The gateway
-   * does not support that.
+   * supports that only for the console.
    */
   readonly usesCommonNameAuth?: (() => boolean) | undefined;
+  /** True if this server has a web console. Default: false. */
+  readonly hasConsole?: boolean | undefined;
 }
 
 export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
@@ -186,7 +198,7 @@ export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
 /**
  * The gateway does not authenticate by client certificate, so a call that relies on its certificate
  * would be anonymous. Like etcd, the gateway returns this error instead. The web console is exempt,
- * because it logs in with a password.
+ * because it logs in with a password or passes `isCertificateLogin`.
  */
 const COMMON_NAME_IGNORED =
   "CommonName of client sending a request against gateway will be ignored and not used as expected";
@@ -194,6 +206,32 @@ const COMMON_NAME_IGNORED =
 function isGatewayCallWithCommonName({ url, clientInfo, headers }: HttpExchange): boolean {
   if (headers["quorate-console"] !== undefined) return false;
   return /^\/v3(beta)?\//.test(url) && clientInfo.commonName !== "";
+}
+
+/** The headers by which reverse proxies reveal themselves. */
+const PROXY_HEADERS = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
+
+/**
+ * Reports whether the request comes from this member's console, so that the client's certificate
+ * may authenticate it. A browser sends its certificate on behalf of any page, as it would a cookie,
+ * so --cors is deliberately not consulted. Each of three headers rules out other pages by itself:
+ *
+ *   Quorate-Console   another origin needs a preflight to send it, and no preflight allows it
+ *   Sec-Fetch-Site    set by the browser
+ *   Origin            set by the browser
+ *
+ * A reverse proxy's certificate must not authenticate the proxy's clients.
+ */
+function isCertificateLogin(rules: AccessRules, { headers, clientInfo }: HttpExchange): boolean {
+  return (
+    rules.hasConsole === true &&
+    clientInfo.commonName !== "" &&
+    headers["quorate-console"] !== undefined &&
+    headers["sec-fetch-site"] === "same-origin" &&
+    headers["origin"] === `https://${headers["host"]}` &&
+    PROXY_HEADERS.every((name) => headers[name] === undefined) &&
+    rules.usesCommonNameAuth?.() === true
+  );
 }
 
 /**

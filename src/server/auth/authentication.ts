@@ -34,7 +34,11 @@ import { SimpleTokens } from "./simple-tokens.ts";
 
 /** The fields of a call that identify its user. */
 type CallCredentials = Pick<Caller, "metadata" | "transport"> & {
-  readonly clientInfo: { readonly commonName: string; readonly remoteAddress: string };
+  readonly clientInfo: {
+    readonly commonName: string;
+    readonly remoteAddress: string;
+    readonly isCertificateLogin?: boolean;
+  };
 };
 
 const LETTERS = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -111,8 +115,9 @@ export class Authentication implements AuthStoreListener {
     if (!authStore.isEnabled) return NO_USER;
     const token = call.metadata("token") ?? call.metadata("authorization");
     if (token !== undefined) return this.#findUserByToken(token) ?? Errors.InvalidAuthToken;
-    const { commonName } = call.clientInfo;
-    if (!this.#options.clientCertAuth || commonName === "" || isViaGateway(call)) return NO_USER;
+    const { commonName, isCertificateLogin } = call.clientInfo;
+    if (!this.#options.clientCertAuth || commonName === "") return NO_USER;
+    if (isCertificateLogin !== true && isViaGateway(call)) return NO_USER;
     return { username: commonName, authRevision: authStore.revision };
   }
 

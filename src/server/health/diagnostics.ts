@@ -7,7 +7,8 @@
 //
 // Events and client activity can contain key names and client identities, so access to the peer
 // port must not be enough to read these two reports. The caller's token is forwarded and the
-// receiving member checks it, just as when a learner promotion is forwarded.
+// receiving member checks it, just as when a learner promotion is forwarded. For a caller with a
+// certificate, its name is sent instead, and believed only from a peer that has a certificate.
 
 import type { Clock, Network } from "../../io/io.ts";
 import { PeerError } from "../../io/peer-error.ts";
@@ -41,6 +42,8 @@ interface DiagnosticsRequest {
   readonly report: DiagnosticReport;
   readonly memberId: bigint;
   readonly token: string | undefined;
+  /** The common name of the caller's certificate, which identifies a caller without a token. */
+  readonly certificateName: string;
 }
 
 interface DiagnosticsDeps {
@@ -48,7 +51,7 @@ interface DiagnosticsDeps {
   readonly clusterId: bigint;
   readonly clock: Clock;
   readonly tasks: TaskScope;
-  readonly options: Pick<MemberOptions, "warningUnaryRequestMs">;
+  readonly options: Pick<MemberOptions, "warningUnaryRequestMs" | "auth">;
   readonly network: Pick<Network, "request">;
   readonly members: Pick<Members, "find">;
   readonly auth: Pick<Authentication, "checkAdminCall">;
@@ -72,7 +75,7 @@ export class Diagnostics {
     this.#deps.tasks.serve("diagnostics", attemptRpc(this.#fetch(request)), done, Errors.Stopped);
   }
 
-  *#fetch({ report, memberId, token }: DiagnosticsRequest): Task<Uint8Array> {
+  *#fetch({ report, memberId, ...credentials }: DiagnosticsRequest): Task<Uint8Array> {
     const { members } = this.#deps;
     if (memberId === 0n || memberId === this.#deps.memberId) return yield* this.#encode(report);
     const member = members.find(memberId);
@@ -80,7 +83,7 @@ export class Diagnostics {
     const response = yield* callPeer(this.#deps, {
       peer: member,
       method: "Diagnostics",
-      request: { report, token: needsAdmin(report) ? token : undefined },
+      request: needsAdmin(report) ? { report, ...credentials } : { report },
       maxResponseBytes: MAX_REPORT_BYTES,
       timeoutMs: PEER_TIMEOUT_MS,
     });
@@ -90,17 +93,18 @@ export class Diagnostics {
   }
 
   handleDiagnostics({ request, respond, reject }: IncomingCall<"Diagnostics">): void {
-    const { auth, tasks } = this.#deps;
+    const { auth, tasks, options } = this.#deps;
     const report = REPORTS.find((name) => name === request.report);
     if (report === undefined) {
       reject("unknown report");
       return;
     }
+    const commonName = options.auth?.verifiesPeers === true ? request.certificateName : "";
     // Present the peer request as a client call, so that the forwarded token gets the usual check.
     const caller = {
       metadata: (name: string) => (name === "authorization" && request.token) || undefined,
       transport: "grpc",
-      clientInfo: { commonName: "", remoteAddress: "" },
+      clientInfo: { commonName, remoteAddress: "" },
     } as const;
     const denial = needsAdmin(report) ? auth.checkAdminCall(caller) : null;
     if (denial !== null) {

@@ -19,7 +19,7 @@ export const StartRepairRequest_DESCRIPTOR: MessageDescriptor<StartRepairRequest
 export const StartRepairResponse_DESCRIPTOR: MessageDescriptor<StartRepairResponse, StartRepairResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.StartRepairResponse", "proto3");
 export const RepairProgressRequest_DESCRIPTOR: MessageDescriptor<RepairProgressRequest, RepairProgressRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.RepairProgressRequest", "proto3");
 export const RepairProgressResponse_DESCRIPTOR: MessageDescriptor<RepairProgressResponse, RepairProgressResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.RepairProgressResponse", "proto3", "sending:1t");
-export const DiagnosticsRequest_DESCRIPTOR: MessageDescriptor<DiagnosticsRequest, DiagnosticsRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.DiagnosticsRequest", "proto3", "report:1s token:2s");
+export const DiagnosticsRequest_DESCRIPTOR: MessageDescriptor<DiagnosticsRequest, DiagnosticsRequestInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.DiagnosticsRequest", "proto3", "report:1s token:2s certificate_name:3s");
 export const DiagnosticsResponse_DESCRIPTOR: MessageDescriptor<DiagnosticsResponse, DiagnosticsResponseInit> = /* @__PURE__ */ describeMessage("quoratepeerpb.DiagnosticsResponse", "proto3", "report:1b");
 
 export interface ProbeRequest {
@@ -481,11 +481,13 @@ export function encodeRepairProgressResponse(m: RepairProgressResponseInit): Uin
 export interface DiagnosticsRequest {
   report: string;
   token: string;
+  certificateName: string;
 }
 
 export interface DiagnosticsRequestInit {
   readonly report?: string | undefined;
   readonly token?: string | undefined;
+  readonly certificateName?: string | undefined;
 }
 
 export function newDiagnosticsRequest(): DiagnosticsRequest {
