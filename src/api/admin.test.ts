@@ -347,6 +347,15 @@ test("the revision at a time comes from the last sample before it, or is reporte
   assert.deepEqual([recent.revision, recent.nextRevision], [3, 4]);
   const byAge = encodeRevisionAtRequest({ unixMs: 1, ageMs: 90_000 });
   assert.equal(harness.served.invoke(path, byAge, decodeRevisionAtResponse).revision, 2);
+  const createdAgoMs = (revision: number): number[] => {
+    const request = encodeRevisionAtRequest({ revision });
+    const found = harness.served.invoke(path, request, decodeRevisionAtResponse);
+    return [found.sampleUnixMs, found.nextSampleUnixMs].map((ms) => ms && found.nowUnixMs - ms);
+  };
+  const [atMostMs, atLeastMs] = createdAgoMs(3) as [number, number];
+  assert.ok(atMostMs >= 60_000 && atLeastMs <= 60_100 && atMostMs - atLeastMs <= 10_100);
+  assert.equal(createdAgoMs(4)[1], 0);
+  assert.equal(createdAgoMs(1)[0], 0);
   assert.match(errorAt(200_000), /^5 .*unknown: the member's oldest sample is 2m old/);
   assert.match(errorAt(-60_000), /^11 .*in the future/);
 });

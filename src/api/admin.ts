@@ -200,9 +200,11 @@ function revisionAt(
   // that they stay valid when the wall clock is corrected. This offset converts them to Unix time.
   const offsetMs = nowUnixMs - clock.monotonicMs();
   const samples = usage.timeSeries.readings("revision");
-  const index = samples.findLastIndex(({ atMs }) => atMs + offsetMs <= unixMs);
-  const sample = samples[index];
-  if (sample === undefined) {
+  const index = samples.findLastIndex(({ atMs, value }) =>
+    request.revision === 0 ? atMs + offsetMs <= unixMs : value < request.revision,
+  );
+  const [sample, next] = [samples[index], samples[index + 1]];
+  if (sample === undefined && (request.revision === 0 || next === undefined)) {
     const first = samples[0];
     const message =
       "the revision at that time is unknown: " +
@@ -214,9 +216,10 @@ function revisionAt(
   return {
     header: member.headers.encode(),
     unixMs,
-    revision: sample.value,
-    sampleUnixMs: Math.round(sample.atMs + offsetMs),
-    nextRevision: samples[index + 1]?.value ?? mvcc.currentRevision,
+    revision: sample?.value ?? 0,
+    sampleUnixMs: sample === undefined ? 0 : Math.round(sample.atMs + offsetMs),
+    nextRevision: next?.value ?? mvcc.currentRevision,
+    nextSampleUnixMs: next === undefined ? nowUnixMs : Math.round(next.atMs + offsetMs),
     nowUnixMs,
   };
 }

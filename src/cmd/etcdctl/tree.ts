@@ -545,6 +545,13 @@ const quorateCommands: readonly Command<CtlSession>[] = [
     load: async () => (await import("./commands/admin/reclaim.ts")).reclaimCommand,
   },
   {
+    name: "history",
+    arguments: "<key>",
+    short: "Lists the versions and deletions of a key",
+    ...quorateDefaults,
+    load: async () => (await import("./commands/admin/history.ts")).historyCommand,
+  },
+  {
     name: "revert",
     arguments: "<prefix> (--to-time <time> | --to-revision <revision>)",
     short: "Reverts the keys under a prefix to an earlier time or revision",

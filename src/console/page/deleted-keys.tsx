@@ -3,9 +3,10 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { countOf } from "../../base/english.ts";
+import { type Deletion, replayRetained } from "../../client/history.ts";
 import { formatKey } from "../value-text.ts";
 import { Placeholder, pageUrl } from "./components.tsx";
-import { type Deletion, readKeys, replayDeletions } from "./kv.ts";
+import { deletionReplay, readKeys } from "./kv.ts";
 
 const MAX_DELETED_KEYS = 200;
 
@@ -13,13 +14,15 @@ const MAX_DELETED_KEYS = 200;
 async function findDeletedKeys(prefix: string, signal: AbortSignal) {
   const latest = new Map<string, Deletion>();
   let isTruncated = false;
-  for await (const deletion of replayDeletions({ prefix }, signal)) {
-    // Reinsert the key, so that the map stays ordered by the time of deletion.
-    latest.delete(deletion.key);
-    latest.set(deletion.key, deletion);
-    if (latest.size > MAX_DELETED_KEYS) {
-      latest.delete(latest.keys().next().value!);
-      isTruncated = true;
+  for await (const batch of replayRetained(deletionReplay({ prefix }, signal))) {
+    for (const deletion of batch.deletions) {
+      // Reinsert the key, so that the map stays ordered by the time of deletion.
+      latest.delete(deletion.key);
+      latest.set(deletion.key, deletion);
+      if (latest.size > MAX_DELETED_KEYS) {
+        latest.delete(latest.keys().next().value!);
+        isTruncated = true;
+      }
     }
   }
   signal.throwIfAborted();

@@ -1,70 +1,55 @@
-// The revision history of a key, with diffs.
+// The revision history of a key (client/history.ts), with diffs.
 //
-// Reading a key at its mod revision minus one returns its previous version, so the history is
-// walked backward until it reaches the compaction revision. If the key does not exist at some
-// revision, it may have been deleted earlier. Finding that deletion requires a watch that replays
-// the history. The replay is expensive, so it runs automatically only if the key does not exist
-// now. If the key exists, the operator must request the replay.
+// The search for deletions is expensive, so it runs automatically only if the key does not exist
+// now. If the key exists, the operator must request it.
 
 import { useEffect, useRef, useState } from "preact/hooks";
+import {
+  type HistoryEvent,
+  type HistoryStep,
+  historyEndText,
+  walkHistory,
+} from "../../client/history.ts";
 import { diffWithContext } from "../diff.ts";
 import { decodeBytes, type KeyValue, toNumber } from "../messages.ts";
 import { availableFormats, formatValue } from "../value-text.ts";
 import { canWrite } from "./api.ts";
 import { ConfirmButton, Placeholder, Size } from "./components.tsx";
-import { readKey, replayDeletions, restoreVersion } from "./kv.ts";
+import { deletionReplay, readKey, restoreVersion } from "./kv.ts";
 import { SecretMask } from "./secret-mask.tsx";
 
-interface StoredVersion extends KeyValue {
-  /** The revision at which it was read. Its mod revision may have been compacted. */
-  readonly readRevision: number;
-}
-
-interface HistoryPage {
+interface History {
   /** Newest first. */
-  readonly versions: readonly StoredVersion[];
-  /** The revision at which to continue; undefined at the end of the history. */
-  readonly next: number | undefined;
-  /** True if the key does not exist at `next`. */
-  readonly isAbsentAtNext: boolean;
+  readonly events: readonly HistoryEvent<KeyValue>[];
+  /** The step at which loading has paused or ended. Undefined before the first page. */
+  readonly lastStep?: HistoryStep<KeyValue>;
+  readonly steps: AsyncIterator<HistoryStep<KeyValue>, void>;
 }
 
-const MAX_PAGE_VERSIONS = 10;
+const MAX_PAGE_EVENTS = 10;
 const MAX_PAGE_BASE64_BYTES = 4_000_000;
 
-async function readHistoryPage(key: string, from: number): Promise<HistoryPage> {
-  const versions: StoredVersion[] = [];
-  let next = from;
-  let bytes = 0;
-  while (versions.length < MAX_PAGE_VERSIONS && bytes < MAX_PAGE_BASE64_BYTES) {
-    let kv: KeyValue | undefined;
-    try {
-      kv = await readKey(key, next);
-    } catch (error) {
-      if (!/compacted/.test((error as Error).message)) throw error;
-      return { versions, next: undefined, isAbsentAtNext: false };
-    }
-    if (kv === undefined) return { versions, next, isAbsentAtNext: true };
-    versions.push({ ...kv, readRevision: next });
-    bytes += kv.value?.length ?? 0;
-    next = toNumber(kv.mod_revision) - 1;
-  }
-  return { versions, next, isAbsentAtNext: false };
+function openHistory(key: string, revision: number, abort: AbortSignal): History {
+  const store = {
+    read: (at: number) => readKey(key, at),
+    modRevisionOf: (kv: KeyValue) => toNumber(kv.mod_revision),
+    replay: deletionReplay({ key }, abort),
+  };
+  return { events: [], steps: walkHistory(store, revision) };
 }
 
-/** Reads the versions before the key's last deletion at or before `revision`. */
-async function readPageBeforeDeletion(
-  key: string,
-  revision: number,
-  signal: AbortSignal,
-): Promise<HistoryPage> {
-  let deletedAt: number | undefined;
-  for await (const deletion of replayDeletions({ key }, signal)) {
-    if (deletion.revision > revision) break;
-    deletedAt = deletion.revision;
+async function withNextPage({ events: loaded, steps }: History): Promise<History> {
+  const events = [...loaded];
+  for (let bytes = 0; ; ) {
+    const lastStep = (await steps.next()).value!;
+    if (lastStep.kind === "replay" && events.length === 0) continue;
+    if (lastStep.kind === "replay" || lastStep.kind === "end") return { events, lastStep, steps };
+    events.push(lastStep);
+    if (lastStep.kind === "put") bytes += lastStep.version.value?.length ?? 0;
+    const isFull =
+      events.length >= loaded.length + MAX_PAGE_EVENTS || bytes >= MAX_PAGE_BASE64_BYTES;
+    if (isFull) return { events, lastStep, steps };
   }
-  if (deletedAt === undefined) return { versions: [], next: undefined, isAbsentAtNext: true };
-  return readHistoryPage(key, deletedAt - 1);
 }
 
 export function KeyHistory(props: {
@@ -76,48 +61,55 @@ export function KeyHistory(props: {
   readonly onWrite: () => void;
 }) {
   const { name, current, revision, onWrite } = props;
-  const [history, setHistory] = useState<HistoryPage>();
+  const [history, setHistory] = useState<History>();
   const [error, setError] = useState<Error>();
   const [isBusy, setBusy] = useState(false);
   const controller = useRef(new AbortController());
-  const loadMore = async ({ versions, next, isAbsentAtNext }: HistoryPage): Promise<void> => {
+  const loadMore = async (loaded: History): Promise<void> => {
     const { signal } = controller.current;
     setBusy(true);
-    const page = await (isAbsentAtNext
-      ? readPageBeforeDeletion(name, next!, signal)
-      : readHistoryPage(name, next!)
-    ).catch((reason: Error) => reason);
+    const page = await withNextPage(loaded).catch((reason: Error) => reason);
     if (signal.aborted) return;
     setError(page instanceof Error ? page : undefined);
-    if (!(page instanceof Error))
-      setHistory({ ...page, versions: [...versions, ...page.versions] });
+    if (!(page instanceof Error)) setHistory(page);
     setBusy(false);
   };
   useEffect(() => {
     controller.current = new AbortController();
-    void loadMore({ versions: [], next: revision, isAbsentAtNext: current === undefined });
+    void loadMore(openHistory(name, revision, controller.current.signal));
     return () => controller.current.abort();
   }, [name, current?.mod_revision]);
   if (error !== undefined) return <Placeholder>{error.message}</Placeholder>;
   if (history === undefined) return <Placeholder>Searching the history…</Placeholder>;
-  const { versions, next, isAbsentAtNext } = history;
-  const moreLabel = isAbsentAtNext ? "Search for deleted versions" : "Show older versions";
+  const { events, lastStep } = history;
+  const moreLabel =
+    lastStep?.kind === "replay" ? "Search for deleted versions" : "Show older versions";
+  const renderEvent = (event: HistoryEvent<KeyValue>, i: number) => {
+    if (event.kind === "delete") {
+      return (
+        <li key={event.revision} class="deletion">
+          Revision {event.revision} <span class="note">deleted</span>
+        </li>
+      );
+    }
+    const { version, readRevision } = event;
+    const previous = events[i + 1];
+    return (
+      <Version
+        key={event.revision}
+        kv={version}
+        previous={previous?.kind === "put" ? previous.version : undefined}
+        isCurrent={version.mod_revision === current?.mod_revision}
+        canDiff={event !== lastStep}
+        onRestore={() => restoreVersion(version, readRevision, current).then(onWrite)}
+      />
+    );
+  };
   return (
     <>
-      <ol class="versions">
-        {versions.map((kv, i) => (
-          <Version
-            key={kv.mod_revision}
-            kv={kv}
-            previous={versions[i + 1]}
-            isCurrent={kv.mod_revision === current?.mod_revision}
-            canDiff={i < versions.length - 1 || next === undefined || isAbsentAtNext}
-            onRestore={() => restoreVersion(kv, kv.readRevision, current).then(onWrite)}
-          />
-        ))}
-      </ol>
-      {next === undefined ? (
-        <p class="note">There are no older versions, or they have been compacted.</p>
+      <ol class="versions">{events.map(renderEvent)}</ol>
+      {lastStep?.kind === "end" ? (
+        <p class="note">{historyEndText(lastStep.compactRevision)}</p>
       ) : (
         <button type="button" class="link" disabled={isBusy} onClick={() => loadMore(history)}>
           {isBusy ? "Searching…" : moreLabel}

@@ -4,6 +4,7 @@
 // that compares the key's mod revision, so the console never overwrites a change that the operator
 // has not seen.
 
+import type { Replay } from "../../client/history.ts";
 import {
   CorruptedReadError,
   checksumOf,
@@ -156,11 +157,6 @@ export async function openRevertStore(
   };
 }
 
-export interface Deletion {
-  readonly key: string;
-  readonly revision: number;
-}
-
 interface WatchResponse {
   readonly header?: { readonly revision?: Int64 };
   readonly events?: readonly { readonly kv: KeyValue }[];
@@ -171,34 +167,36 @@ interface WatchResponse {
 /** A watch does not signal that it has caught up, so a replay ends after this idle timeout. */
 const REPLAY_IDLE_MS = 3000;
 
-/**
- * Yields the deletions of one key, or of all keys under a prefix, oldest first. Deletions that have
- * been compacted are not found. The API has no other way to find tombstones than to replay the
- * history with a watch.
- */
-export async function* replayDeletions(
+/** Returns a watch for the deletions of one key, or of all keys under a prefix. */
+export function deletionReplay(
   target: { readonly key: string } | { readonly prefix: string },
   abort: AbortSignal,
-  startRevision = 1,
-): AsyncGenerator<Deletion> {
+): Replay {
   const range =
     "key" in target
       ? { key: btoa(target.key) }
       : { key: btoa(target.prefix || "\0"), range_end: btoa(prefixEnd(target.prefix)) };
-  const body = { create_request: { ...range, start_revision: startRevision, filters: ["NOPUT"] } };
   const options = { idleTimeoutMs: REPLAY_IDLE_MS, abort };
-  let endRevision: number | undefined;
-  let compactRevision = 0;
-  for await (const { result = {} } of stream<{ result?: WatchResponse }>("watch", body, options)) {
-    compactRevision = toNumber(result.compact_revision);
-    if (compactRevision > startRevision) break;
-    if (result.cancel_reason !== undefined) throw new Error(result.cancel_reason);
-    // Replay only up to the revision that was current when the watch was created.
-    endRevision ??= toNumber(result.header?.revision);
-    for (const { kv } of result.events ?? []) {
-      if (toNumber(kv.mod_revision) > endRevision) return;
-      yield { key: decodeKey(kv.key), revision: toNumber(kv.mod_revision) };
+  return async function* (startRevision) {
+    const body = {
+      create_request: { ...range, start_revision: startRevision, filters: ["NOPUT"] },
+    };
+    let endRevision: number | undefined;
+    for await (const { result = {} } of stream<{ result?: WatchResponse }>(
+      "watch",
+      body,
+      options,
+    )) {
+      if (result.cancel_reason !== undefined) throw new Error(result.cancel_reason);
+      // Replay only up to the revision that was current when the watch was created.
+      const end = (endRevision ??= toNumber(result.header?.revision));
+      const all = (result.events ?? []).map(({ kv }) => ({
+        key: decodeKey(kv.key),
+        revision: toNumber(kv.mod_revision),
+      }));
+      const deletions = all.filter(({ revision }) => revision <= end);
+      yield { compactRevision: toNumber(result.compact_revision), deletions };
+      if (deletions.length < all.length) return;
     }
-  }
-  if (compactRevision > startRevision) yield* replayDeletions(target, abort, compactRevision);
+  };
 }

@@ -44,8 +44,8 @@ export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @_
 export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s member_id:2U");
 export const TimeSeriesResponse_DESCRIPTOR: MessageDescriptor<TimeSeriesResponse, TimeSeriesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
-export const RevisionAtRequest_DESCRIPTOR: MessageDescriptor<RevisionAtRequest, RevisionAtRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtRequest", "proto3", "unix_ms:1i age_ms:2i");
-export const RevisionAtResponse_DESCRIPTOR: MessageDescriptor<RevisionAtResponse, RevisionAtResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtResponse", "proto3", "header:1m unix_ms:2i revision:3i sample_unix_ms:4i next_revision:5i now_unix_ms:6i", () => [ResponseHeader_DESCRIPTOR]);
+export const RevisionAtRequest_DESCRIPTOR: MessageDescriptor<RevisionAtRequest, RevisionAtRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtRequest", "proto3", "unix_ms:1i age_ms:2i revision:3i");
+export const RevisionAtResponse_DESCRIPTOR: MessageDescriptor<RevisionAtResponse, RevisionAtResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RevisionAtResponse", "proto3", "header:1m unix_ms:2i revision:3i sample_unix_ms:4i next_revision:5i now_unix_ms:6i next_sample_unix_ms:7i", () => [ResponseHeader_DESCRIPTOR]);
 export const RangeChecksumRequest_DESCRIPTOR: MessageDescriptor<RangeChecksumRequest, RangeChecksumRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RangeChecksumRequest", "proto3", "key:1b range_end:2b revision:3i");
 export const RangeChecksumResponse_DESCRIPTOR: MessageDescriptor<RangeChecksumResponse, RangeChecksumResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RangeChecksumResponse", "proto3", "header:1m checksum:2w", () => [ResponseHeader_DESCRIPTOR]);
 export const EventsRequest_DESCRIPTOR: MessageDescriptor<EventsRequest, EventsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsRequest", "proto3", "member_id:1U");
@@ -1660,11 +1660,13 @@ export function encodeSeries(m: SeriesInit): Uint8Array {
 export interface RevisionAtRequest {
   unixMs: number;
   ageMs: number;
+  revision: number;
 }
 
 export interface RevisionAtRequestInit {
   readonly unixMs?: number | undefined;
   readonly ageMs?: number | undefined;
+  readonly revision?: number | undefined;
 }
 
 export function newRevisionAtRequest(): RevisionAtRequest {
@@ -1698,6 +1700,7 @@ export interface RevisionAtResponse {
   sampleUnixMs: number;
   nextRevision: number;
   nowUnixMs: number;
+  nextSampleUnixMs: number;
 }
 
 export interface RevisionAtResponseInit {
@@ -1707,6 +1710,7 @@ export interface RevisionAtResponseInit {
   readonly sampleUnixMs?: number | undefined;
   readonly nextRevision?: number | undefined;
   readonly nowUnixMs?: number | undefined;
+  readonly nextSampleUnixMs?: number | undefined;
 }
 
 export function newRevisionAtResponse(): RevisionAtResponse {

@@ -1,0 +1,214 @@
+// `etcdctl history`: lists what happened to a key (client/history.ts). Only the times come from the
+// admin API, so the rest also works with etcd.
+
+import { formatDurationMs } from "../../../../base/duration-text.ts";
+import { humanSize } from "../../../../base/human-size.ts";
+import { latin1 } from "../../../../base/latin1.ts";
+import { printable } from "../../../../base/printable.ts";
+import { bytesOf } from "../../../../cli/byte-text.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
+import {
+  type HistoryEvent,
+  historyEndText,
+  type Replay,
+  walkHistory,
+} from "../../../../client/history.ts";
+import type { CallEngine } from "../../../../client/rpc/call-engine.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Kv } from "../../../../client/rpc/kv.ts";
+import { Watcher } from "../../../../client/rpc/watcher.ts";
+import { isoTime } from "../../../../io/system-clock.ts";
+import { type KeyValue, KeyValue_DESCRIPTOR } from "../../../../wire/generated/messages/kv.ts";
+import type { RevisionAtResponse } from "../../../../wire/generated/messages/quorate.ts";
+import { FilterType } from "../../../../wire/generated/messages/rpc-watch.ts";
+import { Code } from "../../../../wire/status.ts";
+import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
+import {
+  base64,
+  leaseIdText,
+  messageJson,
+  tableView,
+  type View,
+} from "../../../common/printers.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
+import { codeOf, endpointClients, queryAny } from "./endpoints.ts";
+import { keyText } from "./maintenance.ts";
+
+const DEFAULT_LIMIT = 100n;
+/** The table shows this many bytes of a value. */
+const MAX_SHOWN_BYTES = 60;
+/** A member ignores a progress request until the watcher has caught up, so it is repeated. */
+const PROGRESS_INTERVAL_MS = 50;
+
+interface History {
+  /** The revision up to which the history is listed. */
+  readonly revision: number;
+  /** Newest first. */
+  readonly events: readonly HistoryEvent<KeyValue>[];
+  /** Undefined if --limit has cut the list short. */
+  readonly compactRevision: number | undefined;
+}
+
+/** For each revision whose time is known, the member's samples before and after it. */
+type Times = ReadonlyMap<number, RevisionAtResponse>;
+
+export const historyCommand: CommandBody<CtlSession> = {
+  long: `Lists the versions and deletions of a key, newest first, back to the last compaction. The table
+shortens values. To see them in full, use "-w json", or "get --rev".
+
+Revisions have no timestamps. TIME comes from samples that a Quorate member has taken since it
+started: one every 10 seconds for the last hour, and one every 5 minutes for the last day. With
+etcd, it is unknown. To find out who made a change, search the audit log for its revision.
+
+The search for deletions reads the member's whole history, so a large database may need a longer
+--command-timeout.`,
+  prepare(flags) {
+    const limit = flags.integer("limit", DEFAULT_LIMIT, "maximum number of changes; 0 lists all");
+    const rev = flags.integer("rev", 0n, "list the changes up to this revision");
+    return async (session, args) => {
+      if (args.length !== 1) throw badArguments("history command needs one argument as key");
+      if (limit.value < 0n || rev.value < 0n) {
+        throw badArguments("--limit and --rev must not be negative");
+      }
+      const key = bytesOf(args[0]!);
+      const range = { upTo: Number(rev.value), limit: Number(limit.value) };
+      const history = await readHistory(session, key, range);
+      session.show(historyView(key, history, await findTimes(session, history)));
+    };
+  },
+};
+
+async function readHistory(
+  session: CtlSession,
+  key: Uint8Array,
+  { upTo, limit }: { readonly upTo: number; readonly limit: number },
+): Promise<History> {
+  // Reaching the compaction revision is expected, so the failed read is not logged.
+  const config = { ...(await session.config()), onFailure() {} };
+  const engine = await session.openClient(config, "etcd-client");
+  const kv = new Kv(engine);
+  const read = (revision: number) => kv.range({ key, revision }, session.callOptions);
+  const revision = upTo || (await read(/* revision */ 0)).header!.revision;
+  const store = {
+    read: async (at: number) => (await read(at)).kvs[0],
+    modRevisionOf: ({ modRevision }: KeyValue) => modRevision,
+    replay: deletionReplay(session, engine, { key, endRevision: revision }),
+  };
+  const events: HistoryEvent<KeyValue>[] = [];
+  for await (const step of walkHistory(store, revision)) {
+    if (step.kind === "end") return { revision, events, compactRevision: step.compactRevision };
+    if (step.kind === "replay") continue;
+    if (limit > 0 && events.length === limit) break;
+    events.push(step);
+  }
+  return { revision, events, compactRevision: undefined };
+}
+
+/** Returns a watch for the key's deletions, which ends when it has passed `endRevision`. */
+function deletionReplay(
+  session: CtlSession,
+  engine: CallEngine,
+  { key, endRevision }: { readonly key: Uint8Array; readonly endRevision: number },
+): Replay {
+  return async function* (startRevision) {
+    const create = { key, startRevision, filters: [FilterType.NOPUT] };
+    const watcher = new Watcher(engine, create, session.callOptions);
+    const timer = setInterval(() => watcher.requestProgress(), PROGRESS_INTERVAL_MS);
+    try {
+      for await (const { canceled, cancelReason, compactRevision, events } of watcher) {
+        if (canceled && compactRevision === 0) {
+          throw new Exit(ExitCode.Error, `failed to search for deletions: ${cancelReason}`);
+        }
+        const deletions = events.map(({ kv }) => ({ key: latin1(key), revision: kv!.modRevision }));
+        yield { compactRevision, deletions };
+        if (watcher.nextRevision > endRevision) return;
+      }
+    } finally {
+      clearInterval(timer);
+    }
+  };
+}
+
+/** Never fails, because the history is useful without times. */
+async function findTimes(session: CtlSession, { events }: History): Promise<Times> {
+  const times = new Map<number, RevisionAtResponse>();
+  let clients = await endpointClients(session);
+  let samples: RevisionAtResponse | undefined;
+  try {
+    for (const { revision } of events) {
+      // The revisions descend, so one pair of samples often encloses the next revision too.
+      if (samples === undefined || revision <= samples.revision) {
+        const { client, response } = await queryAny(session, clients, (admin) =>
+          admin.revisionAt({ revision }, session.callOptions),
+        );
+        [clients, samples] = [[client], response];
+      }
+      // A lagging member has not seen the revision yet.
+      if (revision <= samples.nextRevision) times.set(revision, samples);
+    }
+  } catch (error) {
+    const isEtcd = error instanceof Exit && error.code === ExitCode.BadFeature;
+    if (!isEtcd && codeOf(error) !== Code.NotFound) {
+      session.console.err(`warning: failed to get the times: ${printable(errorText(error))}\n`);
+    }
+  }
+  return times;
+}
+
+function historyView(key: Uint8Array, history: History, times: Times): View {
+  const { revision, events, compactRevision } = history;
+  const headers = ["revision", "time", "event", "lease", "value"];
+  const rows = events.map((event) => [
+    String(event.revision),
+    timeText(times.get(event.revision)),
+    ...(event.kind === "put" ? versionCells(event.version) : ["deleted", "-", "-"]),
+  ]);
+  const ending =
+    compactRevision === undefined
+      ? `To list earlier changes, use --rev=${events.at(-1)!.revision - 1} or a higher --limit.`
+      : historyEndText(compactRevision);
+  const eventJson = (event: HistoryEvent<KeyValue>): string => {
+    const { sampleUnixMs = 0, nextSampleUnixMs = 0 } = times.get(event.revision) ?? {};
+    const fields = [
+      `"type":"${event.kind.toUpperCase()}","revision":${event.revision}`,
+      ...(sampleUnixMs === 0 ? [] : [`"after":"${isoTime(sampleUnixMs)}"`]),
+      ...(nextSampleUnixMs === 0 ? [] : [`"before":"${isoTime(nextSampleUnixMs)}"`]),
+      ...(event.kind === "put" ? [`"kv":${messageJson(KeyValue_DESCRIPTOR, event.version)}`] : []),
+    ];
+    return `{${fields.join(",")}}`;
+  };
+  return {
+    ...tableView((table) => [
+      events.length === 0
+        ? `The key does not exist at revision ${revision}.\n`
+        : `${table(headers, rows)}\n`,
+      `${ending}\n`,
+    ]),
+    json: () => [
+      `{"key":"${base64(key)}","revision":${revision},"events":[`,
+      ...events.map((event, index) => (index === 0 ? "" : ",") + eventJson(event)),
+      compactRevision === undefined
+        ? `],"more":true}\n`
+        : `],"compact_revision":${compactRevision}}\n`,
+    ],
+  };
+}
+
+function versionCells({ version, lease, value }: KeyValue): string[] {
+  const shown = keyText(value.subarray(0, MAX_SHOWN_BYTES));
+  return [
+    version === 1 ? "created" : "updated",
+    lease === 0n ? "-" : leaseIdText(lease),
+    value.length > MAX_SHOWN_BYTES ? `${shown}... (${humanSize(value.length)})` : shown,
+  ];
+}
+
+function timeText(samples: RevisionAtResponse | undefined): string {
+  if (samples === undefined) return "-";
+  const { sampleUnixMs: fromMs, nextSampleUnixMs: toMs } = samples;
+  const secondText = (unixMs: number): string => `${isoTime(unixMs).slice(0, 19)}Z`;
+  if (fromMs === 0) return `before ${secondText(1000 * Math.ceil(toMs / 1000))}`;
+  const middleMs = 1000 * Math.round((fromMs + toMs) / 2000);
+  const errorSeconds = Math.ceil(Math.max(middleMs - fromMs, toMs - middleMs) / 1000);
+  return `${secondText(middleMs)} ±${formatDurationMs(1000 * errorSeconds)}`;
+}
