@@ -485,6 +485,9 @@ const USAGE = `Usage:
   etcd [flags]
     Start an etcd server.
 
+  etcd validate [flags]
+    Check a configuration, with its files and certificates, without starting a server.
+
   etcd --version
     Show the version of etcd.
 

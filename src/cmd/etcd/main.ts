@@ -37,6 +37,10 @@ async function run(signals: StopSignals): Promise<void> {
     if (code !== 0) throw new StartupAborted(code);
     return;
   }
+  if (args[0] === "validate") {
+    const { validate } = await import("../../daemon/validate.ts");
+    throw new StartupAborted(await validate(processConfigDeps(args.slice(1))));
+  }
   const configDeps = processConfigDeps(args);
   const loadedConfig = await loadConfig(configDeps);
   const { log } = loadedConfig;

@@ -95,15 +95,20 @@ function openSinks({ outputs, rotation }: LoggerOptions): LogSink[] {
   return [...new Set(outputs)].map((output) => openSink(output, rotation));
 }
 
-function openSink(output: string, rotation: RotationConfig | undefined): LogSink {
-  if (output === "default" || output === "stderr") return standardSink(2);
-  if (output === "stdout") return standardSink(1);
-  if (output === "systemd/journal") return openJournal();
+/** Returns the file that an output names, if any. @throws ParseError for an unknown scheme */
+export function logFileOf(output: string): string | undefined {
+  if (["default", "stderr", "stdout", "systemd/journal"].includes(output)) return undefined;
   const scheme = /^([a-z][a-z0-9+.-]*):/i.exec(output)?.[1];
   if (scheme !== undefined && scheme !== "file") {
     throw new ParseError(`open sink ${quote(output)}: no sink found for scheme ${quote(scheme)}`);
   }
-  const path = output.replace(/^file:(\/\/(localhost)?)?/, "");
+  return output.replace(/^file:(\/\/(localhost)?)?/, "");
+}
+
+function openSink(output: string, rotation: RotationConfig | undefined): LogSink {
+  if (output === "systemd/journal") return openJournal();
+  const path = logFileOf(output);
+  if (path === undefined) return standardSink(output === "stdout" ? 1 : 2);
   try {
     if (rotation === undefined) return openFileSink(path);
     return new FileSink(new RotatingFile(path, rotation));

@@ -1,0 +1,287 @@
+// `etcd validate`: checks a configuration before a member is restarted with it, like `nginx -t`.
+//
+// It runs the code that loads the configuration at startup, and then checks what would fail only
+// later: addresses, files, and certificates that the other members would reject.
+//
+// The member may be running meanwhile. So nothing here creates, locks or writes a file, not even
+// the log, and nothing binds one of the member's ports.
+
+import { accessSync, constants, existsSync, readdirSync, statSync } from "node:fs";
+import { connect } from "node:net";
+import { dirname, join, resolve } from "node:path";
+import { fileErrorText, systemErrorText } from "../base/file-error.ts";
+import type { Fields, Level } from "../base/log.ts";
+import { printable } from "../base/printable.ts";
+import type { EtcdUrl } from "../base/urls.ts";
+import type { EtcdConfig } from "../config/flags.ts";
+import { isSecure, isSocketFile, urlTexts } from "../config/urls.ts";
+import { endpointsOf, type ListenAddress, Listener } from "../net/server/listener.ts";
+import {
+  allowlistError,
+  allowsClientAuth,
+  hostnameError,
+  RevocationList,
+  revocationError,
+} from "../net/tls/certificate-checks.ts";
+import { leadsTo, readCertificates } from "../net/tls/chains.ts";
+import { readTlsFile } from "../net/tls/read-tls-file.ts";
+import { isS3Location } from "../server/backup/backup-store.ts";
+import { memberPaths } from "../storage/data-dir.ts";
+import { hasSecureClientUrl } from "./config/port-tls.ts";
+import { type ConfigDeps, type LoadedConfig, loadConfig, StartupAborted } from "./load-config.ts";
+import { LeveledLogger, logFileOf } from "./telemetry/logger.ts";
+
+/** Startup only warns about these, as etcd does, but they mean that a setting has no effect. */
+const TYPO_WARNING = /^(?:unrecognized environment variable|ignoring unknown options|unknown JWT)/;
+/** etcd's message for any invalid setting. The reason is in the field "error". */
+const INVALID_FLAGS = "failed to verify flags";
+/** etcd's warning about the default port layout, which is harmless in Quorate. */
+const SINGLE_PORT_WARNING = /^Running http and grpc server on single port/;
+/** How long a member on this host may take to accept a connection. */
+const CONNECT_TIMEOUT_MS = 1000;
+
+/** The messages are sets, because several checks can find the same mistake. */
+interface Findings {
+  readonly errors: Set<string>;
+  readonly warnings: Set<string>;
+}
+
+/** Prints the findings, and returns the exit code: 0 if valid, 1 if not, 2 for an unknown flag. */
+export async function validate(deps: ConfigDeps): Promise<number> {
+  const findings: Findings = { errors: new Set(), warnings: new Set() };
+  const { errors, warnings } = findings;
+  let code = 0;
+  try {
+    const loaded = await loadWithoutLog(deps, findings);
+    await checkAddresses(loaded.config, findings);
+    await checkDataDirectory(loaded, findings);
+    checkOutputs(loaded.config, findings);
+    checkClientCertificate(loaded.config, findings);
+    checkPeerCertificates(loaded.config, findings);
+  } catch (error) {
+    if (!(error instanceof StartupAborted)) throw error;
+    // --help or --version.
+    if (error.code === 0) return 0;
+    code = error.code;
+  }
+  if (errors.size > 0) code ||= 1;
+  for (const text of warnings) deps.stderr(`warning: ${printable(text)}\n`);
+  for (const text of errors) deps.stderr(`error: ${printable(text)}\n`);
+  if (code === 0) deps.stdout("The configuration is valid.\n");
+  else deps.stderr("The configuration is not valid.\n");
+  return code;
+}
+
+/** Loads the configuration, and turns its log lines into findings. @throws StartupAborted */
+function loadWithoutLog(deps: ConfigDeps, findings: Findings): Promise<LoadedConfig> {
+  const log = new LeveledLogger({
+    write: (line) => recordLogLine(line, findings),
+    flush() {},
+    exit() {
+      throw new StartupAborted(1);
+    },
+  });
+  return loadConfig({
+    ...deps,
+    makeLogger({ level, format, outputs }) {
+      // Called only to validate the options. `checkOutputs` checks the files.
+      const streams = outputs.map((output) =>
+        logFileOf(output) === undefined ? output : "stderr",
+      );
+      deps.makeLogger({ level, format, outputs: streams });
+      return log;
+    },
+  });
+}
+
+function recordLogLine(
+  { level, message, fields }: { level: Level; message: string; fields: Fields },
+  { errors, warnings }: Findings,
+): void {
+  if (level === "debug" || level === "info" || SINGLE_PORT_WARNING.test(message)) return;
+  const details = Object.entries(fields).map(([name, value]) => `${name}: ${String(value)}`);
+  const text = details.length === 0 ? message : `${message} (${details.join("; ")})`;
+  if (level !== "warn" || message === INVALID_FLAGS) {
+    // A message such as "discovery failed" would mislead, because etcd uses it for any cause.
+    errors.add(details.length === 1 && "error" in fields ? String(fields["error"]) : text);
+  } else (TYPO_WARNING.test(message) ? errors : warnings).add(text);
+}
+
+// Addresses.
+
+async function checkAddresses(config: EtcdConfig, { errors, warnings }: Findings): Promise<void> {
+  const { listenPeerUrls, listenClientUrls, listenClientHttpUrls, listenMetricsUrls } = config;
+  const clientUrls = [...listenClientUrls, ...listenClientHttpUrls];
+  for (const url of [...listenPeerUrls, ...clientUrls, ...listenMetricsUrls]) {
+    const reason = await listenError(url);
+    if (reason !== undefined) errors.add(`cannot listen on ${url.text}: ${reason}`);
+  }
+  for (const [advertised, listening] of [
+    [config.advertisePeerUrls, listenPeerUrls],
+    [config.advertiseClientUrls, clientUrls],
+  ] as const) {
+    for (const { scheme, port, text } of advertised) {
+      if (listening.some((url) => url.scheme === scheme && url.port === port)) continue;
+      // This is not an error, because a proxy or a port mapping may be in between.
+      warnings.add(`${text} is advertised, but no listen URL has that scheme and port`);
+    }
+  }
+}
+
+/** Binds a port that the kernel chooses, which shows whether this host has the address. */
+async function listenError(url: EtcdUrl): Promise<string | undefined> {
+  try {
+    const [address] = endpointsOf([url.text]) as [ListenAddress];
+    // Binding a socket file would delete the running member's.
+    if (address.path !== null) return accessError(dirname(address.path));
+    const listener = new Listener({ ...address, port: 0 });
+    await listener.bind();
+    listener.close();
+    return undefined;
+  } catch (error) {
+    return systemErrorText(error) ?? (error as Error).message;
+  }
+}
+
+function isListening({ host, port }: ListenAddress): Promise<boolean> {
+  return new Promise((done) => {
+    const socket = connect({ host, port, timeout: CONNECT_TIMEOUT_MS });
+    const finish = (isConnected: boolean) => (): void => {
+      socket.destroy();
+      done(isConnected);
+    };
+    socket.on("connect", finish(true)).on("timeout", finish(false)).on("error", finish(false));
+  });
+}
+
+// Files.
+
+async function checkDataDirectory(
+  { config, memberInitialized }: LoadedConfig,
+  { errors, warnings }: Findings,
+): Promise<void> {
+  const { dataDir } = config;
+  const { wal, database } = memberPaths({ dataDir, walDir: config.walDir || undefined });
+  if (config.forceNewCluster) {
+    errors.add("--force-new-cluster is set, so a restart would remove all other members");
+  }
+  const segments = memberInitialized
+    ? readdirSync(wal).filter((name) => name.endsWith(".wal"))
+    : [];
+  for (const path of [
+    dataDir,
+    dirname(database),
+    database,
+    wal,
+    ...segments.map((name) => join(wal, name)),
+  ]) {
+    const reason = accessError(nearestExisting(path));
+    if (reason !== undefined) errors.add(`the data cannot be written: ${reason}`);
+  }
+  if (!memberInitialized) {
+    const tcpUrls = config.listenPeerUrls.filter((url) => !isSocketFile(url));
+    const isRunning = await Promise.all(endpointsOf(urlTexts(tcpUrls)).map(isListening));
+    const empty = `${wal} has no WAL, so the member would start without data`;
+    if (!isRunning.includes(true)) warnings.add(empty);
+    else errors.add(`${empty}, although its peer port is in use; check --data-dir and --wal-dir`);
+  } else if (!existsSync(database)) {
+    errors.add(`${database} is missing, although ${wal} has a WAL; check --data-dir`);
+  } else if (process.getuid?.() === 0 && statSync(database).uid !== 0) {
+    warnings.add("file permissions were not checked; run this command as the member's user");
+  }
+}
+
+function checkOutputs(
+  { logOutputs, enableLogRotation, auditLog, backup }: EtcdConfig,
+  { errors }: Findings,
+): void {
+  const check = (flag: string, path: string): void => {
+    const reason = accessError(path);
+    if (reason !== undefined) errors.add(`--${flag}: ${reason}`);
+  };
+  const fileOrParent = (path: string): string => (existsSync(path) ? path : dirname(path));
+  for (const path of logOutputs.flatMap((output) => logFileOf(output) ?? [])) {
+    check("log-outputs", enableLogRotation ? nearestExisting(path) : fileOrParent(path));
+  }
+  if (auditLog !== "") check("audit-log", fileOrParent(auditLog));
+  if (backup !== undefined && !isS3Location(backup.directory)) {
+    check("backup-dir", nearestExisting(backup.directory));
+  }
+}
+
+/** Returns `path`, or the directory in which the member would begin to create it. */
+function nearestExisting(path: string): string {
+  return existsSync(path) ? path : nearestExisting(dirname(resolve(path)));
+}
+
+/** Returns why this process cannot write to a file or directory, or undefined if it can. */
+function accessError(path: string): string | undefined {
+  try {
+    accessSync(path, constants.W_OK);
+    return undefined;
+  } catch (error) {
+    return fileErrorText("write", path, error);
+  }
+}
+
+// Certificates. Loading the configuration has already parsed the files and matched the keys.
+
+function checkClientCertificate(config: EtcdConfig, findings: Findings): void {
+  const { certFile, trustedCaFile } = config.tls;
+  if (certFile === "" || !hasSecureClientUrl(config)) return;
+  checkDates(certFile, trustedCaFile, findings);
+  // This is not an error, because clients may use other names than the advertised ones.
+  for (const reason of hostErrors(certFile, config.advertiseClientUrls))
+    findings.warnings.add(reason);
+}
+
+/** Assumes that the other members have this member's CA bundle and restrictions. */
+function checkPeerCertificates(config: EtcdConfig, findings: Findings): void {
+  const { peerTls, advertisePeerUrls } = config;
+  const { certFile, trustedCaFile, crlFile } = peerTls;
+  if (certFile === "" || !config.listenPeerUrls.some(isSecure)) return;
+  const { errors } = findings;
+  // With DNS discovery, the certificate may name the domain instead of the host.
+  if (config.discoverySrv === "") {
+    for (const reason of hostErrors(certFile, advertisePeerUrls)) errors.add(reason);
+  }
+  const outgoingFile = peerTls.clientCertFile || certFile;
+  for (const file of new Set([certFile, outgoingFile])) {
+    checkDates(file, trustedCaFile, findings);
+    if (trustedCaFile === "") continue;
+    const chain = readCertificates(file);
+    const reject = (reason: string) =>
+      errors.add(`the other members would reject ${file}: ${reason}`);
+    if (!readCertificates(trustedCaFile).some((ca) => leadsTo(chain, ca))) {
+      reject(`no CA in ${trustedCaFile} has signed it`);
+    }
+    if (allowlistError(chain[0]!, peerTls) !== null) {
+      reject("it has no name from --peer-cert-allowed-cn or --peer-cert-allowed-hostname");
+    }
+    if (file !== outgoingFile) continue;
+    if (!allowsClientAuth(chain[0]!)) reject("its extended key usage lacks clientAuth");
+    const revoked = crlFile === "" ? undefined : new RevocationList(readTlsFile(crlFile));
+    if (revocationError(chain[0]!, revoked) !== null) reject(`it is revoked in ${crlFile}`);
+  }
+}
+
+/** Checks a certificate, and that the port has at least one CA that is currently valid. */
+function checkDates(certFile: string, caFile: string, { errors }: Findings): void {
+  const nowMs = Date.now();
+  const isCurrent = ({ validFrom, validTo }: { validFrom: string; validTo: string }): boolean =>
+    Date.parse(validFrom) <= nowMs && nowMs <= Date.parse(validTo);
+  const leaf = readCertificates(certFile)[0]!;
+  if (!isCurrent(leaf))
+    errors.add(`${certFile} is valid only from ${leaf.validFrom} to ${leaf.validTo}`);
+  if (caFile !== "" && !readCertificates(caFile).some(isCurrent)) {
+    errors.add(`every CA in ${caFile} has expired or is not valid yet`);
+  }
+}
+
+function hostErrors(certFile: string, advertised: readonly EtcdUrl[]): string[] {
+  const leaf = readCertificates(certFile)[0]!;
+  return advertised.flatMap((url) => {
+    const reason = url.scheme === "https" ? hostnameError(leaf, url.hostname) : null;
+    return reason === null ? [] : `${certFile} does not match ${url.text}: ${reason}`;
+  });
+}

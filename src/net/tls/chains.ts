@@ -1,0 +1,27 @@
+// Relates certificates to the CAs that signed them, for reports and configuration checks. Whether a
+// connection is accepted is decided by OpenSSL alone.
+
+import { X509Certificate } from "node:crypto";
+import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
+import { readTlsFile } from "./read-tls-file.ts";
+
+/** Returns the certificates in a PEM file. @throws Error if it is unreadable or malformed */
+export function readCertificates(path: string): X509Certificate[] {
+  const pems = readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
+  return pems.map((pem) => new X509Certificate(pem));
+}
+
+/** Returns the subject on one line, such as "O=example, CN=etcd-ca". */
+export function subjectText(certificate: X509Certificate | undefined): string {
+  // Node returns undefined for an empty subject, although its types say otherwise.
+  return certificate?.subject?.replaceAll("\n", ", ") ?? "";
+}
+
+export function isSignedBy(certificate: X509Certificate, ca: X509Certificate): boolean {
+  return certificate.checkIssued(ca) && certificate.verify(ca.publicKey);
+}
+
+/** Reports whether a certificate of `chain` is `ca` itself or was signed by it. */
+export function leadsTo(chain: readonly X509Certificate[], ca: X509Certificate): boolean {
+  return chain.some((link) => link.fingerprint256 === ca.fingerprint256 || isSignedBy(link, ca));
+}
