@@ -1,6 +1,7 @@
 // One PostgreSQL server and the Patroni process that manages it.
 
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
 import {
   chownSync,
   closeSync,
@@ -61,6 +62,12 @@ export class Postgres {
       env: { PATH: process.env["PATH"], HOME: this.#directory, LC_ALL: "C.UTF-8" },
     });
     closeSync(log);
+  }
+
+  /** Stops Patroni, which shuts PostgreSQL down. */
+  async stop(): Promise<void> {
+    this.#patroni!.kill("SIGTERM");
+    await once(this.#patroni!, "exit");
   }
 
   /** Kills both processes, like a power failure. */

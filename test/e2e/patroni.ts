@@ -2,7 +2,7 @@
 // in docs/guides/patroni.md. Needs PostgreSQL (Debian's, in PATH, or in PG_BIN) and Python with
 // pip. Patroni is installed from PyPI unless PATRONI_BIN names an existing installation.
 //
-//   npm run test:e2e -- patroni      bootstrap, switchover, failover, Quorate leader failure
+//   npm run test:e2e -- patroni      bootstrap, switchover, failover, leader failure, restore
 
 import assert from "node:assert/strict";
 import { execFile, execFileSync, spawnSync } from "node:child_process";
@@ -68,6 +68,10 @@ class Scenario {
     await until("pg2 leads", () => second.isPrimary());
     await until("pg1 follows", () => first.isReplica());
     await this.#writeAndRead();
+    const [endpoint] = this.#cluster.endpoints;
+    await this.#shell(
+      `ETCDCTL_ENDPOINTS=${endpoint} etcdctl snapshot save ${this.#directory}/old.db`,
+    );
   }
 
   async failover(): Promise<void> {
@@ -93,6 +97,33 @@ class Scenario {
     if ((await first.timeline()) !== before) throw new Error("there was a failover");
     leader.start();
     await this.#shell("until etcdctl endpoint health; do sleep 1; done");
+  }
+
+  /** Restores the backup from the time when pg2 led. pg1 must remain the primary. */
+  async restore(): Promise<void> {
+    const [first, second] = this.nodes;
+    await second.stop();
+    await first.stop();
+    const { members } = this.#cluster;
+    const peers = members.map(({ config }) => `${config.name}=${config.peerUrl}`).join(",");
+    for (const member of members) await member.stop("SIGTERM");
+    for (const member of members) {
+      const { name, dataDir, peerUrl } = member.config;
+      await this.#shell(`rm -r ${dataDir}
+        etcdutl snapshot restore ${this.#directory}/old.db --data-dir ${dataDir} --name ${name} \\
+          --initial-advertise-peer-urls ${peerUrl} --initial-cluster ${peers} \\
+          --initial-cluster-token restored --bump-revision 1000000000 --mark-compacted`);
+    }
+    for (const member of members) member.start();
+    await this.#shell("until etcdctl endpoint health; do sleep 1; done");
+    assert.equal(await this.#shell(guideCode("patroni", "Verify")), "pg2\n");
+    await this.#shell(guideCode("patroni", "Restore the cluster"));
+    first.start();
+    await until("pg1 leads", () => first.isPrimary());
+    second.start();
+    await until("pg2 follows", () => second.isReplica());
+    await this.#writeAndRead();
+    assert.equal(await this.#shell(guideCode("patroni", "Verify")), "pg1\n");
   }
 
   async end(): Promise<void> {
@@ -173,7 +204,7 @@ async function until(what: string, holds: () => Promise<boolean>): Promise<void>
 
 const scenario = await Scenario.begin();
 try {
-  for (const step of ["bootstrap", "switchover", "failover", "leaderFailure"] as const) {
+  for (const step of ["bootstrap", "switchover", "failover", "leaderFailure", "restore"] as const) {
     console.log(step);
     await scenario[step]();
   }
