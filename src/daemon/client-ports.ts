@@ -262,6 +262,8 @@ export class ClientPorts {
       disks: this.#disks.poll(),
       certificates: this.#deps.security.expiry.inUse(),
       restartRisks: this.#restartRisks(),
+      trustedCas: this.#deps.security.expiry.trustedCas(),
+      peerPortAdmitsClients: this.#deps.security.expiry.peerPortAdmitsClients(),
       supervisor: this.#supervisor,
       peerRoundTripSeconds: Array.from(
         this.#deps.peerMetrics.roundTripSeconds.children(),

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
-import { once } from "node:events";
+import { EventEmitter, once } from "node:events";
 import { copyFileSync, rmSync, writeFileSync } from "node:fs";
 import { Socket } from "node:net";
 import { join } from "node:path";
@@ -9,7 +9,9 @@ import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { CertificateAuthority } from "../../../test/support/net/authority.ts";
 import { temporaryDirectory } from "../../../test/support/temporary-directory.ts";
 import { silentLogger } from "../../base/log.ts";
+import { MAX_DISCONNECTED_CLIENTS } from "./ca-users.ts";
 import { ExpiryMonitor } from "./expiry-monitor.ts";
+import type { TlsOptions } from "./options.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
 
@@ -136,4 +138,59 @@ test("only the client certificates that expire first are reported", () => {
     monitor.trackClient(new Socket(), new X509Certificate(authority.issue("app", { days }).cert));
   }
   assert.deepEqual(daysLeft(monitor), ["client CN=app 3", "client CN=app 5", "client CN=app 6"]);
+});
+
+test("a CA is in use until its clients have connected with other certificates, or are forgotten", () => {
+  const clock = new SteppedClock(Date.now());
+  const monitor = new ExpiryMonitor(clock, silentLogger);
+  const [old, next, trustedCaFile] = rotation();
+  monitor.add("client", { ...next.issue("member"), trustedCaFile });
+  const connect = (ca: CertificateAuthority, name: string): Socket => {
+    const socket = new Socket();
+    monitor.trackClient(socket, new X509Certificate(ca.issue(name).cert));
+    return socket;
+  };
+  const usersOf = (subject: string): string[] => {
+    const { signsMember, clients } = monitor.trustedCas().find((ca) => ca.subject === subject)!;
+    const names = clients.map(({ name, idleMs }) => `${name.split(" ")[0]} ${idleMs / DAY_MS}`);
+    return signsMember ? ["member", ...names] : names;
+  };
+  const shop = connect(old, "shop");
+  for (const name of ["cron", "gone"]) connect(old, name).emit("close");
+  clock.advance(DAY_MS);
+  assert.deepEqual(usersOf("CN=old"), ["CN=shop 0", "CN=gone 1", "CN=cron 1"]);
+  connect(next, "cron");
+  connect(next, "shop");
+  assert.deepEqual(usersOf("CN=old"), ["CN=shop 0", "CN=gone 1"]);
+  shop.emit("close");
+  clock.advance(8 * DAY_MS);
+  assert.deepEqual(usersOf("CN=old"), []);
+  assert.deepEqual(usersOf("CN=next"), ["member", "CN=cron 0", "CN=shop 0"]);
+
+  const certificate = new X509Certificate(old.issue("pod").cert);
+  for (let at = 0; at <= MAX_DISCONNECTED_CLIENTS; at++) {
+    const socket = Object.assign(new EventEmitter(), { remoteAddress: `2001:db8::${at}` });
+    monitor.trackClient(socket as Socket, certificate);
+    socket.emit("close");
+  }
+  const { clientCount } = monitor.trustedCas().find(({ subject }) => subject === "CN=old")!;
+  assert.equal(clientCount, MAX_DISCONNECTED_CLIENTS);
+  monitor.close();
+});
+
+test("the peer port admits clients if it trusts their CA and allows any name", () => {
+  const [shared, separate] = rotation();
+  const admitsClients = (clientCa: CertificateAuthority, peer: Partial<TlsOptions> = {}) => {
+    const monitor = new ExpiryMonitor(new SteppedClock(Date.now()), silentLogger);
+    const member = shared.issue("member");
+    monitor.add("client", { ...member, trustedCaFile: clientCa.certFile });
+    monitor.add("peer", { ...member, trustedCaFile: shared.certFile, ...peer });
+    monitor.close();
+    return monitor.peerPortAdmitsClients();
+  };
+  assert.equal(admitsClients(shared), true);
+  assert.equal(admitsClients(new CertificateAuthority(root, "intermediate", shared)), true);
+  assert.equal(admitsClients(separate), false);
+  assert.equal(admitsClients(shared, { allowedCns: ["member"] }), false);
+  assert.equal(admitsClients(shared, { allowedHostnames: ["n1"] }), false);
 });

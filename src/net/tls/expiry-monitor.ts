@@ -10,23 +10,33 @@
 // certificate that it signed is in use. A CA therefore counts as in use if it signed one of the
 // member's own certificates or the certificate of a connected client.
 
-import { X509Certificate } from "node:crypto";
+import type { X509Certificate } from "node:crypto";
 import type { Socket } from "node:net";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { PEM_CERTIFICATE_PATTERN } from "./certificate-checks.ts";
+import { type CaClients, CaUsers } from "./ca-users.ts";
+import { isSignedBy, leadsTo, readCertificates, subjectText } from "./chains.ts";
 import { checkTlsFiles } from "./context.ts";
 import type { TlsOptions } from "./options.ts";
-import { readTlsFile } from "./read-tls-file.ts";
 import { WatchedFiles } from "./watched-files.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
+const NO_CERTIFICATES: readonly X509Certificate[] = [];
 /**
  * The maximum number of client certificates to report. It keeps the health report small when many
  * clients share an expiry date.
  */
 const MAX_REPORTED_CLIENTS = 3;
+/** A rotation involves few CAs. More than this many are a public bundle, which is not reported. */
+const MAX_REPORTED_CAS = 8;
+
+/** See `TrustedCa` in proto/quorate.proto. */
+interface TrustedCa extends CaClients {
+  readonly subject: string;
+  readonly expiresUnixMs: number;
+  readonly signsMember: boolean;
+}
 
 export interface CertificateExpiry {
   readonly kind: "member" | "ca" | "client";
@@ -47,6 +57,7 @@ interface PemFile {
 interface PortFiles {
   readonly memberFiles: readonly PemFile[];
   readonly caFile: PemFile | undefined;
+  readonly hasAllowedNames: boolean;
 }
 
 interface ConnectedClient {
@@ -71,11 +82,13 @@ export class ExpiryMonitor {
    * verified again only after the bundle or the certificate is reloaded.
    */
   readonly #issuerCache = new WeakMap<object, WeakMap<object, X509Certificate | undefined>>();
+  readonly #caUsers: CaUsers;
   #timer: Timer | null = null;
 
   constructor(clock: Clock, log: Logger) {
     this.#clock = clock;
     this.#log = log;
+    this.#caUsers = new CaUsers(clock);
   }
 
   /** Monitors a port's certificate files. Warns of upcoming expiry now, and then once a day. */
@@ -95,6 +108,8 @@ export class ExpiryMonitor {
   /** Tracks a client's verified certificate until its connection closes. */
   trackClient(socket: Socket, certificate: X509Certificate): void {
     if (socket.destroyed) return;
+    const bundle = this.#bundleOf("client");
+    this.#caUsers.track(socket, certificate, bundle);
     const key = certificate.fingerprint256;
     const client = this.#clients.get(key) ?? {
       certificate,
@@ -104,10 +119,7 @@ export class ExpiryMonitor {
         socket.remoteAddress ?? "",
         certificate,
       ),
-      issuer: this.#issuerOf(
-        certificate,
-        this.#ports.get("client")?.current().caFile?.certificates,
-      ),
+      issuer: this.#issuerOf(certificate, bundle),
       connectionCount: 0,
     };
     this.#clients.set(key, client);
@@ -172,8 +184,38 @@ export class ExpiryMonitor {
     ];
   }
 
+  /** Returns who uses each trusted CA, but only while a port trusts several, as in a rotation. */
+  trustedCas(): TrustedCa[] {
+    const bundles = [...this.#ports.keys()]
+      .map((port) => this.#bundleOf(port))
+      .filter(({ length }) => length > 1 && length <= MAX_REPORTED_CAS);
+    const cas = new Map(bundles.flat().map((ca) => [ca.fingerprint256, ca]));
+    return [...cas.values()].map((ca) => ({
+      subject: subjectText(ca),
+      expiresUnixMs: Date.parse(ca.validTo),
+      signsMember: [...this.#ports.values()]
+        .flatMap((files) => files.current().memberFiles)
+        .some(({ certificates }) => leadsTo(certificates, ca)),
+      ...this.#caUsers.clientsOf(ca),
+    }));
+  }
+
+  /** Reports whether the peer port trusts every CA of the client port, and allows every name. */
+  peerPortAdmitsClients(): boolean {
+    if (this.#ports.get("peer")?.current().hasAllowedNames !== false) return false;
+    const [clientCas, peerCas] = [this.#bundleOf("client"), this.#bundleOf("peer")];
+    return (
+      clientCas.length > 0 &&
+      clientCas.every((ca) => peerCas.some((peerCa) => leadsTo([ca], peerCa)))
+    );
+  }
+
   close(): void {
     this.#timer?.cancel();
+  }
+
+  #bundleOf(port: string): readonly X509Certificate[] {
+    return this.#ports.get(port)?.current().caFile?.certificates ?? NO_CERTIFICATES;
   }
 
   /** Returns one client certificate for each CA, because there may be thousands of clients. */
@@ -189,15 +231,13 @@ export class ExpiryMonitor {
    */
   #issuerOf(
     certificate: X509Certificate,
-    bundle: readonly X509Certificate[] = [],
+    bundle: readonly X509Certificate[],
   ): X509Certificate | undefined {
     const cache =
       this.#issuerCache.get(bundle) ?? new WeakMap<object, X509Certificate | undefined>();
     this.#issuerCache.set(bundle, cache);
     if (!cache.has(certificate)) {
-      const issuers = bundle.filter(
-        (ca) => certificate.checkIssued(ca) && certificate.verify(ca.publicKey),
-      );
+      const issuers = bundle.filter((ca) => isSignedBy(certificate, ca));
       cache.set(certificate, byExpiry(issuers).at(-1));
     }
     return cache.get(certificate);
@@ -221,17 +261,18 @@ export class ExpiryMonitor {
 /** @throws Error if a file is unusable, with the message that startup would fail with */
 function readPortFiles(tls: TlsOptions): PortFiles {
   const { certFile, clientCertFile = "", trustedCaFile = "" } = tls;
+  const { allowedCns = [], allowedHostnames = [] } = tls;
   // Without a CA file, `clientCertAuth` would load the system's CAs, which takes 100 ms.
   checkTlsFiles({ ...tls, clientCertAuth: false });
   return {
     memberFiles: [certFile, clientCertFile].filter((path) => path !== "").map(readPemFile),
     caFile: trustedCaFile === "" ? undefined : readPemFile(trustedCaFile),
+    hasAllowedNames: allowedCns.length + allowedHostnames.length > 0,
   };
 }
 
 function readPemFile(path: string): PemFile {
-  const pems = readTlsFile(path).toString("latin1").match(PEM_CERTIFICATE_PATTERN) ?? [];
-  return { path, certificates: pems.map((pem) => new X509Certificate(pem)) };
+  return { path, certificates: readCertificates(path) };
 }
 
 function byExpiry(certificates: readonly X509Certificate[]): X509Certificate[] {
@@ -244,7 +285,6 @@ function describeExpiry(
   source: string,
   certificate: X509Certificate | undefined,
 ): CertificateExpiry {
-  // Node returns undefined for an empty subject, although its types say otherwise.
-  const subject = certificate?.subject?.replaceAll("\n", ", ") ?? "";
+  const subject = subjectText(certificate);
   return { kind, port, source, subject, expiresUnixMs: Date.parse(certificate?.validTo ?? "") };
 }

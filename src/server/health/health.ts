@@ -276,6 +276,9 @@ export class Health {
       lockedOutClients: this.#deps.lockouts.list(),
       restartRisks: this.restartRisks(stats),
       recentCrashes: this.recentCrashes(),
+      trustedCas: stats?.trustedCas ?? [],
+      peerPortAdmitsClients:
+        stats?.peerPortAdmitsClients === true && this.#deps.state.authStore.isEnabled,
       longestStallMs: this.#medianMs("longest_stall_us"),
       links: this.#deps.links.report(),
       starvedPercent: Math.floor(100 * this.#deps.starvation.starvedRatio),

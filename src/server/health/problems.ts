@@ -54,6 +54,7 @@ import {
   serviceChecks,
 } from "./observation.ts";
 import { explainSymptoms, isHostFault } from "./root-causes.ts";
+import { peerPortProblems } from "./security-problems.ts";
 import { findSymptoms } from "./symptoms.ts";
 
 type CauseCheck = (cluster: Cluster) => Problem[];
@@ -78,6 +79,7 @@ const CAUSE_CHECKS: readonly CauseCheck[] = [
   restartProblems,
   repairedProblems,
   configDriftProblems,
+  peerPortProblems,
   evictedDataProblems,
   throttleProblems,
   voterCountProblems,

@@ -124,6 +124,8 @@ const MEMBER_REPORT: Rules<MemberReport> = {
   // Prefix quotas, which reveal key names, are not among a member's resources.
   resources: withoutPaths,
   certificates: (list, audience) => list.map((item) => applyRules(CERTIFICATE, item, audience)),
+  trustedCas: () => [],
+  peerPortAdmitsClients: () => false,
   requests: "public",
   longestStallMs: "public",
   backup: (backup, audience) => backup && applyRules(BACKUP_HEALTH, backup, audience),

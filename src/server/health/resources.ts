@@ -3,7 +3,7 @@
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Histogram } from "../../base/metrics.ts";
-import type { Resource, RestartRisk } from "../../wire/generated/messages/quorate.ts";
+import type { Resource, RestartRisk, TrustedCa } from "../../wire/generated/messages/quorate.ts";
 import type { MemoryStats } from "../admission/memory-admission.ts";
 import { timeToLimitMs } from "../usage/usage.ts";
 
@@ -20,6 +20,9 @@ export interface ProcessStats {
   readonly disks: readonly DiskUsage[];
   readonly certificates: readonly CertificateInUse[];
   readonly restartRisks: readonly RestartRisk[];
+  readonly trustedCas?: TrustedCa[];
+  /** True if every client certificate is also accepted on the peer port. */
+  readonly peerPortAdmitsClients?: boolean;
   /** The round-trip times of the probes that this member sends, with one histogram per peer. */
   readonly peerRoundTripSeconds?: readonly Histogram[];
   /** See `MemberReport.supervisor` in proto/quorate.proto. */

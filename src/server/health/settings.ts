@@ -14,7 +14,7 @@ import { DEFAULT_AUTH, type MemberOptions } from "../options.ts";
  * @param quotaBytes the effective backend quota; Infinity if there is none
  */
 export function sharedSettings(options: MemberOptions, quotaBytes: number): Setting[] {
-  const { tokens } = options.auth ?? DEFAULT_AUTH;
+  const { tokens, clientCertAuth } = options.auth ?? DEFAULT_AUTH;
   const values = {
     "quota-backend-bytes": Number.isFinite(quotaBytes) ? quotaBytes : -1,
     "max-request-bytes": options.maxRequestBytes,
@@ -27,6 +27,7 @@ export function sharedSettings(options: MemberOptions, quotaBytes: number): Sett
     "auto-maintenance": options.autoMaintenance,
     "auto-compaction-retention": retentionText(options),
     "auth-token": typeof tokens === "string" ? tokens : `jwt,sign-method=${tokens.method}`,
+    "client-cert-auth": clientCertAuth,
     "unsafe-no-fsync": options.unsafeNoFsync,
   };
   return Object.entries(values).map(([flag, value]) => ({ flag, value: String(value) }));

@@ -101,6 +101,7 @@ test("with only an image, the chart generates immutable certificates for mutual 
   assert.ok(member.checkHost(peerName) && member.checkHost("shop-quorate.ns.svc"));
   assert.equal(root.subject, "CN=root");
   assert.equal(root.checkHost(peerName), undefined);
+  assert.ok(commandOf(manifests).split(" ").includes(`--peer-cert-allowed-hostname=${peerName}`));
 });
 
 test("the chart generates no Secret if the values provide them", () => {

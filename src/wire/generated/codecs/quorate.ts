@@ -27,10 +27,12 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m* reporter_instance:30s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m probe_error_kind:18s", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i recent_crashes:64i stalls:65m locked_out_clients:66m* restart_risks:67m*", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Stalls_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s disputed_by:22U* withheld_from:23U* unverified_copies:24U* evicted_data_paths:25s* compaction_debt:26i write_slowdown_percent:27i needed_wal_index:30i repeated_snapshots_to:31U* disk_stalled:38t shedding_clients:39t disk_stall_ms:40i longest_disk_stall_ms:41i wal_sync_ms:42i* gave_up_leadership:43t links:46m* starved_percent:47i settings:56m* repair_count:57i last_repair_age_ms:58i recent_restarts:59i recent_crashes:64i stalls:65m locked_out_clients:66m* restart_risks:67m* trusted_cas:70m* peer_port_admits_clients:71t", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR, PeerLink_DESCRIPTOR, Setting_DESCRIPTOR, Stalls_DESCRIPTOR, LockedOutClient_DESCRIPTOR, RestartRisk_DESCRIPTOR, TrustedCa_DESCRIPTOR]);
 export const Stalls_DESCRIPTOR: MessageDescriptor<Stalls, StallsInit> = /* @__PURE__ */ describeMessage("quoratepb.Stalls", "proto3", "commit_ms:1i apply_ms:2i read_ms:3i write_ms:4i");
 export const LockedOutClient_DESCRIPTOR: MessageDescriptor<LockedOutClient, LockedOutClientInit> = /* @__PURE__ */ describeMessage("quoratepb.LockedOutClient", "proto3", "credential:1s client:2m error:3s rejections:4i idle_ms:5i", () => [ClientSelector_DESCRIPTOR]);
 export const RestartRisk_DESCRIPTOR: MessageDescriptor<RestartRisk, RestartRiskInit> = /* @__PURE__ */ describeMessage("quoratepb.RestartRisk", "proto3", "kind:1s error:2s");
+export const TrustedCa_DESCRIPTOR: MessageDescriptor<TrustedCa, TrustedCaInit> = /* @__PURE__ */ describeMessage("quoratepb.TrustedCa", "proto3", "subject:1s expires_unix_ms:2i signs_member:3t clients:4m* client_count:5i", () => [CaClient_DESCRIPTOR]);
+export const CaClient_DESCRIPTOR: MessageDescriptor<CaClient, CaClientInit> = /* @__PURE__ */ describeMessage("quoratepb.CaClient", "proto3", "name:1s idle_ms:2i");
 export const Setting_DESCRIPTOR: MessageDescriptor<Setting, SettingInit> = /* @__PURE__ */ describeMessage("quoratepb.Setting", "proto3", "flag:1s value:2s");
 export const PeerLink_DESCRIPTOR: MessageDescriptor<PeerLink, PeerLinkInit> = /* @__PURE__ */ describeMessage("quoratepb.PeerLink", "proto3", "member_id:1U round_trip_us:2i disruptions:3i longest_disruption_ms:4i silent_ms:5i responsive_ms:6i one_way:7t clock_offset_ms:8i");
 export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s age_ms:8i");
@@ -955,6 +957,8 @@ export interface MemberReport {
   stalls: Stalls | undefined;
   lockedOutClients: LockedOutClient[];
   restartRisks: RestartRisk[];
+  trustedCas: TrustedCa[];
+  peerPortAdmitsClients: boolean;
 }
 
 export interface MemberReportInit {
@@ -997,6 +1001,8 @@ export interface MemberReportInit {
   readonly stalls?: StallsInit | Uint8Array | undefined;
   readonly lockedOutClients?: readonly (LockedOutClientInit | Uint8Array)[] | undefined;
   readonly restartRisks?: readonly (RestartRiskInit | Uint8Array)[] | undefined;
+  readonly trustedCas?: readonly (TrustedCaInit | Uint8Array)[] | undefined;
+  readonly peerPortAdmitsClients?: boolean | undefined;
 }
 
 export function newMemberReport(): MemberReport {
@@ -1133,6 +1139,80 @@ export function writeRestartRisk(m: RestartRiskInit, target: Uint8Array, at: num
 
 export function encodeRestartRisk(m: RestartRiskInit): Uint8Array {
   return encodeMessage(RestartRisk_DESCRIPTOR, m);
+}
+
+export interface TrustedCa {
+  subject: string;
+  expiresUnixMs: number;
+  signsMember: boolean;
+  clients: CaClient[];
+  clientCount: number;
+}
+
+export interface TrustedCaInit {
+  readonly subject?: string | undefined;
+  readonly expiresUnixMs?: number | undefined;
+  readonly signsMember?: boolean | undefined;
+  readonly clients?: readonly (CaClientInit | Uint8Array)[] | undefined;
+  readonly clientCount?: number | undefined;
+}
+
+export function newTrustedCa(): TrustedCa {
+  return newMessage(TrustedCa_DESCRIPTOR);
+}
+
+export function decodeTrustedCa(bytes: Uint8Array, start = 0, end: number = bytes.length): TrustedCa {
+  return readTrustedCa(new Reader(bytes, start, end), newTrustedCa());
+}
+
+export function readTrustedCa(r: Reader, m: TrustedCa): TrustedCa {
+  return readMessage(r, TrustedCa_DESCRIPTOR, m);
+}
+
+export function sizeTrustedCa(m: TrustedCaInit): number {
+  return sizeMessage(TrustedCa_DESCRIPTOR, m);
+}
+
+export function writeTrustedCa(m: TrustedCaInit, target: Uint8Array, at: number): number {
+  return writeMessage(TrustedCa_DESCRIPTOR, m, target, at);
+}
+
+export function encodeTrustedCa(m: TrustedCaInit): Uint8Array {
+  return encodeMessage(TrustedCa_DESCRIPTOR, m);
+}
+
+export interface CaClient {
+  name: string;
+  idleMs: number;
+}
+
+export interface CaClientInit {
+  readonly name?: string | undefined;
+  readonly idleMs?: number | undefined;
+}
+
+export function newCaClient(): CaClient {
+  return newMessage(CaClient_DESCRIPTOR);
+}
+
+export function decodeCaClient(bytes: Uint8Array, start = 0, end: number = bytes.length): CaClient {
+  return readCaClient(new Reader(bytes, start, end), newCaClient());
+}
+
+export function readCaClient(r: Reader, m: CaClient): CaClient {
+  return readMessage(r, CaClient_DESCRIPTOR, m);
+}
+
+export function sizeCaClient(m: CaClientInit): number {
+  return sizeMessage(CaClient_DESCRIPTOR, m);
+}
+
+export function writeCaClient(m: CaClientInit, target: Uint8Array, at: number): number {
+  return writeMessage(CaClient_DESCRIPTOR, m, target, at);
+}
+
+export function encodeCaClient(m: CaClientInit): Uint8Array {
+  return encodeMessage(CaClient_DESCRIPTOR, m);
 }
 
 export interface Setting {

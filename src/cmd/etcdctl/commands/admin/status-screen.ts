@@ -132,6 +132,7 @@ function summaryLines(report: HealthReport): string {
     ["Disks:", unmeasuredDisksText(report)],
     ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
     ...rollingChangeLines(report).map((line, at) => [at === 0 ? "Settings:" : "", line] as const),
+    ...trustedCaLines(report).map((line, at) => [at === 0 ? "CAs:" : "", line] as const),
     ["View:", `the cluster as seen by ${memberNameById(report, report.reporterId)} (${endpoints})`],
   ] as const;
   return lines
@@ -187,6 +188,45 @@ function backupLines({ members }: HealthReport): string[] {
     const continuous = backup.archive ? `; continuous: ${archiveText(backup.archive)}` : "";
     return `${displayName(member)}: ${backupText(backup)}${continuous}`;
   });
+}
+
+/** Shows who uses each CA, so that the operator can tell when an old one may be retired. */
+function trustedCaLines({ members }: HealthReport): string[] {
+  const reports = members.flatMap((member) =>
+    ((member.reachable && member.report?.trustedCas) || []).map((ca) => ({
+      ...ca,
+      member: displayName(member),
+      // An old CA and its successor often have the same subject.
+      title: `${ca.subject} (expires ${new Date(ca.expiresUnixMs).toJSON()?.slice(0, 19)}Z)`,
+    })),
+  );
+  // Only a client's latest connection counts. It may have gone to any member.
+  const latestIdleMs = new Map<string, number>();
+  for (const { name, idleMs } of reports.flatMap(({ clients }) => clients)) {
+    latestIdleMs.set(name, Math.min(idleMs, latestIdleMs.get(name) ?? idleMs));
+  }
+  const usersByCa = new Map<string, Set<string>>();
+  for (const { title, member, signsMember, clients, clientCount } of reports) {
+    const users = usersByCa.get(title) ?? new Set();
+    usersByCa.set(title, users);
+    if (signsMember) users.add(`member ${member}`);
+    for (const { name, idleMs } of clients) {
+      if (idleMs !== latestIdleMs.get(name)) continue;
+      users.add(`${name}, ${idleMs === 0 ? "connected" : `seen ${shortDurationText(idleMs)} ago`}`);
+    }
+    if (clientCount > clients.length)
+      users.add(`${clientCount - clients.length} more on ${member}`);
+  }
+  const silent = members
+    .map(displayName)
+    .filter((name) => !reports.some(({ member }) => member === name));
+  const lines = [...usersByCa].flatMap(([title, users]) =>
+    users.size === 0
+      ? [`${title} ${silent.length === 0 ? "is unused" : "has no known user"}`]
+      : [`${title} is used by:`, ...[...users].sort().map((user) => `  ${user}`)],
+  );
+  if (lines.length === 0 || silent.length === 0) return lines;
+  return [...lines, `not included: ${listOf(silent)} (only one trusted CA, or no report)`];
 }
 
 /** Lists the settings that differ while that is not yet reported as a problem. */

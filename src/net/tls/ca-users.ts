@@ -1,0 +1,113 @@
+// Remembers which CA has signed the certificate of each client, so that an operator can see who
+// would be locked out if a CA were retired. Clients that have disconnected are remembered too,
+// because a cron job is rarely connected.
+
+import type { X509Certificate } from "node:crypto";
+import type { Socket } from "node:net";
+import type { Clock } from "../../io/io.ts";
+import { leadsTo, subjectText } from "./chains.ts";
+
+/** Long enough to include a weekly job. */
+const REMEMBER_MS = 8 * 24 * 3600 * 1000;
+/** The connection limit bounds the number of connected clients. */
+export const MAX_DISCONNECTED_CLIENTS = 1000;
+/** These keep the health report small. */
+const MAX_LISTED_CLIENTS = 10;
+const MAX_SUBJECT_LENGTH = 128;
+/** Real chains are shorter, and a client could otherwise make us verify a hundred signatures. */
+const MAX_CHAIN_LENGTH = 5;
+
+/** See `TrustedCa` in proto/quorate.proto. */
+export interface CaClients {
+  readonly clients: { readonly name: string; readonly idleMs: number }[];
+  readonly clientCount: number;
+}
+
+interface Client {
+  /** The subject and the address, which stay the same when the certificate is renewed. */
+  readonly name: string;
+  /** See `keyOf`. Empty if unknown, as after a resumed TLS session, which has no chain. */
+  readonly caKeys: readonly string[];
+  connectionCount: number;
+  disconnectedAtMs: number;
+}
+
+export class CaUsers {
+  readonly #clock: Pick<Clock, "monotonicMs">;
+  /** By certificate and address. */
+  readonly #connected = new Map<string, Client>();
+  /** Likewise, in the order of their last disconnect. */
+  readonly #disconnected = new Map<string, Client>();
+
+  constructor(clock: Pick<Clock, "monotonicMs">) {
+    this.#clock = clock;
+  }
+
+  /** Records a connection whose certificate has been verified against `bundle`. */
+  track(socket: Socket, certificate: X509Certificate, bundle: readonly X509Certificate[]): void {
+    const address = socket.remoteAddress?.replace(/^::ffff:/, "") ?? "a Unix socket";
+    const id = `${certificate.fingerprint256} ${address}`;
+    const client = this.#connected.get(id) ??
+      this.#disconnected.get(id) ?? {
+        name: `${subjectText(certificate).slice(0, MAX_SUBJECT_LENGTH) || "no subject"} at ${address}`,
+        caKeys: signersOf(certificate, bundle).map(keyOf),
+        connectionCount: 0,
+        disconnectedAtMs: 0,
+      };
+    this.#disconnected.delete(id);
+    this.#connected.set(id, client);
+    client.connectionCount++;
+    socket.once("close", () => {
+      if (--client.connectionCount > 0) return;
+      client.disconnectedAtMs = this.#clock.monotonicMs();
+      this.#connected.delete(id);
+      this.#disconnected.set(id, client);
+      this.#forgetOldest();
+    });
+  }
+
+  /** Returns the clients that may depend on `ca`, most recently seen first. */
+  clientsOf(ca: X509Certificate): CaClients {
+    this.#forgetOldest();
+    const key = keyOf(ca);
+    const nowMs = this.#clock.monotonicMs();
+    const seen = new Set<string>();
+    const clients: CaClients["clients"] = [];
+    for (const client of [
+      ...this.#connected.values(),
+      ...[...this.#disconnected.values()].reverse(),
+    ]) {
+      const { name, caKeys, connectionCount, disconnectedAtMs } = client;
+      // The client has since connected with another certificate.
+      if (connectionCount === 0 && seen.has(name)) continue;
+      seen.add(name);
+      if (caKeys.length > 0 && !caKeys.includes(key)) continue;
+      const idleMs = connectionCount > 0 ? 0 : Math.max(1, Math.round(nowMs - disconnectedAtMs));
+      clients.push({ name, idleMs });
+    }
+    return { clients: clients.slice(0, MAX_LISTED_CLIENTS), clientCount: clients.length };
+  }
+
+  #forgetOldest(): void {
+    const cutoffMs = this.#clock.monotonicMs() - REMEMBER_MS;
+    for (const [id, { disconnectedAtMs }] of this.#disconnected) {
+      if (this.#disconnected.size <= MAX_DISCONNECTED_CLIENTS && disconnectedAtMs >= cutoffMs)
+        break;
+      this.#disconnected.delete(id);
+    }
+  }
+}
+
+function signersOf(leaf: X509Certificate, bundle: readonly X509Certificate[]): X509Certificate[] {
+  const chain: X509Certificate[] = [];
+  let next: X509Certificate | undefined = leaf;
+  for (; next !== undefined && chain.length < MAX_CHAIN_LENGTH; next = next.issuerCertificate) {
+    chain.push(next);
+  }
+  return bundle.filter((ca) => leadsTo(chain, ca));
+}
+
+/** Identifies a CA by its key, because a successor often has the same subject. */
+function keyOf({ publicKey }: X509Certificate): string {
+  return publicKey.export({ type: "spki", format: "der" }).toString("base64");
+}
