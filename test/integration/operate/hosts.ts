@@ -30,7 +30,7 @@ type Directory = "guides" | "runbooks";
 const DIRECTORIES = ["/etc/default", "/etc/etcd", "/var/lib/etcd", "/var/backups/etcd"];
 /** An absolute path on a host. A prefix such as `10.0.0.12:` selects another host. */
 const HOST_PATH =
-  /(?<![\w/.-])(?:10\.0\.0\.1(\d):)?\/(?=(?:etc\/(?:default|etcd|kubernetes)|var\/(?:lib|backups))\b)/g;
+  /(?<![\w/.-])(?:10\.0\.0\.1(\d):)?\/(?=(?:etc\/(?:default|etcd|kubernetes)|var\/(?:lib|backups)|usr\/local)\b)/g;
 const STAND_INS = join(findRoot(), "test", "integration", "operate", "bin");
 const BLOCK_TIMEOUT_MS = 120_000;
 
@@ -190,7 +190,7 @@ export class Hosts {
   runGuideSection(
     name: string,
     heading: string,
-    placeholders: Readonly<Record<string, string>>,
+    placeholders: Readonly<Record<string, string>> = {},
   ): Promise<string> {
     let text = sectionOf(name, heading, "guides");
     for (const [placeholder, value] of Object.entries(placeholders)) {
