@@ -118,6 +118,7 @@ export const automationMutants: readonly Mutant[] = [
   {
     name: "lets a dead learner block later joins",
     violates: /^every host joins without an operator.*max-learners/,
+    overrides: { members: 3, without: ["members", "long"], faults: ["deadLearner"] },
     inject: () => replace(JoinService.prototype, "isDeadLearner", () => () => false),
   },
   {
