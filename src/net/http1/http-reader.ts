@@ -185,8 +185,10 @@ export class HttpReader {
   #step(): boolean {
     if (this.#state === "data" || this.#state === "until-eof") return this.#readData();
     if (this.#state === "data-end") return this.#readDataEnd();
-    if (this.#input.available === 0) return false;
-    if (this.#state === "size" && this.#readPlainSize()) return true;
+    if (this.#state === "size") {
+      if (this.#input.available === 0) return false;
+      if (this.#readPlainSize()) return true;
+    }
     const isHead = this.#state === "head";
     const lineStart = this.#input.at;
     const line = this.#readLine(isHead ? MAX_HEAD_BYTES - this.#headBytes : MAX_LINE_BYTES);
