@@ -12,8 +12,8 @@ export const OUTAGE_MS = 30_000;
 /** A failure at one member does not show that all still fail, so every client gets another try. */
 const WRITE_OUTAGE_CONFIRMATION_MS = 12_000;
 
-export const NOT_HEALTHY = "status is not HEALTHY while clients are failing";
-export const ALERT_IS_MET = "a critical alert's condition is met while no write commits";
+const NOT_HEALTHY = "status is not HEALTHY while clients are failing";
+const ALERT_IS_MET = "a critical alert's condition is met while no write commits";
 
 interface Outage {
   readonly sinceMs: number;

@@ -142,9 +142,11 @@ test("a corrupted record does not erase a dispute", () => {
     assert.equal(cluster.leader, cluster.member(1));
     assert.ok(!hasCaughtUp(cluster, 3));
     assert.equal(backups!.latest, undefined);
-    const { status, summary } = cluster.report(1);
+    const { status, summary, problems } = cluster.report(1);
     assert.equal(status, "CRITICAL");
-    assert.match(summary, /m1 may have diverged, and is withholding a snapshot from m3/);
+    assert.match(summary, /writes are not committing/);
+    const cause = /m1 may have diverged, and is withholding a snapshot from m3/;
+    assert.match(problems[0]!.details.join(), cause);
   }
 });
 
