@@ -10,6 +10,7 @@ import { memberMetrics } from "../../../src/api/metrics/metrics.ts";
 import { diagnose } from "../../../src/cmd/etcdctl/commands/admin/status-diagnosis.ts";
 import { evaluateCluster } from "../../../src/server/health/problems.ts";
 import type { Member } from "../../../src/server/member/member.ts";
+import { Errors } from "../../../src/wire/errors.ts";
 import type { HealthReport } from "../../../src/wire/generated/messages/quorate.ts";
 import {
   encodePutRequest,
@@ -70,6 +71,8 @@ function startClients(cluster: SimCluster, oracle: OutageOracle, endMs: number):
           oracle.forget(name);
           return;
         }
+        // A member that rejoins is a learner at first, and a learner is not meant to serve.
+        if (result === Errors.NotSupportedForLearner) oracle.forget(name);
         if (cluster.oracle.index > index) oracle.onCommit(world.nowMs);
         index = cluster.oracle.index;
         const isOk = result instanceof Uint8Array;

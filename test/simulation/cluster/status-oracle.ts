@@ -29,6 +29,8 @@ const QUERY_INTERVAL_MS = 2000;
 export const QUERY_TIMEOUT_MS = 5000;
 /** A report can be based on probes that were sent this long before the query. */
 const REPORT_AGE_MS = 1000;
+/** The failed requests of the last minute are reported, and those of a fault can end later. */
+const FAILURES_REPORTED_FOR_MS = 70_000;
 
 /**
  * What the runs count, under "status <verdict>". The first four count faults, the others reports.
@@ -64,6 +66,7 @@ export class StatusOracle {
   #electionsInFaults = 0;
   #termBeforeFault: number | undefined;
   #failuresBeforeFault = 0;
+  #faultEndedAtMs = Number.NEGATIVE_INFINITY;
   /** When the latest query was sent. */
   #queriedAtMs = 0;
 
@@ -76,7 +79,11 @@ export class StatusOracle {
     const { world } = this.#cluster;
     const endMs = world.nowMs + durationMs;
     while (world.nowMs < endMs || !isDone()) {
-      const [problem] = await this.#nextProblems();
+      // Just too few failures during a fault, plus one during a leader's removal, are enough.
+      const isFaultRecent = world.nowMs < this.#faultEndedAtMs + FAILURES_REPORTED_FOR_MS;
+      const problem = (await this.#nextProblems()).find(
+        ({ code }) => !(isFaultRecent && code === "failed-requests"),
+      );
       if (problem === undefined) this.#cluster.count("status healthy without a fault");
       else this.#reject("false alarms", "no fault", problem);
     }
@@ -97,6 +104,7 @@ export class StatusOracle {
       }
     }
     fault.end();
+    this.#faultEndedAtMs = world.nowMs;
     await this.#awaitCleared(fault);
     this.#electionsInFaults += this.#term - this.#termBeforeFault;
     this.#termBeforeFault = undefined;
