@@ -7,12 +7,14 @@ import type { AuthFeature } from "../../../test/simulation/features/auth.ts";
 import { bytes } from "../../../test/simulation/features/auth.ts";
 import { startMemberWithAuth } from "../../../test/simulation/test-cluster.ts";
 import { FakeStream, FakeUnary } from "../../../test/support/fake-call.ts";
+import { DEFAULT_AUTH } from "../../server/options.ts";
 import { Errors } from "../../wire/errors.ts";
 import { PermissionType } from "../../wire/generated/messages/auth.ts";
 import {
   encodeAuthenticateRequest,
   encodeAuthRoleDeleteRequest,
   encodeAuthRoleRevokePermissionRequest,
+  encodeAuthUserDeleteRequest,
   encodeAuthUserRevokeRoleRequest,
 } from "../../wire/generated/messages/rpc-auth.ts";
 import { encodePutRequest, encodeRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
@@ -24,6 +26,7 @@ import { encodeAlarmRequest } from "../../wire/generated/messages/rpc-maintenanc
 import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import { encodeLockRequest } from "../../wire/generated/messages/v3lock.ts";
 import { Paths } from "../../wire/generated/services.ts";
+import { ClientInfo } from "../../wire/rpc.ts";
 
 const { Auth, KV, Lease } = Paths;
 const DENIED = Errors.PermissionDenied.message;
@@ -48,6 +51,63 @@ test("a watch is canceled by every kind of permission revocation", () => {
     authMember.mustCall("root", path, request);
     assert.match(String(call.error?.message), /the user's permissions have changed/, path);
   }
+});
+
+/** Sends a request once per second, and returns the users that are then locked out. */
+function lockedOutAfter(authMember: AuthFeature, count: number, send: () => void): string[] {
+  for (let n = 0; n < count; n++) {
+    send();
+    authMember.run(1000);
+  }
+  return authMember.served.member.lockouts.list().map(({ client }) => client!.user);
+}
+
+test("a user who has lost all access is locked out, despite logins and lease grants", () => {
+  const key = bytes("a");
+  for (const [path, request] of [
+    [KV.Range, encodeRangeRequest({ key })],
+    [KV.Put, encodePutRequest({ key })],
+  ] as const) {
+    const authMember = startMemberWithAuth();
+    authMember.mustCall("ann", path, request);
+    authMember.mustCall("root", Auth.RoleRevokePermission, revokePermission("a", "b"));
+    const retry = (): void => {
+      authMember.logIn("ann", "ann-password");
+      authMember.mustCall("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ ttl: 60 }));
+      assert.equal(authMember.callForError("ann", path, request), DENIED);
+    };
+    assert.deepEqual(lockedOutAfter(authMember, 9, retry), []);
+    assert.deepEqual(lockedOutAfter(authMember, 1, retry), ["ann"]);
+    authMember.permit("ann", PermissionType.READWRITE, ["a", "b"]);
+    const succeed = (): void => authMember.mustCall("ann", path, request);
+    assert.deepEqual(lockedOutAfter(authMember, 1, succeed), []);
+  }
+});
+
+test("a user who keeps some access, or never had any, is not locked out", () => {
+  const authMember = startMemberWithAuth();
+  authMember.addUser("bob", "bob-password", undefined, "root");
+  authMember.logIn("bob", "bob-password");
+  authMember.permit("ann", PermissionType.READWRITE, ["x", "y"]);
+  assert.equal(authMember.put("ann", "x"), "");
+  authMember.mustCall("root", Auth.RoleRevokePermission, revokePermission("x", "y"));
+  assert.equal(authMember.put("ann", "a"), "");
+  const retry = (): void => {
+    for (const user of ["ann", "bob"]) assert.equal(authMember.put(user, "x"), DENIED);
+  };
+  assert.deepEqual(lockedOutAfter(authMember, 20, retry), []);
+});
+
+test("a deleted user who still has a valid certificate is locked out", () => {
+  const authMember = startMemberWithAuth({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
+  const read = (): string | undefined => {
+    const call = Object.assign(new FakeUnary(), { clientInfo: new ClientInfo("h:1", "ann") });
+    const request = encodeRangeRequest({ key: bytes("a") });
+    return authMember.served.complete(KV.Range, request, call).error?.message;
+  };
+  assert.equal(read(), undefined);
+  authMember.mustCall("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "ann" }));
+  assert.deepEqual(lockedOutAfter(authMember, 10, read), ["ann"]);
 });
 
 test("installing a snapshot invalidates all tokens and cancels unauthorized watches", () => {

@@ -336,6 +336,7 @@ export class Admission implements InternalWriter {
     const authInfo = auth.authInfoOf(call);
     const mayBeStale = auth.isEnabled && !hasCaughtUp && reads.mayBeStale;
     let denial = state.authorizer.check(authInfo, field, bytes, start, end);
+    if (denial === null || !mayBeStale) auth.recordAuthorization(authInfo, field, denial);
     // Apply finishes the check of a lease that has too many keys to check now.
     if (denial === null || denial instanceof PendingLeaseCheck) {
       denial = controlKeys.check(authInfo, field, bytes, start, end, mayBeStale);

@@ -53,6 +53,13 @@ const MAX_LOGIN_ATTEMPTS = 5;
  * send an arbitrarily long name.
  */
 const MAX_LOGGED_NAME_LENGTH = 100;
+/** Other requests, such as a lease grant, succeed even for a user without any permission. */
+const KEY_REQUESTS: ReadonlySet<number> = new Set([
+  RequestField.Range,
+  RequestField.Put,
+  RequestField.DeleteRange,
+  RequestField.Txn,
+]);
 
 interface AuthenticationDeps {
   readonly clock: Clock;
@@ -63,7 +70,7 @@ interface AuthenticationDeps {
   readonly admission: { writeInternal(field: number, request: Uint8Array, waiter: Waiter): void };
   readonly options: { readonly auth?: AuthOptions | undefined };
   readonly hasher: PasswordHasher | undefined;
-  readonly lockouts: Pick<Lockouts, "onAccepted" | "onRejected">;
+  readonly lockouts: Omit<Lockouts, "list">;
   /** Called when a user has lost permissions. */
   readonly onPermissionsReduced: () => void;
 }
@@ -146,8 +153,17 @@ export class Authentication implements AuthStoreListener {
     const authInfo = this.identify(call);
     if (authInfo instanceof RpcError) return authInfo;
     const result = this.#deps.state.authorizer.check(authInfo, field, bytes, start, end);
+    this.recordAuthorization(authInfo, field, result);
     // Only writes involve leases, and they are not served here. Fail closed anyway.
     return result instanceof PendingLeaseCheck ? Errors.PermissionDenied : result;
+  }
+
+  /** Records the authorizer's final decision on a client's request, to detect a lockout. */
+  recordAuthorization({ username }: AuthInfo, field: number, result: Authorization): void {
+    if (username === "" || !KEY_REQUESTS.has(field)) return;
+    const { lockouts } = this.#deps;
+    if (result === null) lockouts.onPermitted(username);
+    else if (result === Errors.PermissionDenied) lockouts.onDenied(username, result.message);
   }
 
   /**
@@ -299,6 +315,7 @@ export class Authentication implements AuthStoreListener {
   }
 
   permissionsReduced(): void {
+    this.#deps.lockouts.onPermissionsReduced();
     this.#deps.onPermissionsReduced();
   }
 

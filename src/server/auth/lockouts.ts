@@ -1,10 +1,13 @@
-// Detects clients that used to work and are now locked out, for example by a retired CA or a
-// changed password. Such a client sends no requests, so no error rate shows it.
+// Detects clients that used to work and are now locked out, for example by a retired CA, a changed
+// password or a revoked role. No error rate shows them, because the member is responding correctly.
 //
 // Anyone who can connect can fail a handshake or a login. A rejection therefore counts only if the
 // client presents a credential that this member has accepted before, which a port scanner or a
 // password guesser cannot do. The credentials are remembered in memory only, so a client that was
 // last accepted before the member's restart is not detected.
+//
+// Likewise, a denied request counts only if this member has permitted a request of the same user,
+// but none since a permission was last revoked. A user who keeps some access is thus not reported.
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { printable } from "../../base/printable.ts";
@@ -20,6 +23,8 @@ export const MAX_CREDENTIALS = 1024;
 const MAX_REJECTED = 10;
 /** Fewer rejections may be a person who tries an old password. */
 const MIN_REJECTIONS = 3;
+/** The same for denied requests, of which a person may try several. */
+const MIN_DENIALS = 10;
 /** A client has gone away after this long. gRPC clients back off for up to 144 s. */
 const FORGET_AFTER_MS = 150_000;
 
@@ -33,7 +38,7 @@ export interface Attempt {
 }
 
 interface Rejections {
-  readonly credential: Attempt["credential"];
+  readonly credential: Attempt["credential"] | "permissions";
   readonly client: ClientSelector;
   readonly error: string;
   readonly count: number;
@@ -47,8 +52,12 @@ export class Lockouts {
   readonly #clock: Pick<Clock, "monotonicMs">;
   /** Proofs, least recently accepted first. */
   readonly #accepted = new Set<string>();
-  /** By proof. */
+  /** By proof, or by `denialKey`. */
   readonly #rejected = new Map<string, Rejections>();
+  /** The number of changes that may have reduced a user's permissions. */
+  #revocations = 0;
+  /** By user, the value of `#revocations` at the user's last permitted request. */
+  readonly #permitted = new Map<string, number>();
 
   constructor(clock: Pick<Clock, "monotonicMs">) {
     this.#clock = clock;
@@ -70,12 +79,42 @@ export class Lockouts {
   }
 
   onRejected({ credential, proof, identify }: Attempt, error: string): void {
-    if (!this.#accepted.has(proof)) return;
+    if (this.#accepted.has(proof)) this.#countRejection(proof, { credential, identify }, error);
+  }
+
+  onPermissionsReduced(): void {
+    this.#revocations++;
+  }
+
+  /** Allocates only for a user's first request, and for the first one after a revocation. */
+  onPermitted(user: string): void {
+    if (this.#permitted.get(user) === this.#revocations) return;
+    this.#permitted.delete(user);
+    this.#permitted.set(user, this.#revocations);
+    if (this.#permitted.size > MAX_CREDENTIALS) {
+      this.#permitted.delete(this.#permitted.keys().next().value!);
+    }
+    this.#rejected.delete(denialKey(user));
+  }
+
+  onDenied(user: string, error: string): void {
+    const revocations = this.#permitted.get(user);
+    if (revocations === undefined || revocations === this.#revocations) return;
+    // Permissions belong to the user, so all of the user's hosts are affected.
+    const identify = (): ClientSelector => ({ user, certificateName: "", address: "", agent: "" });
+    this.#countRejection(denialKey(user), { credential: "permissions", identify }, error);
+  }
+
+  #countRejection(
+    key: string,
+    { credential, identify }: Pick<Rejections, "credential"> & Pick<Attempt, "identify">,
+    error: string,
+  ): void {
     const nowMs = this.#clock.monotonicMs();
     this.#forgetIdle(nowMs);
-    const previous = this.#rejected.get(proof);
+    const previous = this.#rejected.get(key);
     if (previous === undefined && this.#rejected.size >= MAX_REJECTED) return;
-    this.#rejected.set(proof, {
+    this.#rejected.set(key, {
       credential,
       client: identify(),
       error,
@@ -108,7 +147,12 @@ export class Lockouts {
   }
 }
 
-function isLockedOut({ count, firstMs, lastMs, isSuperseded }: Rejections): boolean {
+function denialKey(user: string): string {
+  return `user ${user}`;
+}
+
+function isLockedOut({ credential, count, firstMs, lastMs, isSuperseded }: Rejections): boolean {
   const isPersistent = lastMs - firstMs > 1000 * THRESHOLDS.maxStallSeconds;
-  return count >= MIN_REJECTIONS && isPersistent && !isSuperseded;
+  const minCount = credential === "permissions" ? MIN_DENIALS : MIN_REJECTIONS;
+  return count >= minCount && isPersistent && !isSuperseded;
 }

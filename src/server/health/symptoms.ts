@@ -163,7 +163,9 @@ function lockoutSymptoms({ reporting }: Cluster): Problem[] {
 
 function lockoutSummary({ client, credential }: LockedOutClient): string {
   const name = client === undefined ? "a client" : `the client ${selectorText(client)}`;
-  return printable(`${name} is locked out, because its ${credential} is rejected`);
+  const reason =
+    credential === "permissions" ? "its requests are denied" : `its ${credential} is rejected`;
+  return printable(`${name} is locked out, because ${reason}`);
 }
 
 function restartSymptoms({ reporting }: Cluster): Problem[] {
